@@ -47,8 +47,7 @@ type Outcome = Result<String, String>;
 /// Returns a client that makes up to `attempts` attempts per request.
 fn client(region: &'static str, attempts: u32, attempt_timeout: Duration) -> Client {
     let timeouts = TimeoutConfig::builder().operation_attempt_timeout(attempt_timeout);
-    let endpoint =
-        std::env::var("AWS_ENDPOINT_URL").expect("`keyrum lab run` sets AWS_ENDPOINT_URL");
+    let endpoint = std::env::var("AWS_ENDPOINT_URL").expect("`keyrum lab run` sets AWS_ENDPOINT_URL");
     let config = aws_sdk_kms::Config::builder()
         .behavior_version_latest()
         .endpoint_url(endpoint)
@@ -101,15 +100,10 @@ async fn retry(repaired: bool) -> Outcome {
     let key = if repaired {
         create_key_once(&run_tag).await
     } else {
-        let created = client(HOME_REGION, MANY_ATTEMPTS, SHORT_TIMEOUT)
-            .create_key()
-            .tags(run_tag.clone());
+        let created = client(HOME_REGION, MANY_ATTEMPTS, SHORT_TIMEOUT).create_key().tags(run_tag.clone());
         let created = created.send().await.map_err(|error| describe(&error))?;
         sleep(EFFECT_DELAY_MAX).await;
-        created
-            .key_metadata
-            .map(|key| key.key_id)
-            .unwrap_or_default()
+        created.key_metadata.map(|key| key.key_id).unwrap_or_default()
     };
     match keys_with_tag(&client(HOME_REGION, MANY_ATTEMPTS, LONG_TIMEOUT), &run_tag).await {
         Ok(found) if found == [key] => Ok("exactly one key was created".to_owned()),
@@ -158,9 +152,7 @@ async fn keys_with_tag(kms: &Client, run_tag: &Tag) -> Result<Vec<String>, Strin
         let metadata = metadata.map_err(|error| describe(&error))?.key_metadata;
         let tags = kms.list_resource_tags().key_id(id).send().await;
         let tags = tags.map_err(|error| describe(&error))?;
-        if let Some(metadata) =
-            metadata.filter(|metadata| metadata.enabled && tags.tags().contains(run_tag))
-        {
+        if let Some(metadata) = metadata.filter(|metadata| metadata.enabled && tags.tags().contains(run_tag)) {
             let created = metadata.creation_date.map(|date| date.as_nanos());
             found.push((created, metadata.key_id));
         }
@@ -174,61 +166,28 @@ async fn keys_with_tag(kms: &Client, run_tag: &Tag) -> Result<Vec<String>, Strin
 async fn failover(repaired: bool) -> Outcome {
     let kms = client(HOME_REGION, ONE_ATTEMPT, LONG_TIMEOUT);
     let created = kms.create_key().multi_region(true).send().await;
-    let arn = created
-        .map_err(|error| describe(&error))?
-        .key_metadata
-        .and_then(|key| key.arn);
+    let arn = created.map_err(|error| describe(&error))?.key_metadata.and_then(|key| key.arn);
     let arn = arn.unwrap_or_default();
-    let replica = kms
-        .replicate_key()
-        .key_id(&arn)
-        .replica_region(FAILOVER_REGION);
+    let replica = kms.replicate_key().key_id(&arn).replica_region(FAILOVER_REGION);
     replica.send().await.map_err(|error| describe(&error))?;
     let encrypted = kms.encrypt().key_id(&arn).plaintext(Blob::new("hello"));
-    let encrypted = encrypted
-        .send()
-        .await
-        .map_err(|error| describe(&error))?
-        .ciphertext_blob;
+    let encrypted = encrypted.send().await.map_err(|error| describe(&error))?.ciphertext_blob;
     wait_for_outage(HOME_REGION).await?;
-    let failover_arn = if repaired {
-        arn.replace(HOME_REGION, FAILOVER_REGION)
-    } else {
-        arn
-    };
-    let decrypt = client(FAILOVER_REGION, MANY_ATTEMPTS, SHORT_TIMEOUT)
-        .decrypt()
-        .key_id(failover_arn);
+    let failover_arn = if repaired { arn.replace(HOME_REGION, FAILOVER_REGION) } else { arn };
+    let decrypt = client(FAILOVER_REGION, MANY_ATTEMPTS, SHORT_TIMEOUT).decrypt().key_id(failover_arn);
     match decrypt.set_ciphertext_blob(encrypted).send().await {
         Ok(_) => Ok(format!("{FAILOVER_REGION} decrypted the ciphertext")),
-        Err(error) => Err(format!(
-            "failover to {FAILOVER_REGION} failed: {}",
-            error.code().unwrap_or("no response")
-        )),
+        Err(error) => Err(format!("failover to {FAILOVER_REGION} failed: {}", error.code().unwrap_or("no response"))),
     }
 }
 
 /// Caches a data key to save KMS requests. The bug: when KMS does not respond, the expired data key stays in use.
 async fn data_key_cache(repaired: bool) -> Outcome {
-    let (patient_kms, kms) = (
-        client(HOME_REGION, ONE_ATTEMPT, LONG_TIMEOUT),
-        client(HOME_REGION, ONE_ATTEMPT, SHORT_TIMEOUT),
-    );
-    let created = patient_kms
-        .create_key()
-        .send()
-        .await
-        .map_err(|error| describe(&error))?;
-    let key = created
-        .key_metadata
-        .map(|key| key.key_id)
-        .unwrap_or_default();
-    let generate_data_key = || {
-        kms.generate_data_key()
-            .key_id(&key)
-            .key_spec(DataKeySpec::Aes256)
-            .send()
-    };
+    let (patient_kms, kms) =
+        (client(HOME_REGION, ONE_ATTEMPT, LONG_TIMEOUT), client(HOME_REGION, ONE_ATTEMPT, SHORT_TIMEOUT));
+    let created = patient_kms.create_key().send().await.map_err(|error| describe(&error))?;
+    let key = created.key_metadata.map(|key| key.key_id).unwrap_or_default();
+    let generate_data_key = || kms.generate_data_key().key_id(&key).key_spec(DataKeySpec::Aes256).send();
     let cached = generate_data_key().await;
     let cached = cached.map_err(|error| describe(&error))?.plaintext;
     let disabled = patient_kms.disable_key().key_id(&key).send().await;
@@ -248,9 +207,7 @@ async fn data_key_cache(repaired: bool) -> Outcome {
         };
         if data_key.is_some() {
             let late = disabled.elapsed();
-            return Err(format!(
-                "a record was encrypted {late:.1?} after its key was disabled"
-            ));
+            return Err(format!("a record was encrypted {late:.1?} after its key was disabled"));
         }
         sleep(Duration::from_millis(50)).await;
     }

@@ -165,9 +165,7 @@ impl Arguments {
             }
         }
         if arguments.commit.is_some() && arguments.keyrum.is_none() {
-            return Err(
-                "--commit describes the binary in --keyrum; give both or neither".to_owned(),
-            );
+            return Err("--commit describes the binary in --keyrum; give both or neither".to_owned());
         }
         if arguments.parts.is_empty() {
             arguments.parts.extend(Part::ALL);
@@ -194,13 +192,7 @@ mod tests {
             assert!(HELP.contains(&format!("\n  {part} ")), "{part}");
         }
         assert_eq!(parse("").unwrap(), parse("all").unwrap());
-        assert_eq!(
-            parse("create --seconds 3 --write")
-                .unwrap()
-                .unwrap()
-                .slice_seconds,
-            3.0
-        );
+        assert_eq!(parse("create --seconds 3 --write").unwrap().unwrap().slice_seconds, 3.0);
         assert!(parse("failure").is_err() && parse("--seconds").is_err());
         assert!(parse("--seconds -1").is_err() && parse("--keys 0").is_err());
         assert_eq!(parse("--keys 5000").unwrap().unwrap().keys, 5_000);

@@ -38,17 +38,10 @@ impl BareServer {
     /// Starts the server, and returns once it listens. Its standard error goes to the file `log`.
     pub(crate) async fn start(settings: &RunSettings, log: &Path) -> Result<Self, Failure> {
         let mut command = settings.server_command(&std::env::current_exe()?);
-        command
-            .arg(SUBCOMMAND)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped());
+        command.arg(SUBCOMMAND).stdin(Stdio::piped()).stdout(Stdio::piped());
         command.stderr(std::fs::File::create(log)?);
         let mut process = ChildGuard::start(&mut command)?;
-        let output = process
-            .child()
-            .stdout
-            .take()
-            .ok_or("the bare server's stdout is not piped")?;
+        let output = process.child().stdout.take().ok_or("the bare server's stdout is not piped")?;
         let mut lines = std::io::BufRead::lines(std::io::BufReader::new(output));
         let addr = lines.next().ok_or("the bare server did not start")??;
         Ok(Self { process, addr })
@@ -67,9 +60,7 @@ impl BareServer {
 
 /// Prints the listening address, and serves requests until standard input is closed.
 pub(crate) fn serve() -> Result<(), Failure> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         println!("{}", listener.local_addr()?);
@@ -84,8 +75,8 @@ pub(crate) fn serve() -> Result<(), Failure> {
                     let server = server.clone();
                     async move { Ok::<_, Infallible>(server.handle(request).await) }
                 });
-                let connection = hyper::server::conn::http1::Builder::new()
-                    .serve_connection(TokioIo::new(stream), service);
+                let connection =
+                    hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service);
                 tokio::spawn(connection);
             }
         };
@@ -129,23 +120,13 @@ struct EncryptResponse<'a> {
 
 impl Encryptor {
     fn new() -> Result<Self, Failure> {
-        let key =
-            UnboundKey::new(&AES_256_GCM, &[7; 32]).map_err(|_| "AES-256-GCM rejected the key")?;
-        Ok(Self {
-            key: LessSafeKey::new(key),
-            nonce_counter: AtomicU64::new(0),
-        })
+        let key = UnboundKey::new(&AES_256_GCM, &[7; 32]).map_err(|_| "AES-256-GCM rejected the key")?;
+        Ok(Self { key: LessSafeKey::new(key), nonce_counter: AtomicU64::new(0) })
     }
 
     async fn handle(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
-        let body = request
-            .into_body()
-            .collect()
-            .await
-            .map(|body| body.to_bytes());
-        let result = body
-            .map_err(Failure::from)
-            .and_then(|body| self.encrypt(&body));
+        let body = request.into_body().collect().await.map(|body| body.to_bytes());
+        let result = body.map_err(Failure::from).and_then(|body| self.encrypt(&body));
         let (status, body) = match result {
             Ok(body) => (StatusCode::OK, body),
             Err(failure) => (StatusCode::BAD_REQUEST, failure.to_string().into_bytes()),
@@ -153,9 +134,7 @@ impl Encryptor {
         let mut response = Response::new(Full::new(Bytes::from(body)));
         *response.status_mut() = status;
         let content_type = header::HeaderValue::from_static("application/x-amz-json-1.1");
-        response
-            .headers_mut()
-            .insert(header::CONTENT_TYPE, content_type);
+        response.headers_mut().insert(header::CONTENT_TYPE, content_type);
         response
     }
 
@@ -163,16 +142,9 @@ impl Encryptor {
         let input: EncryptRequest<'_> = serde_json::from_slice(body)?;
         let mut data = STANDARD.decode(input.plaintext)?;
         let mut nonce = [0; NONCE_LEN];
-        nonce[..8].copy_from_slice(
-            &self
-                .nonce_counter
-                .fetch_add(1, Ordering::Relaxed)
-                .to_le_bytes(),
-        );
+        nonce[..8].copy_from_slice(&self.nonce_counter.fetch_add(1, Ordering::Relaxed).to_le_bytes());
         let unique = Nonce::assume_unique_for_key(nonce);
-        self.key
-            .seal_in_place_append_tag(unique, Aad::empty(), &mut data)
-            .map_err(|_| "the plaintext is too long")?;
+        self.key.seal_in_place_append_tag(unique, Aad::empty(), &mut data).map_err(|_| "the plaintext is too long")?;
         data.extend_from_slice(&nonce);
         Ok(serde_json::to_vec(&EncryptResponse {
             ciphertext_blob: STANDARD.encode(&data),

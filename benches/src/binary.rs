@@ -40,27 +40,18 @@ impl Binary {
     /// Builds `keyrum` in this program's target directory, for `dist` as the packages do. Returns its path and identity.
     pub(crate) fn build(profile: &str) -> Result<(PathBuf, Self), Failure> {
         let current_exe = std::env::current_exe()?;
-        let (Some(_), Some(target_dir)) =
-            (profile_of(&current_exe), current_exe.ancestors().nth(2))
-        else {
-            return Err(
-                "this program is not in a cargo target directory; name a binary with --keyrum"
-                    .into(),
-            );
+        let (Some(_), Some(target_dir)) = (profile_of(&current_exe), current_exe.ancestors().nth(2)) else {
+            return Err("this program is not in a cargo target directory; name a binary with --keyrum".into());
         };
         let is_shipped = profile == "dist";
         let mut cargo = if is_shipped {
             Command::new(repository().join("packages/binary.sh"))
         } else {
-            let mut cargo =
-                Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+            let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
             cargo.args(["build", "--package", "keyrum", "--profile", profile]);
             cargo
         };
-        cargo
-            .env("CARGO_TARGET_DIR", target_dir)
-            .current_dir(repository())
-            .stderr(Stdio::inherit());
+        cargo.env("CARGO_TARGET_DIR", target_dir).current_dir(repository()).stderr(Stdio::inherit());
         // `cargo run` sets these. Build scripts watch them, so cargo would rebuild most dependencies.
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy();
@@ -69,17 +60,13 @@ impl Binary {
             }
         }
         let source = working_tree(repository());
-        let built = cargo.output().map_err(|error| {
-            format!("cannot start cargo ({error}); name a binary with --keyrum")
-        })?;
+        let built =
+            cargo.output().map_err(|error| format!("cannot start cargo ({error}); name a binary with --keyrum"))?;
         if !built.status.success() {
             return Err("cannot build keyrum".into());
         }
         if working_tree(repository()) != source {
-            return Err(
-                "the working tree changed during the build, so the commit is unknown; run again"
-                    .into(),
-            );
+            return Err("the working tree changed during the build, so the commit is unknown; run again".into());
         }
         let directory = if profile == "dev" { "debug" } else { profile };
         let path = if is_shipped {
@@ -97,9 +84,7 @@ impl Binary {
             None => BinarySource::Unknown,
             Some(revision) => BinarySource::Stated {
                 commit: resolve_commit(repository(), revision).ok_or_else(|| {
-                    format!(
-                        "this repository has no commit {revision:?}; fetch it, or correct --commit"
-                    )
+                    format!("this repository has no commit {revision:?}; fetch it, or correct --commit")
                 })?,
             },
         };
@@ -108,11 +93,7 @@ impl Binary {
     }
 
     fn identify(path: &Path, source: BinarySource) -> Result<Self, Failure> {
-        Ok(Self {
-            sha256: sha256(path)?,
-            profile: profile_of(path).unwrap_or_else(|| UNKNOWN.to_owned()),
-            source,
-        })
+        Ok(Self { sha256: sha256(path)?, profile: profile_of(path).unwrap_or_else(|| UNKNOWN.to_owned()), source })
     }
 
     /// Fails if another build has replaced the file at `path`.
@@ -121,10 +102,7 @@ impl Binary {
             return Ok(());
         }
         let path = path.display();
-        Err(
-            format!("{path} changed during the run, so the last part is discarded; run again")
-                .into(),
-        )
+        Err(format!("{path} changed during the run, so the last part is discarded; run again").into())
     }
 
     /// Returns the first 16 digits of the hash, which are enough to distinguish binaries.
@@ -135,10 +113,7 @@ impl Binary {
     /// Describes the source, such as ``commit `c80188c3` ``.
     pub(crate) fn origin(&self) -> String {
         match &self.source {
-            BinarySource::Built {
-                commit,
-                is_modified: false,
-            } => format!("commit `{commit}` (unmodified)"),
+            BinarySource::Built { commit, is_modified: false } => format!("commit `{commit}` (unmodified)"),
             BinarySource::Built { commit, .. } => {
                 format!("commit `{commit}` with uncommitted changes")
             }
@@ -162,10 +137,7 @@ fn profile_of(binary: &Path) -> Option<String> {
     // Cargo writes a binary to `target/PROFILE`, next to the directory `deps`. `packages/binary.sh` copies it
     // to a sibling of `dist`.
     let directory = binary.parent().filter(|directory| {
-        directory.join("deps").is_dir()
-            || ["dist-pgo", "dist-plain"]
-                .iter()
-                .any(|name| directory.ends_with(name))
+        directory.join("deps").is_dir() || ["dist-pgo", "dist-plain"].iter().any(|name| directory.ends_with(name))
     })?;
     match directory.canonicalize().ok()?.file_name()?.to_str()? {
         "debug" => Some("dev".to_owned()),
@@ -176,21 +148,15 @@ fn profile_of(binary: &Path) -> Option<String> {
 /// Resolves a name without a directory through `PATH`, as starting the program would.
 fn locate(program: &Path) -> PathBuf {
     let directories = std::env::var_os("PATH").unwrap_or_default();
-    let mut candidates =
-        std::env::split_paths(&directories).map(|directory| directory.join(program));
+    let mut candidates = std::env::split_paths(&directories).map(|directory| directory.join(program));
     let found = candidates.find(|path| program.components().count() == 1 && path.is_file());
     found.unwrap_or_else(|| Path::new(".").join(program))
 }
 
 fn sha256(path: &Path) -> Result<String, Failure> {
-    let bytes =
-        std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    let bytes = std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
     let hash = digest(&SHA256, &bytes);
-    Ok(hash
-        .as_ref()
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect())
+    Ok(hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
 fn git(root: &Path) -> Command {
@@ -202,28 +168,15 @@ fn git(root: &Path) -> Command {
 /// Returns the short commit hash of a git revision, if the repository has it.
 fn resolve_commit(root: &Path, revision: &str) -> Option<String> {
     let revision = format!("{revision}^{{commit}}");
-    output(git(root).args([
-        "rev-parse",
-        "--short=8",
-        "--verify",
-        "--end-of-options",
-        &revision,
-    ]))
+    output(git(root).args(["rev-parse", "--short=8", "--verify", "--end-of-options", &revision]))
 }
 
 /// Returns the state of the working tree. The files that a run writes do not count as modifications.
 fn working_tree(root: &Path) -> BinarySource {
     let excluded = GENERATED.map(|file| format!(":(exclude){file}"));
-    let changes = output(
-        git(root)
-            .args(["status", "--porcelain", "--", "."])
-            .args(excluded),
-    );
+    let changes = output(git(root).args(["status", "--porcelain", "--", "."]).args(excluded));
     match (resolve_commit(root, "HEAD"), changes) {
-        (Some(commit), Some(changes)) => BinarySource::Built {
-            commit,
-            is_modified: !changes.is_empty(),
-        },
+        (Some(commit), Some(changes)) => BinarySource::Built { commit, is_modified: !changes.is_empty() },
         _ => BinarySource::Unknown,
     }
 }
@@ -241,10 +194,7 @@ mod tests {
         std::fs::write(&path, "abc").unwrap();
         let (path, binary) = Binary::from_path(&path, None).unwrap();
         assert_eq!(binary.source, BinarySource::Unknown);
-        assert_eq!(
-            (binary.short_hash(), &*binary.profile),
-            ("ba7816bf8f01cfea", UNKNOWN)
-        );
+        assert_eq!((binary.short_hash(), &*binary.profile), ("ba7816bf8f01cfea", UNKNOWN));
         assert!(Binary::from_path(&path, Some("no-such-revision")).is_err());
         binary.check_unchanged(&path).unwrap();
         std::fs::write(&path, "abd").unwrap();

@@ -14,11 +14,7 @@ use crate::{Failure, versions};
 pub(crate) const INSTALL: &str = "apt-get install valgrind";
 
 /// The functions through which Rust calls mimalloc to allocate or to resize.
-const ALLOCATORS: [&str; 3] = [
-    "mi_malloc_aligned",
-    "mi_zalloc_aligned",
-    "mi_realloc_aligned",
-];
+const ALLOCATORS: [&str; 3] = ["mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned"];
 
 /// The work of one or more processes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -53,11 +49,7 @@ impl Counts {
                 has_totals = true;
             }
         }
-        if has_totals {
-            Ok(())
-        } else {
-            Err("callgrind wrote an incomplete profile; is the disk full?".into())
-        }
+        if has_totals { Ok(()) } else { Err("callgrind wrote an incomplete profile; is the disk full?".into()) }
     }
 }
 
@@ -78,10 +70,7 @@ impl Callgrind {
     /// Returns `None` if Valgrind is not installed.
     pub(crate) fn find(dir: &Path) -> Option<Self> {
         let version = versions::output(Command::new("valgrind").arg("--version"))?;
-        Some(Self {
-            dir: dir.to_owned(),
-            name: version.replace("valgrind-", "Valgrind "),
-        })
+        Some(Self { dir: dir.to_owned(), name: version.replace("valgrind-", "Valgrind ") })
     }
 
     /// Returns the words that precede a program's command line to run it and its child processes under callgrind.
@@ -97,11 +86,7 @@ impl Callgrind {
             "--collect-systime=yes",
             "--compress-strings=no",
         ];
-        words
-            .map(OsString::from)
-            .into_iter()
-            .chain([output])
-            .collect()
+        words.map(OsString::from).into_iter().chain([output]).collect()
     }
 
     /// Sets the counters of these processes to zero.
@@ -138,9 +123,10 @@ async fn send(pids: &[u32], monitor_command: &str) -> Result<(), Failure> {
         running.push(ChildGuard::start(&mut command)?);
     }
     for command in running {
-        command.wait_for_success().await.map_err(|error| {
-            format!("vgdb cannot control callgrind ({error}); it needs permission to use ptrace")
-        })?;
+        command
+            .wait_for_success()
+            .await
+            .map_err(|error| format!("vgdb cannot control callgrind ({error}); it needs permission to use ptrace"))?;
     }
     Ok(())
 }
@@ -158,11 +144,7 @@ mod tests {
         let mut counts = Counts::default();
         counts.add(profile).unwrap();
         counts.add("totals: 1\n").unwrap();
-        let expected = Counts {
-            instructions: 101,
-            allocations: 3,
-            system_calls: 2,
-        };
+        let expected = Counts { instructions: 101, allocations: 3, system_calls: 2 };
         assert_eq!(counts, expected);
         assert!(counts.add("fn=main\n").is_err());
     }

@@ -62,26 +62,15 @@ impl Connection {
     }
 
     /// Connects like [`Self::open`], over TLS if `tls` is given.
-    pub(crate) async fn open_with_tls(
-        addr: &str,
-        tls: Option<TlsSettings>,
-    ) -> Result<Self, Failure> {
+    pub(crate) async fn open_with_tls(addr: &str, tls: Option<TlsSettings>) -> Result<Self, Failure> {
         let addr = addr.strip_prefix("http://").unwrap_or(addr);
         let stream = TcpStream::connect(addr).await?;
         stream.set_nodelay(true)?;
         let stream: Box<dyn Stream> = match tls.clone() {
             None => Box::new(stream),
-            Some((name, config)) => {
-                Box::new(TlsConnector::from(config).connect(name, stream).await?)
-            }
+            Some((name, config)) => Box::new(TlsConnector::from(config).connect(name, stream).await?),
         };
-        Ok(Self {
-            addr: addr.to_owned(),
-            tls,
-            stream,
-            buffer: vec![0; 8 << 10],
-            must_reconnect: false,
-        })
+        Ok(Self { addr: addr.to_owned(), tls, stream, buffer: vec![0; 8 << 10], must_reconnect: false })
     }
 
     /// Sends an encoded request and waits for the complete response.
@@ -103,10 +92,7 @@ impl Connection {
         }
         self.must_reconnect = head.closes_connection;
         let body = &self.buffer[head.head_bytes..head.head_bytes + head.body_bytes];
-        Ok(HttpResponse {
-            status: head.status,
-            body,
-        })
+        Ok(HttpResponse { status: head.status, body })
     }
 
     /// Reads into the buffer after its first `filled` bytes, growing it if it is full. Returns the number of bytes
@@ -140,25 +126,16 @@ impl ResponseHead {
         };
         let text = |bytes| std::str::from_utf8(bytes).map_err(Failure::from);
         // The status code follows the nine bytes of "HTTP/1.1 ".
-        let status = bytes
-            .get(9..12)
-            .ok_or("the response has no HTTP status line")?;
+        let status = bytes.get(9..12).ok_or("the response has no HTTP status line")?;
         let (mut body_bytes, mut closes) = (None, false);
         for line in bytes[..end].split(|&byte| byte == b'\n') {
             closes |= line.trim_ascii().eq_ignore_ascii_case(b"connection: close");
-            if line.len() > CONTENT_LENGTH.len()
-                && line[..CONTENT_LENGTH.len()].eq_ignore_ascii_case(CONTENT_LENGTH)
-            {
+            if line.len() > CONTENT_LENGTH.len() && line[..CONTENT_LENGTH.len()].eq_ignore_ascii_case(CONTENT_LENGTH) {
                 body_bytes = Some(text(&line[CONTENT_LENGTH.len()..])?.trim().parse()?);
             }
         }
         let body_bytes = body_bytes.ok_or("the response has no content length")?;
-        Ok(Some(Self {
-            status: text(status)?.parse()?,
-            head_bytes: end + 4,
-            body_bytes,
-            closes_connection: closes,
-        }))
+        Ok(Some(Self { status: text(status)?.parse()?, head_bytes: end + 4, body_bytes, closes_connection: closes }))
     }
 }
 
@@ -175,25 +152,13 @@ pub(crate) struct KmsRequest<'a> {
 impl<'a> KmsRequest<'a> {
     /// Creates a request in the default account and Region.
     pub(crate) fn new(operation: &'a str, body: &'a str) -> Self {
-        Self {
-            operation,
-            account: ACCOUNT,
-            region: REGION,
-            consistency: None,
-            body,
-        }
+        Self { operation, account: ACCOUNT, region: REGION, consistency: None, body }
     }
 
     /// Encodes the request as HTTP/1.1.
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         const DUMMY_SIGNATURE: u8 = 7;
-        let Self {
-            operation,
-            account,
-            region,
-            body,
-            ..
-        } = self;
+        let Self { operation, account, region, body, .. } = self;
         let consistency = match self.consistency {
             Some(mode) => format!("x-keyrum-consistency: {mode}\r\n"),
             None => String::new(),
@@ -208,17 +173,15 @@ impl<'a> KmsRequest<'a> {
              authorization: AWS4-HMAC-SHA256 Credential={account:012}/20260101/{region}/kms/aws4_request, \
              SignedHeaders=content-type;host;x-amz-date;x-amz-target, Signature={:064x}\r\n\
              {consistency}content-length: {}\r\n\r\n{body}",
-            DUMMY_SIGNATURE, body.len(),
+            DUMMY_SIGNATURE,
+            body.len(),
         )
         .into_bytes()
     }
 }
 
 /// Sends one request over a new connection, and returns the JSON body of the response.
-pub(crate) async fn call_once(
-    addr: &str,
-    request: &KmsRequest<'_>,
-) -> Result<serde_json::Value, Failure> {
+pub(crate) async fn call_once(addr: &str, request: &KmsRequest<'_>) -> Result<serde_json::Value, Failure> {
     let mut connection = Connection::open(addr).await?;
     let response = connection.exchange(&request.to_bytes()).await?;
     response.check_ok()?;
@@ -228,9 +191,7 @@ pub(crate) async fn call_once(
 /// Creates a symmetric key and returns its ID.
 pub(crate) async fn create_key(addr: &str) -> Result<String, Failure> {
     let mut connection = Connection::open(addr).await?;
-    let response = connection
-        .exchange(&KmsRequest::new("CreateKey", "{}").to_bytes())
-        .await?;
+    let response = connection.exchange(&KmsRequest::new("CreateKey", "{}").to_bytes()).await?;
     response.check_ok()?;
     created_key_id(response.body)
 }
@@ -250,24 +211,12 @@ mod tests {
     #[test]
     fn a_response_head_is_parsed_only_when_complete() {
         let response = b"HTTP/1.1 400 Bad Request\r\nContent-Length: 3\r\nx: y\r\n\r\nabc";
-        let head = ResponseHead {
-            status: 400,
-            head_bytes: response.len() - 3,
-            body_bytes: 3,
-            closes_connection: false,
-        };
+        let head =
+            ResponseHead { status: 400, head_bytes: response.len() - 3, body_bytes: 3, closes_connection: false };
         assert_eq!(ResponseHead::parse(response).unwrap(), Some(head));
-        assert_eq!(
-            ResponseHead::parse(&response[..response.len() - 4]).unwrap(),
-            None
-        );
+        assert_eq!(ResponseHead::parse(&response[..response.len() - 4]).unwrap(), None);
         let closing = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nconnection: Close\r\n\r\n";
-        assert!(
-            ResponseHead::parse(closing)
-                .unwrap()
-                .unwrap()
-                .closes_connection
-        );
+        assert!(ResponseHead::parse(closing).unwrap().unwrap().closes_connection);
         assert!(ResponseHead::parse(b"HTTP/1.1 200 OK\r\n\r\n").is_err());
     }
 }

@@ -56,10 +56,7 @@ impl Cluster {
     }
 
     /// Runs `keyrum cluster up` in `dir` with one Region of one node, and waits until it is ready.
-    pub(crate) async fn up_single_node(
-        settings: &RunSettings,
-        dir: &Path,
-    ) -> Result<Self, Failure> {
+    pub(crate) async fn up_single_node(settings: &RunSettings, dir: &Path) -> Result<Self, Failure> {
         Self::up_nodes(settings, dir, &[client::REGION], "{ id = 1 }").await
     }
 
@@ -74,21 +71,12 @@ impl Cluster {
     }
 
     /// Runs `keyrum cluster up` in `dir` with three nodes in each of `regions`, and waits until it is ready.
-    pub(crate) async fn up_regions(
-        settings: &RunSettings,
-        dir: &Path,
-        regions: &[&str],
-    ) -> Result<Self, Failure> {
+    pub(crate) async fn up_regions(settings: &RunSettings, dir: &Path, regions: &[&str]) -> Result<Self, Failure> {
         let nodes = "{ id = 1 }, { id = 2 }, { id = 3 }";
         Self::up_nodes(settings, dir, regions, nodes).await
     }
 
-    async fn up_nodes(
-        settings: &RunSettings,
-        dir: &Path,
-        regions: &[&str],
-        nodes: &str,
-    ) -> Result<Self, Failure> {
+    async fn up_nodes(settings: &RunSettings, dir: &Path, regions: &[&str], nodes: &str) -> Result<Self, Failure> {
         Self::up_with_topology(settings, dir, regions, nodes, "").await
     }
 
@@ -105,9 +93,7 @@ impl Cluster {
         let mut text = "port = 0\ncredentials = \"any\"\ntest_clock = true\n".to_owned();
         text.push_str(extra_config);
         for region in regions {
-            text.push_str(&format!(
-                "\n[[region]]\nname = \"{region}\"\nnodes = [{nodes}]\n"
-            ));
+            text.push_str(&format!("\n[[region]]\nname = \"{region}\"\nnodes = [{nodes}]\n"));
         }
         std::fs::write(&topology, text)?;
         let mut command = settings.server_command(&settings.keyrum);
@@ -116,11 +102,7 @@ impl Cluster {
     }
 
     /// Runs `keyrum dev` in `dir` with three nodes in each of `regions`, and waits until it is ready.
-    pub(crate) async fn dev(
-        settings: &RunSettings,
-        dir: &Path,
-        regions: &[&str],
-    ) -> Result<Self, Failure> {
+    pub(crate) async fn dev(settings: &RunSettings, dir: &Path, regions: &[&str]) -> Result<Self, Failure> {
         Self::dev_nodes(settings, dir, regions, 3).await
     }
 
@@ -149,23 +131,15 @@ impl Cluster {
             command.arg("--data").arg(&data);
         }
         command.arg("--ready-file").arg(&ready_file);
-        command
-            .stdin(Stdio::null())
-            .stdout(output_file.try_clone()?)
-            .stderr(output_file);
+        command.stdin(Stdio::null()).stdout(output_file.try_clone()?).stderr(output_file);
         let mut supervisor = ChildGuard::start(&mut command)?;
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
             if let Ok(line) = std::fs::read(&ready_file) {
-                return Ok(Self {
-                    supervisor,
-                    ready: serde_json::from_slice(&line)?,
-                });
+                return Ok(Self { supervisor, ready: serde_json::from_slice(&line)? });
             }
             let read_output = || std::fs::read_to_string(&output).unwrap_or_default();
-            supervisor
-                .check_running()
-                .map_err(|error| format!("{error}: {}", read_output()))?;
+            supervisor.check_running().map_err(|error| format!("{error}: {}", read_output()))?;
             if Instant::now() > deadline {
                 return Err(format!("the cluster did not become ready: {}", read_output()).into());
             }
@@ -185,19 +159,12 @@ impl Cluster {
 
     /// Returns the nodes of a cluster that has only one Region.
     pub(crate) fn nodes(&self) -> &[Node] {
-        self.ready
-            .regions
-            .values()
-            .next()
-            .map_or(&[], |region| &region.nodes)
+        self.ready.regions.values().next().map_or(&[], |region| &region.nodes)
     }
 
     /// Returns the nodes of a Region.
     pub(crate) fn nodes_of(&self, region: &str) -> &[Node] {
-        self.ready
-            .regions
-            .get(region)
-            .map_or(&[], |region| &region.nodes)
+        self.ready.regions.get(region).map_or(&[], |region| &region.nodes)
     }
 
     /// Returns the process IDs of all nodes.

@@ -68,10 +68,7 @@ impl EtcdBinary {
         let output = Command::new(path).arg("--version").output().ok()?;
         let text = String::from_utf8(output.stdout).ok()?;
         let version = text.lines().next()?.strip_prefix("etcd Version: ")?;
-        Some(Self {
-            path: path.to_owned(),
-            name: format!("etcd {version}"),
-        })
+        Some(Self { path: path.to_owned(), name: format!("etcd {version}") })
     }
 }
 
@@ -94,19 +91,13 @@ impl EtcdCluster {
         // The listeners stay open until all ports are chosen, so that no port is chosen twice.
         let mut listeners = Vec::new();
         for _ in 0..3 {
-            let (client, peer) = (
-                TcpListener::bind("127.0.0.1:0").await?,
-                TcpListener::bind("127.0.0.1:0").await?,
-            );
+            let (client, peer) = (TcpListener::bind("127.0.0.1:0").await?, TcpListener::bind("127.0.0.1:0").await?);
             addrs.push((client.local_addr()?, peer.local_addr()?));
             listeners.extend([client, peer]);
         }
         drop(listeners);
-        let initial_cluster: Vec<String> = addrs
-            .iter()
-            .enumerate()
-            .map(|(index, (_, peer))| format!("member{index}=http://{peer}"))
-            .collect();
+        let initial_cluster: Vec<String> =
+            addrs.iter().enumerate().map(|(index, (_, peer))| format!("member{index}=http://{peer}")).collect();
         let mut members = Vec::new();
         for (index, (client, peer)) in addrs.iter().enumerate() {
             let log = File::create(dir.join(format!("member{index}.log")))?;
@@ -124,15 +115,12 @@ impl EtcdCluster {
                 .stdin(Stdio::null())
                 .stdout(log.try_clone()?)
                 .stderr(log);
-            members.push(Member {
-                process: ChildGuard::start(&mut command)?,
-                client_addr: client.to_string(),
-            });
+            members.push(Member { process: ChildGuard::start(&mut command)?, client_addr: client.to_string() });
         }
         let mut etcd = Self { members, leader: 0 };
-        etcd.wait_until_ready().await.map_err(|error| {
-            format!("etcd did not become ready ({error}); see {}", dir.display())
-        })?;
+        etcd.wait_until_ready()
+            .await
+            .map_err(|error| format!("etcd did not become ready ({error}); see {}", dir.display()))?;
         Ok(etcd)
     }
 
@@ -168,41 +156,25 @@ impl EtcdCluster {
     pub(crate) fn kill_leader(&self) -> Vec<String> {
         signal(self.members[self.leader].process.pid(), Signal::KILL);
         let remaining = self.members.iter().enumerate();
-        remaining
-            .filter(|(index, _)| *index != self.leader)
-            .map(|(_, member)| member.client_addr.clone())
-            .collect()
+        remaining.filter(|(index, _)| *index != self.leader).map(|(_, member)| member.client_addr.clone()).collect()
     }
 
     /// Returns the process IDs of the members.
     pub(crate) fn pids(&self) -> Vec<u32> {
-        self.members
-            .iter()
-            .map(|member| member.process.pid())
-            .collect()
+        self.members.iter().map(|member| member.process.pid()).collect()
     }
 
     /// Returns `count` clients. They are distributed over all members if `spread` is true, and otherwise use the
     /// leader.
-    pub(crate) async fn clients(
-        &self,
-        count: usize,
-        spread: bool,
-    ) -> Result<Vec<EtcdClient>, Failure> {
+    pub(crate) async fn clients(&self, count: usize, spread: bool) -> Result<Vec<EtcdClient>, Failure> {
         let mut channels: Vec<(Channel, &str)> = Vec::new();
         for index in 0..count.min(CONNECTIONS) {
-            let member = if spread {
-                index % self.members.len()
-            } else {
-                self.leader
-            };
+            let member = if spread { index % self.members.len() } else { self.leader };
             let addr = &self.members[member].client_addr;
             channels.push((connect(addr).await?, addr));
         }
         let assignments = channels.iter().cycle().take(count).enumerate();
-        Ok(assignments
-            .map(|(index, (channel, addr))| EtcdClient::new(channel.clone(), addr, index))
-            .collect())
+        Ok(assignments.map(|(index, (channel, addr))| EtcdClient::new(channel.clone(), addr, index)).collect())
     }
 }
 
@@ -224,12 +196,7 @@ impl EtcdClient {
         // Earlier clients had the same `client_id`. The process ID and a serial number in the high bits keep this
         // client's keys distinct from theirs.
         let sequence = u64::from(std::process::id()) << 40 | u64::from(next_client_serial()) << 24;
-        Self {
-            channel,
-            addr: addr.to_owned(),
-            client_id,
-            sequence,
-        }
+        Self { channel, addr: addr.to_owned(), client_id, sequence }
     }
 
     /// Puts one value.
@@ -237,17 +204,13 @@ impl EtcdClient {
         self.sequence += 1;
         let key = format!("key-{:02}-{:016x}", self.client_id, self.sequence);
         let message = put_request(key.as_bytes(), &[7; VALUE_BYTES]);
-        call(&mut self.channel, &self.addr, PUT, &message)
-            .await
-            .map(drop)
+        call(&mut self.channel, &self.addr, PUT, &message).await.map(drop)
     }
 }
 
 /// Puts one value over a new connection.
 pub(crate) async fn put_once(addr: &str, client_id: usize) -> Result<(), Failure> {
-    EtcdClient::new(connect(addr).await?, addr, client_id)
-        .put()
-        .await
+    EtcdClient::new(connect(addr).await?, addr, client_id).put().await
 }
 
 fn next_client_serial() -> u16 {
@@ -258,19 +221,13 @@ fn next_client_serial() -> u16 {
 async fn connect(addr: &str) -> Result<Channel, Failure> {
     let stream = TcpStream::connect(addr).await?;
     stream.set_nodelay(true)?;
-    let (channel, connection) =
-        http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
+    let (channel, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
     tokio::spawn(connection);
     Ok(channel)
 }
 
 /// Makes a unary gRPC call and returns the response message.
-async fn call(
-    channel: &mut Channel,
-    addr: &str,
-    method: &str,
-    message: &[u8],
-) -> Result<Bytes, Failure> {
+async fn call(channel: &mut Channel, addr: &str, method: &str, message: &[u8]) -> Result<Bytes, Failure> {
     let mut framed = Vec::with_capacity(GRPC_PREFIX_BYTES + message.len());
     framed.push(0); // Not compressed.
     framed.extend_from_slice(&u32::try_from(message.len())?.to_be_bytes());
@@ -284,9 +241,7 @@ async fn call(
     let body = body.collect().await?;
     // A response without a message has its status in the headers instead of the trailers.
     let trailers = body.trailers().unwrap_or(&head.headers);
-    let status = trailers
-        .get("grpc-status")
-        .ok_or("the gRPC response has no status")?;
+    let status = trailers.get("grpc-status").ok_or("the gRPC response has no status")?;
     if status != "0" {
         return Err(format!("gRPC status {status:?}: {:?}", trailers.get("grpc-message")).into());
     }
@@ -342,16 +297,11 @@ enum Field<'a> {
 }
 
 /// Decodes a protobuf message, and calls `visit` with the number and value of each field.
-fn decode_fields<'a>(
-    mut bytes: &'a [u8],
-    mut visit: impl FnMut(u64, Field<'a>),
-) -> Result<(), Failure> {
+fn decode_fields<'a>(mut bytes: &'a [u8], mut visit: impl FnMut(u64, Field<'a>)) -> Result<(), Failure> {
     fn read_varint(bytes: &mut &[u8]) -> Result<u64, Failure> {
         let mut value = 0;
         for shift in (0..64).step_by(7) {
-            let (&byte, rest) = bytes
-                .split_first()
-                .ok_or("the protobuf message is truncated")?;
+            let (&byte, rest) = bytes.split_first().ok_or("the protobuf message is truncated")?;
             *bytes = rest;
             value |= u64::from(byte & 0x7f) << shift;
             if byte < 0x80 {
@@ -367,9 +317,7 @@ fn decode_fields<'a>(
             VARINT => visit(number, Field::Number(read_varint(&mut bytes)?)),
             LENGTH_DELIMITED => {
                 let length = usize::try_from(read_varint(&mut bytes)?)?;
-                let (field, rest) = bytes
-                    .split_at_checked(length)
-                    .ok_or("the protobuf message is truncated")?;
+                let (field, rest) = bytes.split_at_checked(length).ok_or("the protobuf message is truncated")?;
                 visit(number, Field::Bytes(field));
                 bytes = rest;
             }
@@ -396,8 +344,7 @@ mod tests {
     #[test]
     fn a_member_is_leader_only_if_its_status_names_itself() {
         // A header of four bytes with the cluster ID and the member ID, then the database size, then the leader ID.
-        let status =
-            |member: u8, leader: u8| [0x0a, 4, 0x08, 9, 0x10, member, 0x18, 5, 0x20, leader];
+        let status = |member: u8, leader: u8| [0x0a, 4, 0x08, 9, 0x10, member, 0x18, 5, 0x20, leader];
         assert!(is_leader(&status(3, 3)).unwrap());
         assert!(!is_leader(&status(3, 4)).unwrap());
         let truncated_header = [0x0a, 9];

@@ -50,11 +50,7 @@ impl Haproxy {
         command.stdout(File::create(dir.join("haproxy.log"))?);
         let process = ChildGuard::start(&mut command)?;
         time_to_first_success(&addr, &KmsRequest::new("ListKeys", "{}"), Instant::now()).await?;
-        Ok(Some(Self {
-            process,
-            addr,
-            name: format!("HAProxy {version}"),
-        }))
+        Ok(Some(Self { process, addr, name: format!("HAProxy {version}") }))
     }
 
     /// Returns the process ID.

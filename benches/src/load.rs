@@ -29,8 +29,7 @@ pub(crate) type LatencyHistogram = Histogram<u64>;
 
 /// Returns an empty histogram.
 pub(crate) fn new_histogram() -> LatencyHistogram {
-    LatencyHistogram::new_with_bounds(1_000, 60_000_000_000, 3)
-        .expect("the histogram's bounds are valid")
+    LatencyHistogram::new_with_bounds(1_000, 60_000_000_000, 3).expect("the histogram's bounds are valid")
 }
 
 /// Records a latency. A value above a minute counts as a minute.
@@ -41,10 +40,7 @@ pub(crate) fn record_latency(latency: &mut LatencyHistogram, elapsed: Duration) 
 /// A client that makes one request at a time.
 pub(crate) enum LoadClient {
     /// Repeats one encoded HTTP request.
-    Http {
-        connection: Connection,
-        request: Vec<u8>,
-    },
+    Http { connection: Connection, request: Vec<u8> },
     /// Puts values to etcd.
     Etcd(EtcdClient),
 }
@@ -52,29 +48,20 @@ pub(crate) enum LoadClient {
 impl LoadClient {
     /// Connects a client that repeats `request` to the HTTP server at `addr`.
     pub(crate) async fn http(addr: &str, request: Vec<u8>) -> Result<Self, Failure> {
-        Ok(Self::Http {
-            connection: Connection::open(addr).await?,
-            request,
-        })
+        Ok(Self::Http { connection: Connection::open(addr).await?, request })
     }
 
     /// Makes one request, and fails unless it succeeds.
     pub(crate) async fn call(&mut self) -> Result<(), Failure> {
         match self {
-            Self::Http {
-                connection,
-                request,
-            } => connection.exchange(request).await?.check_ok(),
+            Self::Http { connection, request } => connection.exchange(request).await?.check_ok(),
             Self::Etcd(client) => client.put().await,
         }
     }
 }
 
 /// Connects [`CLIENTS`] clients that repeat `request` to the HTTP server at `addr`.
-pub(crate) async fn connect_clients(
-    addr: &str,
-    request: &[u8],
-) -> Result<Vec<LoadClient>, Failure> {
+pub(crate) async fn connect_clients(addr: &str, request: &[u8]) -> Result<Vec<LoadClient>, Failure> {
     let mut clients = Vec::new();
     for _ in 0..CLIENTS {
         clients.push(LoadClient::http(addr, request.to_vec()).await?);
@@ -151,27 +138,15 @@ pub(crate) async fn without_sleeping<T>(load: impl Future<Output = T>) -> T {
 }
 
 /// Runs the clients concurrently for `duration`, and returns their combined result.
-pub(crate) async fn run(
-    clients: Vec<LoadClient>,
-    duration: Duration,
-) -> Result<LoadResult, Failure> {
+pub(crate) async fn run(clients: Vec<LoadClient>, duration: Duration) -> Result<LoadResult, Failure> {
     let start = Instant::now();
     let end = start + duration;
-    join_results(
-        clients.into_iter().map(|client| run_client(client, end)),
-        start,
-    )
-    .await
+    join_results(clients.into_iter().map(|client| run_client(client, end)), start).await
 }
 
 async fn run_client(mut client: LoadClient, end: Instant) -> Result<LoadResult, Failure> {
-    let mut load = LoadResult {
-        requests: 0,
-        elapsed: Duration::ZERO,
-        latency: new_histogram(),
-        failures: 0,
-        failure: None,
-    };
+    let mut load =
+        LoadResult { requests: 0, elapsed: Duration::ZERO, latency: new_histogram(), failures: 0, failure: None };
     let mut sent_at = Instant::now();
     while sent_at < end {
         let outcome = client.call().await;

@@ -32,8 +32,7 @@ impl Machine {
         let cpu = read("/proc/cpuinfo");
         let field = |text: &str, name: &str| {
             let line = text.lines().find(|line| line.starts_with(name));
-            line.and_then(|line| line.split_once(':'))
-                .map(|(_, value)| value.trim().to_owned())
+            line.and_then(|line| line.split_once(':')).map(|(_, value)| value.trim().to_owned())
         };
         let memory = field(&read("/proc/meminfo"), "MemTotal").unwrap_or_default();
         let memory_kib: u64 = memory.trim_end_matches(" kB").parse().unwrap_or(0);
@@ -46,11 +45,7 @@ impl Machine {
             filesystem: filesystem(&read("/proc/mounts"), dir),
             appended,
             overwritten,
-            load_before: read("/proc/loadavg")
-                .split(' ')
-                .next()
-                .unwrap_or_default()
-                .to_owned(),
+            load_before: read("/proc/loadavg").split(' ').next().unwrap_or_default().to_owned(),
         })
     }
 
@@ -65,8 +60,7 @@ impl Machine {
     /// Describes the properties that vary between runs: background load and sync latency.
     pub(crate) fn conditions(&self) -> String {
         let quantiles = |syncs: &[Duration]| {
-            let [p50, p99] =
-                [50, 99].map(|percent| syncs[(syncs.len() - 1) * percent / 100].as_micros());
+            let [p50, p99] = [50, 99].map(|percent| syncs[(syncs.len() - 1) * percent / 100].as_micros());
             format!("p50 {p50} µs, p99 {p99} µs")
         };
         format!(

@@ -6,10 +6,7 @@
 //! that background load on the machine affects both equally.
 //!
 //! This code never runs in the simulator, so it uses clocks, tasks and sockets directly.
-#![expect(
-    clippy::disallowed_methods,
-    reason = "benchmarks use the real clock, tasks and sockets"
-)]
+#![expect(clippy::disallowed_methods, reason = "benchmarks use the real clock, tasks and sockets")]
 
 mod arguments;
 mod bare_server;
@@ -108,9 +105,7 @@ fn exit_code(outcome: Result<(), Failure>) -> ExitCode {
 
 /// Measures the requested parts, prints the results and, with `--write`, saves them. Fails if a part did not complete.
 fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let temp_dir = tempfile::Builder::new()
-        .prefix("keyrum-benches-")
-        .tempdir_in(&arguments.data)?;
+    let temp_dir = tempfile::Builder::new().prefix("keyrum-benches-").tempdir_in(&arguments.data)?;
     // Find or build the binaries, and identify them and the machine.
     let etcds = etcd::EtcdBinary::find(&arguments.etcds)?;
     let (keyrum, binary) = match &arguments.keyrum {
@@ -127,11 +122,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         keys: arguments.keys,
     };
     let machine = Machine::inspect(temp_dir.path())?;
-    let build = Build {
-        keyrum: binary.clone(),
-        benches_profile: binary::own_profile()?,
-        machine: machine.identity(),
-    };
+    let build = Build { keyrum: binary.clone(), benches_profile: binary::own_profile()?, machine: machine.identity() };
     // With `--write`, this run's results are merged into those that earlier runs saved.
     let (root, parts) = (binary::repository(), &arguments.parts);
     let mut saved = None;
@@ -146,18 +137,9 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     }
     let run = Run {
         started: keyrum_sigv4::date::iso(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs()),
-        conditions: format!(
-            "slices of {} s; {}",
-            settings.slice_seconds,
-            machine.conditions()
-        ),
+        conditions: format!("slices of {} s; {}", settings.slice_seconds, machine.conditions()),
     };
-    eprintln!(
-        "Measuring {} on {}; {}\n",
-        binary.origin(),
-        build.machine,
-        run.conditions
-    );
+    eprintln!("Measuring {} on {}; {}\n", binary.origin(), build.machine, run.conditions);
 
     // `printed` holds only this run's results. `saved` is written after each part, so an interrupted run keeps them.
     let mut printed = Results::new(build);
@@ -170,9 +152,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         })
     };
     // The load generator shares the machine with the servers that it measures, so it stays on one thread.
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let outcome = runtime.block_on(measure_all(parts, &settings, &run, record));
     // Ignore a closed pipe, as with `| head`, so that the temporary directory is still removed.
     let _ = std::io::stdout().write_all(markdown::terminal_output(&printed, parts).as_bytes());
@@ -180,19 +160,12 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     if arguments.write {
         eprintln!("Wrote {}", files::GENERATED.join(", "));
     }
-    let unfinished: Vec<_> = printed
-        .unfinished(parts)
-        .iter()
-        .map(Part::to_string)
-        .collect();
+    let unfinished: Vec<_> = printed.unfinished(parts).iter().map(Part::to_string).collect();
     if unfinished.is_empty() {
         return Ok(());
     }
     let parts = unfinished.join(" ");
-    Err(format!(
-        "not every part completed; run again with the same options and these parts: {parts}"
-    )
-    .into())
+    Err(format!("not every part completed; run again with the same options and these parts: {parts}").into())
 }
 
 /// Measures the parts until a signal arrives, and passes each to `record` as soon as it has ended.
@@ -202,10 +175,7 @@ async fn measure_all(
     run: &Run,
     mut record: impl FnMut(Part, PartResult) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let mut signals = [
-        signal(SignalKind::interrupt())?,
-        signal(SignalKind::terminate())?,
-    ];
+    let mut signals = [signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?];
     let run_began = Instant::now();
     for &part in parts {
         eprintln!("== {part}");
@@ -228,22 +198,10 @@ async fn measure_all(
             },
         };
         let (seconds, total) = (began.elapsed().as_secs(), run_began.elapsed().as_secs());
-        eprintln!(
-            "== {part} took {seconds} s; {} min {} s in total\n",
-            total / 60,
-            total % 60
-        );
+        eprintln!("== {part} took {seconds} s; {} min {} s in total\n", total / 60, total % 60);
         let is_interrupted = ending == Ending::Interrupted;
         let run = run.clone();
-        record(
-            part,
-            PartResult {
-                run,
-                seconds,
-                ending,
-                report,
-            },
-        )?;
+        record(part, PartResult { run, seconds, ending, report })?;
         if is_interrupted {
             break;
         }

@@ -33,12 +33,9 @@ pub(crate) struct ChildGuard {
 impl ChildGuard {
     /// Starts a command.
     pub(crate) fn start(command: &mut Command) -> Result<Self, Failure> {
-        let child = command.spawn().map_err(|error| {
-            format!(
-                "{} cannot be started: {error}",
-                command.get_program().to_string_lossy()
-            )
-        })?;
+        let child = command
+            .spawn()
+            .map_err(|error| format!("{} cannot be started: {error}", command.get_program().to_string_lossy()))?;
         Ok(Self { child })
     }
 
@@ -82,9 +79,7 @@ impl ChildGuard {
             }
             Ok::<_, io::Error>(())
         };
-        timeout(EXIT_TIMEOUT, exited)
-            .await
-            .map_err(|_| "a process did not exit after SIGTERM")??;
+        timeout(EXIT_TIMEOUT, exited).await.map_err(|_| "a process did not exit after SIGTERM")??;
         Ok(())
     }
 }
@@ -107,10 +102,7 @@ pub(crate) fn signal(pid: u32, signal: Signal) {
 /// Waits until all of these processes have exited. A zombie counts as exited.
 pub(crate) async fn wait_for_exit(pids: &[u32]) -> Result<(), Failure> {
     let deadline = Instant::now() + EXIT_TIMEOUT;
-    while pids
-        .iter()
-        .any(|pid| Path::new(&format!("/proc/{pid}/stat")).exists() && !is_zombie(*pid))
-    {
+    while pids.iter().any(|pid| Path::new(&format!("/proc/{pid}/stat")).exists() && !is_zombie(*pid)) {
         if Instant::now() > deadline {
             return Err("a process did not exit in time".into());
         }
@@ -126,9 +118,7 @@ fn is_zombie(pid: u32) -> bool {
 /// Returns the fields of `/proc/<pid>/stat` after the process name, which may itself contain spaces.
 fn stat(pid: u32) -> Result<Vec<String>, Failure> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    let (_, fields) = text
-        .rsplit_once(") ")
-        .ok_or("/proc/<pid>/stat has an unexpected format")?;
+    let (_, fields) = text.rsplit_once(") ").ok_or("/proc/<pid>/stat has an unexpected format")?;
     Ok(fields.split_whitespace().map(str::to_owned).collect())
 }
 
@@ -149,9 +139,7 @@ fn sum_of_ticks(pid: u32, numbers: [usize; 2]) -> Result<Duration, Failure> {
     for number in numbers {
         // `fields` starts with field 3.
         let field = fields.get(number - 3);
-        ticks += field
-            .ok_or("/proc/<pid>/stat has too few fields")?
-            .parse::<u64>()?;
+        ticks += field.ok_or("/proc/<pid>/stat has too few fields")?.parse::<u64>()?;
     }
     Ok(Duration::from_millis(ticks * TICK_MS))
 }
@@ -248,10 +236,7 @@ pub(crate) fn threads(pid: u32) -> Result<u32, Failure> {
 /// Returns the resident memory of a process, in bytes.
 pub(crate) fn resident_bytes(pid: u32) -> Result<u64, Failure> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let kib: u64 = field(&text, "VmRSS:")?
-        .trim_end_matches(" kB")
-        .trim()
-        .parse()?;
+    let kib: u64 = field(&text, "VmRSS:")?.trim_end_matches(" kB").trim().parse()?;
     Ok(kib << 10)
 }
 
@@ -262,14 +247,8 @@ pub(crate) fn written_bytes(pid: u32) -> Result<u64, Failure> {
 }
 
 fn field<'a>(text: &'a str, name: &str) -> Result<&'a str, Failure> {
-    let at = text
-        .find(name)
-        .ok_or_else(|| format!("/proc has no field {name:?}"))?;
-    Ok(text[at + name.len()..]
-        .lines()
-        .next()
-        .unwrap_or_default()
-        .trim())
+    let at = text.find(name).ok_or_else(|| format!("/proc has no field {name:?}"))?;
+    Ok(text[at + name.len()..].lines().next().unwrap_or_default().trim())
 }
 
 #[cfg(test)]

@@ -79,12 +79,7 @@ impl Report {
 
     /// Adds a row for a measurement that was skipped, with the reason.
     pub(crate) fn skipped(&mut self, label: &str, reason: &str) {
-        self.row(&Row {
-            label,
-            setup: "",
-            result: format!("**skipped**: {reason}"),
-            ratio: String::new(),
-        });
+        self.row(&Row { label, setup: "", result: format!("**skipped**: {reason}"), ratio: String::new() });
     }
 
     /// Adds a sentence below the table.

@@ -32,22 +32,15 @@ impl Build {
     fn difference(&self, stored: &Self) -> Option<String> {
         let (ours, theirs) = (&self.keyrum, &stored.keyrum);
         if ours.sha256 != theirs.sha256 {
-            let [current, previous] = [ours, theirs]
-                .map(|binary| format!("SHA-256 {}, from {}", binary.short_hash(), binary.origin()));
-            return Some(format!(
-                "another keyrum binary ({previous}; this one has {current})"
-            ));
+            let [current, previous] =
+                [ours, theirs].map(|binary| format!("SHA-256 {}, from {}", binary.short_hash(), binary.origin()));
+            return Some(format!("another keyrum binary ({previous}; this one has {current})"));
         }
         let differs = |property: &str, current: &str, previous: &str| {
-            (current != previous)
-                .then(|| format!("another {property} ({previous}; this one is {current})"))
+            (current != previous).then(|| format!("another {property} ({previous}; this one is {current})"))
         };
-        differs(
-            "profile of keyrum-benches",
-            &self.benches_profile,
-            &stored.benches_profile,
-        )
-        .or_else(|| differs("machine", &self.machine, &stored.machine))
+        differs("profile of keyrum-benches", &self.benches_profile, &stored.benches_profile)
+            .or_else(|| differs("machine", &self.machine, &stored.machine))
     }
 }
 
@@ -89,10 +82,7 @@ pub(crate) struct Results {
 impl Results {
     /// Creates empty results.
     pub(crate) fn new(build: Build) -> Self {
-        Self {
-            build,
-            parts: BTreeMap::new(),
-        }
+        Self { build, parts: BTreeMap::new() }
     }
 
     /// Returns the results that a run of `parts` adds to. `stored` is the existing results, or the reason why there are
@@ -100,11 +90,7 @@ impl Results {
     ///
     /// A full run replaces the results of another build. A partial run is rejected in that case, because it would mix
     /// two builds.
-    pub(crate) fn resume(
-        stored: Result<Self, String>,
-        build: Build,
-        parts: &[Part],
-    ) -> Result<Self, String> {
+    pub(crate) fn resume(stored: Result<Self, String>, build: Build, parts: &[Part]) -> Result<Self, String> {
         let is_full = Part::ALL.iter().all(|part| parts.contains(part));
         let stored = stored.and_then(|stored| match build.difference(&stored.build) {
             None => Ok(stored),
@@ -131,13 +117,9 @@ impl Results {
     /// the previous rows are kept, and marked as failed if the attempt failed.
     pub(crate) fn record(&mut self, part: Part, new: PartResult) {
         match self.parts.get_mut(&part.to_string()) {
-            Some(old)
-                if new.ending != Ending::Completed
-                    && old.report.rows.len() >= new.report.rows.len() =>
-            {
+            Some(old) if new.ending != Ending::Completed && old.report.rows.len() >= new.report.rows.len() => {
                 if let Ending::Failed(reason) = new.ending {
-                    old.ending =
-                        Ending::Failed(format!("{reason} (in the run of {})", new.run.started));
+                    old.ending = Ending::Failed(format!("{reason} (in the run of {})", new.run.started));
                 }
             }
             _ => drop(self.parts.insert(part.to_string(), new)),
@@ -146,15 +128,8 @@ impl Results {
 
     /// Returns those of `requested` that have not completed.
     pub(crate) fn unfinished(&self, requested: &[Part]) -> Vec<Part> {
-        let is_done = |part: &Part| {
-            self.part(*part)
-                .is_some_and(|part| part.ending == Ending::Completed)
-        };
-        requested
-            .iter()
-            .copied()
-            .filter(|part| !is_done(part))
-            .collect()
+        let is_done = |part: &Part| self.part(*part).is_some_and(|part| part.ending == Ending::Completed);
+        requested.iter().copied().filter(|part| !is_done(part)).collect()
     }
 
     fn part(&self, part: Part) -> Option<&PartResult> {
@@ -163,15 +138,12 @@ impl Results {
 
     /// Returns the stored parts in the order of a full run.
     fn in_order(&self) -> impl Iterator<Item = (Part, &PartResult)> {
-        Part::ALL
-            .into_iter()
-            .filter_map(|part| Some((part, self.part(part)?)))
+        Part::ALL.into_iter().filter_map(|part| Some((part, self.part(part)?)))
     }
 
     /// Returns the headline rows with their targets.
     fn headlines(&self) -> Vec<(&StoredRow, &Target)> {
         let rows = self.in_order().flat_map(|(_, part)| &part.report.rows);
-        rows.filter_map(|row| Some((row, row.target.as_ref()?)))
-            .collect()
+        rows.filter_map(|row| Some((row, row.target.as_ref()?))).collect()
     }
 }

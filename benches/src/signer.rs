@@ -18,38 +18,22 @@ pub(crate) struct Signer<'a> {
 impl Signer<'_> {
     /// Returns the Authorization header of a POST to `path`. The `signed` headers must be sorted by name.
     pub(crate) fn authorization(&self, path: &str, signed: &[(&str, &str)], body: &[u8]) -> String {
-        let Self {
-            access_key,
-            secret,
-            region,
-            service,
-            date,
-        } = self;
+        let Self { access_key, secret, region, service, date } = self;
         let names = header_names(signed);
         let canonical = canonical_request(path, signed, body);
         let scope = format!("{}/{region}/{service}/aws4_request", &date[..8]);
-        let string_to_sign = format!(
-            "AWS4-HMAC-SHA256\n{date}\n{scope}\n{}",
-            sha256(canonical.as_bytes())
-        );
+        let string_to_sign = format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{}", sha256(canonical.as_bytes()));
         // The signing key is a chain of HMACs over the scope's day, Region, service and terminator.
         let initial_key = format!("AWS4{secret}").into_bytes();
-        let key = scope
-            .split('/')
-            .fold(initial_key, |key, part| mac(&key, part));
+        let key = scope.split('/').fold(initial_key, |key, part| mac(&key, part));
         let signature = hex(&mac(&key, &string_to_sign));
-        format!(
-            "AWS4-HMAC-SHA256 Credential={access_key}/{scope}, SignedHeaders={names}, Signature={signature}"
-        )
+        format!("AWS4-HMAC-SHA256 Credential={access_key}/{scope}, SignedHeaders={names}, Signature={signature}")
     }
 }
 
 /// Returns the canonical request of a POST to `path`.
 pub(crate) fn canonical_request(path: &str, signed: &[(&str, &str)], body: &[u8]) -> String {
-    let lines: String = signed
-        .iter()
-        .map(|(name, value)| format!("{name}:{value}\n"))
-        .collect();
+    let lines: String = signed.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
     let names = header_names(signed);
     format!("POST\n{path}\n\n{lines}\n{names}\n{}", sha256(body))
 }

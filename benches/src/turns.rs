@@ -26,10 +26,7 @@ pub(crate) struct MeasuredPids {
 impl MeasuredPids {
     /// Measures a service in which every process responds to clients.
     pub(crate) fn all(pids: Vec<u32>) -> Self {
-        Self {
-            responding: pids.clone(),
-            all: pids,
-        }
+        Self { responding: pids.clone(), all: pids }
     }
 }
 
@@ -51,10 +48,7 @@ pub(crate) async fn compare(
         let warm_up = WARM_UP_SECONDS.min(seconds);
         Series::new("").run_turn(clients, &pids, warm_up).await?;
     }
-    let mut all: Vec<_> = names
-        .iter()
-        .map(|name| Series::new(name.as_ref()))
-        .collect();
+    let mut all: Vec<_> = names.iter().map(|name| Series::new(name.as_ref())).collect();
     for turn in 0..TURNS {
         for index in turn_order(turn, all.len()) {
             let (clients, pids) = connect(index).await?;
@@ -142,13 +136,7 @@ impl Series {
 
     /// Returns the median over turns of this contestant's rate divided by the other's in the same turn.
     pub(crate) fn rate_against(&self, other: &Self) -> f64 {
-        median(
-            self.rates
-                .iter()
-                .zip(&other.rates)
-                .map(|(this, other)| this / other)
-                .collect(),
-        )
+        median(self.rates.iter().zip(&other.rates).map(|(this, other)| this / other).collect())
     }
 
     /// Returns the responding processes' CPU time per request, in microseconds.
@@ -169,11 +157,7 @@ impl Series {
     /// Returns a one-line summary for the details of a report.
     pub(crate) fn summary(&self) -> String {
         let cores = |time: Duration| time.as_secs_f64() / self.elapsed.as_secs_f64().max(1e-9);
-        let turns: Vec<_> = self
-            .rates
-            .iter()
-            .map(|rate| format!("{:.1}", rate / 1e3))
-            .collect();
+        let turns: Vec<_> = self.rates.iter().map(|rate| format!("{:.1}", rate / 1e3)).collect();
         let mut line = format!(
             "{}: {:.0}/s (turns {} k/s); p50 {:.2}, p99 {:.2}, max {:.1} ms; CPU per request {:.1} µs in the \
              responding process, {:.1} µs in all server processes, {:.1} µs in the load generator; busy cores \
@@ -191,10 +175,7 @@ impl Series {
             cores(self.load_cpu),
         );
         if let Some(failure) = &self.failure {
-            line.push_str(&format!(
-                "; {} FAILED REQUESTS, such as {failure}",
-                self.failures
-            ));
+            line.push_str(&format!("; {} FAILED REQUESTS, such as {failure}", self.failures));
         }
         line
     }

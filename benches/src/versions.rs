@@ -7,9 +7,7 @@ pub(crate) fn of_library(name: &str) -> String {
     const LOCK: &str = include_str!("../../Cargo.lock");
     let entry = format!("name = \"{name}\"\nversion = \"");
     // The lock file lists a package's versions in ascending order, and this program uses the newest.
-    let version = LOCK
-        .rsplit_once(&entry)
-        .and_then(|(_, rest)| rest.split('"').next());
+    let version = LOCK.rsplit_once(&entry).and_then(|(_, rest)| rest.split('"').next());
     labelled(name, version)
 }
 
@@ -29,10 +27,7 @@ pub(crate) fn of_program(name: &str, command: &mut Command) -> String {
 
 /// Returns a command's trimmed standard output, or `None` if it fails.
 pub(crate) fn output(command: &mut Command) -> Option<String> {
-    let output = command
-        .output()
-        .ok()
-        .filter(|output| output.status.success())?;
+    let output = command.output().ok().filter(|output| output.status.success())?;
     Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 

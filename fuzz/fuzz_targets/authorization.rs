@@ -14,9 +14,8 @@ use keyrum_server::{ReceivedRequest, StandaloneVerifier};
 use keyrum_types::UnixMillis;
 use libfuzzer_sys::fuzz_target;
 
-static VERIFIER: LazyLock<StandaloneVerifier> = LazyLock::new(|| {
-    StandaloneVerifier::new("AKIAIOSFODNN7EXAMPLE", "a secret that nobody guesses")
-});
+static VERIFIER: LazyLock<StandaloneVerifier> =
+    LazyLock::new(|| StandaloneVerifier::new("AKIAIOSFODNN7EXAMPLE", "a secret that nobody guesses"));
 
 fuzz_target!(|data: &[u8]| {
     let mut lines = data.splitn(32, |byte| *byte == b'\n');
@@ -33,12 +32,7 @@ fuzz_target!(|data: &[u8]| {
     // An input that is not a valid HTTP request never reaches signature verification.
     if let Ok(request) = request.body(Bytes::copy_from_slice(body)) {
         // The request arrives at 2015-08-30 12:36:00 UTC.
-        let is_rejected = VERIFIER
-            .check(&ReceivedRequest::new(
-                request,
-                UnixMillis(1_440_938_160_000),
-            ))
-            .is_err();
+        let is_rejected = VERIFIER.check(&ReceivedRequest::new(request, UnixMillis(1_440_938_160_000))).is_err();
         assert!(is_rejected, "a request was accepted without the secret key");
     }
 });

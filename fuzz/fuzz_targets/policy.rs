@@ -9,8 +9,8 @@
 use std::borrow::Cow;
 
 use keyrum_authz::{
-    AuthorizationRequest, ConditionContext, ConditionValues, GrantMatch, IdentitySide, KeyPolicy,
-    Policy, PolicyKind, PrincipalKind, PrincipalMatch, Requester, ResourceSide, decide, locks_out,
+    AuthorizationRequest, ConditionContext, ConditionValues, GrantMatch, IdentitySide, KeyPolicy, Policy, PolicyKind,
+    PrincipalKind, PrincipalMatch, Requester, ResourceSide, decide, locks_out,
 };
 use libfuzzer_sys::fuzz_target;
 
@@ -22,21 +22,14 @@ impl ConditionContext for UniformContext<'_> {
     fn values(&self, key: &str) -> Option<ConditionValues<'_>> {
         match (key.len() % 4, self.0.contains(',')) {
             (0, _) => None,
-            (_, true) => Some(ConditionValues::Many(
-                self.0.split(',').map(Cow::Borrowed).collect(),
-            )),
+            (_, true) => Some(ConditionValues::Many(self.0.split(',').map(Cow::Borrowed).collect())),
             (_, false) => Some(ConditionValues::One(Cow::Borrowed(self.0))),
         }
     }
 }
 
-const KINDS: [PolicyKind; 5] = [
-    PolicyKind::Key,
-    PolicyKind::Identity,
-    PolicyKind::Boundary,
-    PolicyKind::Session,
-    PolicyKind::Trust,
-];
+const KINDS: [PolicyKind; 5] =
+    [PolicyKind::Key, PolicyKind::Identity, PolicyKind::Boundary, PolicyKind::Session, PolicyKind::Trust];
 
 fuzz_target!(|input: &str| {
     let (value, text) = input.split_once('\n').unwrap_or(("", input));
@@ -44,11 +37,7 @@ fuzz_target!(|input: &str| {
     // Each requester is its kind, its ARN and the ARN of its role.
     let requesters = [
         (PrincipalKind::Root, "arn:aws:iam::111122223333:root", None),
-        (
-            PrincipalKind::User,
-            "arn:aws:iam::111122223333:user/ada",
-            None,
-        ),
+        (PrincipalKind::User, "arn:aws:iam::111122223333:user/ada", None),
         (
             PrincipalKind::AssumedRole,
             "arn:aws:sts::111122223333:assumed-role/app/s1",
@@ -61,20 +50,12 @@ fuzz_target!(|input: &str| {
     if let Ok(policy) = &parsed[0] {
         assert_eq!(Ok(policy), stored.as_ref());
     }
-    let owner = "111122223333"
-        .parse()
-        .expect("the account ID has 12 digits");
+    let owner = "111122223333".parse().expect("the account ID has 12 digits");
     for policy in parsed.iter().chain([&stored]).flatten() {
         assert!(policy.named_principals().count() <= text.len());
         for (kind, arn, role_arn) in requesters {
             let request = AuthorizationRequest {
-                requester: Requester {
-                    kind,
-                    account: owner,
-                    arn,
-                    role_arn,
-                    unique_id: "AROAEXAMPLEEXAMPLE000:s1",
-                },
+                requester: Requester { kind, account: owner, arn, role_arn, unique_id: "AROAEXAMPLEEXAMPLE000:s1" },
                 service: "kms",
                 action: "Decrypt",
                 resource: "arn:aws:kms:us-east-1:111122223333:key/k",
@@ -93,22 +74,12 @@ fuzz_target!(|input: &str| {
             let key_with_grant = |principal_match| ResourceSide::Key {
                 owner,
                 policy: KeyPolicy::Parsed(policy),
-                grant: Some(GrantMatch {
-                    id: keyrum_types::GrantId([0; 32]),
-                    issuer: owner,
-                    principal_match,
-                }),
+                grant: Some(GrantMatch { id: keyrum_types::GrantId([0; 32]), issuer: owner, principal_match }),
             };
             // A grant that names the caller more specifically must never allow less.
-            let allowed = [
-                PrincipalMatch::NoMatch,
-                PrincipalMatch::Account,
-                PrincipalMatch::Role,
-                PrincipalMatch::Direct,
-            ]
-            .map(|principal_match| {
-                decide(&request, &identity_side, &key_with_grant(principal_match)).is_ok()
-            });
+            let allowed =
+                [PrincipalMatch::NoMatch, PrincipalMatch::Account, PrincipalMatch::Role, PrincipalMatch::Direct]
+                    .map(|principal_match| decide(&request, &identity_side, &key_with_grant(principal_match)).is_ok());
             assert!(allowed.is_sorted(), "{allowed:?}");
         }
     }

@@ -34,10 +34,7 @@ impl BackgroundLoad {
         }
         let warmed_up = async || completed.load(Ordering::Relaxed) > callers;
         until_true("warm-up of the background load", LONG, warmed_up).await;
-        Self {
-            completed,
-            _callers: tasks,
-        }
+        Self { completed, _callers: tasks }
     }
 
     /// Runs `request` 21 times, and returns the median number of background calls that succeeded during one run.

@@ -2,9 +2,7 @@
 
 use aws_sdk_kms::operation::create_key::builders::CreateKeyFluentBuilder;
 use aws_sdk_kms::primitives::Blob;
-use aws_sdk_kms::types::{
-    KeySpec, KeyState, KeyUsageType, MacAlgorithmSpec, MultiRegionKeyType, SigningAlgorithmSpec,
-};
+use aws_sdk_kms::types::{KeySpec, KeyState, KeyUsageType, MacAlgorithmSpec, MultiRegionKeyType, SigningAlgorithmSpec};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use keyrum_tests::sdk::{SECOND_REGION, assert_api_error};
@@ -21,11 +19,7 @@ const MULTI_REGION_ID: &str = "mrk-00000000000000000000000000000001";
 const P256_PRIVATE_KEY: &str = "MHcCAQEEIMnOrUrXr8rwne7d8f01cfwmpS/w+K7jcyWmmeLDgWKaoAoGCCqGSM49AwEHoUQDQgAEYNMBBZ3h1ipuph1iO5k+yLvTs94UN71quXN3f0P/tprs2Fp2FEasM7m7XZ2xlDK3wcEAs1QEIoQjjwnhcptQ6A==";
 
 /// Adds the tags for a custom key ID and custom key material, where these are given.
-fn with_tags(
-    mut call: CreateKeyFluentBuilder,
-    id: Option<&str>,
-    material: Option<&str>,
-) -> CreateKeyFluentBuilder {
+fn with_tags(mut call: CreateKeyFluentBuilder, id: Option<&str>, material: Option<&str>) -> CreateKeyFluentBuilder {
     if let Some(id) = id {
         call = call.tags(tag(ID_TAG, id));
     }
@@ -46,15 +40,10 @@ async fn tags_choose_id_and_material() {
         let dev = Dev::start(&["--ephemeral", "--nodes", "1"]).await;
         let account = TestAccount::at(&dev.ready.endpoint, "custom tags");
         let call = account.kms.create_key().tags(tag("a", "b"));
-        let created = with_tags(call, Some(CUSTOM_ID), Some(&material))
-            .send()
-            .await;
+        let created = with_tags(call, Some(CUSTOM_ID), Some(&material)).send().await;
         let key = created.unwrap().key_metadata.unwrap();
         assert_eq!(key.key_id(), CUSTOM_ID);
-        assert_eq!(
-            key.arn(),
-            Some(account.arn(&format!("key/{CUSTOM_ID}")).as_str())
-        );
+        assert_eq!(key.arn(), Some(account.arn(&format!("key/{CUSTOM_ID}")).as_str()));
         let tags = account.kms.list_resource_tags().key_id(CUSTOM_ID);
         let tags = tags.send().await.unwrap();
         let names: Vec<_> = tags.tags().iter().map(|tag| tag.tag_key()).collect();
@@ -70,11 +59,7 @@ async fn tags_choose_id_and_material() {
             "The tag {ID_TAG} specifies the ID of a key that already exists: {}",
             account.arn(&format!("key/{CUSTOM_ID}"))
         );
-        assert_api_error(
-            again.send().await,
-            "AlreadyExistsException",
-            &exists_message,
-        );
+        assert_api_error(again.send().await, "AlreadyExistsException", &exists_message);
     }
 }
 
@@ -83,36 +68,24 @@ async fn tags_choose_id_and_material() {
 async fn custom_material_works_for_ecc_and_hmac_keys() {
     let account = TestAccount::on_shared_dev("custom kinds").await;
     let create = || account.kms.create_key();
-    let create_signing_key = create()
-        .key_spec(KeySpec::EccNistP256)
-        .key_usage(KeyUsageType::SignVerify);
-    let created = with_tags(create_signing_key.clone(), None, Some(P256_PRIVATE_KEY))
-        .send()
-        .await
-        .unwrap();
+    let create_signing_key = create().key_spec(KeySpec::EccNistP256).key_usage(KeyUsageType::SignVerify);
+    let created = with_tags(create_signing_key.clone(), None, Some(P256_PRIVATE_KEY)).send().await.unwrap();
     let ecc = created.key_metadata.unwrap();
     let public = account.public_key(ecc.key_id()).await;
     let document = STANDARD.decode(P256_PRIVATE_KEY).unwrap();
     // The private key's encoding ends with the two 32-byte coordinates of its public point.
     let point = &document[document.len() - 64..];
-    assert!(
-        public.as_ref().ends_with(point),
-        "the public key does not belong to the custom private key"
-    );
+    assert!(public.as_ref().ends_with(point), "the public key does not belong to the custom private key");
     let sign = account.kms.sign().key_id(ecc.key_id());
     let sign = sign.signing_algorithm(SigningAlgorithmSpec::EcdsaSha256);
     sign.message(Blob::new("x")).send().await.unwrap();
 
     // Two HMAC keys with the same custom material compute the same MAC.
-    let create_mac_key = create()
-        .key_spec(KeySpec::Hmac256)
-        .key_usage(KeyUsageType::GenerateVerifyMac);
+    let create_mac_key = create().key_spec(KeySpec::Hmac256).key_usage(KeyUsageType::GenerateVerifyMac);
     let secret = STANDARD.encode([0x0b; 32]);
     let mut macs_by_key = Vec::new();
     for _ in 0..2 {
-        let created = with_tags(create_mac_key.clone(), None, Some(&secret))
-            .send()
-            .await;
+        let created = with_tags(create_mac_key.clone(), None, Some(&secret)).send().await;
         let id = created.unwrap().key_metadata.unwrap().key_id;
         let mac = account.kms.generate_mac().key_id(id);
         let mac = mac.mac_algorithm(MacAlgorithmSpec::HmacSha256);
@@ -123,21 +96,13 @@ async fn custom_material_works_for_ecc_and_hmac_keys() {
 
     // Invalid tag values are rejected.
     let code = "ValidationException";
-    let result = with_tags(create_signing_key, None, Some(&secret))
-        .send()
-        .await;
-    let message = format!(
-        "The value of the tag {MATERIAL_TAG} is not valid key material for key spec ECC_NIST_P256."
-    );
+    let result = with_tags(create_signing_key, None, Some(&secret)).send().await;
+    let message = format!("The value of the tag {MATERIAL_TAG} is not valid key material for key spec ECC_NIST_P256.");
     assert_api_error(result, code, &message);
     let result = with_tags(create(), Some("mine"), None).send().await;
-    let message = format!(
-        "The tag {ID_TAG} must be a lower-case UUID, or mrk- followed by 32 hexadecimal digits."
-    );
+    let message = format!("The tag {ID_TAG} must be a lower-case UUID, or mrk- followed by 32 hexadecimal digits.");
     assert_api_error(result, code, &message);
-    let result = with_tags(create(), Some(MULTI_REGION_ID), None)
-        .send()
-        .await;
+    let result = with_tags(create(), Some(MULTI_REGION_ID), None).send().await;
     let message = format!("The tag {ID_TAG} begins with mrk-, so MultiRegion must be true.");
     assert_api_error(result, code, &message);
 }
@@ -149,74 +114,37 @@ async fn replicas_keep_the_custom_id() {
     let second_region = account.client_in(SECOND_REGION);
     let material = STANDARD.encode([9; 32]);
     let call = account.kms.create_key().multi_region(true);
-    let created = with_tags(call, Some(MULTI_REGION_ID), Some(&material))
-        .send()
-        .await;
-    assert_eq!(
-        created.unwrap().key_metadata.unwrap().key_id(),
-        MULTI_REGION_ID
-    );
+    let created = with_tags(call, Some(MULTI_REGION_ID), Some(&material)).send().await;
+    assert_eq!(created.unwrap().key_metadata.unwrap().key_id(), MULTI_REGION_ID);
     let call = account.kms.replicate_key().key_id(MULTI_REGION_ID);
     call.replica_region(SECOND_REGION).send().await.unwrap();
     let enabled_replica = async || {
-        let described = second_region
-            .describe_key()
-            .key_id(MULTI_REGION_ID)
-            .send()
-            .await
-            .ok()?;
+        let described = second_region.describe_key().key_id(MULTI_REGION_ID).send().await.ok()?;
         let key = described.key_metadata?;
         (key.key_state() == Some(&KeyState::Enabled)).then_some(key)
     };
     let replica = wait::until("replica", wait::LONG, enabled_replica).await;
     let family = replica.multi_region_configuration.unwrap();
-    assert_eq!(
-        family.multi_region_key_type(),
-        Some(&MultiRegionKeyType::Replica)
-    );
+    assert_eq!(family.multi_region_key_type(), Some(&MultiRegionKeyType::Replica));
     let blob = account.ciphertext(MULTI_REGION_ID).await;
-    let decrypted = second_region
-        .decrypt()
-        .ciphertext_blob(blob)
-        .send()
-        .await
-        .unwrap();
+    let decrypted = second_region.decrypt().ciphertext_blob(blob).send().await.unwrap();
     assert_eq!(decrypted.plaintext().unwrap().as_ref(), b"secret");
 
     // Create two unrelated primary keys with the same ID, one in each Region, and replicate the first.
     let duplicate_id = "mrk-00000000000000000000000000000002";
     for kms in [&account.kms, &second_region] {
         let call = kms.create_key().multi_region(true);
-        with_tags(call, Some(duplicate_id), None)
-            .send()
-            .await
-            .unwrap();
+        with_tags(call, Some(duplicate_id), None).send().await.unwrap();
     }
     let call = account.kms.replicate_key().key_id(duplicate_id);
     call.replica_region(SECOND_REGION).send().await.unwrap();
     // The ID is already in use in the other Region, so the primary drops the replica again and remains deletable.
     let has_no_replicas = async || {
-        let family = account
-            .describe(duplicate_id)
-            .await
-            .multi_region_configuration;
+        let family = account.describe(duplicate_id).await.multi_region_configuration;
         family.unwrap().replica_keys().is_empty()
     };
-    wait::until_true(
-        "removal of the conflicting replica",
-        wait::LONG,
-        has_no_replicas,
-    )
-    .await;
-    let described = second_region
-        .describe_key()
-        .key_id(duplicate_id)
-        .send()
-        .await
-        .unwrap();
+    wait::until_true("removal of the conflicting replica", wait::LONG, has_no_replicas).await;
+    let described = second_region.describe_key().key_id(duplicate_id).send().await.unwrap();
     let family = described.key_metadata.unwrap().multi_region_configuration;
-    assert_eq!(
-        family.unwrap().multi_region_key_type(),
-        Some(&MultiRegionKeyType::Primary)
-    );
+    assert_eq!(family.unwrap().multi_region_key_type(), Some(&MultiRegionKeyType::Primary));
 }

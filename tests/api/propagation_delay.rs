@@ -38,9 +38,7 @@ fn describe_request(key: &str, mode: &str) -> RawRequest {
 /// Returns one client for each node of the first Region.
 fn node_clients(ready: &ReadyFile) -> Vec<Client> {
     let nodes = ready.regions[FIRST_REGION].nodes.iter();
-    nodes
-        .map(|node| sdk::client(&node.api, FIRST_REGION, ACCOUNT))
-        .collect()
+    nodes.map(|node| sdk::client(&node.api, FIRST_REGION, ACCOUNT)).collect()
 }
 
 /// Catches a delay that ordinary SDK requests do not see, that is equal on all nodes, that affects strong reads or that
@@ -48,14 +46,7 @@ fn node_clients(ready: &ReadyFile) -> Vec<Client> {
 /// visible yet.
 #[tokio::test]
 async fn a_new_key_is_temporarily_invisible() {
-    let dev = Dev::start(&[
-        "--ephemeral",
-        "--regions",
-        FIRST_REGION,
-        "--propagation-delay",
-        "6s",
-    ])
-    .await;
+    let dev = Dev::start(&["--ephemeral", "--regions", FIRST_REGION, "--propagation-delay", "6s"]).await;
     let kms = sdk::client(&dev.ready.endpoint, FIRST_REGION, ACCOUNT);
     let nodes = node_clients(&dev.ready);
     let (mut saw_missing_key, mut saw_disagreement, mut decrypted_early) = (false, false, false);
@@ -65,10 +56,7 @@ async fn a_new_key_is_temporarily_invisible() {
 
         // Strong reads see the key at once.
         for mode in ["linearizable", "lease"] {
-            let response = describe_request(&key, mode)
-                .send(&dev.ready.endpoint)
-                .await
-                .unwrap();
+            let response = describe_request(&key, mode).send(&dev.ready.endpoint).await.unwrap();
             assert_eq!(response.status, 200, "{mode}: {response:?}");
         }
         let call = kms.encrypt().key_id(&key).plaintext(Blob::new("x"));
@@ -83,10 +71,7 @@ async fn a_new_key_is_temporarily_invisible() {
         let visible_on_all_nodes = async || {
             for (node, visible) in nodes.iter().zip(&mut visible) {
                 let visible_now = key_is_visible(node, &key).await;
-                assert!(
-                    visible_now || !*visible,
-                    "a node no longer finds a key that it found before"
-                );
+                assert!(visible_now || !*visible, "a node no longer finds a key that it found before");
                 saw_missing_key |= !visible_now;
                 *visible = visible_now;
             }
@@ -98,10 +83,7 @@ async fn a_new_key_is_temporarily_invisible() {
             if visible.contains(&false) {
                 for node in &nodes {
                     let call = node.decrypt().ciphertext_blob(encrypted.clone());
-                    let response = call
-                        .send()
-                        .await
-                        .expect("Decrypt succeeds even before the key is visible");
+                    let response = call.send().await.expect("Decrypt succeeds even before the key is visible");
                     decrypted_early |= response.plaintext.unwrap().as_ref() == b"x";
                 }
             }
@@ -122,16 +104,8 @@ async fn a_new_key_is_temporarily_invisible() {
 /// Catches a write that is validated against the delayed state, and a list or alias that is visible before its key.
 #[tokio::test]
 async fn writes_use_the_latest_state() {
-    let dev = Dev::start(&[
-        "--ephemeral",
-        "--nodes",
-        "1",
-        "--regions",
-        FIRST_REGION,
-        "--propagation-delay",
-        "5m",
-    ])
-    .await;
+    let dev =
+        Dev::start(&["--ephemeral", "--nodes", "1", "--regions", FIRST_REGION, "--propagation-delay", "5m"]).await;
     let kms = sdk::client(&dev.ready.endpoint, FIRST_REGION, ACCOUNT);
     // With a delay of five minutes, reads see none of these writes during the test, unless the node happens to draw a
     // lag of a few seconds.
@@ -148,8 +122,7 @@ async fn writes_use_the_latest_state() {
         let listed = kms.list_keys().send().await.unwrap();
         assert!(listed.keys().is_empty());
         let call = kms.encrypt().key_id("alias/a").plaintext(Blob::new("x"));
-        let SdkFailure::Service(code, _) = sdk::classify_error(call.send().await.unwrap_err())
-        else {
+        let SdkFailure::Service(code, _) = sdk::classify_error(call.send().await.unwrap_err()) else {
             panic!("expected an error from the service");
         };
         assert_eq!(code, "NotFoundException");
@@ -160,9 +133,8 @@ async fn writes_use_the_latest_state() {
 /// cluster's, and a header that does not override both.
 #[tokio::test]
 async fn each_node_can_have_its_own_read_mode() {
-    let region = format!(
-        "[[region]]\nname = \"{FIRST_REGION}\"\nnodes = [{{ id = 1, reads = \"eventual\" }}, {{ id = 2 }}]"
-    );
+    let region =
+        format!("[[region]]\nname = \"{FIRST_REGION}\"\nnodes = [{{ id = 1, reads = \"eventual\" }}, {{ id = 2 }}]");
     let spec = ClusterSpec {
         regions: Vec::new(),
         extra_config: format!("reads = \"linearizable\"\npropagation_delay = \"5m\"\n{region}"),
@@ -175,18 +147,12 @@ async fn each_node_can_have_its_own_read_mode() {
     for _ in 0..20 {
         let key = create_key(&kms).await;
         for _ in 0..3 {
-            assert!(
-                key_is_visible(&kms, &key).await,
-                "the endpoint must use the cluster's read mode"
-            );
+            assert!(key_is_visible(&kms, &key).await, "the endpoint must use the cluster's read mode");
         }
         assert!(key_is_visible(&nodes[1], &key).await);
         saw_missing_key |= !key_is_visible(&nodes[0], &key).await;
         let first_node = &cluster.ready().regions[FIRST_REGION].nodes[0].api;
-        let response = describe_request(&key, "linearizable")
-            .send(first_node)
-            .await
-            .unwrap();
+        let response = describe_request(&key, "linearizable").send(first_node).await.unwrap();
         assert_eq!(response.status, 200);
         if saw_missing_key {
             return;

@@ -25,15 +25,8 @@ async fn strong_reads_see_acknowledged_writes() {
         let key = account.new_key().await;
         for node in &shared_dev().await.regions[FIRST_REGION].nodes {
             for mode in ["linearizable", "lease"] {
-                let response = describe_request(&account, &key, mode)
-                    .send(&node.api)
-                    .await
-                    .unwrap();
-                assert_eq!(
-                    response.status, 200,
-                    "round {round}, {mode}, node {}: {response:?}",
-                    node.id
-                );
+                let response = describe_request(&account, &key, mode).send(&node.api).await.unwrap();
+                assert_eq!(response.status, 200, "round {round}, {mode}, node {}: {response:?}", node.id);
                 assert_eq!(response.json()["KeyMetadata"]["KeyId"], key.id.as_str());
             }
         }
@@ -49,27 +42,15 @@ async fn weak_reads_eventually_see_acknowledged_writes() {
         for mode in ["local", "eventual"] {
             let description = format!("{mode} read on node {}", node.id);
             wait::until_true(&description, wait::SHORT, async || {
-                let response = describe_request(&account, &key, mode)
-                    .send(&node.api)
-                    .await
-                    .unwrap();
-                assert!(
-                    response.status == 200 || response.status == 400,
-                    "{response:?}"
-                );
+                let response = describe_request(&account, &key, mode).send(&node.api).await.unwrap();
+                assert!(response.status == 200 || response.status == 400, "{response:?}");
                 response.status == 200
             })
             .await;
         }
     }
-    let response = describe_request(&account, &key, "psychic")
-        .send(&account.endpoint)
-        .await
-        .unwrap();
-    assert_eq!(
-        (response.status.as_u16(), &response.json()["__type"]),
-        (400, &"ValidationException".into())
-    );
+    let response = describe_request(&account, &key, "psychic").send(&account.endpoint).await.unwrap();
+    assert_eq!((response.status.as_u16(), &response.json()["__type"]), (400, &"ValidationException".into()));
 }
 
 /// Catches a Decrypt in `local` mode that fails because the node has not yet applied the creation of the key.
@@ -96,26 +77,13 @@ async fn a_local_decrypt_finds_a_new_key_on_every_node() {
 async fn regions_are_separate() {
     let account = TestAccount::on_shared_dev("regions").await;
     let (local_key, second_region) = (account.new_key().await, account.client_in(SECOND_REGION));
-    let created = second_region
-        .create_key()
-        .send()
-        .await
-        .unwrap()
-        .key_metadata
-        .unwrap();
+    let created = second_region.create_key().send().await.unwrap().key_metadata.unwrap();
     let resource = format!("key/{}", created.key_id());
-    assert_eq!(
-        created.arn(),
-        Some(arn(SECOND_REGION, &account.id, &resource).as_str())
-    );
+    assert_eq!(created.arn(), Some(arn(SECOND_REGION, &account.id, &resource).as_str()));
     let listed = second_region.list_keys().send().await.unwrap();
     assert_eq!(listed.keys().len(), 1);
     keyrum_tests::sdk::assert_api_error(
-        second_region
-            .describe_key()
-            .key_id(&local_key.arn)
-            .send()
-            .await,
+        second_region.describe_key().key_id(&local_key.arn).send().await,
         "NotFoundException",
         &format!("Invalid arn {FIRST_REGION}"),
     );

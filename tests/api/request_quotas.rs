@@ -23,10 +23,7 @@ fn current_second() -> u64 {
 /// Waits until a new second begins, and returns it. Quotas count requests per second of the clock.
 async fn wait_for_next_second() -> u64 {
     let before = current_second();
-    wait::until_true("next second", wait::SHORT, async || {
-        current_second() > before
-    })
-    .await;
+    wait::until_true("next second", wait::SHORT, async || current_second() > before).await;
     current_second()
 }
 
@@ -40,8 +37,7 @@ impl Caller<'_> {
     /// Sends a request and returns whether the quota admitted it. Panics on any error other than throttling or a
     /// successful dry run.
     async fn is_admitted(&self, operation: &str, body: &Value) -> bool {
-        let request = RawRequest::kms(operation, body.to_string())
-            .with_dummy_signature(self.account, FIRST_REGION);
+        let request = RawRequest::kms(operation, body.to_string()).with_dummy_signature(self.account, FIRST_REGION);
         let request = request.header("x-keyrum-consistency", self.read_mode);
         let response = request.send(self.url).await.unwrap();
         if response.status.as_u16() != 400 || response.json()["__type"] != "ThrottlingException" {
@@ -87,11 +83,7 @@ async fn calls_beyond_the_quota_are_throttled() {
     // 2,000 to 1.
     let args = ["--ephemeral", "--regions", FIRST_REGION];
     let dev = Dev::start(&[&args[..], &["--request-quotas=0.00003"]].concat()).await;
-    let caller = |account, read_mode| Caller {
-        url: &dev.ready.endpoint,
-        account,
-        read_mode,
-    };
+    let caller = |account, read_mode| Caller { url: &dev.ready.endpoint, account, read_mode };
     let (strong, local) = (caller(ACCOUNT, "linearizable"), caller(ACCOUNT, "local"));
     let key = create_key(strong.url).await;
     let encrypt = json!({ "KeyId": key, "Plaintext": "YQ==" });
@@ -100,12 +92,7 @@ async fn calls_beyond_the_quota_are_throttled() {
     for caller in [&strong, &local] {
         assert_eq!(caller.admitted_in_one_second("Encrypt", &encrypt).await, 3);
         assert_eq!(caller.admitted_in_one_second("Encrypt", &dry_run).await, 3);
-        assert_eq!(
-            caller
-                .admitted_in_one_second("DescribeKey", &describe)
-                .await,
-            1
-        );
+        assert_eq!(caller.admitted_in_one_second("DescribeKey", &describe).await, 1);
     }
     // All cryptographic operations on symmetric keys share one quota.
     let mixed = wait::until("burst within a second", wait::LONG, async || {
@@ -119,14 +106,8 @@ async fn calls_beyond_the_quota_are_throttled() {
         // Other operations and other accounts still have their own quota.
         let other_operation_admitted = strong.is_admitted("ListKeys", &json!({})).await;
         let other = caller(OTHER_ACCOUNT, "linearizable");
-        let other_account_admitted = other
-            .is_admitted("GenerateRandom", &json!({ "NumberOfBytes": 1 }))
-            .await;
-        (current_second() == start_second).then_some((
-            admitted,
-            other_operation_admitted,
-            other_account_admitted,
-        ))
+        let other_account_admitted = other.is_admitted("GenerateRandom", &json!({ "NumberOfBytes": 1 })).await;
+        (current_second() == start_second).then_some((admitted, other_operation_admitted, other_account_admitted))
     });
     assert_eq!(mixed.await, (3, true, true));
 }
@@ -134,10 +115,7 @@ async fn calls_beyond_the_quota_are_throttled() {
 /// Starts a multi-process cluster with low quotas: 3 requests per second for symmetric keys, and 1 for everything else.
 async fn start_cluster() -> Cluster {
     let lines = "request_quotas = true\nrequest_quota_factor = 0.00003".to_owned();
-    let spec = ClusterSpec {
-        extra_config: lines,
-        ..ClusterSpec::one_region(3)
-    };
+    let spec = ClusterSpec { extra_config: lines, ..ClusterSpec::one_region(3) };
     Cluster::up(&spec).await
 }
 
@@ -148,28 +126,14 @@ async fn start_cluster() -> Cluster {
 async fn multi_process_clusters_enforce_quotas() {
     let cluster = start_cluster().await;
     let nodes = &cluster.ready().regions[FIRST_REGION].nodes;
-    let caller = |url, account, read_mode| Caller {
-        url,
-        account,
-        read_mode,
-    };
+    let caller = |url, account, read_mode| Caller { url, account, read_mode };
     let key = create_key(cluster.endpoint()).await;
     let encrypt = json!({ "KeyId": key, "Plaintext": "YQ==" });
     let describe = json!({ "KeyId": key });
     for read_mode in ["linearizable", "local"] {
         let via_endpoint = caller(cluster.endpoint(), ACCOUNT, read_mode);
-        assert_eq!(
-            via_endpoint
-                .admitted_in_one_second("Encrypt", &encrypt)
-                .await,
-            3
-        );
-        assert_eq!(
-            via_endpoint
-                .admitted_in_one_second("DescribeKey", &describe)
-                .await,
-            1
-        );
+        assert_eq!(via_endpoint.admitted_in_one_second("Encrypt", &encrypt).await, 3);
+        assert_eq!(via_endpoint.admitted_in_one_second("DescribeKey", &describe).await, 1);
     }
     // Within one second, each account and each operation has a separate quota.
     let per_quota = wait::until("burst within a second", wait::LONG, async || {
@@ -203,23 +167,15 @@ async fn multi_process_clusters_enforce_quotas() {
     assert_eq!(per_node.await, [3, 3, 3]);
 
     // The endpoint still enforces the quota after a node is killed.
-    cluster
-        .command(&["kill", &format!("{FIRST_REGION}/1")])
-        .await;
+    cluster.command(&["kill", &format!("{FIRST_REGION}/1")]).await;
     let via_endpoint = caller(cluster.endpoint(), ACCOUNT, "local");
     wait::until_true("response from another node", wait::LONG, async || {
-        let request =
-            RawRequest::kms("ListKeys", "{}").with_dummy_signature(OTHER_ACCOUNT, FIRST_REGION);
+        let request = RawRequest::kms("ListKeys", "{}").with_dummy_signature(OTHER_ACCOUNT, FIRST_REGION);
         let response = request.send(via_endpoint.url).await;
         response.is_ok_and(|response| response.status.is_success())
     })
     .await;
-    assert_eq!(
-        via_endpoint
-            .admitted_in_one_second("Encrypt", &encrypt)
-            .await,
-        3
-    );
+    assert_eq!(via_endpoint.admitted_in_one_second("Encrypt", &encrypt).await, 3);
 }
 
 /// Catches a throttling error that the Rust SDK does not recognize as retryable.

@@ -88,12 +88,7 @@ pub(super) async fn stop(mut dev: Dev) {
 fn start_expecting_failure(data: &Path, seed: &Path) -> Output {
     let mut command = Command::new(keyrum());
     command.args(["dev", "--port", "0", "--nodes", "1", "--data"]);
-    command
-        .arg(data)
-        .arg("--seed-file")
-        .arg(seed)
-        .output()
-        .unwrap()
+    command.arg(data).arg("--seed-file").arg(seed).output().unwrap()
 }
 
 /// Catches a seeded key that is missing at startup, recreated by a restart or lost in a reset. Also catches a conflict
@@ -109,58 +104,25 @@ async fn seeded_keys_exist_from_startup() {
     // All keys of the file exist as soon as the cluster is ready.
     let described = kms.describe_key().key_id("alias/seeded").send().await;
     let key = described.unwrap().key_metadata.unwrap();
-    assert_eq!(
-        (key.key_id(), key.description()),
-        (AES_KEY_ID, Some("from a file"))
-    );
-    let tags = kms
-        .list_resource_tags()
-        .key_id(AES_KEY_ID)
-        .send()
-        .await
-        .unwrap();
+    assert_eq!((key.key_id(), key.description()), (AES_KEY_ID, Some("from a file")));
+    let tags = kms.list_resource_tags().key_id(AES_KEY_ID).send().await.unwrap();
     assert_eq!(tags.tags()[0].tag_value(), "tests");
-    let rotations = kms
-        .list_key_rotations()
-        .key_id(AES_KEY_ID)
-        .send()
-        .await
-        .unwrap();
+    let rotations = kms.list_key_rotations().key_id(AES_KEY_ID).send().await.unwrap();
     assert_eq!(rotations.rotations().len(), 1);
-    let status = kms
-        .get_key_rotation_status()
-        .key_id(AES_KEY_ID)
-        .send()
-        .await;
+    let status = kms.get_key_rotation_status().key_id(AES_KEY_ID).send().await;
     assert!(status.unwrap().key_rotation_enabled());
-    let encrypt = kms
-        .encrypt()
-        .key_id(AES_KEY_ID)
-        .plaintext(Blob::new("secret"));
+    let encrypt = kms.encrypt().key_id(AES_KEY_ID).plaintext(Blob::new("secret"));
     let blob = encrypt.send().await.unwrap().ciphertext_blob.unwrap();
 
     let replica_is_enabled = async |dev: &Dev| {
         let second_region = client(&dev.ready.endpoint, SECOND_REGION, ACCOUNT);
-        let described = second_region
-            .describe_key()
-            .key_id(MULTI_REGION_KEY_ID)
-            .send()
-            .await
-            .ok();
+        let described = second_region.describe_key().key_id(MULTI_REGION_KEY_ID).send().await.ok();
         let state = described.and_then(|response| response.key_metadata?.key_state);
         state == Some(KeyState::Enabled)
     };
-    assert!(
-        replica_is_enabled(&dev).await,
-        "the seeded replica must already be enabled"
-    );
+    assert!(replica_is_enabled(&dev).await, "the seeded replica must already be enabled");
     let other = client(&dev.ready.endpoint, SECOND_REGION, "111122223333");
-    let described = other
-        .describe_key()
-        .key_id(EXTERNAL_KEY_ID)
-        .send()
-        .await
-        .unwrap();
+    let described = other.describe_key().key_id(EXTERNAL_KEY_ID).send().await.unwrap();
     let external = described.key_metadata.unwrap();
     assert_eq!(external.origin(), Some(&OriginType::External));
     assert_eq!(external.key_state(), Some(&KeyState::PendingImport));
@@ -168,44 +130,27 @@ async fn seeded_keys_exist_from_startup() {
         let described = kms.describe_key().key_id(id).send().await.unwrap();
         described.key_metadata.unwrap().current_key_material_id
     };
-    let (fixed_material, random_material) = (
-        material_of(&kms, AES_KEY_ID).await,
-        material_of(&kms, MULTI_REGION_KEY_ID).await,
-    );
+    let (fixed_material, random_material) =
+        (material_of(&kms, AES_KEY_ID).await, material_of(&kms, MULTI_REGION_KEY_ID).await);
 
     // A change made through the API survives a restart, and does not count as a conflict with the file.
     let call = kms.update_key_description().key_id(AES_KEY_ID);
     call.description("changed").send().await.unwrap();
     stop(dev).await;
     let dev = start(&data, &file).await;
-    assert!(
-        dev.output().contains("0 created, 3 already existed"),
-        "{}",
-        dev.output()
-    );
+    assert!(dev.output().contains("0 created, 3 already existed"), "{}", dev.output());
     let kms = client(&dev.ready.endpoint, FIRST_REGION, ACCOUNT);
     let described = kms.describe_key().key_id(AES_KEY_ID).send().await.unwrap();
     let key = described.key_metadata.unwrap();
     assert_eq!(key.description(), Some("changed"));
-    assert_eq!(
-        material_of(&kms, MULTI_REGION_KEY_ID).await,
-        random_material
-    );
+    assert_eq!(material_of(&kms, MULTI_REGION_KEY_ID).await, random_material);
 
     // A reset recreates the keys of the file. A key with fixed material still decrypts its old ciphertexts.
-    let reset = RawRequest::keyrum_route("POST", "reset")
-        .send(&dev.ready.endpoint)
-        .await;
+    let reset = RawRequest::keyrum_route("POST", "reset").send(&dev.ready.endpoint).await;
     assert_eq!(reset.unwrap().status, 200);
-    assert!(
-        replica_is_enabled(&dev).await,
-        "the seeded replica must already be enabled"
-    );
+    assert!(replica_is_enabled(&dev).await, "the seeded replica must already be enabled");
     assert_eq!(material_of(&kms, AES_KEY_ID).await, fixed_material);
-    assert_ne!(
-        material_of(&kms, MULTI_REGION_KEY_ID).await,
-        random_material
-    );
+    assert_ne!(material_of(&kms, MULTI_REGION_KEY_ID).await, random_material);
     let decrypted = kms.decrypt().ciphertext_blob(blob).send().await.unwrap();
     assert_eq!(decrypted.plaintext().unwrap().as_ref(), b"secret");
     stop(dev).await;
@@ -219,10 +164,7 @@ async fn seeded_keys_exist_from_startup() {
         "the seed file {}, line 2: key {AES_KEY_ID} already exists in us-east-1, and its key material is different; nothing was changed",
         file.display()
     );
-    assert!(
-        !failed.status.success() && stderr.contains(&expected),
-        "{stderr}"
-    );
+    assert!(!failed.status.success() && stderr.contains(&expected), "{stderr}");
     assert!(!stderr.contains("0303"), "{stderr}");
     std::fs::write(&file, seed_file(&material)).unwrap();
     let dev = start(&data, &file).await;
@@ -246,9 +188,7 @@ async fn reseeding_does_not_duplicate_a_moved_primary_key() {
     );
     std::fs::write(&file, text).unwrap();
     let dev = start(&data, &file).await;
-    let clients = |dev: &Dev| {
-        [FIRST_REGION, SECOND_REGION].map(|region| client(&dev.ready.endpoint, region, ACCOUNT))
-    };
+    let clients = |dev: &Dev| [FIRST_REGION, SECOND_REGION].map(|region| client(&dev.ready.endpoint, region, ACCOUNT));
     let describe_family_key = async |kms: &aws_sdk_kms::Client| {
         let described = kms.describe_key().key_id(MULTI_REGION_KEY_ID).send().await;
         described.ok().and_then(|response| response.key_metadata)
@@ -256,54 +196,27 @@ async fn reseeding_does_not_duplicate_a_moved_primary_key() {
     let is_primary = async |kms: &aws_sdk_kms::Client| {
         let key = describe_family_key(kms).await;
         let regions = key.and_then(|key| key.multi_region_configuration);
-        regions.is_some_and(|regions| {
-            regions.multi_region_key_type == Some(MultiRegionKeyType::Primary)
-        })
+        regions.is_some_and(|regions| regions.multi_region_key_type == Some(MultiRegionKeyType::Primary))
     };
     let [first_region, second_region] = clients(&dev);
-    let encrypt = first_region
-        .encrypt()
-        .key_id(MULTI_REGION_KEY_ID)
-        .plaintext(Blob::new("secret"));
+    let encrypt = first_region.encrypt().key_id(MULTI_REGION_KEY_ID).plaintext(Blob::new("secret"));
     let blob = encrypt.send().await.unwrap().ciphertext_blob.unwrap();
     // The replica has the same alias in its Region.
     let failover = second_region.decrypt().key_id("alias/family");
     failover.ciphertext_blob(blob.clone()).send().await.unwrap();
     // Move the primary key to the second Region, and delete the replica that remains in the first.
-    let move_primary = first_region
-        .update_primary_region()
-        .key_id(MULTI_REGION_KEY_ID);
-    move_primary
-        .primary_region(SECOND_REGION)
-        .send()
-        .await
-        .unwrap();
-    wait::until_true("primary key in the second Region", wait::LONG, async || {
-        is_primary(&second_region).await
+    let move_primary = first_region.update_primary_region().key_id(MULTI_REGION_KEY_ID);
+    move_primary.primary_region(SECOND_REGION).send().await.unwrap();
+    wait::until_true("primary key in the second Region", wait::LONG, async || is_primary(&second_region).await).await;
+    wait::until("scheduled deletion of the old primary key", wait::LONG, async || {
+        let deleted = first_region.schedule_key_deletion().key_id(MULTI_REGION_KEY_ID);
+        deleted.pending_window_in_days(7).send().await.ok()
     })
-    .await;
-    wait::until(
-        "scheduled deletion of the old primary key",
-        wait::LONG,
-        async || {
-            let deleted = first_region
-                .schedule_key_deletion()
-                .key_id(MULTI_REGION_KEY_ID);
-            deleted.pending_window_in_days(7).send().await.ok()
-        },
-    )
     .await;
     assert!(advance_clock(&dev, "8d").status.success());
     assert!(describe_family_key(&first_region).await.is_none());
     // Point a seeded alias to another key.
-    let other = first_region
-        .create_key()
-        .send()
-        .await
-        .unwrap()
-        .key_metadata
-        .unwrap()
-        .key_id;
+    let other = first_region.create_key().send().await.unwrap().key_metadata.unwrap().key_id;
     let alias = first_region.update_alias().alias_name("alias/moved");
     alias.target_key_id(&other).send().await.unwrap();
     stop(dev).await;
@@ -316,20 +229,14 @@ async fn reseeding_does_not_duplicate_a_moved_primary_key() {
     let key = describe_family_key(&first_region).await.unwrap();
     assert_eq!(key.key_state, Some(KeyState::Enabled));
     assert!(is_primary(&second_region).await && !is_primary(&first_region).await);
-    let decrypted = first_region
-        .decrypt()
-        .key_id("alias/family")
-        .ciphertext_blob(blob);
+    let decrypted = first_region.decrypt().key_id("alias/family").ciphertext_blob(blob);
     let decrypted = decrypted.send().await.unwrap();
     assert_eq!(decrypted.plaintext().unwrap().as_ref(), b"secret");
     let warning = format!(
         "line 3: alias/moved in {FIRST_REGION} points to key {other} instead of {AES_KEY_ID}, and was left unchanged"
     );
     let output = dev.output();
-    assert!(
-        output.contains("1 created, 1 already existed") && output.contains(&warning),
-        "{output}"
-    );
+    assert!(output.contains("1 created, 1 already existed") && output.contains(&warning), "{output}");
 }
 
 /// Catches a local-kms seed file that creates different keys than it does in local-kms.
@@ -347,22 +254,14 @@ async fn local_kms_seed_files_work() {
         let encrypt = encrypt.plaintext(Blob::new("secret")).send().await.unwrap();
         blobs.push(encrypt.ciphertext_blob.unwrap());
         for blob in &blobs {
-            let decrypted = kms
-                .decrypt()
-                .key_id(AES_KEY_ID)
-                .ciphertext_blob(blob.clone());
+            let decrypted = kms.decrypt().key_id(AES_KEY_ID).ciphertext_blob(blob.clone());
             let decrypted = decrypted.send().await.unwrap();
             assert_eq!(decrypted.plaintext().unwrap().as_ref(), b"secret");
         }
         let sign = kms.sign().key_id(ECC_KEY_ID).message(Blob::new("message"));
         let sign = sign.signing_algorithm(SigningAlgorithmSpec::EcdsaSha256);
         sign.send().await.unwrap();
-        let described = kms
-            .describe_key()
-            .key_id(EXTERNAL_KEY_ID)
-            .send()
-            .await
-            .unwrap();
+        let described = kms.describe_key().key_id(EXTERNAL_KEY_ID).send().await.unwrap();
         let state = described.key_metadata.unwrap().key_state;
         assert_eq!(state, Some(KeyState::PendingImport));
     }
@@ -376,11 +275,7 @@ async fn an_invalid_seed_file_starts_nothing() {
     let absent = start_expecting_failure(&data, &file);
     let stderr = String::from_utf8_lossy(&absent.stderr);
     assert!(stderr.contains("cannot read the seed file"), "{stderr}");
-    std::fs::write(
-        &file,
-        format!("keys:\n  - id: {AES_KEY_ID}\n    material: [{{hex: 00}}]\n"),
-    )
-    .unwrap();
+    std::fs::write(&file, format!("keys:\n  - id: {AES_KEY_ID}\n    material: [{{hex: 00}}]\n")).unwrap();
     let invalid = start_expecting_failure(&data, &file);
     let stderr = String::from_utf8_lossy(&invalid.stderr);
     let expected = format!(

@@ -19,39 +19,23 @@ impl Services {
             fs::create_dir_all(&dir).unwrap();
             fs::write(dir.join("template.yaml"), text).unwrap();
         }
-        services
-            .start("data", "--seed-file src/x/template.yaml")
-            .unwrap();
+        services.start("data", "--seed-file src/x/template.yaml").unwrap();
         services
     }
 
     fn shell(&self, line: &str) -> Result<String, String> {
-        let output = Command::new("sh")
-            .args(["-ec", line])
-            .env("K", keyrum())
-            .current_dir(&self.0)
-            .output()
-            .unwrap();
+        let output = Command::new("sh").args(["-ec", line]).env("K", keyrum()).current_dir(&self.0).output().unwrap();
         let text = combined_output(&output);
-        if output.status.success() {
-            Ok(text)
-        } else {
-            Err(text)
-        }
+        if output.status.success() { Ok(text) } else { Err(text) }
     }
 
     fn start(&self, data: &str, flags: &str) -> Result<String, String> {
-        self.shell(&format!(
-            "\"$K\" dev --port=0 --nodes=1 --regions=us-east-1 --data={data} {flags} -- true"
-        ))
+        self.shell(&format!("\"$K\" dev --port=0 --nodes=1 --regions=us-east-1 --data={data} {flags} -- true"))
     }
 }
 
 fn keys(summary: &str) -> Vec<&str> {
-    summary
-        .lines()
-        .filter(|line| line.contains("Key: arn:"))
-        .collect()
+    summary.lines().filter(|line| line.contains("Key: arn:")).collect()
 }
 
 /// Catches a stack that gets new keys after a restore or in a moved checkout.
@@ -60,7 +44,9 @@ fn stacks_keep_their_keys() {
     let services = Services::new();
     let first = services.start("data", BOTH).unwrap();
     assert_eq!(keys(&first).len(), 2, "{first}");
-    services.shell(r#""$K" cluster backup --data data --output copy; "$K" cluster restore copy --data new/data"#).unwrap();
+    services
+        .shell(r#""$K" cluster backup --data data --output copy; "$K" cluster restore copy --data new/data"#)
+        .unwrap();
     let restored = services.start("new/data", BOTH).unwrap();
     assert_eq!(keys(&restored), keys(&first));
     assert!(!restored.contains("takes over"), "{restored}");
@@ -73,22 +59,16 @@ fn stacks_keep_their_keys() {
 #[test]
 fn a_guessed_name_is_never_silent() {
     let services = Services::new();
-    services
-        .shell("rm data/stack-files.json; cp src/x/template.yaml src/y/template.x.yaml")
-        .unwrap();
+    services.shell("rm data/stack-files.json; cp src/x/template.yaml src/y/template.x.yaml").unwrap();
     for flags in [BOTH, "--seed-file src/y/template.yaml --update-stacks"] {
         let error = services.start("data", flags).unwrap_err();
         assert!(error.contains("--seed-file template@us-east-1="), "{error}");
     }
     for warns in [true, false] {
-        let text = services
-            .start("data", "--seed-file src/y/template.yaml")
-            .unwrap();
+        let text = services.start("data", "--seed-file src/y/template.yaml").unwrap();
         assert_eq!(text.contains("OTHER-NAME"), warns, "{text}");
     }
-    let error = services
-        .start("data", "--seed-file src/y/template.x.yaml")
-        .unwrap_err();
+    let error = services.start("data", "--seed-file src/y/template.x.yaml").unwrap_err();
     assert!(error.contains("would share"), "{error}");
 }
 
@@ -111,10 +91,9 @@ fn a_state_machines_role_suggests_no_other_service() {
 fn resources_tell_services_apart() {
     let services = Services::new();
     let start = |aliases: &str| {
-        let mut text =
-            "Transform: AWS::Serverless-2016-10-31\nResources:\n  Key: {Type: AWS::KMS::Key}\n  \
+        let mut text = "Transform: AWS::Serverless-2016-10-31\nResources:\n  Key: {Type: AWS::KMS::Key}\n  \
             Function: {Type: AWS::Serverless::Function}\n"
-                .to_owned();
+            .to_owned();
         for name in aliases.split(' ') {
             text += &format!(
                 "  {name}: {{Type: AWS::KMS::Alias, Properties: {{AliasName: alias/{name}, TargetKeyId: !Ref Key}}}}\n"

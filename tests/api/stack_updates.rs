@@ -49,8 +49,7 @@ Outputs: {Arn: {Value: !GetAtt Worker.Arn}, Id: {Value: !GetAtt Worker.RoleId}}
 
 async fn start(dir: &Path, version: usize, flags: &[&str]) -> Dev {
     let pieces = TEMPLATE.split("<<").flat_map(|piece| piece.split(">>"));
-    let text =
-        String::from_iter(pieces.map(|piece| piece.split('|').nth(version).unwrap_or(piece)));
+    let text = String::from_iter(pieces.map(|piece| piece.split('|').nth(version).unwrap_or(piece)));
     start_with(dir, &text, &[&["--regions=us-east-1"], flags].concat()).await
 }
 
@@ -64,15 +63,8 @@ async fn start_with(dir: &Path, template: &str, flags: &[&str]) -> Dev {
 /// Returns whether a command succeeded, and everything that it printed.
 fn run(dev: &Dev, line: &str) -> (bool, String) {
     let mut command = Command::new(keyrum());
-    let output = command
-        .args(line.split(' '))
-        .env("KEYRUM_DATA", dev.ready.data())
-        .output()
-        .unwrap();
-    (
-        output.status.success(),
-        String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
-    )
+    let output = command.args(line.split(' ')).env("KEYRUM_DATA", dev.ready.data()).output().unwrap();
+    (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
 async fn kms(dev: &Dev, operation: &str, body: Value) -> Value {
@@ -96,11 +88,7 @@ fn an_update_spares_an_absent_stack() {
     for (stacks, update, error) in [
         ("a=role b=deny", false, None),
         ("a=role", false, None),
-        (
-            "a=role",
-            true,
-            Some("inline policy guard from the stack b@"),
-        ),
+        ("a=role", true, Some("inline policy guard from the stack b@")),
         ("c=role", false, None),
         ("c=role", true, Some("belongs to the stack a@")),
         ("a=empty b=empty c=role", true, None),
@@ -126,22 +114,12 @@ fn an_update_spares_an_absent_stack() {
 async fn every_edit_is_reported_and_applied_on_request() {
     let dir = tempfile::tempdir().unwrap();
     let dev = start(dir.path(), 0, &[]).await;
-    let [key, old, kept] = ["Key", "Old", "Kept"]
-        .map(|id| json!({ "KeyId": dev.ready.stacks[0]["resources"][id]["id"] }));
-    let encrypted = kms(
-        &dev,
-        "Encrypt",
-        json!({ "KeyId": "alias/app", "Plaintext": "eA==" }),
-    )
-    .await;
+    let [key, old, kept] =
+        ["Key", "Old", "Kept"].map(|id| json!({ "KeyId": dev.ready.stacks[0]["resources"][id]["id"] }));
+    let encrypted = kms(&dev, "Encrypt", json!({ "KeyId": "alias/app", "Plaintext": "eA==" })).await;
     let decrypt = json!({ "CiphertextBlob": encrypted["CiphertextBlob"] });
     let own_tag = json!({ "TagKey": "mine", "TagValue": "x" });
-    kms(
-        &dev,
-        "TagResource",
-        json!({ "KeyId": key["KeyId"], "Tags": [own_tag] }),
-    )
-    .await;
+    kms(&dev, "TagResource", json!({ "KeyId": key["KeyId"], "Tags": [own_tag] })).await;
     stop(dev).await;
 
     for flags in [&[][..], &["--update-stacks"]] {
@@ -164,30 +142,17 @@ async fn every_edit_is_reported_and_applied_on_request() {
         ] {
             assert!(output.contains(expected), "{expected}: {output}");
         }
-        for line in [
-            "policy explain App Encrypt Key --check",
-            "identity show OldRole",
-        ] {
+        for line in ["policy explain App Encrypt Key --check", "identity show OldRole"] {
             assert_eq!(run(&dev, line).0, flags.is_empty(), "{line}");
         }
         stop(dev).await;
     }
 
     let dev = start(dir.path(), 1, &[]).await;
-    assert!(
-        !dev.output().contains("--update-stacks"),
-        "{}",
-        dev.output()
-    );
-    assert_eq!(
-        kms(&dev, "ListResourceTags", key).await["Tags"],
-        json!([{ "TagKey": "b", "TagValue": "x" }, own_tag])
-    );
+    assert!(!dev.output().contains("--update-stacks"), "{}", dev.output());
+    assert_eq!(kms(&dev, "ListResourceTags", key).await["Tags"], json!([{ "TagKey": "b", "TagValue": "x" }, own_tag]));
     for (key, state) in [(old, "Disabled"), (kept, "Enabled")] {
-        assert_eq!(
-            kms(&dev, "DescribeKey", key).await["KeyMetadata"]["KeyState"],
-            state
-        );
+        assert_eq!(kms(&dev, "DescribeKey", key).await["KeyMetadata"]["KeyState"], state);
     }
     stop(dev).await;
 
@@ -203,28 +168,17 @@ async fn a_stack_follows_its_role() {
     let dev = start_with(dir.path(), ROLE, &[]).await;
     assert!(run(&dev, "identity delete Worker").0);
     stop(dev).await;
-    for (path, flags, actual) in [
-        ("/a/", update, "/a/"),
-        ("/b/", &[], "/a/"),
-        ("/b/", update, "/b/"),
-        ("/c/", &[], "/b/"),
-    ] {
+    for (path, flags, actual) in
+        [("/a/", update, "/a/"), ("/b/", &[], "/a/"), ("/b/", update, "/b/"), ("/c/", &[], "/b/")]
+    {
         let dev = start_with(dir.path(), &ROLE.replace("/old/", path), flags).await;
         let (stack, (_, shown)) = (&dev.ready.stacks[0], run(&dev, "identity show Worker"));
         let [arn, id] = ["Arn", "Id"].map(|name| stack["outputs"][name].as_str().unwrap());
-        assert!(
-            arn.contains(actual) && shown.contains(actual) && shown.contains(id),
-            "{stack}: {shown}"
-        );
+        assert!(arn.contains(actual) && shown.contains(actual) && shown.contains(id), "{stack}: {shown}");
         assert_eq!(stack["resources"]["Worker"]["arn"], arn);
         stop(dev).await;
     }
-    let dev = start_with(
-        dir.path(),
-        "AWSTemplateFormatVersion: 2010-09-09\nResources: {}",
-        update,
-    )
-    .await;
+    let dev = start_with(dir.path(), "AWSTemplateFormatVersion: 2010-09-09\nResources: {}", update).await;
     let (succeeded, listed) = run(&dev, "identity list");
     assert!(succeeded && !listed.contains("Worker"), "{listed}");
 }
@@ -234,63 +188,47 @@ async fn a_stack_follows_its_role() {
 async fn a_policy_in_outside_use_keeps_its_arn() {
     let dir = tempfile::tempdir().unwrap();
     let template = |path: &str| {
-        ROLE.replace("Outputs:", &format!("  P: {{Type: AWS::IAM::ManagedPolicy, Properties: {{Path: {path}, Roles: [!Ref Worker], \
-            PolicyDocument: {{Statement: {{Effect: Allow, Action: '*', Resource: '*'}}}}}}}}\nOutputs:"))
+        ROLE.replace(
+            "Outputs:",
+            &format!(
+                "  P: {{Type: AWS::IAM::ManagedPolicy, Properties: {{Path: {path}, Roles: [!Ref Worker], \
+            PolicyDocument: {{Statement: {{Effect: Allow, Action: '*', Resource: '*'}}}}}}}}\nOutputs:"
+            ),
+        )
     };
     stop(start_with(dir.path(), &template("/a/"), &[]).await).await;
     let dev = start_with(dir.path(), &template("/b/"), &["--update-stacks"]).await;
-    let arn = dev.ready.stacks[0]["resources"]["P"]["arn"]
-        .as_str()
-        .unwrap();
+    let arn = dev.ready.stacks[0]["resources"]["P"]["arn"].as_str().unwrap();
     assert!(arn.contains("/b/"), "{arn}");
-    for action in [
-        "CreateUser".to_owned(),
-        format!("AttachUserPolicy&PolicyArn={arn}"),
-    ] {
-        let request = RawRequest::sts(format!(
-            "Version=2010-05-08&UserName=outside&Action={action}"
-        ));
+    for action in ["CreateUser".to_owned(), format!("AttachUserPolicy&PolicyArn={arn}")] {
+        let request = RawRequest::sts(format!("Version=2010-05-08&UserName=outside&Action={action}"));
         let response = request.send(&dev.ready.endpoint).await.unwrap();
         assert_eq!(response.status, 200, "{}", response.text());
     }
     stop(dev).await;
     std::fs::write(dir.path().join("app.yaml"), template("/c/")).unwrap();
     let line = "dev --port=0 --nodes=1 --data=data --seed-file=app.yaml --update-stacks -- true";
-    let output = Command::new(keyrum())
-        .args(line.split(' '))
-        .current_dir(&dir)
-        .output()
-        .unwrap();
+    let output = Command::new(keyrum()).args(line.split(' ')).current_dir(&dir).output().unwrap();
     let text = keyrum_tests::combined_output(&output);
-    assert!(
-        !output.status.success() && text.contains("cannot get a new ARN"),
-        "{text}"
-    );
+    assert!(!output.status.success() && text.contains("cannot get a new ARN"), "{text}");
 }
 
 /// Catches a Region that starts on first use, and lacks the logical IDs or treats the cluster's identities as new.
 #[tokio::test]
 async fn a_new_region_has_the_deployment() {
     let dir = tempfile::tempdir().unwrap();
-    let identities = concat!(
-        "--identities=",
-        env!("CARGO_MANIFEST_DIR"),
-        "/../cluster-config/identities.toml"
-    );
+    let identities = concat!("--identities=", env!("CARGO_MANIFEST_DIR"), "/../cluster-config/identities.toml");
     let dev = start_with(dir.path(), ROLE, &[identities, "--propagation-delay=5m"]).await;
     let mut errors = Vec::new();
     for region in ["eu-west-1", "ap-south-1"] {
-        let request =
-            RawRequest::kms("ListKeys", "{}").with_dummy_signature("AKIAI44QH8DHBEXAMPLE", region);
+        let request = RawRequest::kms("ListKeys", "{}").with_dummy_signature("AKIAI44QH8DHBEXAMPLE", region);
         errors.push(request.send(&dev.ready.endpoint).await.unwrap().json()["__type"].clone());
     }
     // Only a known access key has a signature to check.
     assert_eq!(errors, ["InvalidSignatureException"; 2]);
-    for line in [
-        "fault kill eu-west-1/1",
-        "fault kill us-east-1/1",
-        "policy explain Worker ListKeys --region ap-south-1",
-    ] {
+    for line in
+        ["fault kill eu-west-1/1", "fault kill us-east-1/1", "policy explain Worker ListKeys --region ap-south-1"]
+    {
         let (succeeded, output) = run(&dev, line);
         assert!(succeeded, "{line}: {output}");
     }
@@ -303,8 +241,7 @@ async fn logical_ids_name_roles_and_keys() {
     let dev = start(dir.path(), 1, &[]).await;
     let stack = &dev.ready.stacks[0];
     assert_eq!(stack["outputs"]["KeyArn"], stack["resources"]["Key"]["arn"]);
-    let [key, role] =
-        ["Key", "App1ABCC5F0"].map(|id| stack["resources"][id]["id"].as_str().unwrap());
+    let [key, role] = ["Key", "App1ABCC5F0"].map(|id| stack["resources"][id]["id"].as_str().unwrap());
     for (line, expected) in [
         ("test reset", "reset"),
         ("identity create-session App", role),
@@ -318,20 +255,9 @@ async fn logical_ids_name_roles_and_keys() {
         let (succeeded, output) = run(&dev, line);
         assert!(succeeded && output.contains(expected), "{line}: {output}");
     }
-    for line in [
-        "fault hold --key App",
-        "identity show user/App",
-        "identity show other.App",
-    ] {
+    for line in ["fault hold --key App", "identity show user/App", "identity show other.App"] {
         assert!(!run(&dev, line).0, "{line}");
     }
-    assert!(
-        !run(&dev, "identity show App")
-            .1
-            .contains("\"created_ms\": 0")
-    );
-    assert_eq!(
-        kms(&dev, "DescribeKey", json!({ "KeyId": "Key" })).await["__type"],
-        "NotFoundException"
-    );
+    assert!(!run(&dev, "identity show App").1.contains("\"created_ms\": 0"));
+    assert_eq!(kms(&dev, "DescribeKey", json!({ "KeyId": "Key" })).await["__type"], "NotFoundException");
 }

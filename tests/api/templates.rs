@@ -39,25 +39,13 @@ async fn a_template_is_loaded_once() {
     let (data, file) = (dir.path().join("data"), dir.path().join("app.yaml"));
     std::fs::write(&file, TEMPLATE).unwrap();
     let [data, file] = [&data, &file].map(|path| path.to_str().unwrap());
-    let args = [
-        "--nodes=1",
-        "--data",
-        data,
-        "--seed-file",
-        file,
-        "--seed-parameter=Name=app",
-    ];
+    let args = ["--nodes=1", "--data", data, "--seed-file", file, "--seed-parameter=Name=app"];
     let check_key = async |dev: &Dev| {
         let kms = client(&dev.ready.endpoint, FIRST_REGION, "000000000000");
         let described = kms.describe_key().key_id("alias/app").send().await;
         let key = described.unwrap().key_metadata.unwrap();
         assert_eq!(key.key_state, Some(KeyState::Disabled));
-        let error = kms
-            .enable_key()
-            .key_id(key.key_id)
-            .send()
-            .await
-            .unwrap_err();
+        let error = kms.enable_key().key_id(key.key_id).send().await.unwrap_err();
         assert_eq!(error.code(), Some("AccessDeniedException"));
     };
     let dev = Dev::start(&args).await;
@@ -66,11 +54,7 @@ async fn a_template_is_loaded_once() {
 
     let dev = Dev::start(&args).await;
     let output = dev.output();
-    assert_eq!(
-        output.matches("0 created, 1 already existed").count(),
-        2,
-        "{output}"
-    );
+    assert_eq!(output.matches("0 created, 1 already existed").count(), 2, "{output}");
     assert!(!output.contains("differs"), "{output}");
     check_key(&dev).await;
     let reset = RawRequest::keyrum_route("POST", "reset");

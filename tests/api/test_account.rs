@@ -21,11 +21,7 @@ impl TestAccount {
     pub(crate) fn at(endpoint: &str, test_name: &str) -> Self {
         let id = sdk::account_of(test_name);
         let kms = sdk::client(endpoint, FIRST_REGION, &id);
-        Self {
-            endpoint: endpoint.to_owned(),
-            id,
-            kms,
-        }
+        Self { endpoint: endpoint.to_owned(), id, kms }
     }
 
     /// Creates a client for the `keyrum dev` cluster that the tests share.
@@ -40,28 +36,15 @@ impl TestAccount {
 
     /// Creates a symmetric encryption key.
     pub(crate) async fn new_key(&self) -> Key {
-        let response = self
-            .kms
-            .create_key()
-            .send()
-            .await
-            .expect("CreateKey succeeds");
-        Key::from_metadata(
-            response
-                .key_metadata()
-                .expect("the response has key metadata"),
-        )
+        let response = self.kms.create_key().send().await.expect("CreateKey succeeds");
+        Key::from_metadata(response.key_metadata().expect("the response has key metadata"))
     }
 
     /// Creates a key with the given spec and usage. Retries if key generation times out.
     pub(crate) async fn new_key_with_spec(&self, spec: KeySpec, usage: KeyUsageType) -> Key {
         let call = self.kms.create_key().key_spec(spec).key_usage(usage);
         let response = sdk::retry_on_timeout(async || call.clone().send().await).await;
-        Key::from_metadata(
-            response
-                .key_metadata()
-                .expect("the response has key metadata"),
-        )
+        Key::from_metadata(response.key_metadata().expect("the response has key metadata"))
     }
 
     /// Returns the public key of an asymmetric key, as a DER-encoded SubjectPublicKeyInfo.
@@ -74,22 +57,14 @@ impl TestAccount {
     /// Creates a symmetric encryption key and disables it.
     pub(crate) async fn new_disabled_key(&self) -> Key {
         let key = self.new_key().await;
-        self.kms
-            .disable_key()
-            .key_id(&key.id)
-            .send()
-            .await
-            .expect("DisableKey succeeds");
+        self.kms.disable_key().key_id(&key.id).send().await.expect("DisableKey succeeds");
         key
     }
 
     /// Returns the key's current metadata.
     pub(crate) async fn describe(&self, key_id: &str) -> KeyMetadata {
         let response = self.kms.describe_key().key_id(key_id).send().await;
-        response
-            .expect("DescribeKey succeeds")
-            .key_metadata
-            .expect("the response has key metadata")
+        response.expect("DescribeKey succeeds").key_metadata.expect("the response has key metadata")
     }
 
     /// Returns the listed aliases that point to a key, which omits unused predefined `alias/aws/` aliases.
@@ -111,15 +86,9 @@ impl TestAccount {
 
     /// Encrypts the plaintext `secret` under a key and returns the ciphertext.
     pub(crate) async fn ciphertext(&self, key_id: &str) -> Blob {
-        let call = self
-            .kms
-            .encrypt()
-            .key_id(key_id)
-            .plaintext(Blob::new("secret"));
+        let call = self.kms.encrypt().key_id(key_id).plaintext(Blob::new("secret"));
         let response = call.send().await.expect("Encrypt succeeds");
-        response
-            .ciphertext_blob
-            .expect("the response has a ciphertext")
+        response.ciphertext_blob.expect("the response has a ciphertext")
     }
 }
 
@@ -133,10 +102,7 @@ pub(crate) struct Key {
 impl Key {
     pub(crate) fn from_metadata(metadata: &KeyMetadata) -> Self {
         let arn = metadata.arn().expect("a key has an ARN").to_owned();
-        Self {
-            id: metadata.key_id().to_owned(),
-            arn,
-        }
+        Self { id: metadata.key_id().to_owned(), arn }
     }
 }
 
@@ -147,11 +113,7 @@ pub(crate) fn arn(region: &str, account: &str, resource: &str) -> String {
 
 /// Builds a tag.
 pub(crate) fn tag(key: &str, value: &str) -> Tag {
-    Tag::builder()
-        .tag_key(key)
-        .tag_value(value)
-        .build()
-        .expect("the tag's key and value are set")
+    Tag::builder().tag_key(key).tag_value(value).build().expect("the tag's key and value are set")
 }
 
 /// A well-formed key ID that no key has.

@@ -47,10 +47,7 @@ pub(crate) struct SecretTrackingClient {
 
 impl SecretTrackingClient {
     pub(crate) fn new(url: &str) -> Self {
-        Self {
-            url: url.to_owned(),
-            secrets: BTreeSet::new(),
-        }
+        Self { url: url.to_owned(), secrets: BTreeSet::new() }
     }
 
     /// Adds the values of all `SECRET_FIELDS` in `value`, at any depth, to `self.secrets`.
@@ -76,22 +73,12 @@ impl SecretTrackingClient {
 
     /// Calls an operation as the given account in the given Region, and returns the response body, which may be an
     /// error.
-    pub(crate) async fn call_as(
-        &mut self,
-        (account, region): (&str, &str),
-        operation: &str,
-        body: Value,
-    ) -> Value {
+    pub(crate) async fn call_as(&mut self, (account, region): (&str, &str), operation: &str, body: Value) -> Value {
         self.collect_secrets(&body);
-        let request =
-            RawRequest::kms(operation, body.to_string()).with_dummy_signature(account, region);
+        let request = RawRequest::kms(operation, body.to_string()).with_dummy_signature(account, region);
         let request = request.header("user-agent", "walker");
         let response = request.send(&self.url).await.expect("the server responds");
-        let value = if response.body.is_empty() {
-            Value::Null
-        } else {
-            response.json()
-        };
+        let value = if response.body.is_empty() { Value::Null } else { response.json() };
         // Skip errors: they contain no secret, but their text may be in a field named `Message`.
         if value["__type"].is_null() {
             self.collect_secrets(&value);
@@ -101,13 +88,8 @@ impl SecretTrackingClient {
 
     /// Calls an operation that must succeed, and returns the response body.
     pub(crate) async fn call(&mut self, operation: &str, body: Value) -> Value {
-        let response = self
-            .call_as((ACCOUNT, FIRST_REGION), operation, body.clone())
-            .await;
-        assert!(
-            response["__type"].is_null(),
-            "{operation} {body}: {response}"
-        );
+        let response = self.call_as((ACCOUNT, FIRST_REGION), operation, body.clone()).await;
+        assert!(response["__type"].is_null(), "{operation} {body}: {response}");
         response
     }
 
@@ -118,18 +100,13 @@ impl SecretTrackingClient {
 
     /// Calls an operation that must fail with the error `code`.
     pub(crate) async fn expect_error(&mut self, operation: &str, body: Value, code: &str) {
-        let response = self
-            .call_as((ACCOUNT, FIRST_REGION), operation, body.clone())
-            .await;
+        let response = self.call_as((ACCOUNT, FIRST_REGION), operation, body.clone()).await;
         assert_eq!(response["__type"], code, "{operation} {body}: {response}");
     }
 
     async fn create_key(&mut self, body: Value) -> String {
         let created = self.call("CreateKey", body).await;
-        created["KeyMetadata"]["KeyId"]
-            .as_str()
-            .expect("CreateKey returns a key ID")
-            .to_owned()
+        created["KeyMetadata"]["KeyId"].as_str().expect("CreateKey returns a key ID").to_owned()
     }
 }
 
@@ -173,20 +150,14 @@ pub(crate) async fn call_every_operation(client: &mut SecretTrackingClient, dev:
         ("TagResource", json!({ "Tags": tags })),
         ("UntagResource", json!({ "TagKeys": ["Team"] })),
         ("UpdateKeyDescription", json!({ "Description": "second" })),
-        (
-            "PutKeyPolicy",
-            json!({ "PolicyName": "default", "Policy": policy, "BypassPolicyLockoutSafetyCheck": true }),
-        ),
+        ("PutKeyPolicy", json!({ "PolicyName": "default", "Policy": policy, "BypassPolicyLockoutSafetyCheck": true })),
         ("DisableKey", json!({})),
         ("EnableKey", json!({})),
         ("EnableKeyRotation", json!({ "RotationPeriodInDays": 90 })),
         ("GetKeyRotationStatus", json!({})),
         ("DisableKeyRotation", json!({})),
         ("RotateKeyOnDemand", json!({})),
-        (
-            "ListKeyRotations",
-            json!({ "IncludeKeyMaterial": "ALL_KEY_MATERIAL" }),
-        ),
+        ("ListKeyRotations", json!({ "IncludeKeyMaterial": "ALL_KEY_MATERIAL" })),
         ("ScheduleKeyDeletion", json!({ "PendingWindowInDays": 7 })),
         ("CancelKeyDeletion", json!({})),
         ("EnableKey", json!({})),
@@ -203,9 +174,7 @@ pub(crate) async fn call_every_operation(client: &mut SecretTrackingClient, dev:
     // Once the replica is enabled, rotate the key again and move its primary Region.
     let in_replica_region = (ACCOUNT, SECOND_REGION);
     keyrum_tests::wait::until_true("replica", keyrum_tests::wait::LONG, async || {
-        let replica = client
-            .call_as(in_replica_region, "DescribeKey", key_request())
-            .await;
+        let replica = client.call_as(in_replica_region, "DescribeKey", key_request()).await;
         replica["KeyMetadata"]["KeyState"] == "Enabled"
     })
     .await;
@@ -226,10 +195,7 @@ pub(crate) async fn call_every_operation(client: &mut SecretTrackingClient, dev:
     client.expect_error("Decrypt", body, code).await;
     let mut command = std::process::Command::new(keyrum_tests::keyrum());
     command.args(["clock", "advance", "8d", "--data"]);
-    let output = command
-        .arg(dev.ready.data())
-        .output()
-        .expect("the keyrum binary starts");
+    let output = command.arg(dev.ready.data()).output().expect("the keyrum binary starts");
     assert!(output.status.success(), "{output:?}");
 }
 
@@ -240,10 +206,7 @@ async fn call_encryption_operations(client: &mut SecretTrackingClient, key: &str
     // A null member removes that member from the default request.
     let with_context = || json!({ "EncryptionContext": context });
     for (operation, members) in [
-        (
-            "Decrypt",
-            json!({ "KeyId": null, "CiphertextBlob": ciphertext, "EncryptionContext": context }),
-        ),
+        ("Decrypt", json!({ "KeyId": null, "CiphertextBlob": ciphertext, "EncryptionContext": context })),
         (
             "ReEncrypt",
             json!({
@@ -251,14 +214,8 @@ async fn call_encryption_operations(client: &mut SecretTrackingClient, key: &str
                 "DestinationKeyId": key, "DestinationEncryptionContext": { "Other": "green" },
             }),
         ),
-        (
-            "GenerateDataKey",
-            json!({ "NumberOfBytes": null, "KeySpec": "AES_256", "EncryptionContext": context }),
-        ),
-        (
-            "GenerateDataKeyWithoutPlaintext",
-            json!({ "NumberOfBytes": 24 }),
-        ),
+        ("GenerateDataKey", json!({ "NumberOfBytes": null, "KeySpec": "AES_256", "EncryptionContext": context })),
+        ("GenerateDataKeyWithoutPlaintext", json!({ "NumberOfBytes": 24 })),
         ("GenerateDataKeyPair", with_context()),
         ("GenerateDataKeyPairWithoutPlaintext", with_context()),
         ("GenerateRandom", json!({ "NumberOfBytes": 32 })),
@@ -271,30 +228,10 @@ async fn call_encryption_operations(client: &mut SecretTrackingClient, key: &str
 async fn call_asymmetric_and_mac_operations(client: &mut SecretTrackingClient) {
     let message = blob("a message that is signed");
     for (spec, usage, operation, mut members) in [
-        (
-            "ECC_NIST_P256",
-            "SIGN_VERIFY",
-            "Verify",
-            json!({ "Message": message, "MessageType": "RAW" }),
-        ),
-        (
-            "HMAC_256",
-            "GENERATE_VERIFY_MAC",
-            "VerifyMac",
-            json!({ "Message": message }),
-        ),
-        (
-            "ECC_NIST_P384",
-            "KEY_AGREEMENT",
-            "DeriveSharedSecret",
-            json!({}),
-        ),
-        (
-            "ML_KEM_768",
-            "ENCAPSULATE_DECAPSULATE",
-            "Decapsulate",
-            json!({}),
-        ),
+        ("ECC_NIST_P256", "SIGN_VERIFY", "Verify", json!({ "Message": message, "MessageType": "RAW" })),
+        ("HMAC_256", "GENERATE_VERIFY_MAC", "VerifyMac", json!({ "Message": message })),
+        ("ECC_NIST_P384", "KEY_AGREEMENT", "DeriveSharedSecret", json!({})),
+        ("ML_KEM_768", "ENCAPSULATE_DECAPSULATE", "Decapsulate", json!({})),
     ] {
         let body = json!({ "KeySpec": spec, "KeyUsage": usage });
         let key = client.create_key(body).await;
@@ -319,9 +256,7 @@ async fn call_import_operations(client: &mut SecretTrackingClient) {
     // Import material twice: the first is deleted explicitly, and the second expires after a day.
     for (expires, deleted) in [(false, true), (true, false)] {
         let key = client.create_key(json!({ "Origin": "EXTERNAL" })).await;
-        let parameters = client
-            .call_on("GetParametersForImport", &key, json!({}))
-            .await;
+        let parameters = client.call_on("GetParametersForImport", &key, json!({})).await;
         let mut body = import_request(&key, &parameters, WRAPPING_ALGORITHM, &[7; 32]);
         body["ImportType"] = "NEW_KEY_MATERIAL".into();
         body["KeyMaterialDescription"] = "brought along".into();
@@ -363,12 +298,7 @@ async fn call_grant_operations(client: &mut SecretTrackingClient, key: &str) {
             }),
         )
         .await;
-    client
-        .call(
-            "RetireGrant",
-            json!({ "GrantToken": created["GrantToken"] }),
-        )
-        .await;
+    client.call("RetireGrant", json!({ "GrantToken": created["GrantToken"] })).await;
     let created = client.call("CreateGrant", grant("two")).await;
     let revoke = json!({ "KeyId": key, "GrantId": created["GrantId"] });
     client.call("RevokeGrant", revoke).await;
@@ -387,15 +317,11 @@ async fn call_key_store_operations(client: &mut SecretTrackingClient) {
             "RawSecretAccessKey": "TheStandInProxyOfKeyrumTakesThisSecretFromEverybody",
         },
     });
-    let private_store = client
-        .call("CreateCustomKeyStore", create_request.clone())
-        .await;
+    let private_store = client.call("CreateCustomKeyStore", create_request.clone()).await;
     client.call("DeleteCustomKeyStore", private_store).await;
     create_request["XksProxyUriEndpoint"] = "https://xks.keyrum.internal".into();
     create_request["XksProxyConnectivity"] = "PUBLIC_ENDPOINT".into();
-    let members = create_request
-        .as_object_mut()
-        .expect("the request is a JSON object");
+    let members = create_request.as_object_mut().expect("the request is a JSON object");
     members.remove("XksProxyVpcEndpointServiceName");
     let store = client.call("CreateCustomKeyStore", create_request).await;
     let mut renamed = store.clone();
@@ -413,8 +339,7 @@ async fn call_key_store_operations(client: &mut SecretTrackingClient) {
     key["Origin"] = "EXTERNAL_KEY_STORE".into();
     key["XksKeyId"] = "foo".into();
     let created = client.call("CreateKey", key).await;
-    let plain =
-        json!({ "KeyId": created["KeyMetadata"]["KeyId"], "Plaintext": blob("in a store") });
+    let plain = json!({ "KeyId": created["KeyMetadata"]["KeyId"], "Plaintext": blob("in a store") });
     client.call("Encrypt", plain).await;
     client.call("DisconnectCustomKeyStore", store.clone()).await;
     loop {
@@ -425,38 +350,23 @@ async fn call_key_store_operations(client: &mut SecretTrackingClient) {
         }
     }
     let has_keys = "CustomKeyStoreHasCMKsException";
-    client
-        .expect_error("DeleteCustomKeyStore", store, has_keys)
-        .await;
+    client.expect_error("DeleteCustomKeyStore", store, has_keys).await;
 }
 
 /// Sends one failing request for each kind of error that audit records show differently.
 async fn send_failing_requests(client: &mut SecretTrackingClient, key: &str) {
     let encrypt = json!({ "KeyId": key, "Plaintext": blob("a dry run"), "DryRun": true });
-    client
-        .expect_error("Encrypt", encrypt, "DryRunOperationException")
-        .await;
+    client.expect_error("Encrypt", encrypt, "DryRunOperationException").await;
     let missing = json!({ "KeyId": "alias/missing" });
-    client
-        .expect_error("DescribeKey", missing, "NotFoundException")
-        .await;
+    client.expect_error("DescribeKey", missing, "NotFoundException").await;
     // A validation error's message repeats the invalid input.
     let token = "a token with a space in it is none";
     let invalid = json!({ "KeyId": "", "Plaintext": "", "GrantTokens": [token] });
-    client
-        .expect_error("Encrypt", invalid, "ValidationException")
-        .await;
+    client.expect_error("Encrypt", invalid, "ValidationException").await;
     let invalid = json!({ "GrantToken": "made-up-token" });
-    client
-        .expect_error("RetireGrant", invalid, "InvalidGrantTokenException")
-        .await;
-    let foreign =
-        json!({ "KeyId": format!("arn:aws:kms:{FIRST_REGION}:{OTHER_ACCOUNT}:key/{key}") });
-    client
-        .expect_error("DescribeKey", foreign, "AccessDeniedException")
-        .await;
+    client.expect_error("RetireGrant", invalid, "InvalidGrantTokenException").await;
+    let foreign = json!({ "KeyId": format!("arn:aws:kms:{FIRST_REGION}:{OTHER_ACCOUNT}:key/{key}") });
+    client.expect_error("DescribeKey", foreign, "AccessDeniedException").await;
     let missing = json!({ "AliasName": "alias/missing" });
-    client
-        .expect_error("DeleteAlias", missing, "NotFoundException")
-        .await;
+    client.expect_error("DeleteAlias", missing, "NotFoundException").await;
 }

@@ -38,8 +38,7 @@ async fn write_tags(
         let value = format!("{writer_index}-{step}");
         let tags = json!([{ "TagKey": format!("writer-{writer_index}"), "TagValue": value }]);
         let body = json!({ "KeyId": key, "Tags": tags }).to_string();
-        let request =
-            RawRequest::kms("TagResource", body).with_dummy_signature(ACCOUNT, FIRST_REGION);
+        let request = RawRequest::kms("TagResource", body).with_dummy_signature(ACCOUNT, FIRST_REGION);
         match request.send(&urls[url_index % urls.len()]).await {
             Ok(response) if response.status.is_success() => {
                 ids.push(response.header("x-amzn-requestid").unwrap().to_owned());
@@ -60,33 +59,19 @@ async fn write_tags(
 async fn each_write_has_exactly_one_record() {
     let dir = tempfile::tempdir().unwrap();
     let audit = format!("audit = {{ folder = {:?} }}", dir.path());
-    let spec = ClusterSpec {
-        extra_config: audit,
-        snapshot_entries: 200,
-        ..ClusterSpec::one_region(3)
-    };
+    let spec = ClusterSpec { extra_config: audit, snapshot_entries: 200, ..ClusterSpec::one_region(3) };
     let mut cluster = Cluster::up(&spec).await;
-    let urls: Vec<_> = cluster
-        .ready()
-        .nodes()
-        .map(|node| node.api.clone())
-        .collect();
+    let urls: Vec<_> = cluster.ready().nodes().map(|node| node.api.clone()).collect();
     // Log entries contain the data for audit records only once every node supports the newest feature level. From then
     // on, event IDs are derived from the log and are UUIDs of version 8.
-    let key = wait::until(
-        "audit record that is derived from the log",
-        wait::LONG,
-        async || {
-            let request =
-                RawRequest::kms("CreateKey", "{}").with_dummy_signature(ACCOUNT, FIRST_REGION);
-            let created = request.send(&urls[0]).await.ok()?;
-            let key = created.json()["KeyMetadata"]["KeyId"].as_str()?.to_owned();
-            let records = read_records(dir.path());
-            let mut ids = records.iter().map(|record| string_field(record, "eventID"));
-            ids.any(|id| id.get(UUID_VERSION) == Some("8"))
-                .then_some(key)
-        },
-    )
+    let key = wait::until("audit record that is derived from the log", wait::LONG, async || {
+        let request = RawRequest::kms("CreateKey", "{}").with_dummy_signature(ACCOUNT, FIRST_REGION);
+        let created = request.send(&urls[0]).await.ok()?;
+        let key = created.json()["KeyMetadata"]["KeyId"].as_str()?.to_owned();
+        let records = read_records(dir.path());
+        let mut ids = records.iter().map(|record| string_field(record, "eventID"));
+        ids.any(|id| id.get(UUID_VERSION) == Some("8")).then_some(key)
+    })
     .await;
     let stop = Arc::new(AtomicBool::new(false));
     let acknowledged = Arc::new(AtomicU64::new(0));
@@ -117,12 +102,7 @@ async fn each_write_has_exactly_one_record() {
         };
         cluster.command(&["kill", &node]).await;
         // In one round, the node stays down until the entries that it needs have been compacted.
-        wait_for_writes(if round == 3 {
-            WRITES_UNTIL_COMPACTION
-        } else {
-            60
-        })
-        .await;
+        wait_for_writes(if round == 3 { WRITES_UNTIL_COMPACTION } else { 60 }).await;
         cluster.command(&["restart", &node]).await;
         wait_for_writes(60).await;
     }
@@ -140,41 +120,22 @@ async fn each_write_has_exactly_one_record() {
 
     // No request has two records, and every acknowledged write has one.
     let records = read_records(dir.path());
-    let is_successful_write =
-        |record: &&Value| record["readOnly"] == false && record["errorCode"].is_null();
+    let is_successful_write = |record: &&Value| record["readOnly"] == false && record["errorCode"].is_null();
     let mut records_per_request: BTreeMap<&str, u64> = BTreeMap::new();
     for record in records.iter().filter(is_successful_write) {
-        *records_per_request
-            .entry(string_field(record, "requestID"))
-            .or_default() += 1;
+        *records_per_request.entry(string_field(record, "requestID")).or_default() += 1;
     }
-    let duplicated: Vec<_> = records_per_request
-        .iter()
-        .filter(|(_, count)| **count > 1)
-        .collect();
+    let duplicated: Vec<_> = records_per_request.iter().filter(|(_, count)| **count > 1).collect();
     assert!(duplicated.is_empty(), "{duplicated:?}");
-    let unrecorded: Vec<_> = ids
-        .iter()
-        .filter(|id| !records_per_request.contains_key(id.as_str()))
-        .collect();
-    assert!(
-        unrecorded.is_empty(),
-        "of {} acknowledged writes, these have no record: {unrecorded:?}",
-        ids.len()
-    );
+    let unrecorded: Vec<_> = ids.iter().filter(|id| !records_per_request.contains_key(id.as_str())).collect();
+    assert!(unrecorded.is_empty(), "of {} acknowledged writes, these have no record: {unrecorded:?}", ids.len());
     // Writes whose caller received no response need a record too. There may be more records than entries: if the node
     // that prints the log caught up from a snapshot, its history has a gap.
     let lines = String::from_utf8(log_show.stdout).unwrap();
-    let entries = lines
-        .lines()
-        .filter_map(|line| serde_json::from_str::<Value>(line).ok());
-    let tag_entries = entries
-        .filter(|entry| entry["command"] == "TagResource")
-        .count();
+    let entries = lines.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    let tag_entries = entries.filter(|entry| entry["command"] == "TagResource").count();
     let records = records.iter().filter(is_successful_write);
-    let tag_records = records
-        .filter(|record| record["eventName"] == "TagResource")
-        .count();
+    let tag_records = records.filter(|record| record["eventName"] == "TagResource").count();
     assert!(
         tag_records >= tag_entries,
         "only {tag_records} records for {tag_entries} log entries; {} writes were acknowledged",

@@ -34,26 +34,17 @@ async fn records_identify_an_enclave_by_its_pcrs() {
         let recorded = records.map(|record| record["additionalEventData"]["recipient"].clone());
         recorded.into_iter().find(Value::is_object)
     };
-    wait::until_true("a record with a recipient", wait::SHORT, async || {
-        find_recipient().await.is_some()
-    })
-    .await;
+    wait::until_true("a record with a recipient", wait::SHORT, async || find_recipient().await.is_some()).await;
     let recorded = find_recipient().await.unwrap();
     // The test's attestation document has 16 PCRs. Every byte of a PCR equals that PCR's index. PCR 0 is recorded as
     // the image digest.
     let register = |index: u8| Value::from(STANDARD.encode([index; 48]));
-    assert_eq!(
-        recorded["attestationDocumentEnclaveImageDigest"],
-        register(0)
-    );
+    assert_eq!(recorded["attestationDocumentEnclaveImageDigest"], register(0));
     for index in 1..16 {
         let name = format!("attestationDocumentEnclavePCR{index}");
         assert_eq!(recorded[&name], register(index), "{name}");
     }
-    assert!(
-        recorded["attestationDocumentModuleId"].is_string(),
-        "{recorded}"
-    );
+    assert!(recorded["attestationDocumentModuleId"].is_string(), "{recorded}");
     // The record has no fields besides the 16 PCRs and the module ID.
     assert_eq!(recorded.as_object().unwrap().len(), 17);
 }

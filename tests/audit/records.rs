@@ -8,9 +8,7 @@ use keyrum_tests::sdk::{FIRST_REGION, SECOND_REGION};
 use keyrum_tests::{Dev, wait};
 use serde_json::{Map, Value};
 
-use crate::audit::all_operations::{
-    ACCOUNT, OTHER_ACCOUNT, SecretTrackingClient, call_every_operation,
-};
+use crate::audit::all_operations::{ACCOUNT, OTHER_ACCOUNT, SecretTrackingClient, call_every_operation};
 use crate::audit::trail::{read_records, string_field};
 
 /// The expected fields of the record of each successful operation, compiled manually from the AWS KMS documentation.
@@ -108,9 +106,7 @@ fn matches_column(column: &str, value: &Value) -> bool {
         return column == "-";
     };
     let listed_fields = || column.split_whitespace().filter(|word| *word != "-");
-    let allowed: BTreeSet<_> = listed_fields()
-        .map(|word| word.trim_matches(['(', ')']))
-        .collect();
+    let allowed: BTreeSet<_> = listed_fields().map(|word| word.trim_matches(['(', ')'])).collect();
     let mut required = listed_fields().filter(|word| !word.starts_with('('));
     column != "-" && required.all(|word| present.contains(word)) && present.is_subset(&allowed)
 }
@@ -128,46 +124,27 @@ fn check_against_table(records: &[Value]) {
     for record in records {
         let by_caller = record["userIdentity"]["type"] == "Root";
         let name = string_field(record, "eventName");
-        if !by_caller
-            || !record["errorCode"].is_null()
-            || string_field(record, "eventSource") != "kms.amazonaws.com"
-        {
+        if !by_caller || !record["errorCode"].is_null() || string_field(record, "eventSource") != "kms.amazonaws.com" {
             continue;
         }
-        let row = rows
-            .get(name)
-            .unwrap_or_else(|| panic!("{name} is not in the table"));
+        let row = rows.get(name).unwrap_or_else(|| panic!("{name} is not in the table"));
         covered.insert(name);
-        for (column, member) in [
-            (row[1], "requestParameters"),
-            (row[2], "responseElements"),
-            (row[3], "additionalEventData"),
-        ] {
-            assert!(
-                matches_column(column, &record[member]),
-                "{member} of {record}"
-            );
+        for (column, member) in
+            [(row[1], "requestParameters"), (row[2], "responseElements"), (row[3], "additionalEventData")]
+        {
+            assert!(matches_column(column, &record[member]), "{member} of {record}");
         }
-        let resource_types = record["resources"]
-            .as_array()
-            .expect("every record lists its resources");
+        let resource_types = record["resources"].as_array().expect("every record lists its resources");
         let resource_types: Vec<_> = resource_types
             .iter()
             .map(|resource| string_field(resource, "type").trim_start_matches("AWS::KMS::"))
             .collect();
         assert_eq!(resource_types.join(" "), row[4], "{record}");
-        let mut resources = record["resources"]
-            .as_array()
-            .expect("every record lists its resources")
-            .iter();
-        let names_alias =
-            resources.any(|resource| string_field(resource, "ARN").contains(":alias/"));
+        let mut resources = record["resources"].as_array().expect("every record lists its resources").iter();
+        let names_alias = resources.any(|resource| string_field(resource, "ARN").contains(":alias/"));
         assert_eq!(names_alias, name.ends_with("Alias"), "{record}");
         let must_omit_response = row[3].contains("keyMaterialId") || record["readOnly"] == true;
-        assert!(
-            !must_omit_response || record["responseElements"].is_null(),
-            "{record}"
-        );
+        assert!(!must_omit_response || record["responseElements"].is_null(), "{record}");
         // Every record has these fields.
         for member in ["requestID", "eventID"] {
             assert_eq!(string_field(record, member).len(), 36, "{record}");
@@ -181,14 +158,9 @@ fn check_against_table(records: &[Value]) {
     assert!(uncovered.is_empty(), "no record of {uncovered:?}");
     let model = include_str!("../../crates/server/model/kms-service-model.json");
     let model: Value = serde_json::from_str(model).expect("the model is JSON");
-    let operations = model["operations"]
-        .as_object()
-        .expect("the model lists its operations");
+    let operations = model["operations"].as_object().expect("the model lists its operations");
     let known = |name: &String| listed_operations.contains(name.as_str());
-    assert!(
-        operations.keys().all(known),
-        "the service model has an operation that EXPECTED_FIELDS lacks"
-    );
+    assert!(operations.keys().all(known), "the service model has an operation that EXPECTED_FIELDS lacks");
 }
 
 /// Checks the special cases: the records of failed requests and of service events, the date format, and
@@ -197,9 +169,7 @@ fn check_special_cases(records: &[Value]) {
     // An empty `error` selects the record of a successful request.
     let find_record = |name: &str, error: &str| -> &Value {
         let mut records = records.iter();
-        let found = records.find(|it| {
-            string_field(it, "eventName") == name && string_field(it, "errorCode") == error
-        });
+        let found = records.find(|it| string_field(it, "eventName") == name && string_field(it, "errorCode") == error);
         found.unwrap_or_else(|| panic!("no record of {name} with {error:?}"))
     };
     let dry_run = find_record("Encrypt", "DryRunOperationException");
@@ -222,10 +192,7 @@ fn check_special_cases(records: &[Value]) {
     assert_eq!((date.len(), &date[10..11], &date[19..]), (20, "T", "Z"));
     let identity = find_record("GetCallerIdentity", "");
     let details = &identity["additionalEventData"]["RequestDetails"];
-    assert_eq!(
-        (&details["awsServingRegion"], &details["endpointType"]),
-        (&FIRST_REGION.into(), &"regional".into())
-    );
+    assert_eq!((&details["awsServingRegion"], &details["endpointType"]), (&FIRST_REGION.into(), &"regional".into()));
 }
 
 /// Returns `value` with placeholders for the IDs and dates that differ from run to run. `name` is the name of the field
@@ -233,15 +200,11 @@ fn check_special_cases(records: &[Value]) {
 fn normalize(name: &str, value: &Value) -> Value {
     match value {
         Value::Object(members) => {
-            let normalized = members
-                .iter()
-                .map(|(name, value)| (name.clone(), normalize(name, value)));
+            let normalized = members.iter().map(|(name, value)| (name.clone(), normalize(name, value)));
             Value::Object(normalized.collect::<Map<_, _>>())
         }
         Value::Array(values) => values.iter().map(|value| normalize(name, value)).collect(),
-        Value::String(_) if name == "eventTime" || name.ends_with("Date") || name == "validTo" => {
-            "<date>".into()
-        }
+        Value::String(_) if name == "eventTime" || name.ends_with("Date") || name == "validTo" => "<date>".into(),
         Value::String(text) => {
             // Replace each run of hexadecimal digits and dashes that is long enough to be an ID. The added newline ends
             // the last run, and is removed afterwards.
@@ -269,9 +232,8 @@ fn normalize(name: &str, value: &Value) -> Value {
 fn check_against_golden(records: &[Value]) {
     let mut first_record_by_kind = BTreeMap::new();
     // The test polls the replica with DescribeKey, so the number and the results of those requests depend on timing.
-    let deterministic_records = records.iter().filter(|record| {
-        record["eventName"] != "DescribeKey" || record["awsRegion"] != SECOND_REGION
-    });
+    let deterministic_records =
+        records.iter().filter(|record| record["eventName"] != "DescribeKey" || record["awsRegion"] != SECOND_REGION);
     for record in deterministic_records {
         let kind = (
             string_field(record, "eventName").to_owned(),
@@ -279,9 +241,7 @@ fn check_against_golden(records: &[Value]) {
             string_field(&record["userIdentity"], "type").to_owned(),
             string_field(record, "errorCode").to_owned(),
         );
-        first_record_by_kind
-            .entry(kind)
-            .or_insert_with(|| normalize("", record));
+        first_record_by_kind.entry(kind).or_insert_with(|| normalize("", record));
     }
     let mut lines = String::new();
     for record in first_record_by_kind.values() {
@@ -293,16 +253,9 @@ fn check_against_golden(records: &[Value]) {
     }
     let golden = std::fs::read_to_string(&file).unwrap_or_default();
     for (line, golden) in lines.lines().zip(golden.lines()) {
-        assert_eq!(
-            line, golden,
-            "set KEYRUM_UPDATE_GOLDEN=1 and read the diff of {GOLDEN}"
-        );
+        assert_eq!(line, golden, "set KEYRUM_UPDATE_GOLDEN=1 and read the diff of {GOLDEN}");
     }
-    assert_eq!(
-        lines.lines().count(),
-        golden.lines().count(),
-        "records in {GOLDEN}"
-    );
+    assert_eq!(lines.lines().count(), golden.lines().count(), "records in {GOLDEN}");
 }
 
 /// Catches a record that has fewer or more fields than in AWS KMS, and a secret in any record, even in an error message
@@ -315,29 +268,17 @@ async fn every_operation_has_its_record() {
     let mut client = SecretTrackingClient::new(&dev.ready.endpoint);
     // Log entries contain the data for audit records only once every node supports the newest feature level. From then
     // on, event IDs are UUIDs of version 8.
-    wait::until_true(
-        "audit record that is derived from the log",
-        wait::LONG,
-        async || {
-            let other = (OTHER_ACCOUNT, FIRST_REGION);
-            client
-                .call_as(other, "CreateKey", serde_json::json!({}))
-                .await;
-            let records = read_records(dir.path());
-            let mut ids = records.iter().map(|record| string_field(record, "eventID"));
-            ids.any(|id| id.get(UUID_VERSION) == Some("8"))
-        },
-    )
+    wait::until_true("audit record that is derived from the log", wait::LONG, async || {
+        let other = (OTHER_ACCOUNT, FIRST_REGION);
+        client.call_as(other, "CreateKey", serde_json::json!({})).await;
+        let records = read_records(dir.path());
+        let mut ids = records.iter().map(|record| string_field(record, "eventID"));
+        ids.any(|id| id.get(UUID_VERSION) == Some("8"))
+    })
     .await;
     call_every_operation(&mut client, &dev).await;
     let form = RawRequest::sts("Action=GetCallerIdentity&Version=2011-06-15");
-    assert!(
-        form.send(&dev.ready.endpoint)
-            .await
-            .unwrap()
-            .status
-            .is_success()
-    );
+    assert!(form.send(&dev.ready.endpoint).await.unwrap().status.is_success());
 
     // Wait for the records that are written asynchronously.
     let has_record = |records: &[Value], (name, region): (&str, &str)| {
@@ -363,25 +304,12 @@ async fn every_operation_has_its_record() {
     let records_text: String = records.iter().map(|record| format!("{record}\n")).collect();
     assert!(client.secrets.len() > 30, "{}", client.secrets.len());
     for secret in &client.secrets {
-        assert!(
-            secret.is_empty() || !records_text.contains(secret.as_str()),
-            "{secret} is in a record"
-        );
+        assert!(secret.is_empty() || !records_text.contains(secret.as_str()), "{secret} is in a record");
     }
-    for plaintext in [
-        "the first plaintext",
-        "a message that is signed",
-        "material in a tag",
-    ] {
-        assert!(
-            !records_text.contains(plaintext),
-            "{plaintext} is in a record"
-        );
+    for plaintext in ["the first plaintext", "a message that is signed", "material in a tag"] {
+        assert!(!records_text.contains(plaintext), "{plaintext} is in a record");
     }
-    let ids: BTreeSet<_> = records
-        .iter()
-        .map(|record| string_field(record, "eventID"))
-        .collect();
+    let ids: BTreeSet<_> = records.iter().map(|record| string_field(record, "eventID")).collect();
     assert_eq!(ids.len(), records.len(), "every event ID must be unique");
     check_against_golden(&records);
 }

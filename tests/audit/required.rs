@@ -35,14 +35,10 @@ async fn requests_fail_if_their_record_cannot_be_written() {
     let first = send("CreateKey").await;
     assert_eq!(first.status.as_u16(), 500);
     let message = first.json()["message"].as_str().unwrap().to_owned();
-    let rejected_before_execution =
-        message.starts_with("The request was rejected because the audit record");
+    let rejected_before_execution = message.starts_with("The request was rejected because the audit record");
     if !rejected_before_execution {
         assert_eq!(first.header("x-keyrum-outcome"), Some("unknown"));
-        assert!(
-            message.starts_with("The request was executed, but the audit record"),
-            "{message}"
-        );
+        assert!(message.starts_with("The request was executed, but the audit record"), "{message}");
     }
     // Later requests are rejected before their execution.
     for operation in ["CreateKey", "ListKeys", "GenerateRandom"] {
@@ -62,30 +58,16 @@ async fn health_reports_that_records_cannot_be_written() {
     let dir = tempfile::tempdir().unwrap();
     let _turn = link_to_full_device(dir.path());
     let path = dir.path().to_str().unwrap();
-    let args = [
-        "--ephemeral",
-        "--regions",
-        FIRST_REGION,
-        "--nodes",
-        "1",
-        "--audit",
-        path,
-    ];
+    let args = ["--ephemeral", "--regions", FIRST_REGION, "--nodes", "1", "--audit", path];
     let dev = Dev::start(&args).await;
-    let created = RawRequest::kms("CreateKey", "{}")
-        .send(&dev.ready.endpoint)
-        .await;
+    let created = RawRequest::kms("CreateKey", "{}").send(&dev.ready.endpoint).await;
     assert!(created.unwrap().status.is_success());
     let audit_error = wait::until("degraded health status", wait::LONG, async || {
         let health = dev.health().await;
-        (health["status"] == "degraded")
-            .then(|| health["regions"][FIRST_REGION]["audit"]["1"].to_string())
+        (health["status"] == "degraded").then(|| health["regions"][FIRST_REGION]["audit"]["1"].to_string())
     })
     .await;
-    assert!(
-        audit_error.contains("cannot be written (No space left"),
-        "{audit_error}"
-    );
+    assert!(audit_error.contains("cannot be written (No space left"), "{audit_error}");
 }
 
 /// Catches a response that is sent before its record is in the file, although records are required.
@@ -93,47 +75,22 @@ async fn health_reports_that_records_cannot_be_written() {
 async fn the_record_is_written_before_the_response() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_str().unwrap();
-    let args = [
-        "--ephemeral",
-        "--regions",
-        FIRST_REGION,
-        "--audit",
-        path,
-        "--audit-required",
-    ];
+    let args = ["--ephemeral", "--regions", FIRST_REGION, "--audit", path, "--audit-required"];
     let dev = Dev::start(&args).await;
     let url = &dev.ready.endpoint;
-    let created = RawRequest::kms("CreateKey", "{}")
-        .send(url)
-        .await
-        .unwrap()
-        .json();
+    let created = RawRequest::kms("CreateKey", "{}").send(url).await.unwrap().json();
     let key = &created["KeyMetadata"]["KeyId"];
     let key_request = serde_json::json!({ "KeyId": key }).to_string();
     // These cover a read, writes, a write that changes nothing, and a request that fails.
-    for operation in [
-        "DescribeKey",
-        "DisableKey",
-        "DisableKey",
-        "Encrypt",
-        "EnableKey",
-    ] {
-        let response = RawRequest::kms(operation, key_request.clone())
-            .send(url)
-            .await
-            .unwrap();
+    for operation in ["DescribeKey", "DisableKey", "DisableKey", "Encrypt", "EnableKey"] {
+        let response = RawRequest::kms(operation, key_request.clone()).send(url).await.unwrap();
         let id = response.header("x-amzn-requestid").unwrap().to_owned();
         let records = super::trail::read_records(dir.path());
-        let matching = records
-            .iter()
-            .filter(|record| record["requestID"] == id.as_str());
+        let matching = records.iter().filter(|record| record["requestID"] == id.as_str());
         let matching: Vec<_> = matching.collect();
         assert_eq!(matching.len(), 1, "{operation}");
         assert_eq!(matching[0]["eventName"], operation);
-        assert_eq!(
-            matching[0]["errorCode"].is_null(),
-            response.status.is_success()
-        );
+        assert_eq!(matching[0]["errorCode"].is_null(), response.status.is_success());
     }
 }
 
@@ -159,18 +116,12 @@ async fn auditing_recovers_from_a_removed_file_or_directory() {
     std::fs::remove_file(dir.join("us-east-1-1.jsonl")).unwrap();
     for operation in ["GenerateRandom", "CreateKey", "ListKeys"] {
         let response = send(operation).await;
-        assert!(
-            has_record(response.header("x-amzn-requestid").unwrap()),
-            "{operation}"
-        );
+        assert!(has_record(response.header("x-amzn-requestid").unwrap()), "{operation}");
     }
 
     // Requests fail while the directory is missing, and succeed once it is back.
     std::fs::rename(&dir, parent.path().join("unmounted")).unwrap();
-    wait::until_true("rejected request", wait::SHORT, async || {
-        !send("ListKeys").await.status.is_success()
-    })
-    .await;
+    wait::until_true("rejected request", wait::SHORT, async || !send("ListKeys").await.status.is_success()).await;
     std::fs::rename(parent.path().join("unmounted"), &dir).unwrap();
     let response = wait::until("successful request", wait::SHORT, async || {
         let response = send("ListKeys").await;

@@ -33,19 +33,10 @@ const POLICY: &str = r#"{"Statement":{"Effect":"Allow","Action":"kms:ListKeys","
 fn parse_credentials(xml: &str) -> Credentials {
     let element_text = |name: &str| {
         let (_, rest) = xml.split_once(&format!("<{name}>")).expect(xml);
-        rest.split_once(&format!("</{name}>"))
-            .expect(xml)
-            .0
-            .to_owned()
+        rest.split_once(&format!("</{name}>")).expect(xml).0.to_owned()
     };
     let token = Some(element_text("SessionToken"));
-    Credentials::new(
-        element_text("AccessKeyId"),
-        element_text("SecretAccessKey"),
-        token,
-        None,
-        "tests",
-    )
+    Credentials::new(element_text("AccessKeyId"), element_text("SecretAccessKey"), token, None, "tests")
 }
 
 /// Catches a record of AssumeRole or GetSessionToken that lacks the caller, the parameters or the result, or that
@@ -59,14 +50,7 @@ async fn sessions_are_recorded_without_their_secrets() {
     let audit_dir = dir.path().join("trail");
     let path = |path: &std::path::Path| path.to_str().unwrap().to_owned();
     let (file, audit_arg) = (path(&file), path(&audit_dir));
-    let args = [
-        "--nodes",
-        "1",
-        "--regions",
-        FIRST_REGION,
-        "--identities",
-        &file,
-    ];
+    let args = ["--nodes", "1", "--regions", FIRST_REGION, "--identities", &file];
     let args = [&["--ephemeral", "--audit", &audit_arg][..], &args].concat();
     let dev = Dev::start(&args).await;
     let url = dev.ready.endpoint.as_str();
@@ -95,90 +79,40 @@ async fn sessions_are_recorded_without_their_secrets() {
     for (caller, form, status, code) in [
         (&nobody, &form, 403, "AccessDenied"),
         (&ada, &assume, 403, "AccessDenied"),
-        (
-            &ada,
-            &format!("{assume}&ExternalId=word&Policy=x"),
-            400,
-            "MalformedPolicyDocument",
-        ),
-        (
-            &user_session,
-            &"Action=GetSessionToken".to_owned(),
-            403,
-            "AccessDenied",
-        ),
+        (&ada, &format!("{assume}&ExternalId=word&Policy=x"), 400, "MalformedPolicyDocument"),
+        (&user_session, &"Action=GetSessionToken".to_owned(), 403, "AccessDenied"),
     ] {
         let response = sts(caller, form).await;
         assert_eq!(response.0, status, "{response:?}");
-        assert!(
-            response.1.contains(&format!("<Code>{code}</Code>")),
-            "{response:?}"
-        );
+        assert!(response.1.contains(&format!("<Code>{code}</Code>")), "{response:?}");
     }
     // Use the role session. This is the last request, so its record follows all the others.
-    let list =
-        RawRequest::kms("ListKeys", "{}").signed_with(&role_session, (url, FIRST_REGION, "kms"));
+    let list = RawRequest::kms("ListKeys", "{}").signed_with(&role_session, (url, FIRST_REGION, "kms"));
     assert_eq!(list.send(url).await.unwrap().status, 200);
 
     let records = wait::until("records of all calls", wait::LONG, async || {
         let records = read_records(&audit_dir);
-        let has_last_record = records
-            .iter()
-            .any(|record| record["eventName"] == "ListKeys");
+        let has_last_record = records.iter().any(|record| record["eventName"] == "ListKeys");
         has_last_record.then_some(records)
     });
     let records = records.await;
     drop(dev);
-    let sts_records: Vec<_> = records
-        .iter()
-        .filter(|record| record["eventSource"] == "sts.amazonaws.com")
-        .collect();
+    let sts_records: Vec<_> = records.iter().filter(|record| record["eventSource"] == "sts.amazonaws.com").collect();
     let denied = |user_name: &str, action: &str, resource: &str| {
         let user = format!("arn:aws:iam::111122223333:user/{user_name}");
         format!("User: {user} is not authorized to perform: sts:{action} on resource: {resource}")
     };
     let parameters = json!({"roleArn": ROLE, "roleSessionName": "build", "durationSeconds": 900, "externalId": "word", "policy": POLICY});
     let minimal_parameters = json!({"roleArn": ROLE, "roleSessionName": "build"});
-    let malformed =
-        json!({"roleArn": ROLE, "roleSessionName": "build", "externalId": "word", "policy": "x"});
+    let malformed = json!({"roleArn": ROLE, "roleSessionName": "build", "externalId": "word", "policy": "x"});
     // One row per STS request above: event name, user, request parameters, error code and error message. The message
     // `*` matches any text.
     let expected = [
-        (
-            "AssumeRole",
-            "ada",
-            parameters.clone(),
-            Value::Null,
-            String::new(),
-        ),
-        (
-            "GetSessionToken",
-            "ada",
-            json!({"durationSeconds": 1000}),
-            Value::Null,
-            String::new(),
-        ),
-        (
-            "AssumeRole",
-            "nobody",
-            parameters,
-            "AccessDenied".into(),
-            denied("nobody", "AssumeRole", ROLE),
-        ),
-        (
-            "AssumeRole",
-            "ada",
-            minimal_parameters,
-            "AccessDenied".into(),
-            denied("ada", "AssumeRole", ROLE),
-        ),
-        (
-            "AssumeRole",
-            "ada",
-            malformed,
-            "MalformedPolicyDocument".into(),
-            "*".to_owned(),
-        ),
+        ("AssumeRole", "ada", parameters.clone(), Value::Null, String::new()),
+        ("GetSessionToken", "ada", json!({"durationSeconds": 1000}), Value::Null, String::new()),
+        ("AssumeRole", "nobody", parameters, "AccessDenied".into(), denied("nobody", "AssumeRole", ROLE)),
+        ("AssumeRole", "ada", minimal_parameters, "AccessDenied".into(), denied("ada", "AssumeRole", ROLE)),
+        ("AssumeRole", "ada", malformed, "MalformedPolicyDocument".into(), "*".to_owned()),
         (
             "GetSessionToken",
             "ada",
@@ -196,14 +130,8 @@ async fn sessions_are_recorded_without_their_secrets() {
             assert_eq!(string_field(record, "errorMessage"), message, "{record}");
         }
         let caller = &record["userIdentity"];
-        assert_eq!(
-            (&caller["type"], &caller["userName"]),
-            (&"IAMUser".into(), &user_name.into())
-        );
-        assert_eq!(
-            caller["arn"],
-            format!("arn:aws:iam::111122223333:user/{user_name}")
-        );
+        assert_eq!((&caller["type"], &caller["userName"]), (&"IAMUser".into(), &user_name.into()));
+        assert_eq!(caller["arn"], format!("arn:aws:iam::111122223333:user/{user_name}"));
         assert_eq!(record["userAgent"], "sessions");
         assert_eq!(record["recipientAccountId"], "111122223333");
         if !code.is_null() {
@@ -211,25 +139,15 @@ async fn sessions_are_recorded_without_their_secrets() {
         }
     }
     // Only the successful AssumeRole lists a resource.
-    let role_resources =
-        json!([{"accountId": "111122223333", "type": "AWS::IAM::Role", "ARN": ROLE}]);
+    let role_resources = json!([{"accountId": "111122223333", "type": "AWS::IAM::Role", "ARN": ROLE}]);
     assert_eq!(sts_records[0]["resources"], role_resources);
-    assert!(
-        sts_records[1..]
-            .iter()
-            .all(|record| record["resources"] == json!([]))
-    );
+    assert!(sts_records[1..].iter().all(|record| record["resources"] == json!([])));
     // The recorded responses must have exactly the fields that are not secret. Values that differ in each run are
     // checked first and replaced with null.
     let mut responses = [0, 1].map(|index: usize| sts_records[index]["responseElements"].clone());
     for response in &mut responses {
         let expiration = response["credentials"]["expiration"].take();
-        assert!(
-            expiration
-                .as_str()
-                .is_some_and(|expiration| expiration.ends_with('Z')),
-            "{expiration}"
-        );
+        assert!(expiration.as_str().is_some_and(|expiration| expiration.ends_with('Z')), "{expiration}");
         if let Some(user) = response.get_mut("assumedRoleUser") {
             let id = user["assumedRoleId"].take();
             assert!(id.as_str().is_some_and(|id| id.ends_with(":build")), "{id}");
@@ -246,14 +164,9 @@ async fn sessions_are_recorded_without_their_secrets() {
             },
         })
     );
-    assert_eq!(
-        responses[1],
-        json!({"credentials": credentials(&user_session)})
-    );
+    assert_eq!(responses[1], json!({"credentials": credentials(&user_session)}));
     // The record of the KMS request names the session and its role.
-    let list_keys_record = records
-        .iter()
-        .find(|record| record["eventName"] == "ListKeys");
+    let list_keys_record = records.iter().find(|record| record["eventName"] == "ListKeys");
     let caller = &list_keys_record.expect("the test waited for this record")["userIdentity"];
     assert_eq!(caller["type"], "AssumedRole");
     assert_eq!(caller["accessKeyId"], role_session.access_key_id());
@@ -263,12 +176,7 @@ async fn sessions_are_recorded_without_their_secrets() {
     let mut secrets = SECRETS.map(str::to_owned).to_vec();
     for session in [&role_session, &user_session] {
         secrets.push(session.secret_access_key().to_owned());
-        secrets.push(
-            session
-                .session_token()
-                .expect("temporary credentials have a session token")
-                .to_owned(),
-        );
+        secrets.push(session.session_token().expect("temporary credentials have a session token").to_owned());
     }
     for entry in std::fs::read_dir(&audit_dir).unwrap() {
         let text = std::fs::read_to_string(entry.unwrap().path()).unwrap_or_default();

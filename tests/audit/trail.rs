@@ -11,18 +11,13 @@ pub(crate) fn read_records(dir: &Path) -> Vec<Value> {
     let mut files: Vec<_> = std::fs::read_dir(dir)
         .expect("the audit directory exists")
         .map(|entry| entry.expect("the audit directory is readable").path())
-        .filter(|path| {
-            path.extension()
-                .is_some_and(|extension| extension == "jsonl")
-        })
+        .filter(|path| path.extension().is_some_and(|extension| extension == "jsonl"))
         .collect();
     files.sort();
     let mut records = Vec::new();
     for file in files {
         let text = std::fs::read_to_string(&file).expect("records are text");
-        let complete_lines = text
-            .rsplit_once('\n')
-            .map_or("", |(complete_lines, _)| complete_lines);
+        let complete_lines = text.rsplit_once('\n').map_or("", |(complete_lines, _)| complete_lines);
         for line in complete_lines.lines() {
             let record = serde_json::from_str(line);
             records.push(record.unwrap_or_else(|error| panic!("{error} in {file:?}: {line}")));

@@ -69,15 +69,9 @@ impl IdentityFile {
         )
         .expect("writing to a String cannot fail");
         if !statements.is_empty() {
-            writeln!(toml, "policies.own = '{}'", policy(statements))
-                .expect("writing to a String cannot fail");
+            writeln!(toml, "policies.own = '{}'", policy(statements)).expect("writing to a String cannot fail");
         }
-        Caller {
-            arn: format!("arn:aws:iam::{account}:user/{name}"),
-            access_key,
-            secret,
-            token: None,
-        }
+        Caller { arn: format!("arn:aws:iam::{account}:user/{name}"), access_key, secret, token: None }
     }
 
     pub(crate) fn add_user(&mut self, account: &str, name: &str, statements: &[Value]) -> Caller {
@@ -85,13 +79,7 @@ impl IdentityFile {
     }
 
     /// Declares a role that principals of both accounts may assume, and returns its ARN.
-    pub(crate) fn add_role(
-        &mut self,
-        account: &str,
-        name: &str,
-        extra_toml: &str,
-        statements: &[Value],
-    ) -> String {
+    pub(crate) fn add_role(&mut self, account: &str, name: &str, extra_toml: &str, statements: &[Value]) -> String {
         let toml = match account {
             OWNER_ACCOUNT => &mut self.owner_account_toml,
             _ => &mut self.other_account_toml,
@@ -101,14 +89,10 @@ impl IdentityFile {
             "Principal": {"AWS": [OWNER_ACCOUNT, OTHER_ACCOUNT]},
             "Action": ["sts:AssumeRole", "sts:TagSession"],
         })]);
-        writeln!(
-            toml,
-            "[[account.role]]\nname = \"{name}\"\ntrust = '{trust}'\n{extra_toml}"
-        )
-        .expect("writing to a String cannot fail");
+        writeln!(toml, "[[account.role]]\nname = \"{name}\"\ntrust = '{trust}'\n{extra_toml}")
+            .expect("writing to a String cannot fail");
         if !statements.is_empty() {
-            writeln!(toml, "policies.own = '{}'", policy(statements))
-                .expect("writing to a String cannot fail");
+            writeln!(toml, "policies.own = '{}'", policy(statements)).expect("writing to a String cannot fail");
         }
         format!("arn:aws:iam::{account}:role/{name}")
     }
@@ -116,9 +100,7 @@ impl IdentityFile {
     /// Returns the contents of the file.
     pub(crate) fn to_toml(&self) -> String {
         let (owner, other) = (&self.owner_account_toml, &self.other_account_toml);
-        format!(
-            "[[account]]\nid = \"{OWNER_ACCOUNT}\"\n{owner}\n[[account]]\nid = \"{OTHER_ACCOUNT}\"\n{other}"
-        )
+        format!("[[account]]\nid = \"{OWNER_ACCOUNT}\"\n{owner}\n[[account]]\nid = \"{OTHER_ACCOUNT}\"\n{other}")
     }
 }
 
@@ -153,29 +135,18 @@ pub(crate) struct RegionClient {
 
 impl RegionClient {
     pub(crate) fn new(url: &str, region: &'static str) -> Self {
-        Self {
-            url: url.to_owned(),
-            region,
-            read_mode: None,
-            user_agent: "tester/1.0",
-        }
+        Self { url: url.to_owned(), region, read_mode: None, user_agent: "tester/1.0" }
     }
 
     /// Signs a request with the caller's credentials.
     pub(crate) fn sign(&self, caller: &Caller, request: RawRequest, service: &str) -> RawRequest {
         let token = caller.token.clone();
-        let credentials =
-            Credentials::new(&caller.access_key, &caller.secret, token, None, "tests");
+        let credentials = Credentials::new(&caller.access_key, &caller.secret, token, None, "tests");
         request.signed_with(&credentials, (&self.url, self.region, service))
     }
 
     /// Sends a request once and returns the unparsed HTTP response.
-    pub(crate) async fn call_raw(
-        &self,
-        caller: &Caller,
-        operation: &str,
-        body: &Value,
-    ) -> Result<RawResponse, String> {
+    pub(crate) async fn call_raw(&self, caller: &Caller, operation: &str, body: &Value) -> Result<RawResponse, String> {
         let request = RawRequest::kms(operation, body.to_string());
         let mut request = request.header("user-agent", self.user_agent);
         if let Some(read_mode) = self.read_mode {
@@ -185,26 +156,16 @@ impl RegionClient {
     }
 
     /// Sends a request once.
-    pub(crate) async fn call_once(
-        &self,
-        caller: &Caller,
-        operation: &str,
-        body: &Value,
-    ) -> ApiResult {
-        let response = self
-            .call_raw(caller, operation, body)
-            .await
-            .expect("the server responds");
+    pub(crate) async fn call_once(&self, caller: &Caller, operation: &str, body: &Value) -> ApiResult {
+        let response = self.call_raw(caller, operation, body).await.expect("the server responds");
         parse_response(&response)
     }
 
     /// Sends a request, and retries while it times out, as RSA key generation can on a busy machine.
     pub(crate) async fn call(&self, caller: &Caller, operation: &str, body: &Value) -> ApiResult {
-        wait::until(operation, wait::LONG, async || {
-            match self.call_once(caller, operation, body).await {
-                Err((code, _)) if code == "500 DependencyTimeoutException" => None,
-                response => Some(response),
-            }
+        wait::until(operation, wait::LONG, async || match self.call_once(caller, operation, body).await {
+            Err((code, _)) if code == "500 DependencyTimeoutException" => None,
+            response => Some(response),
         })
         .await
     }
@@ -218,11 +179,7 @@ impl RegionClient {
 
 /// Parses an HTTP response. If the status is neither 200 nor 400, the error code is prefixed with the status.
 pub(crate) fn parse_response(response: &RawResponse) -> ApiResult {
-    let body = if response.body.is_empty() {
-        Value::Null
-    } else {
-        response.json()
-    };
+    let body = if response.body.is_empty() { Value::Null } else { response.json() };
     let text = |name: &str| body[name].as_str().unwrap_or_default().to_owned();
     let message = text("message") + &text("Message");
     match response.status.as_u16() {

@@ -25,8 +25,8 @@ use crate::authorization::callers::{
 };
 use crate::authorization::explainer::Explainer;
 use crate::authorization::matrix::{
-    CONCURRENCY, Permission, REFERENCE_PAGE, actions, check_response, expected_error,
-    is_key_resource, parse_permissions, start_cluster_with,
+    CONCURRENCY, Permission, REFERENCE_PAGE, actions, check_response, expected_error, is_key_resource,
+    parse_permissions, start_cluster_with,
 };
 use crate::authorization::requests::{Fixture, KeySetup, PreparedRequest, root_statement};
 use crate::authorization::table::{Table, check_generated, markdown_table, merge_rows};
@@ -106,9 +106,7 @@ async fn apply_cell(
     match words[..] {
         ["tag", name, value] => {
             let tags = json!([{"TagKey": name, "TagValue": value}]);
-            fixture
-                .ok("TagResource", json!({"KeyId": key, "Tags": tags}))
-                .await;
+            fixture.ok("TagResource", json!({"KeyId": key, "Tags": tags})).await;
         }
         ["alias", "made"] => _ = fixture.new_alias(&key).await,
         ["by", "alias"] => request.body["KeyId"] = fixture.new_alias(&key).await.into(),
@@ -117,19 +115,13 @@ async fn apply_cell(
             let changes = case.cell.replace("$key", &key);
             let changes = expand_date(&changes, placeholders.start_seconds);
             let changes: Value = serde_json::from_str(&changes).expect("the cell is JSON");
-            let body = request
-                .body
-                .as_object_mut()
-                .expect("the request is a JSON object");
+            let body = request.body.as_object_mut().expect("the request is a JSON object");
             for (name, value) in changes.as_object().expect("the cell is a JSON object") {
                 let value = match (name.as_str(), value.as_str()) {
-                    ("Recipient", Some(recipient_type)) => placeholders
-                        .attestation
-                        .recipient(recipient_type == "enclave"),
-                    ("ValidTo", Some(seconds)) => seconds
-                        .parse::<u64>()
-                        .expect("ValidTo is a Unix time")
-                        .into(),
+                    ("Recipient", Some(recipient_type)) => {
+                        placeholders.attestation.recipient(recipient_type == "enclave")
+                    }
+                    ("ValidTo", Some(seconds)) => seconds.parse::<u64>().expect("ValidTo is a Unix time").into(),
                     _ => value.clone(),
                 };
                 match value {
@@ -164,8 +156,7 @@ fn presence_rows(keys: &Table, conditions: &Table) -> Vec<Vec<&'static str>> {
     }
     let condition = |keys: Value| json!({"Null": keys}).to_string().leak() as &'static str;
     let rows = [present, absent].map(condition);
-    rows.map(|condition| vec!["Encrypt", "both", condition, "{}", "-"])
-        .into()
+    rows.map(|condition| vec!["Encrypt", "both", condition, "{}", "-"]).into()
 }
 
 /// Checks the console's prediction and the actual response for one case, and returns a description of any mismatch.
@@ -178,11 +169,7 @@ async fn check_case(
     let mut request = fixture.prepare(case.request, &case.setup).await;
     let mut client = fixture.client.clone();
     apply_cell(fixture, placeholders, case, &mut request, &mut client).await;
-    let condition_in_key_policy = case
-        .setup
-        .key_statements
-        .iter()
-        .all(|entry| entry["Condition"].is_object());
+    let condition_in_key_policy = case.setup.key_statements.iter().all(|entry| entry["Condition"].is_object());
     // The expected result in the notation of `matrix.tsv`: a denial is due to the resource-based policy (`R`) or the
     // identity-based policy (`I`).
     let outcome = match (case.allowed, condition_in_key_policy) {
@@ -192,23 +179,11 @@ async fn check_case(
     };
     let expected = expected_error(outcome, &case.permissions, &case.caller, &request);
     let also_short_form = false;
-    let prediction = explainer.check_prediction(
-        &client,
-        &case.caller,
-        &request,
-        expected.as_ref(),
-        also_short_form,
-    );
-    prediction
-        .await
-        .map_err(|error| format!("{}: {error}", case.description))?;
-    let response = client
-        .call(&case.caller, &request.operation, &request.body)
-        .await;
+    let prediction = explainer.check_prediction(&client, &case.caller, &request, expected.as_ref(), also_short_form);
+    prediction.await.map_err(|error| format!("{}: {error}", case.description))?;
+    let response = client.call(&case.caller, &request.operation, &request.body).await;
     let checked = check_response(outcome, expected.as_ref(), &response);
-    checked
-        .map(drop)
-        .map_err(|error| format!("{}: {error}", case.description))
+    checked.map(drop).map_err(|error| format!("{}: {error}", case.description))
 }
 
 /// Catches a condition key that is missing or has the wrong value where AWS documents it. This covers keys about the
@@ -219,10 +194,7 @@ async fn conditions_are_evaluated_for_real_requests() {
     let table = Table::parse(include_str!("conditions.tsv"));
     let keys = Table::parse(include_str!("keys.tsv"));
     let placeholders = Placeholders {
-        attestation: Attestation {
-            hypervisor: Hypervisor::generate(),
-            enclave: Enclave::new(KeySize::Rsa2048),
-        },
+        attestation: Attestation { hypervisor: Hypervisor::generate(), enclave: Enclave::new(KeySize::Rsa2048) },
         start_seconds: World::real().clock.now().0 / 1000,
     };
     // Build the cases. Each row gets one user for each type of policy that holds its condition.
@@ -249,15 +221,12 @@ async fn conditions_are_evaluated_for_real_requests() {
                 "identity" => (vec![with_condition(statement, condition)], root_statement()),
                 _ => {
                     let arn = format!("arn:aws:iam::{OWNER_ACCOUNT}:user/{caller}");
-                    let key_permissions = permissions
-                        .iter()
-                        .filter(|permission| is_key_resource(permission.1));
+                    let key_permissions = permissions.iter().filter(|permission| is_key_resource(permission.1));
                     let statement = key_statement("Allow", &arn, &actions(key_permissions));
                     (vec![], with_condition(statement, condition))
                 }
             };
-            let caller =
-                identities.add_user_with(OWNER_ACCOUNT, &caller, tags, &identity_statements);
+            let caller = identities.add_user_with(OWNER_ACCOUNT, &caller, tags, &identity_statements);
             for (cell, allowed) in [(allowed, true), (denied, false)] {
                 if cell == "-" {
                     continue;
@@ -280,45 +249,19 @@ async fn conditions_are_evaluated_for_real_requests() {
     }
     // Run the cases.
     let root = root_file(&placeholders.attestation.hypervisor);
-    let args = [
-        "--attestation-root",
-        root.path().to_str().expect("the temporary path is UTF-8"),
-    ];
+    let args = ["--attestation-root", root.path().to_str().expect("the temporary path is UTF-8")];
     let (_dev, _dir, fixture) = start_cluster_with(identities, &args).await;
     let explainer = Explainer::new(&fixture.client.url).await;
-    let results = cases
-        .iter()
-        .map(|case| check_case(&fixture, &explainer, &placeholders, case))
-        .collect::<Vec<_>>();
+    let results = cases.iter().map(|case| check_case(&fixture, &explainer, &placeholders, case)).collect::<Vec<_>>();
     let results = futures_util::stream::iter(results).buffered(CONCURRENCY);
-    let failures: Vec<_> = results
-        .filter_map(async |result| result.err())
-        .collect()
-        .await;
-    assert!(
-        failures.is_empty(),
-        "{} cells: {failures:#?}",
-        failures.len()
-    );
+    let failures: Vec<_> = results.filter_map(async |result| result.err()).collect().await;
+    assert!(failures.is_empty(), "{} cells: {failures:#?}", failures.len());
     // The manual must show the same two tables.
     let rows = table.rows.iter();
-    let rows: Vec<Vec<_>> = rows
-        .map(|row| {
-            row.iter()
-                .map(|cell| format!("`{cell}`").replace("`-`", ""))
-                .collect()
-        })
-        .collect();
-    check_generated(
-        REFERENCE_PAGE,
-        "conditions",
-        &markdown_table(&table.columns, &rows),
-    );
+    let rows: Vec<Vec<_>> =
+        rows.map(|row| row.iter().map(|cell| format!("`{cell}`").replace("`-`", "")).collect()).collect();
+    check_generated(REFERENCE_PAGE, "conditions", &markdown_table(&table.columns, &rows));
     let rows = keys.rows.iter();
     let rows = merge_rows(rows.map(|row| vec![format!("`{}`", row[0]), row[1].to_owned()]));
-    check_generated(
-        REFERENCE_PAGE,
-        "keys",
-        &markdown_table(&keys.columns[..2], &rows),
-    );
+    check_generated(REFERENCE_PAGE, "keys", &markdown_table(&keys.columns[..2], &rows));
 }

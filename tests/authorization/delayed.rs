@@ -5,9 +5,7 @@ use keyrum_tests::wait;
 use serde_json::json;
 
 use crate::authorization::callers::{Caller, IdentityFile, OWNER_ACCOUNT, RegionClient};
-use crate::authorization::matrix::{
-    CONCURRENCY, Permission, expected_error, parse_permissions, start_cluster_with,
-};
+use crate::authorization::matrix::{CONCURRENCY, Permission, expected_error, parse_permissions, start_cluster_with};
 use crate::authorization::requests::{Fixture, KeySetup};
 use crate::authorization::table::Table;
 
@@ -73,25 +71,19 @@ async fn a_grant_token_works_before_the_grant_propagates() {
     fixture.client.read_mode = Some("linearizable");
     let (fixture, delayed, caller) = (&fixture, &delayed, &caller);
     // CreateGrant and RetireGrant are writes, which are authorized against the latest state.
-    let rows = table.rows.iter().filter(|row| {
-        row[token_column] == "yes" && !["CreateGrant", "RetireGrant"].contains(&row[0])
-    });
+    let rows =
+        table.rows.iter().filter(|row| row[token_column] == "yes" && !["CreateGrant", "RetireGrant"].contains(&row[0]));
     let checks: Vec<_> = rows
         .map(|row| async move {
             let (name, permissions) = (row[0], parse_permissions(row[1]));
             for _ in 0..10 {
-                if check_token_before_propagation(fixture, delayed, caller, name, &permissions)
-                    .await
-                {
+                if check_token_before_propagation(fixture, delayed, caller, name, &permissions).await {
                     return;
                 }
             }
             panic!("{name}: the grant was visible at once in every attempt");
         })
         .collect();
-    let checks: Vec<()> = futures_util::stream::iter(checks)
-        .buffered(CONCURRENCY)
-        .collect()
-        .await;
+    let checks: Vec<()> = futures_util::stream::iter(checks).buffered(CONCURRENCY).collect().await;
     assert_eq!(checks.len(), 18);
 }

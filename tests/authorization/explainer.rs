@@ -17,14 +17,9 @@ impl Explainer {
     pub(crate) async fn new(url: &str) -> Self {
         let page = RawRequest::keyrum_route("GET", "console/").send(url).await;
         let page = page.expect("the console responds").text();
-        let (_, rest) = page
-            .split_once("name=\"keyrum-token\" content=\"")
-            .expect("the page has a token");
+        let (_, rest) = page.split_once("name=\"keyrum-token\" content=\"").expect("the page has a token");
         let (token, _) = rest.split_once('"').expect("the token has a closing quote");
-        Self {
-            url: url.to_owned(),
-            token: token.to_owned(),
-        }
+        Self { url: url.to_owned(), token: token.to_owned() }
     }
 
     async fn explain(&self, region: &str, query: Value) -> Value {
@@ -32,11 +27,7 @@ impl Explainer {
         let mut request = RawRequest::keyrum_route("POST", "console/explain");
         request.body = body.to_string().into_bytes();
         let request = request.header("x-keyrum-console", &self.token);
-        request
-            .send(&self.url)
-            .await
-            .expect("the console responds")
-            .json()
+        request.send(&self.url).await.expect("the console responds").json()
     }
 
     /// Checks the explainer's decision and message for a request, and returns a description of any mismatch. `expected`
@@ -60,12 +51,8 @@ impl Explainer {
         });
         let explanation = self.explain(client.region, full_query).await;
         let message = expected.map(|(_, message)| message.as_str());
-        if explanation["allowed"] != expected.is_none()
-            || explanation["message"].as_str() != message
-        {
-            return Err(format!(
-                "the explainer predicted {explanation:#}, but the expected error is {expected:?}"
-            ));
+        if explanation["allowed"] != expected.is_none() || explanation["message"].as_str() != message {
+            return Err(format!("the explainer predicted {explanation:#}, but the expected error is {expected:?}"));
         }
         if also_short_form {
             let short_query = json!({

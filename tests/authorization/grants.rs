@@ -60,109 +60,28 @@ async fn a_child_grant_never_exceeds_its_parent() {
         (Value::Null, &["Encrypt", "Decrypt"], Value::Null, false),
         (Value::Null, &["Encrypt", "DescribeKey"], Value::Null, false),
         (Value::Null, &["Encrypt", "RetireGrant"], Value::Null, false),
-        (
-            subset(one_pair.clone()),
-            &["Encrypt"],
-            subset(one_pair.clone()),
-            true,
-        ),
-        (
-            subset(one_pair.clone()),
-            &all,
-            subset(two_pairs.clone()),
-            true,
-        ),
-        (
-            subset(one_pair.clone()),
-            &["Encrypt"],
-            equals(one_pair.clone()),
-            true,
-        ),
-        (
-            subset(one_pair.clone()),
-            &["Encrypt"],
-            equals(two_pairs.clone()),
-            true,
-        ),
+        (subset(one_pair.clone()), &["Encrypt"], subset(one_pair.clone()), true),
+        (subset(one_pair.clone()), &all, subset(two_pairs.clone()), true),
+        (subset(one_pair.clone()), &["Encrypt"], equals(one_pair.clone()), true),
+        (subset(one_pair.clone()), &["Encrypt"], equals(two_pairs.clone()), true),
         (subset(one_pair.clone()), &["Encrypt"], Value::Null, false),
-        (
-            subset(one_pair.clone()),
-            &["Encrypt"],
-            subset(json!({"a": "2"})),
-            false,
-        ),
-        (
-            subset(one_pair.clone()),
-            &["Encrypt"],
-            subset(json!({"b": "2"})),
-            false,
-        ),
-        (
-            subset(one_pair.clone()),
-            &["Encrypt"],
-            equals(json!({"b": "2"})),
-            false,
-        ),
-        (
-            subset(two_pairs.clone()),
-            &["Encrypt"],
-            subset(one_pair.clone()),
-            false,
-        ),
-        (
-            subset(one_pair.clone()),
-            &["Decrypt"],
-            subset(one_pair.clone()),
-            false,
-        ),
-        (
-            equals(one_pair.clone()),
-            &["Encrypt"],
-            equals(one_pair.clone()),
-            true,
-        ),
-        (
-            equals(one_pair.clone()),
-            &["Encrypt"],
-            equals(two_pairs.clone()),
-            false,
-        ),
-        (
-            equals(one_pair.clone()),
-            &["Encrypt"],
-            subset(one_pair.clone()),
-            false,
-        ),
+        (subset(one_pair.clone()), &["Encrypt"], subset(json!({"a": "2"})), false),
+        (subset(one_pair.clone()), &["Encrypt"], subset(json!({"b": "2"})), false),
+        (subset(one_pair.clone()), &["Encrypt"], equals(json!({"b": "2"})), false),
+        (subset(two_pairs.clone()), &["Encrypt"], subset(one_pair.clone()), false),
+        (subset(one_pair.clone()), &["Decrypt"], subset(one_pair.clone()), false),
+        (equals(one_pair.clone()), &["Encrypt"], equals(one_pair.clone()), true),
+        (equals(one_pair.clone()), &["Encrypt"], equals(two_pairs.clone()), false),
+        (equals(one_pair.clone()), &["Encrypt"], subset(one_pair.clone()), false),
         (equals(one_pair.clone()), &["Encrypt"], Value::Null, false),
-        (
-            equals(two_pairs.clone()),
-            &["Encrypt"],
-            equals(one_pair.clone()),
-            false,
-        ),
+        (equals(two_pairs.clone()), &["Encrypt"], equals(one_pair.clone()), false),
     ];
     let admin = fixture.admin.clone();
     for (parent_constraints, operations, child_constraints, expected) in cases {
         let key = fixture.new_key("Encrypt", &[]).await;
-        let created = create_grant(
-            &fixture,
-            &admin,
-            &key,
-            &parent.arn,
-            &all,
-            &parent_constraints,
-        )
-        .await;
+        let created = create_grant(&fixture, &admin, &key, &parent.arn, &all, &parent_constraints).await;
         assert!(is_allowed(&created));
-        let created = create_grant(
-            &fixture,
-            &parent,
-            &key,
-            &child.arn,
-            operations,
-            &child_constraints,
-        )
-        .await;
+        let created = create_grant(&fixture, &parent, &key, &child.arn, operations, &child_constraints).await;
         let case = format!("{parent_constraints}: {operations:?} {child_constraints}: {created:?}");
         assert_eq!(is_allowed(&created), expected, "{case}");
         if let Err((_, message)) = created {
@@ -190,17 +109,8 @@ async fn a_child_grant_never_exceeds_its_parent() {
         }
         if expected && operations.contains(&"CreateGrant") && !child_constraints.is_null() {
             // A grandchild is limited by the child's constraints, not only by the parent's.
-            for (constraints, expected) in
-                [(&parent_constraints, false), (&child_constraints, true)]
-            {
-                let created = create_grant(
-                    &fixture,
-                    &child,
-                    &key,
-                    &child.arn,
-                    &["Encrypt"],
-                    constraints,
-                );
+            for (constraints, expected) in [(&parent_constraints, false), (&child_constraints, true)] {
+                let created = create_grant(&fixture, &child, &key, &child.arn, &["Encrypt"], constraints);
                 assert_eq!(is_allowed(&created.await), expected, "{case}");
             }
         }
@@ -209,29 +119,11 @@ async fn a_child_grant_never_exceeds_its_parent() {
     // A child cannot combine the operations of two parent grants.
     let key = fixture.new_key("Encrypt", &[]).await;
     for operations in [["CreateGrant", "Encrypt"], ["CreateGrant", "Decrypt"]] {
-        let created = create_grant(
-            &fixture,
-            &admin,
-            &key,
-            &parent.arn,
-            &operations,
-            &Value::Null,
-        );
+        let created = create_grant(&fixture, &admin, &key, &parent.arn, &operations, &Value::Null);
         assert!(is_allowed(&created.await));
     }
-    for (operations, expected) in [
-        (&["Encrypt", "Decrypt"][..], false),
-        (&["Encrypt"], true),
-        (&["Decrypt"], true),
-    ] {
-        let created = create_grant(
-            &fixture,
-            &parent,
-            &key,
-            &child.arn,
-            operations,
-            &Value::Null,
-        );
+    for (operations, expected) in [(&["Encrypt", "Decrypt"][..], false), (&["Encrypt"], true), (&["Decrypt"], true)] {
+        let created = create_grant(&fixture, &parent, &key, &child.arn, operations, &Value::Null);
         assert_eq!(is_allowed(&created.await), expected, "{operations:?}");
     }
 }
@@ -296,10 +188,7 @@ async fn only_named_or_authorized_principals_retire_grants() {
             let retired = fixture.client.call(caller, "RetireGrant", &body).await;
             assert_eq!(is_allowed(&retired), expected, "case {number}: {retired:?}");
             let remaining = fixture.ok("ListGrants", json!({"KeyId": key})).await;
-            let remaining = remaining["Grants"]
-                .as_array()
-                .expect("ListGrants returns a list")
-                .len();
+            let remaining = remaining["Grants"].as_array().expect("ListGrants returns a list").len();
             assert_eq!(remaining, usize::from(!expected), "case {number}");
         }
     }
@@ -313,10 +202,7 @@ async fn source_and_service_grants_do_not_allow_direct_requests() {
     let grantee = identities.add_user(OWNER_ACCOUNT, "grantee", &[]);
     let (_dev, _dir, fixture) = start_cluster(identities).await;
     let key = fixture.new_key("Encrypt", &[]).await;
-    let topic = format!(
-        "arn:aws:sns:{}:{OWNER_ACCOUNT}:topic",
-        fixture.client.region
-    );
+    let topic = format!("arn:aws:sns:{}:{OWNER_ACCOUNT}:topic", fixture.client.region);
     let source = json!({"SourceArn": topic});
     let operations = ["Encrypt", "DescribeKey", "CreateGrant", "RetireGrant"];
     let admin = fixture.admin.clone();
@@ -365,18 +251,14 @@ async fn source_and_service_grants_do_not_allow_direct_requests() {
 async fn other_accounts_cannot_learn_what_exists() {
     let mut identities = IdentityFile::default();
     let all = identity_statement("Allow", "Action", &["kms:*".to_owned()]);
-    let outsiders = [
-        identities.add_user(OTHER_ACCOUNT, "powerful", &[all]),
-        identities.add_user(OTHER_ACCOUNT, "nobody", &[]),
-    ];
+    let outsiders =
+        [identities.add_user(OTHER_ACCOUNT, "powerful", &[all]), identities.add_user(OTHER_ACCOUNT, "nobody", &[])];
     let (_dev, _dir, fixture) = start_cluster(identities).await;
     let key = fixture.new_key("Encrypt", &[root_statement()]).await;
     let disabled = fixture.new_key("Encrypt", &[root_statement()]).await;
     fixture.ok("DisableKey", json!({"KeyId": disabled})).await;
     let alias = fixture.new_alias(&key).await;
-    let granted = fixture
-        .new_grant(&key, &fixture.admin.arn, &["Encrypt", "RetireGrant"])
-        .await;
+    let granted = fixture.new_grant(&key, &fixture.admin.arn, &["Encrypt", "RetireGrant"]).await;
     let ciphertext = fixture.ciphertext(&key).await;
     let prefix = format!("arn:aws:kms:{}:{OWNER_ACCOUNT}:", fixture.client.region);
     let absent = format!("{prefix}key/00000000-0000-4000-8000-000000000000");
@@ -404,14 +286,7 @@ async fn other_accounts_cannot_learn_what_exists() {
             for field in key_fields.iter().filter(|name| body.get(**name).is_some()) {
                 // Whichever key or alias the field names, the status and body must equal those of the first response.
                 let mut first: Option<(u16, Vec<u8>)> = None;
-                for name in [
-                    &key,
-                    &disabled,
-                    &absent,
-                    &absent_mrk,
-                    &alias_arn,
-                    &absent_alias,
-                ] {
+                for name in [&key, &disabled, &absent, &absent_mrk, &alias_arn, &absent_alias] {
                     // Operations that reject all aliases do so with a separate message, which is excluded from the
                     // comparison below.
                     let mut body = body.clone();
@@ -427,10 +302,7 @@ async fn other_accounts_cannot_learn_what_exists() {
                     }
                     let first = first.get_or_insert_with(|| seen.clone());
                     let first_body = String::from_utf8_lossy(&first.1);
-                    assert_eq!(
-                        *first, seen,
-                        "{operation} {field} {name}: {text}, {first_body}"
-                    );
+                    assert_eq!(*first, seen, "{operation} {field} {name}: {text}, {first_body}");
                     compared += 1;
                 }
             }
@@ -439,11 +311,7 @@ async fn other_accounts_cannot_learn_what_exists() {
         for operation in ["RetireGrant", "RevokeGrant"] {
             let mut seen = Vec::new();
             let id = granted["GrantId"].clone();
-            for (key, id) in [
-                (&key, id.clone()),
-                (&key, "0".repeat(64).into()),
-                (&absent, id),
-            ] {
+            for (key, id) in [(&key, id.clone()), (&key, "0".repeat(64).into()), (&absent, id)] {
                 let body = json!({"KeyId": key, "GrantId": id});
                 let response = fixture.client.call_raw(outsider, operation, &body).await;
                 seen.push(response.expect("the server responds").body);
@@ -455,9 +323,7 @@ async fn other_accounts_cannot_learn_what_exists() {
     // The outsiders' requests did not remove the grant.
     wait::until_true("remaining grant", wait::SHORT, async || {
         let remaining = fixture.ok("ListGrants", json!({"KeyId": key})).await;
-        remaining["Grants"]
-            .as_array()
-            .is_some_and(|remaining| remaining.len() == 1)
+        remaining["Grants"].as_array().is_some_and(|remaining| remaining.len() == 1)
     })
     .await;
 }

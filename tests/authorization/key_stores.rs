@@ -43,10 +43,7 @@ async fn each_operation_requires_its_own_permission() {
         .into_iter()
         .map(|(operation, _)| {
             let allowed = identity_statement("Allow", "Action", &[format!("kms:{operation}")]);
-            (
-                operation,
-                identities.add_user(OWNER_ACCOUNT, operation, &[allowed]),
-            )
+            (operation, identities.add_user(OWNER_ACCOUNT, operation, &[allowed]))
         })
         .collect();
     let (_dev, _dir, fixture) = start_cluster_with(identities, &["--nodes", "1"]).await;
@@ -57,10 +54,7 @@ async fn each_operation_requires_its_own_permission() {
              identity-based policy allows the kms:{operation} action"
         );
         let denied = Err(("AccessDeniedException".to_owned(), text));
-        assert_eq!(
-            fixture.client.call(&unprivileged, operation, &body).await,
-            denied
-        );
+        assert_eq!(fixture.client.call(&unprivileged, operation, &body).await, denied);
         for (allowed, caller) in &callers_by_operation {
             let response = fixture.client.call(caller, operation, &body).await;
             let (code, _) = response.expect_err("there is no such store and no such proxy");
@@ -69,10 +63,7 @@ async fn each_operation_requires_its_own_permission() {
                 (true, "CreateCustomKeyStore") => "XksProxyUriUnreachableException",
                 (true, _) => "CustomKeyStoreNotFoundException",
             };
-            assert_eq!(
-                code, expected,
-                "{operation} by a caller who is allowed only {allowed}"
-            );
+            assert_eq!(code, expected, "{operation} by a caller who is allowed only {allowed}");
         }
     }
 }

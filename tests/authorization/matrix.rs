@@ -19,8 +19,8 @@ use keyrum_tests::sdk::{FIRST_REGION, HIDDEN_RESOURCE_REASON, SECOND_REGION};
 use keyrum_types::Operation;
 
 use crate::authorization::callers::{
-    ApiResult, Caller, IdentityFile, OTHER_ACCOUNT, OWNER_ACCOUNT, RegionClient,
-    identity_statement, key_statement, wait_until_recognized,
+    ApiResult, Caller, IdentityFile, OTHER_ACCOUNT, OWNER_ACCOUNT, RegionClient, identity_statement, key_statement,
+    wait_until_recognized,
 };
 use crate::authorization::explainer::Explainer;
 use crate::authorization::requests::{Fixture, KeySetup, PreparedRequest, root_statement};
@@ -62,18 +62,13 @@ pub(crate) type Permission = (&'static str, &'static str);
 /// Parses a space-separated list of `ACTION@RESOURCE` permissions.
 pub(crate) fn parse_permissions(text: &'static str) -> Vec<Permission> {
     let parts = text.split(' ');
-    let parts = parts.map(|part| {
-        part.split_once('@')
-            .expect("a permission has the form ACTION@RESOURCE")
-    });
+    let parts = parts.map(|part| part.split_once('@').expect("a permission has the form ACTION@RESOURCE"));
     parts.collect()
 }
 
 /// Returns the distinct actions of the permissions, with the prefix `kms:`.
 pub(crate) fn actions<'n>(permissions: impl Iterator<Item = &'n Permission>) -> Vec<String> {
-    let names: BTreeSet<_> = permissions
-        .map(|(action, _)| format!("kms:{action}"))
-        .collect();
+    let names: BTreeSet<_> = permissions.map(|(action, _)| format!("kms:{action}")).collect();
     names.into_iter().collect()
 }
 
@@ -95,19 +90,11 @@ struct RowUsers {
     cross_account: Caller,
 }
 
-fn add_row_users(
-    identities: &mut IdentityFile,
-    row: usize,
-    permissions: &[Permission],
-) -> RowUsers {
+fn add_row_users(identities: &mut IdentityFile, row: usize, permissions: &[Permission]) -> RowUsers {
     let (all, required_actions) = (["kms:*".to_owned()], actions(permissions.iter()));
     let allow = identity_statement("Allow", "Action", &required_actions);
     RowUsers {
-        allowed: identities.add_user(
-            OWNER_ACCOUNT,
-            &format!("only-{row}"),
-            std::slice::from_ref(&allow),
-        ),
+        allowed: identities.add_user(OWNER_ACCOUNT, &format!("only-{row}"), std::slice::from_ref(&allow)),
         allowed_other_actions: identities.add_user(
             OWNER_ACCOUNT,
             &format!("rest-{row}"),
@@ -116,10 +103,7 @@ fn add_row_users(
         denied: identities.add_user(
             OWNER_ACCOUNT,
             &format!("barred-{row}"),
-            &[
-                identity_statement("Allow", "Action", &all),
-                identity_statement("Deny", "Action", &required_actions),
-            ],
+            &[identity_statement("Allow", "Action", &all), identity_statement("Deny", "Action", &required_actions)],
         ),
         cross_account: identities.add_user(OTHER_ACCOUNT, &format!("only-{row}"), &[allow]),
     }
@@ -139,16 +123,8 @@ fn column_setup<'p>(
     without_policy: &'p UsersWithoutPolicy,
 ) -> (&'p Caller, KeySetup) {
     // The key policy names the actions on keys. If the request has none, it names all required actions.
-    let required_actions = actions(
-        permissions
-            .iter()
-            .filter(|(_, resource_name)| is_key_resource(resource_name)),
-    );
-    let required_actions = if required_actions.is_empty() {
-        actions(permissions.iter())
-    } else {
-        required_actions
-    };
+    let required_actions = actions(permissions.iter().filter(|(_, resource_name)| is_key_resource(resource_name)));
+    let required_actions = if required_actions.is_empty() { actions(permissions.iter()) } else { required_actions };
     let allow = |principal: &str| key_statement("Allow", principal, &required_actions);
     let deny = |caller: &Caller| key_statement("Deny", &caller.arn, &required_actions);
     let other_root = format!("arn:aws:iam::{OTHER_ACCOUNT}:root");
@@ -164,34 +140,20 @@ fn column_setup<'p>(
         "IAM, no root statement" => (&users.allowed, vec![], false),
         "grant" | "grant token" => (&without_policy.same_account, vec![], true),
         "cross-account: IAM" => (&users.cross_account, vec![root_statement()], false),
-        "cross-account: key policy" => (
-            &without_policy.cross_account,
-            vec![root_statement(), allow(&other_root)],
-            false,
-        ),
-        "cross-account: both" => (
-            &users.cross_account,
-            vec![root_statement(), allow(&other_root)],
-            false,
-        ),
+        "cross-account: key policy" => {
+            (&without_policy.cross_account, vec![root_statement(), allow(&other_root)], false)
+        }
+        "cross-account: both" => (&users.cross_account, vec![root_statement(), allow(&other_root)], false),
         "cross-account: grant" => (&without_policy.cross_account, vec![root_statement()], true),
         "cross-account: grant, IAM" => (&users.cross_account, vec![root_statement()], true),
         "deny in key policy" => {
             let allowed_user = &users.allowed;
-            let statements = vec![
-                root_statement(),
-                allow(&allowed_user.arn),
-                deny(allowed_user),
-            ];
+            let statements = vec![root_statement(), allow(&allowed_user.arn), deny(allowed_user)];
             (allowed_user, statements, true)
         }
         "deny in IAM" => {
             let denied_user = &users.denied;
-            (
-                denied_user,
-                vec![root_statement(), allow(&denied_user.arn)],
-                true,
-            )
+            (denied_user, vec![root_statement(), allow(&denied_user.arn)], true)
         }
         _ => panic!("unknown column: {column}"),
     };
@@ -245,9 +207,7 @@ pub(crate) fn expected_error(
         (false, _) => "this resource".to_owned(),
     };
     let caller_arn = &caller.arn;
-    let message = format!(
-        "User: {caller_arn} is not authorized to perform: kms:{action} on {resource} {explanation}"
-    );
+    let message = format!("User: {caller_arn} is not authorized to perform: kms:{action} on {resource} {explanation}");
     Some(("AccessDeniedException".to_owned(), message))
 }
 
@@ -261,9 +221,7 @@ pub(crate) fn check_response(
     match (expected, response) {
         (None, Ok(_)) => Ok(render_cell(cell)),
         (Some(expected), Err(error)) if expected == error => Ok(render_cell(cell)),
-        (expected, response) => Err(format!(
-            "{cell}: expected {expected:?}, but got {response:?}"
-        )),
+        (expected, response) => Err(format!("{cell}: expected {expected:?}, but got {response:?}")),
     }
 }
 
@@ -299,11 +257,8 @@ pub(crate) async fn start_cluster_with(
     mut identities: IdentityFile,
     args: &[&str],
 ) -> (Dev, tempfile::TempDir, Fixture) {
-    let admin = identities.add_user(
-        OWNER_ACCOUNT,
-        "keeper",
-        &[identity_statement("Allow", "Action", &["kms:*".to_owned()])],
-    );
+    let admin =
+        identities.add_user(OWNER_ACCOUNT, "keeper", &[identity_statement("Allow", "Action", &["kms:*".to_owned()])]);
     let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let file = dir.path().join("identities.toml");
     std::fs::write(&file, identities.to_toml()).expect("the identity file can be written");
@@ -363,24 +318,18 @@ async fn every_operation_is_authorized_as_documented() {
                 let with_cell_name = |error| format!("{}, {column}: {error}", row[0]);
                 // The explainer's short query cannot express request variants, grant tokens, or the operations that
                 // depend on a grant's principals.
-                let needs_full_request = row[0].contains('(')
-                    || ["RetireGrant", "ListRetirableGrants"].contains(&row[0]);
+                let needs_full_request =
+                    row[0].contains('(') || ["RetireGrant", "ListRetirableGrants"].contains(&row[0]);
                 let also_short_form = !needs_full_request && *column != "grant token";
-                let prediction = explainer.check_prediction(
-                    &fixture.client,
-                    caller,
-                    &request,
-                    expected.as_ref(),
-                    also_short_form,
-                );
+                let prediction =
+                    explainer.check_prediction(&fixture.client, caller, &request, expected.as_ref(), also_short_form);
                 prediction.await.map_err(with_cell_name)?;
                 if DRY_RUN_OPERATIONS.contains(&operation.as_str()) {
                     let mut body = request.body.clone();
                     body["DryRun"] = true.into();
                     let response = fixture.client.call(caller, operation, &body).await;
                     let expected_dry_run = dry_run_error(expected.clone());
-                    check_response(cell, Some(&expected_dry_run), &response)
-                        .map_err(with_cell_name)?;
+                    check_response(cell, Some(&expected_dry_run), &response).map_err(with_cell_name)?;
                 }
                 let response = fixture.client.call(caller, operation, &request.body);
                 check_response(cell, expected.as_ref(), &response.await).map_err(with_cell_name)
@@ -389,15 +338,8 @@ async fn every_operation_is_authorized_as_documented() {
     }
     let results = futures_util::stream::iter(checks).buffered(CONCURRENCY);
     let results: Vec<_> = results.collect().await;
-    let failures: Vec<_> = results
-        .iter()
-        .filter_map(|cell| cell.as_ref().err())
-        .collect();
-    assert!(
-        failures.is_empty(),
-        "{} cells: {failures:#?}",
-        failures.len()
-    );
+    let failures: Vec<_> = results.iter().filter_map(|cell| cell.as_ref().err()).collect();
+    assert!(failures.is_empty(), "{} cells: {failures:#?}", failures.len());
     // The manual must show the same table.
     let width = table.columns.len() - LABEL_COLUMNS;
     let lines = table.rows.iter().zip(results.chunks(width));
@@ -421,10 +363,6 @@ fn the_matrix_has_every_operation() {
     let names = Operation::ALL.iter().map(|operation| operation.name());
     let names = names.filter(|name| !name.contains("CustomKeyStore"));
     let table = Table::parse(include_str!("matrix.tsv"));
-    let in_matrix: BTreeSet<_> = table
-        .rows
-        .iter()
-        .filter_map(|row| row[0].split(' ').next())
-        .collect();
+    let in_matrix: BTreeSet<_> = table.rows.iter().filter_map(|row| row[0].split(' ').next()).collect();
     assert_eq!(names.collect::<BTreeSet<_>>(), in_matrix);
 }

@@ -5,12 +5,10 @@
 use futures_util::StreamExt as _;
 use serde_json::{Value, json};
 
-use crate::authorization::callers::{
-    Caller, IdentityFile, OWNER_ACCOUNT, identity_statement, key_statement,
-};
+use crate::authorization::callers::{Caller, IdentityFile, OWNER_ACCOUNT, identity_statement, key_statement};
 use crate::authorization::matrix::{
-    CONCURRENCY, Permission, REFERENCE_PAGE, actions, check_response, expected_error,
-    is_key_resource, parse_permissions, start_cluster,
+    CONCURRENCY, Permission, REFERENCE_PAGE, actions, check_response, expected_error, is_key_resource,
+    parse_permissions, start_cluster,
 };
 use crate::authorization::requests::{KeySetup, mask_new_key_id, root_statement};
 use crate::authorization::table::{Table, check_generated, markdown_table};
@@ -30,15 +28,13 @@ fn add_user_lacking(
     let (action, resource_name) = missing;
     let missing_action = [format!("kms:{action}")];
     let other_actions = actions(all.iter().filter(|permission| permission.0 != action));
-    let statement = |effect: &str, resource: &str| json!({"Effect": effect, "Action": missing_action, "Resource": resource});
+    let statement =
+        |effect: &str, resource: &str| json!({"Effect": effect, "Action": missing_action, "Resource": resource});
     // IAM alone controls the permissions on `*` and on an alias. For those on a key, see `key_setup_lacking`.
     let statements: Vec<Value> = match (resource_name, denied) {
         ("*", false) => vec![identity_statement("Allow", "Action", &other_actions)],
         ("alias", false) => vec![statement("Allow", KEYS)],
-        ("*", true) => vec![
-            identity_statement("Allow", "Action", &actions(all.iter())),
-            statement("Deny", "*"),
-        ],
+        ("*", true) => vec![identity_statement("Allow", "Action", &actions(all.iter())), statement("Deny", "*")],
         ("alias", true) => vec![statement("Allow", "*"), statement("Deny", ALIASES)],
         _ => vec![identity_statement("Allow", "Action", &actions(all.iter()))],
     };
@@ -61,11 +57,7 @@ fn key_setup_lacking(caller: &Caller, missing: Permission, denied: bool) -> KeyS
         _ if is_key_resource(resource_name) => (complete, lacking),
         _ => (complete.clone(), complete),
     };
-    KeySetup {
-        key_statements: key,
-        second_key_statements: second,
-        ..KeySetup::default()
-    }
+    KeySetup { key_statements: key, second_key_statements: second, ..KeySetup::default() }
 }
 
 /// Catches a request that succeeds although one of its permissions is missing: on a second key, in another Region, or
@@ -78,13 +70,8 @@ async fn every_required_permission_is_checked() {
     let mut cells = Vec::new();
     for (number, row) in table.rows.iter().enumerate() {
         let mut matrix_row = matrix.rows.iter();
-        let matrix_row = matrix_row
-            .find(|entry| entry[0] == row[0])
-            .expect("matrix.tsv has this request");
-        let (all, missing) = (
-            parse_permissions(matrix_row[1]),
-            parse_permissions(row[1])[0],
-        );
+        let matrix_row = matrix_row.find(|entry| entry[0] == row[0]).expect("matrix.tsv has this request");
+        let (all, missing) = (parse_permissions(matrix_row[1]), parse_permissions(row[1])[0]);
         for (denied, cell) in [(false, row[2]), (true, row[3])] {
             let name = format!("part-{number}-{denied}");
             let caller = add_user_lacking(&mut identities, &name, &all, missing, denied);
@@ -96,33 +83,17 @@ async fn every_required_permission_is_checked() {
     let mut checks = Vec::new();
     for (row, missing, denied, cell, caller) in &cells {
         checks.push(async move {
-            let request = fixture
-                .prepare(row, &key_setup_lacking(caller, *missing, *denied))
-                .await;
+            let request = fixture.prepare(row, &key_setup_lacking(caller, *missing, *denied)).await;
             let expected = expected_error(cell, &[*missing], caller, &request);
-            let response = fixture
-                .client
-                .call(caller, &request.operation, &request.body);
-            let response = if cell.ends_with("@new key") {
-                mask_new_key_id(response.await)
-            } else {
-                response.await
-            };
-            check_response(cell, expected.as_ref(), &response)
-                .map_err(|error| format!("{row}, {missing:?}: {error}"))
+            let response = fixture.client.call(caller, &request.operation, &request.body);
+            let response = if cell.ends_with("@new key") { mask_new_key_id(response.await) } else { response.await };
+            check_response(cell, expected.as_ref(), &response).map_err(|error| format!("{row}, {missing:?}: {error}"))
         });
     }
     let results = futures_util::stream::iter(checks).buffered(CONCURRENCY);
     let results: Vec<_> = results.collect().await;
-    let failures: Vec<_> = results
-        .iter()
-        .filter_map(|cell| cell.as_ref().err())
-        .collect();
-    assert!(
-        failures.is_empty(),
-        "{} cells: {failures:#?}",
-        failures.len()
-    );
+    let failures: Vec<_> = results.iter().filter_map(|cell| cell.as_ref().err()).collect();
+    assert!(failures.is_empty(), "{} cells: {failures:#?}", failures.len());
     // The manual must show the same table. Each row has two results.
     let lines = table.rows.iter().zip(results.chunks(2));
     let lines: Vec<_> = lines
@@ -132,9 +103,5 @@ async fn every_required_permission_is_checked() {
             names.chain(cells).collect()
         })
         .collect();
-    check_generated(
-        REFERENCE_PAGE,
-        "parts",
-        &markdown_table(&table.columns, &lines),
-    );
+    check_generated(REFERENCE_PAGE, "parts", &markdown_table(&table.columns, &lines));
 }

@@ -8,9 +8,7 @@ use keyrum_tests::requests::{KeyKind, WRAPPING_ALGORITHM, import_request, input_
 use keyrum_tests::wait;
 use serde_json::{Value, json};
 
-use crate::authorization::callers::{
-    ApiResult, Caller, OWNER_ACCOUNT, RegionClient, key_statement, policy,
-};
+use crate::authorization::callers::{ApiResult, Caller, OWNER_ACCOUNT, RegionClient, key_statement, policy};
 
 /// The clients for both Regions of a test cluster, and the administrator who creates the keys, aliases and grants that
 /// requests need.
@@ -54,9 +52,7 @@ const NEW_KEY_PLACEHOLDER: &str = "key/NEW";
 pub(crate) fn mask_new_key_id(response: ApiResult) -> ApiResult {
     response.map_err(|(code, message)| {
         let (before, rest) = message.split_once("key/").expect("the message names a key");
-        let (_, after) = rest
-            .split_once(' ')
-            .expect("a reason follows the key's ARN");
+        let (_, after) = rest.split_once(' ').expect("a reason follows the key's ARN");
         (code, format!("{before}{NEW_KEY_PLACEHOLDER} {after}"))
     })
 }
@@ -93,18 +89,9 @@ pub(crate) fn root_statement() -> Value {
 }
 
 impl Fixture {
-    pub(crate) fn new(
-        client: RegionClient,
-        other_region_client: RegionClient,
-        admin: Caller,
-    ) -> Self {
+    pub(crate) fn new(client: RegionClient, other_region_client: RegionClient, admin: Caller) -> Self {
         let alias_count = AtomicU32::new(0);
-        Self {
-            client,
-            other_region_client,
-            admin,
-            alias_count,
-        }
+        Self { client, other_region_client, admin, alias_count }
     }
 
     /// Returns a key policy with these statements and one that allows the administrator everything.
@@ -114,10 +101,7 @@ impl Fixture {
     }
 
     pub(crate) fn next_alias_name(&self) -> String {
-        format!(
-            "alias/made-{}",
-            self.alias_count.fetch_add(1, Ordering::Relaxed)
-        )
+        format!("alias/made-{}", self.alias_count.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Sends a request as the administrator, which must succeed.
@@ -139,10 +123,7 @@ impl Fixture {
         let body = json!({"KeyId": key, "ReplicaRegion": replica_region, "Policy": self.key_policy(statements)});
         let replicated = self.ok("ReplicateKey", body).await;
         let replica = as_string(&replicated["ReplicaKeyMetadata"]["Arn"]);
-        for (client, arn) in [
-            (&self.other_region_client, &replica),
-            (&self.client, &key.to_owned()),
-        ] {
+        for (client, arn) in [(&self.other_region_client, &replica), (&self.client, &key.to_owned())] {
             wait::until_true("Enabled key", wait::LONG, async || {
                 let body = json!({"KeyId": arn});
                 let described = client.call_once(&self.admin, "DescribeKey", &body).await;
@@ -186,22 +167,13 @@ impl Fixture {
 
     /// Creates the resources for a table row, such as `Decrypt (no KeyId)`, and returns the row's request.
     pub(crate) async fn prepare(&self, row: &str, setup: &KeySetup) -> PreparedRequest {
-        let operation = row
-            .split(' ')
-            .next()
-            .expect("the row starts with an operation")
-            .to_owned();
+        let operation = row.split(' ').next().expect("the row starts with an operation").to_owned();
         let mut resources = BTreeMap::from([
             ("*", "*".to_owned()),
             ("new key", self.arn(NEW_KEY_PLACEHOLDER)),
             ("principal", self.admin.arn.clone()),
         ]);
-        let without_key = [
-            "CreateKey",
-            "GenerateRandom",
-            "ListKeys",
-            "ListRetirableGrants",
-        ];
+        let without_key = ["CreateKey", "GenerateRandom", "ListKeys", "ListRetirableGrants"];
         if without_key.contains(&&*operation) || row == "ListAliases" {
             let members = match row {
                 "CreateKey (tags)" => json!({"Tags": [{"TagKey": "a", "TagValue": "b"}]}),
@@ -210,11 +182,7 @@ impl Fixture {
                 _ => json!({}),
             };
             let body = request(&operation, "", members);
-            return PreparedRequest {
-                operation,
-                body,
-                resources,
-            };
+            return PreparedRequest { operation, body, resources };
         }
         // Create the keys. `replica` is the ARN that a replica of the key would have, and `there` is an existing
         // replica.
@@ -227,10 +195,7 @@ impl Fixture {
             resources.insert("second", second);
         }
         if operation == "UpdatePrimaryRegion" {
-            resources.insert(
-                "there",
-                self.new_replica(&key, &setup.second_key_statements).await,
-            );
+            resources.insert("there", self.new_replica(&key, &setup.second_key_statements).await);
         }
         // A key without material accepts no grants, so import material first.
         let kind = KeyKind::for_operation(&operation);
@@ -245,16 +210,12 @@ impl Fixture {
         if let Some(grantee) = &setup.grantee {
             for resource in ["second", "key"] {
                 if let Some(key) = resources.get(resource) {
-                    granted = self
-                        .new_grant(key, grantee, &grantable_operations(kind.usage))
-                        .await;
+                    granted = self.new_grant(key, grantee, &grantable_operations(kind.usage)).await;
                     tokens.push(granted["GrantToken"].clone());
                 }
             }
         }
-        let mut body = self
-            .request_body(&operation, row, &key, &mut resources)
-            .await;
+        let mut body = self.request_body(&operation, row, &key, &mut resources).await;
         match (&*operation, setup.with_token) {
             ("RetireGrant", true) => body = json!({"GrantToken": granted["GrantToken"]}),
             ("RetireGrant", false) if setup.grantee.is_some() => {
@@ -263,11 +224,7 @@ impl Fixture {
             (_, true) => body["GrantTokens"] = tokens.into(),
             (_, false) => {}
         }
-        PreparedRequest {
-            operation,
-            body,
-            resources,
-        }
+        PreparedRequest { operation, body, resources }
     }
 
     /// Returns the request body for a table row, after any setup that the operation needs. Adds the request's alias, if

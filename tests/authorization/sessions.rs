@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use crate::audit::trail::read_records;
 use crate::authorization::callers::{
-    ApiResult, Caller, IdentityFile, OTHER_ACCOUNT, OWNER_ACCOUNT, RegionClient,
-    identity_statement, key_statement, policy,
+    ApiResult, Caller, IdentityFile, OTHER_ACCOUNT, OWNER_ACCOUNT, RegionClient, identity_statement, key_statement,
+    policy,
 };
 use crate::authorization::matrix::{start_cluster, start_cluster_with};
 use crate::authorization::requests::{Fixture, root_statement};
@@ -48,9 +48,7 @@ pub(crate) async fn try_assume_role(
 ) -> Result<Caller, String> {
     let fixed = [("RoleArn", role), ("RoleSessionName", name)];
     let parameters = fixed.iter().chain(extra_parameters);
-    let parameters: String = parameters
-        .map(|(name, value)| format!("&{name}={}", percent_encode(value)))
-        .collect();
+    let parameters: String = parameters.map(|(name, value)| format!("&{name}={}", percent_encode(value))).collect();
     let form = format!("Action=AssumeRole&Version=2011-06-15{parameters}");
     let request = RawRequest::sts(form);
     let response = client.sign(caller, request, "sts").send(&client.url).await;
@@ -59,12 +57,7 @@ pub(crate) async fn try_assume_role(
     if text.contains("<Error>") {
         return Err(format!("{}: {}", part("Code"), part("Message")));
     }
-    Ok(Caller::from_session(
-        part("Arn"),
-        part("AccessKeyId"),
-        part("SecretAccessKey"),
-        part("SessionToken"),
-    ))
+    Ok(Caller::from_session(part("Arn"), part("AccessKeyId"), part("SecretAccessKey"), part("SessionToken")))
 }
 
 /// Returns the reason at the end of an AccessDeniedException's message, or `None` if the request succeeded.
@@ -86,11 +79,7 @@ impl<'b> TestKey<'b> {
     async fn create(fixture: &'b Fixture, statements: &[Value]) -> Self {
         let key = fixture.new_key("Encrypt", statements).await;
         let ciphertext = fixture.ciphertext(&key).await;
-        Self {
-            fixture,
-            key,
-            ciphertext,
-        }
+        Self { fixture, key, ciphertext }
     }
 
     /// Calls Encrypt and Decrypt, and returns the reason for each denial, or `None` for a success.
@@ -107,9 +96,7 @@ impl<'b> TestKey<'b> {
 
 /// Returns the denial reason for a Decrypt request that no policy of this type allows.
 fn not_allowed_by(policy_type: &str) -> Option<String> {
-    Some(format!(
-        "because no {policy_type} allows the kms:Decrypt action"
-    ))
+    Some(format!("because no {policy_type} allows the kms:Decrypt action"))
 }
 
 fn denied_by(policy_type: &str) -> Option<String> {
@@ -128,35 +115,20 @@ async fn session_permissions_apply_in_every_region() {
     let ada = identities.add_user(OWNER_ACCOUNT, "ada", &[allow_sts]);
     let allow_all = std::slice::from_ref(&all);
     let worker_role = identities.add_role(OWNER_ACCOUNT, "worker", "", allow_all);
-    let encrypt_only = policy(&[identity_statement(
-        "Allow",
-        "Action",
-        &["kms:Encrypt".to_owned()],
-    )]);
+    let encrypt_only = policy(&[identity_statement("Allow", "Action", &["kms:Encrypt".to_owned()])]);
     let boundary = format!("boundary = '{encrypt_only}'");
     let encrypt_boundary_role = identities.add_role(OWNER_ACCOUNT, "bounded", &boundary, allow_all);
-    let deny_decrypt = policy(&[
-        all.clone(),
-        identity_statement("Deny", "Action", &["kms:Decrypt".to_owned()]),
-    ]);
+    let deny_decrypt = policy(&[all.clone(), identity_statement("Deny", "Action", &["kms:Decrypt".to_owned()])]);
     let boundary = format!("boundary = '{deny_decrypt}'");
     let deny_boundary_role = identities.add_role(OWNER_ACCOUNT, "fenced", &boundary, allow_all);
-    let role_without_policy =
-        identities.add_role(OWNER_ACCOUNT, "bare", "tags = { tier = \"gold\" }", &[]);
+    let role_without_policy = identities.add_role(OWNER_ACCOUNT, "bare", "tags = { tier = \"gold\" }", &[]);
     let cross_account_role = identities.add_role(OTHER_ACCOUNT, "deploy", "", allow_all);
-    let bounded_user = identities.add_user_with(
-        OWNER_ACCOUNT,
-        "limited",
-        &format!("boundary = '{encrypt_only}'"),
-        allow_all,
-    );
+    let bounded_user =
+        identities.add_user_with(OWNER_ACCOUNT, "limited", &format!("boundary = '{encrypt_only}'"), allow_all);
     let (_dev, _dir, first_region) = start_cluster(identities).await;
     // This fixture has the Regions swapped. Test each issuing Region with keys in each Region.
-    let second_region = Fixture::new(
-        first_region.other_region_client.clone(),
-        first_region.client.clone(),
-        first_region.admin.clone(),
-    );
+    let second_region =
+        Fixture::new(first_region.other_region_client.clone(), first_region.client.clone(), first_region.admin.clone());
     let all_actions = ["kms:*".to_owned()];
     for (issuing_region, fixture) in [
         (&first_region.client, &first_region),
@@ -176,29 +148,14 @@ async fn session_permissions_apply_in_every_region() {
         // The key policy delegates to the account's IAM policies.
         let by_root = TestKey::create(fixture, &[root_statement()]).await;
         assert_eq!(by_root.denials(&unrestricted).await, [None, None]);
-        assert_eq!(
-            by_root.denials(&encrypt_session).await,
-            [None, not_allowed_by("session policy")]
-        );
+        assert_eq!(by_root.denials(&encrypt_session).await, [None, not_allowed_by("session policy")]);
         let session_denies = denied_by("session policy");
-        assert_eq!(
-            by_root.denials(&deny_session).await,
-            [None, session_denies.clone()]
-        );
+        assert_eq!(by_root.denials(&deny_session).await, [None, session_denies.clone()]);
         let boundary_omits = not_allowed_by("permissions boundary");
-        assert_eq!(
-            by_root.denials(&encrypt_boundary_session).await,
-            [None, boundary_omits.clone()]
-        );
+        assert_eq!(by_root.denials(&encrypt_boundary_session).await, [None, boundary_omits.clone()]);
         let boundary_denies = denied_by("permissions boundary");
-        assert_eq!(
-            by_root.denials(&deny_boundary_session).await,
-            [None, boundary_denies.clone()]
-        );
-        assert_eq!(
-            by_root.denials(&bounded_user).await,
-            [None, boundary_omits.clone()]
-        );
+        assert_eq!(by_root.denials(&deny_boundary_session).await, [None, boundary_denies.clone()]);
+        assert_eq!(by_root.denials(&bounded_user).await, [None, boundary_omits.clone()]);
 
         // The key policy names the role. Session policies and boundaries still limit the session.
         let to_roles: Vec<_> = [&worker_role, &encrypt_boundary_role, &deny_boundary_role]
@@ -206,83 +163,44 @@ async fn session_permissions_apply_in_every_region() {
             .into();
         let by_role = TestKey::create(fixture, &to_roles).await;
         assert_eq!(by_role.denials(&unrestricted).await, [None, None]);
-        assert_eq!(
-            by_role.denials(&encrypt_session).await,
-            [None, not_allowed_by("session policy")]
-        );
-        assert_eq!(
-            by_role.denials(&deny_session).await,
-            [None, session_denies.clone()]
-        );
-        assert_eq!(
-            by_role.denials(&encrypt_boundary_session).await,
-            [None, boundary_omits]
-        );
-        assert_eq!(
-            by_role.denials(&deny_boundary_session).await,
-            [None, boundary_denies.clone()]
-        );
+        assert_eq!(by_role.denials(&encrypt_session).await, [None, not_allowed_by("session policy")]);
+        assert_eq!(by_role.denials(&deny_session).await, [None, session_denies.clone()]);
+        assert_eq!(by_role.denials(&encrypt_boundary_session).await, [None, boundary_omits]);
+        assert_eq!(by_role.denials(&deny_boundary_session).await, [None, boundary_denies.clone()]);
 
         // The key policy names the session or user directly. Only explicit denies still apply.
-        let sessions = [
-            &encrypt_session,
-            &deny_session,
-            &encrypt_boundary_session,
-            &deny_boundary_session,
-            &bounded_user,
-        ];
+        let sessions =
+            [&encrypt_session, &deny_session, &encrypt_boundary_session, &deny_boundary_session, &bounded_user];
         let to_sessions = sessions.map(|caller| key_statement("Allow", &caller.arn, &all_actions));
         let by_session = TestKey::create(fixture, &to_sessions).await;
         assert_eq!(by_session.denials(&encrypt_session).await, [None, None]);
-        assert_eq!(
-            by_session.denials(&deny_session).await,
-            [None, session_denies]
-        );
-        assert_eq!(
-            by_session.denials(&encrypt_boundary_session).await,
-            [None, None]
-        );
-        assert_eq!(
-            by_session.denials(&deny_boundary_session).await,
-            [None, boundary_denies]
-        );
+        assert_eq!(by_session.denials(&deny_session).await, [None, session_denies]);
+        assert_eq!(by_session.denials(&encrypt_boundary_session).await, [None, None]);
+        assert_eq!(by_session.denials(&deny_boundary_session).await, [None, boundary_denies]);
         assert_eq!(by_session.denials(&bounded_user).await, [None, None]);
         let [encrypt_denial, decrypt_denial] = by_session.denials(&unrestricted).await;
-        assert!(
-            encrypt_denial.is_some() && decrypt_denial == not_allowed_by("resource-based policy")
-        );
+        assert!(encrypt_denial.is_some() && decrypt_denial == not_allowed_by("resource-based policy"));
 
         // Grants to a role and to a session behave like the key policies above.
         let granted = TestKey::create(fixture, &[]).await;
         let operations = ["Encrypt", "Decrypt"];
-        fixture
-            .new_grant(&granted.key, &worker_role, &operations)
-            .await;
+        fixture.new_grant(&granted.key, &worker_role, &operations).await;
         assert_eq!(granted.denials(&unrestricted).await, [None, None]);
-        assert_eq!(
-            granted.denials(&encrypt_session).await,
-            [None, not_allowed_by("session policy")]
-        );
-        fixture
-            .new_grant(&granted.key, &encrypt_session.arn, &operations)
-            .await;
+        assert_eq!(granted.denials(&encrypt_session).await, [None, not_allowed_by("session policy")]);
+        fixture.new_grant(&granted.key, &encrypt_session.arn, &operations).await;
         assert_eq!(granted.denials(&encrypt_session).await, [None, None]);
 
         // Conditions see both the role's tags and the session's tags.
         let tagged = [("tier", "gold"), ("team", "blue")].map(|(tag, value)| {
             let mut statement = key_statement("Allow", &role_without_policy, &all_actions);
-            statement["Condition"] =
-                json!({"StringEquals": {format!("aws:PrincipalTag/{tag}"): value}});
+            statement["Condition"] = json!({"StringEquals": {format!("aws:PrincipalTag/{tag}"): value}});
             [statement]
         });
         let [by_role_tag, by_session_tag] = tagged;
         let by_role_tag = TestKey::create(fixture, &by_role_tag).await;
         let by_session_tag = TestKey::create(fixture, &by_session_tag).await;
         let plain = assume(&role_without_policy, "plain", &[]).await;
-        let blue = [
-            ("Tags.member.1.Key", "team"),
-            ("Tags.member.1.Value", "blue"),
-        ];
+        let blue = [("Tags.member.1.Key", "team"), ("Tags.member.1.Value", "blue")];
         let blue = assume(&role_without_policy, "blue", &blue).await;
         assert_eq!(by_role_tag.denials(&plain).await, [None, None]);
         assert_eq!(by_session_tag.denials(&blue).await, [None, None]);
@@ -294,18 +212,10 @@ async fn session_permissions_apply_in_every_region() {
         assert_eq!(cross_account.account(), OTHER_ACCOUNT);
         let [_, decrypt_denial] = by_root.denials(&cross_account).await;
         assert_eq!(decrypt_denial.as_deref(), Some(HIDDEN_RESOURCE_REASON));
-        let shared_key = TestKey::create(
-            fixture,
-            &[key_statement("Allow", &cross_account_role, &all_actions)],
-        )
-        .await;
+        let shared_key = TestKey::create(fixture, &[key_statement("Allow", &cross_account_role, &all_actions)]).await;
         assert_eq!(shared_key.denials(&cross_account).await, [None, None]);
-        let encrypt_session =
-            assume(&cross_account_role, "narrow", &[("Policy", &encrypt_only)]).await;
-        assert_eq!(
-            shared_key.denials(&encrypt_session).await,
-            [None, not_allowed_by("session policy")]
-        );
+        let encrypt_session = assume(&cross_account_role, "narrow", &[("Policy", &encrypt_only)]).await;
+        assert_eq!(shared_key.denials(&encrypt_session).await, [None, not_allowed_by("session policy")]);
     }
 }
 
@@ -323,25 +233,16 @@ async fn session_options_follow_a_role_chain() {
             "first",
             json!({"StringEquals": {"sts:SourceIdentity": "ada"}, "ForAnyValue:StringEquals": {"sts:TransitiveTagKeys": "TEAM"}}),
         ),
-        (
-            "later",
-            json!({"StringEquals": {"aws:SourceIdentity": "ada"}}),
-        ),
+        ("later", json!({"StringEquals": {"aws:SourceIdentity": "ada"}})),
     ] {
         let trust = policy(&[
             json!({"Effect": "Allow", "Principal": {"AWS": OWNER_ACCOUNT}, "Action": "sts:*", "Condition": condition}),
         ]);
-        more_roles += &format!(
-            "[[account.role]]\nname = \"{name}\"\ntrust = '{trust}'\npolicies.own = '{}'\n",
-            policy(&all)
-        );
+        more_roles +=
+            &format!("[[account.role]]\nname = \"{name}\"\ntrust = '{trust}'\npolicies.own = '{}'\n", policy(&all));
     }
-    let plain = identities.add_role(
-        OWNER_ACCOUNT,
-        "plain",
-        &format!("policies.own = '{}'\n{more_roles}", policy(&all)),
-        &[],
-    );
+    let plain =
+        identities.add_role(OWNER_ACCOUNT, "plain", &format!("policies.own = '{}'\n{more_roles}", policy(&all)), &[]);
     let [first, later] = ["first", "later"].map(|name| plain.replace("plain", name));
     let audit = tempfile::tempdir().unwrap();
     let args = ["--nodes", "1", "--audit", audit.path().to_str().unwrap()];
@@ -364,73 +265,34 @@ async fn session_options_follow_a_role_chain() {
     });
     let key = TestKey::create(&fixture, &[statement]).await;
     assert_eq!(key.denials(&third).await, [None, None]);
-    assert_eq!(
-        key.denials(&start).await[1],
-        not_allowed_by("resource-based policy")
-    );
+    assert_eq!(key.denials(&start).await[1], not_allowed_by("resource-based policy"));
 
     let foreign_policy = format!("arn:aws:iam::{OTHER_ACCOUNT}:policy/p");
     for (caller, role, options, error) in [
         (&ada, &first, &options[..4], "AccessDenied"),
         (&start, &plain, &[], "sts:SetSourceIdentity"),
         (&start, &later, &[("SourceIdentity", "eve")], "already set"),
-        (
-            &start,
-            &later,
-            &[("Tags.member.1.Key", "team")],
-            "InvalidParameterValue",
-        ),
+        (&start, &later, &[("Tags.member.1.Key", "team")], "InvalidParameterValue"),
         (&ada, &plain, &options[4..], "InvalidParameterValue"),
-        (
-            &ada,
-            &plain,
-            &[("SourceIdentity", "aws:ada")],
-            "ValidationError",
-        ),
-        (
-            &ada,
-            &plain,
-            &[("PolicyArns.member.1.arn", &foreign_policy)],
-            "MalformedPolicyDocument",
-        ),
-        (
-            &ada,
-            &plain.replace("plain", "${NAME}"),
-            &[],
-            "ValidationError",
-        ),
+        (&ada, &plain, &[("SourceIdentity", "aws:ada")], "ValidationError"),
+        (&ada, &plain, &[("PolicyArns.member.1.arn", &foreign_policy)], "MalformedPolicyDocument"),
+        (&ada, &plain.replace("plain", "${NAME}"), &[], "ValidationError"),
     ] {
         let result = try_assume_role(client, caller, role, "no", options).await;
-        assert!(
-            result.as_ref().is_err_and(|text| text.contains(error)),
-            "{options:?}: {:?}",
-            result.err()
-        );
+        assert!(result.as_ref().is_err_and(|text| text.contains(error)), "{options:?}: {:?}", result.err());
     }
 
-    let read_only = [(
-        "PolicyArns.member.1.arn",
-        "arn:aws:iam::aws:policy/ReadOnlyAccess",
-    )];
+    let read_only = [("PolicyArns.member.1.arn", "arn:aws:iam::aws:policy/ReadOnlyAccess")];
     let reader = assume_role(client, &third, &later, "reader", &read_only).await;
     client.ok(&reader, "ListKeys", json!({})).await;
-    assert_eq!(
-        key.denials(&reader).await[1],
-        not_allowed_by("session policy")
-    );
+    assert_eq!(key.denials(&reader).await[1], not_allowed_by("session policy"));
 
     // A write's record is built from the history, and a read's from the request.
     client.ok(&third, "CreateKey", json!({})).await;
     for event in ["CreateKey", "ListKeys", "AssumeRole"] {
         let has_source_identity = |record: &Value| {
-            record["eventName"] == event
-                && record["userIdentity"]["sessionContext"]["sourceIdentity"] == "ada"
+            record["eventName"] == event && record["userIdentity"]["sessionContext"]["sourceIdentity"] == "ada"
         };
-        wait::until(event, wait::LONG, async || {
-            read_records(audit.path())
-                .into_iter()
-                .find(has_source_identity)
-        })
-        .await;
+        wait::until(event, wait::LONG, async || read_records(audit.path()).into_iter().find(has_source_identity)).await;
     }
 }

@@ -10,9 +10,7 @@ pub(crate) struct Table {
 
 impl Table {
     pub(crate) fn parse(text: &'static str) -> Self {
-        let mut lines = text
-            .lines()
-            .map(|line| line.split('\t').collect::<Vec<_>>());
+        let mut lines = text.lines().map(|line| line.split('\t').collect::<Vec<_>>());
         let columns = lines.next().expect("the table has a header line");
         let rows: Vec<_> = lines.collect();
         for row in &rows {

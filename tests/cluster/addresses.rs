@@ -51,8 +51,6 @@ async fn nodes_keep_or_change_their_addresses() {
     assert_eq!(addresses(&cluster), expected);
     let described = client(&cluster).describe_key().key_id(&key).send().await;
     described.unwrap();
-    wait::until_true("agreement of four nodes", wait::LONG, async || {
-        cluster.wait_for_agreement().await.len() == 4
-    })
-    .await;
+    wait::until_true("agreement of four nodes", wait::LONG, async || cluster.wait_for_agreement().await.len() == 4)
+        .await;
 }

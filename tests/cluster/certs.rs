@@ -29,10 +29,8 @@ fn certs_dir(cluster: &Cluster) -> PathBuf {
 /// Returns the path and contents of every file in a directory, sorted by path.
 fn read_files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let entries = std::fs::read_dir(dir).unwrap();
-    let mut files: Vec<_> = entries
-        .map(|entry| entry.unwrap().path())
-        .map(|path| (path.clone(), std::fs::read(path).unwrap()))
-        .collect();
+    let mut files: Vec<_> =
+        entries.map(|entry| entry.unwrap().path()).map(|path| (path.clone(), std::fs::read(path).unwrap())).collect();
     files.sort();
     files
 }
@@ -48,11 +46,7 @@ fn copy_to_temp_dir(from: &Path) -> tempfile::TempDir {
 
 /// Returns whether the first node accepts a peer that uses the certificates in `certs` to authenticate as node 2.
 async fn accepts_certificates(cluster: &Cluster, certs: &Path) -> bool {
-    let peer = TestPeer {
-        certs,
-        certificate_of: Some(2),
-        claimed_id: 2,
-    };
+    let peer = TestPeer { certs, certificate_of: Some(2), claimed_id: 2 };
     let response = send_handshake(cluster, &cluster.cluster_id(), &peer).await;
     !response.is_empty()
 }
@@ -71,10 +65,7 @@ fn warnings(report: &Value) -> String {
 /// Asserts that every node presents the certificate that is on disk for it, and has no connection that was opened with
 /// a previous certificate.
 async fn assert_all_in_use(cluster: &Cluster) {
-    assert_eq!(
-        cluster.served_fingerprints().await,
-        cluster.stored_fingerprints()
-    );
+    assert_eq!(cluster.served_fingerprints().await, cluster.stored_fingerprints());
     let report = cluster.certificate_status().await;
     for entry in report["nodes"].as_array().unwrap() {
         assert_eq!(entry["state"], "in use", "{report:#}");
@@ -99,11 +90,7 @@ async fn certificates_change_under_load() {
     // Rotate the node certificates.
     cluster.command(&["certs", "rotate"]).await;
     let rotated_fingerprints = cluster.served_fingerprints().await;
-    assert!(
-        rotated_fingerprints
-            .iter()
-            .all(|(node, fingerprint)| initial_fingerprints[node] != *fingerprint)
-    );
+    assert!(rotated_fingerprints.iter().all(|(node, fingerprint)| initial_fingerprints[node] != *fingerprint));
     assert_all_in_use(&cluster).await;
     load.wait_for_calls(50).await;
     assert!(
@@ -115,16 +102,9 @@ async fn certificates_change_under_load() {
     let old_ca = std::fs::read(certs_dir(&cluster).join("authority.pem")).unwrap();
     cluster.command(&["certs", "rotate", "--authority"]).await;
     let final_fingerprints = cluster.served_fingerprints().await;
-    assert!(
-        final_fingerprints
-            .iter()
-            .all(|(node, fingerprint)| rotated_fingerprints[node] != *fingerprint)
-    );
+    assert!(final_fingerprints.iter().all(|(node, fingerprint)| rotated_fingerprints[node] != *fingerprint));
     assert_all_in_use(&cluster).await;
-    assert_ne!(
-        std::fs::read(certs_dir(&cluster).join("authority.pem")).unwrap(),
-        old_ca
-    );
+    assert_ne!(std::fs::read(certs_dir(&cluster).join("authority.pem")).unwrap(), old_ca);
     let report = cluster.certificate_status().await;
     let authorities = report["authorities"].as_array().unwrap();
     assert_eq!(authorities.len(), 1, "{report:#}");
@@ -169,44 +149,28 @@ async fn nodes_that_missed_a_rotation_rejoin() {
     // rotated, and the node loads it when it resumes.
     cluster.command(&["pause", "us-east-1/1"]).await;
     let before = read_files(&certs_dir(&cluster));
-    let ca_rotation = cluster
-        .try_command(&["certs", "rotate", "--authority"])
-        .await;
-    assert_rejected(
-        &ca_rotation,
-        &["nothing was changed", "us-east-1/1 is paused"],
-    );
+    let ca_rotation = cluster.try_command(&["certs", "rotate", "--authority"]).await;
+    assert_rejected(&ca_rotation, &["nothing was changed", "us-east-1/1 is paused"]);
     assert_eq!(read_files(&certs_dir(&cluster)), before);
     let text = combined_output(&cluster.command(&["certs", "rotate", "us-east-1/1"]).await);
     assert!(text.contains("us-east-1/1: paused; it will load"), "{text}");
     cluster.command(&["resume", "us-east-1/1"]).await;
-    wait::until_true(
-        "new certificate on the resumed node",
-        wait::LONG,
-        async || {
-            let report = cluster.certificate_status().await;
-            node_entry(&report, 1)["state"] == "in use"
-        },
-    )
+    wait::until_true("new certificate on the resumed node", wait::LONG, async || {
+        let report = cluster.certificate_status().await;
+        node_entry(&report, 1)["state"] == "in use"
+    })
     .await;
     cluster.wait_for_agreement().await;
 
     // The whole cluster is stopped during a CA rotation.
     cluster.stop().await;
     let text = combined_output(&cluster.command(&["certs", "rotate", "--authority"]).await);
-    assert!(
-        text.contains("us-east-1/2: not running; it will load"),
-        "{text}"
-    );
+    assert!(text.contains("us-east-1/2: not running; it will load"), "{text}");
     cluster.start().await;
     cluster.wait_for_agreement().await;
     assert_all_in_use(&cluster).await;
     let final_fingerprints = cluster.stored_fingerprints();
-    assert!(
-        final_fingerprints
-            .iter()
-            .all(|(node, fingerprint)| initial_fingerprints[node] != *fingerprint)
-    );
+    assert!(final_fingerprints.iter().all(|(node, fingerprint)| initial_fingerprints[node] != *fingerprint));
 }
 
 /// A running `certs rotate` command. Its output goes to a file, so that a test can interrupt it at a chosen step.
@@ -222,10 +186,7 @@ impl RunningRotation {
         let mut command = cluster.keyrum("cluster", &["certs", "rotate"]);
         command.args(args).stdin(Stdio::null());
         command.stdout(file.try_clone().unwrap()).stderr(file);
-        Self {
-            command: command.spawn().unwrap(),
-            output,
-        }
+        Self { command: command.spawn().unwrap(), output }
     }
 
     /// Sends `signal` as soon as the command has printed `part`, and waits for the command to exit. Returns its output
@@ -236,10 +197,7 @@ impl RunningRotation {
         let pid = Pid::from_raw(self.command.id().try_into().unwrap()).unwrap();
         // The command may have exited already.
         let _ = kill_process(pid, signal);
-        let status = wait::until("exit of the command", wait::LONG, async || {
-            self.command.try_wait().unwrap()
-        })
-        .await;
+        let status = wait::until("exit of the command", wait::LONG, async || self.command.try_wait().unwrap()).await;
         (read(), status)
     }
 }
@@ -255,10 +213,7 @@ async fn an_interrupted_rotation_is_finished_by_the_next() {
     // respond.
     let nodes = cluster.status().await;
     let third_node_pid = Pid::from_raw(nodes[2].pid.unwrap().try_into().unwrap()).unwrap();
-    for (signal, advice) in [
-        (Signal::INT, "run the same command again to finish"),
-        (Signal::KILL, ""),
-    ] {
+    for (signal, advice) in [(Signal::INT, "run the same command again to finish"), (Signal::KILL, "")] {
         kill_process(third_node_pid, Signal::STOP).unwrap();
         let rotating = RunningRotation::start(&cluster, &[]);
         let (text, status) = rotating.stop_at("us-east-1/1: switched all", signal).await;
@@ -270,19 +225,11 @@ async fn an_interrupted_rotation_is_finished_by_the_next() {
         assert_all_in_use(&cluster).await;
     }
     let rotated_fingerprints = cluster.served_fingerprints().await;
-    assert!(
-        rotated_fingerprints
-            .iter()
-            .all(|(node, fingerprint)| initial_fingerprints[node] != *fingerprint)
-    );
+    assert!(rotated_fingerprints.iter().all(|(node, fingerprint)| initial_fingerprints[node] != *fingerprint));
 
     // Kill a CA rotation after each of these steps.
     let stolen = copy_to_temp_dir(&certs_dir(&cluster));
-    for part in [
-        "trusts the new certificate authority",
-        "us-east-1/1: switched all",
-        "us-east-1/2: switched all",
-    ] {
+    for part in ["trusts the new certificate authority", "us-east-1/1: switched all", "us-east-1/2: switched all"] {
         // The command may finish before the signal arrives. In that case, try again.
         wait::until_true("unfinished CA rotation", wait::LONG, async || {
             let rotating = RunningRotation::start(&cluster, &["--authority"]);
@@ -315,9 +262,7 @@ async fn certificate_problems_are_reported_and_bad_files_are_not_loaded() {
     let cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
     let before = read_files(&certs_dir(&cluster));
     assert_rejected(
-        &cluster
-            .try_command(&["certs", "rotate", "us-east-1/1", "us-east-1/9"])
-            .await,
+        &cluster.try_command(&["certs", "rotate", "us-east-1/1", "us-east-1/9"]).await,
         &["nothing was changed", "no node us-east-1/9", "us-east-1/3"],
     );
     assert_eq!(read_files(&certs_dir(&cluster)), before);
@@ -327,29 +272,15 @@ async fn certificate_problems_are_reported_and_bad_files_are_not_loaded() {
     let file = certs_dir(&cluster).join("us-east-1-node-2.pem");
     let good = std::fs::read(&file).unwrap();
     std::fs::write(&file, "-----BEGIN CERTIFICATE-----\nAAAA\n").unwrap();
-    wait::until_true(
-        "warning about the corrupt certificate",
-        wait::LONG,
-        async || {
-            warnings(&cluster.certificate_status().await)
-                .contains("us-east-1/2: the certificate on disk")
-        },
-    )
+    wait::until_true("warning about the corrupt certificate", wait::LONG, async || {
+        warnings(&cluster.certificate_status().await).contains("us-east-1/2: the certificate on disk")
+    })
     .await;
     let report = cluster.certificate_status().await;
     let state = node_entry(&report, 2)["state"].as_str().unwrap().to_owned();
-    assert_eq!(
-        state,
-        format!(
-            "the node still uses {}",
-            &initial_fingerprints["us-east-1/2"][..16]
-        )
-    );
+    assert_eq!(state, format!("the node still uses {}", &initial_fingerprints["us-east-1/2"][..16]));
     let status = combined_output(&cluster.command(&["status"]).await);
-    assert!(
-        status.contains("us-east-1/2: the certificate on disk"),
-        "{status}"
-    );
+    assert!(status.contains("us-east-1/2: the certificate on disk"), "{status}");
     assert_eq!(cluster.served_fingerprints().await, initial_fingerprints);
     let log = cluster.node_output("us-east-1/2");
     assert!(log.contains("the previous one stays in use"), "{log}");
@@ -359,34 +290,21 @@ async fn certificate_problems_are_reported_and_bad_files_are_not_loaded() {
     // Restore the file manually. The node must load it without any command.
     std::fs::write(&file, good).unwrap();
     wait::until_true("status without warnings", wait::LONG, async || {
-        cluster.certificate_status().await["warnings"]
-            .as_array()
-            .unwrap()
-            .is_empty()
+        cluster.certificate_status().await["warnings"].as_array().unwrap().is_empty()
     })
     .await;
     assert_all_in_use(&cluster).await;
 
     // A certificate that expires in 10 days causes a warning, and one that expires in 40 days does not.
-    cluster
-        .command(&["certs", "rotate", "us-east-1/2", "--days", "10"])
-        .await;
+    cluster.command(&["certs", "rotate", "us-east-1/2", "--days", "10"]).await;
     let expiry_warning = "us-east-1/2: its certificate expires in ";
     assert!(warnings(&cluster.certificate_status().await).contains(expiry_warning));
     let status = combined_output(&cluster.command(&["status"]).await);
     assert!(status.contains(expiry_warning), "{status}");
     let table = combined_output(&cluster.command(&["certs", "status"]).await);
-    assert!(
-        table.contains("authority ") && table.contains(expiry_warning),
-        "{table}"
-    );
-    cluster
-        .command(&["certs", "rotate", "us-east-1/2", "--days", "40"])
-        .await;
-    assert_eq!(
-        cluster.certificate_status().await["warnings"],
-        serde_json::json!([])
-    );
+    assert!(table.contains("authority ") && table.contains(expiry_warning), "{table}");
+    cluster.command(&["certs", "rotate", "us-east-1/2", "--days", "40"]).await;
+    assert_eq!(cluster.certificate_status().await["warnings"], serde_json::json!([]));
     // The other nodes kept their certificates.
     let final_fingerprints = cluster.served_fingerprints().await;
     for other in ["us-east-1/1", "us-east-1/3"] {

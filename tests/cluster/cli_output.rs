@@ -23,38 +23,17 @@ async fn a_closed_pipe_is_ignored_but_a_full_disk_is_an_error() {
     ] {
         let (reader, writer) = io::pipe().unwrap();
         drop(reader);
-        let output = cluster
-            .keyrum(subcommand, args)
-            .stdout(writer)
-            .output()
-            .unwrap();
+        let output = cluster.keyrum(subcommand, args).stdout(writer).output().unwrap();
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(output.status.success(), "{subcommand} {args:?}: {stderr}");
-        assert!(
-            !stderr.contains("panicked"),
-            "{subcommand} {args:?}: {stderr}"
-        );
+        assert!(!stderr.contains("panicked"), "{subcommand} {args:?}: {stderr}");
 
         let full = File::options().write(true).open("/dev/full").unwrap();
-        let output = cluster
-            .keyrum(subcommand, args)
-            .stdout(full)
-            .output()
-            .unwrap();
+        let output = cluster.keyrum(subcommand, args).stdout(full).output().unwrap();
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(
-            output.status.code(),
-            Some(1),
-            "{subcommand} {args:?}: {stderr}"
-        );
-        assert!(
-            stderr.contains("standard output"),
-            "{subcommand} {args:?}: {stderr}"
-        );
-        assert!(
-            !stderr.contains("panicked"),
-            "{subcommand} {args:?}: {stderr}"
-        );
+        assert_eq!(output.status.code(), Some(1), "{subcommand} {args:?}: {stderr}");
+        assert!(stderr.contains("standard output"), "{subcommand} {args:?}: {stderr}");
+        assert!(!stderr.contains("panicked"), "{subcommand} {args:?}: {stderr}");
     }
     // Here the error message cannot be written either.
     let full = || Stdio::from(File::options().write(true).open("/dev/full").unwrap());
@@ -70,11 +49,7 @@ async fn control_characters_from_callers_are_escaped() {
     let cluster = Cluster::up(&ClusterSpec::one_region(1)).await;
     let description = "\u{1b}[2J\u{9b}1m \u{202e}eman";
     let kms = client(cluster.endpoint(), FIRST_REGION, "000000000000");
-    kms.create_key()
-        .description(description)
-        .send()
-        .await
-        .unwrap();
+    kms.create_key().description(description).send().await.unwrap();
     let show = |extra_args: &[&str]| {
         let args = [&["show", "--region", FIRST_REGION], extra_args].concat();
         let output = cluster.keyrum("log", &args).output().unwrap();
@@ -83,10 +58,7 @@ async fn control_characters_from_callers_are_escaped() {
     };
     let (text, json) = (show(&[]), show(&["--json"]));
     for printed in [&text, &json] {
-        assert!(
-            !printed.contains(['\u{1b}', '\u{9b}', '\u{202e}']),
-            "{printed}"
-        );
+        assert!(!printed.contains(['\u{1b}', '\u{9b}', '\u{202e}']), "{printed}");
     }
     assert!(text.contains("\\u202eeman"), "{text}");
     let has_description = |line: &str| {
@@ -103,18 +75,14 @@ fn the_ready_file_may_be_a_stream() {
         let dir = tempfile::tempdir().unwrap();
         let link = dir.path().join("ready");
         std::os::unix::fs::symlink(target, &link).unwrap();
-        let line =
-            "dev --regions us-east-1 --nodes 1 --port 0 --data data --ready-file ready -- true";
+        let line = "dev --regions us-east-1 --nodes 1 --port 0 --data data --ready-file ready -- true";
         let output = std::process::Command::new(keyrum_tests::keyrum())
             .args(line.split(' '))
             .current_dir(&dir)
             .output()
             .unwrap();
         assert!(output.status.success() && link.is_symlink(), "{output:?}");
-        assert_eq!(
-            String::from_utf8_lossy(&output.stdout).contains("\"endpoint\""),
-            is_printed
-        );
+        assert_eq!(String::from_utf8_lossy(&output.stdout).contains("\"endpoint\""), is_printed);
     }
 }
 
@@ -122,13 +90,9 @@ fn the_ready_file_may_be_a_stream() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unknown_key_name_is_a_usage_error() {
     let cluster = Cluster::up(&ClusterSpec::one_region(1)).await;
-    for (subcommand, args) in [
-        (
-            "log",
-            &["show", "--region", FIRST_REGION, "--key-id", "typo"][..],
-        ),
-        ("fault", &["hold", "--key", "typo"]),
-    ] {
+    for (subcommand, args) in
+        [("log", &["show", "--region", FIRST_REGION, "--key-id", "typo"][..]), ("fault", &["hold", "--key", "typo"])]
+    {
         let output = cluster.keyrum(subcommand, args).output().unwrap();
         assert_eq!(output.status.code(), Some(2), "{output:?}");
     }
@@ -149,20 +113,14 @@ async fn the_ready_file_exists_only_while_the_cluster_runs() {
     assert!(!up(&cluster).output().unwrap().status.success());
     assert!(file.exists());
     cluster.stop().await;
-    assert!(
-        !file.exists(),
-        "the ready file remains after the cluster has stopped"
-    );
+    assert!(!file.exists(), "the ready file remains after the cluster has stopped");
 
     // Leave a stale ready file, and make the next start fail by removing the domain key.
     std::fs::write(&file, "stale").unwrap();
     let key = cluster.data().join(FIRST_REGION).join("domain.key");
     std::fs::remove_file(key).unwrap();
     assert!(!up(&cluster).output().unwrap().status.success());
-    assert!(
-        !file.exists(),
-        "a stale ready file remains after a failed start"
-    );
+    assert!(!file.exists(), "a stale ready file remains after a failed start");
 }
 
 /// Catches messages that do not explain what to do about a node without a process, or that a key never appears in the
@@ -176,19 +134,10 @@ async fn messages_explain_the_problem() {
         let output = cluster.try_command(&[subcommand, node]).await;
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(!output.status.success(), "{stderr}");
-        assert!(
-            stderr.contains("first with `keyrum cluster restart us-east-1/2`"),
-            "{stderr}"
-        );
+        assert!(stderr.contains("first with `keyrum cluster restart us-east-1/2`"), "{stderr}");
     }
     let id = "00000000-0000-4000-8000-000000000000";
-    let output = cluster
-        .keyrum("log", &["show", "--region", FIRST_REGION, "--key-id", id])
-        .output()
-        .unwrap();
+    let output = cluster.keyrum("log", &["show", "--region", FIRST_REGION, "--key-id", id]).output().unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(
-        stderr.contains(&format!("no matching log entry mentions the key {id}")),
-        "{stderr}"
-    );
+    assert!(stderr.contains(&format!("no matching log entry mentions the key {id}")), "{stderr}");
 }

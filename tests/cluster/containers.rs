@@ -16,10 +16,7 @@ fn run(arguments: &[&str], variables: &[(&str, &str)]) -> Output {
 
 /// Returns a GET request for the LocalStack endpoint `/_localstack/<name>`.
 fn localstack_request(name: &str) -> RawRequest {
-    RawRequest {
-        path: format!("/_localstack/{name}"),
-        ..RawRequest::keyrum_route("GET", name)
-    }
+    RawRequest { path: format!("/_localstack/{name}"), ..RawRequest::keyrum_route("GET", name) }
 }
 
 /// Catches a port on which nothing responds, and a missing output line, endpoint or init script run that LocalStack
@@ -29,10 +26,7 @@ async fn dev_serves_the_port_and_endpoints_of_localstack() {
     let dir = tempfile::tempdir().unwrap();
     // The init script records the environment in which it runs.
     let script_output = dir.path().join("told");
-    let script = format!(
-        "echo $AWS_ENDPOINT_URL $AWS_REGION > {}\n",
-        script_output.display()
-    );
+    let script = format!("echo $AWS_ENDPOINT_URL $AWS_REGION > {}\n", script_output.display());
     std::fs::write(dir.path().join("tell.sh"), script).unwrap();
     // The address is derived from the process ID, so no other test uses it and the fixed port 4566 is free.
     let [.., high, low] = std::process::id().to_be_bytes();
@@ -49,60 +43,37 @@ async fn dev_serves_the_port_and_endpoints_of_localstack() {
     let main_url = dev.ready.endpoint.clone();
     let localstack_url = format!("http://{address}:4566");
     assert_eq!(dev.ready.nodes().count(), 1);
-    assert_eq!(
-        std::fs::read_to_string(script_output).unwrap(),
-        format!("{main_url} ap-south-1\n")
-    );
+    assert_eq!(std::fs::read_to_string(script_output).unwrap(), format!("{main_url} ap-south-1\n"));
 
     // Both ports serve LocalStack's health endpoint and the KMS API.
     for url in [&main_url, &localstack_url] {
         let health = localstack_request("health").send(url).await.unwrap();
         let services = json!({ "iam": "running", "kms": "running", "sts": "running" });
-        assert_eq!(
-            (health.status.as_u16(), &health.json()["services"]),
-            (200, &services)
-        );
+        assert_eq!((health.status.as_u16(), &health.json()["services"]), (200, &services));
         let created = RawRequest::kms("CreateKey", "{}").send(url).await.unwrap();
         assert_eq!(created.status.as_u16(), 200, "{created:?}");
         let health_check = run(&["health", url], &[]);
         assert!(health_check.status.success(), "{health_check:?}");
     }
     // LocalStack's other readiness signals: the status of the init scripts, the version, and the `Ready.` line.
-    let scripts = localstack_request("init/ready")
-        .send(&main_url)
-        .await
-        .unwrap()
-        .json();
+    let scripts = localstack_request("init/ready").send(&main_url).await.unwrap().json();
     let script = json!({ "stage": "READY", "name": "tell.sh", "state": "SUCCESSFUL" });
     assert_eq!(scripts, json!({ "completed": true, "scripts": [script] }));
-    assert_ne!(
-        localstack_request("info")
-            .send(&main_url)
-            .await
-            .unwrap()
-            .json()["version"],
-        Value::Null
-    );
+    assert_ne!(localstack_request("info").send(&main_url).await.unwrap().json()["version"], Value::Null);
     keyrum_tests::wait::until_true("`Ready.` line", keyrum_tests::wait::LONG, async || {
         dev.output().lines().any(|line| line == "Ready.")
     })
     .await;
 
     // Without a URL, `keyrum health` takes the address from the environment variables.
-    let health_check = run(
-        &["health"],
-        &[("KEYRUM_PORT", "4566"), ("KEYRUM_BIND", &address)],
-    );
+    let health_check = run(&["health"], &[("KEYRUM_PORT", "4566"), ("KEYRUM_BIND", &address)]);
     assert!(health_check.status.success(), "{health_check:?}");
     // The health check fails once the cluster is gone.
     drop(dev);
     let health_check = run(&["health", &main_url], &[]);
     assert!(!health_check.status.success(), "{health_check:?}");
     let stderr = String::from_utf8_lossy(&health_check.stderr).into_owned();
-    assert!(
-        stderr.contains(&main_url) && stderr.contains("does not respond"),
-        "{stderr}"
-    );
+    assert!(stderr.contains(&main_url) && stderr.contains("does not respond"), "{stderr}");
 }
 
 /// Catches an invalid environment variable that is ignored, or that is reported as a flag which the user never passed.

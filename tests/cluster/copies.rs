@@ -17,10 +17,7 @@ fn assert_contains(text: &str, parts: &[&str]) {
 }
 
 fn two_regions() -> ClusterSpec {
-    ClusterSpec {
-        regions: vec![(FIRST_REGION, 3), (SECOND_REGION, 3)],
-        ..ClusterSpec::one_region(3)
-    }
+    ClusterSpec { regions: vec![(FIRST_REGION, 3), (SECOND_REGION, 3)], ..ClusterSpec::one_region(3) }
 }
 
 /// Starts a cluster of the given spec that uses `copy` as its data directory.
@@ -58,10 +55,7 @@ async fn a_copy_is_a_complete_and_independent_cluster() {
     for _ in 0..5 {
         replicated_keys.push(sdk::create_replicated_key(&kms, SECOND_REGION).await);
     }
-    let blob = kms
-        .encrypt()
-        .key_id(&replicated_keys[0])
-        .plaintext(Blob::new("x"));
+    let blob = kms.encrypt().key_id(&replicated_keys[0]).plaintext(Blob::new("x"));
     let blob = blob.send().await.unwrap().ciphertext_blob.unwrap();
     let keys_before_copy = list_key_ids(&kms).await;
 
@@ -72,10 +66,7 @@ async fn a_copy_is_a_complete_and_independent_cluster() {
     let printed = combined_output(&cluster.command(&args).await);
     assert_contains(&printed, &["a consistent copy", "cluster up --config"]);
     // A second copy to the same directory is rejected.
-    assert_contains(
-        &combined_output(&cluster.try_command(&args).await),
-        &["nothing was copied"],
-    );
+    assert_contains(&combined_output(&cluster.try_command(&args).await), &["nothing was copied"]);
     load.wait_for_calls(20).await;
     let (calls, failures) = load.stop().await;
     assert!(failures.is_empty(), "of {calls} calls: {failures:#?}");
@@ -87,11 +78,7 @@ async fn a_copy_is_a_complete_and_independent_cluster() {
     copy.wait_until_settled().await;
     let copy_client = sdk::client(copy.endpoint(), FIRST_REGION, "test");
     let copied_keys = list_key_ids(&copy_client).await;
-    assert!(
-        keys_before_copy.is_subset(&copied_keys),
-        "{:?}",
-        &keys_before_copy - &copied_keys
-    );
+    assert!(keys_before_copy.is_subset(&copied_keys), "{:?}", &keys_before_copy - &copied_keys);
     assert!(!copied_keys.contains(&key_after_copy.key_id));
     // In the copy, every replica becomes enabled, and the first one decrypts the original's ciphertext.
     let replicas = sdk::client(copy.endpoint(), SECOND_REGION, "test");
@@ -105,13 +92,7 @@ async fn a_copy_is_a_complete_and_independent_cluster() {
         .await;
     }
     // The copy accepts writes, and they do not reach the original.
-    let key_in_copy = copy_client
-        .create_key()
-        .send()
-        .await
-        .unwrap()
-        .key_metadata
-        .unwrap();
+    let key_in_copy = copy_client.create_key().send().await.unwrap().key_metadata.unwrap();
     sdk::create_replicated_key(&copy_client, SECOND_REGION).await;
     copy.wait_until_settled().await;
     assert!(!list_key_ids(&kms).await.contains(&key_in_copy.key_id));
@@ -134,27 +115,16 @@ async fn a_copied_node_is_not_mistaken_for_the_original() {
     let file = cluster.data().join(FIRST_REGION).join("domain.key");
     let aside = cluster.dir().join("key");
     std::fs::rename(&file, &aside).unwrap();
-    assert_contains(
-        &combined_output(&cluster.try_command(&args).await),
-        &["domain.key is missing"],
-    );
+    assert_contains(&combined_output(&cluster.try_command(&args).await), &["domain.key is missing"]);
     std::fs::rename(&aside, &file).unwrap();
-    assert_contains(
-        &combined_output(&cluster.command(&args).await),
-        &["cluster up --config"],
-    );
+    assert_contains(&combined_output(&cluster.command(&args).await), &["cluster up --config"]);
     cluster.start().await;
 
     // Create a twin of the node with `cp`, so that it has the same name, token and certificates.
     cluster.command(&["kill", "us-east-1/2"]).await;
     let twin = cluster.dir().join("twin");
     let mut cp = std::process::Command::new("cp");
-    let cp_status = cp
-        .arg("-r")
-        .arg(cluster.data())
-        .arg(&twin)
-        .status()
-        .unwrap();
+    let cp_status = cp.arg("-r").arg(cluster.data()).arg(&twin).status().unwrap();
     assert!(cp_status.success());
     let mut node = std::process::Command::new(keyrum_tests::keyrum());
     node.args(["node", "--region", FIRST_REGION, "--node", "2", "--config"]);
@@ -192,11 +162,7 @@ async fn a_copied_node_is_not_mistaken_for_the_original() {
     // The copy that was taken at the beginning has the first key, and accepts writes.
     let copy = start_copy(&spec, &copy_dir).await;
     let kms = sdk::client(copy.endpoint(), FIRST_REGION, "test");
-    kms.describe_key()
-        .key_id(key.key_id())
-        .send()
-        .await
-        .unwrap();
+    kms.describe_key().key_id(key.key_id()).send().await.unwrap();
     kms.create_key().send().await.unwrap();
     copy.wait_for_agreement().await;
 }

@@ -57,9 +57,7 @@ fn a_command_finds_its_cluster() {
 #[test]
 fn a_command_keeps_a_first_use_region() {
     let mut command = dev_with_script(&[], "echo $AWS_REGION $AWS_DEFAULT_REGION");
-    command
-        .env("AWS_REGION", "us-west-2")
-        .env_remove("AWS_DEFAULT_REGION");
+    command.env("AWS_REGION", "us-west-2").env_remove("AWS_DEFAULT_REGION");
     let (stdout, stderr) = stdout_and_stderr(&command.output().unwrap());
     assert_eq!(stdout, "us-west-2 us-west-2\n", "{stderr}");
 }
@@ -72,15 +70,8 @@ fn exit_codes_follow_shell_conventions() {
     missing.args(["dev", "--nodes", "1", "--", "no-such-command"]);
     let output = missing.output().unwrap();
     let (stdout, stderr) = stdout_and_stderr(&output);
-    assert_eq!(
-        (output.status.code(), &*stdout),
-        (Some(127), ""),
-        "{stderr}"
-    );
-    assert!(
-        stderr.contains("no-such-command: command not found"),
-        "{stderr}"
-    );
+    assert_eq!((output.status.code(), &*stdout), (Some(127), ""), "{stderr}");
+    assert!(stderr.contains("no-such-command: command not found"), "{stderr}");
     // A shell reports death by a signal as 128 plus the signal's number, which is 9 for SIGKILL.
     let killed = dev_with_script(&[], "kill -KILL $$").status().unwrap();
     assert_eq!(killed.code(), Some(137));
@@ -91,9 +82,8 @@ fn exit_codes_follow_shell_conventions() {
 fn signals_are_forwarded_to_the_command() {
     for (signal, name) in [(Signal::TERM, "TERM"), (Signal::INT, "INT")] {
         // The script exits with status 3 only if it receives the signal while the cluster still responds.
-        let script = format!(
-            "trap 'keyrum cluster status >/dev/null && exit 3' {name}; echo up; while :; do sleep 0.01; done"
-        );
+        let script =
+            format!("trap 'keyrum cluster status >/dev/null && exit 3' {name}; echo up; while :; do sleep 0.01; done");
         let mut command = dev_with_script(&[], &script);
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         wait_for_first_line(&mut child);

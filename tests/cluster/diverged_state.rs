@@ -19,18 +19,13 @@ fn replace(bytes: &mut [u8], old: &[u8], new: &[u8]) {
 /// so that the file still passes its integrity checks.
 fn alter_snapshot(store_dir: &Path) {
     let store = Store::open(RealDisk::shared(), store_dir, StoreConfig::default()).unwrap();
-    let mut reader = store
-        .latest_snapshot()
-        .unwrap()
-        .expect("the node has a snapshot");
+    let mut reader = store.latest_snapshot().unwrap().expect("the node has a snapshot");
     let (index, mut meta) = (reader.index(), reader.meta().to_vec());
     let mut chunks = Vec::new();
     while let Some(chunk) = reader.next_chunk().unwrap() {
         chunks.push(chunk);
     }
-    let [chunk] = &mut chunks[..] else {
-        panic!("expected the small state to fit in one chunk")
-    };
+    let [chunk] = &mut chunks[..] else { panic!("expected the small state to fit in one chunk") };
     // The description also appears in the response that is cached for deduplication. Keys are encoded first, so the
     // first occurrence is the key's.
     replace(chunk, b"to be altered", b"to be Altered");
@@ -43,9 +38,7 @@ fn alter_snapshot(store_dir: &Path) {
     let (old, new) = (recorded.0.to_le_bytes(), computed.0.to_le_bytes());
     replace(chunk, &old, &new);
     replace(&mut meta, &old, &new);
-    store
-        .write_snapshot(index, &meta, &mut chunks.into_iter())
-        .unwrap();
+    store.write_snapshot(index, &meta, &mut chunks.into_iter()).unwrap();
     store.close();
 }
 
@@ -56,24 +49,13 @@ async fn a_node_with_a_diverged_state_stops() {
     spec.snapshot_entries = 20;
     let cluster = Cluster::up(&spec).await;
     let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
-    kms.create_key()
-        .description("to be altered")
-        .send()
-        .await
-        .unwrap();
+    kms.create_key().description("to be altered").send().await.unwrap();
     sdk::write_log_entries(&kms, 50).await;
     cluster.wait_for_agreement().await;
     // Alter the snapshot of a follower.
     let leader = cluster.leader().await;
-    let victim = if leader == "us-east-1/2" {
-        "us-east-1/3"
-    } else {
-        "us-east-1/2"
-    };
-    let node_dir = cluster
-        .data()
-        .join(FIRST_REGION)
-        .join(victim.replace("us-east-1/", "node-"));
+    let victim = if leader == "us-east-1/2" { "us-east-1/3" } else { "us-east-1/2" };
+    let node_dir = cluster.data().join(FIRST_REGION).join(victim.replace("us-east-1/", "node-"));
     cluster.command(&["kill", victim]).await;
     alter_snapshot(&node_dir.join("store"));
     // The node may stop before `restart` has seen it start, so the command may fail.
@@ -81,22 +63,13 @@ async fn a_node_with_a_diverged_state_stops() {
     kms.create_key().send().await.unwrap();
     let stopped = async || {
         let reports = cluster.status().await;
-        let report = reports
-            .into_iter()
-            .find(|report| report.node == victim)
-            .unwrap();
+        let report = reports.into_iter().find(|report| report.node == victim).unwrap();
         report.process.starts_with("ended").then_some(report)
     };
     wait::until("exit of the altered node", wait::LONG, stopped).await;
     let node_log = cluster.node_output(victim);
-    assert!(
-        node_log.contains("differs from the majority's"),
-        "{node_log}"
-    );
-    assert!(
-        node_log.contains("keep a copy of its directory"),
-        "{node_log}"
-    );
+    assert!(node_log.contains("differs from the majority's"), "{node_log}");
+    assert!(node_log.contains("keep a copy of its directory"), "{node_log}");
     // The other nodes stay available, and a new node replaces the stopped one.
     for _ in 0..5 {
         kms.create_key().send().await.unwrap();
@@ -106,8 +79,5 @@ async fn a_node_with_a_diverged_state_stops() {
     let reports = cluster.wait_for_agreement().await;
     assert_eq!(reports.len(), 3);
     // The test has created seven keys, and `write_log_entries` one.
-    assert!(
-        reports.iter().all(|report| report.number("keys") == 8),
-        "{reports:?}"
-    );
+    assert!(reports.iter().all(|report| report.number("keys") == 8), "{reports:?}");
 }

@@ -12,8 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use aws_sdk_kms::Client;
 use aws_sdk_kms::primitives::Blob;
 use aws_sdk_kms::types::{
-    AlgorithmSpec, DataKeySpec, ExpirationModelType, KeySpec, KeyUsageType, OriginType,
-    WrappingKeySpec,
+    AlgorithmSpec, DataKeySpec, ExpirationModelType, KeySpec, KeyUsageType, OriginType, WrappingKeySpec,
 };
 use keyrum_tests::import::wrap;
 use keyrum_tests::sdk::{self, FIRST_REGION, SECOND_REGION};
@@ -47,9 +46,7 @@ async fn versions(cluster: &Cluster, region: &str) -> Option<BTreeMap<u64, Value
     let all: Value = serde_json::from_slice(&output.stdout).ok()?;
     let versions = all[region]["versions"].as_array()?.clone();
     let number = |version: &Value| version["version"].as_u64();
-    let numbered = versions
-        .into_iter()
-        .map(|version| Some((number(&version)?, version)));
+    let numbered = versions.into_iter().map(|version| Some((number(&version)?, version)));
     numbered.collect()
 }
 
@@ -162,9 +159,7 @@ async fn a_rotation_waits_for_every_node_and_fails_no_request() {
 
     // Wait for the newest feature level now, because it cannot be raised while a node is down.
     wait::until_true("raised feature level", wait::LONG, async || {
-        let log = cluster
-            .run_keyrum("log", &["show", "--region", FIRST_REGION])
-            .await;
+        let log = cluster.run_keyrum("log", &["show", "--region", FIRST_REGION]).await;
         String::from_utf8_lossy(&log.stdout).contains("FeatureLevelRaised")
     })
     .await;
@@ -177,24 +172,13 @@ async fn a_rotation_waits_for_every_node_and_fails_no_request() {
     let down_node_id = &down_node[down_node.len() - 1..];
     let output = domain_key(&cluster, &["rotate", "--wait", "2s"]).await;
     let waiting_message = format!("is waiting for nodes {down_node_id} to store it");
-    assert_output(
-        &output,
-        FAILS,
-        &[&waiting_message, "continues in the background"],
-    );
+    assert_output(&output, FAILS, &[&waiting_message, "continues in the background"]);
     let before = versions(&cluster, FIRST_REGION).await.unwrap();
     assert_eq!(before[&1]["stage"], "active");
-    assert_eq!(
-        (&before[&2]["stage"], &before[&2]["sealings"]),
-        (&"announced".into(), &0.into())
-    );
+    assert_eq!((&before[&2]["stage"], &before[&2]["sealings"]), (&"announced".into(), &0.into()));
     kms.create_key().send().await.unwrap();
     // Version 1 is still active, so it cannot be destroyed.
-    assert_output(
-        &domain_key(&cluster, &["destroy", "1"]).await,
-        FAILS,
-        &["version 1", "active"],
-    );
+    assert_output(&domain_key(&cluster, &["destroy", "1"]).await, FAILS, &["version 1", "active"]);
 
     // From here on, all nodes are up, so only the rotation can make a request fail.
     cluster.command(&["restart", down_node]).await;
@@ -202,12 +186,7 @@ async fn a_rotation_waits_for_every_node_and_fails_no_request() {
     let stop = Arc::new(AtomicBool::new(false));
     let calls = Arc::new(AtomicU64::new(0));
     let caller = keyrum_runtime::spawn({
-        let (kms, key, stop, calls) = (
-            kms.clone(),
-            samples.key.clone(),
-            stop.clone(),
-            calls.clone(),
-        );
+        let (kms, key, stop, calls) = (kms.clone(), samples.key.clone(), stop.clone(), calls.clone());
         async move {
             while !stop.load(Ordering::Relaxed) {
                 let call = kms.encrypt().key_id(&key).plaintext(Blob::new("x"));
@@ -220,10 +199,8 @@ async fn a_rotation_waits_for_every_node_and_fails_no_request() {
     });
     wait_for_stages(&cluster, FIRST_REGION, &["retired", "active"]).await;
     let done = calls.load(Ordering::Relaxed);
-    wait::until_true("further calls after the rotation", wait::LONG, async || {
-        calls.load(Ordering::Relaxed) > done + 5
-    })
-    .await;
+    wait::until_true("further calls after the rotation", wait::LONG, async || calls.load(Ordering::Relaxed) > done + 5)
+        .await;
     stop.store(true, Ordering::Relaxed);
     caller.await.unwrap();
     samples.check(&cluster).await;
@@ -237,11 +214,7 @@ async fn a_rotation_waits_for_every_node_and_fails_no_request() {
     assert!(advanced.status.success());
     cluster.command(&["kill", down_node]).await;
     let output = domain_key(&cluster, &["destroy", "1", "--wait", "2s"]).await;
-    assert_output(
-        &output,
-        FAILS,
-        &["to purge the log entries that use it", down_node_id],
-    );
+    assert_output(&output, FAILS, &["to purge the log entries that use it", down_node_id]);
     assert!(read_key_file(&cluster, FIRST_REGION).contains("version 1 "));
     cluster.command(&["restart", down_node]).await;
     let output = domain_key(&cluster, &["destroy", "1"]).await;
@@ -253,62 +226,38 @@ async fn a_rotation_waits_for_every_node_and_fails_no_request() {
 
     // The destroyed version is gone from the key file, nothing needs it, and the log entries that used it are purged.
     let current_key_file = read_key_file(&cluster, FIRST_REGION);
-    let secret = original_key_file
-        .lines()
-        .find_map(|line| line.strip_prefix("key "))
-        .unwrap();
+    let secret = original_key_file.lines().find_map(|line| line.strip_prefix("key ")).unwrap();
     assert!(
-        !current_key_file.contains(secret.trim_end_matches('='))
-            && !current_key_file.contains("version 1 "),
+        !current_key_file.contains(secret.trim_end_matches('=')) && !current_key_file.contains("version 1 "),
         "{secret}"
     );
     samples.check(&cluster).await;
     let lines = cluster.status().await;
-    assert!(
-        lines.iter().all(|line| line.number("purged") > 10),
-        "{lines:?}"
-    );
+    assert!(lines.iter().all(|line| line.number("purged") > 10), "{lines:?}");
     // The cluster restarts without the destroyed version, and can rotate again.
     cluster.stop().await;
     cluster.start().await;
     cluster.wait_for_agreement().await;
     samples.check(&cluster).await;
     let again = domain_key(&cluster, &["rotate"]).await;
-    assert_output(
-        &again,
-        SUCCEEDS,
-        &["version 3", "is active", "version 2 can be destroyed after"],
-    );
+    assert_output(&again, SUCCEEDS, &["version 3", "is active", "version 2 can be destroyed after"]);
     samples.check(&cluster).await;
     // Destroying a version again succeeds, in case the first command was interrupted before it reported success.
-    assert_output(
-        &domain_key(&cluster, &["destroy", "1"]).await,
-        SUCCEEDS,
-        &["version 1", "destroyed"],
-    );
-    assert_output(
-        &domain_key(&cluster, &["destroy", "9"]).await,
-        FAILS,
-        &["version 9", "unknown"],
-    );
+    assert_output(&domain_key(&cluster, &["destroy", "1"]).await, SUCCEEDS, &["version 1", "destroyed"]);
+    assert_output(&domain_key(&cluster, &["destroy", "9"]).await, FAILS, &["version 9", "unknown"]);
 }
 
 /// Catches a rotation that is lost when the leader that started it fails, and messages between Regions that cannot be
 /// decrypted after a rotation.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rotation_survives_failover_and_keeps_messages_readable() {
-    let spec = ClusterSpec {
-        regions: vec![(FIRST_REGION, 3), (SECOND_REGION, 3)],
-        ..ClusterSpec::one_region(3)
-    };
+    let spec = ClusterSpec { regions: vec![(FIRST_REGION, 3), (SECOND_REGION, 3)], ..ClusterSpec::one_region(3) };
     let cluster = Cluster::up(&spec).await;
     let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "domain-key");
     let samples = SealedSamples::new(&kms).await;
     // Messages that are queued for the other Region are sealed too.
     for id in 1..=3 {
-        cluster
-            .command(&["pause", &format!("{SECOND_REGION}/{id}")])
-            .await;
+        cluster.command(&["pause", &format!("{SECOND_REGION}/{id}")]).await;
     }
     for _ in 0..200 {
         kms.create_key().send().await.unwrap();
@@ -320,15 +269,10 @@ async fn a_rotation_survives_failover_and_keeps_messages_readable() {
     cluster.command(&["kill", &leader]).await;
     cluster.command(&["restart", &leader]).await;
     for id in 1..=3 {
-        cluster
-            .command(&["resume", &format!("{SECOND_REGION}/{id}")])
-            .await;
+        cluster.command(&["resume", &format!("{SECOND_REGION}/{id}")]).await;
     }
     wait_for_stages(&cluster, FIRST_REGION, &["retired", "active"]).await;
-    let call = kms
-        .replicate_key()
-        .key_id(&samples.key)
-        .replica_region(SECOND_REGION);
+    let call = kms.replicate_key().key_id(&samples.key).replica_region(SECOND_REGION);
     call.send().await.unwrap();
     // The other Region has its own domain key, which was not rotated.
     let second_region_versions = versions(&cluster, SECOND_REGION).await.unwrap();
@@ -338,23 +282,13 @@ async fn a_rotation_survives_failover_and_keeps_messages_readable() {
     // With both domain keys rotated, key material still reaches the replica.
     let replica = sdk::client(cluster.endpoint(), SECOND_REGION, "domain-key");
     wait::until_true("decryption by the replica", wait::LONG, async || {
-        let call = replica
-            .decrypt()
-            .ciphertext_blob(samples.ciphertext.clone());
+        let call = replica.decrypt().ciphertext_blob(samples.ciphertext.clone());
         call.send().await.is_ok()
     })
     .await;
-    kms.rotate_key_on_demand()
-        .key_id(&samples.key)
-        .send()
-        .await
-        .unwrap();
+    kms.rotate_key_on_demand().key_id(&samples.key).send().await.unwrap();
     wait::until_true("key rotation on the replica", wait::LONG, async || {
-        let listed = replica
-            .list_key_rotations()
-            .key_id(&samples.key)
-            .send()
-            .await;
+        let listed = replica.list_key_rotations().key_id(&samples.key).send().await;
         listed.is_ok_and(|listed| !listed.rotations().is_empty())
     })
     .await;
@@ -362,15 +296,7 @@ async fn a_rotation_survives_failover_and_keeps_messages_readable() {
     // Invalid commands: abandoning the active version, omitting the Region, and naming an unknown Region.
     let output = domain_key(&cluster, &["abandon", "2", "--region", SECOND_REGION]).await;
     assert_output(&output, FAILS, &["version 2", "active"]);
-    assert_output(
-        &domain_key(&cluster, &["destroy", "1"]).await,
-        FAILS,
-        &["--region"],
-    );
+    assert_output(&domain_key(&cluster, &["destroy", "1"]).await, FAILS, &["--region"]);
     let unknown_region = domain_key(&cluster, &["status", "--region", "ap-south-1"]).await;
-    assert_output(
-        &unknown_region,
-        FAILS,
-        &["no Region ap-south-1", FIRST_REGION],
-    );
+    assert_output(&unknown_region, FAILS, &["no Region ap-south-1", FIRST_REGION]);
 }

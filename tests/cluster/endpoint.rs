@@ -55,14 +55,10 @@ async fn a_standalone_endpoint_follows_membership_changes() {
 
     // Replace every node that the endpoint knew at startup.
     for id in 4..=6 {
-        cluster
-            .command(&["add", &format!("{FIRST_REGION}/{id}")])
-            .await;
+        cluster.command(&["add", &format!("{FIRST_REGION}/{id}")]).await;
     }
     for id in 1..=3 {
-        cluster
-            .command(&["remove", &format!("{FIRST_REGION}/{id}")])
-            .await;
+        cluster.command(&["remove", &format!("{FIRST_REGION}/{id}")]).await;
     }
     wait::until_true("response from the new nodes", wait::SHORT, async || {
         kms.describe_key().key_id(&key).send().await.is_ok()
@@ -77,17 +73,12 @@ async fn a_standalone_endpoint_follows_membership_changes() {
     let args = ["--config", config, "--port", port];
     let port_in_use = cluster.run_keyrum("endpoint", &args).await;
     let stderr = String::from_utf8_lossy(&port_in_use.stderr).into_owned();
-    assert!(
-        !port_in_use.status.success() && stderr.contains("choose another port with --port"),
-        "{stderr}"
-    );
+    assert!(!port_in_use.status.success() && stderr.contains("choose another port with --port"), "{stderr}");
 
     // SIGTERM stops one endpoint, and the other keeps serving.
     let pid = Pid::from_child(&endpoint.process);
     kill_process(pid, Signal::TERM).unwrap();
-    let ended = wait::until("exit of the endpoint", wait::SHORT, async || {
-        endpoint.process.try_wait().unwrap()
-    });
+    let ended = wait::until("exit of the endpoint", wait::SHORT, async || endpoint.process.try_wait().unwrap());
     assert!(ended.await.success());
     other_client.create_key().send().await.unwrap();
 }

@@ -13,10 +13,7 @@ const PROGRESS: u64 = 20;
 async fn wait_for_progress(writers: &Writers, phase: &str) {
     let goal = writers.acknowledged() + PROGRESS;
     let description = format!("progress {phase}");
-    wait::until_true(&description, wait::LONG, async || {
-        writers.acknowledged() >= goal
-    })
-    .await;
+    wait::until_true(&description, wait::LONG, async || writers.acknowledged() >= goal).await;
 }
 
 async fn wait_for_another_leader(cluster: &Cluster, old: &str) {
@@ -60,15 +57,9 @@ async fn run_with_faults(faults: u32) {
     }
     let acknowledged = writers.acknowledged();
     let histories = writers.stop().await;
-    let unknown: u64 = histories
-        .iter()
-        .map(|history| history.unknown_outcomes)
-        .sum();
+    let unknown: u64 = histories.iter().map(|history| history.unknown_outcomes).sum();
     // The test proves little if most writes have an unknown outcome.
-    assert!(
-        acknowledged > unknown,
-        "{acknowledged} acknowledged, {unknown} unknown"
-    );
+    assert!(acknowledged > unknown, "{acknowledged} acknowledged, {unknown} unknown");
     cluster.wait_for_agreement().await;
     cluster.stop().await;
     cluster.start().await;

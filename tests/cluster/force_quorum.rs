@@ -22,20 +22,12 @@ async fn a_quorum_is_forced_on_the_last_node() {
     };
     let assert_rejected = async |cluster: &Cluster, lost: &str, part: &str| {
         let (succeeded, stderr) = force_quorum(cluster, lost).await;
-        assert!(
-            !succeeded && stderr.contains(part),
-            "{part:?} is not in: {stderr}"
-        );
+        assert!(!succeeded && stderr.contains(part), "{part:?} is not in: {stderr}");
     };
     // A forced quorum is rejected while the cluster runs, while the lost nodes still have data, while a quorum remains,
     // and for a node that is not a voter.
     let both = "us-east-1/1,us-east-1/2";
-    assert_rejected(
-        &cluster,
-        both,
-        "the cluster is running on this data directory",
-    )
-    .await;
+    assert_rejected(&cluster, both, "the cluster is running on this data directory").await;
     cluster.stop().await;
     assert_rejected(&cluster, both, "us-east-1/1 is not lost").await;
     for id in [1, 2] {
@@ -82,9 +74,7 @@ async fn a_forced_quorum_removes_nodes_that_the_survivor_never_knew() {
         std::fs::remove_dir_all(cluster.data().join(format!("{FIRST_REGION}/node-{id}"))).unwrap();
     }
     let lost = "us-east-1/1,us-east-1/2,us-east-1/4";
-    cluster
-        .command(&["force-quorum", "us-east-1/3", "--lost", lost])
-        .await;
+    cluster.command(&["force-quorum", "us-east-1/3", "--lost", lost]).await;
     cluster.start().await;
     let reports = cluster.wait_for_agreement().await;
     assert_eq!(reports.len(), 1, "{reports:?}");
@@ -100,48 +90,26 @@ async fn wrongly_marked_nodes_are_recovered() {
     let mut cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
     let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
     kms.create_key().send().await.unwrap();
-    assert!(
-        !cluster
-            .try_command(&["unmark-diverged"])
-            .await
-            .status
-            .success()
-    );
+    assert!(!cluster.try_command(&["unmark-diverged"]).await.status.success());
     cluster.stop().await;
     // Write the marker to two nodes, with the text that the earlier version used.
     for id in [1, 3] {
-        let path = cluster
-            .data()
-            .join(format!("{FIRST_REGION}/node-{id}/store"));
+        let path = cluster.data().join(format!("{FIRST_REGION}/node-{id}/store"));
         let store = Store::open(RealDisk::shared(), &path, StoreConfig::default()).unwrap();
-        let marker =
-            format!("node {id} has carried out the log through 4 (term 2), and the log of node 2");
+        let marker = format!("node {id} has carried out the log through 4 (term 2), and the log of node 2");
         store.put_meta("lost", marker.as_bytes()).unwrap();
     }
     // A forced quorum must neither use a marked node as the survivor nor discard the marked nodes.
-    for (node, lost) in [
-        ("us-east-1/3", "us-east-1/1,us-east-1/2"),
-        ("us-east-1/2", "us-east-1/1,us-east-1/3"),
-    ] {
-        let output = cluster
-            .try_command(&["force-quorum", node, "--lost", lost])
-            .await;
+    for (node, lost) in [("us-east-1/3", "us-east-1/1,us-east-1/2"), ("us-east-1/2", "us-east-1/1,us-east-1/3")] {
+        let output = cluster.try_command(&["force-quorum", node, "--lost", lost]).await;
         let advice = String::from_utf8_lossy(&output.stderr);
-        assert!(
-            advice.contains("keyrum cluster unmark-diverged"),
-            "{output:?}"
-        );
+        assert!(advice.contains("keyrum cluster unmark-diverged"), "{output:?}");
     }
     // The first run recovers both nodes, and the second finds nothing to do.
     for expected in [2, 0] {
         let output = cluster.try_command(&["unmark-diverged"]).await;
-        let recovered = String::from_utf8_lossy(&output.stdout)
-            .matches("recovered")
-            .count();
-        assert!(
-            output.status.success() && recovered == expected,
-            "{output:?}"
-        );
+        let recovered = String::from_utf8_lossy(&output.stdout).matches("recovered").count();
+        assert!(output.status.success() && recovered == expected, "{output:?}");
     }
     cluster.start().await;
     let reports = cluster.wait_for_agreement().await;

@@ -11,58 +11,28 @@ const BEYOND_LAST_INDEX: &str = "1000000";
 /// Takes a new key through its lifecycle up to scheduling its deletion, with many unrelated writes in between. Returns
 /// the key ID.
 async fn run_key_lifecycle(kms: &Client) -> String {
-    let key = kms
-        .create_key()
-        .description("first")
-        .send()
-        .await
-        .unwrap()
-        .key_metadata
-        .unwrap();
+    let key = kms.create_key().description("first").send().await.unwrap().key_metadata.unwrap();
     let id = key.key_id().to_owned();
     sdk::write_log_entries(kms, 60).await;
-    kms.update_key_description()
-        .key_id(&id)
-        .description("second")
-        .send()
-        .await
-        .unwrap();
+    kms.update_key_description().key_id(&id).description("second").send().await.unwrap();
     kms.disable_key().key_id(&id).send().await.unwrap();
-    kms.create_alias()
-        .alias_name("alias/h")
-        .target_key_id(&id)
-        .send()
-        .await
-        .unwrap();
+    kms.create_alias().alias_name("alias/h").target_key_id(&id).send().await.unwrap();
     sdk::write_log_entries(kms, 60).await;
     kms.enable_key().key_id(&id).send().await.unwrap();
-    kms.schedule_key_deletion()
-        .key_id(&id)
-        .pending_window_in_days(7)
-        .send()
-        .await
-        .unwrap();
+    kms.schedule_key_deletion().key_id(&id).pending_window_in_days(7).send().await.unwrap();
     id
 }
 
 /// Returns the names of the events that `log show` prints for a key, and the command's standard error.
 fn event_names(cluster: &Cluster, id: &str) -> (Vec<String>, String) {
-    let mut command = cluster.keyrum(
-        "log",
-        &["show", "--region", FIRST_REGION, "--key-id", id, "--json"],
-    );
+    let mut command = cluster.keyrum("log", &["show", "--region", FIRST_REGION, "--key-id", id, "--json"]);
     let output = command.output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let text = String::from_utf8(output.stdout).unwrap();
-    let entries = text
-        .lines()
-        .map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let entries = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let events = entries.flat_map(|entry| entry["events"].as_array().unwrap().clone());
     let names = events.map(|event| event["event"].as_str().unwrap().to_owned());
-    (
-        names.collect(),
-        String::from_utf8_lossy(&output.stderr).into_owned(),
-    )
+    (names.collect(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
 /// Returns the JSON that `log show --at` prints for a key's state after log entry `at`, or the command's error message.
@@ -89,10 +59,7 @@ async fn the_history_covers_the_whole_lifecycle_of_a_key() {
     let mut advance = cluster.keyrum("clock", &["advance", "8d"]);
     assert!(advance.output().unwrap().status.success());
     let reports = cluster.wait_for_agreement().await;
-    assert!(
-        reports.iter().all(|report| report.number("purged") > 50),
-        "the log was not compacted: {reports:?}"
-    );
+    assert!(reports.iter().all(|report| report.number("purged") > 50), "the log was not compacted: {reports:?}");
     let (names, stderr) = event_names(&cluster, &id);
     let expected = [
         "KeyCreated",
@@ -115,13 +82,7 @@ async fn the_history_covers_the_whole_lifecycle_of_a_key() {
     assert_eq!(before["Aliases"][0]["AliasName"], "alias/h");
 
     // `keyrum policy explain` also works on a cluster of processes, without the user choosing a node.
-    let args = [
-        "explain",
-        "000000000000",
-        "create-key",
-        "--region",
-        FIRST_REGION,
-    ];
+    let args = ["explain", "000000000000", "create-key", "--region", FIRST_REGION];
     let output = cluster.keyrum("policy", &args).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(text.starts_with("ALLOWED: CreateKey"), "{output:?}");
@@ -144,13 +105,7 @@ async fn a_truncated_history_reports_where_it_begins() {
     })
     .await;
     assert_eq!(names, ["KeyEnabled", "KeyDeletionScheduled"]);
-    assert!(
-        stderr.contains("the history begins at log entry"),
-        "{stderr}"
-    );
+    assert!(stderr.contains("the history begins at log entry"), "{stderr}");
     let error = key_state_at(&cluster, &id, BEYOND_LAST_INDEX).unwrap_err();
-    assert!(
-        error.contains("past states cannot be reconstructed"),
-        "{error}"
-    );
+    assert!(error.contains("past states cannot be reconstructed"), "{error}");
 }

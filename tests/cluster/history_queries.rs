@@ -16,25 +16,15 @@ pub(crate) async fn log(cluster: &Cluster, arguments: &str) -> (bool, Vec<Value>
     let args: Vec<_> = arguments.split(' ').chain(["--json"]).collect();
     let output = cluster.run_keyrum("log", &args).await;
     let lines = String::from_utf8(output.stdout).unwrap();
-    let lines = lines
-        .lines()
-        .map(|line| serde_json::from_str(line).unwrap());
-    (
-        output.status.success(),
-        lines.collect(),
-        String::from_utf8(output.stderr).unwrap(),
-    )
+    let lines = lines.lines().map(|line| serde_json::from_str(line).unwrap());
+    (output.status.success(), lines.collect(), String::from_utf8(output.stderr).unwrap())
 }
 
 /// Returns the command names of the history entries that match `filters`.
 async fn commands(cluster: &Cluster, filters: &str) -> Vec<String> {
-    let (succeeded, entries, stderr) =
-        log(cluster, &format!("show --region {FIRST_REGION} {filters}")).await;
+    let (succeeded, entries, stderr) = log(cluster, &format!("show --region {FIRST_REGION} {filters}")).await;
     assert!(succeeded, "{stderr}");
-    entries
-        .iter()
-        .map(|entry| entry["command"].as_str().unwrap().to_owned())
-        .collect()
+    entries.iter().map(|entry| entry["command"].as_str().unwrap().to_owned()).collect()
 }
 
 /// Reads all pages of a query from the control API.
@@ -43,12 +33,7 @@ async fn pages(cluster: &Cluster, query: &str) -> Vec<Value> {
     loop {
         let request = RawRequest::keyrum_route("GET", &format!("log?{query}&limit=2{cursor}"));
         let page = request.send(cluster.endpoint()).await.unwrap().json();
-        entries.extend(
-            page["entries"]
-                .as_array()
-                .unwrap_or_else(|| panic!("{page}"))
-                .clone(),
-        );
+        entries.extend(page["entries"].as_array().unwrap_or_else(|| panic!("{page}")).clone());
         match page["next"].as_str() {
             Some(next) => cursor = format!("&cursor={next}"),
             None => return entries,
@@ -58,11 +43,7 @@ async fn pages(cluster: &Cluster, query: &str) -> Vec<Value> {
 
 async fn create_key(cluster: &Cluster, account: &str) -> String {
     let kms = sdk::client(cluster.endpoint(), FIRST_REGION, account);
-    sdk::retry_on_timeout(async || kms.create_key().send().await)
-        .await
-        .key_metadata
-        .unwrap()
-        .key_id
+    sdk::retry_on_timeout(async || kms.create_key().send().await).await.key_metadata.unwrap().key_id
 }
 
 /// The number of key description updates that `miss_entries` writes.
@@ -72,38 +53,25 @@ const MISSED_ENTRIES: u32 = 70;
 async fn miss_entries(cluster: &Cluster, node: &str) {
     cluster.command(&["kill", node]).await;
     create_key(cluster, "test").await;
-    sdk::write_log_entries(
-        &sdk::client(cluster.endpoint(), FIRST_REGION, "test"),
-        MISSED_ENTRIES,
-    )
-    .await;
+    sdk::write_log_entries(&sdk::client(cluster.endpoint(), FIRST_REGION, "test"), MISSED_ENTRIES).await;
 }
 
 /// Returns the ranges of log indexes that each node's history covers.
 async fn node_ranges(cluster: &Cluster) -> Vec<Vec<Value>> {
     let lines = cluster.wait_for_agreement().await;
-    lines
-        .iter()
-        .map(|line| line.field("history")["ranges"].as_array().unwrap().clone())
-        .collect()
+    lines.iter().map(|line| line.field("history")["ranges"].as_array().unwrap().clone()).collect()
 }
 
 /// Waits until every node's history is a single range that starts at index 0.
 async fn wait_for_complete_histories(cluster: &Cluster) {
     wait::until_true("complete history on every node", wait::LONG, async || {
-        node_ranges(cluster)
-            .await
-            .iter()
-            .all(|ranges| ranges.len() == 1 && ranges[0][0] == 0)
+        node_ranges(cluster).await.iter().all(|ranges| ranges.len() == 1 && ranges[0][0] == 0)
     })
     .await;
 }
 
 fn snapshots_often() -> ClusterSpec {
-    ClusterSpec {
-        snapshot_entries: 20,
-        ..ClusterSpec::one_region(3)
-    }
+    ClusterSpec { snapshot_entries: 20, ..ClusterSpec::one_region(3) }
 }
 
 /// Catches a history that a snapshot deletes, and a gap or a new node's history that is never fetched.
@@ -118,31 +86,15 @@ async fn history_survives_catch_ups() {
     }
     cluster.command(&["add", "us-east-1/4"]).await;
     wait_for_complete_histories(&cluster).await;
-    assert_eq!(
-        commands(&cluster, &format!("--key-id {key}")).await,
-        ["CreateKey"]
-    );
-    assert_eq!(
-        commands(&cluster, "--operation UpdateKeyDescription")
-            .await
-            .len(),
-        3 * MISSED_ENTRIES as usize
-    );
+    assert_eq!(commands(&cluster, &format!("--key-id {key}")).await, ["CreateKey"]);
+    assert_eq!(commands(&cluster, "--operation UpdateKeyDescription").await.len(), 3 * MISSED_ENTRIES as usize);
     let (succeeded, results, _) = log(&cluster, "verify").await;
-    assert!(
-        succeeded && results[0]["is_whole_state"] == true,
-        "{results:?}"
-    );
+    assert!(succeeded && results[0]["is_whole_state"] == true, "{results:?}");
     assert_eq!(results[0]["not_covered"], serde_json::json!([]));
 }
 
 fn open_store(node: &Path) -> Store {
-    Store::open(
-        RealDisk::shared(),
-        &node.join("store"),
-        StoreConfig::default(),
-    )
-    .unwrap()
+    Store::open(RealDisk::shared(), &node.join("store"), StoreConfig::default()).unwrap()
 }
 
 /// Catches a history with a gap that is reported as complete, and a gap that hides the entries before it.
@@ -158,54 +110,29 @@ async fn a_gap_that_no_node_can_fill_is_reported() {
     // Delete the other nodes' histories, so that no node has the entries that the third node missed.
     for node in &nodes[..2] {
         let store = open_store(&node.data);
-        store
-            .trim_history_before(store.history_last().unwrap())
-            .unwrap();
+        store.trim_history_before(store.history_last().unwrap()).unwrap();
     }
     cluster.start().await;
     let later = create_key(&cluster, "test").await;
     wait::until_true("warning about the gap", wait::LONG, async || {
-        cluster
-            .node_output("us-east-1/3")
-            .contains("a gap that no node can fill")
+        cluster.node_output("us-east-1/3").contains("a gap that no node can fill")
     })
     .await;
     // The entries on both sides of the gap can still be queried, and both `show` and `verify` report the gap.
-    let (_, entries, stderr) = log(
-        &cluster,
-        &format!("show --region {FIRST_REGION} --key-id {key}"),
-    )
-    .await;
+    let (_, entries, stderr) = log(&cluster, &format!("show --region {FIRST_REGION} --key-id {key}")).await;
     assert_eq!(entries.len(), 1);
-    assert!(
-        stderr.contains("has a gap from log entry") && !stderr.contains("is complete"),
-        "{stderr}"
-    );
-    assert_eq!(
-        commands(&cluster, &format!("--key-id {later}")).await,
-        ["CreateKey"]
-    );
+    assert!(stderr.contains("has a gap from log entry") && !stderr.contains("is complete"), "{stderr}");
+    assert_eq!(commands(&cluster, &format!("--key-id {later}")).await, ["CreateKey"]);
     let (succeeded, results, _) = log(&cluster, "verify").await;
-    assert!(
-        succeeded && results[0]["is_whole_state"] == false && results[0]["keys_compared"] == 1,
-        "{results:?}"
-    );
-    assert!(
-        results[0]["not_covered"]
-            .to_string()
-            .contains("which no responding node has"),
-        "{results:?}"
-    );
+    assert!(succeeded && results[0]["is_whole_state"] == false && results[0]["keys_compared"] == 1, "{results:?}");
+    assert!(results[0]["not_covered"].to_string().contains("which no responding node has"), "{results:?}");
 }
 
 /// Catches a node with `history = "all"` that does not fetch what an older version or setting made it drop.
 #[tokio::test(flavor = "multi_thread")]
 async fn history_all_fetches_entries_that_were_dropped_earlier() {
-    let mut cluster = Cluster::up(&ClusterSpec {
-        extra_config: "history = \"all\"".to_owned(),
-        ..ClusterSpec::one_region(3)
-    })
-    .await;
+    let mut cluster =
+        Cluster::up(&ClusterSpec { extra_config: "history = \"all\"".to_owned(), ..ClusterSpec::one_region(3) }).await;
     sdk::write_log_entries(&sdk::client(cluster.endpoint(), FIRST_REGION, "test"), 20).await;
     let nodes = cluster.wait_for_agreement().await;
     cluster.stop().await;
@@ -225,16 +152,11 @@ fn forge(node: &Path, old: &[u8], new: &[u8]) {
 
     let file = node.join("store/history/00000000000000000000");
     let mut bytes = std::fs::read(&file).unwrap();
-    let position = bytes
-        .windows(old.len())
-        .position(|window| window == old)
-        .unwrap();
+    let position = bytes.windows(old.len()).position(|window| window == old).unwrap();
     bytes[position..position + new.len()].copy_from_slice(new);
     // Find the record that contains the changed bytes.
     let end = |start: usize| {
-        start
-            + HEADER_BYTES
-            + u32::from_le_bytes(bytes[start + 4..start + 8].try_into().unwrap()) as usize
+        start + HEADER_BYTES + u32::from_le_bytes(bytes[start + 4..start + 8].try_into().unwrap()) as usize
     };
     let mut start = 0;
     while end(start) <= position {
@@ -251,39 +173,21 @@ fn forge(node: &Path, old: &[u8], new: &[u8]) {
 async fn verify_names_the_entry_that_differs() {
     let mut cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
     let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
-    let key = kms
-        .create_key()
-        .description("genuine")
-        .send()
-        .await
-        .unwrap()
-        .key_metadata
-        .unwrap()
-        .key_id;
+    let key = kms.create_key().description("genuine").send().await.unwrap().key_metadata.unwrap().key_id;
     sdk::write_log_entries(&kms, 5).await;
-    let (_, entries, _) = log(
-        &cluster,
-        &format!("show --region {FIRST_REGION} --key-id {key}"),
-    )
-    .await;
+    let (_, entries, _) = log(&cluster, &format!("show --region {FIRST_REGION} --key-id {key}")).await;
     let index = entries[0]["index"].clone();
     let nodes = cluster.wait_for_agreement().await;
     // First one node disagrees with the majority. Then two nodes agree on a history that contradicts the state.
-    for (forged, expected) in [
-        (&nodes[1..2], "node us-east-1/2 differs"),
-        (&nodes[2..], "differs from the replay in key"),
-    ] {
+    for (forged, expected) in
+        [(&nodes[1..2], "node us-east-1/2 differs"), (&nodes[2..], "differs from the replay in key")]
+    {
         cluster.stop().await;
-        forged
-            .iter()
-            .for_each(|node| forge(&node.data, b"genuine", b"forgery"));
+        forged.iter().for_each(|node| forge(&node.data, b"genuine", b"forgery"));
         cluster.start().await;
         let (succeeded, results, _) = log(&cluster, "verify").await;
         let differences = &results[0]["differences"];
-        assert!(
-            !succeeded && differences[0]["index"] == index,
-            "{results:?}"
-        );
+        assert!(!succeeded && differences[0]["index"] == index, "{results:?}");
         assert!(differences.to_string().contains(expected), "{results:?}");
     }
 }
@@ -295,50 +199,23 @@ async fn queries_filter_page_and_follow() {
     let cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
     // `log show --follow` runs throughout the test, and writes to a file.
     let file = cluster.dir().join("followed");
-    let mut follow = cluster.keyrum(
-        "log",
-        &[
-            "show",
-            "--region",
-            FIRST_REGION,
-            "--operation",
-            "CreateKey",
-            "--follow",
-        ],
-    );
-    follow
-        .stdout(std::fs::File::create(&file).unwrap())
-        .stderr(Stdio::null());
-    let _follow = tokio::process::Command::from(follow)
-        .kill_on_drop(true)
-        .spawn()
-        .unwrap();
+    let mut follow = cluster.keyrum("log", &["show", "--region", FIRST_REGION, "--operation", "CreateKey", "--follow"]);
+    follow.stdout(std::fs::File::create(&file).unwrap()).stderr(Stdio::null());
+    let _follow = tokio::process::Command::from(follow).kill_on_drop(true).spawn().unwrap();
     let assert_followed_once = async |key: &str| {
         let count = || std::fs::read_to_string(&file).unwrap().matches(key).count();
-        wait::until_true("entry in the output of --follow", wait::LONG, async || {
-            count() > 0
-        })
-        .await;
+        wait::until_true("entry in the output of --follow", wait::LONG, async || count() > 0).await;
         assert_eq!(count(), 1);
     };
 
     // Write two entries, and two days later two more, followed by one from another account.
     let key = create_key(&cluster, "111122223333").await;
     let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "111122223333");
-    kms.create_alias()
-        .alias_name("alias/q")
-        .target_key_id(&key)
-        .send()
-        .await
-        .unwrap();
+    kms.create_alias().alias_name("alias/q").target_key_id(&key).send().await.unwrap();
     let advanced = cluster.run_keyrum("clock", &["advance", "2d"]).await;
     assert!(advanced.status.success());
     kms.disable_key().key_id(&key).send().await.unwrap();
-    kms.delete_alias()
-        .alias_name("alias/q")
-        .send()
-        .await
-        .unwrap();
+    kms.delete_alias().alias_name("alias/q").send().await.unwrap();
     create_key(&cluster, "444455556666").await;
     let all = ["CreateKey", "CreateAlias", "DisableKey", "DeleteAlias"];
     for (filters, expected) in [
@@ -355,54 +232,26 @@ async fn queries_filter_page_and_follow() {
     }
     // The control API returns the same entries in pages, newest first, and rejects invalid queries.
     let paged = pages(&cluster, &format!("region={FIRST_REGION}&key_id={key}")).await;
-    assert!(
-        paged
-            .iter()
-            .rev()
-            .map(|entry| entry["command"].as_str().unwrap())
-            .eq(all),
-        "{paged:?}"
-    );
-    for (query, cause) in [
-        ("region=us-east-1&operation=Decrypt", "changes nothing"),
-        ("limit=5", "name a Region"),
-    ] {
-        let response = RawRequest::keyrum_route("GET", &format!("log?{query}"))
-            .send(cluster.endpoint())
-            .await
-            .unwrap();
-        assert!(
-            response.status == 400 && response.text().contains(cause),
-            "{}",
-            response.text()
-        );
+    assert!(paged.iter().rev().map(|entry| entry["command"].as_str().unwrap()).eq(all), "{paged:?}");
+    for (query, cause) in [("region=us-east-1&operation=Decrypt", "changes nothing"), ("limit=5", "name a Region")] {
+        let response = RawRequest::keyrum_route("GET", &format!("log?{query}")).send(cluster.endpoint()).await.unwrap();
+        assert!(response.status == 400 && response.text().contains(cause), "{}", response.text());
     }
 
     // A relative time must not move between pages, whatever the clock does.
     let query = format!("log?region={FIRST_REGION}&key_id={key}&since=1d&limit=1");
-    let page = async |query: &str| {
-        RawRequest::keyrum_route("GET", query)
-            .send(cluster.endpoint())
-            .await
-            .unwrap()
-            .json()
-    };
+    let page =
+        async |query: &str| RawRequest::keyrum_route("GET", query).send(cluster.endpoint()).await.unwrap().json();
     let next = page(&query).await["next"].as_str().unwrap().to_owned();
     let advanced = cluster.run_keyrum("clock", &["advance", "2d"]).await;
     assert!(advanced.status.success());
-    assert_eq!(
-        page(&format!("{query}&cursor={next}")).await["entries"][0]["command"],
-        "DisableKey"
-    );
+    assert_eq!(page(&format!("{query}&cursor={next}")).await["entries"][0]["command"], "DisableKey");
 
     // `--follow` has printed the first key, and continues after a failover and after a reset.
     assert_followed_once(&key).await;
     cluster.command(&["kill", "us-east-1/leader"]).await;
     assert_followed_once(&create_key(&cluster, "test").await).await;
-    let reset = RawRequest::keyrum_route("POST", "reset")
-        .send(cluster.endpoint())
-        .await
-        .unwrap();
+    let reset = RawRequest::keyrum_route("POST", "reset").send(cluster.endpoint()).await.unwrap();
     assert_eq!(reset.status, 200, "{}", reset.text());
     assert_followed_once(&create_key(&cluster, "test").await).await;
 }
@@ -424,26 +273,14 @@ async fn a_primary_region_update_is_shown_in_causal_order() {
     };
     let key = sdk::create_replicated_key(&kms, SECOND_REGION).await;
     settle().await;
-    kms.update_primary_region()
-        .key_id(&key)
-        .primary_region(SECOND_REGION)
-        .send()
-        .await
-        .unwrap();
+    kms.update_primary_region().key_id(&key).primary_region(SECOND_REGION).send().await.unwrap();
     settle().await;
     let (_, entries, stderr) = log(&cluster, &format!("show --all-regions --key-id {key}")).await;
-    assert_eq!(
-        stderr.matches("the history is complete").count(),
-        2,
-        "{stderr}"
-    );
-    let start = entries
+    assert_eq!(stderr.matches("the history is complete").count(), 2, "{stderr}");
+    let start = entries.iter().position(|entry| entry["command"] == "UpdatePrimaryRegion").unwrap();
+    let steps = entries[start..]
         .iter()
-        .position(|entry| entry["command"] == "UpdatePrimaryRegion")
-        .unwrap();
-    let steps = entries[start..].iter().map(|entry| {
-        format!("{} {}", entry["region"], entry["events"][0]["event"]).replace('"', "")
-    });
+        .map(|entry| format!("{} {}", entry["region"], entry["events"][0]["event"]).replace('"', ""));
     assert_eq!(
         steps.collect::<Vec<_>>(),
         [
@@ -456,18 +293,9 @@ async fn a_primary_region_update_is_shown_in_causal_order() {
     );
     // Each step links to the message from the previous step, and to the request that started the update.
     for pair in entries[start..].windows(2) {
-        assert_eq!(
-            pair[1]["received"][0]["sent_at"], pair[0]["index"],
-            "{pair:?}"
-        );
-        assert_eq!(
-            pair[0]["sent"][0]["received_at"], pair[1]["index"],
-            "{pair:?}"
-        );
-        assert_eq!(
-            pair[1]["cause"]["index"], entries[start]["index"],
-            "{pair:?}"
-        );
+        assert_eq!(pair[1]["received"][0]["sent_at"], pair[0]["index"], "{pair:?}");
+        assert_eq!(pair[0]["sent"][0]["received_at"], pair[1]["index"], "{pair:?}");
+        assert_eq!(pair[1]["cause"]["index"], entries[start]["index"], "{pair:?}");
     }
     let mut paged = pages(&cluster, &format!("all_regions=true&key_id={key}")).await;
     paged.reverse();
@@ -475,13 +303,7 @@ async fn a_primary_region_update_is_shown_in_causal_order() {
 
     // If one Region is down, the other Region's history is still shown.
     cluster.command(&["kill", "eu-west-1/1"]).await;
-    let (succeeded, rest, stderr) =
-        log(&cluster, &format!("show --all-regions --key-id {key}")).await;
-    assert!(
-        succeeded && rest.iter().all(|entry| entry["region"] == FIRST_REGION) && !rest.is_empty()
-    );
-    assert!(
-        stderr.contains("eu-west-1: the history is unavailable"),
-        "{stderr}"
-    );
+    let (succeeded, rest, stderr) = log(&cluster, &format!("show --all-regions --key-id {key}")).await;
+    assert!(succeeded && rest.iter().all(|entry| entry["region"] == FIRST_REGION) && !rest.is_empty());
+    assert!(stderr.contains("eu-west-1: the history is unavailable"), "{stderr}");
 }

@@ -27,11 +27,7 @@ fn assert_contains(text: &str, parts: &[&str]) {
 /// failed.
 fn domain_key(cluster: &Cluster, args: &[&str]) -> Result<String, String> {
     let output = cluster.keyrum("domain-key", args).output().unwrap();
-    if output.status.success() {
-        Ok(combined_output(&output))
-    } else {
-        Err(combined_output(&output))
-    }
+    if output.status.success() { Ok(combined_output(&output)) } else { Err(combined_output(&output)) }
 }
 
 /// Writes `text`, such as a passphrase, to a file in the cluster's directory, and returns the file's path.
@@ -44,10 +40,7 @@ fn write_file(cluster: &Cluster, name: &str, text: &str) -> String {
 /// Returns `spec` with `--unlock <file>` as the cluster's arguments.
 fn unlocked_by(spec: &ClusterSpec, file: &str) -> ClusterSpec {
     let arguments = ["--unlock", file].map(str::to_owned);
-    ClusterSpec {
-        arguments: arguments.to_vec(),
-        ..spec.clone()
-    }
+    ClusterSpec { arguments: arguments.to_vec(), ..spec.clone() }
 }
 
 fn secret_file(cluster: &Cluster, region: &str, name: &str) -> PathBuf {
@@ -81,11 +74,7 @@ fn files_below(dir: &Path) -> Vec<PathBuf> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
-        if path.is_dir() {
-            paths.extend(files_below(&path))
-        } else {
-            paths.push(path)
-        }
+        if path.is_dir() { paths.extend(files_below(&path)) } else { paths.push(path) }
     }
     paths
 }
@@ -107,11 +96,7 @@ fn assert_not_leaked(cluster: &Cluster, texts: &[String], except: &str) {
         };
         let text = String::from_utf8_lossy(&bytes);
         for secret in texts {
-            assert!(
-                !text.contains(secret),
-                "{secret} is in {}",
-                checked_path.display()
-            );
+            assert!(!text.contains(secret), "{secret} is in {}", checked_path.display());
         }
     }
 }
@@ -121,17 +106,13 @@ fn assert_not_leaked(cluster: &Cluster, texts: &[String], except: &str) {
 /// leaks anywhere.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_passphrase_unlocks_the_domain_key() {
-    let spec = ClusterSpec {
-        regions: vec![(FIRST_REGION, 3), (SECOND_REGION, 1)],
-        ..ClusterSpec::one_region(3)
-    };
+    let spec = ClusterSpec { regions: vec![(FIRST_REGION, 3), (SECOND_REGION, 1)], ..ClusterSpec::one_region(3) };
     let mut cluster = Cluster::up(&spec).await;
     let blob = encrypt(&sdk::client(cluster.endpoint(), FIRST_REGION, "test")).await;
     cluster.stop().await;
     // Collect the texts that must never leak: the four keys, the passphrase, and the prefix of the line that passes a
     // derived key between processes.
-    let key_files_of =
-        |region| ["domain.key", "region.key"].map(|n| secret_file(&cluster, region, n));
+    let key_files_of = |region| ["domain.key", "region.key"].map(|n| secret_file(&cluster, region, n));
     let files = [key_files_of(FIRST_REGION), key_files_of(SECOND_REGION)].concat();
     let plain: Vec<_> = files.iter().map(|file| fs::read(file).unwrap()).collect();
     let mut secret_texts = secrets(&files);
@@ -144,28 +125,18 @@ async fn a_passphrase_unlocks_the_domain_key() {
     // Locking requires a passphrase of at least 12 characters.
     let lock = |file: &str| domain_key(&cluster, &["lock", "--passphrase-file", file]);
     assert_contains(&lock(&short).unwrap_err(), &["nothing was changed", "12"]);
-    assert_contains(
-        &lock(&passphrase_file).unwrap(),
-        &[FIRST_REGION, SECOND_REGION, "locked"],
-    );
+    assert_contains(&lock(&passphrase_file).unwrap(), &[FIRST_REGION, SECOND_REGION, "locked"]);
     assert_not_leaked(&cluster, &secret_texts, &passphrase_file);
 
     // The cluster starts only with the right passphrase.
     let rejection = cluster.try_start().await.unwrap_err();
-    assert_contains(
-        &rejection,
-        &["locked", FIRST_REGION, "--unlock", "Nothing was changed"],
-    );
+    assert_contains(&rejection, &["locked", FIRST_REGION, "--unlock", "Nothing was changed"]);
     cluster.set_spec(&unlocked_by(&spec, &wrong));
     let rejection = cluster.try_start().await.unwrap_err();
     assert_contains(&rejection, &["the passphrase is wrong", "domain.key"]);
     cluster.set_spec(&unlocked_by(&spec, &passphrase_file));
     cluster.start().await;
-    assert_decrypts(
-        &sdk::client(cluster.endpoint(), FIRST_REGION, "test"),
-        &blob,
-    )
-    .await;
+    assert_decrypts(&sdk::client(cluster.endpoint(), FIRST_REGION, "test"), &blob).await;
     assert_not_leaked(&cluster, &secret_texts, &passphrase_file);
 
     // Once the cluster runs, it no longer needs the passphrase file.
@@ -173,9 +144,7 @@ async fn a_passphrase_unlocks_the_domain_key() {
     cluster.command(&["kill", "us-east-1/1"]).await;
     cluster.command(&["restart", "us-east-1/1"]).await;
     cluster.command(&["add", "us-east-1/4"]).await;
-    cluster
-        .command(&["add-region", "ap-south-1", "--nodes", "1"])
-        .await;
+    cluster.command(&["add-region", "ap-south-1", "--nodes", "1"]).await;
     for line in cluster.wait_for_agreement().await {
         if line.node.starts_with(FIRST_REGION) {
             assert_decrypts(&sdk::client(&line.api, FIRST_REGION, "test"), &blob).await;
@@ -189,22 +158,12 @@ async fn a_passphrase_unlocks_the_domain_key() {
     let rejection = domain_key(&cluster, &["unlock", "--unlock", &wrong]).unwrap_err();
     assert_contains(&rejection, &["the passphrase is wrong"]);
     let printed = domain_key(&cluster, &["unlock", "--unlock", &passphrase_file]).unwrap();
-    assert_contains(
-        &printed,
-        &["us-east-1: the domain key is now unencrypted", "ap-south-1"],
-    );
+    assert_contains(&printed, &["us-east-1: the domain key is now unencrypted", "ap-south-1"]);
     let unlocked_files: Vec<_> = files.iter().map(|file| fs::read(file).unwrap()).collect();
-    assert!(
-        unlocked_files == plain,
-        "unlocking did not restore the files"
-    );
+    assert!(unlocked_files == plain, "unlocking did not restore the files");
     cluster.set_spec(&spec);
     cluster.start().await;
-    assert_decrypts(
-        &sdk::client(cluster.endpoint(), FIRST_REGION, "test"),
-        &blob,
-    )
-    .await;
+    assert_decrypts(&sdk::client(cluster.endpoint(), FIRST_REGION, "test"), &blob).await;
 }
 
 /// Catches a 2-of-3 lock that one share can unlock or that two shares cannot, and a share that appears anywhere but in
@@ -215,24 +174,11 @@ async fn two_of_three_shares_unlock_the_domain_key() {
     let mut cluster = Cluster::up(&spec).await;
     let blob = encrypt(&sdk::client(cluster.endpoint(), FIRST_REGION, "test")).await;
     let out = cluster.dir().join("shares");
-    let lock_args = [
-        "lock",
-        "--shares",
-        "2/3",
-        "--shares-dir",
-        out.to_str().unwrap(),
-    ];
+    let lock_args = ["lock", "--shares", "2/3", "--shares-dir", out.to_str().unwrap()];
     // The domain key can be locked while the cluster keeps serving requests.
     let lock_output = domain_key(&cluster, &lock_args).unwrap();
-    assert_contains(
-        &lock_output,
-        &["requires 2 of 3 shares", "start it with --unlock"],
-    );
-    assert_decrypts(
-        &sdk::client(cluster.endpoint(), FIRST_REGION, "test"),
-        &blob,
-    )
-    .await;
+    assert_contains(&lock_output, &["requires 2 of 3 shares", "start it with --unlock"]);
+    assert_decrypts(&sdk::client(cluster.endpoint(), FIRST_REGION, "test"), &blob).await;
     cluster.stop().await;
     let share = |number: u8| {
         let path = out.join(format!("us-east-1-share-{number}.txt"));
@@ -251,66 +197,38 @@ async fn two_of_three_shares_unlock_the_domain_key() {
     cluster.set_spec(&unlocked_by(&spec, &unlock_file));
     write_unlock_file(&shares[1]);
     let rejection = cluster.try_start().await.unwrap_err();
-    assert_contains(
-        &rejection,
-        &["2 different key shares", "only share 2 was given"],
-    );
+    assert_contains(&rejection, &["2 different key shares", "only share 2 was given"]);
     write_unlock_file(&shares.concat().replacen('7', "8", 1));
     let rejection = cluster.try_start().await.unwrap_err();
     assert_contains(&rejection, &["line 1", "mistyped"]);
     // Any two shares start it. A share's secret is its eighth field, and the leak check looks for a prefix of that.
-    let secret_texts: Vec<_> = shares
-        .iter()
-        .map(|share| share.split(' ').nth(7).unwrap()[..17].to_owned())
-        .collect();
+    let secret_texts: Vec<_> = shares.iter().map(|share| share.split(' ').nth(7).unwrap()[..17].to_owned()).collect();
     for (one, other) in [(0, 1), (0, 2), (1, 2)] {
         write_unlock_file(&format!("{}{}", shares[one], shares[other]));
         cluster.start().await;
-        assert_decrypts(
-            &sdk::client(cluster.endpoint(), FIRST_REGION, "test"),
-            &blob,
-        )
-        .await;
+        assert_decrypts(&sdk::client(cluster.endpoint(), FIRST_REGION, "test"), &blob).await;
         assert_not_leaked(&cluster, &secret_texts, &unlock_file);
         cluster.stop().await;
     }
 
     // Locking the key again invalidates the old shares.
     write_unlock_file(&shares.concat());
-    let relock_args = [
-        "lock",
-        "--shares",
-        "2/2",
-        "--shares-dir",
-        "-",
-        "--unlock",
-        &unlock_file,
-    ];
+    let relock_args = ["lock", "--shares", "2/2", "--shares-dir", "-", "--unlock", &unlock_file];
     let printed = domain_key(&cluster, &relock_args).unwrap();
-    let new_shares: Vec<_> = printed
-        .lines()
-        .filter(|line| line.starts_with("keyrum-share"))
-        .collect();
+    let new_shares: Vec<_> = printed.lines().filter(|line| line.starts_with("keyrum-share")).collect();
     assert_eq!(new_shares.len(), 2);
     let rejection = cluster.try_start().await.unwrap_err();
     assert_contains(&rejection, &["a different lock of this domain key"]);
     write_unlock_file(&new_shares.join("\n"));
     cluster.start().await;
-    assert_decrypts(
-        &sdk::client(cluster.endpoint(), FIRST_REGION, "test"),
-        &blob,
-    )
-    .await;
+    assert_decrypts(&sdk::client(cluster.endpoint(), FIRST_REGION, "test"), &blob).await;
 }
 
 /// Catches a backup that does not restore a lost domain key, is accepted for another cluster or Region, or overwrites a
 /// file. Also catches a locked backup that reveals a secret.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_restores_a_lost_domain_key() {
-    let spec = ClusterSpec {
-        regions: vec![(FIRST_REGION, 3), (SECOND_REGION, 1)],
-        ..ClusterSpec::one_region(3)
-    };
+    let spec = ClusterSpec { regions: vec![(FIRST_REGION, 3), (SECOND_REGION, 1)], ..ClusterSpec::one_region(3) };
     let mut cluster = Cluster::up(&spec).await;
     let blob = encrypt(&sdk::client(cluster.endpoint(), FIRST_REGION, "test")).await;
     let passphrase_file = write_file(&cluster, "good", PASSPHRASE);
@@ -324,68 +242,38 @@ async fn a_backup_restores_a_lost_domain_key() {
     // Take the backups while the cluster runs.
     assert_contains(&back_up(&plain, &["--plain"]).unwrap(), &["version 1"]);
     let lock_flags = ["--passphrase-file", &passphrase_file];
-    assert_contains(
-        &back_up(&locked, &lock_flags).unwrap(),
-        &["requires the passphrase"],
-    );
-    assert_contains(
-        &back_up(&plain, &["--plain"]).unwrap_err(),
-        &["already exists"],
-    );
+    assert_contains(&back_up(&locked, &lock_flags).unwrap(), &["requires the passphrase"]);
+    assert_contains(&back_up(&plain, &["--plain"]).unwrap_err(), &["already exists"]);
     let shares = cluster.dir().join("shares").display().to_string();
     let lock_flags = ["--shares", "2/2", "--shares-dir", &shares];
-    assert_contains(
-        &back_up(&shares_backup, &lock_flags).unwrap(),
-        &["requires 2 of 2 shares"],
-    );
-    let without_region =
-        domain_key(&cluster, &["backup", "--plain", "--output", "never"]).unwrap_err();
+    assert_contains(&back_up(&shares_backup, &lock_flags).unwrap(), &["requires 2 of 2 shares"]);
+    let without_region = domain_key(&cluster, &["backup", "--plain", "--output", "never"]).unwrap_err();
     assert_contains(&without_region, &["--region", FIRST_REGION, SECOND_REGION]);
     cluster.stop().await;
 
     let files = ["domain.key", "region.key"].map(|name| secret_file(&cluster, FIRST_REGION, name));
     let secret_texts = secrets(&files);
     let locked_backup = fs::read_to_string(&locked).unwrap();
-    assert!(
-        secret_texts
-            .iter()
-            .all(|secret| !locked_backup.contains(secret))
-    );
+    assert!(secret_texts.iter().all(|secret| !locked_backup.contains(secret)));
     // A restore leaves intact files unchanged, and is rejected for another Region.
     let before = files.clone().map(|file| fs::read(file).unwrap());
     let restore = |cluster: &Cluster, from: &str, more: &[&str]| {
         let args = [&["restore", "--from", from][..], more].concat();
         domain_key(cluster, &args)
     };
-    assert_contains(
-        &restore(&cluster, &plain, &[]).unwrap(),
-        &["and was not changed"],
-    );
+    assert_contains(&restore(&cluster, &plain, &[]).unwrap(), &["and was not changed"]);
     assert!(files.clone().map(|file| fs::read(file).unwrap()) == before);
     let elsewhere = restore(&cluster, &plain, &["--region", SECOND_REGION]).unwrap_err();
-    assert_contains(
-        &elsewhere,
-        &["nothing was changed", "is a backup of us-east-1"],
-    );
+    assert_contains(&elsewhere, &["nothing was changed", "is a backup of us-east-1"]);
 
     // After the key files are lost, the cluster starts only once they are restored.
     files.iter().for_each(|file| fs::remove_file(file).unwrap());
     let rejection = cluster.try_start().await.unwrap_err();
-    assert_contains(
-        &rejection,
-        &["the domain key file", "missing", "from a backup"],
-    );
-    assert_contains(
-        &restore(&cluster, &plain, &[]).unwrap(),
-        &["restored the domain key", "restored the Region key"],
-    );
+    assert_contains(&rejection, &["the domain key file", "missing", "from a backup"]);
+    assert_contains(&restore(&cluster, &plain, &[]).unwrap(), &["restored the domain key", "restored the Region key"]);
     assert!(files.clone().map(|file| fs::read(file).unwrap()) == before);
     cluster.start().await;
-    assert_decrypts(
-        &sdk::client(cluster.endpoint(), FIRST_REGION, "test"),
-        &blob,
-    )
-    .await;
+    assert_decrypts(&sdk::client(cluster.endpoint(), FIRST_REGION, "test"), &blob).await;
     cluster.stop().await;
 
     // Keys that are restored from a locked backup stay locked.
@@ -403,10 +291,7 @@ async fn a_backup_restores_a_lost_domain_key() {
         fs::read_to_string(file).unwrap()
     });
     fs::write(&unlock_file, parts.concat() + PASSPHRASE).unwrap();
-    assert_contains(
-        &restore(&cluster, &shares_backup, &["--unlock", &unlock_file]).unwrap(),
-        &["and was not changed"],
-    );
+    assert_contains(&restore(&cluster, &shares_backup, &["--unlock", &unlock_file]).unwrap(), &["and was not changed"]);
     // A restore does not overwrite a corrupt file. It succeeds once that file is gone.
     fs::write(&files[0], "damaged").unwrap();
     let rejection = restore(&cluster, &plain, &[]).unwrap_err();
@@ -420,11 +305,7 @@ async fn a_backup_restores_a_lost_domain_key() {
     assert_contains(&rejection, &["locked", "2 of its 2 shares"]);
     cluster.set_spec(&unlocked_by(&spec, &unlock_file));
     cluster.start().await;
-    assert_decrypts(
-        &sdk::client(cluster.endpoint(), FIRST_REGION, "test"),
-        &blob,
-    )
-    .await;
+    assert_decrypts(&sdk::client(cluster.endpoint(), FIRST_REGION, "test"), &blob).await;
     cluster.stop().await;
 
     // Another cluster rejects the backup.
@@ -469,25 +350,11 @@ async fn dev_unlocks_domain_keys_too() {
     let path = |name: &str| dir.path().join(name).display().to_string();
     let (data, passphrase_file) = (path("data"), path("good"));
     fs::write(&passphrase_file, PASSPHRASE).unwrap();
-    let args = [
-        "--data",
-        &data,
-        "--nodes",
-        "1",
-        "--regions",
-        "us-east-1,eu-west-1",
-    ];
+    let args = ["--data", &data, "--nodes", "1", "--regions", "us-east-1,eu-west-1"];
     let dev = Dev::start(&args).await;
     let blob = encrypt(&sdk::client(&dev.ready.endpoint, FIRST_REGION, "test")).await;
     let mut lock = Command::new(keyrum());
-    lock.args([
-        "domain-key",
-        "lock",
-        "--data",
-        &data,
-        "--passphrase-file",
-        &passphrase_file,
-    ]);
+    lock.args(["domain-key", "lock", "--data", &data, "--passphrase-file", &passphrase_file]);
     let locked = lock.output().unwrap();
     assert!(locked.status.success(), "{}", combined_output(&locked));
     drop(dev);
@@ -505,11 +372,7 @@ async fn dev_unlocks_domain_keys_too() {
     assert!(kms.decrypt().ciphertext_blob(blob).send().await.is_err());
     drop(dev);
     let dev = Dev::start(&args).await;
-    assert_decrypts(
-        &sdk::client(&dev.ready.endpoint, FIRST_REGION, "test"),
-        &new,
-    )
-    .await;
+    assert_decrypts(&sdk::client(&dev.ready.endpoint, FIRST_REGION, "test"), &new).await;
 }
 
 /// A pseudoterminal. The test acts as the user on one end, and the command runs on the other.
@@ -529,18 +392,10 @@ impl Terminal {
         rustix::io::fcntl_setfd(&user_end, rustix::io::FdFlags::CLOEXEC).unwrap();
         grantpt(&user_end).unwrap();
         unlockpt(&user_end).unwrap();
-        let name = ptsname(&user_end, Vec::new())
-            .unwrap()
-            .into_string()
-            .unwrap();
+        let name = ptsname(&user_end, Vec::new()).unwrap().into_string().unwrap();
         let mut options = fs::File::options();
         let program_end = options.read(true).write(true).open(name).unwrap();
-        Self {
-            user_end: user_end.into(),
-            program_end,
-            screen: String::new(),
-            consumed: 0,
-        }
+        Self { user_end: user_end.into(), program_end, screen: String::new(), consumed: 0 }
     }
 
     fn run(&self, mut command: Command) -> std::process::Child {
@@ -556,16 +411,10 @@ impl Terminal {
             if let Some(at) = self.screen[self.consumed..].find(text) {
                 break at;
             }
-            assert!(
-                tokio::time::Instant::now() < deadline,
-                "{text:?} is not in {}",
-                self.screen
-            );
+            assert!(tokio::time::Instant::now() < deadline, "{text:?} is not in {}", self.screen);
             let mut bytes = [0; 4096];
             match self.user_end.read(&mut bytes) {
-                Ok(length) => self
-                    .screen
-                    .push_str(&String::from_utf8_lossy(&bytes[..length])),
+                Ok(length) => self.screen.push_str(&String::from_utf8_lossy(&bytes[..length])),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
                     tokio::time::sleep(std::time::Duration::from_millis(10)).await;
                 }
@@ -591,9 +440,7 @@ async fn the_passphrase_prompt_does_not_echo() {
     let mut terminal = Terminal::new();
     let echoes = |terminal: &Terminal| {
         let modes = rustix::termios::tcgetattr(&terminal.program_end).unwrap();
-        modes
-            .local_modes
-            .contains(rustix::termios::LocalModes::ECHO)
+        modes.local_modes.contains(rustix::termios::LocalModes::ECHO)
     };
     // `lock` prompts twice, and locks the key only if both inputs match.
     for (repeated, locks) in [("correct horse batterie", false), (PASSPHRASE, true)] {
@@ -602,9 +449,7 @@ async fn the_passphrase_prompt_does_not_echo() {
         terminal.type_text(&format!("{PASSPHRASE}\n"));
         terminal.expect_text("Repeat the passphrase").await;
         terminal.type_text(&format!("{repeated}\n"));
-        terminal
-            .expect_text(if locks { "is locked" } else { "do not match" })
-            .await;
+        terminal.expect_text(if locks { "is locked" } else { "do not match" }).await;
         assert_eq!(child.wait().unwrap().success(), locks);
         assert_eq!(fs::read(&path).unwrap() == plain, !locks);
         assert!(echoes(&terminal));
@@ -634,10 +479,7 @@ async fn the_passphrase_prompt_does_not_echo() {
 async fn a_passphrase_can_be_read_from_standard_input() {
     let mut cluster = Cluster::up(&ClusterSpec::one_region(1)).await;
     cluster.stop().await;
-    for args in [
-        &["lock", "--passphrase-file", "-"][..],
-        &["unlock", "--unlock", "-"],
-    ] {
+    for args in [&["lock", "--passphrase-file", "-"][..], &["unlock", "--unlock", "-"]] {
         let (reader, mut writer) = std::io::pipe().unwrap();
         writeln!(writer, "{PASSPHRASE}").unwrap();
         drop(writer);
@@ -647,10 +489,7 @@ async fn a_passphrase_can_be_read_from_standard_input() {
     }
     // Without a terminal or a flag, there is no way to get a passphrase.
     let error = domain_key(&cluster, &["lock"]).unwrap_err();
-    assert_contains(
-        &error,
-        &["nothing was changed", "--passphrase-file", "--shares"],
-    );
+    assert_contains(&error, &["nothing was changed", "--passphrase-file", "--shares"]);
 }
 
 /// Catches a test snapshot that stops nodes whose key files were locked since they started, and cannot restart them.
@@ -662,23 +501,10 @@ async fn a_snapshot_leaves_nodes_with_newly_locked_files_running() {
     let dev = Dev::start(&["--data", data.to_str().unwrap(), "--nodes", "1"]).await;
     let run = |args: &[&str]| {
         let mut command = Command::new(keyrum());
-        let output = command
-            .args(args)
-            .arg("--data")
-            .arg(&data)
-            .output()
-            .unwrap();
-        (
-            output.status.success(),
-            String::from_utf8(output.stderr).unwrap(),
-        )
+        let output = command.args(args).arg("--data").arg(&data).output().unwrap();
+        (output.status.success(), String::from_utf8(output.stderr).unwrap())
     };
-    let (is_locked, stderr) = run(&[
-        "domain-key",
-        "lock",
-        "--passphrase-file",
-        passphrase.to_str().unwrap(),
-    ]);
+    let (is_locked, stderr) = run(&["domain-key", "lock", "--passphrase-file", passphrase.to_str().unwrap()]);
     assert!(is_locked, "{stderr}");
     let (_, stderr) = run(&["test", "snapshot"]);
     assert_contains(&stderr, &["nothing was stopped", "locked"]);

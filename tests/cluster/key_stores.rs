@@ -15,10 +15,7 @@ const SECRET_ACCESS_KEY: &str = "aSecretAccessKeyOfAProxyOfKeysWith43Letters0";
 
 /// Sends a KMS request that must succeed, and returns the response body.
 async fn call_ok(url: &str, operation: &str, body: &Value) -> Value {
-    let response = RawRequest::kms(operation, body.to_string())
-        .send(url)
-        .await
-        .unwrap();
+    let response = RawRequest::kms(operation, body.to_string()).send(url).await.unwrap();
     assert_eq!(response.status, 200, "{operation}: {}", response.text());
     response.json()
 }
@@ -28,8 +25,7 @@ async fn wait_for_state(cluster: &Cluster, store: &Value, state: &str) {
         let request = RawRequest::kms("DescribeCustomKeyStores", store.to_string());
         let response = request.send(cluster.endpoint()).await;
         response.is_ok_and(|response| {
-            response.status == 200
-                && response.json()["CustomKeyStores"][0]["ConnectionState"] == state
+            response.status == 200 && response.json()["CustomKeyStores"][0]["ConnectionState"] == state
         })
     })
     .await;
@@ -45,12 +41,9 @@ async fn stores_survive_node_failures() {
     // keeps a store in its transient states long enough for the test to stop the leader.
     let proxy_dir = cluster.dir().join("proxy");
     let proxy = MockKeyStore::open(&World::real(), &proxy_dir).unwrap();
-    let credential =
-        json!({ "AccessKeyId": ACCESS_KEY_ID, "RawSecretAccessKey": SECRET_ACCESS_KEY });
+    let credential = json!({ "AccessKeyId": ACCESS_KEY_ID, "RawSecretAccessKey": SECRET_ACCESS_KEY });
     std::fs::write(proxy_dir.join("credential.json"), credential.to_string()).unwrap();
-    proxy
-        .create_key("k", &[KeyUse::Encrypt, KeyUse::Decrypt])
-        .unwrap();
+    proxy.create_key("k", &[KeyUse::Encrypt, KeyUse::Decrypt]).unwrap();
     let authority = proxy.certificate(&[HOST.to_owned()]).unwrap();
     let pem = cluster.dir().join("authority.pem");
     std::fs::write(&pem, authority).unwrap();
@@ -79,10 +72,7 @@ async fn stores_survive_node_failures() {
     let leader = cluster.leader().await;
     cluster.command(&["kill", &leader]).await;
     let described = call_ok(&url, "DescribeCustomKeyStores", &store).await;
-    assert_eq!(
-        described["CustomKeyStores"][0]["ConnectionState"],
-        "CONNECTING"
-    );
+    assert_eq!(described["CustomKeyStores"][0]["ConnectionState"], "CONNECTING");
     wait_for_state(&cluster, &store, "CONNECTED").await;
     cluster.command(&["restart", &leader]).await;
 
@@ -94,10 +84,7 @@ async fn stores_survive_node_failures() {
     let decrypt = json!({ "CiphertextBlob": encrypted["CiphertextBlob"] });
 
     // The leader is paused before it has finished the operation, and resumes as a follower.
-    for (operation, state) in [
-        ("DisconnectCustomKeyStore", "DISCONNECTED"),
-        ("ConnectCustomKeyStore", "CONNECTED"),
-    ] {
+    for (operation, state) in [("DisconnectCustomKeyStore", "DISCONNECTED"), ("ConnectCustomKeyStore", "CONNECTED")] {
         let leader = cluster.leader().await;
         call_ok(&url, operation, &store).await;
         cluster.command(&["pause", &leader]).await;
@@ -111,20 +98,12 @@ async fn stores_survive_node_failures() {
             cluster.stop().await;
             cluster.start().await;
         }
-        let nodes: Vec<_> = cluster
-            .ready()
-            .nodes()
-            .map(|node| node.api.clone())
-            .collect();
+        let nodes: Vec<_> = cluster.ready().nodes().map(|node| node.api.clone()).collect();
         for node in nodes {
             // A node that has just resumed or restarted may not respond yet.
             wait::until_true("decryption on the node", wait::LONG, async || {
-                let response = RawRequest::kms("Decrypt", decrypt.to_string())
-                    .send(&node)
-                    .await;
-                response.is_ok_and(|response| {
-                    response.status == 200 && response.json()["Plaintext"] == "aGVsbG8="
-                })
+                let response = RawRequest::kms("Decrypt", decrypt.to_string()).send(&node).await;
+                response.is_ok_and(|response| response.status == 200 && response.json()["Plaintext"] == "aGVsbG8=")
             })
             .await;
         }

@@ -19,12 +19,8 @@ async fn an_outdated_cluster_record_is_repaired() {
     let record = cluster.data().join("cluster.json");
     let older = fs::read(&record).unwrap();
     for (joins, leaves) in [(4, 1), (5, 2)] {
-        cluster
-            .command(&["add", &format!("us-east-1/{joins}")])
-            .await;
-        cluster
-            .command(&["remove", &format!("us-east-1/{leaves}")])
-            .await;
+        cluster.command(&["add", &format!("us-east-1/{joins}")]).await;
+        cluster.command(&["remove", &format!("us-east-1/{leaves}")]).await;
     }
     cluster.stop().await;
     fs::write(&record, older).unwrap();
@@ -74,10 +70,7 @@ async fn rerunning_an_interrupted_add_finishes_it() {
     let record = || fs::read_to_string(cluster.data().join("cluster.json")).unwrap();
     let mut adding = cluster.keyrum("cluster", &["add", "us-east-1/4"]);
     let mut adding = adding.spawn().unwrap();
-    wait::until_true("node 4 in the cluster record", wait::SHORT, async || {
-        record().contains("\"id\": 4")
-    })
-    .await;
+    wait::until_true("node 4 in the cluster record", wait::SHORT, async || record().contains("\"id\": 4")).await;
     cluster.signal(Signal::KILL);
     cluster.wait_for_exit(wait::SHORT).await;
     assert!(!adding.wait().unwrap().success());
@@ -86,10 +79,7 @@ async fn rerunning_an_interrupted_add_finishes_it() {
     let added = cluster.try_command(&["add", "us-east-1/4"]).await;
     let text = combined_output(&added);
     // The node may have become a voter before the cluster was killed.
-    assert!(
-        added.status.success() || text.contains("is already a voter"),
-        "{text}"
-    );
+    assert!(added.status.success() || text.contains("is already a voter"), "{text}");
     let reports = cluster.wait_for_agreement().await;
     assert_eq!(reports.len(), 4);
     assert_eq!(reports[3].field("voters"), &json!([1, 2, 3, 4]));
@@ -102,17 +92,11 @@ async fn rerunning_an_interrupted_add_finishes_it() {
 async fn lost_certificates_are_regenerated() {
     let cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
     let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
-    for args in [
-        &["certs", "rotate"][..],
-        &["certs", "rotate", "--authority"],
-    ] {
+    for args in [&["certs", "rotate"][..], &["certs", "rotate", "--authority"]] {
         let previous = cluster.served_fingerprints().await;
         fs::remove_dir_all(cluster.data().join("certs")).unwrap();
         let printed = combined_output(&cluster.command(args).await);
-        assert!(
-            printed.contains("the certificate authority (CA) was missing"),
-            "{printed}"
-        );
+        assert!(printed.contains("the certificate authority (CA) was missing"), "{printed}");
         let report = cluster.certificate_status().await;
         assert_eq!(report["warnings"], json!([]), "{report:#}");
         let now = cluster.served_fingerprints().await;
@@ -150,8 +134,7 @@ async fn lost_certificates_are_regenerated() {
 async fn dev_rewrites_a_lost_cluster_record() {
     let dir = tempfile::tempdir().unwrap();
     let dev = Dev::start(&["--nodes", "1", "--data", dir.path().to_str().unwrap()]).await;
-    let files =
-        ["cluster.json", "cluster.spare.json", "run.json"].map(|name| dir.path().join(name));
+    let files = ["cluster.json", "cluster.spare.json", "run.json"].map(|name| dir.path().join(name));
     let record = fs::read(&files[0]).unwrap();
     files.iter().for_each(|file| fs::remove_file(file).unwrap());
     let all_exist = async || files.iter().all(|file| file.exists());
@@ -182,9 +165,7 @@ async fn a_founding_node_may_miss_the_first_start() {
     fs::remove_file(node_dir.with_extension("start")).unwrap();
     cluster.try_command(&["restart", "us-east-1/3"]).await;
     wait::until_true("the node's rejection", wait::SHORT, async || {
-        cluster
-            .node_output("us-east-1/3")
-            .contains("is a voter in its Region but has no data")
+        cluster.node_output("us-east-1/3").contains("is a voter in its Region but has no data")
     })
     .await;
 }

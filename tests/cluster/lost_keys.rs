@@ -45,10 +45,7 @@ async fn wait_for_versions(cluster: &Cluster, count: usize) {
     let file = key_file(cluster, FIRST_REGION);
     wait::until_true("complete key file", wait::SHORT, async || {
         let text = fs::read_to_string(&file).unwrap_or_default();
-        text.lines()
-            .filter(|line| line.starts_with("version "))
-            .count()
-            == count
+        text.lines().filter(|line| line.starts_with("version ")).count() == count
     })
     .await;
 }
@@ -72,16 +69,8 @@ async fn running_nodes_rewrite_lost_key_files() {
     let mut cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
     let path = |name: &str| cluster.dir().join(name).display().to_string();
     let (old_backup, full_backup, rejected_backup) = (path("first"), path("second"), path("third"));
-    assert_output(
-        &back_up(&cluster, &old_backup).await,
-        SUCCEEDS,
-        &["version 1"],
-    );
-    assert_output(
-        &domain_key(&cluster, &["rotate"]).await,
-        SUCCEEDS,
-        &["version 2"],
-    );
+    assert_output(&back_up(&cluster, &old_backup).await, SUCCEEDS, &["version 1"]);
+    assert_output(&domain_key(&cluster, &["rotate"]).await, SUCCEEDS, &["version 2"]);
     let blob = encrypt(&sdk::client(cluster.endpoint(), FIRST_REGION, "test")).await;
     // Lose both key files while the cluster runs.
     let file = key_file(&cluster, FIRST_REGION);
@@ -91,17 +80,9 @@ async fn running_nodes_rewrite_lost_key_files() {
 
     // Restore an older backup. Whether or not a node rewrites the file first, the newest version must survive.
     fs::remove_file(&file).unwrap();
-    assert_output(
-        &domain_key(&cluster, &["restore", "--from", &old_backup]).await,
-        SUCCEEDS,
-        &["running nodes add"],
-    );
+    assert_output(&domain_key(&cluster, &["restore", "--from", &old_backup]).await, SUCCEEDS, &["running nodes add"]);
     wait_for_versions(&cluster, 2).await;
-    assert_output(
-        &back_up(&cluster, &full_backup).await,
-        SUCCEEDS,
-        &["versions 1, 2"],
-    );
+    assert_output(&back_up(&cluster, &full_backup).await, SUCCEEDS, &["versions 1, 2"]);
     // Lose the file just before the cluster stops.
     fs::remove_file(&file).unwrap();
     cluster.stop().await;
@@ -117,33 +98,18 @@ async fn running_nodes_rewrite_lost_key_files() {
         SUCCEEDS,
         &["version 2 of the domain key, which encrypts the Region's keys, is still missing"],
     );
-    assert_output(
-        &back_up(&cluster, &rejected_backup).await,
-        FAILS,
-        &["nothing was changed", "lacks version 2"],
-    );
+    assert_output(&back_up(&cluster, &rejected_backup).await, FAILS, &["nothing was changed", "lacks version 2"]);
     // The cluster starts and reports the missing version. Restoring the full backup makes the keys usable again.
     cluster.start().await;
     let printed = cluster.output();
-    assert!(
-        printed.contains("lacks version 2 of the domain key"),
-        "{printed}"
-    );
+    assert!(printed.contains("lacks version 2 of the domain key"), "{printed}");
     wait::until_true("missing-version warning", wait::SHORT, async || {
         let status = combined_output(&cluster.command(&["status"]).await);
         status.contains("no reachable node has version 2")
     })
     .await;
-    assert_output(
-        &domain_key(&cluster, &["status"]).await,
-        SUCCEEDS,
-        &["NEITHER in memory nor"],
-    );
-    assert_output(
-        &domain_key(&cluster, &["restore", "--from", &full_backup]).await,
-        SUCCEEDS,
-        &["version 2"],
-    );
+    assert_output(&domain_key(&cluster, &["status"]).await, SUCCEEDS, &["NEITHER in memory nor"]);
+    assert_output(&domain_key(&cluster, &["restore", "--from", &full_backup]).await, SUCCEEDS, &["version 2"]);
     wait::until_true("decryption", wait::LONG, async || {
         let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
         let call = kms.decrypt().ciphertext_blob(blob.clone());
@@ -167,30 +133,16 @@ async fn keys_that_exist_only_in_memory_are_not_discarded() {
         combined_output(&cluster.command(&["status"]).await).contains(memory_only_warning)
     })
     .await;
-    assert_output(
-        &domain_key(&cluster, &["status"]).await,
-        SUCCEEDS,
-        &["NOT in the domain key file"],
-    );
+    assert_output(&domain_key(&cluster, &["status"]).await, SUCCEEDS, &["NOT in the domain key file"]);
     // Neither a command nor a first Ctrl-C stops a node.
     let pids = cluster.node_pids();
     for args in [&["restart", "us-east-1/1"][..], &["stop"]] {
         let rejection = cluster.try_command(args).await;
-        assert_output(
-            &rejection,
-            FAILS,
-            &[
-                "nothing was stopped",
-                memory_only_warning,
-                "backup --running",
-            ],
-        );
+        assert_output(&rejection, FAILS, &["nothing was stopped", memory_only_warning, "backup --running"]);
     }
     cluster.signal(Signal::INT);
     wait::until_true("warning after SIGINT", wait::SHORT, async || {
-        cluster
-            .output()
-            .contains("To stop anyway, press Ctrl-C or send the signal again")
+        cluster.output().contains("To stop anyway, press Ctrl-C or send the signal again")
     })
     .await;
     assert_eq!(cluster.node_pids(), pids);
@@ -198,19 +150,10 @@ async fn keys_that_exist_only_in_memory_are_not_discarded() {
     // A backup needs `--running`, which fetches the keys from the nodes.
     let to = cluster.dir().join("backup").display().to_string();
     let args = ["backup", "--plain", "--output", &to];
-    assert_output(
-        &domain_key(&cluster, &args).await,
-        FAILS,
-        &["cannot be used"],
-    );
+    assert_output(&domain_key(&cluster, &args).await, FAILS, &["cannot be used"]);
     let args = [&args[..], &["--running"]].concat();
     assert_output(&domain_key(&cluster, &args).await, SUCCEEDS, &["version 1"]);
-    let secret = intact_text
-        .lines()
-        .last()
-        .unwrap()
-        .strip_prefix("key ")
-        .unwrap();
+    let secret = intact_text.lines().last().unwrap().strip_prefix("key ").unwrap();
     assert!(fs::read_to_string(&to).unwrap().contains(secret));
     for node in ["us-east-1/1", "us-east-1/2", "us-east-1/3"] {
         assert!(!cluster.node_output(node).contains(secret));
@@ -239,15 +182,10 @@ async fn keys_that_exist_only_in_memory_are_not_discarded() {
 /// blocks the rotation of another Region.
 #[tokio::test(flavor = "multi_thread")]
 async fn rerunning_an_interrupted_rotation_finishes_it() {
-    let spec = ClusterSpec {
-        regions: vec![(FIRST_REGION, 3), (SECOND_REGION, 1)],
-        ..ClusterSpec::one_region(3)
-    };
+    let spec = ClusterSpec { regions: vec![(FIRST_REGION, 3), (SECOND_REGION, 1)], ..ClusterSpec::one_region(3) };
     let mut cluster = Cluster::up(&spec).await;
     wait::until_true("raised feature level", wait::LONG, async || {
-        let log = cluster
-            .run_keyrum("log", &["show", "--region", FIRST_REGION])
-            .await;
+        let log = cluster.run_keyrum("log", &["show", "--region", FIRST_REGION]).await;
         combined_output(&log).contains("FeatureLevelRaised")
     })
     .await;
@@ -255,27 +193,13 @@ async fn rerunning_an_interrupted_rotation_finishes_it() {
     let original_file = fs::read(key_file(&cluster, FIRST_REGION)).unwrap();
     cluster.command(&["kill", "us-east-1/3"]).await;
     let output = domain_key(&cluster, &["rotate", "--wait", "1s"]).await;
-    assert_output(
-        &output,
-        FAILS,
-        &[
-            "us-east-1: version 2",
-            "eu-west-1: version 2 of the domain key (",
-        ],
-    );
+    assert_output(&output, FAILS, &["us-east-1: version 2", "eu-west-1: version 2 of the domain key ("]);
     cluster.stop().await;
     // Lose the first Region's new version. The next rotation must generate it again.
     fs::write(key_file(&cluster, FIRST_REGION), &original_file).unwrap();
     cluster.start().await;
     let output = domain_key(&cluster, &["rotate", "--region", FIRST_REGION]).await;
-    assert_output(
-        &output,
-        SUCCEEDS,
-        &[
-            "no reachable node has that version",
-            "version 2 of the domain key (",
-        ],
-    );
+    assert_output(&output, SUCCEEDS, &["no reachable node has that version", "version 2 of the domain key ("]);
 
     // A rotation that was waiting for a node is resumed.
     cluster.command(&["kill", "us-east-1/3"]).await;
@@ -283,13 +207,9 @@ async fn rerunning_an_interrupted_rotation_finishes_it() {
     assert_output(&domain_key(&cluster, &begin).await, FAILS, &["version 3"]);
     cluster.command(&["restart", "us-east-1/3"]).await;
     let output = domain_key(&cluster, &["rotate", "--region", FIRST_REGION]).await;
-    assert!(
-        output.status.success() && !combined_output(&output).contains("version 5"),
-        "{output:?}"
-    );
+    assert!(output.status.success() && !combined_output(&output).contains("version 5"), "{output:?}");
     // The first command covered both Regions, and had finished in one of them.
-    let done =
-        "eu-west-1: an earlier run of this command already rotated the domain key to version 2";
+    let done = "eu-west-1: an earlier run of this command already rotated the domain key to version 2";
     assert_output(&domain_key(&cluster, &["rotate"]).await, SUCCEEDS, &[done]);
 }
 
@@ -298,38 +218,22 @@ async fn rerunning_an_interrupted_rotation_finishes_it() {
 async fn check_swapped_key_files(cluster: &Cluster) {
     let path = |name: &str| cluster.dir().join(name).display().to_string();
     let back_up = async |name: &str| {
-        let args = [
-            "backup",
-            "--plain",
-            "--region",
-            SECOND_REGION,
-            "--output",
-            &path(name),
-        ];
+        let args = ["backup", "--plain", "--region", SECOND_REGION, "--output", &path(name)];
         domain_key(cluster, &args).await
     };
     assert_output(&back_up("own").await, SUCCEEDS, &["version 1"]);
     for name in ["region.key", "domain.key"] {
         // Overwrite the second Region's file with the first Region's.
-        let [foreign_file, file] =
-            [FIRST_REGION, SECOND_REGION].map(|region| cluster.data().join(region).join(name));
+        let [foreign_file, file] = [FIRST_REGION, SECOND_REGION].map(|region| cluster.data().join(region).join(name));
         let own = fs::read(&file).unwrap();
         fs::write(&file, fs::read(&foreign_file).unwrap()).unwrap();
         // The first letters are omitted, because the messages differ in capitalization.
         let changes_nothing = ["othing was changed", "ove it away"];
         assert_output(&back_up("other").await, FAILS, &changes_nothing);
         let restore = ["restore", "--from", &path("own")];
-        assert_output(
-            &domain_key(cluster, &restore).await,
-            FAILS,
-            &changes_nothing,
-        );
+        assert_output(&domain_key(cluster, &restore).await, FAILS, &changes_nothing);
         fs::remove_file(&file).unwrap();
-        assert_output(
-            &domain_key(cluster, &restore).await,
-            SUCCEEDS,
-            &["restored the"],
-        );
+        assert_output(&domain_key(cluster, &restore).await, SUCCEEDS, &["restored the"]);
         assert_eq!(fs::read(&file).unwrap(), own);
     }
 }
@@ -349,13 +253,7 @@ async fn lock_reports_the_result_of_each_region() {
     fs::create_dir(&out).unwrap();
     // An existing share file makes locking fail for the second Region only.
     fs::write(out.join("eu-west-1-share-1.txt"), "of another time").unwrap();
-    let args = [
-        "lock",
-        "--shares",
-        "2/3",
-        "--shares-dir",
-        out.to_str().unwrap(),
-    ];
+    let args = ["lock", "--shares", "2/3", "--shares-dir", out.to_str().unwrap()];
     let output = domain_key(&cluster, &args).await;
     assert_output(
         &output,
@@ -372,13 +270,7 @@ async fn lock_reports_the_result_of_each_region() {
         let text = fs::read_to_string(key_file(&cluster, region)).unwrap();
         text.contains("\nlock ")
     };
-    assert_eq!(
-        [FIRST_REGION, SECOND_REGION, "ap-south-1"].map(locked),
-        [true, false, true]
-    );
+    assert_eq!([FIRST_REGION, SECOND_REGION, "ap-south-1"].map(locked), [true, false, true]);
     let shares = fs::read_dir(&out).unwrap().count();
-    assert_eq!(
-        shares, 7,
-        "three shares per locked Region, plus the existing file"
-    );
+    assert_eq!(shares, 7, "three shares per locked Region, plus the existing file");
 }

@@ -30,12 +30,9 @@ async fn wait_for_learner(cluster: &Cluster, id: u64) -> String {
     wait::until("learner", wait::SHORT, async || {
         let reports = cluster.status().await;
         let mut reports = reports.iter();
-        let is_leader_with_learner = |report: &&NodeReport| {
-            report.field("role") == "leader" && *report.field("learners") == json!([id])
-        };
-        reports
-            .find(is_leader_with_learner)
-            .map(|report| report.node.clone())
+        let is_leader_with_learner =
+            |report: &&NodeReport| report.field("role") == "leader" && *report.field("learners") == json!([id]);
+        reports.find(is_leader_with_learner).map(|report| report.node.clone())
     })
     .await
 }
@@ -44,10 +41,7 @@ async fn wait_for_learner(cluster: &Cluster, id: u64) -> String {
 async fn assert_members(cluster: &Cluster, nodes: &[u64], learners: &[u64]) {
     let leader = cluster.leader().await;
     let reports = cluster.status().await;
-    let names: Vec<_> = nodes
-        .iter()
-        .map(|id| format!("{FIRST_REGION}/{id}"))
-        .collect();
+    let names: Vec<_> = nodes.iter().map(|id| format!("{FIRST_REGION}/{id}")).collect();
     let actual: Vec<_> = reports.iter().map(|report| report.node.clone()).collect();
     assert_eq!(actual, names);
     let leader = reports.iter().find(|report| report.node == leader).unwrap();
@@ -126,10 +120,7 @@ async fn no_membership_change_starts_without_a_quorum() {
     // With one follower down, the other follower is needed for the quorum and cannot be removed.
     cluster.command(&["kill", others[0]]).await;
     let needed = cluster.try_command(&["remove", others[1]]).await;
-    assert_fails_with(
-        &needed,
-        &["nothing was changed", others[0], "would be needed"],
-    );
+    assert_fails_with(&needed, &["nothing was changed", others[0], "would be needed"]);
     // With both followers down, every change is rejected.
     cluster.command(&["pause", others[1]]).await;
     for args in [["add", "us-east-1/4"], ["remove", others[0]]] {
@@ -170,37 +161,19 @@ async fn nodes_join_and_leave() {
 
     // Remove the leader, and then one of the initial members.
     let leader = cluster.leader().await;
-    let leader_pid = reports
-        .iter()
-        .find(|report| report.node == leader)
-        .unwrap()
-        .pid
-        .unwrap();
+    let leader_pid = reports.iter().find(|report| report.node == leader).unwrap().pid.unwrap();
     cluster.command(&["remove", &leader]).await;
-    assert!(
-        !Cluster::any_running(&[leader_pid]),
-        "the removed node's process is still running"
-    );
+    assert!(!Cluster::any_running(&[leader_pid]), "the removed node's process is still running");
     create_keys(&kms, 5).await;
-    let next = if leader == "us-east-1/1" {
-        "us-east-1/2"
-    } else {
-        "us-east-1/1"
-    };
+    let next = if leader == "us-east-1/1" { "us-east-1/2" } else { "us-east-1/1" };
     cluster.command(&["remove", next]).await;
     create_keys(&kms, 5).await;
     let reports = cluster.wait_for_agreement().await;
     assert_eq!(reports.len(), 2);
-    assert!(
-        reports.iter().all(|report| report.number("keys") == 70),
-        "{reports:?}"
-    );
+    assert!(reports.iter().all(|report| report.number("keys") == 70), "{reports:?}");
     let rejection = cluster.try_command(&["add", &leader]).await;
     let stderr = String::from_utf8_lossy(&rejection.stderr).into_owned();
-    assert!(
-        !rejection.status.success() && stderr.contains("never reused"),
-        "{stderr}"
-    );
+    assert!(!rejection.status.success() && stderr.contains("never reused"), "{stderr}");
 
     // The membership survives a restart, and the group can grow again.
     cluster.stop().await;
@@ -211,19 +184,12 @@ async fn nodes_join_and_leave() {
     create_keys(&kms, 1).await;
     cluster.command(&["add", "us-east-1/5"]).await;
     let reports = cluster.wait_for_agreement().await;
-    assert!(
-        reports.iter().all(|report| report.number("keys") == 71),
-        "{reports:?}"
-    );
+    assert!(reports.iter().all(|report| report.number("keys") == 71), "{reports:?}");
     let voters = reports[0].field("voters").as_array().unwrap().len();
     assert_eq!(voters, 3);
     // With three voters again, the group tolerates one failure.
     let leader = cluster.leader().await;
     cluster.command(&["kill", &leader]).await;
-    wait::until_true(
-        "write with one of three voters down",
-        wait::LONG,
-        async || kms.create_key().send().await.is_ok(),
-    )
-    .await;
+    wait::until_true("write with one of three voters down", wait::LONG, async || kms.create_key().send().await.is_ok())
+        .await;
 }

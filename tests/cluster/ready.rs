@@ -21,11 +21,7 @@ const ATTEMPTS: u32 = 10;
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_of_a_ready_cluster_listens() {
     let mut cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
-    let apis: Vec<_> = cluster
-        .ready()
-        .nodes()
-        .map(|node| node.api.clone())
-        .collect();
+    let apis: Vec<_> = cluster.ready().nodes().map(|node| node.api.clone()).collect();
     // Restart the cluster until the test manages to pause the third node before it listens.
     let mut paused = None;
     for _ in 0..ATTEMPTS {
@@ -52,10 +48,7 @@ async fn every_node_of_a_ready_cluster_listens() {
     let ready = async {
         cluster.wait_until_ready().await;
         for api in &apis {
-            assert!(
-                listens(api).await,
-                "the cluster reported ready, but {api} is not listening"
-            );
+            assert!(listens(api).await, "the cluster reported ready, but {api} is not listening");
         }
     };
     tokio::join!(release, ready);
@@ -75,8 +68,7 @@ async fn a_slow_node_joins_its_new_cluster() {
             break;
         }
     }
-    let (mut cluster, third_pid) =
-        paused.expect("some attempt pauses the third node before it has a store");
+    let (mut cluster, third_pid) = paused.expect("some attempt pauses the third node before it has a store");
     let others_lead = async || {
         let status = cluster.try_command(&["status", "--json"]).await;
         String::from_utf8_lossy(&status.stdout).contains("\"role\": \"leader\"")
@@ -114,10 +106,7 @@ async fn pause_third_node(
     None
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "this test uses real sockets and never runs in the simulator"
-)]
+#[expect(clippy::disallowed_methods, reason = "this test uses real sockets and never runs in the simulator")]
 async fn listens(api: &str) -> bool {
     let addr = api.trim_start_matches("http://");
     TcpStream::connect(addr).await.is_ok()

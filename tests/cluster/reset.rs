@@ -16,10 +16,7 @@ fn run(dev: &Dev, args: &[&str]) -> String {
 }
 
 async fn is_healthy(endpoint: &str) -> bool {
-    let health = RawRequest::keyrum_route("GET", "health")
-        .send(endpoint)
-        .await
-        .unwrap();
+    let health = RawRequest::keyrum_route("GET", "health").send(endpoint).await.unwrap();
     health.status == 200
 }
 
@@ -52,16 +49,10 @@ async fn a_reset_finishes_even_if_the_client_disconnects() {
             }
         } else {
             let response = reset.send(endpoint).await.unwrap();
-            assert_eq!(
-                (response.status.as_u16(), &*response.text()),
-                (200, "{\"status\":\"ok\"}\n")
-            );
+            assert_eq!((response.status.as_u16(), &*response.text()), (200, "{\"status\":\"ok\"}\n"));
         }
         let description = format!("end of the reset, client disconnected: {disconnects_early}");
-        wait::until_true(&description, wait::SHORT, async || {
-            is_healthy(endpoint).await
-        })
-        .await;
+        wait::until_true(&description, wait::SHORT, async || is_healthy(endpoint).await).await;
         assert!(empty().await, "client disconnected: {disconnects_early}");
     }
     kms.create_key().send().await.unwrap();
@@ -73,13 +64,9 @@ async fn a_reset_finishes_even_if_the_client_disconnects() {
 async fn a_reset_without_a_restart_reaches_the_disks() {
     let dev = Dev::start(&["--ephemeral", "--regions", FIRST_REGION]).await;
     let endpoint = &dev.ready.endpoint;
-    run(
-        &dev,
-        &["cluster", "add-region", "eu-west-1", "--nodes", "1"],
-    );
+    run(&dev, &["cluster", "add-region", "eu-west-1", "--nodes", "1"]);
     let kms = sdk::client(endpoint, FIRST_REGION, "test");
-    let last_start =
-        || std::fs::read(dev.ready.data().join(FIRST_REGION).join("node-1.start")).unwrap();
+    let last_start = || std::fs::read(dev.ready.data().join(FIRST_REGION).join("node-1.start")).unwrap();
     // On a busy machine, a reset may give up waiting for a node and restart them all.
     let key = wait::until("a reset without a restart", wait::LONG, async || {
         let key = sdk::create_replicated_key(&kms, "eu-west-1").await;
@@ -93,10 +80,7 @@ async fn a_reset_without_a_restart_reaches_the_disks() {
         run(&dev, &["cluster", "kill", node]);
     }
     run(&dev, &["fault", "heal"]);
-    let listed = wait::until("a leader", wait::LONG, async || {
-        kms.list_keys().send().await.ok()
-    })
-    .await;
+    let listed = wait::until("a leader", wait::LONG, async || kms.list_keys().send().await.ok()).await;
     assert_eq!(listed.keys(), []);
     assert!(!run(&dev, &["log", "show", "--region", FIRST_REGION]).contains(&key));
 }

@@ -25,10 +25,7 @@ async fn a_node_stays_within_its_volume() {
     let volume = directory.path().join("volume");
     let wrapper = directory.path().join("keyrum");
     std::fs::create_dir(&volume).unwrap();
-    let mount = format!(
-        "mount -t tmpfs -o size={VOLUME_MIB}M none '{}'",
-        volume.display()
-    );
+    let mount = format!("mount -t tmpfs -o size={VOLUME_MIB}M none '{}'", volume.display());
     let script = format!(
         "#!/bin/sh\nexec unshare --mount sh -c \"{mount} && exec \\\"\\$@\\\"\" sh '{}' \"$@\"\n",
         keyrum().display()
@@ -36,35 +33,17 @@ async fn a_node_stays_within_its_volume() {
     std::fs::write(&wrapper, script).unwrap();
     std::fs::set_permissions(&wrapper, std::fs::Permissions::from_mode(0o755)).unwrap();
     let data = volume.join("data");
-    let dev = Dev::start_binary(
-        &wrapper,
-        &[
-            "--data",
-            data.to_str().unwrap(),
-            "--nodes",
-            "1",
-            "--regions",
-            FIRST_REGION,
-        ],
-    )
-    .await;
+    let dev =
+        Dev::start_binary(&wrapper, &["--data", data.to_str().unwrap(), "--nodes", "1", "--regions", FIRST_REGION])
+            .await;
     let kms = sdk::client(&dev.ready.endpoint, FIRST_REGION, "test");
-    let key = kms
-        .create_key()
-        .send()
-        .await
-        .unwrap()
-        .key_metadata
-        .unwrap()
-        .key_id;
+    let key = kms.create_key().send().await.unwrap().key_metadata.unwrap().key_id;
     let put_policy = async |number: usize| {
         let sid = format!("{number}{}", "a".repeat(POLICY_BYTES));
-        let statement = json!({ "Sid": sid, "Effect": "Allow", "Principal": { "AWS": "*" }, "Action": "kms:*", "Resource": "*" });
+        let statement =
+            json!({ "Sid": sid, "Effect": "Allow", "Principal": { "AWS": "*" }, "Action": "kms:*", "Resource": "*" });
         let policy = json!({ "Version": "2012-10-17", "Statement": [statement] }).to_string();
-        let request = RawRequest::kms(
-            "PutKeyPolicy",
-            json!({ "KeyId": key, "Policy": policy }).to_string(),
-        );
+        let request = RawRequest::kms("PutKeyPolicy", json!({ "KeyId": key, "Policy": policy }).to_string());
         request.send(&dev.ready.endpoint).await.unwrap()
     };
     // Write as many policy bytes as the volume holds. Every write must succeed.
@@ -79,13 +58,7 @@ async fn a_node_stays_within_its_volume() {
     let mut number = 0;
     wait::until_true("a write on the full disk to fail", wait::LONG, async || {
         let filled = Command::new("dd")
-            .args([
-                "if=/dev/zero",
-                "bs=64k",
-                "oflag=append",
-                "conv=notrunc",
-                &filler,
-            ])
+            .args(["if=/dev/zero", "bs=64k", "oflag=append", "conv=notrunc", &filler])
             .stderr(Stdio::null())
             .status()
             .await;
@@ -99,21 +72,10 @@ async fn a_node_stays_within_its_volume() {
         put_policy(number).await.status == 200 && dev.output().contains("has restarted")
     })
     .await;
-    assert!(
-        dev.output().contains("old event history was deleted"),
-        "{}",
-        dev.output()
-    );
+    assert!(dev.output().contains("old event history was deleted"), "{}", dev.output());
     // The history has the newest write, but no longer starts at the first log entry.
-    let page = RawRequest::keyrum_route(
-        "GET",
-        &format!("log?region={FIRST_REGION}&key_id={key}&limit=1"),
-    );
+    let page = RawRequest::keyrum_route("GET", &format!("log?region={FIRST_REGION}&key_id={key}&limit=1"));
     let page = page.send(&dev.ready.endpoint).await.unwrap().json();
     assert_eq!(page["entries"][0]["command"], "PutKeyPolicy");
-    assert!(
-        page["regions"][0]["begins"].as_u64() > Some(1),
-        "{}",
-        page["regions"]
-    );
+    assert!(page["regions"][0]["begins"].as_u64() > Some(1), "{}", page["regions"]);
 }

@@ -118,11 +118,7 @@ impl Soak {
         // The snapshot index and the purged index of each node.
         let mut purged = BTreeMap::new();
         let deadline = tokio::time::Instant::now() + wait::LONG;
-        while purged.is_empty()
-            || purged
-                .values()
-                .any(|(_, purged_index)| Some(*purged_index) < applied)
-        {
+        while purged.is_empty() || purged.values().any(|(_, purged_index)| Some(*purged_index) < applied) {
             assert!(
                 tokio::time::Instant::now() < deadline,
                 "after {step}, a log is not purged through {applied:?}; snapshot and purged indexes: {purged:?}"
@@ -196,11 +192,7 @@ async fn snapshots_and_membership_changes_on_several_raft_threads() {
         };
         writers.spawn(writer.run(kms.clone(), load.clone()));
     }
-    let mut soak = Soak {
-        cluster,
-        load,
-        writers,
-    };
+    let mut soak = Soak { cluster, load, writers };
     for round in 0..ROUNDS {
         soak.round(round).await;
         let acknowledged = soak.load.acknowledged.load(Ordering::Relaxed);

@@ -17,11 +17,7 @@ fn assert_contains(text: &str, parts: &[&str]) {
 
 /// Runs `keyrum dev` until it exits.
 fn run_dev(arguments: &[&str]) -> Output {
-    Command::new(keyrum())
-        .arg("dev")
-        .args(arguments)
-        .output()
-        .unwrap()
+    Command::new(keyrum()).arg("dev").args(arguments).output().unwrap()
 }
 
 /// Catches a data directory that is accepted for a topology with other Regions or nodes.
@@ -30,14 +26,9 @@ async fn data_of_another_topology_is_rejected() {
     let mut cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
     let dir = cluster.data().display().to_string();
     cluster.stop().await;
-    let extra_region = ClusterSpec {
-        regions: vec![(SECOND_REGION, 3), (FIRST_REGION, 3)],
-        ..ClusterSpec::one_region(3)
-    };
-    let other_region = ClusterSpec {
-        regions: vec![(SECOND_REGION, 3)],
-        ..ClusterSpec::one_region(3)
-    };
+    let extra_region =
+        ClusterSpec { regions: vec![(SECOND_REGION, 3), (FIRST_REGION, 3)], ..ClusterSpec::one_region(3) };
+    let other_region = ClusterSpec { regions: vec![(SECOND_REGION, 3)], ..ClusterSpec::one_region(3) };
     for spec in [extra_region, other_region, ClusterSpec::one_region(1)] {
         cluster.set_spec(&spec);
         let error = cluster.try_start().await.unwrap_err();
@@ -45,10 +36,7 @@ async fn data_of_another_topology_is_rejected() {
     }
     let output = run_dev(&["--port", "0", "--regions", SECOND_REGION, "--data", &dir]);
     assert!(!output.status.success());
-    assert_contains(
-        &String::from_utf8_lossy(&output.stderr),
-        &[&dir, "us-east-1", SECOND_REGION, "--data"],
-    );
+    assert_contains(&String::from_utf8_lossy(&output.stderr), &[&dir, "us-east-1", SECOND_REGION, "--data"]);
     cluster.set_spec(&ClusterSpec::one_region(3));
     cluster.start().await;
 }
@@ -58,22 +46,10 @@ async fn data_of_another_topology_is_rejected() {
 async fn a_data_directory_in_use_is_rejected() {
     let cluster = Cluster::up(&ClusterSpec::one_region(1)).await;
     let dir = cluster.data().display().to_string();
-    let output = run_dev(&[
-        "--port",
-        "0",
-        "--regions",
-        FIRST_REGION,
-        "--nodes",
-        "1",
-        "--data",
-        &dir,
-    ]);
+    let output = run_dev(&["--port", "0", "--regions", FIRST_REGION, "--nodes", "1", "--data", &dir]);
     assert!(!output.status.success());
     let error = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_contains(
-        &error,
-        &[&dir, "in use", "--data", &cluster.pid().to_string()],
-    );
+    assert_contains(&error, &[&dir, "in use", "--data", &cluster.pid().to_string()]);
 }
 
 /// Catches an error about a port in use that does not name the port, or the option that changes it.
@@ -84,54 +60,28 @@ async fn a_port_in_use_is_named() {
     assert_eq!(listener.local_addr().unwrap().ip(), Ipv4Addr::LOCALHOST);
     let output = run_dev(&["--ephemeral", "--port", &port.to_string()]);
     assert!(!output.status.success());
-    assert_contains(
-        &String::from_utf8_lossy(&output.stderr),
-        &[&port.to_string(), "--port"],
-    );
+    assert_contains(&String::from_utf8_lossy(&output.stderr), &[&port.to_string(), "--port"]);
 
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
-    let port_and_data = [
-        "--port",
-        &port.to_string(),
-        "--data",
-        data.to_str().unwrap(),
-    ];
+    let port_and_data = ["--port", &port.to_string(), "--data", data.to_str().unwrap()];
     assert!(!run_dev(&port_and_data).status.success());
-    assert!(
-        !data.exists(),
-        "a failed start left a data directory behind"
-    );
+    assert!(!data.exists(), "a failed start left a data directory behind");
     let config = dir.path().join("taken.toml");
     let region = "[[region]]\nname = \"us-east-1\"\n";
     // The same holds for `cluster up`, with the port as the endpoint's port and as a node's peer port.
     for (text, option) in [
-        (
-            format!("port = {port}\ncredentials = \"any\"\n{region}nodes = [{{ id = 1 }}]\n"),
-            "port",
-        ),
-        (
-            format!(
-                "port = 0\ncredentials = \"any\"\n{region}nodes = [{{ id = 1, peer = {port} }}]\n"
-            ),
-            "topology file",
-        ),
+        (format!("port = {port}\ncredentials = \"any\"\n{region}nodes = [{{ id = 1 }}]\n"), "port"),
+        (format!("port = 0\ncredentials = \"any\"\n{region}nodes = [{{ id = 1, peer = {port} }}]\n"), "topology file"),
     ] {
         std::fs::write(&config, text).unwrap();
         let mut command = Command::new(keyrum());
         command.args(["cluster", "up", "--config"]).arg(&config);
-        let output = command
-            .arg("--data")
-            .arg(dir.path().join("data"))
-            .output()
-            .unwrap();
+        let output = command.arg("--data").arg(dir.path().join("data")).output().unwrap();
         assert!(!output.status.success());
         let error = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_contains(&error, &[&port.to_string(), option]);
-        assert!(
-            !data.exists(),
-            "a failed start left a data directory behind"
-        );
+        assert!(!data.exists(), "a failed start left a data directory behind");
     }
 }
 
@@ -142,10 +92,7 @@ async fn a_domain_key_is_never_replaced() {
     let mut cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
     let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
     let key = kms.create_key().send().await.unwrap().key_metadata.unwrap();
-    let blob = kms
-        .encrypt()
-        .key_id(key.key_id())
-        .plaintext(b"secret".to_vec().into());
+    let blob = kms.encrypt().key_id(key.key_id()).plaintext(b"secret".to_vec().into());
     let blob = blob.send().await.unwrap().ciphertext_blob.unwrap();
     cluster.stop().await;
     let file = cluster.data().join(FIRST_REGION).join("domain.key");
@@ -220,10 +167,7 @@ async fn a_new_node_needs_its_regions_domain_key() {
 /// Regions have pinned the original public key, and wrap key material for that key only.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_needs_the_pinned_region_key() {
-    let spec = ClusterSpec {
-        regions: vec![(FIRST_REGION, 1), (SECOND_REGION, 1)],
-        ..ClusterSpec::one_region(1)
-    };
+    let spec = ClusterSpec { regions: vec![(FIRST_REGION, 1), (SECOND_REGION, 1)], ..ClusterSpec::one_region(1) };
     let mut cluster = Cluster::up(&spec).await;
     cluster.stop().await;
     let file = |region| cluster.data().join(region).join("region.key");
@@ -251,20 +195,10 @@ async fn a_node_without_its_data_does_not_rejoin() {
     cluster.wait_for_agreement().await;
     let node = "us-east-1/2";
     cluster.command(&["kill", node]).await;
-    std::fs::remove_dir_all(
-        cluster
-            .data()
-            .join(FIRST_REGION)
-            .join("node-2")
-            .join("store"),
-    )
-    .unwrap();
+    std::fs::remove_dir_all(cluster.data().join(FIRST_REGION).join("node-2").join("store")).unwrap();
     let output = cluster.try_command(&["restart", node]).await;
     assert!(!output.status.success(), "{output:?}");
-    assert_contains(
-        &cluster.node_output(node),
-        &["is missing", "cluster remove us-east-1/2"],
-    );
+    assert_contains(&cluster.node_output(node), &["is missing", "cluster remove us-east-1/2"]);
 }
 
 /// Catches a node that was added later, lost its whole directory, and rejoins as if it had never voted. Also catches a
@@ -318,26 +252,15 @@ async fn errors_about_lost_data_give_usable_advice() {
         std::fs::remove_dir_all(node.join("store")).unwrap();
     };
     delete_store(2);
-    let help = [
-        "us-east-1/2",
-        "is missing",
-        "cluster up --data",
-        "cluster remove",
-    ];
+    let help = ["us-east-1/2", "is missing", "cluster up --data", "cluster remove"];
     assert_contains(&startup_error("dev"), &help);
     delete_store(3);
     for subcommand in ["dev", "cluster"] {
-        assert_contains(
-            &startup_error(subcommand),
-            &["2 of the 3 nodes", "cannot reach a quorum", "--data"],
-        );
+        assert_contains(&startup_error(subcommand), &["2 of the 3 nodes", "cannot reach a quorum", "--data"]);
     }
     delete_store(1);
     for subcommand in ["dev", "cluster"] {
-        assert_contains(
-            &startup_error(subcommand),
-            &["all 3 nodes", "Restore the missing data", "--data"],
-        );
+        assert_contains(&startup_error(subcommand), &["all 3 nodes", "Restore the missing data", "--data"]);
     }
 }
 
@@ -354,12 +277,6 @@ async fn dev_keeps_its_data() {
     drop(dev);
     let dev = Dev::start(&arguments).await;
     let kms = sdk::client(&dev.ready.endpoint, FIRST_REGION, "test");
-    let described = kms
-        .describe_key()
-        .key_id(key.key_id())
-        .send()
-        .await
-        .unwrap()
-        .key_metadata;
+    let described = kms.describe_key().key_id(key.key_id()).send().await.unwrap().key_metadata;
     assert_eq!(described, Some(key));
 }

@@ -47,18 +47,12 @@ async fn an_interrupted_cluster_under_load_exits_promptly() {
     let mut cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
     let writer_count = 8;
     let writers = Writers::start("stop", writer_count, &cluster.clients("test"));
-    wait::until_true("acknowledged writes", wait::SHORT, async || {
-        writers.acknowledged() > 100
-    })
-    .await;
+    wait::until_true("acknowledged writes", wait::SHORT, async || writers.acknowledged() > 100).await;
     let start = Instant::now();
     cluster.signal(Signal::INT);
     let status = cluster.wait_for_exit(wait::SHORT).await;
     let took = start.elapsed();
-    assert!(
-        took <= SHUTDOWN_LIMIT && status.success(),
-        "the shutdown took {took:?}: {status:?}"
-    );
+    assert!(took <= SHUTDOWN_LIMIT && status.success(), "the shutdown took {took:?}: {status:?}");
     let histories = writers.stop().await;
     cluster.start().await;
     let client = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
@@ -78,8 +72,7 @@ async fn last_uses_survive_a_graceful_shutdown() {
         let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
         let usage = kms.get_key_last_usage().key_id(&key).send().await.unwrap();
         let last = usage.key_last_usage.unwrap();
-        last.operation
-            .map(|operation| operation.as_str().to_owned())
+        last.operation.map(|operation| operation.as_str().to_owned())
     };
 
     // Use the key on the leader, and restart only that node.
@@ -87,10 +80,7 @@ async fn last_uses_survive_a_graceful_shutdown() {
     let reports = cluster.status().await;
     let report = reports.iter().find(|report| report.node == leader).unwrap();
     let leader_client = sdk::client(&report.api, FIRST_REGION, "test");
-    let encrypt = leader_client
-        .encrypt()
-        .key_id(&key)
-        .plaintext(Blob::new("x"));
+    let encrypt = leader_client.encrypt().key_id(&key).plaintext(Blob::new("x"));
     encrypt.send().await.unwrap();
     cluster.command(&["restart", &leader]).await;
     assert_eq!(last_use(&cluster).await.as_deref(), Some("Encrypt"));
@@ -111,25 +101,15 @@ async fn an_interrupted_dev_exits_promptly() {
     let data = dir.path().join("data");
     for is_persistent in [true, false] {
         let arguments = ["--data", data.to_str().unwrap()];
-        let arguments = if is_persistent {
-            &arguments[..]
-        } else {
-            &["--ephemeral"]
-        };
+        let arguments = if is_persistent { &arguments[..] } else { &["--ephemeral"] };
         let mut dev = Dev::start(arguments).await;
         let data_dir = dev.ready.data();
         assert!(data_dir.exists());
         let start = Instant::now();
         send_signal(dev.pid(), Signal::INT);
-        let status = wait::until("exit", wait::SHORT, async || {
-            dev.child().try_wait().unwrap()
-        })
-        .await;
+        let status = wait::until("exit", wait::SHORT, async || dev.child().try_wait().unwrap()).await;
         let took = start.elapsed();
-        assert!(
-            took <= SHUTDOWN_LIMIT && status.success(),
-            "the shutdown took {took:?}: {status:?}"
-        );
+        assert!(took <= SHUTDOWN_LIMIT && status.success(), "the shutdown took {took:?}: {status:?}");
         let output = dev.output();
         let last = output.lines().last().unwrap();
         assert!(last.contains(&data_dir.display().to_string()), "{last}");
@@ -147,10 +127,7 @@ async fn a_closed_terminal_causes_a_graceful_shutdown() {
     let mut dev = Dev::start(&["--ephemeral", "--nodes", "1"]).await;
     let temporary = dev.ready.data();
     send_signal(dev.pid(), Signal::HUP);
-    let status = wait::until("exit", wait::SHORT, async || {
-        dev.child().try_wait().unwrap()
-    })
-    .await;
+    let status = wait::until("exit", wait::SHORT, async || dev.child().try_wait().unwrap()).await;
     assert!(status.success(), "{status:?}");
     assert!(!temporary.exists());
 
@@ -165,15 +142,7 @@ async fn a_closed_terminal_causes_a_graceful_shutdown() {
     let ready = dir.path().join("ready.json");
     let mut nohup = Command::new("nohup");
     nohup.arg(keyrum());
-    nohup.args([
-        "dev",
-        "--ephemeral",
-        "--nodes",
-        "1",
-        "--port",
-        "0",
-        "--ready-file",
-    ]);
+    nohup.args(["dev", "--ephemeral", "--nodes", "1", "--port", "0", "--ready-file"]);
     nohup.arg(&ready).stdin(Stdio::null());
     nohup.stdout(Stdio::null()).stderr(Stdio::null());
     let mut nohup = nohup.spawn().unwrap();
@@ -214,18 +183,12 @@ async fn stop_waits_until_the_cluster_has_exited() {
     assert!(!Cluster::any_running(&pids), "a process is still running");
     let again = cluster.try_command(&["stop"]).await;
     let stderr = String::from_utf8_lossy(&again.stderr).into_owned();
-    assert!(
-        !again.status.success() && stderr.contains("no cluster is running"),
-        "{stderr}"
-    );
+    assert!(!again.status.success() && stderr.contains("no cluster is running"), "{stderr}");
 }
 
 /// Catches commands that treat a killed cluster as running, also when its ports are in use again.
 #[tokio::test(flavor = "multi_thread")]
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the test occupies a real port, as another program would"
-)]
+#[expect(clippy::disallowed_methods, reason = "the test occupies a real port, as another program would")]
 async fn a_killed_cluster_is_not_reported_as_running() {
     let assert_not_running = |args: &[&str], data: &Path| {
         let mut command = Command::new(keyrum());

@@ -109,12 +109,7 @@ async fn nodes_are_upgraded_one_after_the_other() {
     // Each node misses enough writes to need a snapshot: the first gets it from an old leader, and the old node that
     // restarts last gets it from a new one.
     let mut nodes: BTreeMap<_, _> = (1..).zip(nodes).collect();
-    for (id, program) in [
-        (1, keyrum()),
-        (2, keyrum()),
-        (3, &previous_binary),
-        (3, keyrum()),
-    ] {
+    for (id, program) in [(1, keyrum()), (2, keyrum()), (3, &previous_binary), (3, keyrum())] {
         nodes.remove(&id).unwrap().stop().await;
         wait_for_writes().await;
         let applied = |id| status(dir, &format!("{FIRST_REGION}/{id}"))?["applied"].as_u64();
@@ -139,18 +134,11 @@ async fn identities_reach_a_region_that_is_not_upgraded() {
     };
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let regions = [FIRST_REGION, SECOND_REGION]
-        .map(|name| format!("[[region]]\nname = '{name}'\nnodes = [{{ id = 1 }}]\n"));
+    let regions =
+        [FIRST_REGION, SECOND_REGION].map(|name| format!("[[region]]\nname = '{name}'\nnodes = [{{ id = 1 }}]\n"));
     let topology = format!("port = 0\ncredentials = 'any'\n{}", regions.concat());
     create_cluster(&previous_binary, dir, &topology).await;
-    let start = |program, region| {
-        Process::start(
-            program,
-            dir,
-            &["node", "--region", region, "--node", "1"],
-            region,
-        )
-    };
+    let start = |program, region| Process::start(program, dir, &["node", "--region", region, "--node", "1"], region);
     let level = async |region: &str| {
         wait::until("the node's own feature level", wait::LONG, async || {
             let status = status(dir, &format!("{region}/1"))?;
@@ -170,9 +158,7 @@ async fn identities_reach_a_region_that_is_not_upgraded() {
         let request = request.signed_with(&root, (&url, FIRST_REGION, "iam"));
         request.send(&url).await.unwrap()
     };
-    let is_delivered = async || {
-        status(dir, "us-east-1/1").is_some_and(|status| status["channels"][0]["waiting"] == 0)
-    };
+    let is_delivered = async || status(dir, "us-east-1/1").is_some_and(|status| status["channels"][0]["waiting"] == 0);
 
     let group = iam("CreateGroup&GroupName=early").await;
     assert_eq!(group.status == 200, has_groups, "{}", group.text());

@@ -54,52 +54,31 @@ impl KmsClient {
 
     /// Returns a client for the same account in another Region.
     pub(crate) fn in_region(&self, region: &'static str) -> Self {
-        Self {
-            region,
-            ..self.clone()
-        }
+        Self { region, ..self.clone() }
     }
 
     /// Returns a client for another account in the same Region.
     pub(crate) fn for_account(&self, account: &str) -> Self {
-        Self {
-            account: account.to_owned(),
-            ..self.clone()
-        }
+        Self { account: account.to_owned(), ..self.clone() }
     }
 
     /// Returns the ARN of a KMS resource in this account and Region.
     pub(crate) fn arn(&self, resource: &str) -> String {
-        let partition = if self.region.starts_with("cn-") {
-            "aws-cn"
-        } else {
-            "aws"
-        };
-        format!(
-            "arn:{partition}:kms:{}:{}:{resource}",
-            self.region, self.account
-        )
+        let partition = if self.region.starts_with("cn-") { "aws-cn" } else { "aws" };
+        format!("arn:{partition}:kms:{}:{}:{resource}", self.region, self.account)
     }
 
     /// Sends a request once and records the response in the coverage.
     pub(crate) async fn call_once(&self, operation: &str, body: &Value) -> ApiResult {
-        let mut request = RawRequest::kms(operation, body.to_string())
-            .with_dummy_signature(&self.account, self.region);
+        let mut request = RawRequest::kms(operation, body.to_string()).with_dummy_signature(&self.account, self.region);
         if let Some(read_mode) = self.read_mode {
             request = request.header("x-keyrum-consistency", read_mode);
         }
         if let Some(service) = self.via_service {
             request = request.header("x-keyrum-via-service", service);
         }
-        let response = request
-            .send(&self.endpoint)
-            .await
-            .expect("the endpoint responds");
-        let response_body = if response.body.is_empty() {
-            Value::Null
-        } else {
-            response.json()
-        };
+        let response = request.send(&self.endpoint).await.expect("the endpoint responds");
+        let response_body = if response.body.is_empty() { Value::Null } else { response.json() };
         let response = if response.status.is_success() {
             Ok(response_body)
         } else {
@@ -108,10 +87,7 @@ impl KmsClient {
             let message = [text("message"), text("Message")].concat();
             Err(ApiError::new(text("__type"), &message))
         };
-        let mut coverage = self
-            .coverage
-            .lock()
-            .expect("no test panics while it holds the lock");
+        let mut coverage = self.coverage.lock().expect("no test panics while it holds the lock");
         coverage.record_response(operation, &response);
         drop(coverage);
         response
@@ -119,28 +95,16 @@ impl KmsClient {
 
     /// Sends a request, and retries while RSA key generation times out.
     pub(crate) async fn call(&self, operation: &str, body: &Value) -> ApiResult {
-        wait::until(operation, wait::LONG, async || {
-            match self.call_once(operation, body).await {
-                Err(error)
-                    if error
-                        .message
-                        .starts_with("Key pair generation did not finish") =>
-                {
-                    None
-                }
-                response => Some(response),
-            }
+        wait::until(operation, wait::LONG, async || match self.call_once(operation, body).await {
+            Err(error) if error.message.starts_with("Key pair generation did not finish") => None,
+            response => Some(response),
         })
         .await
     }
 
     /// Sends a request that must succeed, and returns the response body.
     #[track_caller]
-    pub(crate) fn ok<'a>(
-        &'a self,
-        operation: &'a str,
-        body: Value,
-    ) -> impl Future<Output = Value> + 'a {
+    pub(crate) fn ok<'a>(&'a self, operation: &'a str, body: Value) -> impl Future<Output = Value> + 'a {
         let caller = std::panic::Location::caller();
         async move {
             let response = self.call(operation, &body).await;

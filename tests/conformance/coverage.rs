@@ -107,23 +107,15 @@ pub(crate) fn operations() -> impl Iterator<Item = &'static str> {
 /// Returns the errors that the model lists for an operation.
 pub(crate) fn errors(operation: &str) -> impl Iterator<Item = &'static str> {
     let errors = MODEL["operations"][operation]["errors"].as_array();
-    errors
-        .into_iter()
-        .flatten()
-        .map(|error| as_name(&error["shape"]))
+    errors.into_iter().flatten().map(|error| as_name(&error["shape"]))
 }
 
 /// Returns all model elements of these operations.
-pub(crate) fn all_elements<'o>(
-    operations: impl Iterator<Item = &'o str>,
-) -> BTreeSet<ModelElement> {
+pub(crate) fn all_elements<'o>(operations: impl Iterator<Item = &'o str>) -> BTreeSet<ModelElement> {
     let mut elements = BTreeSet::new();
     for operation in operations {
         elements.insert(ModelElement::Operation(operation.to_owned()));
-        elements.extend(
-            errors(operation)
-                .map(|code| ModelElement::Error(operation.to_owned(), code.to_owned())),
-        );
+        elements.extend(errors(operation).map(|code| ModelElement::Error(operation.to_owned(), code.to_owned())));
         for direction in [Direction::Request, Direction::Response] {
             if let Some(name) = top_level_shape(operation, direction) {
                 collect_elements(direction, name, &mut elements);
@@ -137,18 +129,10 @@ pub(crate) fn all_elements<'o>(
 fn collect_elements(direction: Direction, name: &str, elements: &mut BTreeSet<ModelElement>) {
     let definition = shape(name);
     for value in names_in(&definition["enum"]) {
-        elements.insert(ModelElement::EnumValue(
-            direction,
-            name.to_owned(),
-            value.to_owned(),
-        ));
+        elements.insert(ModelElement::EnumValue(direction, name.to_owned(), value.to_owned()));
     }
     for (member, inner) in members(definition) {
-        elements.insert(ModelElement::Member(
-            direction,
-            name.to_owned(),
-            member.clone(),
-        ));
+        elements.insert(ModelElement::Member(direction, name.to_owned(), member.clone()));
         collect_elements(direction, inner, elements);
     }
     // The model calls a list's element type `member`, and a map's value type `value`.
@@ -162,19 +146,14 @@ fn collect_elements(direction: Direction, name: &str, elements: &mut BTreeSet<Mo
 /// Follows a JSON pointer through an operation's request shape. Returns the members along the path, and the name of the
 /// final shape.
 fn resolve_pointer(operation: &str, pointer: &str) -> (Vec<ModelElement>, &'static str) {
-    let mut name =
-        top_level_shape(operation, Direction::Request).expect("the operation has a request shape");
+    let mut name = top_level_shape(operation, Direction::Request).expect("the operation has a request shape");
     let mut path = Vec::new();
     for part in pointer.split('/').skip(1) {
         let definition = shape(name);
         name = match as_name(&definition["type"]) {
             "structure" => {
                 let inner = definition["members"][part]["shape"].as_str();
-                path.push(ModelElement::Member(
-                    Direction::Request,
-                    name.to_owned(),
-                    part.to_owned(),
-                ));
+                path.push(ModelElement::Member(Direction::Request, name.to_owned(), part.to_owned()));
                 inner.unwrap_or_else(|| panic!("{operation} has no {part} in {name}"))
             }
             "list" => as_name(&definition["member"]["shape"]),
@@ -188,10 +167,9 @@ impl Coverage {
     /// Returns whether an element is covered.
     pub(crate) fn is_covered(&self, element: &ModelElement) -> bool {
         match element {
-            ModelElement::Member(Direction::Response, shape, name) => self
-                .response_values
-                .get(&(shape.clone(), name.clone()))
-                .is_some_and(|values| values.len() > 1),
+            ModelElement::Member(Direction::Response, shape, name) => {
+                self.response_values.get(&(shape.clone(), name.clone())).is_some_and(|values| values.len() > 1)
+            }
             element => self.covered.contains(element),
         }
     }
@@ -203,9 +181,7 @@ impl Coverage {
 
     /// Returns the value of a response member, if the member has only ever had that one value.
     pub(crate) fn only_value(&self, shape: &str, member: &str) -> Option<&str> {
-        let values = self
-            .response_values
-            .get(&(shape.to_owned(), member.to_owned()))?;
+        let values = self.response_values.get(&(shape.to_owned(), member.to_owned()))?;
         let mut values = values.iter();
         let first = values.next()?;
         values.next().is_none().then_some(first)
@@ -215,22 +191,16 @@ impl Coverage {
     pub(crate) fn record_response(&mut self, operation: &str, response: &ApiResult) {
         match response {
             Ok(body) => {
-                self.covered
-                    .insert(ModelElement::Operation(operation.to_owned()));
+                self.covered.insert(ModelElement::Operation(operation.to_owned()));
                 match top_level_shape(operation, Direction::Response) {
                     Some(name) => self.record_response_value(name, body),
                     None if body.is_null() => {}
-                    None => {
-                        _ = self
-                            .unexpected
-                            .insert(format!("{operation} returns {body}"))
-                    }
+                    None => _ = self.unexpected.insert(format!("{operation} returns {body}")),
                 }
             }
             Err(error) => {
                 let code = error.code.clone();
-                self.covered
-                    .insert(ModelElement::Error(operation.to_owned(), code));
+                self.covered.insert(ModelElement::Error(operation.to_owned(), code));
             }
         }
     }
@@ -255,11 +225,7 @@ impl Coverage {
             if !names_in(&definition["enum"]).any(|known| known == text) {
                 self.unexpected.insert(format!("{name} {text}"));
             }
-            self.covered.insert(ModelElement::EnumValue(
-                Direction::Response,
-                name.to_owned(),
-                text,
-            ));
+            self.covered.insert(ModelElement::EnumValue(Direction::Response, name.to_owned(), text));
         }
         for (member, inner) in members(definition) {
             let member_value = value.get(member);
@@ -299,8 +265,7 @@ impl Coverage {
     fn record_rejected_value(&mut self, operation: &str, pointer: &str, value: &Value) {
         let (_, name) = resolve_pointer(operation, pointer);
         if let Some(value) = value.as_str() {
-            let element =
-                ModelElement::EnumValue(Direction::Request, name.to_owned(), value.to_owned());
+            let element = ModelElement::EnumValue(Direction::Request, name.to_owned(), value.to_owned());
             self.rejected.insert(element);
         }
     }
@@ -309,8 +274,7 @@ impl Coverage {
     fn record_request_enums(&mut self, name: &str, value: &Value) {
         let definition = shape(name);
         if let (Some(text), true) = (value.as_str(), definition["enum"].is_array()) {
-            let element =
-                ModelElement::EnumValue(Direction::Request, name.to_owned(), text.to_owned());
+            let element = ModelElement::EnumValue(Direction::Request, name.to_owned(), text.to_owned());
             self.covered.insert(element);
         }
         if let Some(inner) = definition["member"]["shape"].as_str() {
@@ -323,9 +287,7 @@ impl Coverage {
 
 /// Sets the value at a JSON pointer, or removes it if `value` is null. Creates missing parent objects.
 fn set_at_pointer(body: &mut Value, pointer: &str, value: &Value) {
-    let (parent, last) = pointer
-        .rsplit_once('/')
-        .expect("a JSON pointer starts with a slash");
+    let (parent, last) = pointer.rsplit_once('/').expect("a JSON pointer starts with a slash");
     for (offset, _) in parent.match_indices('/') {
         let inner = &parent[..offset];
         if !inner.is_empty() && body.pointer(inner).is_none() {
@@ -335,9 +297,7 @@ fn set_at_pointer(body: &mut Value, pointer: &str, value: &Value) {
     if !parent.is_empty() && body.pointer(parent).is_none() {
         set_at_pointer(body, parent, &serde_json::json!({}));
     }
-    let container = body
-        .pointer_mut(parent)
-        .expect("the parent was created above");
+    let container = body.pointer_mut(parent).expect("the parent was created above");
     match (container, value) {
         (Value::Object(members), Value::Null) => _ = members.remove(last),
         (Value::Object(members), value) => _ = members.insert(last.to_owned(), value.clone()),
@@ -363,8 +323,7 @@ impl KmsClient {
         observe: impl AsyncFnMut(&Value) -> Value,
     ) -> Vec<ApiResult> {
         let new_request = async || base.clone();
-        self.vary_with(operation, new_request, pointer, values, observe)
-            .await
+        self.vary_with(operation, new_request, pointer, values, observe).await
     }
 
     /// Works like `vary`, but calls `new_request` to build a new request for each value.
@@ -386,9 +345,7 @@ impl KmsClient {
                 Ok(response) => Ok(observe(response).await),
                 Err(error) => Err(error.clone()),
             };
-            let duplicate = observations
-                .iter()
-                .position(|other| *other == observed && observed.is_ok());
+            let duplicate = observations.iter().position(|other| *other == observed && observed.is_ok());
             assert!(
                 duplicate.is_none(),
                 "{operation} ignores {pointer}: {value} has the same effect as value {duplicate:?}: {observed:?}"
@@ -396,27 +353,17 @@ impl KmsClient {
             observations.push(observed);
             responses.push(response);
         }
-        assert!(
-            observations.len() > 1,
-            "{operation} {pointer}: nothing to compare"
-        );
+        assert!(observations.len() > 1, "{operation} {pointer}: nothing to compare");
         let attempts = values.iter().zip(&observations);
         // A dry run reports success with DryRunOperationException.
         let succeeded = |observed: &Result<Value, ApiError>| match observed {
             Ok(_) => true,
             Err(error) => error.code == "DryRunOperationException",
         };
-        let (accepted, rejected): (Vec<_>, Vec<_>) = attempts
-            .filter(|(value, _)| !value.is_null())
-            .partition(|(_, observed)| succeeded(observed));
-        assert!(
-            !accepted.is_empty(),
-            "{operation} {pointer}: {observations:?}"
-        );
-        let mut coverage = self
-            .coverage
-            .lock()
-            .expect("no test panics while it holds the lock");
+        let (accepted, rejected): (Vec<_>, Vec<_>) =
+            attempts.filter(|(value, _)| !value.is_null()).partition(|(_, observed)| succeeded(observed));
+        assert!(!accepted.is_empty(), "{operation} {pointer}: {observations:?}");
+        let mut coverage = self.coverage.lock().expect("no test panics while it holds the lock");
         for (value, _) in accepted {
             coverage.record_effective_value(operation, pointer, value);
         }

@@ -36,12 +36,8 @@ const STATE_CHANGING: [&str; 8] = [
 
 /// Operations that the table allows in the Updating state but Keyrum rejects, because none of the related
 /// multi-Region keys is the primary at that time.
-const REJECTED_WHILE_UPDATING: [&str; 4] = [
-    "DisableKeyRotation",
-    "EnableKeyRotation",
-    "RotateKeyOnDemand",
-    "UpdatePrimaryRegion",
-];
+const REJECTED_WHILE_UPDATING: [&str; 4] =
+    ["DisableKeyRotation", "EnableKeyRotation", "RotateKeyOnDemand", "UpdatePrimaryRegion"];
 
 /// Whether a key is a single-Region key, a multi-Region primary or a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,12 +57,7 @@ fn table_lines() -> impl Iterator<Item = Vec<&'static str>> {
 fn rows_to_run() -> Vec<&'static str> {
     let mut rows: Vec<_> = table_lines().skip(1).map(|row| row[0]).collect();
     rows.push("ReEncrypt destination");
-    rows.sort_by_key(|row| {
-        STATE_CHANGING
-            .iter()
-            .position(|last| last == row)
-            .map_or(0, |index| index + 1)
-    });
+    rows.sort_by_key(|row| STATE_CHANGING.iter().position(|last| last == row).map_or(0, |index| index + 1));
     rows
 }
 
@@ -92,13 +83,7 @@ fn usage_for(operation: &str) -> Option<&'static str> {
 }
 
 /// Returns the expected result of a row's request on a key with this state, kind and role.
-fn expected_result(
-    row: &str,
-    state: &str,
-    kind: KeyKind,
-    role: KeyRole,
-    arn: &str,
-) -> Result<(), ApiError> {
+fn expected_result(row: &str, state: &str, kind: KeyKind, role: KeyRole, arn: &str) -> Result<(), ApiError> {
     let operation = row.split(' ').next().expect("a row has a name");
     let error = |code: &str, message: String| Err(ApiError::new(code, message));
     let unsupported = |message| error("UnsupportedOperationException", message);
@@ -108,15 +93,11 @@ fn expected_result(
             return match row {
                 "Decrypt" | "ReEncrypt" => error(
                     "IncorrectKeyException",
-                    "The key ID in the request does not identify a CMK that can perform this operation."
-                        .to_owned(),
+                    "The key ID in the request does not identify a CMK that can perform this operation.".to_owned(),
                 ),
                 _ => error(
                     "InvalidKeyUsageException",
-                    format!(
-                        "{arn} key usage is {} which is not valid for {operation}.",
-                        kind.usage
-                    ),
+                    format!("{arn} key usage is {} which is not valid for {operation}.", kind.usage),
                 ),
             };
         }
@@ -125,20 +106,15 @@ fn expected_result(
     // The origin is also checked before the state (footnotes 6, 7 and 9).
     let wrong_origin = match operation {
         "EnableKeyRotation" | "DisableKeyRotation" => kind.imported,
-        "DeleteImportedKeyMaterial" | "GetParametersForImport" | "ImportKeyMaterial" => {
-            !kind.imported
-        }
+        "DeleteImportedKeyMaterial" | "GetParametersForImport" | "ImportKeyMaterial" => !kind.imported,
         _ => false,
     };
     if wrong_origin {
         let origin = if kind.imported { "EXTERNAL" } else { "AWS_KMS" };
-        return unsupported(format!(
-            "{arn} origin is {origin} which is not valid for this operation."
-        ));
+        return unsupported(format!("{arn} origin is {origin} which is not valid for this operation."));
     }
     // The multi-Region property, which never changes, is checked before the state.
-    if role == KeyRole::SingleRegion && ["ReplicateKey", "UpdatePrimaryRegion"].contains(&operation)
-    {
+    if role == KeyRole::SingleRegion && ["ReplicateKey", "UpdatePrimaryRegion"].contains(&operation) {
         return unsupported(format!("{arn} is not a multi-region key."));
     }
     // Contrary to the table, AWS KMS rejects a new replica as a replica.
@@ -155,22 +131,14 @@ fn expected_result(
     let cell = cell(operation, state).trim_end_matches('?');
     let (code, notes) = cell.split_once('[').unwrap_or((cell, ""));
     // The first footnote describes the error that AWS KMS currently returns.
-    let note = notes
-        .trim_end_matches(']')
-        .split('|')
-        .next()
-        .expect("split yields at least one item");
+    let note = notes.trim_end_matches(']').split('|').next().expect("split yields at least one item");
     let state_text = match (code, note) {
-        ("ok", _) if state == "Updating" && REJECTED_WHILE_UPDATING.contains(&operation) => {
-            Some("updating")
-        }
+        ("ok", _) if state == "Updating" && REJECTED_WHILE_UPDATING.contains(&operation) => Some("updating"),
         ("ok", _) => None,
         (_, "1") => Some("disabled"),
         // Footnote 8 is the error for a key with imported material. Footnote 10 means that an alias can be moved away
         // from a key that is pending deletion, but not to one.
-        (_, "3" | "8" | "10") if state == "PendingReplicaDeletion" => {
-            Some("pending replica deletion")
-        }
+        (_, "3" | "8" | "10") if state == "PendingReplicaDeletion" => Some("pending replica deletion"),
         (_, "3" | "8" | "10") => Some("pending deletion"),
         (_, "4") => Some("not pending deletion"),
         (_, "5") => Some("pending import"),
@@ -189,17 +157,13 @@ fn expected_result(
     let asymmetric = !kind.is_symmetric();
     match (operation, role) {
         ("EnableKeyRotation" | "RotateKeyOnDemand", _) if asymmetric => unsupported(String::new()),
-        ("GetPublicKey", _) if !asymmetric || kind.spec.starts_with("HMAC") => {
-            unsupported(String::new())
+        ("GetPublicKey", _) if !asymmetric || kind.spec.starts_with("HMAC") => unsupported(String::new()),
+        ("GenerateDataKey" | "GenerateDataKeyWithoutPlaintext", _) if asymmetric => {
+            error("InvalidKeyUsageException", "You cannot generate a data key with an asymmetric CMK".to_owned())
         }
-        ("GenerateDataKey" | "GenerateDataKeyWithoutPlaintext", _) if asymmetric => error(
-            "InvalidKeyUsageException",
-            "You cannot generate a data key with an asymmetric CMK".to_owned(),
-        ),
-        ("GenerateDataKeyPair" | "GenerateDataKeyPairWithoutPlaintext", _) if asymmetric => error(
-            "InvalidKeyUsageException",
-            "You cannot generate a data key pair with an asymmetric CMK".to_owned(),
-        ),
+        ("GenerateDataKeyPair" | "GenerateDataKeyPairWithoutPlaintext", _) if asymmetric => {
+            error("InvalidKeyUsageException", "You cannot generate a data key pair with an asymmetric CMK".to_owned())
+        }
         // A replica in this state cannot have grants yet, so the request fails before the table's cell applies.
         ("RetireGrant", _) if state == "Creating" => {
             let account = arn.split(':').nth(4).expect("an ARN has an account");
@@ -210,21 +174,15 @@ fn expected_result(
             );
             error("AccessDeniedException", message)
         }
-        ("RevokeGrant", _) if state == "Creating" => error(
-            "NotFoundException",
-            format!("Grant ID {UNKNOWN_GRANT_ID} not found"),
-        ),
-        ("ReplicateKey", KeyRole::Replica) => {
-            unsupported(format!("{arn} is not a multi-region primary key."))
+        ("RevokeGrant", _) if state == "Creating" => {
+            error("NotFoundException", format!("Grant ID {UNKNOWN_GRANT_ID} not found"))
         }
-        ("UpdatePrimaryRegion", KeyRole::Replica) => error(
-            "KMSInvalidStateException",
-            format!("{arn} is not a multi-Region primary key."),
-        ),
+        ("ReplicateKey", KeyRole::Replica) => unsupported(format!("{arn} is not a multi-region primary key.")),
+        ("UpdatePrimaryRegion", KeyRole::Replica) => {
+            error("KMSInvalidStateException", format!("{arn} is not a multi-Region primary key."))
+        }
         ("EnableKeyRotation" | "DisableKeyRotation" | "RotateKeyOnDemand", KeyRole::Replica) => {
-            unsupported(format!(
-                "{arn} is a multi-region replica key which is not valid for {operation}."
-            ))
+            unsupported(format!("{arn} is a multi-region replica key which is not valid for {operation}."))
         }
         _ => Ok(()),
     }
@@ -246,10 +204,7 @@ async fn state_of(kms: &KmsClient, id: &str) -> Option<String> {
 
 async fn wait_for_state(kms: &KmsClient, id: &str, state: &str) {
     let description = format!("{state} of {id} in {}", kms.region);
-    wait::until_true(&description, wait::LONG, async || {
-        state_of(kms, id).await.as_deref() == Some(state)
-    })
-    .await;
+    wait::until_true(&description, wait::LONG, async || state_of(kms, id).await.as_deref() == Some(state)).await;
 }
 
 /// The number of cells that were checked, and those whose result was wrong.
@@ -287,11 +242,7 @@ impl CellResults {
             rows.remove(0);
             self.checked += 1;
             if response != expected {
-                let KeyKind {
-                    spec,
-                    usage,
-                    imported,
-                } = key.kind;
+                let KeyKind { spec, usage, imported } = key.kind;
                 let text = format!(
                     "{row}, {spec} {usage} imported {imported} {role:?} {state}: {response:?}, not {expected:?}"
                 );
@@ -308,11 +259,7 @@ impl CellResults {
         for mismatch in &self.mismatches {
             println!("{mismatch}");
         }
-        assert!(
-            self.mismatches.is_empty(),
-            "{} cells are wrong",
-            self.mismatches.len()
-        );
+        assert!(self.mismatches.is_empty(), "{} cells are wrong", self.mismatches.len());
     }
 }
 
@@ -344,12 +291,7 @@ fn the_table_covers_all_operations_and_states() {
         assert!(model_operations.contains(&row[0]), "{row:?}");
     }
     // These operations do not act on an existing key.
-    let others = [
-        "CreateKey",
-        "GenerateRandom",
-        "ListKeys",
-        "ListRetirableGrants",
-    ];
+    let others = ["CreateKey", "GenerateRandom", "ListKeys", "ListRetirableGrants"];
     for operation in model_operations {
         let in_table = table_lines().any(|row| row[0] == operation);
         let exempt = others.contains(&operation) || operation.contains("CustomKeyStore");
@@ -366,10 +308,7 @@ fn the_table_covers_all_operations_and_states() {
 const STABLE_STATES: [(&str, &[KeyRole]); 5] = [
     ("Enabled", &[KeyRole::SingleRegion, KeyRole::Primary]),
     ("Disabled", &[KeyRole::SingleRegion, KeyRole::Primary]),
-    (
-        "PendingDeletion",
-        &[KeyRole::SingleRegion, KeyRole::Primary],
-    ),
+    ("PendingDeletion", &[KeyRole::SingleRegion, KeyRole::Primary]),
     ("PendingImport", &[KeyRole::SingleRegion, KeyRole::Primary]),
     ("PendingReplicaDeletion", &[KeyRole::Primary]),
 ];
@@ -398,10 +337,7 @@ async fn stable_states_match_the_table() {
                     let before = rows.len();
                     results.run(&kms, &key, (state, role), &mut rows).await;
                     let row = rows.first();
-                    assert!(
-                        rows.len() < before,
-                        "{row:?} unexpectedly moved a {kind:?} key out of {state}"
-                    );
+                    assert!(rows.len() < before, "{row:?} unexpectedly moved a {kind:?} key out of {state}");
                 }
             }
         }
@@ -414,10 +350,7 @@ async fn start_replication(here: &KmsClient, there: &KmsClient, kind: KeyKind) -
     let fresh = FreshKey::new(here, kind, MULTI_REGION).await;
     let body = json!({"KeyId": fresh.id, "ReplicaRegion": SECOND_REGION});
     here.ok("ReplicateKey", body).await;
-    wait::until_true("replica", wait::LONG, async || {
-        state_of(there, &fresh.id).await.is_some()
-    })
-    .await;
+    wait::until_true("replica", wait::LONG, async || state_of(there, &fresh.id).await.is_some()).await;
     fresh
 }
 
@@ -457,11 +390,7 @@ impl RemainingRows {
 #[tokio::test]
 async fn transient_states_match_the_table() {
     let dev = start_dev("15s").await;
-    let here = KmsClient::new(
-        &dev.ready.endpoint,
-        &account_of("passing cells"),
-        FIRST_REGION,
-    );
+    let here = KmsClient::new(&dev.ready.endpoint, &account_of("passing cells"), FIRST_REGION);
     // Primary keys are created `here`, and their replicas `there`.
     let there = here.in_region(SECOND_REGION);
     let (here, there) = (Fixture::new(&here).await, Fixture::new(&there).await);
@@ -489,9 +418,7 @@ async fn transient_states_match_the_table() {
             let fresh = start_replication(&here.kms, &there.kms, rows.kind).await;
             let replica = there.prepare(&fresh, &rows.twin_there).await;
             let condition = ("Creating", KeyRole::Replica);
-            results
-                .run(&there.kms, &replica, condition, &mut rows.creating)
-                .await;
+            results.run(&there.kms, &replica, condition, &mut rows.creating).await;
             // Use a new key for the move, because the rows above may have scheduled this replica's deletion.
             keys_to_move.push(start_replication(&here.kms, &there.kms, rows.kind).await);
         }
@@ -507,19 +434,13 @@ async fn transient_states_match_the_table() {
             primaries_and_replicas.push((primary, there.prepare(&fresh, &rows.twin_there).await));
         }
         // Start all moves together, because a move that is held delays the next one.
-        let moves = primaries_and_replicas
-            .iter()
-            .map(|(primary, _)| begin_move(&here.kms, primary));
+        let moves = primaries_and_replicas.iter().map(|(primary, _)| begin_move(&here.kms, primary));
         join_all(moves).await;
         for ((primary, replica), rows) in primaries_and_replicas.iter().zip(&mut remaining) {
             // During the move, both keys behave as replicas.
             let condition = ("Updating", KeyRole::Replica);
-            results
-                .run(&there.kms, replica, condition, &mut rows.new_primary)
-                .await;
-            results
-                .run(&here.kms, primary, condition, &mut rows.old_primary)
-                .await;
+            results.run(&there.kms, replica, condition, &mut rows.new_primary).await;
+            results.run(&here.kms, primary, condition, &mut rows.old_primary).await;
         }
     }
     results.assert_all_match(rows_to_run().len());

@@ -1,9 +1,7 @@
 //! Prepares keys of each kind with the ciphertexts, aliases and grants that a valid request for any operation needs.
 
 use keyrum_tests::import::openssl_fixture;
-use keyrum_tests::requests::{
-    self, KINDS, KeyKind, SYMMETRIC, WRAPPING_ALGORITHM, input_source, request,
-};
+use keyrum_tests::requests::{self, KINDS, KeyKind, SYMMETRIC, WRAPPING_ALGORITHM, input_source, request};
 use serde_json::{Value, json};
 
 use crate::conformance::client::KmsClient;
@@ -54,29 +52,16 @@ pub(crate) async fn new_key(kms: &KmsClient, kind: KeyKind, multi_region: bool) 
 }
 
 /// Returns an ImportKeyMaterial request that imports `material` without an expiration date.
-pub(crate) async fn import_request(
-    kms: &KmsClient,
-    id: &str,
-    spec: &str,
-    material: &[u8],
-) -> Value {
+pub(crate) async fn import_request(kms: &KmsClient, id: &str, spec: &str, material: &[u8]) -> Value {
     let algorithm = wrapping_algorithm(spec);
-    let body = request(
-        "GetParametersForImport",
-        id,
-        json!({"WrappingAlgorithm": algorithm}),
-    );
+    let body = request("GetParametersForImport", id, json!({"WrappingAlgorithm": algorithm}));
     let parameters = kms.ok("GetParametersForImport", body).await;
     requests::import_request(id, &parameters, algorithm, material)
 }
 
 /// Returns an algorithm that can wrap the material of this key spec.
 fn wrapping_algorithm(spec: &str) -> &'static str {
-    if spec.starts_with("RSA_") {
-        "RSA_AES_KEY_WRAP_SHA_256"
-    } else {
-        WRAPPING_ALGORITHM
-    }
+    if spec.starts_with("RSA_") { "RSA_AES_KEY_WRAP_SHA_256" } else { WRAPPING_ALGORITHM }
 }
 
 /// Returns the material to import into a key of this spec.
@@ -122,19 +107,13 @@ impl FreshKey {
             }
         }
         let sample_output = sample_output_of(kms, kind, &id).await;
-        Self {
-            kind,
-            id,
-            sample_output,
-            reimport_request,
-        }
+        Self { kind, id, sample_output, reimport_request }
     }
     /// Imports the key's material into its replica in the Region of `kms`.
     pub(crate) async fn import_in(&mut self, kms: &KmsClient) {
         let spec = self.kind.spec;
         self.reimport_request = import_request(kms, &self.id, spec, &test_material(spec)).await;
-        kms.ok("ImportKeyMaterial", self.reimport_request.clone())
-            .await;
+        kms.ok("ImportKeyMaterial", self.reimport_request.clone()).await;
     }
 }
 
@@ -149,8 +128,7 @@ async fn sample_output_of(kms: &KmsClient, kind: KeyKind, id: &str) -> Value {
 }
 
 /// A well-formed grant ID that no grant has.
-pub(crate) const UNKNOWN_GRANT_ID: &str =
-    "0000000000000000000000000000000000000000000000000000000000000000";
+pub(crate) const UNKNOWN_GRANT_ID: &str = "0000000000000000000000000000000000000000000000000000000000000000";
 
 /// Returns a CreateGrant request that is valid for every kind of key. The grantee is the key's own account.
 fn grant_request(arn: &str) -> Value {
@@ -166,10 +144,7 @@ impl Fixture {
     pub(crate) async fn new(kms: &KmsClient) -> Self {
         let other_key = new_key(kms, SYMMETRIC, SINGLE_REGION).await;
         let policy = kms.ok("GetKeyPolicy", json!({"KeyId": other_key})).await;
-        let policy = policy["Policy"]
-            .as_str()
-            .expect("every key has a policy")
-            .to_owned();
+        let policy = policy["Policy"].as_str().expect("every key has a policy").to_owned();
         Self {
             kms: kms.clone(),
             other_ciphertext: sample_output_of(kms, SYMMETRIC, &other_key).await,
@@ -198,10 +173,7 @@ impl Fixture {
         for grant in &mut key.grants {
             // A replica that is still being created accepts no grants.
             if let Ok(granted) = self.kms.call("CreateGrant", &grant_request(&key.arn)).await {
-                *grant = granted["GrantId"]
-                    .as_str()
-                    .expect("CreateGrant returns an ID")
-                    .to_owned();
+                *grant = granted["GrantId"].as_str().expect("CreateGrant returns an ID").to_owned();
             }
         }
         for name in &mut key.aliases {

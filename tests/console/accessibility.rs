@@ -9,10 +9,7 @@ use super::client::Client;
 use super::{Page, REGION, cluster_with_identities, key_address, small_cluster};
 
 /// The path at which `make browser` installs axe-core.
-const AXE_PATH: &str = concat!(
-    env!("CARGO_TARGET_TMPDIR"),
-    "/../axe-core/node_modules/axe-core/axe.min.js"
-);
+const AXE_PATH: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/../axe-core/node_modules/axe-core/axe.min.js");
 
 /// A JavaScript expression that returns each serious or critical axe-core violation, with the affected elements.
 const SERIOUS_VIOLATIONS: &str = "axe.run({ resultTypes: ['violations'] }).then(({ violations }) => violations
@@ -31,17 +28,9 @@ fn check_view(page: &mut Page, view: &str, has_axe: bool) {
         let height = 1000;
         page.browser.set_viewport(width, height, dark);
         page.browser.wait_for_paint();
-        assert_eq!(
-            page.evaluate("document.documentElement.scrollWidth"),
-            width,
-            "{view} on a {screen}"
-        );
+        assert_eq!(page.evaluate("document.documentElement.scrollWidth"), width, "{view} on a {screen}");
         if has_axe && runs_axe {
-            assert_eq!(
-                page.evaluate(SERIOUS_VIOLATIONS),
-                json!([]),
-                "{view} on a {screen}"
-            );
+            assert_eq!(page.evaluate(SERIOUS_VIOLATIONS), json!([]), "{view} on a {screen}");
         }
         if let Some(directory) = std::env::var_os("KEYRUM_SCREENSHOTS") {
             let file = Path::new(&directory).join(format!("console-{view}-{screen}.png"));
@@ -71,16 +60,11 @@ async fn every_view_fits_its_window_and_passes_axe() {
     let grant = json!({ "KeyId": id, "GranteePrincipal": "arn:aws:iam::111122223333:root", "Operations": ["Decrypt"] });
     other_client.call("CreateGrant", grant).await;
     other_client.deny_prod_encryption(&id, "NoProd").await;
-    let denied =
-        json!({ "KeyId": id, "Plaintext": "eA==", "EncryptionContext": { "env": "prod" } });
+    let denied = json!({ "KeyId": id, "Plaintext": "eA==", "EncryptionContext": { "env": "prod" } });
     other_client.try_call("Encrypt", denied).await.unwrap_err();
     let store = other_client.create_hsm_store("vault", "mypassword").await;
-    other_client
-        .switch_store("ConnectCustomKeyStore", &store)
-        .await;
-    other_client
-        .control("POST", "faults", json!({ "fault": "hold" }))
-        .await;
+    other_client.switch_store("ConnectCustomKeyStore", &store).await;
+    other_client.control("POST", "faults", json!({ "fault": "hold" })).await;
     let moved = json!({ "KeyId": id, "PrimaryRegion": "eu-west-1" });
     other_client.call("UpdatePrimaryRegion", moved).await;
 
@@ -90,41 +74,16 @@ async fn every_view_fits_its_window_and_passes_axe() {
     // Columns: the view's name, its address (empty to stay on the current page), the buttons to press there, and a text
     // that shows that the view has loaded.
     let views: [(&str, &str, &[&str], &str); 11] = [
-        (
-            "calls",
-            "",
-            &["Why was Encrypt denied"],
-            "How to allow this request",
-        ),
+        ("calls", "", &["Why was Encrypt denied"], "How to allow this request"),
         ("what-if", "", &["Ask what if"], "Equivalent command"),
         ("keys", "#/keys", &[], "Updating"),
-        (
-            "families",
-            "#/families",
-            &["Breaks: alias/orders", "Options"],
-            "Waiting for eu-west-1",
-        ),
+        ("families", "#/families", &["Breaks: alias/orders", "Options"], "Waiting for eu-west-1"),
         ("stores", "#/stores", &[], "The connection failed"),
-        (
-            "store-dialog",
-            "",
-            &["Create external key store"],
-            "Proxy URI path",
-        ),
+        ("store-dialog", "", &["Create external key store"], "Proxy URI path"),
         ("key", &key_address(&id), &[], "No primary since"),
         ("past", "", &["View state after"], "Spec and usage"),
-        (
-            "policy",
-            "",
-            &["Close", "Edit the policy"],
-            "Changes to save",
-        ),
-        (
-            "encrypt",
-            "",
-            &["Cancel", "Encrypt and decrypt"],
-            "Ciphertext",
-        ),
+        ("policy", "", &["Close", "Edit the policy"], "Changes to save"),
+        ("encrypt", "", &["Cancel", "Encrypt and decrypt"], "Ciphertext"),
         ("create", "#/create", &[], "Regionality"),
     ];
     for (view, address, buttons, text) in views {
@@ -138,8 +97,7 @@ async fn every_view_fits_its_window_and_passes_axe() {
         page.expect_no_text_in("main", "Loading…").await;
         if view == "policy" {
             let policy = page.field_value("Policy").await;
-            page.enter("Policy", &policy.replace("NoProd", "Renamed"))
-                .await;
+            page.enter("Policy", &policy.replace("NoProd", "Renamed")).await;
         }
         check_view(&mut page, view, has_axe);
     }
@@ -166,26 +124,19 @@ fn press_key(page: &mut Page, name: &str) {
         _ => panic!("unknown keyboard key {name}"),
     };
     for kind in ["keyDown", "keyUp"] {
-        let event =
-            json!({ "type": kind, "key": name, "windowsVirtualKeyCode": code, "text": text });
+        let event = json!({ "type": kind, "key": name, "windowsVirtualKeyCode": code, "text": text });
         page.browser.command("Input.dispatchKeyEvent", event);
     }
 }
 
 /// Returns a JavaScript expression that is true if the name of the focused control starts with `name`.
 fn has_focus(name: &str) -> String {
-    format!(
-        "document.activeElement !== document.body && nameOf(document.activeElement).startsWith({})",
-        json!(name)
-    )
+    format!("document.activeElement !== document.body && nameOf(document.activeElement).startsWith({})", json!(name))
 }
 
 /// Presses Tab until a control has the focus.
 async fn tab_to(page: &mut Page, name: &str) {
-    let exists = format!(
-        "!!named('button, a, summary, input, select, textarea', {})",
-        json!(name)
-    );
+    let exists = format!("!!named('button, a, summary, input, select, textarea', {})", json!(name));
     page.wait_until(name, &exists).await;
     for _ in 0..200 {
         if page.evaluate(&has_focus(name)) == true {
@@ -204,8 +155,7 @@ async fn activate(page: &mut Page, name: &str) {
 
 async fn type_into(page: &mut Page, name: &str, text: &str) {
     tab_to(page, name).await;
-    page.browser
-        .command("Input.insertText", json!({ "text": text }));
+    page.browser.command("Input.insertText", json!({ "text": text }));
 }
 
 /// Catches a control that the keyboard cannot reach or operate, and a dialog or a live update that loses the focus.
@@ -215,15 +165,11 @@ async fn the_flows_work_by_keyboard() {
     let Some(mut page) = Page::open(&dev, "/") else {
         return;
     };
-    page.browser.command(
-        "Emulation.setFocusEmulationEnabled",
-        json!({ "enabled": true }),
-    );
+    page.browser.command("Emulation.setFocusEmulationEnabled", json!({ "enabled": true }));
     let other_client = Client::of(&dev);
     // Pause and resume a node.
     activate(&mut page, "Pause eu-west-1/1").await;
-    page.wait_until("the focus on Resume", &has_focus("Resume eu-west-1/1"))
-        .await;
+    page.wait_until("the focus on Resume", &has_focus("Resume eu-west-1/1")).await;
     press_key(&mut page, "Enter");
     page.expect_text("eu-west-1/1 has resumed").await;
     page.expect_no_text_in("#banners", "no quorum").await;
@@ -232,8 +178,7 @@ async fn the_flows_work_by_keyboard() {
     activate(&mut page, "Create key").await;
     tab_to(&mut page, "Single-Region key").await;
     press_key(&mut page, "ArrowDown");
-    page.wait_until("the focus on the choice", &has_focus("Multi-Region key"))
-        .await;
+    page.wait_until("the focus on the choice", &has_focus("Multi-Region key")).await;
     activate(&mut page, "Next").await;
     type_into(&mut page, "Alias", "typed").await;
     press_key(&mut page, "Enter");
@@ -250,39 +195,31 @@ async fn the_flows_work_by_keyboard() {
     type_into(&mut page, "IAM user or role", "111122223333").await;
     press_key(&mut page, "Enter");
     page.expect_text("Allows account 111122223333").await;
-    page.wait_until("the focus back on its button", &has_focus("Add a user"))
-        .await;
+    page.wait_until("the focus back on its button", &has_focus("Add a user")).await;
     activate(&mut page, "Schedule deletion").await;
     page.wait_for_dialog().await;
     let description = json!({ "KeyId": id, "Description": "Redrawn" });
     other_client.call("UpdateKeyDescription", description).await;
     page.expect_text_in("[aria-label=General]", "Redrawn").await;
     press_key(&mut page, "Escape");
-    page.wait_until(
-        "the focus on the redrawn button",
-        &has_focus("Schedule deletion"),
-    )
-    .await;
+    page.wait_until("the focus on the redrawn button", &has_focus("Schedule deletion")).await;
 
     // Hold the messages between Regions, and step through a replication.
     activate(&mut page, "Hold").await;
-    page.wait_until("the focus on Release", &has_focus("Release"))
-        .await;
+    page.wait_until("the focus on Release", &has_focus("Release")).await;
     activate(&mut page, "Replicate…").await;
     page.wait_for_dialog().await;
     activate(&mut page, "Replicate").await;
     page.expect_text("(held)").await;
     activate(&mut page, "Step").await;
     page.expect_text("has the key material").await;
-    page.wait_until("the focus on Step", &has_focus("Step"))
-        .await;
+    page.wait_until("the focus on Step", &has_focus("Step")).await;
     activate(&mut page, "Release").await;
     // Switch the Region, and connect a key store there.
     tab_to(&mut page, "Region").await;
     press_key(&mut page, "ArrowDown");
     page.expect_text("Keys in eu-west-1").await;
-    page.wait_until("the focus on the selector", &has_focus("Region"))
-        .await;
+    page.wait_until("the focus on the selector", &has_focus("Region")).await;
 
     activate(&mut page, "Key stores").await;
     activate(&mut page, "Create CloudHSM key store").await;
@@ -294,8 +231,7 @@ async fn the_flows_work_by_keyboard() {
     // Open the explanation of a denied call.
     let id = id.as_str().unwrap();
     other_client.deny_prod_encryption(id, "NoProd").await;
-    let denied =
-        json!({ "KeyId": id, "Plaintext": "eA==", "EncryptionContext": { "env": "prod" } });
+    let denied = json!({ "KeyId": id, "Plaintext": "eA==", "EncryptionContext": { "env": "prod" } });
     other_client.try_call("Encrypt", denied).await.unwrap_err();
     activate(&mut page, "Calls").await;
     activate(&mut page, "Why was Encrypt denied").await;

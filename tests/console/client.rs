@@ -19,16 +19,12 @@ impl Client {
     }
 
     pub(super) fn at(endpoint: &str, region: &'static str) -> Self {
-        Self {
-            endpoint: endpoint.to_owned(),
-            region,
-        }
+        Self { endpoint: endpoint.to_owned(), region }
     }
 
     /// Returns the response of a KMS request, or its error.
     pub(super) async fn try_call(&self, operation: &str, input: Value) -> Result<Value, String> {
-        let request = RawRequest::kms(operation, input.to_string())
-            .with_dummy_signature(ACCOUNT, self.region);
+        let request = RawRequest::kms(operation, input.to_string()).with_dummy_signature(ACCOUNT, self.region);
         let request = request.header("x-keyrum-consistency", "linearizable");
         let response = request.send(&self.endpoint).await.unwrap();
         if response.status.is_success() {
@@ -114,7 +110,5 @@ impl Client {
 /// Returns the `Sid` of each statement.
 pub(super) fn sids(policy: &Value) -> Vec<&str> {
     let statements = policy["Statement"].as_array().unwrap().iter();
-    statements
-        .filter_map(|statement| statement["Sid"].as_str())
-        .collect()
+    statements.filter_map(|statement| statement["Sid"].as_str()).collect()
 }

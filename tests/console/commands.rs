@@ -38,9 +38,7 @@ impl Terminal {
     /// tool first, if the page offers that choice.
     async fn shown_command(&mut self, within: &str) -> String {
         let find = format!("document.querySelector('{within} .command')");
-        self.page
-            .wait_until("a command", &format!("!!{find}"))
-            .await;
+        self.page.wait_until("a command", &format!("!!{find}")).await;
         let tool = json!(self.tool);
         let text = self.page.evaluate(&format!(
             "[...{find}.querySelectorAll('button')].find((one) => one.textContent === {tool})?.click(), \
@@ -58,9 +56,7 @@ impl Terminal {
         let path = std::env::var("PATH").unwrap();
         let is_python = command.starts_with("import boto3");
         let mut shell = tokio::process::Command::new(if is_python { "python3" } else { "sh" });
-        for (name, _) in std::env::vars()
-            .filter(|(name, _)| name.starts_with("AWS_") || name.starts_with("KEYRUM_"))
-        {
+        for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("AWS_") || name.starts_with("KEYRUM_")) {
             shell.env_remove(name);
         }
         let link = self.home.path().join("keyrum");
@@ -98,8 +94,7 @@ impl Terminal {
         for (_, secret) in &self.secret_env_vars {
             assert!(!command.contains(secret), "{command}");
         }
-        self.page
-            .evaluate("document.querySelector('dialog').close()");
+        self.page.evaluate("document.querySelector('dialog').close()");
         self.run(&command).await
     }
 
@@ -132,55 +127,30 @@ async fn check_key_commands(terminal: &mut Terminal, other_client: &Client) {
     let id = key["KeyId"].as_str().unwrap();
     terminal.page.go(&key_address(id));
     for text in &AWKWARD_TEXTS[1..] {
-        terminal
-            .run_dialog_command("Edit the description", &[("Description", text)])
-            .await;
+        terminal.run_dialog_command("Edit the description", &[("Description", text)]).await;
         assert_eq!(other_client.describe(id).await["Description"], *text);
     }
     let grant = json!({
         "KeyId": id, "Name": "granted", "GranteePrincipal": format!("arn:aws:iam::{ACCOUNT}:root"), "Operations": ["Decrypt"],
     });
     other_client.call("CreateGrant", grant).await;
-    let policy = other_client
-        .policy(id)
-        .await
-        .to_string()
-        .replace("Enable IAM User Permissions", "It's edited");
+    let policy = other_client.policy(id).await.to_string().replace("Enable IAM User Permissions", "It's edited");
     // Columns: the button that opens a dialog, the dialog's input, and the text that the page shows afterwards.
     let steps: [(&str, Fields<'_>, &str); 16] = [
-        (
-            "Add a tag",
-            &[("Key", "--tag"), ("Value", "file://x")],
-            "--tag file://x",
-        ),
+        ("Add a tag", &[("Key", "--tag"), ("Value", "file://x")], "--tag file://x"),
         ("Remove --tag", &[], "Key untagged"),
         ("Add an alias", &[("Alias", "alias/second")], "alias/second"),
         ("Delete alias/second", &[], "Alias deleted"),
         ("Edit the policy", &[("Policy", &policy)], "It's edited"),
-        (
-            "Add a user",
-            &[("IAM user or role", "111122223333")],
-            "Allows account 111122223333",
-        ),
+        ("Add a user", &[("IAM user or role", "111122223333")], "Allows account 111122223333"),
         ("Revoke granted", &[], "Grant revoked"),
-        (
-            "Change the rotation",
-            &[("Rotation period", "100")],
-            "Every 100 days",
-        ),
+        ("Change the rotation", &[("Rotation period", "100")], "Every 100 days"),
         ("Rotate now", &[], "on demand"),
         ("Disable…", &[], "Key disabled"),
         ("Schedule deletion", &[], "Pending deletion"),
         ("Cancel deletion", &[], "Key deletion canceled"),
         ("Enable…", &[], "Key enabled"),
-        (
-            "Replicate…",
-            &[
-                ("Alias", "copy"),
-                ("Description", "https://example.invalid"),
-            ],
-            "eu-west-1 Replica Enabled",
-        ),
+        ("Replicate…", &[("Alias", "copy"), ("Description", "https://example.invalid")], "eu-west-1 Replica Enabled"),
         ("Move the primary", &[], "us-east-1 Replica Enabled"),
         ("Make primary", &[], "us-east-1 Primary Enabled"),
     ];
@@ -188,9 +158,7 @@ async fn check_key_commands(terminal: &mut Terminal, other_client: &Client) {
         terminal.run_dialog_command(button, fields).await;
         terminal.page.expect_text_in("main", effect).await;
     }
-    let replica = Client::at(&terminal.endpoint, "eu-west-1")
-        .describe("alias/copy")
-        .await;
+    let replica = Client::at(&terminal.endpoint, "eu-west-1").describe("alias/copy").await;
     assert_eq!(replica["Description"], "https://example.invalid");
 
     // The form's commands read and write files.
@@ -200,10 +168,7 @@ async fn check_key_commands(terminal: &mut Terminal, other_client: &Client) {
     terminal.page.enter("Encryption context", "a=it's").await;
     for button in ["Encrypt", "Decrypt"] {
         terminal.page.press_button(button).await;
-        terminal
-            .page
-            .expect_text(&format!("{button}ed 5 bytes"))
-            .await;
+        terminal.page.expect_text(&format!("{button}ed 5 bytes")).await;
         let command = terminal.shown_command("dialog").await;
         terminal.run(&command).await;
     }
@@ -211,23 +176,17 @@ async fn check_key_commands(terminal: &mut Terminal, other_client: &Client) {
     assert_eq!(decrypted.unwrap(), b"\xff\n");
 
     // Download a public key.
-    let signer = other_client
-        .create_key(json!({ "KeySpec": "ECC_NIST_P256", "KeyUsage": "SIGN_VERIFY" }))
-        .await;
+    let signer = other_client.create_key(json!({ "KeySpec": "ECC_NIST_P256", "KeyUsage": "SIGN_VERIFY" })).await;
     terminal.page.go(&key_address(&signer));
-    terminal.page.browser.command(
-        "Browser.setDownloadBehavior",
-        json!({ "behavior": "allow", "downloadPath": terminal.home.path() }),
-    );
+    terminal
+        .page
+        .browser
+        .command("Browser.setDownloadBehavior", json!({ "behavior": "allow", "downloadPath": terminal.home.path() }));
     let command = terminal.press_and_get_command("Download PEM").await;
     terminal.run(&command).await;
-    let public = other_client
-        .call("GetPublicKey", json!({ "KeyId": signer }))
-        .await;
-    let expected = format!(
-        "-----BEGIN PUBLIC KEY-----{}-----END PUBLIC KEY-----",
-        public["PublicKey"].as_str().unwrap()
-    );
+    let public = other_client.call("GetPublicKey", json!({ "KeyId": signer })).await;
+    let expected =
+        format!("-----BEGIN PUBLIC KEY-----{}-----END PUBLIC KEY-----", public["PublicKey"].as_str().unwrap());
     let file = terminal.home.path().join(format!("publicKey-{signer}.pem"));
     wait::until_true("downloaded public key", wait::LONG, async || {
         std::fs::read_to_string(&file).is_ok_and(|pem| pem.replace('\n', "") == expected)
@@ -238,38 +197,21 @@ async fn check_key_commands(terminal: &mut Terminal, other_client: &Client) {
 /// Runs the commands that the page of the custom key stores shows, and checks their effects.
 async fn check_key_store_commands(terminal: &mut Terminal) {
     let secret = "TheStandInProxyOfKeyrumTakesThisSecretFromEverybody";
-    terminal.secret_env_vars = vec![
-        ("KEY_STORE_PASSWORD", "kmsPswd".to_owned()),
-        ("XKS_SECRET_ACCESS_KEY", secret.to_owned()),
-    ];
+    terminal.secret_env_vars =
+        vec![("KEY_STORE_PASSWORD", "kmsPswd".to_owned()), ("XKS_SECRET_ACCESS_KEY", secret.to_owned())];
     // The dialogs' default names are `outside` for the external key store and `cluster` for the CloudHSM key store.
     terminal.page.go(&format!("#/stores/{REGION}"));
-    terminal
-        .run_dialog_command("Create external key store", &[])
-        .await;
-    terminal
-        .run_dialog_command("Create CloudHSM key store", &[])
-        .await;
-    terminal
-        .run_dialog_command("Edit cluster", &[("Name", "-hsm"), ("Password", "kmsPswd")])
-        .await;
+    terminal.run_dialog_command("Create external key store", &[]).await;
+    terminal.run_dialog_command("Create CloudHSM key store", &[]).await;
+    terminal.run_dialog_command("Edit cluster", &[("Name", "-hsm"), ("Password", "kmsPswd")]).await;
     let connect = terminal.press_and_get_command("Connect -hsm").await;
-    terminal
-        .page
-        .expect_text_in(".store .badge", "Connected")
-        .await;
+    terminal.page.expect_text_in(".store .badge", "Connected").await;
     terminal.run_dialog_command("Disconnect -hsm", &[]).await;
     terminal.run_dialog_command("Delete outside", &[]).await;
     terminal.page.expect_no_text_in("main", "outside").await;
-    terminal
-        .page
-        .expect_text_in(".store .badge", "Disconnected")
-        .await;
+    terminal.page.expect_text_in(".store .badge", "Disconnected").await;
     terminal.run(&connect).await;
-    terminal
-        .page
-        .expect_text_in(".store .badge", "Connected")
-        .await;
+    terminal.page.expect_text_in(".store .badge", "Connected").await;
 }
 
 /// Runs all key and key store commands for one tool against a new cluster.
@@ -315,36 +257,23 @@ async fn import_scripts_run_as_the_chosen_identity() {
     };
     let other_client = Client::of(&dev);
     let file = terminal.home.path().join("secret bytes");
-    terminal.secret_env_vars = vec![
-        ("MATERIAL_FILE", file.display().to_string()),
-        ("SECRET_ACCESS_KEY", SECRET.to_owned()),
-    ];
-    let private = aws_lc_rs::signature::EcdsaKeyPair::generate(
-        &aws_lc_rs::signature::ECDSA_P256_SHA256_ASN1_SIGNING,
-    );
+    terminal.secret_env_vars =
+        vec![("MATERIAL_FILE", file.display().to_string()), ("SECRET_ACCESS_KEY", SECRET.to_owned())];
+    let private = aws_lc_rs::signature::EcdsaKeyPair::generate(&aws_lc_rs::signature::ECDSA_P256_SHA256_ASN1_SIGNING);
     let private = private.unwrap().to_pkcs8v1().unwrap();
-    for (spec, usage, material) in [
-        ("SYMMETRIC_DEFAULT", "ENCRYPT_DECRYPT", &[7; 32][..]),
-        ("ECC_NIST_P256", "SIGN_VERIFY", private.as_ref()),
-    ] {
-        let id = other_client
-            .create_key(json!({ "Origin": "EXTERNAL", "KeySpec": spec, "KeyUsage": usage }))
-            .await;
+    for (spec, usage, material) in
+        [("SYMMETRIC_DEFAULT", "ENCRYPT_DECRYPT", &[7; 32][..]), ("ECC_NIST_P256", "SIGN_VERIFY", private.as_ref())]
+    {
+        let id = other_client.create_key(json!({ "Origin": "EXTERNAL", "KeySpec": spec, "KeyUsage": usage })).await;
         std::fs::write(&file, material).unwrap();
         terminal.page.go(&key_address(&id));
         terminal.run_dialog_command("Import material", &[]).await;
         terminal.page.expect_text_in(".title", "Enabled").await;
     }
     terminal.run_dialog_command("Delete material", &[]).await;
-    terminal
-        .page
-        .expect_text_in(".title", "Pending import")
-        .await;
+    terminal.page.expect_text_in(".title", "Pending import").await;
     // Switch to a declared user. The dialog's command prints the caller's identity.
-    let ada = [
-        ("Access key ID", "AKIAIOSFODNN7EXAMPLE"),
-        ("Secret access key", SECRET),
-    ];
+    let ada = [("Access key ID", "AKIAIOSFODNN7EXAMPLE"), ("Secret access key", SECRET)];
     let caller = terminal.run_dialog_command("Acting as test", &ada).await;
     assert!(caller.contains("user/engineering/ada"), "{caller}");
     terminal.page.assert_no_errors();
@@ -365,36 +294,11 @@ async fn keyrum_commands_find_their_cluster() {
     // Each row has a button and its effect, then the button that undoes it and that button's effect. An effect is a
     // selector and the text that it must show. The buttons run first, and then their commands.
     for (button, (selector, text), undo, (undo_selector, undo_text)) in [
-        (
-            "Pause eu-west-1/1",
-            (node, "paused"),
-            "Resume eu-west-1/1",
-            (node, "Pause"),
-        ),
-        (
-            "Kill eu-west-1/1",
-            (node, "killed"),
-            "Restart eu-west-1/1",
-            (node, "Pause"),
-        ),
-        (
-            "Outage eu-west-1",
-            (".state", "Injected outage"),
-            "Heal all",
-            (".moments li:first-child", "cleared"),
-        ),
-        (
-            "Lag eu-west-1",
-            (".buttons", "End lag"),
-            "Heal all",
-            (".moments li:first-child", "cleared"),
-        ),
-        (
-            "Isolate eu-west-1",
-            (".faults", "cut from"),
-            "Heal all",
-            (".moments li:first-child", "cleared"),
-        ),
+        ("Pause eu-west-1/1", (node, "paused"), "Resume eu-west-1/1", (node, "Pause")),
+        ("Kill eu-west-1/1", (node, "killed"), "Restart eu-west-1/1", (node, "Pause")),
+        ("Outage eu-west-1", (".state", "Injected outage"), "Heal all", (".moments li:first-child", "cleared")),
+        ("Lag eu-west-1", (".buttons", "End lag"), "Heal all", (".moments li:first-child", "cleared")),
+        ("Isolate eu-west-1", (".faults", "cut from"), "Heal all", (".moments li:first-child", "cleared")),
     ] {
         let command = terminal.press_and_get_command(button).await;
         terminal.page.expect_text_in(selector, text).await;
@@ -404,45 +308,23 @@ async fn keyrum_commands_find_their_cluster() {
         terminal.page.expect_text_in(selector, text).await;
         terminal.run(&undo_command).await;
         terminal.page.expect_text_in(undo_selector, undo_text).await;
-        terminal
-            .page
-            .expect_no_text_in("#banners", "no quorum")
-            .await;
+        terminal.page.expect_no_text_in("#banners", "no quorum").await;
     }
     terminal.page.press("Lag eu-west-1").await;
     terminal.page.press("End lag eu-west-1").await;
     terminal.page.expect_no_text_in(".buttons", "End lag").await;
     terminal.run_dialog_command("Advance the clocks", &[]).await;
     terminal.page.expect_text("clock advanced by 1 day").await;
-    terminal
-        .run_dialog_command("Delay… eu-west-1", &[("One-way", "5")])
-        .await;
-    terminal
-        .page
-        .expect_text_in(".faults", "delay of 5ms")
-        .await;
+    terminal.run_dialog_command("Delay… eu-west-1", &[("One-way", "5")]).await;
+    terminal.page.expect_text_in(".faults", "delay of 5ms").await;
     other_client.control("DELETE", "faults", json!({})).await;
 
-    terminal
-        .run_dialog_command("Throttle… eu-west-1", &[("Percentage", "25")])
-        .await;
-    terminal
-        .page
-        .expect_text_in(
-            ".faults",
-            "ThrottlingException for all operations in eu-west-1, 25%",
-        )
-        .await;
+    terminal.run_dialog_command("Throttle… eu-west-1", &[("Percentage", "25")]).await;
+    terminal.page.expect_text_in(".faults", "ThrottlingException for all operations in eu-west-1, 25%").await;
     other_client.control("DELETE", "faults", json!({})).await;
     terminal.page.press("Throttle… eu-west-1").await;
     terminal.page.press_button("Throttle").await;
-    terminal
-        .page
-        .expect_text_in(
-            ".faults",
-            "ThrottlingException for all operations in eu-west-1, 50%",
-        )
-        .await;
+    terminal.page.expect_text_in(".faults", "ThrottlingException for all operations in eu-west-1, 50%").await;
     other_client.control("DELETE", "faults", json!({})).await;
 
     // Cut and restore the link between the key's Regions.
@@ -462,10 +344,7 @@ async fn keyrum_commands_find_their_cluster() {
     let hold = terminal.press_and_get_command("Hold").await;
     let step = terminal.press_and_get_command("Step").await;
     terminal.press_and_get_command("Release").await;
-    terminal
-        .page
-        .expect_no_text_in("#banners", "A hold is active")
-        .await;
+    terminal.page.expect_no_text_in("#banners", "A hold is active").await;
     terminal.run(&hold).await;
     let moved = json!({ "KeyId": id, "PrimaryRegion": "eu-west-1" });
     other_client.call("UpdatePrimaryRegion", moved).await;
@@ -478,9 +357,7 @@ async fn keyrum_commands_find_their_cluster() {
 
     // Finally, run the command of the "What if" view, and the one in the advice for a locked HSM user.
     other_client.deny_prod_encryption(&id, "NoProd").await;
-    terminal.page.go(&format!(
-        "#/what-if/{REGION}/{ACCOUNT}/Encrypt/{id}?context=env%3Dprod%0A--x%3D%27"
-    ));
+    terminal.page.go(&format!("#/what-if/{REGION}/{ACCOUNT}/Encrypt/{id}?context=env%3Dprod%0A--x%3D%27"));
     let explain = terminal.shown_command(".answer").await;
     assert!(terminal.run(&explain).await.starts_with("DENIED"));
     let unlock = terminal.page.evaluate(

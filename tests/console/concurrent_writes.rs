@@ -27,39 +27,29 @@ async fn a_policy_edit_keeps_what_another_client_wrote() {
     page.expect_text("Enable IAM User Permissions").await;
     // The other client adds statements before and while the "Add a user" dialog is open. The `lag` fault makes default
     // reads stale. The first submission reports the conflict, and the second adds the user to the newest policy.
-    other_client
-        .deny_prod_encryption(&id, "BeforeTheDialog")
-        .await;
+    other_client.deny_prod_encryption(&id, "BeforeTheDialog").await;
     page.press("Add a user").await;
     page.enter("IAM user or role", "111122223333").await;
     page.expect_text_in("dialog ins", "111122223333").await;
     let lag = json!({ "fault": "lag" });
     other_client.control("POST", "faults", lag).await;
-    other_client
-        .deny_prod_encryption(&id, "DuringTheDialog")
-        .await;
+    other_client.deny_prod_encryption(&id, "DuringTheDialog").await;
     let before = other_client.policy(&id).await;
     page.submit().await;
-    page.expect_text_in(ERROR, "another client has changed the key policy")
-        .await;
-    page.expect_text_in(".conflict ins", "DuringTheDialog")
-        .await;
+    page.expect_text_in(ERROR, "another client has changed the key policy").await;
+    page.expect_text_in(".conflict ins", "DuringTheDialog").await;
     assert_eq!(other_client.policy(&id).await, before);
     page.confirm().await;
     other_client.control("DELETE", "faults", json!({})).await;
     let after = other_client.policy(&id).await;
     let earlier_statements = before["Statement"].as_array().unwrap();
-    assert_eq!(
-        after["Statement"].as_array().unwrap()[..4],
-        earlier_statements[..]
-    );
+    assert_eq!(after["Statement"].as_array().unwrap()[..4], earlier_statements[..]);
     assert_eq!(after["Statement"][4]["Sid"], "Allow use of the key 2");
 
     // A free-form edit cannot be merged, so after a conflict the user must start again.
     page.press("Edit the policy").await;
     let edited = page.field_value("Policy").await;
-    page.enter("Policy", &edited.replace("BeforeTheDialog", "Renamed"))
-        .await;
+    page.enter("Policy", &edited.replace("BeforeTheDialog", "Renamed")).await;
     page.expect_text_in("dialog del", "BeforeTheDialog").await;
     other_client.deny_prod_encryption(&id, "Newest").await;
     page.submit().await;
@@ -72,31 +62,25 @@ async fn a_policy_edit_keeps_what_another_client_wrote() {
     );
     page.press("Start again").await;
     let edited = page.field_value("Policy").await;
-    page.enter("Policy", &edited.replace("BeforeTheDialog", "Renamed"))
-        .await;
+    page.enter("Policy", &edited.replace("BeforeTheDialog", "Renamed")).await;
     page.confirm().await;
     let policy = other_client.policy(&id).await;
-    assert!(
-        ["Renamed", "Newest"]
-            .iter()
-            .all(|sid| sids(&policy).contains(sid))
-    );
+    assert!(["Renamed", "Newest"].iter().all(|sid| sids(&policy).contains(sid)));
 
     // Another client writes between the page's last read and the page's own write.
     page.press("Add a user").await;
     page.enter("IAM user or role", "777788889999").await;
     // Make PutKeyPolicy requests wait until the test calls `go()`.
-    page.evaluate("{ const real = fetch; window.fetch = async (path, init) => { \
+    page.evaluate(
+        "{ const real = fetch; window.fetch = async (path, init) => { \
            if (init?.headers?.['x-amz-target']?.endsWith('PutKeyPolicy')) await new Promise((go) => (window.go = go)); \
            return real(path, init); }; 1 }",
     );
     page.submit().await;
-    page.wait_until("the delayed write", "window.go !== undefined")
-        .await;
+    page.wait_until("the delayed write", "window.go !== undefined").await;
     other_client.deny_prod_encryption(&id, "Lost").await;
     page.evaluate("go()");
-    page.expect_text_in(ERROR, "another client saved one at the same moment")
-        .await;
+    page.expect_text_in(ERROR, "another client saved one at the same moment").await;
     page.assert_no_errors();
 }
 
@@ -109,15 +93,12 @@ async fn other_edits_stop_on_a_conflict() {
     };
     let other_client = Client::of(&dev);
     let tags = |value: &str| json!([{ "TagKey": "team", "TagValue": value }]);
-    let id = other_client
-        .create_key(json!({ "Tags": tags("old") }))
-        .await;
+    let id = other_client.create_key(json!({ "Tags": tags("old") })).await;
     let second = other_client.create_key(json!({})).await;
     let alias = |key: &str| json!({ "AliasName": "alias/moving", "TargetKeyId": key });
     other_client.call("CreateAlias", alias(&id)).await;
     let store = other_client.create_hsm_store("hsm", "kmsPswd").await;
-    let renamed =
-        json!({ "CustomKeyStoreId": store["CustomKeyStoreId"], "NewCustomKeyStoreName": "theirs" });
+    let renamed = json!({ "CustomKeyStoreId": store["CustomKeyStoreId"], "NewCustomKeyStoreName": "theirs" });
     page.go(&key_address(&id));
     // Open each dialog, change its value from the other client, and submit the dialog.
     for (button, operation, input, message) in [
@@ -133,18 +114,8 @@ async fn other_edits_stop_on_a_conflict() {
             json!({ "KeyId": id, "RotationPeriodInDays": 100 }),
             "every 100 days",
         ),
-        (
-            "Remove team",
-            "TagResource",
-            json!({ "KeyId": id, "Tags": tags("new") }),
-            "It is now “new”",
-        ),
-        (
-            "Delete alias/moving",
-            "UpdateAlias",
-            alias(&second),
-            "now refers to another key",
-        ),
+        ("Remove team", "TagResource", json!({ "KeyId": id, "Tags": tags("new") }), "It is now “new”"),
+        ("Delete alias/moving", "UpdateAlias", alias(&second), "now refers to another key"),
     ] {
         page.press(button).await;
         page.wait_for_dialog().await;
@@ -227,13 +198,9 @@ async fn the_wizard_creates_what_its_form_shows() {
     page.expect_text_in("h1", "alias/free").await;
     let key = other_client.describe("alias/free").await;
     let policy = other_client.policy(key["KeyId"].as_str().unwrap()).await;
-    let principals: Vec<_> = (policy["Statement"].as_array().unwrap().iter())
-        .map(|statement| &statement["Principal"]["AWS"])
-        .collect();
-    assert_eq!(
-        principals,
-        [&format!("arn:aws:iam::{ACCOUNT}:root"), DEPLOY]
-    );
+    let principals: Vec<_> =
+        (policy["Statement"].as_array().unwrap().iter()).map(|statement| &statement["Principal"]["AWS"]).collect();
+    assert_eq!(principals, [&format!("arn:aws:iam::{ACCOUNT}:root"), DEPLOY]);
     page.assert_no_errors();
 }
 
@@ -247,9 +214,7 @@ async fn a_replica_gets_a_policy_tags_and_an_alias() {
     let other_client = Client::of(&dev);
     let europe = Client::at(&dev.ready.endpoint, "eu-west-1");
     let team = json!({ "TagKey": "team", "TagValue": "billing" });
-    let id = other_client
-        .create_key(json!({ "MultiRegion": true, "Tags": [team] }))
-        .await;
+    let id = other_client.create_key(json!({ "MultiRegion": true, "Tags": [team] })).await;
     page.go(&key_address(&id));
     page.press("Replicate…").await;
     page.enter("Alias", "copy").await;
@@ -261,12 +226,7 @@ async fn a_replica_gets_a_policy_tags_and_an_alias() {
     page.confirm().await;
     assert_eq!(europe.describe("alias/copy").await["KeyId"], id);
     assert_eq!(europe.policy(&id).await, other_client.policy(&id).await);
-    let tags = europe
-        .call("ListResourceTags", json!({ "KeyId": id }))
-        .await;
-    assert_eq!(
-        tags["Tags"],
-        json!([{ "TagKey": "copy", "TagValue": "" }, team])
-    );
+    let tags = europe.call("ListResourceTags", json!({ "KeyId": id })).await;
+    assert_eq!(tags["Tags"], json!([{ "TagKey": "copy", "TagValue": "" }, team]));
     page.assert_no_errors();
 }

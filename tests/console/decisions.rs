@@ -37,23 +37,13 @@ async fn a_denied_call_is_explained() {
     page.enter("Principal", OTHER_ACCOUNT).await;
     page.expect_text("No calls match the filters").await;
     let body = json!({ "KeyId": key.arn(), "Plaintext": "c2VjcmV0", "EncryptionContext": { "team": HOSTILE } });
-    let request =
-        RawRequest::kms("Encrypt", body.to_string()).with_dummy_signature(OTHER_ACCOUNT, REGION);
-    let request = request
-        .header("user-agent", HOSTILE)
-        .send(&dev.ready.endpoint)
-        .await;
+    let request = RawRequest::kms("Encrypt", body.to_string()).with_dummy_signature(OTHER_ACCOUNT, REGION);
+    let request = request.header("user-agent", HOSTILE).send(&dev.ready.endpoint).await;
     assert_eq!(request.unwrap().status.as_u16(), 400);
     page.press("Why was Encrypt denied").await;
-    page.expect_text(&format!(
-        "requires kms:EncryptionContext:team \"payments\", and the request has {HOSTILE}"
-    ))
-    .await;
+    page.expect_text(&format!("requires kms:EncryptionContext:team \"payments\", and the request has {HOSTILE}")).await;
     page.expect_text(HOSTILE).await;
-    assert_eq!(
-        page.evaluate("document.body.innerText.includes('c2VjcmV0')"),
-        false
-    );
+    assert_eq!(page.evaluate("document.body.innerText.includes('c2VjcmV0')"), false);
 
     // The "What if" view allows the request with the right context, and so does the API.
     page.press("Ask what if").await;
@@ -79,31 +69,17 @@ async fn a_denied_call_is_explained() {
     page.enter("Encryption context", "team").await;
     page.press("Evaluate").await;
     page.expect_text("is not a valid pair").await;
-    assert_eq!(
-        page.evaluate("window.broken ?? document.getElementById('bold')"),
-        Value::Null
-    );
+    assert_eq!(page.evaluate("window.broken ?? document.getElementById('bold')"), Value::Null);
 
     // A denied Decrypt has no `KeyId`, but its explanation must still name the key.
-    let decrypted = other_account
-        .decrypt()
-        .ciphertext_blob(ciphertext)
-        .encryption_context("team", "payments");
+    let decrypted = other_account.decrypt().ciphertext_blob(ciphertext).encryption_context("team", "payments");
     decrypted.send().await.unwrap_err();
     page.press("Calls").await;
     page.press("Why was Decrypt denied").await;
-    page.expect_text(
-        "the condition StringNotEquals kms:EncryptionContext:team \"ledger\" is false",
-    )
-    .await;
+    page.expect_text("the condition StringNotEquals kms:EncryptionContext:team \"ledger\" is false").await;
     page.press("Ask what if").await;
-    page.wait_until(
-        "the verdict",
-        "document.querySelector('.verdict')?.textContent === 'Denied'",
-    )
-    .await;
-    page.expect_text(&format!("Decrypt {}", key.arn().unwrap()))
-        .await;
+    page.wait_until("the verdict", "document.querySelector('.verdict')?.textContent === 'Denied'").await;
+    page.expect_text(&format!("Decrypt {}", key.arn().unwrap())).await;
     page.assert_no_errors();
 }
 
@@ -115,16 +91,11 @@ async fn a_denial_under_a_lag_shows_the_old_policy() {
         return;
     };
     let allow = json!({ "Effect": "Allow", "Principal": { "AWS": ACCOUNT }, "Action": "kms:*", "Resource": "*" });
-    let deny = json!({ "Sid": "OldDeny", "Effect": "Deny", "Principal": "*", "Action": "kms:DisableKey", "Resource": "*" });
-    let policy = |statements: &[&Value]| {
-        json!({ "Version": "2012-10-17", "Statement": statements }).to_string()
-    };
+    let deny =
+        json!({ "Sid": "OldDeny", "Effect": "Deny", "Principal": "*", "Action": "kms:DisableKey", "Resource": "*" });
+    let policy = |statements: &[&Value]| json!({ "Version": "2012-10-17", "Statement": statements }).to_string();
     let kms = client(&dev);
-    let created = kms
-        .create_key()
-        .policy(policy(&[&allow, &deny]))
-        .send()
-        .await;
+    let created = kms.create_key().policy(policy(&[&allow, &deny])).send().await;
     let key = created.unwrap().key_metadata.unwrap().key_id;
     let mut lag = RawRequest::keyrum_route("POST", "faults");
     lag.body = r#"{"fault":"lag"}"#.into();
@@ -165,18 +136,8 @@ async fn what_if_repeats_the_whole_denied_request() {
             "kms:EncryptionContext:a=b",
             "two\nlines ",
         ),
-        (
-            "ScheduleKeyDeletion",
-            json!({ "PendingWindowInDays": 7 }),
-            "kms:ScheduleKeyDeletionPendingWindowInDays",
-            "7",
-        ),
-        (
-            "DescribeKey",
-            json!({ "KeyId": "alias/named" }),
-            "kms:RequestAlias",
-            "alias/named",
-        ),
+        ("ScheduleKeyDeletion", json!({ "PendingWindowInDays": 7 }), "kms:ScheduleKeyDeletionPendingWindowInDays", "7"),
+        ("DescribeKey", json!({ "KeyId": "alias/named" }), "kms:RequestAlias", "alias/named"),
         ("ListGrants", json!({}), "aws:SourceIp", "127.0.0.1"),
     ];
     let id = other_client.create_key(json!({})).await;
@@ -188,11 +149,7 @@ async fn what_if_repeats_the_whole_denied_request() {
             "Condition": { "StringEquals": { condition: value } },
         });
         other_client.add_statement(&id, deny).await;
-        input
-            .as_object_mut()
-            .unwrap()
-            .entry("KeyId")
-            .or_insert(json!(id));
+        input.as_object_mut().unwrap().entry("KeyId").or_insert(json!(id));
         other_client.try_call(operation, input).await.unwrap_err();
         assert_what_if_denies(&mut page, operation).await;
     }
@@ -200,7 +157,8 @@ async fn what_if_repeats_the_whole_denied_request() {
     page.expect_text_in(".verdict", "Denied").await;
 
     // A session of an undeclared role, which only its session policy restricts.
-    let only_sign = json!({ "Version": "2012-10-17", "Statement": { "Effect": "Allow", "Action": "kms:Sign", "Resource": "*" } });
+    let only_sign =
+        json!({ "Version": "2012-10-17", "Statement": { "Effect": "Allow", "Action": "kms:Sign", "Resource": "*" } });
     let only_sign = format!("{only_sign:#}").replace('\n', "%0A");
     let form = format!(
         "Action=AssumeRole&Version=2011-06-15&RoleArn=arn:aws:iam::{ACCOUNT}:role/app&RoleSessionName=job&Policy={only_sign}"
@@ -208,8 +166,8 @@ async fn what_if_repeats_the_whole_denied_request() {
     let request = RawRequest::sts(form).header("accept", "application/json");
     let response = request.send(&dev.ready.endpoint).await.unwrap().json();
     let session = &response["AssumeRoleResponse"]["AssumeRoleResult"]["Credentials"];
-    let [key, secret, token] = ["AccessKeyId", "SecretAccessKey", "SessionToken"]
-        .map(|name| session[name].as_str().unwrap());
+    let [key, secret, token] =
+        ["AccessKeyId", "SecretAccessKey", "SessionToken"].map(|name| session[name].as_str().unwrap());
     let credentials = (key, secret, Some(token));
     let kms = keyrum_tests::sdk::signing_client(&dev.ready.endpoint, REGION, credentials);
     kms.enable_key().key_id(&id).send().await.unwrap_err();
@@ -224,8 +182,7 @@ async fn assert_what_if_denies(page: &mut Page, operation: &str) {
     page.go(&format!("#/calls?operation={operation}"));
     page.press(&format!("Why was {operation} denied")).await;
     page.press("Ask what if").await;
-    page.wait_until("a verdict", "textOf('.verdict, .answer .trouble') !== ''")
-        .await;
+    page.wait_until("a verdict", "textOf('.verdict, .answer .trouble') !== ''").await;
     assert_eq!(page.text(".verdict"), "Denied", "{}", page.text("main"));
     assert_eq!(page.evaluate("location.href.includes('c2VjcmV0')"), false);
 }
@@ -254,11 +211,7 @@ access_keys = [{ id = "AKIANOBODY0000000001", secret = "the/secret+of=nobody/001
     kms.create_key().send().await.unwrap_err();
     page.press("Why was CreateKey denied").await;
     page.press("Ask what if").await;
-    page.wait_until(
-        "the verdict",
-        "document.querySelector('.verdict')?.textContent === 'Denied'",
-    )
-    .await;
+    page.wait_until("the verdict", "document.querySelector('.verdict')?.textContent === 'Denied'").await;
     page.assert_no_errors();
 }
 
@@ -275,62 +228,31 @@ async fn past_states_of_a_key_are_shown() {
         let created = kms.create_key().description(description).send().await;
         ids.push(created.unwrap().key_metadata.unwrap().key_id);
     }
-    let [id, other_id] = &ids[..] else {
-        panic!("expected two keys")
-    };
+    let [id, other_id] = &ids[..] else { panic!("expected two keys") };
     // The alias points to the key only while rotation is being enabled.
     let alias = "alias/moving";
-    kms.create_alias()
-        .alias_name(alias)
-        .target_key_id(other_id)
-        .send()
-        .await
-        .unwrap();
-    kms.update_alias()
-        .alias_name(alias)
-        .target_key_id(id)
-        .send()
-        .await
-        .unwrap();
+    kms.create_alias().alias_name(alias).target_key_id(other_id).send().await.unwrap();
+    kms.update_alias().alias_name(alias).target_key_id(id).send().await.unwrap();
     kms.enable_key_rotation().key_id(id).send().await.unwrap();
-    kms.update_alias()
-        .alias_name(alias)
-        .target_key_id(other_id)
-        .send()
-        .await
-        .unwrap();
-    kms.update_key_description()
-        .key_id(id)
-        .description("Last words")
-        .send()
-        .await
-        .unwrap();
+    kms.update_alias().alias_name(alias).target_key_id(other_id).send().await.unwrap();
+    kms.update_key_description().key_id(id).description("Last words").send().await.unwrap();
     kms.disable_key().key_id(id).send().await.unwrap();
 
     page.go(&format!("#/keys/{REGION}/{ACCOUNT}/{id}"));
     page.expect_text("6 entries").await;
     let dialog_contains = |text: &str, expected: bool| {
         let text = json!(text);
-        format!(
-            "(document.querySelector('dialog .past')?.innerText.includes({text}) ?? null) === {expected}"
-        )
+        format!("(document.querySelector('dialog .past')?.innerText.includes({text}) ?? null) === {expected}")
     };
     page.press("View state after log entry").await;
-    page.wait_until("the newest state", &dialog_contains("Last words", true))
-        .await;
-    page.wait_until("the Disabled state", &dialog_contains("Disabled", true))
-        .await;
+    page.wait_until("the newest state", &dialog_contains("Last words", true)).await;
+    page.wait_until("the Disabled state", &dialog_contains("Disabled", true)).await;
     // Step back through the changes, one per row. `expected` is whether that state shows the text.
-    for (text, expected) in [
-        ("Disabled", false),
-        ("First words", true),
-        (alias, true),
-        ("Every 365 days", false),
-        (alias, false),
-    ] {
+    for (text, expected) in
+        [("Disabled", false), ("First words", true), (alias, true), ("Every 365 days", false), (alias, false)]
+    {
         page.press("Earlier").await;
-        page.wait_until(text, &dialog_contains(text, expected))
-            .await;
+        page.wait_until(text, &dialog_contains(text, expected)).await;
     }
     page.press("Close").await;
     page.assert_no_errors();

@@ -39,10 +39,8 @@ async fn a_key_is_created_in_a_custom_key_store() {
     // Retry, because on a busy machine the XKS proxy can exceed its timeout of 250 ms.
     loop {
         page.press("Connect <b>outside</b>").await;
-        let attempt_finished =
-            "document.querySelector('[data-state=CONNECTED], [data-state=FAILED]') !== null";
-        page.wait_until("the result of the connection attempt", attempt_finished)
-            .await;
+        let attempt_finished = "document.querySelector('[data-state=CONNECTED], [data-state=FAILED]') !== null";
+        page.wait_until("the result of the connection attempt", attempt_finished).await;
         if page.evaluate("document.querySelector('[data-state=FAILED]')") == Value::Null {
             break;
         }
@@ -70,8 +68,7 @@ async fn a_key_is_created_in_a_custom_key_store() {
     page.confirm().await;
     page.press("Delete <b>outside</b>").await;
     page.press("Delete").await;
-    page.expect_text_in("dialog footer .trouble", "KMS keys")
-        .await;
+    page.expect_text_in("dialog footer .trouble", "KMS keys").await;
     page.assert_no_errors();
 }
 
@@ -98,10 +95,8 @@ async fn private_keys_and_hmac_keys_are_imported() {
     page.enter("Material", "not in base64!").await;
     page.press("Import").await;
     page.expect_text("Nothing was sent").await;
-    let pem = format!(
-        "-----BEGIN PRIVATE KEY-----\n{}\n-----END PRIVATE KEY-----\n",
-        STANDARD.encode(private.as_ref())
-    );
+    let pem =
+        format!("-----BEGIN PRIVATE KEY-----\n{}\n-----END PRIVATE KEY-----\n", STANDARD.encode(private.as_ref()));
     page.enter("Material", &pem).await;
     page.press("Import").await;
     page.expect_text("Key material imported").await;
@@ -122,16 +117,10 @@ async fn private_keys_and_hmac_keys_are_imported() {
     // The Disable button appears only once the import has enabled the key, so this waits for the import.
     page.press("Disable").await;
     page.press("Cancel").await;
-    let call = kms
-        .generate_mac()
-        .key_id(&hmac_key)
-        .message(Blob::new("text"));
+    let call = kms.generate_mac().key_id(&hmac_key).message(Blob::new("text"));
     let call = call.mac_algorithm(MacAlgorithmSpec::HmacSha512).send();
     let expected_mac = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA512, &secret), b"text");
-    assert_eq!(
-        call.await.unwrap().mac.unwrap().as_ref(),
-        expected_mac.as_ref()
-    );
+    assert_eq!(call.await.unwrap().mac.unwrap().as_ref(), expected_mac.as_ref());
     page.press("Delete material").await;
     page.press("Delete").await;
     page.expect_text("Pending import").await;

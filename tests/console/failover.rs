@@ -17,12 +17,9 @@ async fn the_grid_shows_what_breaks_and_why() {
         return;
     };
     page.press("Breaks: alias/orders without us-east-1").await;
-    page.expect_text_in(".explained", "role/orders cannot")
-        .await;
-    page.expect_text_in(".explained", "arn:aws:kms:eu-west-1:")
-        .await;
-    page.expect_text_in("[data-lost=eu-west-1]", "Survives")
-        .await;
+    page.expect_text_in(".explained", "role/orders cannot").await;
+    page.expect_text_in(".explained", "arn:aws:kms:eu-west-1:").await;
+    page.expect_text_in("[data-lost=eu-west-1]", "Survives").await;
 
     let europe = Client::at(&dev.ready.endpoint, "eu-west-1");
     let metadata = europe.describe("alias/orders").await;

@@ -20,30 +20,18 @@ async fn an_outage_is_one_line_and_shades_its_region() {
         return;
     };
     page.press("Outage eu-west-1").await;
-    page.wait_until("the outage", &format!("{SHADED} === 'eu-west-1 active'"))
-        .await;
-    Client::of(&dev)
-        .control("POST", "faults", json!({ "fault": "hold" }))
-        .await;
+    page.wait_until("the outage", &format!("{SHADED} === 'eu-west-1 active'")).await;
+    Client::of(&dev).control("POST", "faults", json!({ "fault": "hold" })).await;
     page.expect_text_in(".faults", "Fault 2").await;
-    page.expect_text_in(".faults", "Fault 1 Outage of eu-west-1: ServiceUnavailable")
-        .await;
-    assert_eq!(
-        page.evaluate("document.querySelectorAll('.faults li').length"),
-        2
-    );
-    let is_above =
-        "document.querySelector('.faults').offsetTop < document.querySelector('.region').offsetTop";
+    page.expect_text_in(".faults", "Fault 1 Outage of eu-west-1: ServiceUnavailable").await;
+    assert_eq!(page.evaluate("document.querySelectorAll('.faults li').length"), 2);
+    let is_above = "document.querySelector('.faults').offsetTop < document.querySelector('.region').offsetTop";
     assert_eq!(page.evaluate(is_above), true);
 
     page.press("Heal fault 1").await;
     page.expect_no_text_in(".faults", "Outage").await;
     page.reload();
-    page.wait_until(
-        "the past outage",
-        &format!("{SHADED} === 'eu-west-1 ended'"),
-    )
-    .await;
+    page.wait_until("the past outage", &format!("{SHADED} === 'eu-west-1 ended'")).await;
     page.press("Kill eu-west-1/1").await;
     page.press("Heal eu-west-1/1").await;
     page.expect_no_text_in(".faults", "Killed").await;

@@ -36,16 +36,14 @@ async fn the_list_sorts_the_keys_of_all_pages_and_accounts() {
     page.press("Sort by Description").await;
     page.expect_text_in(first_row, "Zebra").await;
     page.reload();
-    page.expect_text_in("[aria-sort=descending]", "Description")
-        .await;
+    page.expect_text_in("[aria-sort=descending]", "Description").await;
     page.expect_text_in(first_row, OTHER_ACCOUNT).await;
     page.press("Next").await;
     page.expect_text_in("tbody tr:last-child", "ant").await;
     page.assert_no_errors();
     let id = created["KeyMetadata"]["KeyId"].as_str().unwrap();
     page.go(&key_address(id).replace(ACCOUNT, OTHER_ACCOUNT));
-    page.expect_text("This key belongs to account 111122223333")
-        .await;
+    page.expect_text("This key belongs to account 111122223333").await;
 }
 
 /// Catches Regions that start on first use but are not offered, and offered Regions that the API would reject.
@@ -94,7 +92,8 @@ async fn the_form_decrypts_in_another_region_during_an_outage() {
     page.enter("Encryption context", "team=a=b").await;
     page.press_button("Encrypt").await;
     page.expect_text("Encrypted 11 bytes in us-east-1").await;
-    let input = json!({ "CiphertextBlob": page.field_value("Ciphertext").await, "EncryptionContext": { "team": "a=b" } });
+    let input =
+        json!({ "CiphertextBlob": page.field_value("Ciphertext").await, "EncryptionContext": { "team": "a=b" } });
     let decrypted = other_client.call("Decrypt", input.clone()).await;
     assert_eq!(decrypted["Plaintext"], STANDARD.encode(PLAINTEXT));
 
@@ -105,11 +104,7 @@ async fn the_form_decrypts_in_another_region_during_an_outage() {
     page.go(&key_address(&id));
     page.press("Encrypt and decrypt").await;
     page.press("Decrypt").await;
-    page.expect_text_in(
-        "dialog",
-        "us-east-1 has an injected outage. ServiceUnavailable",
-    )
-    .await;
+    page.expect_text_in("dialog", "us-east-1 has an injected outage. ServiceUnavailable").await;
     page.enter("Region", "eu-west-1").await;
     page.press("Decrypt").await;
     page.expect_text("Decrypted 11 bytes in eu-west-1").await;
@@ -127,14 +122,17 @@ async fn the_form_decrypts_in_another_region_during_an_outage() {
     page.press("End outage us-east-1").await;
     page.expect_no_text_in("#banners", "outage").await;
     page.expect_text_in(".chart", "Errors").await;
-    page.wait_until("bars and axes", "['.graph .requests[d^=M]', '.graph text', '.axis text'].every((one) => document.querySelector(one))").await;
+    page.wait_until(
+        "bars and axes",
+        "['.graph .requests[d^=M]', '.graph text', '.axis text'].every((one) => document.querySelector(one))",
+    )
+    .await;
 
     other_client.policy(&id).await;
     page.go("#/calls");
     page.expect_text_in("tbody", "GetKeyPolicy").await;
     let calls = page.text("tbody th");
-    let counts =
-        ["Encrypt", "GetKeyPolicy", "DescribeKey", "List"].map(|name| calls.matches(name).count());
+    let counts = ["Encrypt", "GetKeyPolicy", "DescribeKey", "List"].map(|name| calls.matches(name).count());
     assert_eq!(counts, [2, 1, 0, 0], "{calls}");
     page.assert_no_errors();
 }
@@ -149,22 +147,12 @@ async fn the_history_shows_what_each_policy_changed() {
     let other_client = Client::of(&dev);
     let id = other_client.create_key(json!({})).await;
     other_client.deny_prod_encryption(&id, "First").await;
-    let renamed = other_client
-        .policy(&id)
-        .await
-        .to_string()
-        .replace("First", "Second");
-    other_client
-        .call("PutKeyPolicy", json!({ "KeyId": id, "Policy": renamed }))
-        .await;
+    let renamed = other_client.policy(&id).await.to_string().replace("First", "Second");
+    other_client.call("PutKeyPolicy", json!({ "KeyId": id, "Policy": renamed })).await;
     page.go(&key_address(&id));
-    page.expect_text_in(".history > :nth-child(2) ins", "First")
-        .await;
+    page.expect_text_in(".history > :nth-child(2) ins", "First").await;
     let changed = page.text(".history > :first-child :is(del, ins)");
-    let words: Vec<_> = changed
-        .split_whitespace()
-        .map(|word| word.trim_matches(['"', ':', ',']))
-        .collect();
+    let words: Vec<_> = changed.split_whitespace().map(|word| word.trim_matches(['"', ':', ','])).collect();
     assert_eq!(words, ["-", "Sid", "First", "+", "Sid", "Second"]);
     page.assert_no_errors();
 }

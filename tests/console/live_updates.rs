@@ -22,30 +22,10 @@ async fn views_follow_another_client() {
     let constraints = json!({ "EncryptionContextSubset": { "tenant": "a" } });
     // After each operation, the element with the selector must show the text.
     for (operation, mut input, selector, text) in [
-        (
-            "UpdateKeyDescription",
-            json!({ "Description": "Changed" }),
-            "[aria-label=General]",
-            "Changed",
-        ),
-        (
-            "CreateAlias",
-            json!({ "AliasName": "alias/new", "TargetKeyId": id }),
-            "h1",
-            "alias/new",
-        ),
-        (
-            "TagResource",
-            json!({ "Tags": [{ "TagKey": "a", "TagValue": "b" }] }),
-            "[aria-label=Tags]",
-            "a b",
-        ),
-        (
-            "EnableKeyRotation",
-            json!({}),
-            "[aria-label=Rotation]",
-            "Every 365 days",
-        ),
+        ("UpdateKeyDescription", json!({ "Description": "Changed" }), "[aria-label=General]", "Changed"),
+        ("CreateAlias", json!({ "AliasName": "alias/new", "TargetKeyId": id }), "h1", "alias/new"),
+        ("TagResource", json!({ "Tags": [{ "TagKey": "a", "TagValue": "b" }] }), "[aria-label=Tags]", "a b"),
+        ("EnableKeyRotation", json!({}), "[aria-label=Rotation]", "Every 365 days"),
         (
             "CreateGrant",
             json!({ "GranteePrincipal": format!("arn:aws:iam::{ACCOUNT}:root"), "Operations": ["Decrypt"], "Constraints": constraints }),
@@ -53,12 +33,7 @@ async fn views_follow_another_client() {
             r#"the encryption context includes {"tenant":"a"}"#,
         ),
         ("DisableKey", json!({}), ".title", "Disabled"),
-        (
-            "EnableKey",
-            json!({}),
-            "[aria-label=History]",
-            "Key enabled",
-        ),
+        ("EnableKey", json!({}), "[aria-label=History]", "Key enabled"),
     ] {
         input["KeyId"] = json!(id);
         other_client.call(operation, input).await;
@@ -66,15 +41,13 @@ async fn views_follow_another_client() {
     }
     other_client.deny_prod_encryption(&id, "NoProd").await;
     // The expanded JSON stays expanded.
-    page.expect_text_in("[aria-label=Policy] pre", "NoProd")
-        .await;
+    page.expect_text_in("[aria-label=Policy] pre", "NoProd").await;
     // Record the page's KMS requests. Changes to other keys make it describe its key again, but not list its grants.
-    page.evaluate("window.sent = []; { const real = fetch; \
+    page.evaluate(
+        "window.sent = []; { const real = fetch; \
          window.fetch = (path, init) => (sent.push(init?.headers?.['x-amz-target']), real(path, init)); } 1",
     );
-    let count = |operation: &str| {
-        format!("sent.filter((target) => target === 'TrentService.{operation}').length")
-    };
+    let count = |operation: &str| format!("sent.filter((target) => target === 'TrentService.{operation}').length");
     for reloads in 1..=4 {
         other_client.create_key(json!({})).await;
         let reloaded = format!("{} >= {reloads}", count("DescribeKey"));
@@ -86,8 +59,7 @@ async fn views_follow_another_client() {
     // The other views follow too: "What if", the multi-Region keys, and a key's page after a reset.
     page.go(&format!("#/what-if/{REGION}/{ACCOUNT}/Decrypt/{id}"));
     page.expect_text_in(".verdict", "Allowed").await;
-    let deny =
-        json!({ "Effect": "Deny", "Principal": "*", "Action": "kms:Decrypt", "Resource": "*" });
+    let deny = json!({ "Effect": "Deny", "Principal": "*", "Action": "kms:Decrypt", "Resource": "*" });
     other_client.add_statement(&id, deny).await;
     page.expect_text_in(".verdict", "Denied").await;
 
@@ -115,47 +87,30 @@ async fn a_failed_key_store_is_shown_and_its_advice_works() {
     let other_client = Client::of(&dev);
     let store = other_client.create_hsm_store("vault", "kmsPswd").await;
     let store_id = &store["CustomKeyStoreId"];
-    other_client
-        .switch_store("ConnectCustomKeyStore", &store)
-        .await;
-    let id = other_client
-        .create_key(json!({ "Origin": "AWS_CLOUDHSM", "CustomKeyStoreId": store_id }))
-        .await;
+    other_client.switch_store("ConnectCustomKeyStore", &store).await;
+    let id = other_client.create_key(json!({ "Origin": "AWS_CLOUDHSM", "CustomKeyStoreId": store_id })).await;
     page.expect_text_in("tbody", "Enabled").await;
-    other_client
-        .switch_store("DisconnectCustomKeyStore", &store)
-        .await;
+    other_client.switch_store("DisconnectCustomKeyStore", &store).await;
     assert_eq!(other_client.describe(&id).await["KeyState"], "Unavailable");
     page.expect_text_in("tbody", "Unavailable").await;
     page.press(&id).await;
     for text in ["vault", "CloudHSM key store", "cluster-keyrumstandin"] {
-        page.expect_text_in("[aria-label='Custom key store']", text)
-            .await;
+        page.expect_text_in("[aria-label='Custom key store']", text).await;
     }
     page.expect_text_in(".title", "Unavailable").await;
-    other_client
-        .switch_store("ConnectCustomKeyStore", &store)
-        .await;
+    other_client.switch_store("ConnectCustomKeyStore", &store).await;
     page.expect_text_in(".title", "Enabled").await;
 
     // Make the connection fail with a wrong password, and follow the page's advice.
     page.press("vault").await;
-    other_client
-        .switch_store("DisconnectCustomKeyStore", &store)
-        .await;
+    other_client.switch_store("DisconnectCustomKeyStore", &store).await;
     let bad_password = json!({ "CustomKeyStoreId": store_id, "KeyStorePassword": "mypassword" });
-    other_client
-        .call("UpdateCustomKeyStore", bad_password)
-        .await;
-    other_client
-        .switch_store("ConnectCustomKeyStore", &store)
-        .await;
-    page.expect_text_in(".store .trouble li:first-child", "Choose Disconnect")
-        .await;
+    other_client.call("UpdateCustomKeyStore", bad_password).await;
+    other_client.switch_store("ConnectCustomKeyStore", &store).await;
+    page.expect_text_in(".store .trouble li:first-child", "Choose Disconnect").await;
     assert_eq!(page.text(".store header button"), "Disconnect");
     page.press("Disconnect vault").await;
-    page.expect_text_in(".store .trouble li:first-child", "Choose Edit")
-        .await;
+    page.expect_text_in(".store .trouble li:first-child", "Choose Edit").await;
     page.press("Edit vault").await;
     page.enter("Password of kmsuser", "kmsPswd").await;
     page.confirm().await;
@@ -168,10 +123,7 @@ async fn a_failed_key_store_is_shown_and_its_advice_works() {
         "import('./store-advice.js').then(({ advice }) => advice('EXTERNAL_KEY_STORE', 'INVALID_CREDENTIALS', false).textContent)",
     );
     let advice = advice.as_str().unwrap();
-    assert!(
-        advice.contains("secret access key") && !advice.contains("kmsuser"),
-        "{advice}"
-    );
+    assert!(advice.contains("secret access key") && !advice.contains("kmsuser"), "{advice}");
     page.assert_no_errors();
 }
 
@@ -187,30 +139,22 @@ async fn a_region_without_a_quorum_affects_only_its_own_pages() {
     let id = other_client.create_family().await;
     // Kill both followers in the first Region. The script stores their names as soon as the page shows both.
     let nodes = format!("document.querySelectorAll('[data-region={REGION}] [data-part=follower]')");
-    let store_followers = format!(
-        "{nodes}.length === 2 && (window.followers = [...{nodes}].map((one) => one.dataset.node), true)"
-    );
+    let store_followers =
+        format!("{nodes}.length === 2 && (window.followers = [...{nodes}].map((one) => one.dataset.node), true)");
     page.wait_until("two followers", &store_followers).await;
     for node in page.evaluate("followers").as_array().unwrap() {
-        other_client
-            .control("POST", "nodes", json!({ "do": "kill", "node": node }))
-            .await;
+        other_client.control("POST", "nodes", json!({ "do": "kill", "node": node })).await;
     }
     let banner = "us-east-1 has no quorum: 1 of 3 voting nodes is running";
     page.expect_text_in("#banners", banner).await;
-    assert_eq!(
-        page.text(&format!("[data-region={REGION}] [data-part=leader]")),
-        ""
-    );
+    assert_eq!(page.text(&format!("[data-region={REGION}] [data-part=leader]")), "");
 
     // In the healthy Region, the user can still view and disable the replica, switch identity, and create a key.
     page.go(&format!("#/keys/{HEALTHY}/{ACCOUNT}/{id}"));
     page.reload();
     page.expect_text_in("#banners", banner).await;
-    page.expect_text_in("[aria-label=Regions]", "us-east-1 has no quorum")
-        .await;
-    page.expect_text_in("[aria-label=History]", "3 protocol entries")
-        .await;
+    page.expect_text_in("[aria-label=Regions]", "us-east-1 has no quorum").await;
+    page.expect_text_in("[aria-label=History]", "3 protocol entries").await;
     page.press("Disable…").await;
     page.confirm().await;
     page.expect_text_in(".title", "Disabled").await;
@@ -227,8 +171,7 @@ async fn a_region_without_a_quorum_affects_only_its_own_pages() {
     }
     page.press("Create key").await;
     page.expect_text_in("h1", "alias/still").await;
-    page.expect_text("arn:aws:kms:eu-west-1:111122223333:key/")
-        .await;
+    page.expect_text("arn:aws:kms:eu-west-1:111122223333:key/").await;
 
     // The first Region's page recovers once its nodes are back.
     page.go(&format!("#/keys/{REGION}"));

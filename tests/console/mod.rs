@@ -21,9 +21,7 @@ mod sequence_diagram;
 
 use aws_sdk_kms::Client;
 use aws_sdk_kms::primitives::Blob;
-use aws_sdk_kms::types::{
-    AlgorithmSpec, ExpirationModelType, GrantOperation, Tag, WrappingKeySpec,
-};
+use aws_sdk_kms::types::{AlgorithmSpec, ExpirationModelType, GrantOperation, Tag, WrappingKeySpec};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use keyrum_tests::http::RawRequest;
@@ -48,10 +46,7 @@ async fn small_cluster() -> Dev {
 
 /// Like [`small_cluster`], with the users and roles of the example identities file.
 async fn cluster_with_identities() -> Dev {
-    let file = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../cluster-config/identities.toml"
-    );
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../cluster-config/identities.toml");
     Dev::start(&["--ephemeral", "--nodes", "1", "--identities", file]).await
 }
 
@@ -82,24 +77,14 @@ async fn a_key_user_can_have_a_short_name() {
     let create = RawRequest::sts("Version=2010-05-08&Action=CreateUser&UserName=ada&Path=/team/");
     create.send(&dev.ready.endpoint).await.unwrap();
     let kms = client(&dev);
-    let key = kms
-        .create_key()
-        .send()
-        .await
-        .unwrap()
-        .key_metadata
-        .unwrap()
-        .key_id;
+    let key = kms.create_key().send().await.unwrap().key_metadata.unwrap().key_id;
     page.go(&key_address(&key));
     page.press("Add a user").await;
     page.enter("IAM user or role", "ada").await;
     let arn = format!("arn:aws:iam::{ACCOUNT}:user/team/ada");
     page.expect_text_in("dialog ins", &arn).await;
     page.confirm().await;
-    assert_eq!(
-        policy(&kms, &key).await["Statement"][1]["Principal"]["AWS"],
-        arn
-    );
+    assert_eq!(policy(&kms, &key).await["Statement"][1]["Principal"]["AWS"], arn);
 }
 
 /// Catches a wizard that loses input between its steps, or that gives a key a different policy than the AWS console
@@ -111,15 +96,9 @@ async fn the_wizard_creates_a_key() {
         return;
     };
     let kms = client(&dev);
-    let trust =
-        r#"{"Statement":{"Effect":"Allow","Principal":{"AWS":"*"},"Action":"sts:AssumeRole"}}"#;
-    let form = format!(
-        "Version=2010-05-08&Action=CreateRole&RoleName=Admin&AssumeRolePolicyDocument={trust}"
-    );
-    RawRequest::sts(form)
-        .send(&dev.ready.endpoint)
-        .await
-        .unwrap();
+    let trust = r#"{"Statement":{"Effect":"Allow","Principal":{"AWS":"*"},"Action":"sts:AssumeRole"}}"#;
+    let form = format!("Version=2010-05-08&Action=CreateRole&RoleName=Admin&AssumeRolePolicyDocument={trust}");
+    RawRequest::sts(form).send(&dev.ready.endpoint).await.unwrap();
 
     page.press("Keys").await;
     page.press("Create key").await;
@@ -134,58 +113,28 @@ async fn the_wizard_creates_a_key() {
     // The wizard offers the role that the IAM API created, although its account is not declared.
     page.press("Admin role").await;
     page.press("Next").await;
-    page.enter(
-        "IAM user or role",
-        &format!("arn:aws:iam::{ACCOUNT}:user/ada"),
-    )
-    .await;
+    page.enter("IAM user or role", &format!("arn:aws:iam::{ACCOUNT}:user/ada")).await;
     page.enter("Another AWS account", "111122223333").await;
     // The Back button keeps the input.
     page.press("Back").await;
     page.expect_text(&admin).await;
     page.press("Next").await;
     page.press("Next").await;
-    page.expect_text("aws kms create-key --description 'Seals payments'")
-        .await;
+    page.expect_text("aws kms create-key --description 'Seals payments'").await;
     page.press("Create key").await;
-    page.wait_until(
-        "the key's page",
-        "document.querySelector('h1')?.textContent === 'alias/payments'",
-    )
-    .await;
+    page.wait_until("the key's page", "document.querySelector('h1')?.textContent === 'alias/payments'").await;
     page.assert_no_errors();
 
     // The key has the entered properties, and the same policy statements as one from the AWS console.
-    let key = kms
-        .describe_key()
-        .key_id("alias/payments")
-        .send()
-        .await
-        .unwrap();
+    let key = kms.describe_key().key_id("alias/payments").send().await.unwrap();
     let key = key.key_metadata.unwrap();
-    assert_eq!(
-        (key.multi_region, key.description()),
-        (Some(true), Some("Seals payments"))
-    );
-    let tags = kms
-        .list_resource_tags()
-        .key_id(key.key_id())
-        .send()
-        .await
-        .unwrap();
-    let tags: Vec<_> = tags
-        .tags()
-        .iter()
-        .map(|tag| (tag.tag_key(), tag.tag_value()))
-        .collect();
+    assert_eq!((key.multi_region, key.description()), (Some(true), Some("Seals payments")));
+    let tags = kms.list_resource_tags().key_id(key.key_id()).send().await.unwrap();
+    let tags: Vec<_> = tags.tags().iter().map(|tag| (tag.tag_key(), tag.tag_value())).collect();
     assert_eq!(tags, [("team", "billing")]);
     let created_policy = policy(&kms, key.key_id()).await;
-    let sids: Vec<_> = created_policy["Statement"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|statement| &statement["Sid"])
-        .collect();
+    let sids: Vec<_> =
+        created_policy["Statement"].as_array().unwrap().iter().map(|statement| &statement["Sid"]).collect();
     assert_eq!(
         sids,
         [
@@ -209,18 +158,9 @@ async fn the_wizard_creates_a_key() {
         page.press("Next").await;
     }
     page.press("Create key").await;
-    page.wait_until(
-        "the key's page",
-        "document.querySelector('h1')?.textContent === 'alias/signer'",
-    )
-    .await;
+    page.wait_until("the key's page", "document.querySelector('h1')?.textContent === 'alias/signer'").await;
     page.assert_no_errors();
-    let key = kms
-        .describe_key()
-        .key_id("alias/signer")
-        .send()
-        .await
-        .unwrap();
+    let key = kms.describe_key().key_id("alias/signer").send().await.unwrap();
     let key = key.key_metadata.unwrap();
     assert_eq!(key.key_spec().unwrap().as_str(), "ECC_NIST_P256");
     assert_eq!(key.key_usage().unwrap().as_str(), "SIGN_VERIFY");
@@ -256,35 +196,18 @@ async fn material_is_imported() {
     let ciphertext = ciphertext.send().await.unwrap().ciphertext_blob.unwrap();
     // A key accepts only its original material again, so a successful reimport proves that the page imported
     // `MATERIAL`.
-    kms.delete_imported_key_material()
-        .key_id(&id)
-        .send()
-        .await
-        .unwrap();
+    kms.delete_imported_key_material().key_id(&id).send().await.unwrap();
     let request = kms.get_parameters_for_import().key_id(&id);
-    let request = request
-        .wrapping_algorithm(AlgorithmSpec::RsaesOaepSha256)
-        .wrapping_key_spec(WrappingKeySpec::Rsa2048);
+    let request =
+        request.wrapping_algorithm(AlgorithmSpec::RsaesOaepSha256).wrapping_key_spec(WrappingKeySpec::Rsa2048);
     let parameters = request.send().await.unwrap();
-    let wrapped = import::wrap(
-        "RSAES_OAEP_SHA_256",
-        parameters.public_key.unwrap().as_ref(),
-        MATERIAL,
-    );
-    let reimport = kms
-        .import_key_material()
-        .key_id(&id)
-        .import_token(parameters.import_token.unwrap());
+    let wrapped = import::wrap("RSAES_OAEP_SHA_256", parameters.public_key.unwrap().as_ref(), MATERIAL);
+    let reimport = kms.import_key_material().key_id(&id).import_token(parameters.import_token.unwrap());
     let reimport = reimport
         .encrypted_key_material(Blob::new(wrapped))
         .expiration_model(ExpirationModelType::KeyMaterialDoesNotExpire);
     reimport.send().await.unwrap();
-    let decrypted = kms
-        .decrypt()
-        .ciphertext_blob(ciphertext)
-        .send()
-        .await
-        .unwrap();
+    let decrypted = kms.decrypt().ciphertext_blob(ciphertext).send().await.unwrap();
     assert_eq!(decrypted.plaintext.unwrap().as_ref(), b"plain");
 }
 
@@ -300,23 +223,16 @@ async fn requests_use_the_chosen_identity() {
     page.enter("Access key ID", "AKIAIOSFODNN7EXAMPLE").await;
     page.enter("Secret access key", "not hers").await;
     page.press("Use").await;
-    page.expect_text("does not match the signature you provided")
-        .await;
-    page.enter(
-        "Secret access key",
-        "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY",
-    )
-    .await;
+    page.expect_text("does not match the signature you provided").await;
+    page.enter("Secret access key", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY").await;
     page.press("Use").await;
-    page.expect_text("Now calling as arn:aws:iam::111122223333:user/engineering/ada")
-        .await;
+    page.expect_text("Now calling as arn:aws:iam::111122223333:user/engineering/ada").await;
     // The table lists another account's key, but Ada may not describe that key.
     let created = client(&dev).create_key().send().await.unwrap();
     let id = created.key_metadata.unwrap().key_id;
     page.go(&format!("#/keys/{REGION}"));
     page.press(&id).await;
-    page.expect_text("user/engineering/ada is not authorized to perform: kms:DescribeKey")
-        .await;
+    page.expect_text("user/engineering/ada is not authorized to perform: kms:DescribeKey").await;
     page.assert_no_errors();
 }
 
@@ -340,11 +256,7 @@ async fn the_primary_moves_to_another_region() {
     let other = sdk::client(&dev.ready.endpoint, "eu-west-1", ACCOUNT);
     wait::until_true("primary in the other Region", wait::LONG, async || {
         let key = other.describe_key().key_id(&id).send().await.unwrap();
-        let family = key
-            .key_metadata
-            .unwrap()
-            .multi_region_configuration
-            .unwrap();
+        let family = key.key_metadata.unwrap().multi_region_configuration.unwrap();
         family.primary_key.unwrap().region.as_deref() == Some("eu-west-1")
     })
     .await;
@@ -359,16 +271,10 @@ async fn the_primary_moves_to_another_region() {
     page.go("#/cluster");
     page.press("Isolate us-east-1").await;
     page.expect_text("us-east-1 is isolated").await;
-    other
-        .enable_key_rotation()
-        .key_id(&id)
-        .send()
-        .await
-        .unwrap();
+    other.enable_key_rotation().key_id(&id).send().await.unwrap();
     page.expect_text("To us-east-1: 1 message is pending").await;
     page.go("#/families/eu-west-1");
-    page.expect_text("us-east-1 has not received the latest update")
-        .await;
+    page.expect_text("us-east-1 has not received the latest update").await;
     page.go("#/cluster");
     page.press("Heal all").await;
     page.expect_text("To us-east-1: no pending messages").await;
@@ -392,30 +298,21 @@ async fn user_text_is_never_rendered_as_html() {
         "Condition": { "StringNotEquals": { "aws:UserAgent": HOSTILE } },
     }] });
     let tag = Tag::builder().tag_key(TAG).tag_value(TAG).build().unwrap();
-    let created = kms
-        .create_key()
-        .description(HOSTILE)
-        .tags(tag)
-        .policy(document.to_string())
-        .send();
+    let created = kms.create_key().description(HOSTILE).tags(tag).policy(document.to_string()).send();
     let id = created.await.unwrap().key_metadata.unwrap().key_id;
-    let grant = kms
-        .create_grant()
-        .key_id(&id)
-        .grantee_principal(&root)
-        .operations(GrantOperation::Encrypt);
+    let grant = kms.create_grant().key_id(&id).grantee_principal(&root).operations(GrantOperation::Encrypt);
     grant.name("a:b/c_d-e").send().await.unwrap();
 
     // Pass the text through the search field, the identity dialog, the key list and the key's page.
     page.go(&format!("#/families/{REGION}"));
     page.enter("Search families", HOSTILE).await;
-    page.expect_text("No multi-Region keys match the search")
-        .await;
+    page.expect_text("No multi-Region keys match the search").await;
     page.press("Acting as test").await;
     page.enter("Access key ID", HOSTILE).await;
     page.enter("Session token", HOSTILE).await;
     page.press("Use").await;
-    let has_responded = "!document.querySelector('dialog') || document.querySelector('dialog .trouble').textContent !== ''";
+    let has_responded =
+        "!document.querySelector('dialog') || document.querySelector('dialog .trouble').textContent !== ''";
     page.wait_until("the dialog's result", has_responded).await;
     // Reopen the dialog if it has closed, and switch back to the default identity.
     page.evaluate("document.querySelector('dialog') ?? press('Acting as')");
@@ -457,16 +354,9 @@ async fn user_text_is_never_rendered_as_html() {
         page.press("Next").await;
     }
     page.press("Create key").await;
-    page.wait_until(
-        "the key's page",
-        "document.querySelector('h1')?.textContent === 'alias/hostile'",
-    )
-    .await;
+    page.wait_until("the key's page", "document.querySelector('h1')?.textContent === 'alias/hostile'").await;
     // If any view had parsed `HOSTILE` as HTML, this variable or this element would exist.
-    assert_eq!(
-        page.evaluate("window.broken ?? document.getElementById('bold')"),
-        Value::Null
-    );
+    assert_eq!(page.evaluate("window.broken ?? document.getElementById('bold')"), Value::Null);
     page.assert_no_errors();
 }
 
@@ -479,33 +369,20 @@ async fn a_button_kills_the_leader_under_load() {
     };
     let load = SteadyLoad::start(vec![client(&dev)]);
     load.wait_for_calls(30).await;
-    let leader_expression = format!(
-        "(document.querySelector('[data-region=\"{REGION}\"] [data-part=leader]')?.dataset.node ?? '')"
-    );
-    page.wait_until("a leader", &format!("{leader_expression} !== ''"))
-        .await;
-    let old_leader = page
-        .evaluate(&leader_expression)
-        .as_str()
-        .unwrap()
-        .to_owned();
+    let leader_expression =
+        format!("(document.querySelector('[data-region=\"{REGION}\"] [data-part=leader]')?.dataset.node ?? '')");
+    page.wait_until("a leader", &format!("{leader_expression} !== ''")).await;
+    let old_leader = page.evaluate(&leader_expression).as_str().unwrap().to_owned();
     page.press(&format!("Kill {old_leader}")).await;
     page.expect_text(&format!("{old_leader} is killed")).await;
-    page.expect_text(&format!("keyrum cluster kill {old_leader}"))
-        .await;
-    page.wait_until(
-        "another leader",
-        &format!("!['', {}].includes({leader_expression})", json!(old_leader)),
-    )
-    .await;
+    page.expect_text(&format!("keyrum cluster kill {old_leader}")).await;
+    page.wait_until("another leader", &format!("!['', {}].includes({leader_expression})", json!(old_leader))).await;
     page.expect_text(&format!("{old_leader} was killed")).await;
     page.expect_text("after the previous leader was lost").await;
     load.wait_for_calls(30).await;
     page.press("Heal all").await;
-    page.expect_text(&format!("{old_leader} has restarted"))
-        .await;
-    page.wait_until("all nodes", "!document.querySelector('[data-part=killed]')")
-        .await;
+    page.expect_text(&format!("{old_leader} has restarted")).await;
+    page.wait_until("all nodes", "!document.querySelector('[data-part=killed]')").await;
     // Failed requests are ignored here. The tests in `tests/cluster` check that none fails.
     load.stop().await;
     page.assert_no_errors();
@@ -526,10 +403,7 @@ async fn requests_from_other_origins_or_without_the_token_are_rejected() {
     let page = send("GET", "console/", &[]).await;
     assert_eq!(page.status.as_u16(), 200);
     let policy = page.header("content-security-policy").unwrap();
-    assert!(
-        policy.contains("default-src 'none'") && !policy.contains("unsafe"),
-        "{policy}"
-    );
+    assert!(policy.contains("default-src 'none'") && !policy.contains("unsafe"), "{policy}");
     // The page embeds a token, which the console's other routes require in a header.
     let text = page.text();
     let (_, rest) = text.split_once("name=\"keyrum-token\" content=\"").unwrap();
@@ -539,10 +413,7 @@ async fn requests_from_other_origins_or_without_the_token_are_rejected() {
     let origin = ("origin", url.as_str());
     for (headers, status) in [
         (&[token_header][..], 200),
-        (
-            &[token_header, origin, ("sec-fetch-site", "same-origin")],
-            200,
-        ),
+        (&[token_header, origin, ("sec-fetch-site", "same-origin")], 200),
         (&[], 403),
         (&[("x-keyrum-console", "0")], 403),
         (&[token_header, ("origin", "http://localhost:3000")], 403),
@@ -552,24 +423,12 @@ async fn requests_from_other_origins_or_without_the_token_are_rejected() {
         for (method, name) in [("GET", "console/cluster"), ("POST", "console/api")] {
             let response = send(method, name, headers).await;
             // An accepted request reaches the KMS API, which rejects it because it names no operation.
-            let status = if (status, method) == (200, "POST") {
-                400
-            } else {
-                status
-            };
-            assert_eq!(
-                response.status.as_u16(),
-                status,
-                "{name} {headers:?}: {}",
-                response.text()
-            );
+            let status = if (status, method) == (200, "POST") { 400 } else { status };
+            assert_eq!(response.status.as_u16(), status, "{name} {headers:?}: {}", response.text());
         }
     }
 
     let without_console = Dev::start(&["--ephemeral", "--nodes", "1", "--no-console"]).await;
-    let not_found = RawRequest::keyrum_route("GET", "console/")
-        .send(&without_console.ready.endpoint)
-        .await
-        .unwrap();
+    let not_found = RawRequest::keyrum_route("GET", "console/").send(&without_console.ready.endpoint).await.unwrap();
     assert_eq!(not_found.status.as_u16(), 404);
 }

@@ -29,16 +29,10 @@ async fn back_reload_and_links_keep_the_state() {
     page.press("Keys").await;
     page.expect_text(&unwanted).await;
     // Search by alias ARN, by an ARN of another Region, and by key ARN.
-    page.enter(
-        "Search keys",
-        &arn.replace(&format!("key/{id}"), "alias/Wanted"),
-    )
-    .await;
+    page.enter("Search keys", &arn.replace(&format!("key/{id}"), "alias/Wanted")).await;
     page.expect_text("1 key found among 2 keys").await;
-    page.enter("Search keys", &arn.replace("eu-west-1", "us-east-1"))
-        .await;
-    page.expect_text("Search us-east-1, the Region of this ARN")
-        .await;
+    page.enter("Search keys", &arn.replace("eu-west-1", "us-east-1")).await;
+    page.expect_text("Search us-east-1, the Region of this ARN").await;
     page.enter("Search keys", &arn).await;
     page.expect_text("1 key found among 2 keys").await;
     page.press("alias/Wanted").await;
@@ -97,23 +91,15 @@ async fn secrets_are_used_but_never_stored() {
         ));
         page.expect_text(outcome).await;
     }
-    assert_eq!(
-        page.field_value("Proxy secret access key").await,
-        PROXY_SECRET
-    );
-    page.expect_text_in("dialog code", "/uploaded/kms/xks/v1")
-        .await;
-    let visible = page.evaluate(
-        "JSON.stringify([location.href, localStorage, sessionStorage, document.body.innerText])",
-    );
+    assert_eq!(page.field_value("Proxy secret access key").await, PROXY_SECRET);
+    page.expect_text_in("dialog code", "/uploaded/kms/xks/v1").await;
+    let visible =
+        page.evaluate("JSON.stringify([location.href, localStorage, sessionStorage, document.body.innerText])");
     for secret in [PROXY_SECRET, USER_SECRET] {
         assert!(!visible.as_str().unwrap().contains(secret), "{visible}");
     }
     page.reload();
     page.expect_text("Enter the secret access key again").await;
-    assert_eq!(
-        page.field_value("Access key ID").await,
-        "AKIAIOSFODNN7EXAMPLE"
-    );
+    assert_eq!(page.field_value("Access key ID").await, "AKIAIOSFODNN7EXAMPLE");
     page.assert_no_errors();
 }

@@ -116,12 +116,8 @@ async fn measure_the_overhead_of_an_open_page() {
     page.browser.command("Page.navigate", blank_page.clone());
     let closed = cpu_percent(&total_cpu).await;
     let closed_server = cpu_percent(&server_cpu).await;
-    println!(
-        "idle: the server uses {open_server:.2} % of a core with the page, {closed_server:.2} without"
-    );
-    println!(
-        "idle: server and browser use {open:.2} % of a core with the page, {closed:.2} without"
-    );
+    println!("idle: the server uses {open_server:.2} % of a core with the page, {closed_server:.2} without");
+    println!("idle: server and browser use {open:.2} % of a core with the page, {closed:.2} without");
 
     // Measure under load. Turns with and without the page alternate, so that drift affects both alike.
     let mut sender = connect(url).await;
@@ -151,19 +147,14 @@ async fn measure_the_overhead_of_an_open_page() {
             longest_frame_gaps.extend(page.evaluate("worst").as_f64());
         }
     }
-    let ratios = latencies_ms[WITH_PAGE]
-        .iter()
-        .zip(&latencies_ms[WITHOUT_PAGE])
-        .map(|(with, without)| with / without);
+    let ratios = latencies_ms[WITH_PAGE].iter().zip(&latencies_ms[WITHOUT_PAGE]).map(|(with, without)| with / without);
     println!(
         "{REQUESTS_PER_SECOND} requests per second: p50 is {:.3} ms with the page, {:.3} without; {:+.1} % by the \
          median of the ratios {:?}; server CPU time {:+.1} %; longest gap between frames {:.0} ms",
         median(latencies_ms[WITH_PAGE].clone()),
         median(latencies_ms[WITHOUT_PAGE].clone()),
         (median(ratios.clone().collect()) - 1.0) * 100.0,
-        ratios
-            .map(|ratio| (ratio * 1000.0).round() / 1000.0)
-            .collect::<Vec<_>>(),
+        ratios.map(|ratio| (ratio * 1000.0).round() / 1000.0).collect::<Vec<_>>(),
         (server_cpu_seconds[WITH_PAGE] / server_cpu_seconds[WITHOUT_PAGE] - 1.0) * 100.0,
         longest_frame_gaps.into_iter().fold(0.0, f64::max),
     );
@@ -196,10 +187,7 @@ async fn measure_the_overhead_of_an_open_page() {
              const begin = performance.now(); await show('keys', {query}); took.push(performance.now() - begin); }} \
              return took.sort((one, other) => one - other)[4]; }})"
         ));
-        println!(
-            "100,000 keys: {label} loads in {:.0} ms",
-            median_ms.as_f64().unwrap()
-        );
+        println!("100,000 keys: {label} loads in {:.0} ms", median_ms.as_f64().unwrap());
         assert!(median_ms.as_f64().unwrap() < 2000.0, "{label}");
     }
 }

@@ -42,10 +42,7 @@ impl Page {
         let mut browser = Browser::start()?;
         let (width, height, dark) = (1280, 900, false);
         browser.set_viewport(width, height, dark);
-        browser.command(
-            "Page.addScriptToEvaluateOnNewDocument",
-            json!({ "source": HELPER_SCRIPT }),
-        );
+        browser.command("Page.addScriptToEvaluateOnNewDocument", json!({ "source": HELPER_SCRIPT }));
         browser.visit(endpoint, path);
         Some(Self { browser })
     }
@@ -96,15 +93,13 @@ impl Page {
     /// Waits until the elements that match `selector` contain `text`.
     pub(crate) async fn expect_text_in(&mut self, selector: &str, text: &str) {
         let expression = format!("textOf({}).includes({})", json!(selector), json!(text));
-        self.wait_until(&format!("{text:?} in {selector}"), &expression)
-            .await;
+        self.wait_until(&format!("{text:?} in {selector}"), &expression).await;
     }
 
     /// Waits until no element that matches `selector` contains `text`.
     pub(crate) async fn expect_no_text_in(&mut self, selector: &str, text: &str) {
         let expression = format!("!textOf({}).includes({})", json!(selector), json!(text));
-        self.wait_until(&format!("{selector} without {text:?}"), &expression)
-            .await;
+        self.wait_until(&format!("{selector} without {text:?}"), &expression).await;
     }
 
     /// Returns the text of the elements that match a selector.
@@ -115,36 +110,31 @@ impl Page {
 
     /// Clicks the button, link or label whose name starts with `name`, once it is visible and enabled.
     pub(crate) async fn press(&mut self, name: &str) {
-        self.wait_until(name, &format!("press({})", json!(name)))
-            .await;
+        self.wait_until(name, &format!("press({})", json!(name))).await;
     }
 
     /// Like [`press`](Self::press), for a button whose name also starts a label.
     pub(crate) async fn press_button(&mut self, name: &str) {
         let button = format!("named('button', {})", json!(name));
-        self.wait_until(name, &format!("!!{button} && !{button}.click()"))
-            .await;
+        self.wait_until(name, &format!("!!{button} && !{button}.click()")).await;
     }
 
     /// Sets the value of the field whose name starts with `name`, once it is visible and enabled.
     pub(crate) async fn enter(&mut self, name: &str, text: &str) {
-        self.wait_until(name, &format!("enter({}, {})", json!(name), json!(text)))
-            .await;
+        self.wait_until(name, &format!("enter({}, {})", json!(name), json!(text))).await;
     }
 
     /// Returns the value of a field, once the page has that field.
     pub(crate) async fn field_value(&mut self, name: &str) -> String {
         let field = format!("named('input, select, textarea', {})", json!(name));
-        self.wait_until(name, &format!("{field} !== undefined"))
-            .await;
+        self.wait_until(name, &format!("{field} !== undefined")).await;
         let value = self.evaluate(&format!("{field}.value"));
         value.as_str().unwrap().to_owned()
     }
 
     /// Waits until a dialog is open.
     pub(crate) async fn wait_for_dialog(&mut self) {
-        self.wait_until("a dialog", "!!document.querySelector('dialog[open]')")
-            .await;
+        self.wait_until("a dialog", "!!document.querySelector('dialog[open]')").await;
     }
 
     /// Submits the dialog, once it is open.
@@ -157,8 +147,7 @@ impl Page {
     /// Submits the dialog, and waits until it closes.
     pub(crate) async fn confirm(&mut self) {
         self.submit().await;
-        self.wait_until("a closed dialog", "!document.querySelector('dialog')")
-            .await;
+        self.wait_until("a closed dialog", "!document.querySelector('dialog')").await;
     }
 
     /// Evaluates a JavaScript expression in the page, and returns its value.

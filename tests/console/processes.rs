@@ -7,10 +7,7 @@ use keyrum_tests::{Cluster, ClusterSpec, Dev, wait};
 
 use super::{Page, REGION};
 
-const IDENTITIES: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../cluster-config/identities.toml"
-);
+const IDENTITIES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../cluster-config/identities.toml");
 
 /// Catches a console that shows a cluster with declared credentials without the operator token, or whose signed
 /// requests fail at the endpoint. Also catches a standalone node whose console allows changes by default.
@@ -55,9 +52,7 @@ async fn a_protected_console_requires_the_operator_token() {
     let mut node = cluster.keyrum("node", &["--region", REGION, "--node", "1"]);
     let output = cluster.dir().join("node-output");
     let node = node.arg("--config").arg(cluster.config());
-    let node = node
-        .stdin(Stdio::null())
-        .stdout(std::fs::File::create(&output).unwrap());
+    let node = node.stdin(Stdio::null()).stdout(std::fs::File::create(&output).unwrap());
     let mut node = node.spawn().unwrap();
     let node_url = wait::until("URL of the node's console", wait::LONG, async || {
         let printed = std::fs::read_to_string(&output).unwrap();
@@ -65,45 +60,28 @@ async fn a_protected_console_requires_the_operator_token() {
         Some(node_url.split("/_keyrum").next()?.to_owned())
     })
     .await;
-    let page = RawRequest::keyrum_route("GET", "console/")
-        .send(&node_url)
-        .await
-        .unwrap()
-        .text();
+    let page = RawRequest::keyrum_route("GET", "console/").send(&node_url).await.unwrap().text();
     // The page declares its mode in a meta tag, where `look` means read-only.
     assert!(page.contains("content=\"look\""), "{page}");
     let (_, console_token) = page.split_once("name=\"keyrum-token\" content=\"").unwrap();
     let console_token = console_token.split('"').next().unwrap();
     let send = async |method, name, operation: &str| {
-        let request =
-            RawRequest::keyrum_route(method, name).header("x-keyrum-console", console_token);
+        let request = RawRequest::keyrum_route(method, name).header("x-keyrum-console", console_token);
         let request = request.header("x-keyrum-operator", token.trim());
         let request = request.header("x-amz-target", operation);
         request.send(&node_url).await.unwrap()
     };
     let cluster_view = send("GET", "console/cluster", "").await;
-    assert_eq!(
-        cluster_view.json()["regions"][0]["name"],
-        REGION,
-        "{}",
-        cluster_view.text()
-    );
+    assert_eq!(cluster_view.json()["regions"][0]["name"], REGION, "{}", cluster_view.text());
     let mut create_user = RawRequest::sts("Version=2010-05-08&Action=CreateUser&UserName=a");
     create_user.path = "/_keyrum/console/api".to_owned();
     let create_user = create_user.header("x-keyrum-console", console_token);
     let rejected = create_user.send(&node_url).await.unwrap().text();
     assert!(rejected.contains("--console-acts"), "{rejected}");
-    for (name, operation) in [
-        ("console/clock", ""),
-        ("console/api", "TrentService.CreateKey"),
-    ] {
+    for (name, operation) in [("console/clock", ""), ("console/api", "TrentService.CreateKey")] {
         let rejected = send("POST", name, operation).await;
         assert_eq!(rejected.status.as_u16(), 403);
-        assert!(
-            rejected.text().contains("--console-acts"),
-            "{}",
-            rejected.text()
-        );
+        assert!(rejected.text().contains("--console-acts"), "{}", rejected.text());
     }
     node.kill().unwrap();
     node.wait().unwrap();

@@ -18,9 +18,7 @@ async fn pick(page: &mut Page, arn: &str) {
 async fn reset(dev: &Dev, page: &mut Page) {
     Client::of(dev).control("POST", "reset", json!({})).await;
     // A status that lists this new Region is from after the reset.
-    Client::at(&dev.ready.endpoint, "eu-west-3")
-        .call("ListKeys", json!({}))
-        .await;
+    Client::at(&dev.ready.endpoint, "eu-west-3").call("ListKeys", json!({})).await;
     let is_current = "import('./store.js').then(({ regionNames, unavailable }) => \
         regionNames().includes('eu-west-3') && !regionNames().some(unavailable))";
     page.wait_until("the end of the reset", is_current).await;
@@ -44,12 +42,10 @@ async fn a_picked_role_outlasts_a_reload_and_a_reset() {
     reset(&dev, &mut page).await;
     page.press_button("Encrypt").await;
     page.expect_text("Encrypted 5 bytes in us-east-1").await;
-    page.expect_text("export ACCESS_KEY_ID, SECRET_ACCESS_KEY and SESSION_TOKEN")
-        .await;
+    page.expect_text("export ACCESS_KEY_ID, SECRET_ACCESS_KEY and SESSION_TOKEN").await;
     page.enter("Region", "eu-west-1").await;
     page.press("Decrypt").await;
-    page.expect_text_in("dialog", "assumed-role/orders/console is not authorized")
-        .await;
+    page.expect_text_in("dialog", "assumed-role/orders/console is not authorized").await;
 
     page.press("Close").await;
     pick(&mut page, "").await;
@@ -69,13 +65,8 @@ async fn a_role_that_trusts_a_user_needs_that_user() {
     page.submit().await;
     page.expect_text_in("dialog .trouble", "trust").await;
     page.enter("Access key ID", "AKIAIOSFODNN7EXAMPLE").await;
-    page.enter(
-        "Secret access key",
-        "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY",
-    )
-    .await;
+    page.enter("Secret access key", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY").await;
     page.confirm().await;
-    page.expect_text_in("#said", "assumed-role/deploy/console")
-        .await;
+    page.expect_text_in("#said", "assumed-role/deploy/console").await;
     page.assert_no_errors();
 }

@@ -38,12 +38,10 @@ async fn a_primary_moves_step_by_step_across_a_cut_link() {
     let other_client = Client::of(&dev);
     let europe = Client::at(&dev.ready.endpoint, "eu-west-1");
     let id = other_client.create_family().await;
-    let role = async |client: &Client| {
-        client.describe(&id).await["MultiRegionConfiguration"]["MultiRegionKeyType"].take()
-    };
+    let role =
+        async |client: &Client| client.describe(&id).await["MultiRegionConfiguration"]["MultiRegionKeyType"].take();
     page.go(&key_address(&id));
-    page.expect_text_in("[data-lane=eu-west-1]", "Replica Enabled")
-        .await;
+    page.expect_text_in("[data-lane=eu-west-1]", "Replica Enabled").await;
     // Hold queues the messages between Regions. The move stops after the old primary has stepped down.
     page.press("Hold").await;
     page.expect_text_in("#banners", "A hold is active").await;
@@ -51,19 +49,13 @@ async fn a_primary_moves_step_by_step_across_a_cut_link() {
     page.confirm().await;
     // A message stays while it has the focus.
     page.evaluate("named('button', 'Close this message').focus()");
-    page.expect_text_in(".interregnum", "No primary since")
-        .await;
+    page.expect_text_in(".interregnum", "No primary since").await;
     page.expect_text_in(DIAGRAM, "(held)").await;
-    page.expect_text_in("[data-lane=us-east-1]", "Replica Updating")
-        .await;
-    assert_eq!(
-        [role(&other_client).await, role(&europe).await],
-        ["REPLICA", "REPLICA"]
-    );
+    page.expect_text_in("[data-lane=us-east-1]", "Replica Updating").await;
+    assert_eq!([role(&other_client).await, role(&europe).await], ["REPLICA", "REPLICA"]);
     for (width, height, dark) in [(400, 700, true), (1280, 900, false)] {
         page.browser.set_viewport(width, height, dark);
-        page.wait_until("an uncovered diagram", MESSAGE_AVOIDS_DIAGRAM)
-            .await;
+        page.wait_until("an uncovered diagram", MESSAGE_AVOIDS_DIAGRAM).await;
     }
 
     // Step delivers one message, but not while the link is cut.
@@ -75,8 +67,7 @@ async fn a_primary_moves_step_by_step_across_a_cut_link() {
     page.press("Restore link").await;
     page.expect_text_in(DIAGRAM, "(held)").await;
     page.press("Step").await;
-    page.expect_text_in("[data-lane=eu-west-1]", "Primary Enabled")
-        .await;
+    page.expect_text_in("[data-lane=eu-west-1]", "Primary Enabled").await;
     page.expect_text_in(".interregnum", "No primary for").await;
     page.wait_until("Step and its entry", STEP_IS_IN_VIEW).await;
     let is_below_policy = "document.querySelector('[aria-label=Policy]').getBoundingClientRect().bottom \
@@ -85,8 +76,7 @@ async fn a_primary_moves_step_by_step_across_a_cut_link() {
     assert_eq!(other_client.describe(&id).await["KeyState"], "Updating");
     // Release lets the move finish. The diagram then shows all steps in order, with one arrow per message.
     page.press("Release").await;
-    page.expect_text_in("[data-lane=us-east-1]", "Replica Enabled")
-        .await;
+    page.expect_text_in("[data-lane=us-east-1]", "Replica Enabled").await;
     page.expect_no_text_in(DIAGRAM, "(in flight)").await;
 
     let text = page.text(DIAGRAM);
@@ -107,13 +97,9 @@ async fn a_primary_moves_step_by_step_across_a_cut_link() {
     assert!(arrows.as_u64().unwrap() >= 7, "{arrows}");
 
     // The history lists only the requests, until the user expands one.
-    let requests = page.evaluate(
-        "[...document.querySelectorAll('div > .history > li > p b')].map((one) => one.textContent)",
-    );
-    assert_eq!(
-        requests,
-        json!(["UpdatePrimaryRegion", "ReplicateKey", "CreateKey"])
-    );
+    let requests =
+        page.evaluate("[...document.querySelectorAll('div > .history > li > p b')].map((one) => one.textContent)");
+    assert_eq!(requests, json!(["UpdatePrimaryRegion", "ReplicateKey", "CreateKey"]));
     assert!(!page.text(".history").contains("Primary stepped up"));
     page.evaluate("document.querySelector('.history summary').click()");
     page.expect_text_in(".history", "Primary stepped up").await;

@@ -49,40 +49,25 @@ async fn lab_run_keeps_the_contract() {
 #[tokio::test(flavor = "multi_thread")]
 async fn first_use_regions_keep_the_contract() {
     let cluster = ControlledCluster::start(RunMode::DevWithFirstUse).await;
-    cluster
-        .assert_rejected("fault outage us-wesst-2", "there is no Region us-wesst-2")
-        .await;
+    cluster.assert_rejected("fault outage us-wesst-2", "there is no Region us-wesst-2").await;
     cluster.run("clock advance 31d").await;
 
     // A replica in a new Region is held, also after that Region's only node has restarted.
     cluster.run("fault hold").await;
-    let key = cluster
-        .call_until_ok("CreateKey", &json!({ "MultiRegion": true }))
-        .await;
+    let key = cluster.call_until_ok("CreateKey", &json!({ "MultiRegion": true })).await;
     let key_id = &key["KeyMetadata"]["KeyId"];
     let replicate = json!({ "KeyId": key_id, "ReplicaRegion": "us-west-2" });
     let key = json!({ "KeyId": key_id });
     wait::until_true("the replica", wait::LONG, async || {
         cluster.call("ReplicateKey", &replicate).await;
-        cluster
-            .call_in("us-west-2", "DescribeKey", &key)
-            .await
-            .status
-            == 200
+        cluster.call_in("us-west-2", "DescribeKey", &key).await.status == 200
     })
     .await;
     cluster.run("cluster restart us-west-2/1").await;
-    let replica = cluster
-        .call_until_ok_in("us-west-2", "DescribeKey", &key)
-        .await;
+    let replica = cluster.call_until_ok_in("us-west-2", "DescribeKey", &key).await;
     assert_eq!(replica["KeyMetadata"]["KeyState"], "Creating");
     assert!(cluster.run("fault status").await.contains("us-west-2/1"));
-    assert!(
-        cluster
-            .run("clock level")
-            .await
-            .starts_with("no Region's clock is behind")
-    );
+    assert!(cluster.run("clock level").await.starts_with("no Region's clock is behind"));
     cluster.heal().await;
 
     // A new Region lags. After a restart, it still hides the same writes.
@@ -102,10 +87,7 @@ async fn first_use_regions_keep_the_contract() {
     // A fault whose only node is down can be listed and cleared, and a reset clears the other faults for good.
     cluster.run("fault kill sa-east-1/1").await;
     let injected = cluster.run("fault cut sa-east-1").await;
-    let (number, _) = injected
-        .trim_start_matches("fault ")
-        .split_once(':')
-        .unwrap();
+    let (number, _) = injected.trim_start_matches("fault ").split_once(':').unwrap();
     assert!(cluster.run("fault status").await.contains("cut from"));
     cluster.run(&format!("fault heal {number}")).await;
     let reset = RawRequest::keyrum_route("POST", "reset");
@@ -115,9 +97,7 @@ async fn first_use_regions_keep_the_contract() {
 
 /// Asserts that a Region does not find a key that it has just created. Returns the input that names the key.
 async fn assert_new_keys_are_hidden(cluster: &ControlledCluster, region: &str) -> Value {
-    let key = cluster
-        .call_until_ok_in(region, "CreateKey", &json!({}))
-        .await;
+    let key = cluster.call_until_ok_in(region, "CreateKey", &json!({})).await;
     let key = json!({ "KeyId": key["KeyMetadata"]["KeyId"] });
     let response = cluster.call_in(region, "DescribeKey", &key).await;
     assert_eq!(response.json()["__type"], "NotFoundException");
@@ -173,9 +153,7 @@ async fn error_of(cluster: &ControlledCluster, operation: &str, body: &Value) ->
 
 async fn check_api_faults(cluster: &ControlledCluster) {
     if cluster.mode == RunMode::Standalone {
-        return cluster
-            .assert_rejected("fault answer ThrottlingException", NEEDS_SUPERVISOR)
-            .await;
+        return cluster.assert_rejected("fault answer ThrottlingException", NEEDS_SUPERVISOR).await;
     }
     let mut keys = Vec::new();
     for _ in 0..2 {
@@ -183,31 +161,17 @@ async fn check_api_faults(cluster: &ControlledCluster) {
         keys.push(json!({ "KeyId": key["KeyMetadata"]["KeyId"] }));
     }
     let id = keys[0]["KeyId"].as_str().unwrap();
-    let injected = cluster
-        .run(&format!(
-            "fault answer ThrottlingException DescribeKey --key {id}"
-        ))
-        .await;
-    assert!(
-        injected.starts_with("fault 1:") && !injected.contains("warning"),
-        "{injected}"
-    );
+    let injected = cluster.run(&format!("fault answer ThrottlingException DescribeKey --key {id}")).await;
+    assert!(injected.starts_with("fault 1:") && !injected.contains("warning"), "{injected}");
     wait::until_true("throttling", wait::LONG, async || {
         error_of(cluster, "DescribeKey", &keys[0]).await == "ThrottlingException"
     })
     .await;
     cluster.call_until_ok("DescribeKey", &keys[1]).await;
-    assert!(
-        cluster
-            .run("fault status")
-            .await
-            .contains("ThrottlingException")
-    );
+    assert!(cluster.run("fault status").await.contains("ThrottlingException"));
     cluster.run("fault heal 1").await;
     cluster.call_until_ok("DescribeKey", &keys[0]).await;
-    cluster
-        .assert_rejected("fault heal 1", "there is no fault 1")
-        .await;
+    cluster.assert_rejected("fault heal 1", "there is no fault 1").await;
 }
 
 /// Catches a misspelled key or Region that selects nothing without a warning, and a warning about one that exists.
@@ -226,13 +190,7 @@ async fn a_selector_that_matches_nothing_warns() {
         ("answer reset Decrypt --key alias/apps", false),
         ("answer reset ListKeys --key alias/apps", true),
         (&format!("answer reset --key {arn}"), false),
-        (
-            &format!(
-                "answer reset --key {}",
-                arn.replace(FIRST_REGION, SECOND_REGION)
-            ),
-            true,
-        ),
+        (&format!("answer reset --key {}", arn.replace(FIRST_REGION, SECOND_REGION)), true),
         (&format!("hold --key {arn}"), false),
         ("hold --key 11111111-1111-4111-8111-111111111111", true),
         ("store-forgets no-such-key", true),
@@ -241,18 +199,14 @@ async fn a_selector_that_matches_nothing_warns() {
         assert_eq!(printed.contains("\nwarning: "), warns, "{fault}: {printed}");
     }
     for (region, warns) in [(FIRST_REGION, false), ("us-west-2", true)] {
-        let printed = cluster
-            .run(&format!("test calls --json --region {region}"))
-            .await;
+        let printed = cluster.run(&format!("test calls --json --region {region}")).await;
         assert_eq!(printed.contains("\"warning\""), warns, "{printed}");
     }
 }
 
 async fn check_key_store_faults(cluster: &ControlledCluster) {
     if cluster.mode == RunMode::Standalone {
-        return cluster
-            .assert_rejected("fault store-garbage", "no mock key stores")
-            .await;
+        return cluster.assert_rejected("fault store-garbage", "no mock key stores").await;
     }
     let transport = if cluster.over_http { "http" } else { "data" };
     let store = json!({
@@ -264,9 +218,7 @@ async fn check_key_store_faults(cluster: &ControlledCluster) {
             "RawSecretAccessKey": "TheStandInProxyOfKeyrumTakesThisSecretFromEverybody",
         },
     });
-    cluster
-        .run("fault store-refuses AccessDeniedException")
-        .await;
+    cluster.run("fault store-refuses AccessDeniedException").await;
     let error = error_of(cluster, "CreateCustomKeyStore", &store).await;
     assert!(error.as_str().unwrap().starts_with("XksProxy"), "{error}");
     cluster.heal().await;
@@ -279,21 +231,14 @@ async fn check_test_controls(cluster: &ControlledCluster) {
     cluster.run("fault lag").await;
     let key = cluster.call_until_ok("CreateKey", &json!({})).await;
     let key = json!({ "KeyId": key["KeyMetadata"]["KeyId"] });
-    assert_eq!(
-        error_of(cluster, "DescribeKey", &key).await,
-        "NotFoundException"
-    );
-    cluster
-        .assert_rejected("test settle", "(lag in us-east-1) is active")
-        .await;
+    assert_eq!(error_of(cluster, "DescribeKey", &key).await, "NotFoundException");
+    cluster.assert_rejected("test settle", "(lag in us-east-1) is active").await;
     cluster.run("fault hold").await;
     assert_eq!(cluster.run("test step").await, "no message is waiting\n");
     cluster.heal().await;
     cluster.run("test settle").await;
     let key_id = key["KeyId"].as_str().unwrap();
-    let history = cluster
-        .run(&format!("log show --region us-east-1 --key-id {key_id}"))
-        .await;
+    let history = cluster.run(&format!("log show --region us-east-1 --key-id {key_id}")).await;
     assert!(history.contains("KeyCreated"), "{history}");
     if cluster.mode == RunMode::Standalone {
         for line in ["test calls", "test snapshot", "fault outage us-east-1"] {
@@ -302,21 +247,11 @@ async fn check_test_controls(cluster: &ControlledCluster) {
         return;
     }
     cluster.run("fault outage us-east-1").await;
-    assert_eq!(
-        error_of(cluster, "DescribeKey", &key).await,
-        "ServiceUnavailable"
-    );
-    assert!(
-        cluster
-            .run("test calls DescribeKey")
-            .await
-            .contains("ServiceUnavailable (fault ")
-    );
+    assert_eq!(error_of(cluster, "DescribeKey", &key).await, "ServiceUnavailable");
+    assert!(cluster.run("test calls DescribeKey").await.contains("ServiceUnavailable (fault "));
     cluster.heal().await;
     if cluster.mode == RunMode::Lab {
-        cluster
-            .assert_rejected("test snapshot", UNSUPPORTED_IN_LAB)
-            .await;
+        cluster.assert_rejected("test snapshot", UNSUPPORTED_IN_LAB).await;
     }
 }
 
@@ -324,43 +259,23 @@ async fn check_clock(cluster: &ControlledCluster) {
     let key = cluster.call_until_ok("CreateKey", &json!({})).await;
     let key = json!({ "KeyId": key["KeyMetadata"]["KeyId"] });
     cluster.call_until_ok("ScheduleKeyDeletion", &key).await;
-    assert!(
-        cluster
-            .run("clock advance 31d")
-            .await
-            .contains("1 key deleted")
-    );
-    assert_eq!(
-        error_of(cluster, "DescribeKey", &key).await,
-        "NotFoundException"
-    );
-    assert_eq!(
-        cluster.run("clock level").await,
-        "no Region's clock is behind; nothing was changed\n"
-    );
+    assert!(cluster.run("clock advance 31d").await.contains("1 key deleted"));
+    assert_eq!(error_of(cluster, "DescribeKey", &key).await, "NotFoundException");
+    assert_eq!(cluster.run("clock level").await, "no Region's clock is behind; nothing was changed\n");
 }
 
 async fn check_client_faults(cluster: &ControlledCluster) {
     // Each of these faults delays a request by at least 200 ms.
     for fault in ["delay 200ms", "bandwidth 8kbit", "lose 100%"] {
-        cluster
-            .run(&format!("fault {fault} {FIRST_REGION} --clients"))
-            .await;
+        cluster.run(&format!("fault {fault} {FIRST_REGION} --clients")).await;
         let latency = cluster.latency("ListKeys").await;
-        assert!(
-            latency >= Duration::from_millis(200),
-            "{fault}: {latency:?}"
-        );
+        assert!(latency >= Duration::from_millis(200), "{fault}: {latency:?}");
         cluster.heal().await;
     }
     cluster.run("fault cut us-east-1/1 --clients").await;
     cluster.wait_until_writable().await;
-    cluster
-        .run(&format!("fault cut {FIRST_REGION} --clients"))
-        .await;
-    cluster
-        .assert_writes_fail("the Region is partitioned from its clients")
-        .await;
+    cluster.run(&format!("fault cut {FIRST_REGION} --clients")).await;
+    cluster.assert_writes_fail("the Region is partitioned from its clients").await;
     assert_eq!(cluster.health_status().await, 503);
     cluster.heal().await;
 }
@@ -368,23 +283,14 @@ async fn check_client_faults(cluster: &ControlledCluster) {
 async fn check_partitions(cluster: &ControlledCluster) {
     cluster.run("fault cut us-east-1/1").await;
     cluster.run("fault cut us-east-1/2 us-east-1/3").await;
-    cluster
-        .assert_writes_fail("no two nodes are connected")
-        .await;
+    cluster.assert_writes_fail("no two nodes are connected").await;
     cluster.heal().await;
 }
 
 async fn check_process_faults(cluster: &ControlledCluster) {
     if cluster.mode == RunMode::Standalone {
-        for line in [
-            "fault kill",
-            "fault pause",
-            "cluster restart",
-            "cluster resume",
-        ] {
-            cluster
-                .assert_rejected(&format!("{line} us-east-1/1"), NEEDS_SUPERVISOR)
-                .await;
+        for line in ["fault kill", "fault pause", "cluster restart", "cluster resume"] {
+            cluster.assert_rejected(&format!("{line} us-east-1/1"), NEEDS_SUPERVISOR).await;
         }
         return;
     }
@@ -400,25 +306,17 @@ async fn check_process_faults(cluster: &ControlledCluster) {
 
 async fn check_disk_faults(cluster: &ControlledCluster) {
     for id in 1..=3 {
-        cluster
-            .run(&format!("fault slow-disk 300ms us-east-1/{id}"))
-            .await;
+        cluster.run(&format!("fault slow-disk 300ms us-east-1/{id}")).await;
     }
     assert!(cluster.latency("CreateKey").await >= Duration::from_millis(300));
     cluster.heal().await;
     for id in [1, 2] {
-        cluster
-            .run(&format!("fault disk-full us-east-1/{id}"))
-            .await;
+        cluster.run(&format!("fault disk-full us-east-1/{id}")).await;
     }
     // The log file has preallocated space, so writes fail only once that space is used up.
     let large = json!({ "Description": "x".repeat(8000) });
     wait::until_true("failed write", wait::LONG, async || {
-        cluster
-            .call("CreateKey", &large)
-            .await
-            .status
-            .is_server_error()
+        cluster.call("CreateKey", &large).await.status.is_server_error()
     })
     .await;
     cluster.heal().await;
@@ -427,9 +325,7 @@ async fn check_disk_faults(cluster: &ControlledCluster) {
         return;
     }
     for id in [1, 2] {
-        cluster
-            .run(&format!("fault sync-fails us-east-1/{id}"))
-            .await;
+        cluster.run(&format!("fault sync-fails us-east-1/{id}")).await;
     }
     cluster.assert_writes_fail("two disks fail").await;
     wait::until_true("exit of both nodes", wait::LONG, async || {
@@ -445,37 +341,21 @@ async fn check_console_heal_all(cluster: &ControlledCluster) {
     if !matches!(cluster.mode, RunMode::Dev | RunMode::ClusterUp) {
         return;
     }
-    for fault in [
-        "answer ThrottlingException",
-        "store-garbage",
-        "cut us-east-1/1",
-        "kill us-east-1/2",
-    ] {
+    for fault in ["answer ThrottlingException", "store-garbage", "cut us-east-1/1", "kill us-east-1/2"] {
         cluster.run(&format!("fault {fault}")).await;
     }
-    let page = RawRequest::keyrum_route("GET", "console/")
-        .send(&cluster.endpoint)
-        .await
-        .unwrap();
+    let page = RawRequest::keyrum_route("GET", "console/").send(&cluster.endpoint).await.unwrap();
     let page = page.text();
     let (_, token) = page.split_once(r#"name="keyrum-token" content=""#).unwrap();
     let token_length = 64;
     // The Calls page lists a request that a fault has failed, although no node has received it.
-    cluster
-        .call("ListGrants", &json!({ "KeyId": "alias/app" }))
-        .await;
+    cluster.call("ListGrants", &json!({ "KeyId": "alias/app" })).await;
     let calls = RawRequest::keyrum_route("GET", "console/calls?operation=ListGrants")
         .header("x-keyrum-console", &token[..token_length]);
     let calls = calls.send(&cluster.endpoint).await.unwrap().json();
     let call = &calls["calls"][0];
-    assert!(
-        call["error"] == "ThrottlingException"
-            && call["key"] == "alias/app"
-            && call["fault"].is_u64(),
-        "{calls}"
-    );
-    let mut heal = RawRequest::keyrum_route("POST", "console/nodes")
-        .header("x-keyrum-console", &token[..token_length]);
+    assert!(call["error"] == "ThrottlingException" && call["key"] == "alias/app" && call["fault"].is_u64(), "{calls}");
+    let mut heal = RawRequest::keyrum_route("POST", "console/nodes").header("x-keyrum-console", &token[..token_length]);
     heal.body = br#"{"do":"heal"}"#.into();
     let healed = heal.send(&cluster.endpoint).await.unwrap();
     assert_eq!(healed.status, 200, "{}", healed.text());
@@ -485,26 +365,18 @@ async fn check_console_heal_all(cluster: &ControlledCluster) {
 
 async fn check_corruption_and_membership(cluster: &ControlledCluster) {
     if cluster.mode == RunMode::Standalone {
-        for line in [
-            "cluster add us-east-1/4",
-            "cluster remove us-east-1/3",
-            "fault flip us-east-1/3",
-        ] {
+        for line in ["cluster add us-east-1/4", "cluster remove us-east-1/3", "fault flip us-east-1/3"] {
             cluster.assert_rejected(line, NEEDS_SUPERVISOR).await;
         }
         return;
     }
     // Only a stopped node's files can be corrupted. `mark` is one of the files in its store.
-    cluster
-        .assert_rejected("fault flip us-east-1/3", "nothing was corrupted")
-        .await;
+    cluster.assert_rejected("fault flip us-east-1/3", "nothing was corrupted").await;
     cluster.run("fault kill us-east-1/3").await;
     let mark = cluster.data.join(FIRST_REGION).join("node-3/store/mark");
     for corruption in ["flip", "tear"] {
         let before = std::fs::read(&mark).unwrap();
-        cluster
-            .run(&format!("fault {corruption} us-east-1/3 mark"))
-            .await;
+        cluster.run(&format!("fault {corruption} us-east-1/3 mark")).await;
         assert_ne!(std::fs::read(&mark).unwrap(), before, "{corruption}");
     }
     cluster.wait_until_writable().await;
@@ -530,18 +402,9 @@ async fn check_add_region(cluster: &ControlledCluster) {
             cluster.run(&add).await;
             assert_new_keys_are_hidden(cluster, SECOND_REGION).await;
             cluster.heal().await;
-            assert_eq!(
-                cluster
-                    .call_in(SECOND_REGION, "CreateKey", &json!({}))
-                    .await
-                    .status,
-                200
-            );
+            assert_eq!(cluster.call_in(SECOND_REGION, "CreateKey", &json!({})).await.status, 200);
             // The new Region starts with the clock that `check_clock` advanced.
-            assert_eq!(
-                cluster.run("clock level").await,
-                "no Region's clock is behind; nothing was changed\n"
-            );
+            assert_eq!(cluster.run("clock level").await, "no Region's clock is behind; nothing was changed\n");
         }
     }
 }
@@ -552,12 +415,7 @@ async fn check_copy(cluster: &ControlledCluster) {
     match cluster.mode {
         RunMode::Dev | RunMode::DevWithFirstUse | RunMode::Standalone => {
             cluster.run(&copy).await;
-            assert!(
-                destination
-                    .join(FIRST_REGION)
-                    .join("node-1/restored.state")
-                    .is_file()
-            );
+            assert!(destination.join(FIRST_REGION).join("node-1/restored.state").is_file());
         }
         RunMode::ClusterUp | RunMode::Lab => {
             cluster.run(&copy).await;
@@ -569,25 +427,15 @@ async fn check_copy(cluster: &ControlledCluster) {
 async fn check_reset(cluster: &ControlledCluster) {
     let supported = matches!(cluster.mode, RunMode::Dev | RunMode::ClusterUp);
     if supported {
-        for fault in [
-            "answer ThrottlingException",
-            "store-garbage",
-            "kill us-east-1/2",
-        ] {
+        for fault in ["answer ThrottlingException", "store-garbage", "kill us-east-1/2"] {
             cluster.run(&format!("fault {fault}")).await;
         }
     }
-    let response = RawRequest::keyrum_route("POST", "reset")
-        .send(&cluster.endpoint)
-        .await
-        .unwrap();
+    let response = RawRequest::keyrum_route("POST", "reset").send(&cluster.endpoint).await.unwrap();
     let text = response.text();
     assert_eq!(response.status, if supported { 200 } else { 409 }, "{text}");
     if !supported {
-        assert!(
-            text.contains(NEEDS_SUPERVISOR) || text.contains(UNSUPPORTED_IN_LAB),
-            "{text}"
-        );
+        assert!(text.contains(NEEDS_SUPERVISOR) || text.contains(UNSUPPORTED_IN_LAB), "{text}");
         return;
     }
     for region in [FIRST_REGION, SECOND_REGION] {
@@ -601,16 +449,8 @@ async fn check_reset(cluster: &ControlledCluster) {
 
 async fn check_stop(cluster: &ControlledCluster) {
     match cluster.mode {
-        RunMode::Standalone => {
-            cluster
-                .assert_rejected("cluster stop", NEEDS_SUPERVISOR)
-                .await
-        }
-        RunMode::Lab => {
-            cluster
-                .assert_rejected("cluster stop", UNSUPPORTED_IN_LAB)
-                .await
-        }
+        RunMode::Standalone => cluster.assert_rejected("cluster stop", NEEDS_SUPERVISOR).await,
+        RunMode::Lab => cluster.assert_rejected("cluster stop", UNSUPPORTED_IN_LAB).await,
         RunMode::Dev | RunMode::DevWithFirstUse | RunMode::ClusterUp => {
             cluster.run("cluster stop").await;
             let request = RawRequest::keyrum_route("GET", "live");

@@ -76,18 +76,14 @@ impl ControlledCluster {
                     controlled.spawn(&[&node[..], &cluster_args].concat());
                 }
                 controlled.spawn(&[&["endpoint"][..], &cluster_args].concat());
-                controlled.endpoint = controlled
-                    .wait_for_word_after("the endpoint accepts requests at ")
-                    .await;
+                controlled.endpoint = controlled.wait_for_word_after("the endpoint accepts requests at ").await;
             }
             RunMode::Lab => {
                 // The lab starts a cluster for an application. This one prints where that cluster is, and then sleeps.
                 let scenario = controlled.fixture.dir().join("scenario.toml");
-                let text =
-                    "title = 't'\nminutes = 0.05\nprogram_limit = '10m'\n[topology]\nregions = 1\n";
+                let text = "title = 't'\nminutes = 0.05\nprogram_limit = '10m'\n[topology]\nregions = 1\n";
                 std::fs::write(&scenario, text).unwrap();
-                let program =
-                    r#"echo "data $KEYRUM_DATA url $KEYRUM_ENDPOINT " >>output; exec sleep 600"#;
+                let program = r#"echo "data $KEYRUM_DATA url $KEYRUM_ENDPOINT " >>output; exec sleep 600"#;
                 controlled.spawn(&["lab", "run", "scenario.toml", "--", "sh", "-c", program]);
                 controlled.endpoint = controlled.wait_for_word_after(" url ").await;
                 let path_below_root = controlled.wait_for_word_after("data /").await;
@@ -132,15 +128,11 @@ impl ControlledCluster {
         } else {
             command.arg("--data").arg(&self.data)
         };
-        let output = Blocking::Threads
-            .run(move || command.output().unwrap())
-            .await;
+        let output = Blocking::Threads.run(move || command.output().unwrap()).await;
         let printed = String::from_utf8([output.stdout, output.stderr].concat());
         let printed = printed.unwrap();
         // Drop the notice that names the target cluster. The `discovery` module tests it.
-        let lines = printed
-            .split_inclusive('\n')
-            .filter(|line| !line.starts_with("keyrum: target: "));
+        let lines = printed.split_inclusive('\n').filter(|line| !line.starts_with("keyrum: target: "));
         (output.status.success(), lines.collect())
     }
 
@@ -159,8 +151,7 @@ impl ControlledCluster {
 
     /// Sends a KMS request to a Region, with a deadline of two seconds in case no node responds.
     pub(super) async fn call_in(&self, region: &str, operation: &str, body: &Value) -> RawResponse {
-        let request = RawRequest::kms(operation, body.to_string())
-            .with_dummy_signature("111122223333", region);
+        let request = RawRequest::kms(operation, body.to_string()).with_dummy_signature("111122223333", region);
         let request = request.header("x-keyrum-time-left-ms", "2000");
         request.send(&self.endpoint).await.unwrap()
     }
@@ -175,12 +166,7 @@ impl ControlledCluster {
     }
 
     /// Works like [`call_until_ok`](Self::call_until_ok), in any Region.
-    pub(super) async fn call_until_ok_in(
-        &self,
-        region: &str,
-        operation: &str,
-        body: &Value,
-    ) -> Value {
+    pub(super) async fn call_until_ok_in(&self, region: &str, operation: &str, body: &Value) -> Value {
         wait::until(operation, wait::LONG, async || {
             let response = self.call_in(region, operation, body).await;
             let body = || serde_json::from_slice(&response.body).unwrap_or_default();
@@ -196,11 +182,7 @@ impl ControlledCluster {
     /// Asserts that a write fails with a server error. `why` appears in the panic message.
     pub(super) async fn assert_writes_fail(&self, why: &str) {
         let response = self.call("CreateKey", &json!({})).await;
-        assert!(
-            response.status.is_server_error(),
-            "{why}: {}",
-            response.text()
-        );
+        assert!(response.status.is_server_error(), "{why}: {}", response.text());
     }
 
     /// Returns how long one call takes, whatever its outcome.
@@ -212,9 +194,7 @@ impl ControlledCluster {
 
     /// Returns the HTTP status of the health endpoint.
     pub(super) async fn health_status(&self) -> u16 {
-        let response = RawRequest::keyrum_route("GET", "health")
-            .send(&self.endpoint)
-            .await;
+        let response = RawRequest::keyrum_route("GET", "health").send(&self.endpoint).await;
         response.unwrap().status.as_u16()
     }
 
@@ -227,10 +207,7 @@ impl ControlledCluster {
 
     /// Waits until every node is ready and the cluster accepts writes.
     pub(super) async fn wait_until_ready(&self) {
-        wait::until_true("readiness", wait::LONG, async || {
-            self.try_run("cluster status --check").await.0
-        })
-        .await;
+        wait::until_true("readiness", wait::LONG, async || self.try_run("cluster status --check").await.0).await;
         self.wait_until_writable().await;
     }
 }

@@ -31,23 +31,16 @@ async fn decide(
     body: &Value,
     headers: &[(&'static str, &str)],
 ) -> (Value, Value) {
-    let mut request =
-        RawRequest::kms(operation, body.to_string()).with_dummy_signature(ACCOUNT, FIRST_REGION);
+    let mut request = RawRequest::kms(operation, body.to_string()).with_dummy_signature(ACCOUNT, FIRST_REGION);
     for (name, value) in headers {
         request = request.header(name, value);
     }
     let response = request.send(&cluster.endpoint).await.unwrap();
     assert_eq!(response.header("x-keyrum-decision"), None);
-    let log = RawRequest::keyrum_route("GET", "calls")
-        .send(&cluster.endpoint)
-        .await
-        .unwrap();
+    let log = RawRequest::keyrum_route("GET", "calls").send(&cluster.endpoint).await.unwrap();
     assert!(!log.text().contains(SECRET));
     let decision = log.json()["calls"].as_array().unwrap().last().unwrap()["decision"].clone();
-    (
-        serde_json::from_str(&response.text()).unwrap_or_default(),
-        decision,
-    )
+    (serde_json::from_str(&response.text()).unwrap_or_default(), decision)
 }
 
 #[track_caller]
@@ -61,69 +54,43 @@ async fn check_records(cluster: &ControlledCluster) {
     // The Deny follows more statements than an explanation lists.
     let allow = json!({ "Effect": "Allow", "Principal": { "AWS": ACCOUNT }, "Action": "kms:*", "Resource": "*" });
     let mut statements = vec![allow.clone(); 60];
-    statements.push(json!({ "Sid": "Keep", "Effect": "Deny", "Principal": "*", "Action": "kms:DisableKey", "Resource": "*" }));
+    statements.push(
+        json!({ "Sid": "Keep", "Effect": "Deny", "Principal": "*", "Action": "kms:DisableKey", "Resource": "*" }),
+    );
     let other_key = "arn:aws:kms:eu-west-1:111122223333:key/*";
     let sns = json!({ "Service": "sns.amazonaws.com" });
     statements.push(json!({ "Effect": "Allow", "Principal": sns, "Action": "kms:Encrypt", "Resource": other_key }));
-    let policy =
-        |statements: Value| json!({ "Version": "2012-10-17", "Statement": statements }).to_string();
-    let (created, record) = decide(
-        cluster,
-        "CreateKey",
-        &json!({ "Policy": policy(statements.into()) }),
-        &[],
-    )
-    .await;
+    let policy = |statements: Value| json!({ "Version": "2012-10-17", "Statement": statements }).to_string();
+    let (created, record) = decide(cluster, "CreateKey", &json!({ "Policy": policy(statements.into()) }), &[]).await;
     let arn = created["KeyMetadata"]["Arn"].as_str().unwrap();
     let root = format!("arn:aws:iam::{ACCOUNT}:root");
-    assert_has(
-        &record,
-        &json!({ "principal": root, "key_arn": arn, "denial": null }),
-    );
+    assert_has(&record, &json!({ "principal": root, "key_arn": arn, "denial": null }));
     let alias = |key: &Value| json!({ "AliasName": "alias/a", "TargetKeyId": key });
     decide(cluster, "CreateAlias", &alias(&json!(arn)), &[]).await;
     cluster.run("test settle").await;
 
     let encrypt = json!({ "KeyId": "alias/a", "Plaintext": SECRET });
-    let headers = [
-        ("x-keyrum-consistency", "local"),
-        ("x-keyrum-via-service", "s3"),
-    ];
+    let headers = [("x-keyrum-consistency", "local"), ("x-keyrum-via-service", "s3")];
     let (_, record) = decide(cluster, "Encrypt", &encrypt, &headers).await;
-    assert_has(
-        &record,
-        &json!({ "key_arn": arn, "read_mode": "local", "via_service": "s3.us-east-1.amazonaws.com" }),
-    );
+    assert_has(&record, &json!({ "key_arn": arn, "read_mode": "local", "via_service": "s3.us-east-1.amazonaws.com" }));
     let as_sns = [("x-keyrum-service-principal", "sns.amazonaws.com")];
     let (_, record) = decide(cluster, "Encrypt", &encrypt, &as_sns).await;
     assert_eq!(record["principal"], "sns.amazonaws.com");
-    assert_has(
-        &record["denial"],
-        &json!({ "policy": "key policy", "statement": null }),
-    );
+    assert_has(&record["denial"], &json!({ "policy": "key policy", "statement": null }));
 
     // The proxy spreads these writes over the nodes.
     let key = json!({ "KeyId": arn });
     let by_keep = json!({ "action": "kms:DisableKey", "policy": "key policy", "statement": 61, "sid": "Keep" });
     for _ in 0..3 {
         let (_, record) = decide(cluster, "DisableKey", &key, &headers).await;
-        assert_has(
-            &record,
-            &json!({ "key_arn": arn, "read_mode": "linearizable" }),
-        );
+        assert_has(&record, &json!({ "key_arn": arn, "read_mode": "linearizable" }));
         assert_has(&record["denial"], &by_keep);
     }
 
     // A lag keeps the old policy and the alias's old key, but does not affect a write that passes or a new ciphertext.
     let second = &cluster.call_until_ok("CreateKey", &json!({})).await["KeyMetadata"]["Arn"];
     cluster.run("fault lag").await;
-    decide(
-        cluster,
-        "PutKeyPolicy",
-        &json!({ "KeyId": arn, "Policy": policy(allow) }),
-        &[],
-    )
-    .await;
+    decide(cluster, "PutKeyPolicy", &json!({ "KeyId": arn, "Policy": policy(allow) }), &[]).await;
     let (_, record) = decide(cluster, "UpdateAlias", &alias(second), &[]).await;
     assert_has(&record, &json!({ "key_arn": second, "lag": false }));
     let lagging = json!({ "key_arn": arn, "read_mode": "eventual", "lag": true });
@@ -143,52 +110,27 @@ async fn check_records(cluster: &ControlledCluster) {
     }
 
     // A call that a fault fails has a record only if it was executed.
-    cluster
-        .run("fault answer ThrottlingException ListKeys")
-        .await;
-    assert_eq!(
-        decide(cluster, "ListKeys", &json!({}), &[]).await.1,
-        Value::Null
-    );
-    cluster
-        .run("fault answer KMSInternalException CreateKey --after-change")
-        .await;
+    cluster.run("fault answer ThrottlingException ListKeys").await;
+    assert_eq!(decide(cluster, "ListKeys", &json!({}), &[]).await.1, Value::Null);
+    cluster.run("fault answer KMSInternalException CreateKey --after-change").await;
     let (response, record) = decide(cluster, "CreateKey", &json!({}), &[]).await;
-    assert!(
-        response["__type"].is_string() && record["key_arn"].is_string(),
-        "{record}"
-    );
+    assert!(response["__type"].is_string() && record["key_arn"].is_string(), "{record}");
 }
 
 /// Checks that the ciphertext of a key that a lag hides is decrypted on the latest state, and recorded so.
 async fn check_new_ciphertext(cluster: &ControlledCluster) {
     let arn = &cluster.call_until_ok("CreateKey", &json!({})).await["KeyMetadata"]["Arn"];
     let latest = [("x-keyrum-consistency", "linearizable")];
-    let (encrypted, _) = decide(
-        cluster,
-        "Encrypt",
-        &json!({ "KeyId": arn, "Plaintext": SECRET }),
-        &latest,
-    )
-    .await;
+    let (encrypted, _) = decide(cluster, "Encrypt", &json!({ "KeyId": arn, "Plaintext": SECRET }), &latest).await;
     let ciphertext = json!({ "CiphertextBlob": encrypted["CiphertextBlob"] });
     let (_, record) = decide(cluster, "Decrypt", &ciphertext, &[]).await;
-    assert_has(
-        &record,
-        &json!({ "key_arn": arn, "read_mode": "linearizable", "lag": false }),
-    );
+    assert_has(&record, &json!({ "key_arn": arn, "read_mode": "linearizable", "lag": false }));
 }
 
 /// Catches a record that reaches a caller of a cluster with declared credentials, or of one that is not for tests.
 #[tokio::test(flavor = "multi_thread")]
 async fn callers_of_a_guarded_cluster_get_no_record() {
-    let ada = Credentials::new(
-        "AKIAIOSFODNN7EXAMPLE",
-        "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY",
-        None,
-        None,
-        "test",
-    );
+    let ada = Credentials::new("AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY", None, None, "test");
     for (credentials, test_clock) in [("declared", true), ("any", false)] {
         let cluster = Cluster::up(&ClusterSpec {
             credentials,
@@ -197,10 +139,7 @@ async fn callers_of_a_guarded_cluster_get_no_record() {
             ..ClusterSpec::one_region(1)
         })
         .await;
-        for url in [
-            cluster.endpoint(),
-            &cluster.ready().nodes().next().unwrap().api,
-        ] {
+        for url in [cluster.endpoint(), &cluster.ready().nodes().next().unwrap().api] {
             let request = RawRequest::kms("ListKeys", "{}")
                 .signed_with(&ada, (url, FIRST_REGION, "kms"))
                 .header("x-keyrum-asks-decision", "full")
@@ -209,9 +148,7 @@ async fn callers_of_a_guarded_cluster_get_no_record() {
             assert_eq!(response.status, 200, "{}", response.text());
             assert_eq!(response.header("x-keyrum-decision"), None, "{credentials}");
         }
-        let log = RawRequest::keyrum_route("GET", "calls")
-            .send(cluster.endpoint())
-            .await;
+        let log = RawRequest::keyrum_route("GET", "calls").send(cluster.endpoint()).await;
         assert_eq!(log.unwrap().status, 403);
         // The owner of a test cluster's data directory does see it.
         if test_clock {

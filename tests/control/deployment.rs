@@ -22,20 +22,13 @@ impl Project {
         let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("control/deployment");
         symlink(APP, dir.path().join("app")).unwrap();
         symlink(fixtures, dir.path().join("fixtures")).unwrap();
-        symlink(
-            keyrum_tests::keyrum().canonicalize().unwrap(),
-            dir.path().join("keyrum"),
-        )
-        .unwrap();
+        symlink(keyrum_tests::keyrum().canonicalize().unwrap(), dir.path().join("keyrum")).unwrap();
         Self(dir)
     }
 
     fn shell(&self, line: &str) -> Command {
         let mut command = Command::new("sh");
-        command
-            .args(["-ec", line])
-            .current_dir(&self.0)
-            .kill_on_drop(true);
+        command.args(["-ec", line]).current_dir(&self.0).kill_on_drop(true);
         command
     }
 
@@ -49,9 +42,7 @@ impl Project {
 
     /// Runs a command that involves `failover.py`, which must be denied.
     async fn expect_denial(&self, line: &str) {
-        let text = self
-            .expect(0, &format!("{line} >log; cat denials; rm denials"))
-            .await;
+        let text = self.expect(0, &format!("{line} >log; cat denials; rm denials")).await;
         assert!(text.contains(DENIAL), "{line}\n{text}");
     }
 }
@@ -61,34 +52,22 @@ impl Project {
 async fn extended_the_cdk_failover_is_denied_in_every_mode() {
     let project = Project::new();
     // The scenario's script expects the denial.
-    for mode in [
-        "sim --seed 1 --scenario",
-        "sweep --seeds 1 --vary nodes=1,3",
-        "run --set nodes=1",
-    ] {
-        project
-            .expect(0, &format!("./keyrum lab {mode} app/failover.toml {SEED}"))
-            .await;
+    for mode in ["sim --seed 1 --scenario", "sweep --seeds 1 --vary nodes=1,3", "run --set nodes=1"] {
+        project.expect(0, &format!("./keyrum lab {mode} app/failover.toml {SEED}")).await;
     }
     // The status 3 means that both runs pass, and 1 that a run with the mechanism fails.
     let compare = "./keyrum lab compare --without read-index --scenario app/failover.toml";
     project.expect(3, &format!("{compare} {SEED}")).await;
-    project
-        .expect(1, &format!("{compare} --seed-file app/fixed.out"))
-        .await;
+    project.expect(1, &format!("{compare} --seed-file app/fixed.out")).await;
     if !keyrum_prerequisites::boto3() {
         return;
     }
     let program = "python3 fixtures/failover.py";
     project
-        .expect_denial(&format!(
-            "./keyrum lab explore {SEED} --role orders --call Decrypt --fault outage -- {program}"
-        ))
+        .expect_denial(&format!("./keyrum lab explore {SEED} --role orders --call Decrypt --fault outage -- {program}"))
         .await;
     for mode in ["dev", "cluster up"] {
-        let start = format!(
-            "exec ./keyrum {mode} {SEED} --nodes 1 --port 0 --data data --ready-file ready"
-        );
+        let start = format!("exec ./keyrum {mode} {SEED} --nodes 1 --port 0 --data data --ready-file ready");
         let mut server = project.shell(&start).stdout(Stdio::null()).spawn().unwrap();
         let is_ready = async || project.0.path().join("ready").exists();
         wait::until_true("the ready file", wait::LONG, is_ready).await;
@@ -109,29 +88,14 @@ async fn extended_the_cdk_failover_is_denied_in_every_mode() {
 #[tokio::test]
 async fn a_simulated_deployment_is_checked_and_replayed() {
     let project = Project::new();
-    project
-        .expect(
-            0,
-            "./keyrum lab sim --seed 1 --scenario fixtures/own-names.toml",
-        )
-        .await;
+    project.expect(0, "./keyrum lab sim --seed 1 --scenario fixtures/own-names.toml").await;
     let flags = "--minutes 0.25 --region-count 2 --nodes 1 --faults none --seed-file @sa-east-1=fixtures/keys.yaml --seed-file fixtures/rsa.yaml --account 111122223333";
-    project
-        .expect(
-            0,
-            &format!("./keyrum lab sim --seed 1 {flags} --trace first --history history.json"),
-        )
-        .await;
+    project.expect(0, &format!("./keyrum lab sim --seed 1 {flags} --trace first --history history.json")).await;
     let history = fs::read_to_string(project.0.path().join("history.json")).unwrap();
-    assert!(
-        history.contains("arn:aws:kms:sa-east-1:111122223333:key/")
-            && !history.contains("eu-west-1")
-    );
+    assert!(history.contains("arn:aws:kms:sa-east-1:111122223333:key/") && !history.contains("eu-west-1"));
     let history: serde_json::Value = serde_json::from_str(&history).unwrap();
     let replay = history["replay"].as_str().unwrap();
-    project
-        .expect(0, &format!("./{replay} --trace second; cmp first second"))
-        .await;
+    project.expect(0, &format!("./{replay} --trace second; cmp first second")).await;
 }
 
 /// Catches measurements that include the installation of the deployment.
@@ -143,8 +107,7 @@ async fn the_installation_is_not_measured() {
     );
     project.expect(0, &run).await;
     let [history, verdict] = ["history.json", "verdict.json"].map(|name| {
-        serde_json::from_slice::<serde_json::Value>(&fs::read(project.0.path().join(name)).unwrap())
-            .unwrap()
+        serde_json::from_slice::<serde_json::Value>(&fs::read(project.0.path().join(name)).unwrap()).unwrap()
     });
     assert_eq!(verdict["figures"]["replicas"], 0);
     let members = history["members"].as_array().unwrap();
@@ -167,40 +130,15 @@ async fn a_guarded_cluster_stays_guarded() {
     })
     .await;
     let explained = cluster
-        .run_keyrum(
-            "policy",
-            &[
-                "explain",
-                "role/orders",
-                "Decrypt",
-                "alias/orders",
-                "--region=us-east-1",
-            ],
-        )
+        .run_keyrum("policy", &["explain", "role/orders", "Decrypt", "alias/orders", "--region=us-east-1"])
         .await;
-    assert!(
-        combined_output(&explained).contains("ALLOWED"),
-        "{explained:?}"
-    );
+    assert!(combined_output(&explained).contains("ALLOWED"), "{explained:?}");
     let kms = sdk::client(cluster.endpoint(), "us-east-1", "000000000000");
-    let error = kms
-        .list_keys()
-        .send()
-        .await
-        .unwrap_err()
-        .into_service_error();
+    let error = kms.list_keys().send().await.unwrap_err().into_service_error();
     assert_eq!(error.meta().code(), Some("UnrecognizedClientException"));
     cluster.stop().await;
-    let line = format!(
-        "./keyrum cluster up --port 0 --data '{}'",
-        cluster.data().display()
-    );
-    assert!(
-        Project::new()
-            .expect(1, &line)
-            .await
-            .contains("has a topology file")
-    );
+    let line = format!("./keyrum cluster up --port 0 --data '{}'", cluster.data().display());
+    assert!(Project::new().expect(1, &line).await.contains("has a topology file"));
     let line = line.replace("cluster up", "dev") + " -- true";
     let text = Project::new().expect(0, &line).await;
     assert!(text.contains("now accepts any access key"), "{text}");
@@ -212,12 +150,7 @@ async fn a_start_keeps_the_users_files() {
     let project = Project::new();
     let topology = "credentials = 'any'\n[[region]]\nname = 'us-east-1'\nnodes = [{ id = 1 }]\n";
     fs::write(project.0.path().join("original"), topology).unwrap();
-    project
-        .expect(
-            0,
-            "mkdir data; cp original data/topology.toml; echo true > app.sh",
-        )
-        .await;
+    project.expect(0, "mkdir data; cp original data/topology.toml; echo true > app.sh").await;
     for line in [
         "cluster up --port 0 --config original --data data",
         "cluster up --port 0 --config data/topology.toml --data data --enforce-iam",
@@ -225,30 +158,17 @@ async fn a_start_keeps_the_users_files() {
         "dev --port 0 --ready-file app.sh -- sh app.sh",
         "dev --port 0 --data new --ready-file new/cluster.json -- true",
     ] {
-        let text = project
-            .expect(1, &format!("timeout 60 ./keyrum {line}"))
-            .await;
+        let text = project.expect(1, &format!("timeout 60 ./keyrum {line}")).await;
         assert!(text.contains("would overwrite"), "{line}: {text}");
     }
-    for (flags, kept) in [
-        (
-            "data/topology.toml --seed-file fixtures/rsa.yaml",
-            "topology.toml",
-        ),
-        ("original", "topology.previous.toml"),
-    ] {
-        let start = format!(
-            "exec ./keyrum cluster up --port 0 --data data --ready-file ready --config {flags}"
-        );
+    for (flags, kept) in
+        [("data/topology.toml --seed-file fixtures/rsa.yaml", "topology.toml"), ("original", "topology.previous.toml")]
+    {
+        let start = format!("exec ./keyrum cluster up --port 0 --data data --ready-file ready --config {flags}");
         let mut server = project.shell(&start).stdout(Stdio::null()).spawn().unwrap();
         let is_ready = async || project.0.path().join("ready").exists();
         wait::until_true("the ready file", wait::LONG, is_ready).await;
-        project
-            .expect(
-                0,
-                &format!("./keyrum cluster stop --data data; cmp original data/{kept}"),
-            )
-            .await;
+        project.expect(0, &format!("./keyrum cluster stop --data data; cmp original data/{kept}")).await;
         assert!(server.wait().await.unwrap().success());
     }
 }
@@ -256,27 +176,17 @@ async fn a_start_keeps_the_users_files() {
 /// Catches a plain simulation or a built-in scenario that gives held key states no time to end.
 #[tokio::test]
 async fn a_simulation_waits_for_held_states() {
-    let line =
-        "./keyrum lab sim --seed 1 --nodes 1 --region-count 2 --faults none --hold-transient 15s";
+    let line = "./keyrum lab sim --seed 1 --nodes 1 --region-count 2 --faults none --hold-transient 15s";
     let project = Project::new();
     project.expect(0, line).await;
-    project
-        .expect(
-            0,
-            "./keyrum lab compare --without epochs --hold-transient 2s",
-        )
-        .await;
+    project.expect(0, "./keyrum lab compare --without epochs --hold-transient 2s").await;
 }
 
 /// Catches a workload that blames the cluster for Regions that AWS keeps apart.
 #[tokio::test]
 async fn workloads_need_one_partition() {
     let project = Project::new();
-    fs::write(
-        project.0.path().join("s.toml"),
-        "title = 't'\n[[workload]]\nkind = 'identities'",
-    )
-    .unwrap();
+    fs::write(project.0.path().join("s.toml"), "title = 't'\n[[workload]]\nkind = 'identities'").unwrap();
     for flags in ["", "--scenario s.toml"] {
         let line = format!("./keyrum lab sim --seed 1 --regions us-east-1,us-gov-west-1 {flags}");
         let text = project.expect(1, &line).await;
@@ -287,15 +197,7 @@ async fn workloads_need_one_partition() {
 /// Catches a seed option of the Rust package that does not reach the cluster.
 #[test]
 fn the_rust_package_loads_seed_files() {
-    let builder = keyrum::Cluster::builder()
-        .program(keyrum_tests::keyrum())
-        .seed_file(format!("{APP}/cdk.out"));
-    assert!(
-        builder
-            .clone()
-            .seed_parameter("Unknown", "1")
-            .start()
-            .is_err()
-    );
+    let builder = keyrum::Cluster::builder().program(keyrum_tests::keyrum()).seed_file(format!("{APP}/cdk.out"));
+    assert!(builder.clone().seed_parameter("Unknown", "1").start().is_err());
     assert!(builder.start().unwrap().output().contains("role/orders"));
 }

@@ -36,32 +36,24 @@ impl Endpoint {
     /// Sends a control request that must fail with an error that contains `cause`.
     async fn post_fails(&self, path: &str, cause: &str) {
         let response = self.control("POST", path, json!({})).await;
-        assert!(
-            response["error"].to_string().contains(cause),
-            "{path}: {response}"
-        );
+        assert!(response["error"].to_string().contains(cause), "{path}: {response}");
     }
 
     /// Injects a fault, and returns its number.
     async fn inject(&self, fault: Value) -> u64 {
         let response = self.control("POST", "faults", fault).await;
-        response["number"]
-            .as_u64()
-            .unwrap_or_else(|| panic!("{response}"))
+        response["number"].as_u64().unwrap_or_else(|| panic!("{response}"))
     }
 
     async fn clear(&self, number: u64) {
-        let response = self
-            .control("DELETE", &format!("faults/{number}"), json!({}))
-            .await;
+        let response = self.control("DELETE", &format!("faults/{number}"), json!({})).await;
         assert!(response["error"].is_null(), "{response}");
     }
 
     /// Sends a KMS request, and returns the response body. A connection error is returned as an error of the type
     /// `broken`.
     async fn call(&self, region: &str, operation: &str, body: Value) -> Value {
-        let request =
-            RawRequest::kms(operation, body.to_string()).with_dummy_signature(ACCOUNT, region);
+        let request = RawRequest::kms(operation, body.to_string()).with_dummy_signature(ACCOUNT, region);
         match request.send(&self.0).await {
             Ok(response) => serde_json::from_slice(&response.body).unwrap_or_default(),
             Err(error) => json!({ "__type": "broken", "message": error }),
@@ -87,18 +79,13 @@ impl Endpoint {
     /// Returns the `KeyState` of a multi-Region key in the first and the second Region.
     async fn key_states(&self, key: &Value) -> [Value; 2] {
         let state = async |region| {
-            self.call(region, "DescribeKey", json!({ "KeyId": key }))
-                .await["KeyMetadata"]["KeyState"]
-                .take()
+            self.call(region, "DescribeKey", json!({ "KeyId": key })).await["KeyMetadata"]["KeyState"].take()
         };
         [state(FIRST_REGION).await, state(SECOND_REGION).await]
     }
 
     async fn key_count(&self) -> usize {
-        self.call_ok("ListKeys", json!({})).await["Keys"]
-            .as_array()
-            .unwrap()
-            .len()
+        self.call_ok("ListKeys", json!({})).await["Keys"].as_array().unwrap().len()
     }
 }
 
@@ -121,18 +108,11 @@ async fn dev_is_deterministic() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_up_is_deterministic() {
     let cluster = ControlledCluster::start(RunMode::ClusterUp).await;
-    cluster
-        .run(&format!("cluster add-region {SECOND_REGION}"))
-        .await;
+    cluster.run(&format!("cluster add-region {SECOND_REGION}")).await;
     check_all_controls(&Endpoint(cluster.endpoint.clone())).await;
     let snapshot = cluster.run("test snapshot").await;
     cluster.run("cluster add us-east-1/4").await;
-    cluster
-        .assert_rejected(
-            &format!("test restore {}", snapshot.trim()),
-            "nodes were added or removed",
-        )
-        .await;
+    cluster.assert_rejected(&format!("test restore {}", snapshot.trim()), "nodes were added or removed").await;
 }
 
 async fn check_all_controls(endpoint: &Endpoint) {
@@ -154,12 +134,7 @@ async fn check_hold(endpoint: &Endpoint) -> Value {
     let step = async || endpoint.post("step").await["delivered"]["message"].take();
 
     // A replication needs two more messages: the replica's confirmation, and the primary's updated record of the key.
-    endpoint
-        .call_ok(
-            "ReplicateKey",
-            json!({ "KeyId": key, "ReplicaRegion": SECOND_REGION }),
-        )
-        .await;
+    endpoint.call_ok("ReplicateKey", json!({ "KeyId": key, "ReplicaRegion": SECOND_REGION })).await;
     endpoint.post_fails("settle", "(hold) is active").await;
     for message in ["confirmation", "record"] {
         assert_eq!(endpoint.key_states(&key).await, ["Enabled", "Creating"]);
@@ -171,10 +146,7 @@ async fn check_hold(endpoint: &Endpoint) -> Value {
     // Steps complete the rotation of the multi-Region key. The single-Region key's rotation waits until the hold ends.
     let multi_region_key = json!({ "KeyId": key });
     let rotations = async |key: &Value| {
-        endpoint.call_ok("ListKeyRotations", key.clone()).await["Rotations"]
-            .as_array()
-            .unwrap()
-            .len()
+        endpoint.call_ok("ListKeyRotations", key.clone()).await["Rotations"].as_array().unwrap().len()
     };
     for key in [&single_region_key, &multi_region_key] {
         endpoint.call_ok("RotateKeyOnDemand", key.clone()).await;
@@ -187,12 +159,7 @@ async fn check_hold(endpoint: &Endpoint) -> Value {
     assert_eq!(rotations(&multi_region_key).await, 1);
 
     // In a move of the primary, one step enables the new primary.
-    endpoint
-        .call_ok(
-            "UpdatePrimaryRegion",
-            json!({ "KeyId": key, "PrimaryRegion": SECOND_REGION }),
-        )
-        .await;
+    endpoint.call_ok("UpdatePrimaryRegion", json!({ "KeyId": key, "PrimaryRegion": SECOND_REGION })).await;
     assert_eq!(endpoint.key_states(&key).await, ["Updating", "Updating"]);
     step().await;
     assert_eq!(endpoint.key_states(&key).await, ["Updating", "Enabled"]);
@@ -200,12 +167,7 @@ async fn check_hold(endpoint: &Endpoint) -> Value {
     endpoint.post("settle").await;
     assert_eq!(endpoint.key_states(&key).await, ["Enabled", "Enabled"]);
     assert_eq!(rotations(&single_region_key).await, 1);
-    assert!(
-        endpoint
-            .call_ok("GetKeyRotationStatus", single_region_key)
-            .await["OnDemandRotationStartDate"]
-            .is_null()
-    );
+    assert!(endpoint.call_ok("GetKeyRotationStatus", single_region_key).await["OnDemandRotationStartDate"].is_null());
     key
 }
 
@@ -228,14 +190,10 @@ async fn check_keys_are_independent(endpoint: &Endpoint) {
     // Messages are held in both directions: two records, and the confirmation of a new replica.
     let hold = endpoint.inject(json!({ "fault": "hold" })).await;
     for key in [&moved, &disabled] {
-        endpoint
-            .call_ok("EnableKeyRotation", json!({ "KeyId": key }))
-            .await;
+        endpoint.call_ok("EnableKeyRotation", json!({ "KeyId": key })).await;
     }
     let new = replicate().await;
-    endpoint
-        .call(SECOND_REGION, "DisableKey", json!({ "KeyId": disabled }))
-        .await;
+    endpoint.call(SECOND_REGION, "DisableKey", json!({ "KeyId": disabled })).await;
     assert_eq!(move_primary(&disabled).await, "DisabledException");
     assert_eq!(move_primary(&moved).await, Value::Null);
     assert_eq!(endpoint.key_states(&moved).await, ["Updating", "Updating"]);
@@ -244,9 +202,7 @@ async fn check_keys_are_independent(endpoint: &Endpoint) {
     endpoint.post("settle").await;
 
     // Under a hold of one key, `settle` finishes the other keys, and a step delivers the held key's first message.
-    let hold = endpoint
-        .inject(json!({ "fault": "hold", "key": new }))
-        .await;
+    let hold = endpoint.inject(json!({ "fault": "hold", "key": new })).await;
     assert_eq!(move_primary(&new).await, Value::Null);
     let other = replicate().await;
     endpoint.post("settle").await;
@@ -260,38 +216,19 @@ async fn check_keys_are_independent(endpoint: &Endpoint) {
 
 async fn check_lag(endpoint: &Endpoint) {
     let old = endpoint.create_key(json!({})).await;
-    let lag = endpoint
-        .inject(json!({ "fault": "lag", "region": FIRST_REGION }))
-        .await;
+    let lag = endpoint.inject(json!({ "fault": "lag", "region": FIRST_REGION })).await;
     let new = endpoint.create_key(json!({})).await;
     let alias = json!({ "AliasName": "alias/new", "TargetKeyId": new });
     // Repeat three times, so that every node of `cluster up` responds once.
     for _ in 0..3 {
-        assert_eq!(
-            endpoint
-                .call_error("DescribeKey", json!({ "KeyId": new }))
-                .await,
-            "NotFoundException"
-        );
-        assert_eq!(
-            endpoint.call_error("CreateAlias", alias.clone()).await,
-            "NotFoundException"
-        );
+        assert_eq!(endpoint.call_error("DescribeKey", json!({ "KeyId": new })).await, "NotFoundException");
+        assert_eq!(endpoint.call_error("CreateAlias", alias.clone()).await, "NotFoundException");
     }
     // The stale state would allow DisableKey, but writes are checked against the current state.
-    endpoint
-        .call_ok("ScheduleKeyDeletion", json!({ "KeyId": old }))
-        .await;
+    endpoint.call_ok("ScheduleKeyDeletion", json!({ "KeyId": old })).await;
     assert_eq!(endpoint.key_states(&old).await[0], "Enabled");
-    assert_eq!(
-        endpoint
-            .call_error("DisableKey", json!({ "KeyId": old }))
-            .await,
-        "KMSInvalidStateException"
-    );
-    endpoint
-        .post_fails("snapshots", "has an injected fault")
-        .await;
+    assert_eq!(endpoint.call_error("DisableKey", json!({ "KeyId": old })).await, "KMSInvalidStateException");
+    endpoint.post_fails("snapshots", "has an injected fault").await;
     endpoint.clear(lag).await;
     endpoint.call_ok("CreateAlias", alias).await;
 }
@@ -299,9 +236,7 @@ async fn check_lag(endpoint: &Endpoint) {
 async fn check_outage(endpoint: &Endpoint) {
     let mut fault_numbers = Vec::new();
     for (mode, error) in [("503", "ServiceUnavailable"), ("refused", "broken")] {
-        let outage = endpoint
-            .inject(json!({ "fault": "outage", "region": FIRST_REGION, "mode": mode }))
-            .await;
+        let outage = endpoint.inject(json!({ "fault": "outage", "region": FIRST_REGION, "mode": mode })).await;
         assert_eq!(endpoint.call_error("ListKeys", json!({})).await, error);
         assert!(endpoint.call(SECOND_REGION, "ListKeys", json!({})).await["Keys"].is_array());
         endpoint.post_fails("settle", "outage of us-east-1").await;
@@ -317,11 +252,7 @@ async fn check_outage(endpoint: &Endpoint) {
 
 async fn check_broken_connections(endpoint: &Endpoint) {
     // Columns: how the connection breaks, whether that is delayed until after the write, and the keys that result.
-    for (break_mode, after_change, created) in [
-        ("reset", false, 0),
-        ("reset", true, 1),
-        ("truncate", false, 1),
-    ] {
+    for (break_mode, after_change, created) in [("reset", false, 0), ("reset", true, 1), ("truncate", false, 1)] {
         let before = endpoint.key_count().await;
         let fault = json!({ "fault": "answer", "answer": break_mode, "after_change": after_change, "times": 1 });
         endpoint.inject(fault).await;
@@ -331,14 +262,9 @@ async fn check_broken_connections(endpoint: &Endpoint) {
 }
 
 async fn check_snapshots(endpoint: &Endpoint, key: &Value) {
-    let encrypt =
-        json!({ "KeyId": key, "Plaintext": "c2VjcmV0", "EncryptionContext": { "tenant": "a" } });
+    let encrypt = json!({ "KeyId": key, "Plaintext": "c2VjcmV0", "EncryptionContext": { "tenant": "a" } });
     let ciphertext = endpoint.call_ok("Encrypt", encrypt).await["CiphertextBlob"].take();
-    let calls = async || {
-        endpoint
-            .control("GET", "calls?operation=Encrypt", json!({}))
-            .await
-    };
+    let calls = async || endpoint.control("GET", "calls?operation=Encrypt", json!({})).await;
     let before = endpoint.key_count().await;
     let snapshot = endpoint.post("snapshots").await["snapshot"].take();
     let snapshot = format!("snapshots/{}", snapshot.as_str().unwrap());
@@ -350,30 +276,19 @@ async fn check_snapshots(endpoint: &Endpoint, key: &Value) {
 
     // A reset generates new domain keys, so the restore must bring back the old ones.
     endpoint.post("reset").await;
-    endpoint
-        .inject(json!({ "fault": "outage", "region": SECOND_REGION }))
-        .await;
+    endpoint.inject(json!({ "fault": "outage", "region": SECOND_REGION })).await;
     endpoint.post(&format!("{snapshot}/restore")).await;
     assert_eq!(calls().await["calls"], json!([]));
     assert_eq!(endpoint.key_count().await, before);
     let decrypt = json!({ "CiphertextBlob": ciphertext, "EncryptionContext": { "tenant": "a" } });
-    assert_eq!(
-        endpoint.call(SECOND_REGION, "Decrypt", decrypt).await["Plaintext"],
-        "c2VjcmV0"
-    );
+    assert_eq!(endpoint.call(SECOND_REGION, "Decrypt", decrypt).await["Plaintext"], "c2VjcmV0");
     // The Regions' message counters must still agree, so a primary move must succeed.
     let moved = endpoint
-        .call(
-            SECOND_REGION,
-            "UpdatePrimaryRegion",
-            json!({ "KeyId": key, "PrimaryRegion": FIRST_REGION }),
-        )
+        .call(SECOND_REGION, "UpdatePrimaryRegion", json!({ "KeyId": key, "PrimaryRegion": FIRST_REGION }))
         .await;
     assert!(moved["__type"].is_null(), "{moved}");
     endpoint.control("DELETE", &snapshot, json!({})).await;
-    endpoint
-        .post_fails(&format!("{snapshot}/restore"), "no such snapshot")
-        .await;
+    endpoint.post_fails(&format!("{snapshot}/restore"), "no such snapshot").await;
 }
 
 /// Catches a `settle` that leaves writes hidden by a propagation delay, and a Region that keeps its keys through a
@@ -386,20 +301,10 @@ async fn settle_ends_the_delay_and_restore_empties_later_regions() {
     assert_eq!(endpoint.key_count().await, 1);
     let snapshot = endpoint.post("snapshots").await["snapshot"].take();
     for _ in 0..2 {
-        endpoint
-            .call_ok(
-                "ReplicateKey",
-                json!({ "KeyId": key, "ReplicaRegion": "ap-south-1" }),
-            )
-            .await;
-        endpoint
-            .post(&format!("snapshots/{}/restore", snapshot.as_str().unwrap()))
-            .await;
+        endpoint.call_ok("ReplicateKey", json!({ "KeyId": key, "ReplicaRegion": "ap-south-1" })).await;
+        endpoint.post(&format!("snapshots/{}/restore", snapshot.as_str().unwrap())).await;
         assert_eq!(endpoint.key_count().await, 1);
-        assert_eq!(
-            endpoint.call("ap-south-1", "ListKeys", json!({})).await["Keys"],
-            json!([])
-        );
+        assert_eq!(endpoint.call("ap-south-1", "ListKeys", json!({})).await["Keys"], json!([]));
     }
 }
 
@@ -409,9 +314,7 @@ async fn a_restart_repeats_no_step() {
     let (_dev, endpoint) = start_dev(&["--nodes", "1"]).await;
     endpoint.inject(json!({ "fault": "hold" })).await;
     let replicate = async |from: &str, to: &str| {
-        let created = endpoint
-            .call(from, "CreateKey", json!({ "MultiRegion": true }))
-            .await;
+        let created = endpoint.call(from, "CreateKey", json!({ "MultiRegion": true })).await;
         let request = json!({ "KeyId": created["KeyMetadata"]["KeyId"], "ReplicaRegion": to });
         let replicated = endpoint.call(from, "ReplicateKey", request).await;
         assert!(replicated["__type"].is_null(), "{replicated}");
@@ -437,15 +340,13 @@ async fn under_a_lag_a_new_grant_needs_its_token() {
     let (_dev, endpoint) = start_dev(&["--nodes", "1"]).await;
     let arn = endpoint.call_ok("CreateKey", json!({})).await["KeyMetadata"]["Arn"].take();
     endpoint.inject(json!({ "fault": "lag" })).await;
-    let grant = json!({ "KeyId": arn, "GranteePrincipal": "arn:aws:iam::444455556666:root", "Operations": ["Encrypt"] });
+    let grant =
+        json!({ "KeyId": arn, "GranteePrincipal": "arn:aws:iam::444455556666:root", "Operations": ["Encrypt"] });
     let token = endpoint.call_ok("CreateGrant", grant).await["GrantToken"].take();
     for (tokens, status) in [(json!([]), 400), (json!([token]), 200)] {
         let body = json!({ "KeyId": arn, "Plaintext": "AAAA", "GrantTokens": tokens });
-        let request = RawRequest::kms("Encrypt", body.to_string())
-            .with_dummy_signature("444455556666", FIRST_REGION);
+        let request = RawRequest::kms("Encrypt", body.to_string()).with_dummy_signature("444455556666", FIRST_REGION);
         assert_eq!(request.send(&endpoint.0).await.unwrap().status, status);
     }
-    endpoint
-        .call_ok("RetireGrant", json!({ "GrantToken": token }))
-        .await;
+    endpoint.call_ok("RetireGrant", json!({ "GrantToken": token })).await;
 }

@@ -13,9 +13,7 @@ use keyrum_tests::{Dev, keyrum};
 fn command(line: &str, temporary: &Path) -> Command {
     let mut command = Command::new(keyrum());
     command.args(line.split(' ')).env("TMPDIR", temporary);
-    command
-        .env_remove("KEYRUM_DATA")
-        .env_remove("KEYRUM_ENDPOINT");
+    command.env_remove("KEYRUM_DATA").env_remove("KEYRUM_ENDPOINT");
     command
 }
 
@@ -28,20 +26,13 @@ async fn commands_find_an_ephemeral_cluster_of_their_directory() {
     let environment = [("TMPDIR".to_owned(), temporary.display().to_string())];
     let _dev = Dev::start_with(&environment, &["--ephemeral", "--nodes", "1"]).await;
     let log = format!("log show --region {FIRST_REGION}");
-    for line in [
-        "cluster status --check",
-        "fault status",
-        "clock advance 1s",
-        "identity list",
-        "domain-key status",
-        &log,
-    ] {
+    for line in
+        ["cluster status --check", "fault status", "clock advance 1s", "identity list", "domain-key status", &log]
+    {
         let output = command(line, temporary).output().unwrap();
         assert!(output.status.success(), "{line}: {output:?}");
     }
-    let elsewhere = command("fault status", temporary)
-        .current_dir(temporary)
-        .output();
+    let elsewhere = command("fault status", temporary).current_dir(temporary).output();
     let with_data_flag = command("fault status --data .keyrum", temporary).output();
     for output in [elsewhere.unwrap(), with_data_flag.unwrap()] {
         let error = String::from_utf8_lossy(&output.stderr);
@@ -66,11 +57,7 @@ async fn every_command_selects_the_same_cluster() {
         command.current_dir(project).envs(variables.iter().copied());
         let output = command.output().unwrap();
         let text = |bytes| String::from_utf8(bytes).unwrap();
-        (
-            output.status.success(),
-            text(output.stdout),
-            text(output.stderr),
-        )
+        (output.status.success(), text(output.stdout), text(output.stderr))
     };
     let (data, endpoint) = (("KEYRUM_DATA", "other"), ("KEYRUM_ENDPOINT", urls[1]));
     // `selected` is the index in `urls` of the cluster that must be chosen. A flag takes precedence over `KEYRUM_DATA`,
@@ -87,16 +74,8 @@ async fn every_command_selects_the_same_cluster() {
         }
         let (_, printed, notice) = run(&format!("test reset{flags}"), variables);
         for (index, url) in urls.into_iter().enumerate() {
-            let keys = RawRequest::kms("ListKeys", "{}")
-                .send(url)
-                .await
-                .unwrap()
-                .json();
-            assert_eq!(
-                keys["Keys"][0].is_null(),
-                index == selected,
-                "{flags} {variables:?}"
-            );
+            let keys = RawRequest::kms("ListKeys", "{}").send(url).await.unwrap().json();
+            assert_eq!(keys["Keys"][0].is_null(), index == selected, "{flags} {variables:?}");
         }
         assert_eq!(printed, "the cluster is reset\n");
         assert!(notice.contains(urls[selected]), "{notice}");
@@ -136,22 +115,12 @@ async fn an_address_does_not_identify_a_cluster() {
     let run_file = other.ready.data().join("run.json");
     let run = std::fs::read_to_string(&run_file).unwrap();
     std::fs::write(shared.join("run.json"), &run).unwrap();
-    std::fs::write(
-        &run_file,
-        run.replace(&other.ready.endpoint, &own.ready.endpoint),
-    )
-    .unwrap();
+    std::fs::write(&run_file, run.replace(&other.ready.endpoint, &own.ready.endpoint)).unwrap();
     for (line, succeeds) in [
         ("cluster stop".to_owned(), false),
         (format!("cluster stop --data {}", shared.display()), false),
-        (
-            format!("env --data {}", other.ready.data().display()),
-            false,
-        ),
-        (
-            format!("cluster stop --endpoint {}", own.ready.endpoint),
-            true,
-        ),
+        (format!("env --data {}", other.ready.data().display()), false),
+        (format!("cluster stop --endpoint {}", own.ready.endpoint), true),
     ] {
         let output = command(&line, shared).output().unwrap();
         assert_eq!(output.status.success(), succeeds, "{line}: {output:?}");
@@ -163,33 +132,16 @@ async fn an_address_does_not_identify_a_cluster() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_of_a_data_directory_is_another_cluster() {
     let shared = tempfile::tempdir().unwrap();
-    let [original, copy] =
-        ["original", "copy"].map(|name| shared.path().join(name).display().to_string());
-    let start = async |data: &str| {
-        Dev::start(&["--regions", FIRST_REGION, "--nodes", "1", "--data", data]).await
-    };
+    let [original, copy] = ["original", "copy"].map(|name| shared.path().join(name).display().to_string());
+    let start = async |data: &str| Dev::start(&["--regions", FIRST_REGION, "--nodes", "1", "--data", data]).await;
     drop(start(&original).await);
-    assert!(
-        Command::new("cp")
-            .args(["-a", &original, &copy])
-            .status()
-            .unwrap()
-            .success()
-    );
+    assert!(Command::new("cp").args(["-a", &original, &copy]).status().unwrap().success());
     let (first, second) = (start(&original).await, start(&copy).await);
-    let env = || {
-        command(&format!("env --data {original}"), shared.path())
-            .output()
-            .unwrap()
-    };
+    let env = || command(&format!("env --data {original}"), shared.path()).output().unwrap();
     assert!(env().status.success());
     let run_file = first.ready.data().join("run.json");
     let run = std::fs::read_to_string(&run_file).unwrap();
-    std::fs::write(
-        &run_file,
-        run.replace(&first.ready.endpoint, &second.ready.endpoint),
-    )
-    .unwrap();
+    std::fs::write(&run_file, run.replace(&first.ready.endpoint, &second.ready.endpoint)).unwrap();
     assert!(String::from_utf8_lossy(&env().stderr).contains("another cluster responds"));
 }
 
@@ -202,9 +154,7 @@ async fn every_status_command_watches() {
         watch.args(status.split(' ')).args(["--watch", "--data"]);
         let watch = watch.arg(dev.ready.data()).stdout(Stdio::piped());
         let mut child = watch.spawn().unwrap();
-        let mut lines = BufReader::new(child.stdout.take().unwrap())
-            .lines()
-            .map(Result::unwrap);
+        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
         let first = lines.next().unwrap();
         let heading = first.split(' ').next().unwrap();
         assert!(lines.any(|line| line.starts_with(heading)), "{status}");

@@ -15,11 +15,7 @@ fn is_hidden(directory: &Path) -> bool {
 /// Runs a command that must succeed, and returns its standard output and standard error.
 fn run(project: &Path, line: &str) -> String {
     let mut command = Command::new(keyrum());
-    let output = command
-        .args(line.split(' '))
-        .current_dir(project)
-        .output()
-        .unwrap();
+    let output = command.args(line.split(' ')).current_dir(project).output().unwrap();
     assert!(output.status.success(), "{line}: {output:?}");
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
 }
@@ -63,18 +59,9 @@ async fn a_project_stays_visible() {
     let dev = start(project).await;
     // The first request to a new Region creates that Region's directory.
     let first_use = RawRequest::kms("ListKeys", "{}").with_dummy_signature("test", "sa-east-1");
-    assert_eq!(
-        first_use.send(&dev.ready.endpoint).await.unwrap().status,
-        200
-    );
+    assert_eq!(first_use.send(&dev.ready.endpoint).await.unwrap().status, 200);
     assert!(!project.join(".gitignore").exists());
-    for name in [
-        "certs",
-        "key-stores",
-        FIRST_REGION,
-        SECOND_REGION,
-        "sa-east-1",
-    ] {
+    for name in ["certs", "key-stores", FIRST_REGION, SECOND_REGION, "sa-east-1"] {
         assert!(is_hidden(&project.join(name)), "{name}");
     }
 }

@@ -8,10 +8,7 @@ use keyrum_tests::sdk::FIRST_REGION;
 use keyrum_tests::{Cluster, ClusterSpec, Dev, wait};
 use serde_json::{Value, json};
 
-pub(super) const IDENTITIES: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../cluster-config/identities.toml"
-);
+pub(super) const IDENTITIES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../cluster-config/identities.toml");
 
 /// Sends a request to the control API, and returns the response's status and body.
 async fn send(endpoint: &str, method: &'static str, path: &str, body: &str) -> (u16, Value) {
@@ -40,10 +37,7 @@ fn assert_conforms(value: &Value, schema: &Value, api: &Value) {
         }
     }
     for name in schema["required"].as_array().into_iter().flatten() {
-        assert!(
-            value.get(name.as_str().unwrap()).is_some(),
-            "{name} in {value}"
-        );
+        assert!(value.get(name.as_str().unwrap()).is_some(), "{name} in {value}");
     }
 }
 
@@ -72,21 +66,9 @@ async fn every_documented_operation_responds_as_documented() {
         ("POST", "failover/check", ""),
         ("POST", "resolve", r#"{"name":"Key"}"#),
         ("GET", "log", ""),
-        (
-            "POST",
-            "faults",
-            r#"{"fault":"delay","targets":["us-east-1/leader"],"by_ms":1}"#,
-        ),
-        (
-            "POST",
-            "faults",
-            r#"{"fault":"answer","answer":{"error":"ThrottlingException"}}"#,
-        ),
-        (
-            "POST",
-            "faults",
-            "\u{feff}{\"fault\":\"store-slow\",\"by_ms\":5,\"for_ms\":600000}\r\n",
-        ),
+        ("POST", "faults", r#"{"fault":"delay","targets":["us-east-1/leader"],"by_ms":1}"#),
+        ("POST", "faults", r#"{"fault":"answer","answer":{"error":"ThrottlingException"}}"#),
+        ("POST", "faults", "\u{feff}{\"fault\":\"store-slow\",\"by_ms\":5,\"for_ms\":600000}\r\n"),
         ("POST", "faults", r#"{"fault":"hold"}"#),
         ("POST", "step", ""),
         ("GET", "faults", ""),
@@ -103,11 +85,7 @@ async fn every_documented_operation_responds_as_documented() {
     ];
     for (method, path, body) in steps {
         let concrete_path = path.replace("{number}", "2").replace("{handle}", handle);
-        let query = if path == "log" {
-            "?region=us-east-1"
-        } else {
-            ""
-        };
+        let query = if path == "log" { "?region=us-east-1" } else { "" };
         let (status, response) = send(endpoint, method, &(concrete_path + query), body).await;
         assert_eq!(status, 200, "{method} {path}: {response}");
         let operation = &api["paths"][format!("/_keyrum/{path}")][method.to_lowercase()];
@@ -135,77 +113,32 @@ async fn invalid_requests_are_explained_and_inject_nothing() {
     for (body, cause) in [
         (json!([]), "invalid"),
         (json!({ "fault": "melt" }), "melt"),
-        (
-            json!({ "fault": "kill", "node": first_node, "for": "1s" }),
-            "`for`",
-        ),
-        (
-            json!({ "fault": "kill", "node": first_node, "for_ms": 0 }),
-            "1 ms",
-        ),
-        (
-            json!({ "fault": "kill", "node": first_node, "for_ms": u64::MAX }),
-            "100 years",
-        ),
-        (
-            json!({ "fault": "kill", "node": "us-east-1/9" }),
-            "no node us-east-1/9",
-        ),
+        (json!({ "fault": "kill", "node": first_node, "for": "1s" }), "`for`"),
+        (json!({ "fault": "kill", "node": first_node, "for_ms": 0 }), "1 ms"),
+        (json!({ "fault": "kill", "node": first_node, "for_ms": u64::MAX }), "100 years"),
+        (json!({ "fault": "kill", "node": "us-east-1/9" }), "no node us-east-1/9"),
         (json!({ "fault": "cut", "targets": [] }), "one or two"),
-        (
-            json!({ "fault": "cut", "targets": [first_node, first_node, first_node] }),
-            "one or two",
-        ),
-        (
-            json!({ "fault": "cut", "targets": [FIRST_REGION], "shape": "halves", "clients": true }),
-            "omit",
-        ),
-        (
-            json!({ "fault": "lose", "targets": [first_node], "share": 5 }),
-            "at most 1",
-        ),
-        (
-            json!({ "fault": "answer", "answer": { "error": "Oops" } }),
-            "Oops",
-        ),
-        (
-            json!({ "fault": "answer", "answer": "silence", "region": "eu-west-1" }),
-            "no Region",
-        ),
+        (json!({ "fault": "cut", "targets": [first_node, first_node, first_node] }), "one or two"),
+        (json!({ "fault": "cut", "targets": [FIRST_REGION], "shape": "halves", "clients": true }), "omit"),
+        (json!({ "fault": "lose", "targets": [first_node], "share": 5 }), "at most 1"),
+        (json!({ "fault": "answer", "answer": { "error": "Oops" } }), "Oops"),
+        (json!({ "fault": "answer", "answer": "silence", "region": "eu-west-1" }), "no Region"),
         (json!({ "fault": "store-garbage", "by_ms": 1 }), "`by_ms`"),
-        (
-            json!({ "fault": "store-slow", "by_ms": u64::MAX }),
-            "5 minutes",
-        ),
+        (json!({ "fault": "store-slow", "by_ms": u64::MAX }), "5 minutes"),
     ] {
         let (status, response) = send(endpoint, "POST", "faults", &body.to_string()).await;
         let error = response["error"].as_str().unwrap_or_default();
-        assert!(
-            status == 400 && error.contains(cause),
-            "{body}: {status} {response}"
-        );
+        assert!(status == 400 && error.contains(cause), "{body}: {status} {response}");
     }
     for node in ["us-east-1/9", "ap-south-1/leader"] {
         let kill = json!({ "do": "kill", "node": node }).to_string();
-        assert_eq!(
-            send(endpoint, "POST", "nodes", &kill).await.0,
-            400,
-            "{node}"
-        );
+        assert_eq!(send(endpoint, "POST", "nodes", &kill).await.0, 400, "{node}");
     }
     for path in ["faults/1", "faults/x", "faults/", "reset"] {
         assert_eq!(send(endpoint, "DELETE", path, "").await.0, 404, "{path}");
     }
-    assert_eq!(
-        send(endpoint, "POST", "clock/advance", r#"{"by_ms":0}"#)
-            .await
-            .0,
-        400
-    );
-    assert_eq!(
-        send(endpoint, "GET", "faults", "").await.1["faults"],
-        json!([])
-    );
+    assert_eq!(send(endpoint, "POST", "clock/advance", r#"{"by_ms":0}"#).await.0, 400);
+    assert_eq!(send(endpoint, "GET", "faults", "").await.1["faults"], json!([]));
     assert_eq!(dev.health().await["status"], "ok");
 }
 
@@ -214,10 +147,7 @@ async fn invalid_requests_are_explained_and_inject_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_api_rejects_browsers_and_is_open_only_on_test_clusters() {
     let dev = Dev::start(&["--ephemeral", "--regions", FIRST_REGION, "--nodes", "1"]).await;
-    for (name, value) in [
-        ("origin", "http://pages.example"),
-        ("sec-fetch-site", "cross-site"),
-    ] {
+    for (name, value) in [("origin", "http://pages.example"), ("sec-fetch-site", "cross-site")] {
         let request = RawRequest::keyrum_route("DELETE", "faults").header(name, value);
         assert_eq!(request.send(&dev.ready.endpoint).await.unwrap().status, 403);
     }
@@ -228,13 +158,7 @@ async fn the_api_rejects_browsers_and_is_open_only_on_test_clusters() {
     let test_spec = ClusterSpec::one_region(1);
     let arguments = ["--bind", "0.0.0.0"].map(str::to_owned).into();
     for (spec, cause) in [
-        (
-            ClusterSpec {
-                test_clock: false,
-                ..test_spec.clone()
-            },
-            "not a test cluster",
-        ),
+        (ClusterSpec { test_clock: false, ..test_spec.clone() }, "not a test cluster"),
         (
             ClusterSpec {
                 credentials: "declared",
@@ -243,13 +167,7 @@ async fn the_api_rejects_browsers_and_is_open_only_on_test_clusters() {
             },
             "declared credentials",
         ),
-        (
-            ClusterSpec {
-                arguments,
-                ..test_spec.clone()
-            },
-            "other machines",
-        ),
+        (ClusterSpec { arguments, ..test_spec.clone() }, "other machines"),
     ] {
         let cluster = Cluster::up(&spec).await;
         let endpoint = cluster.endpoint().replace("0.0.0.0", "127.0.0.1");
@@ -267,38 +185,21 @@ async fn the_api_rejects_browsers_and_is_open_only_on_test_clusters() {
 /// Catches a second endpoint whose own topology file opens a protected cluster's control API to everyone.
 #[tokio::test(flavor = "multi_thread")]
 async fn another_endpoint_does_not_control_a_supervised_cluster() {
-    let protected = ClusterSpec {
-        test_clock: false,
-        ..ClusterSpec::one_region(1)
-    };
+    let protected = ClusterSpec { test_clock: false, ..ClusterSpec::one_region(1) };
     let cluster = Cluster::up(&protected).await;
     let open_topology = cluster.dir().join("open.toml");
     let topology = std::fs::read_to_string(cluster.config()).unwrap();
-    std::fs::write(
-        &open_topology,
-        topology.replace("test_clock = false", "test_clock = true"),
-    )
-    .unwrap();
+    std::fs::write(&open_topology, topology.replace("test_clock = false", "test_clock = true")).unwrap();
     let mut command = cluster.keyrum("endpoint", &["--config", open_topology.to_str().unwrap()]);
     let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
     let mut banner = String::new();
-    BufReader::new(child.stdout.take().unwrap())
-        .read_line(&mut banner)
-        .unwrap();
-    let endpoint = banner
-        .split(' ')
-        .find(|word| word.starts_with("http://"))
-        .unwrap();
+    BufReader::new(child.stdout.take().unwrap()).read_line(&mut banner).unwrap();
+    let endpoint = banner.split(' ').find(|word| word.starts_with("http://")).unwrap();
     let (status, response) = send(endpoint, "POST", "reset", "").await;
     child.kill().unwrap();
     child.wait().unwrap();
     assert_eq!(status, 409, "{response}");
-    assert!(
-        response["error"]
-            .as_str()
-            .unwrap()
-            .contains(cluster.endpoint())
-    );
+    assert!(response["error"].as_str().unwrap().contains(cluster.endpoint()));
 }
 
 /// Catches a reset that is blocked by the faults that it must clear, or that fails because a write is in flight.
@@ -311,16 +212,12 @@ async fn a_reset_succeeds_while_a_write_is_stuck() {
     // Writes get stuck first because the leader is killed, and then because every disk takes five minutes.
     for faults in [vec![kill], (1..=3).map(slow).collect()] {
         for fault in faults {
-            assert_eq!(
-                send(endpoint, "POST", "faults", &fault.to_string()).await.0,
-                200
-            );
+            assert_eq!(send(endpoint, "POST", "faults", &fault.to_string()).await.0, 200);
         }
         let write = RawRequest::kms("CreateKey", "{}");
         let reset = async {
             // Once a second write has timed out, the first one is in flight.
-            let short_deadline =
-                RawRequest::kms("CreateKey", "{}").header("x-keyrum-time-left-ms", "100");
+            let short_deadline = RawRequest::kms("CreateKey", "{}").header("x-keyrum-time-left-ms", "100");
             short_deadline.send(endpoint).await.unwrap();
             tokio::time::timeout(wait::LONG, send(endpoint, "POST", "reset", "")).await
         };
@@ -328,13 +225,7 @@ async fn a_reset_succeeds_while_a_write_is_stuck() {
         assert_eq!(reset.unwrap(), (200, json!({ "status": "ok" })));
         let (_, report) = send(endpoint, "GET", "faults", "").await;
         assert_eq!(report["faults"], json!([]));
-        assert!(
-            report["nodes"]
-                .as_array()
-                .unwrap()
-                .iter()
-                .all(|node| node["kills"] == 0)
-        );
+        assert!(report["nodes"].as_array().unwrap().iter().all(|node| node["kills"] == 0));
         assert_eq!(dev.health().await["status"], "ok");
     }
 }

@@ -31,48 +31,28 @@ async fn the_material_tag_accepts_long_keys_and_origin_external() {
     let p521 = EcdsaKeyPair::generate(&ECDSA_P521_SHA512_ASN1_SIGNING).unwrap();
     let p521_der = p521.to_pkcs8v1().unwrap();
     for (spec, algorithm, private, public) in [
-        (
-            "RSA_2048",
-            "RSASSA_PSS_SHA_256",
-            rsa_der.as_ref(),
-            rsa.public_key().as_ref(),
-        ),
-        (
-            "ECC_NIST_P521",
-            "ECDSA_SHA_512",
-            p521_der.as_ref(),
-            p521.public_key().as_ref(),
-        ),
+        ("RSA_2048", "RSASSA_PSS_SHA_256", rsa_der.as_ref(), rsa.public_key().as_ref()),
+        ("ECC_NIST_P521", "ECDSA_SHA_512", p521_der.as_ref(), p521.public_key().as_ref()),
     ] {
         let private = STANDARD.encode(private);
         let tags = json!([{ "TagKey": "_custom_key_material_", "TagValue": private }]);
-        let create = |spec, origin| json!({ "KeySpec": spec, "KeyUsage": "SIGN_VERIFY", "Origin": origin, "Tags": tags });
+        let create =
+            |spec, origin| json!({ "KeySpec": spec, "KeyUsage": "SIGN_VERIFY", "Origin": origin, "Tags": tags });
         for origin in ["AWS_KMS", "EXTERNAL"] {
             let created = call_ok(&dev, DEFAULT_REGION, "CreateKey", create(spec, origin)).await;
             let key = json!({ "KeyId": created["KeyMetadata"]["KeyId"] });
-            assert_eq!(
-                call_ok(&dev, DEFAULT_REGION, "DescribeKey", key.clone()).await,
-                created
-            );
+            assert_eq!(call_ok(&dev, DEFAULT_REGION, "DescribeKey", key.clone()).await, created);
             let response = call_ok(&dev, DEFAULT_REGION, "GetPublicKey", key.clone()).await;
             assert!(decode_base64(&response["PublicKey"]).ends_with(public));
-            let sign =
-                json!({ "KeyId": key["KeyId"], "Message": "eA==", "SigningAlgorithm": algorithm });
+            let sign = json!({ "KeyId": key["KeyId"], "Message": "eA==", "SigningAlgorithm": algorithm });
             call_ok(&dev, DEFAULT_REGION, "Sign", sign).await;
             // The tag is rejected for another key spec and on an existing key, without echoing the private key.
             for (operation, body) in [
                 ("CreateKey", create("RSA_4096", origin)),
-                (
-                    "TagResource",
-                    json!({ "KeyId": key["KeyId"], "Tags": tags }),
-                ),
+                ("TagResource", json!({ "KeyId": key["KeyId"], "Tags": tags })),
             ] {
                 let error = call(&dev, DEFAULT_REGION, operation, body).await;
-                assert!(
-                    error.status == 400 && !error.text().contains(&private[..20]),
-                    "{}",
-                    error.text()
-                );
+                assert!(error.status == 400 && !error.text().contains(&private[..20]), "{}", error.text());
             }
         }
     }
@@ -84,8 +64,7 @@ async fn the_material_tag_accepts_long_keys_and_origin_external() {
 async fn prehashes_are_signed_and_ml_dsa_pairs_are_generated() {
     let dev = small_cluster(&[]).await;
     let create = json!({ "KeySpec": "ECC_NIST_EDWARDS25519", "KeyUsage": "SIGN_VERIFY" });
-    let key =
-        call_ok(&dev, DEFAULT_REGION, "CreateKey", create).await["KeyMetadata"]["KeyId"].clone();
+    let key = call_ok(&dev, DEFAULT_REGION, "CreateKey", create).await["KeyMetadata"]["KeyId"].clone();
     let hash = ring::digest::digest(&ring::digest::SHA512, b"message");
     let mut signatures = Vec::new();
     for (kind, message) in [("RAW", &b"message"[..]), ("PRE_HASH", hash.as_ref())] {
@@ -103,16 +82,12 @@ async fn prehashes_are_signed_and_ml_dsa_pairs_are_generated() {
             let body = json!({ "KeyId": key["KeyMetadata"]["KeyId"], "KeyPairSpec": spec });
             call(&dev, region, "GenerateDataKeyPair", body).await.json()
         };
-        assert_eq!(
-            generate("cn-north-1").await["__type"],
-            "UnsupportedOperationException"
-        );
+        assert_eq!(generate("cn-north-1").await["__type"], "UnsupportedOperationException");
         let pair = generate(DEFAULT_REGION).await;
         // The private key is a 32-byte seed in 22 bytes of PKCS #8 framing. A KMS key that is created from it must
         // have the same public key.
         assert_eq!(decode_base64(&pair["PrivateKeyPlaintext"]).len(), 54);
-        let tags =
-            json!([{ "TagKey": "_custom_key_material_", "TagValue": pair["PrivateKeyPlaintext"] }]);
+        let tags = json!([{ "TagKey": "_custom_key_material_", "TagValue": pair["PrivateKeyPlaintext"] }]);
         let key = call_ok(
             &dev,
             DEFAULT_REGION,
@@ -120,13 +95,8 @@ async fn prehashes_are_signed_and_ml_dsa_pairs_are_generated() {
             json!({ "KeySpec": spec, "KeyUsage": "SIGN_VERIFY", "Tags": tags }),
         )
         .await;
-        let public = call_ok(
-            &dev,
-            DEFAULT_REGION,
-            "GetPublicKey",
-            json!({ "KeyId": key["KeyMetadata"]["KeyId"] }),
-        )
-        .await;
+        let public =
+            call_ok(&dev, DEFAULT_REGION, "GetPublicKey", json!({ "KeyId": key["KeyMetadata"]["KeyId"] })).await;
         assert_eq!(public["PublicKey"], pair["PublicKey"]);
     }
 }
@@ -136,8 +106,7 @@ async fn prehashes_are_signed_and_ml_dsa_pairs_are_generated() {
 #[tokio::test]
 async fn a_released_log_replays_under_its_own_rules() {
     // This is the last release with the earlier rules. It is built only for x86-64.
-    let archive =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/released/fe3944d/keyrum.xz");
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/released/fe3944d/keyrum.xz");
     if !archive.exists() || !cfg!(target_arch = "x86_64") {
         return Prerequisite::Released.skip();
     }
@@ -151,16 +120,8 @@ async fn a_released_log_replays_under_its_own_rules() {
     // The rules have changed in two ways. The second Region's ARNs now have their own partition, and the condition key
     // in this policy is now rejected.
     let dir = tempfile::tempdir().unwrap();
-    let regions = [
-        (DEFAULT_REGION, "arn:aws:"),
-        ("us-isof-east-1", "arn:aws-iso-f:"),
-    ];
-    let args = [
-        "--data",
-        dir.path().to_str().unwrap(),
-        "--regions",
-        "us-east-1,us-isof-east-1",
-    ];
+    let regions = [(DEFAULT_REGION, "arn:aws:"), ("us-isof-east-1", "arn:aws-iso-f:")];
+    let args = ["--data", dir.path().to_str().unwrap(), "--regions", "us-east-1,us-isof-east-1"];
     let root = json!({ "AWS": "arn:aws:iam::000000000000:root" });
     let policy = json!({ "Version": "2012-10-17", "Statement": [
         { "Effect": "Allow", "Principal": root, "Action": "kms:*", "Resource": "*" },
@@ -180,41 +141,20 @@ async fn a_released_log_replays_under_its_own_rules() {
     // The current binary still decrypts with both keys, but rejects the policy for a new key.
     let dev = Dev::start(&args).await;
     for ((region, prefix), ciphertext) in regions.into_iter().zip(ciphertexts) {
-        let decrypted = call_ok(
-            &dev,
-            region,
-            "Decrypt",
-            json!({ "CiphertextBlob": ciphertext }),
-        )
-        .await;
-        assert!(
-            decrypted["KeyId"].as_str().unwrap().starts_with(prefix),
-            "{decrypted}"
-        );
+        let decrypted = call_ok(&dev, region, "Decrypt", json!({ "CiphertextBlob": ciphertext })).await;
+        assert!(decrypted["KeyId"].as_str().unwrap().starts_with(prefix), "{decrypted}");
     }
     assert_eq!(
         call(&dev, DEFAULT_REGION, "CreateKey", create).await.json()["__type"],
         "MalformedPolicyDocumentException"
     );
     // The released log's history must be searchable, and replaying it must produce the same state.
-    for (subcommand, expected) in [
-        (
-            "show --region us-east-1 --operation CreateKey",
-            "KeyCreated",
-        ),
-        ("verify", "compared the whole state"),
-    ] {
+    for (subcommand, expected) in
+        [("show --region us-east-1 --operation CreateKey", "KeyCreated"), ("verify", "compared the whole state")]
+    {
         let data_flag = &args[..2];
         let mut command = Command::new(keyrum_tests::keyrum());
-        let output = command
-            .arg("log")
-            .args(subcommand.split(' '))
-            .args(data_flag)
-            .output()
-            .unwrap();
-        assert!(
-            output.status.success() && String::from_utf8_lossy(&output.stdout).contains(expected),
-            "{output:?}"
-        );
+        let output = command.arg("log").args(subcommand.split(' ')).args(data_flag).output().unwrap();
+        assert!(output.status.success() && String::from_utf8_lossy(&output.stdout).contains(expected), "{output:?}");
     }
 }

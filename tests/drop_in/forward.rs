@@ -42,15 +42,9 @@ async fn other_services_are_streamed_unchanged() {
     // The start of a request arrives unchanged before its body is complete, and KMS keeps responding meanwhile.
     let head = "PUT /bucket/a%2Fb//c?partNumber=1&x HTTP/1.1\r\nHost: bucket.example\r\nx-amz-meta-MixedCase: 1\r\n\
                 Origin: https://example.com\r\nContent-Length: 2000005\r\n\r\n";
-    client
-        .write_all(format!("{head}first").as_bytes())
-        .await
-        .unwrap();
+    client.write_all(format!("{head}first").as_bytes()).await.unwrap();
     let (mut upstream, _) = listener.accept().await.unwrap();
-    assert_eq!(
-        read_until(&mut upstream, "first").await,
-        format!("{head}first")
-    );
+    assert_eq!(read_until(&mut upstream, "first").await, format!("{head}first"));
     call_ok(&dev, DEFAULT_REGION, "CreateKey", json!({})).await;
     let (sent, mut received) = (vec![7; 2_000_000], vec![0; 2_000_000]);
     tokio::try_join!(client.write_all(&sent), upstream.read_exact(&mut received)).unwrap();
@@ -58,10 +52,7 @@ async fn other_services_are_streamed_unchanged() {
 
     // The response is streamed too.
     let head = "HTTP/1.1 206 Partial Content\r\nETag: x\r\nx-amz-meta-lower: 1\r\nContent-Length: 6\r\n\r\n";
-    upstream
-        .write_all(format!("{head}one").as_bytes())
-        .await
-        .unwrap();
+    upstream.write_all(format!("{head}one").as_bytes()).await.unwrap();
     assert_eq!(read_until(&mut client, "one").await, format!("{head}one"));
     upstream.write_all(b"two").await.unwrap();
     assert_eq!(read_until(&mut client, "two").await, "two");
@@ -87,10 +78,7 @@ async fn an_abandoned_request_is_closed_upstream() {
     let (dev, mut listener) = start_with_upstream().await;
     for response in ["", "HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\none"] {
         let mut client = connect(&dev).await;
-        client
-            .write_all(b"GET /queue/long-poll HTTP/1.1\r\nHost: localhost\r\n\r\n")
-            .await
-            .unwrap();
+        client.write_all(b"GET /queue/long-poll HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
         let (mut upstream, _) = listener.accept().await.unwrap();
         read_until(&mut upstream, "\r\n\r\n").await;
         upstream.write_all(response.as_bytes()).await.unwrap();
@@ -107,22 +95,14 @@ async fn an_abandoned_request_is_closed_upstream() {
 async fn connections_are_reused_without_repeating_writes() {
     let (dev, mut listener) = start_with_upstream().await;
     let mut client = connect(&dev).await;
-    let (get, ok) = (
-        "GET /b/o HTTP/1.1\r\nHost: a\r\n",
-        "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n",
-    );
-    let hops = "Connection: X-Hop\r\nX-Hop: 1\r\nKeep-Alive: timeout=5\r\nProxy-Authorization: a\r\nTE: trailers\r\n\r\n";
+    let (get, ok) = ("GET /b/o HTTP/1.1\r\nHost: a\r\n", "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n");
+    let hops =
+        "Connection: X-Hop\r\nX-Hop: 1\r\nKeep-Alive: timeout=5\r\nProxy-Authorization: a\r\nTE: trailers\r\n\r\n";
     send(&mut client, &format!("{get}{hops}")).await;
     let (mut upstream, _) = listener.accept().await.unwrap();
-    assert_eq!(
-        read_until(&mut upstream, "\r\n\r\n").await,
-        format!("{get}\r\n")
-    );
+    assert_eq!(read_until(&mut upstream, "\r\n\r\n").await, format!("{get}\r\n"));
     send(&mut upstream, &format!("{ok}{hops}")).await;
-    assert_eq!(
-        read_until(&mut client, "\r\n\r\n").await,
-        format!("{ok}\r\n")
-    );
+    assert_eq!(read_until(&mut client, "\r\n\r\n").await, format!("{ok}\r\n"));
 
     // The next request uses the same connection, and moves to a new one when the upstream closes that.
     send(&mut client, &format!("{get}\r\n")).await;
@@ -131,47 +111,29 @@ async fn connections_are_reused_without_repeating_writes() {
     let (mut upstream, _) = listener.accept().await.unwrap();
     read_until(&mut upstream, "\r\n\r\n").await;
     send(&mut upstream, &format!("{ok}\r\n")).await;
-    assert_eq!(
-        read_until(&mut client, "\r\n\r\n").await,
-        format!("{ok}\r\n")
-    );
+    assert_eq!(read_until(&mut client, "\r\n\r\n").await, format!("{ok}\r\n"));
 
     send(&mut client, "POST /b/o?uploads HTTP/1.1\r\nHost: a\r\n\r\n").await;
     read_until(&mut upstream, "\r\n\r\n").await;
     drop(upstream);
-    assert!(
-        read_until(&mut client, "may have taken effect")
-            .await
-            .starts_with("HTTP/1.1 502")
-    );
+    assert!(read_until(&mut client, "may have taken effect").await.starts_with("HTTP/1.1 502"));
 }
 
 /// Catches a client that is told to send a body which the upstream rejects, and a body that is never requested.
 #[tokio::test]
 async fn the_upstream_responds_to_expect() {
     let (dev, mut listener) = start_with_upstream().await;
-    let (go_on, denied) = (
-        "HTTP/1.1 100 Continue\r\n\r\n",
-        "HTTP/1.1 403 Forbidden\r\nContent-Length: 2\r\n\r\nno",
-    );
+    let (go_on, denied) = ("HTTP/1.1 100 Continue\r\n\r\n", "HTTP/1.1 403 Forbidden\r\nContent-Length: 2\r\n\r\nno");
     for response in [denied, go_on, ""] {
         let mut client = connect(&dev).await;
-        let head =
-            "PUT /b/o HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 4\r\n\r\n";
+        let head = "PUT /b/o HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 4\r\n\r\n";
         send(&mut client, head).await;
         let (mut upstream, _) = listener.accept().await.unwrap();
         assert_eq!(read_until(&mut upstream, "\r\n\r\n").await, head);
         send(&mut upstream, response).await;
         if response == denied {
-            assert!(
-                read_until(&mut client, "\r\n\r\nno")
-                    .await
-                    .starts_with("HTTP/1.1 403")
-            );
-            assert!(
-                upstream.read_u8().await.is_err(),
-                "the connection is closed"
-            );
+            assert!(read_until(&mut client, "\r\n\r\nno").await.starts_with("HTTP/1.1 403"));
+            assert!(upstream.read_u8().await.is_err(), "the connection is closed");
         } else {
             assert_eq!(read_until(&mut client, "\r\n\r\n").await, go_on);
             send(&mut client, "body").await;
@@ -193,26 +155,12 @@ async fn an_unreachable_upstream_is_reported() {
     ] {
         let response = request.send(url).await.unwrap();
         let text = response.text();
-        assert!(
-            response.status == 502
-                && text.contains("http://127.0.0.1:1")
-                && text.contains("--forward"),
-            "{text}"
-        );
+        assert!(response.status == 502 && text.contains("http://127.0.0.1:1") && text.contains("--forward"), "{text}");
     }
     let identity = RawRequest::sts("Action=GetCallerIdentity&Version=2011-06-15");
     assert_eq!(identity.send(url).await.unwrap().status, 200);
-    let role = RawRequest::sts(
-        "Action=AssumeRole&RoleArn=arn:aws:iam::000000000000:role/a&RoleSessionName=ci",
-    );
+    let role = RawRequest::sts("Action=AssumeRole&RoleArn=arn:aws:iam::000000000000:role/a&RoleSessionName=ci");
     assert_eq!(role.send(url).await.unwrap().status, 200);
-    let health = unsigned_request("GET", "/_localstack/health", "")
-        .send(url)
-        .await
-        .unwrap();
-    assert!(
-        health.status == 200 && health.json()["forward"]["error"].is_string(),
-        "{}",
-        health.text()
-    );
+    let health = unsigned_request("GET", "/_localstack/health", "").send(url).await.unwrap();
+    assert!(health.status == 200 && health.json()["forward"]["error"].is_string(), "{}", health.text());
 }

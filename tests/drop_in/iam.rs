@@ -9,7 +9,8 @@ use serde_json::json;
 use super::roles::{call_as, create_key_for, send_signed, start_session};
 use super::{DEFAULT_REGION, small_cluster};
 
-pub(super) const TRUST: &str = r#"{"Statement":{"Effect":"Allow","Principal":{"AWS":"000000000000"},"Action":"sts:AssumeRole"}}"#;
+pub(super) const TRUST: &str =
+    r#"{"Statement":{"Effect":"Allow","Principal":{"AWS":"000000000000"},"Action":"sts:AssumeRole"}}"#;
 const POLICY_ARN: &str = "PolicyArn=arn:aws:iam::000000000000:policy/use";
 
 pub(super) fn allow(action: &str, resource: &str) -> String {
@@ -40,10 +41,7 @@ pub(super) async fn iam(dev: &Dev, form: &str) -> String {
 /// Returns the texts of the elements that have this name.
 pub(super) fn elements<'x>(xml: &'x str, name: &str) -> Vec<&'x str> {
     let tag = format!("<{name}>");
-    xml.split(&tag)
-        .skip(1)
-        .map(|rest| rest.split('<').next().unwrap())
-        .collect()
+    xml.split(&tag).skip(1).map(|rest| rest.split('<').next().unwrap()).collect()
 }
 
 pub(super) async fn create_user(dev: &Dev, name: &str) -> Credentials {
@@ -54,27 +52,13 @@ pub(super) async fn create_user(dev: &Dev, name: &str) -> Credentials {
 /// Returns the credentials in a response of IAM or STS.
 pub(super) fn credentials_in(xml: &str) -> Credentials {
     let first = |name| elements(xml, name).first().map(|text| (*text).to_owned());
-    let (id, secret) = (
-        first("AccessKeyId").unwrap(),
-        first("SecretAccessKey").unwrap(),
-    );
+    let (id, secret) = (first("AccessKeyId").unwrap(), first("SecretAccessKey").unwrap());
     Credentials::new(id, secret, first("SessionToken"), None, "tests")
 }
 
 /// Sends an STS request. `form` is the action, followed by the parameters.
-pub(super) async fn sts_as(
-    dev: &Dev,
-    caller: &Credentials,
-    region: &str,
-    form: &str,
-) -> RawResponse {
-    send_signed(
-        dev,
-        caller,
-        (region, "sts"),
-        RawRequest::sts(format!("Action={form}")),
-    )
-    .await
+pub(super) async fn sts_as(dev: &Dev, caller: &Credentials, region: &str, form: &str) -> RawResponse {
+    send_signed(dev, caller, (region, "sts"), RawRequest::sts(format!("Action={form}"))).await
 }
 
 /// Catches a change that has not reached a Region when the call returns, and a policy version, boundary or AWS managed
@@ -82,65 +66,26 @@ pub(super) async fn sts_as(
 #[tokio::test]
 async fn each_change_applies_in_every_region_at_once() {
     let dev = small_cluster(&[]).await;
-    iam(
-        &dev,
-        &format!("CreateRole&RoleName=app&AssumeRolePolicyDocument={TRUST}"),
-    )
-    .await;
-    let (_, session) =
-        start_session(&dev, "AssumeRole", "arn:aws:iam::000000000000:role/app", "").await;
+    iam(&dev, &format!("CreateRole&RoleName=app&AssumeRolePolicyDocument={TRUST}")).await;
+    let (_, session) = start_session(&dev, "AssumeRole", "arn:aws:iam::000000000000:role/app", "").await;
     let aws = "arn:aws:iam::aws:policy";
     for (form, is_allowed) in [
-        (
-            format!("CreatePolicy&PolicyName=use&{}", allow("kms:ListKeys", "*")),
-            false,
-        ),
+        (format!("CreatePolicy&PolicyName=use&{}", allow("kms:ListKeys", "*")), false),
         (format!("AttachRolePolicy&RoleName=app&{POLICY_ARN}"), true),
-        (
-            format!(
-                "CreatePolicyVersion&{POLICY_ARN}&SetAsDefault=true&{}",
-                allow("s3:*", "*")
-            ),
-            false,
-        ),
-        (
-            format!("SetDefaultPolicyVersion&{POLICY_ARN}&VersionId=v1"),
-            true,
-        ),
-        (
-            format!(
-                "PutRolePermissionsBoundary&RoleName=app&PermissionsBoundary={aws}/IAMFullAccess"
-            ),
-            false,
-        ),
-        (
-            "DeleteRolePermissionsBoundary&RoleName=app".to_owned(),
-            true,
-        ),
+        (format!("CreatePolicyVersion&{POLICY_ARN}&SetAsDefault=true&{}", allow("s3:*", "*")), false),
+        (format!("SetDefaultPolicyVersion&{POLICY_ARN}&VersionId=v1"), true),
+        (format!("PutRolePermissionsBoundary&RoleName=app&PermissionsBoundary={aws}/IAMFullAccess"), false),
+        ("DeleteRolePermissionsBoundary&RoleName=app".to_owned(), true),
         (format!("DetachRolePolicy&RoleName=app&{POLICY_ARN}"), false),
-        (
-            format!("AttachRolePolicy&RoleName=app&PolicyArn={aws}/AmazonS3FullAccess"),
-            false,
-        ),
-        (
-            format!("AttachRolePolicy&RoleName=app&PolicyArn={aws}/PowerUserAccess"),
-            true,
-        ),
+        (format!("AttachRolePolicy&RoleName=app&PolicyArn={aws}/AmazonS3FullAccess"), false),
+        (format!("AttachRolePolicy&RoleName=app&PolicyArn={aws}/PowerUserAccess"), true),
     ] {
         iam(&dev, &form).await;
         // The last Region starts on first use.
         for region in ["eu-west-1", DEFAULT_REGION, "ap-south-1"] {
             let response = call_as(&dev, &session, region, "ListKeys", &json!({})).await;
-            let expected = if is_allowed {
-                "Keys"
-            } else {
-                "AccessDeniedException"
-            };
-            assert!(
-                response.text().contains(expected),
-                "{form} in {region}: {}",
-                response.text()
-            );
+            let expected = if is_allowed { "Keys" } else { "AccessDeniedException" };
+            assert!(response.text().contains(expected), "{form} in {region}: {}", response.text());
         }
     }
 }
@@ -148,57 +93,31 @@ async fn each_change_applies_in_every_region_at_once() {
 /// Catches an IAM call that makes Keyrum reject unknown credentials or undeclared roles, and one that needs us-east-1.
 #[tokio::test]
 async fn undeclared_principals_keep_working() {
-    let (dev, region) = (
-        small_cluster(&["--regions", "eu-west-1"]).await,
-        "eu-west-1",
-    );
+    let (dev, region) = (small_cluster(&["--regions", "eu-west-1"]).await, "eu-west-1");
     create_user(&dev, "ada").await;
     let role = "arn:aws:iam::000000000000:role/undeclared";
     let encrypt = create_key_for(&dev, region, json!({ "Principal": { "AWS": role } })).await;
     let (_, session) = start_session(&dev, "AssumeRole", role, "").await;
-    assert_eq!(
-        call_as(&dev, &session, region, "Encrypt", &encrypt)
-            .await
-            .status,
-        200
-    );
-    assert_eq!(
-        call_as(&dev, &root(), region, "ListKeys", &json!({}))
-            .await
-            .status,
-        200
-    );
+    assert_eq!(call_as(&dev, &session, region, "Encrypt", &encrypt).await.status, 200);
+    assert_eq!(call_as(&dev, &root(), region, "ListKeys", &json!({})).await.status, 200);
 }
 
 /// Catches a session of a deleted role that becomes a root user, if its access key ID is not one that Keyrum generated.
 #[tokio::test]
 async fn a_token_of_the_cluster_is_always_verified() {
     let dev = small_cluster(&[]).await;
-    iam(
-        &dev,
-        &format!("CreateRole&RoleName=app&AssumeRolePolicyDocument={TRUST}"),
-    )
-    .await;
-    let (_, session) =
-        start_session(&dev, "AssumeRole", "arn:aws:iam::000000000000:role/app", "").await;
+    iam(&dev, &format!("CreateRole&RoleName=app&AssumeRolePolicyDocument={TRUST}")).await;
+    let (_, session) = start_session(&dev, "AssumeRole", "arn:aws:iam::000000000000:role/app", "").await;
     iam(&dev, "DeleteRole&RoleName=app").await;
-    let session = Credentials::new(
-        "LSIAFROMUPSTREAM0000",
-        "x",
-        session.session_token().map(str::to_owned),
-        None,
-        "tests",
-    );
+    let session =
+        Credentials::new("LSIAFROMUPSTREAM0000", "x", session.session_token().map(str::to_owned), None, "tests");
     assert_eq!(iam_as(&dev, &session, "ListRoles").await.status, 403);
 }
 
 /// Catches a deleted access key that becomes a root user because Keyrum did not generate its ID.
 #[tokio::test]
 async fn a_deleted_access_key_is_rejected_in_every_region() {
-    let file = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../cluster-config/identities.toml"
-    );
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../cluster-config/identities.toml");
     let dev = small_cluster(&["--identities", file]).await;
     let id = "AKIAIOSFODNN7EXAMPLE";
     let owner = Credentials::new("111122223333", "any", None, None, "tests");
@@ -207,9 +126,7 @@ async fn a_deleted_access_key_is_rejected_in_every_region() {
     let ada = Credentials::new(id, "any", None, None, "tests");
     // The last Region starts on first use.
     for region in [DEFAULT_REGION, "eu-west-1", "ap-south-1"] {
-        let text = call_as(&dev, &ada, region, "ListKeys", &json!({}))
-            .await
-            .text();
+        let text = call_as(&dev, &ada, region, "ListKeys", &json!({})).await.text();
         assert!(text.contains("UnrecognizedClient"), "{region}: {text}");
     }
 }
@@ -225,10 +142,7 @@ async fn requests_are_audited() {
         records.filter(|records| records.contains("CreateAccessKey") && records.ends_with('\n'))
     })
     .await;
-    assert!(
-        records.contains(r#""iam.amazonaws.com","eventName":"CreateUser""#),
-        "{records}"
-    );
+    assert!(records.contains(r#""iam.amazonaws.com","eventName":"CreateUser""#), "{records}");
     assert!(!records.contains(ada.secret_access_key()));
 }
 
@@ -238,81 +152,30 @@ async fn requests_are_authorized_and_validated() {
     let dev = small_cluster(&[]).await;
     let ada = create_user(&dev, "ada").await;
     let own = allow("iam:*", "arn:aws:iam::000000000000:user/team/*");
-    iam(
-        &dev,
-        &format!("PutUserPolicy&UserName=ada&PolicyName=team&{own}"),
-    )
-    .await;
+    iam(&dev, &format!("PutUserPolicy&UserName=ada&PolicyName=team&{own}")).await;
     iam(&dev, &format!("CreatePolicy&PolicyName=use&{own}")).await;
     for (caller, form, status, code) in [
         (&ada, "CreateUser&UserName=bob", 403, "AccessDenied"),
         (&ada, "CreateUser&UserName=bob&Path=/team/", 200, ""),
-        (
-            &ada,
-            &format!("AttachUserPolicy&UserName=ada&Path=/team/&{POLICY_ARN}"),
-            403,
-            "AccessDenied",
-        ),
-        (
-            &ada,
-            &format!("AttachUserPolicy&UserName=BOB&{POLICY_ARN}"),
-            200,
-            "",
-        ),
-        (
-            &ada,
-            "UpdateUser&UserName=bob&NewPath=/",
-            403,
-            "AccessDenied",
-        ),
+        (&ada, &format!("AttachUserPolicy&UserName=ada&Path=/team/&{POLICY_ARN}"), 403, "AccessDenied"),
+        (&ada, &format!("AttachUserPolicy&UserName=BOB&{POLICY_ARN}"), 200, ""),
+        (&ada, "UpdateUser&UserName=bob&NewPath=/", 403, "AccessDenied"),
         (&ada, "UpdateUser&UserName=bob&NewUserName=eve", 200, ""),
         (&root(), "GetUser&UserName=bob", 404, "NoSuchEntity"),
-        (
-            &root(),
-            "CreateUser&UserName=Eve",
-            409,
-            "EntityAlreadyExists",
-        ),
+        (&root(), "CreateUser&UserName=Eve", 409, "EntityAlreadyExists"),
         (&root(), "DeleteUser&UserName=eve", 409, "DeleteConflict"),
-        (
-            &root(),
-            &format!("DeletePolicy&{POLICY_ARN}"),
-            409,
-            "DeleteConflict",
-        ),
+        (&root(), &format!("DeletePolicy&{POLICY_ARN}"), 409, "DeleteConflict"),
         (&root(), "CreateUser&UserName=a/b", 400, "ValidationError"),
-        (
-            &root(),
-            "CreateRole&RoleName=r&AssumeRolePolicyDocument={}",
-            400,
-            "MalformedPolicyDocument",
-        ),
+        (&root(), "CreateRole&RoleName=r&AssumeRolePolicyDocument={}", 400, "MalformedPolicyDocument"),
         (&root(), "CreateSAMLProvider&Name=p", 400, "InvalidAction"),
         (&root(), "CreateAccessKey&UserName=ada", 200, ""),
-        (
-            &root(),
-            "CreateAccessKey&UserName=ada",
-            409,
-            "LimitExceeded",
-        ),
-        (
-            &root(),
-            &format!(
-                "DeleteAccessKey&UserName=ada&AccessKeyId={}",
-                ada.access_key_id()
-            ),
-            200,
-            "",
-        ),
+        (&root(), "CreateAccessKey&UserName=ada", 409, "LimitExceeded"),
+        (&root(), &format!("DeleteAccessKey&UserName=ada&AccessKeyId={}", ada.access_key_id()), 200, ""),
         (&ada, "GetUser", 403, "InvalidClientTokenId"),
     ] {
         let response = iam_as(&dev, caller, form).await;
         let text = response.text();
-        assert_eq!(
-            (response.status.as_u16(), &*elements(&text, "Code").concat()),
-            (status, code),
-            "{form}: {text}"
-        );
+        assert_eq!((response.status.as_u16(), &*elements(&text, "Code").concat()), (status, code), "{form}: {text}");
     }
 }
 
@@ -322,28 +185,14 @@ async fn concurrent_writes_are_all_listed() {
     let dev = small_cluster(&[]).await;
     iam(&dev, "CreateUser&UserName=ada").await;
     let keys: Vec<_> = (10..50).map(|number| number.to_string()).collect();
-    let tag = async |key| {
-        iam(
-            &dev,
-            &format!("TagUser&UserName=ada&Tags.member.1.Key={key}&Tags.member.1.Value="),
-        )
-        .await
-    };
+    let tag =
+        async |key| iam(&dev, &format!("TagUser&UserName=ada&Tags.member.1.Key={key}&Tags.member.1.Value=")).await;
     join_all(keys.iter().map(tag)).await;
     let (mut listed, mut next) = (Vec::new(), Some(String::new()));
     while let Some(marker) = next {
-        let page = iam(
-            &dev,
-            &format!("ListUserTags&UserName=ada&MaxItems=15{marker}"),
-        )
-        .await;
+        let page = iam(&dev, &format!("ListUserTags&UserName=ada&MaxItems=15{marker}")).await;
         listed.push(elements(&page, "Key").join(" "));
-        next = elements(&page, "Marker")
-            .first()
-            .map(|marker| format!("&Marker={marker}"));
+        next = elements(&page, "Marker").first().map(|marker| format!("&Marker={marker}"));
     }
-    assert_eq!(
-        listed,
-        Vec::from_iter(keys.chunks(15).map(|page| page.join(" ")))
-    );
+    assert_eq!(listed, Vec::from_iter(keys.chunks(15).map(|page| page.join(" "))));
 }

@@ -39,11 +39,7 @@ async fn one_port_serves_http_and_https() {
         ("POST", "/_localstack/state/reset", r#""status": ""#),
     ] {
         let response = unsigned_request(method, path, "").send(url).await.unwrap();
-        assert!(
-            response.status == 200 && response.text().contains(text),
-            "{path}: {}",
-            response.text()
-        );
+        assert!(response.status == 200 && response.text().contains(text), "{path}: {}", response.text());
     }
 
     // Send a raw request over TLS to the same port, to see the exact header names.
@@ -63,13 +59,7 @@ async fn one_port_serves_http_and_https() {
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).await.unwrap();
-    for part in [
-        "HTTP/1.1 200",
-        "\nContent-Length: ",
-        "\nContent-Type: ",
-        "\nx-amzn-RequestId: ",
-        "\nDate: ",
-    ] {
+    for part in ["HTTP/1.1 200", "\nContent-Length: ", "\nContent-Type: ", "\nx-amzn-RequestId: ", "\nDate: "] {
         assert!(response.contains(part), "{part}: {response}");
     }
 }
@@ -82,23 +72,15 @@ async fn a_restart_erases_only_disposable_data() {
         let (data, scripts) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         write_file(&scripts, "1.sh", "echo the script ran\n");
         let [data, scripts] = [&data, &scripts].map(|dir| dir.path().to_str().unwrap());
-        let dev =
-            Dev::start(&[&["--nodes", "1", "--data", data, "--init", scripts], flags].concat())
-                .await;
+        let dev = Dev::start(&[&["--nodes", "1", "--data", data, "--init", scripts], flags].concat()).await;
         call_ok(&dev, DEFAULT_REGION, "CreateKey", json!({})).await;
         let restart = unsigned_request("POST", "/_localstack/health", RESTART);
         // An unsupported action and a request from a web page are rejected.
         for (request, status) in [
-            (
-                unsigned_request("POST", "/_localstack/health", r#"{"action": "kill"}"#),
-                400,
-            ),
+            (unsigned_request("POST", "/_localstack/health", r#"{"action": "kill"}"#), 400),
             (restart.clone().header("origin", "https://example.com"), 403),
         ] {
-            assert_eq!(
-                request.send(&dev.ready.endpoint).await.unwrap().status,
-                status
-            );
+            assert_eq!(request.send(&dev.ready.endpoint).await.unwrap().status, status);
         }
         assert_eq!(key_count(&dev).await, 1);
         assert_eq!(restart.send(&dev.ready.endpoint).await.unwrap().status, 200);
@@ -116,21 +98,12 @@ async fn a_failed_script_fails_the_health_check_of_a_new_cluster() {
     let [data, first, second] = [&data, &first, &second].map(|dir| dir.path().to_str().unwrap());
     // The second start reuses the data directory.
     for is_new in [true, false] {
-        let dev = Dev::start(&[
-            "--nodes", "1", "--data", data, "--init", first, "--init", second,
-        ])
-        .await;
+        let dev = Dev::start(&["--nodes", "1", "--data", data, "--init", first, "--init", second]).await;
         let output = dev.output();
-        assert!(
-            output.contains(&format!("init script failed: {failing}")),
-            "{output}"
-        );
+        assert!(output.contains(&format!("init script failed: {failing}")), "{output}");
         assert!(output.contains("the second directory"), "{output}");
         let health = health_with_scripts(&dev);
         assert_eq!(health.status.success(), !is_new);
-        assert_eq!(
-            String::from_utf8_lossy(&health.stderr).contains("keys.sh"),
-            is_new
-        );
+        assert_eq!(String::from_utf8_lossy(&health.stderr).contains("keys.sh"), is_new);
     }
 }

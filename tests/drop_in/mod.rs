@@ -28,8 +28,7 @@ async fn small_cluster(args: &[&str]) -> Dev {
 
 /// Sends a KMS request that is signed for a Region.
 async fn call(dev: &Dev, region: &str, operation: &str, body: Value) -> RawResponse {
-    let request =
-        RawRequest::kms(operation, body.to_string()).with_dummy_signature(ACCOUNT, region);
+    let request = RawRequest::kms(operation, body.to_string()).with_dummy_signature(ACCOUNT, region);
     request.send(&dev.ready.endpoint).await.unwrap()
 }
 
@@ -42,10 +41,7 @@ async fn call_ok(dev: &Dev, region: &str, operation: &str, body: Value) -> Value
 
 /// Sends a request to the control API, which must succeed. Returns the response body.
 async fn control(dev: &Dev, method: &'static str, route: &str, body: Value) -> Value {
-    let request = RawRequest {
-        body: body.to_string().into(),
-        ..RawRequest::keyrum_route(method, route)
-    };
+    let request = RawRequest { body: body.to_string().into(), ..RawRequest::keyrum_route(method, route) };
     let request = request.header("content-type", "application/json");
     let response = request.send(&dev.ready.endpoint).await.unwrap();
     assert!(response.status.is_success(), "{route}: {}", response.text());
@@ -54,11 +50,7 @@ async fn control(dev: &Dev, method: &'static str, route: &str, body: Value) -> V
 
 /// Returns an unsigned request without headers.
 fn unsigned_request(method: &'static str, path: &str, body: &str) -> RawRequest {
-    RawRequest {
-        path: path.to_owned(),
-        body: body.into(),
-        ..RawRequest::keyrum_route(method, "")
-    }
+    RawRequest { path: path.to_owned(), body: body.into(), ..RawRequest::keyrum_route(method, "") }
 }
 
 /// Writes `text` to the file `name` in `dir`, and returns the file's path.

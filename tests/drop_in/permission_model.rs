@@ -18,13 +18,7 @@ const STEPS: usize = 400;
 const HOME: &str = "us-east-1";
 const REGIONS: [&str; 2] = [HOME, "eu-west-1"];
 /// The names with their kinds, spelled as in IAM's operations.
-const NAMES: [Name; 5] = [
-    ("Role", "a"),
-    ("Role", "b"),
-    ("Role", "c"),
-    ("User", "u"),
-    ("User", "v"),
-];
+const NAMES: [Name; 5] = [("Role", "a"), ("Role", "b"), ("Role", "c"), ("User", "u"), ("User", "v")];
 
 const LINKED_ROLE: Name = ("Role", "AWSServiceRoleForECS");
 
@@ -80,20 +74,11 @@ fn arn((kind, name): Name) -> String {
 
 /// Gives a user a group with a policy, or takes both away. The two steps that matter come in a random order.
 async fn change_group(dev: &Dev, user: &str, has_group: bool, random: &mut fastrand::Rng) {
-    let (member, policy) = (
-        format!("UserName={user}"),
-        format!("PolicyName=all&{}", allow("*", "*")),
-    );
+    let (member, policy) = (format!("UserName={user}"), format!("PolicyName=all&{}", allow("*", "*")));
     let mut forms = if has_group {
-        vec![
-            format!("RemoveUserFromGroup&{member}"),
-            format!("DeleteGroupPolicy&{policy}"),
-        ]
+        vec![format!("RemoveUserFromGroup&{member}"), format!("DeleteGroupPolicy&{policy}")]
     } else {
-        vec![
-            format!("AddUserToGroup&{member}"),
-            format!("PutGroupPolicy&{policy}"),
-        ]
+        vec![format!("AddUserToGroup&{member}"), format!("PutGroupPolicy&{policy}")]
     };
     random.shuffle(&mut forms);
     if has_group {
@@ -108,8 +93,7 @@ async fn change_group(dev: &Dev, user: &str, has_group: bool, random: &mut fastr
 
 impl Run {
     fn falls_back(&self, name: Name) -> bool {
-        matches!(self.setup, Setup::Plain | Setup::PropagationDelay)
-            && !self.current.ever_created.contains(&name)
+        matches!(self.setup, Setup::Plain | Setup::PropagationDelay) && !self.current.ever_created.contains(&name)
     }
 
     /// Returns whether `holds` for a version that a Region may see.
@@ -120,11 +104,7 @@ impl Run {
     /// Returns whether a lag hides the user or role that a step has created.
     fn is_hidden(&self, region: &str, name: Name, created: usize) -> bool {
         let lag = self.lag.as_ref().filter(|(lagging, _)| *lagging == region);
-        lag.is_some_and(|(_, seen)| {
-            seen.existing
-                .get(&name)
-                .is_none_or(|entry| entry.0 != created)
-        })
+        lag.is_some_and(|(_, seen)| seen.existing.get(&name).is_none_or(|entry| entry.0 != created))
     }
 
     fn may_allow(&self, caller: Caller, region: &str) -> bool {
@@ -179,14 +159,9 @@ impl Run {
         match self.current.existing.remove(&name) {
             None => {
                 if kind == "User" {
-                    self.callers
-                        .push((Caller::Issued(name, step), create_user(dev, name.1).await));
+                    self.callers.push((Caller::Issued(name, step), create_user(dev, name.1).await));
                 } else {
-                    iam(
-                        dev,
-                        &format!("CreateRole&{target}&AssumeRolePolicyDocument={TRUST}"),
-                    )
-                    .await;
+                    iam(dev, &format!("CreateRole&{target}&AssumeRolePolicyDocument={TRUST}")).await;
                     if step % 2 == 1 {
                         let profile = format!("InstanceProfileName={}", name.1);
                         iam(dev, &format!("CreateInstanceProfile&{profile}")).await;
@@ -196,9 +171,7 @@ impl Run {
                 self.current.ever_created.insert(name);
                 self.current.existing.insert(name, (step, false));
             }
-            Some((created, has_policy))
-                if kind == "User" && created % 2 == 1 && (has_policy || self.random.bool()) =>
-            {
+            Some((created, has_policy)) if kind == "User" && created % 2 == 1 && (has_policy || self.random.bool()) => {
                 change_group(dev, name.1, has_policy, &mut self.random).await;
                 self.current.existing.insert(name, (created, !has_policy));
             }
@@ -206,17 +179,8 @@ impl Run {
                 iam(dev, &format!("Delete{kind}Policy&{target}&PolicyName=all")).await;
                 self.current.existing.insert(name, (created, false));
             }
-            Some((created, false))
-                if (kind == "Role" || created % 2 == 0) && self.random.bool() =>
-            {
-                iam(
-                    dev,
-                    &format!(
-                        "Put{kind}Policy&{target}&PolicyName=all&{}",
-                        allow("*", "*")
-                    ),
-                )
-                .await;
+            Some((created, false)) if (kind == "Role" || created % 2 == 0) && self.random.bool() => {
+                iam(dev, &format!("Put{kind}Policy&{target}&PolicyName=all&{}", allow("*", "*"))).await;
                 self.current.existing.insert(name, (created, true));
             }
             Some((created, false)) => {
@@ -224,42 +188,18 @@ impl Run {
                 iam(dev, &format!("Delete{kind}&{target}")).await;
             }
         }
-        self.steps.push(format!(
-            "{name:?} becomes {:?}",
-            self.current.existing.get(&name)
-        ));
+        self.steps.push(format!("{name:?} becomes {:?}", self.current.existing.get(&name)));
     }
 
     /// Removes what prevents the deletion of a user or role without policies.
     async fn prepare_deletion(&self, (kind, name): Name, created: usize) {
         let is_owner = |caller| matches!(caller, Caller::Issued(_, step) if step == created);
         if kind == "User" {
-            let (_, key) = self
-                .callers
-                .iter()
-                .find(|(caller, _)| is_owner(*caller))
-                .unwrap();
-            iam(
-                &self.dev,
-                &format!(
-                    "DeleteAccessKey&UserName={name}&AccessKeyId={}",
-                    key.access_key_id()
-                ),
-            )
-            .await;
+            let (_, key) = self.callers.iter().find(|(caller, _)| is_owner(*caller)).unwrap();
+            iam(&self.dev, &format!("DeleteAccessKey&UserName={name}&AccessKeyId={}", key.access_key_id())).await;
         } else if created % 2 == 1 {
-            iam(
-                &self.dev,
-                &format!(
-                    "RemoveRoleFromInstanceProfile&InstanceProfileName={name}&RoleName={name}"
-                ),
-            )
-            .await;
-            iam(
-                &self.dev,
-                &format!("DeleteInstanceProfile&InstanceProfileName={name}"),
-            )
-            .await;
+            iam(&self.dev, &format!("RemoveRoleFromInstanceProfile&InstanceProfileName={name}&RoleName={name}")).await;
+            iam(&self.dev, &format!("DeleteInstanceProfile&InstanceProfileName={name}")).await;
         }
     }
 
@@ -268,34 +208,18 @@ impl Run {
         self.settle().await;
         let step = self.steps.len();
         if self.current.existing.remove(&LINKED_ROLE).is_some() {
-            iam(
-                &self.dev,
-                &format!("DeleteServiceLinkedRole&RoleName={}", LINKED_ROLE.1),
-            )
-            .await;
+            iam(&self.dev, &format!("DeleteServiceLinkedRole&RoleName={}", LINKED_ROLE.1)).await;
             return self.settle().await;
         }
-        iam(
-            &self.dev,
-            "CreateServiceLinkedRole&AWSServiceName=ecs.amazonaws.com",
-        )
-        .await;
+        iam(&self.dev, "CreateServiceLinkedRole&AWSServiceName=ecs.amazonaws.com").await;
         self.current.existing.insert(LINKED_ROLE, (step, false));
         self.settle().await;
         let form = format!("KeyrumCreateSession&Role={}", LINKED_ROLE.1);
         let response = sts_as(&self.dev, &self.callers[0].1, HOME, &form).await;
-        self.callers.push((
-            Caller::Issued(LINKED_ROLE, step),
-            credentials_in(&response.text()),
-        ));
+        self.callers.push((Caller::Issued(LINKED_ROLE, step), credentials_in(&response.text())));
     }
 
-    async fn assume(
-        &mut self,
-        role: Name,
-        region: &'static str,
-        (caller, credentials): (Caller, Credentials),
-    ) {
+    async fn assume(&mut self, role: Name, region: &'static str, (caller, credentials): (Caller, Credentials)) {
         let form = format!("AssumeRole&RoleArn={}&RoleSessionName=test", arn(role));
         let response = sts_as(&self.dev, &credentials, region, &form).await;
         let is_issued = matches!(caller, Caller::Issued(..));
@@ -304,48 +228,25 @@ impl Run {
             && self.may_see(|version| version.existing.contains_key(&role));
         let falls_back = !is_issued && self.falls_back(role);
         let may_allow = self.may_allow(caller, region) && (may_assume || falls_back);
-        self.judge(
-            format!("{caller:?} assumes {role:?} in {region}"),
-            response.status == 200,
-            may_allow,
-        );
+        self.judge(format!("{caller:?} assumes {role:?} in {region}"), response.status == 200, may_allow);
         // With several versions of the role in sight, the model cannot tell whose session this is.
         let versions = self.recent.iter().chain([&self.current]);
-        let created: BTreeSet<_> = versions
-            .filter_map(|version| Some(version.existing.get(&role)?.0))
-            .collect();
+        let created: BTreeSet<_> = versions.filter_map(|version| Some(version.existing.get(&role)?.0)).collect();
         if response.status == 200 && created.len() <= 1 {
-            let session = created
-                .first()
-                .map_or(Caller::UndeclaredRole(role), |step| {
-                    Caller::Issued(role, *step)
-                });
-            self.callers
-                .push((session, credentials_in(&response.text())));
+            let session = created.first().map_or(Caller::UndeclaredRole(role), |step| Caller::Issued(role, *step));
+            self.callers.push((session, credentials_in(&response.text())));
         }
     }
 
     /// Makes a KMS read, a KMS write and an IAM read.
-    async fn use_credentials(
-        &mut self,
-        region: &'static str,
-        (caller, credentials): (Caller, Credentials),
-    ) {
+    async fn use_credentials(&mut self, region: &'static str, (caller, credentials): (Caller, Credentials)) {
         for operation in ["ListKeys", "CreateKey"] {
             let response = call_as(&self.dev, &credentials, region, operation, &json!({})).await;
             let may_allow = self.may_allow(caller, region);
-            self.judge(
-                format!("{caller:?} calls {operation} in {region}"),
-                response.status == 200,
-                may_allow,
-            );
+            self.judge(format!("{caller:?} calls {operation} in {region}"), response.status == 200, may_allow);
         }
         let response = iam_as(&self.dev, &credentials, "ListRoles").await;
-        self.judge(
-            format!("{caller:?} calls ListRoles"),
-            response.status == 200,
-            self.may_allow(caller, HOME),
-        );
+        self.judge(format!("{caller:?} calls ListRoles"), response.status == 200, self.may_allow(caller, HOME));
     }
 
     /// Names a user or role in a key policy.
@@ -359,19 +260,10 @@ impl Run {
             entry.is_some_and(|(created, _)| !self.is_hidden(region, name, *created))
         };
         let may_allow = self.falls_back(name) || self.may_see(is_visible);
-        self.judge(
-            format!("a policy names {name:?} in {region}"),
-            response.status == 200,
-            may_allow,
-        );
+        self.judge(format!("a policy names {name:?} in {region}"), response.status == 200, may_allow);
     }
 
-    async fn control(
-        &mut self,
-        method: &'static str,
-        route: &str,
-        body: serde_json::Value,
-    ) -> serde_json::Value {
+    async fn control(&mut self, method: &'static str, route: &str, body: serde_json::Value) -> serde_json::Value {
         self.steps.push(format!("{method} {route} {body}"));
         control(&self.dev, method, route, body).await
     }
@@ -390,11 +282,7 @@ impl Run {
     /// Resets the cluster or restores its snapshot.
     async fn go_back(&mut self, to_snapshot: bool) {
         let reset = ("reset".to_owned(), Identities::default());
-        let (route, identities) = self
-            .snapshot
-            .clone()
-            .filter(|_| to_snapshot)
-            .unwrap_or(reset);
+        let (route, identities) = self.snapshot.clone().filter(|_| to_snapshot).unwrap_or(reset);
         self.control("POST", &route, json!({})).await;
         self.current = identities;
         self.settle().await;
@@ -407,25 +295,13 @@ impl Run {
             "outage" => self.outage = Some(region),
             _ => {
                 // A held message about a key must not keep the identities from the other Region.
-                self.control("POST", "faults", json!({ "fault": "hold" }))
-                    .await;
-                let key = call(&self.dev, HOME, "CreateKey", json!({ "MultiRegion": true }))
-                    .await
-                    .json();
-                let replica =
-                    json!({ "KeyId": key["KeyMetadata"]["KeyId"], "ReplicaRegion": REGIONS[1] });
-                return assert_eq!(
-                    call(&self.dev, HOME, "ReplicateKey", replica).await.status,
-                    200
-                );
+                self.control("POST", "faults", json!({ "fault": "hold" })).await;
+                let key = call(&self.dev, HOME, "CreateKey", json!({ "MultiRegion": true })).await.json();
+                let replica = json!({ "KeyId": key["KeyMetadata"]["KeyId"], "ReplicaRegion": REGIONS[1] });
+                return assert_eq!(call(&self.dev, HOME, "ReplicateKey", replica).await.status, 200);
             }
         }
-        self.control(
-            "POST",
-            "faults",
-            json!({ "fault": fault, "region": region }),
-        )
-        .await;
+        self.control("POST", "faults", json!({ "fault": fault, "region": region })).await;
     }
 
     /// Creates a role while the other Region has an outage, and uses its name there as soon as the outage ends.
@@ -440,18 +316,8 @@ impl Run {
         let newest_session = self.callers.last().unwrap().clone();
         // The outage moves to the home Region before the role can arrive.
         let faults = self.control("GET", "faults", json!({})).await;
-        self.control(
-            "POST",
-            "faults",
-            json!({ "fault": "outage", "region": HOME }),
-        )
-        .await;
-        self.control(
-            "DELETE",
-            &format!("faults/{}", faults["faults"][0]["number"]),
-            json!({}),
-        )
-        .await;
+        self.control("POST", "faults", json!({ "fault": "outage", "region": HOME })).await;
+        self.control("DELETE", &format!("faults/{}", faults["faults"][0]["number"]), json!({})).await;
         let response = call_as(&self.dev, &newest_session.1, region, "ListKeys", &json!({})).await;
         self.judge(
             "ListKeys in both outages".to_owned(),
@@ -464,11 +330,7 @@ impl Run {
     }
 
     async fn step(&mut self) {
-        let (name, role, region) = (
-            self.pick(&NAMES),
-            self.pick(&NAMES[..3]),
-            self.pick(&REGIONS),
-        );
+        let (name, role, region) = (self.pick(&NAMES), self.pick(&NAMES[..3]), self.pick(&REGIONS));
         let caller = self.pick_caller();
         match self.random.usize(..100) {
             0 => self.write_linked_role().await,
@@ -495,11 +357,7 @@ impl Run {
 /// Runs the steps that `PROPTEST_RNG_SEED` selects.
 async fn check(setup: Setup) {
     let dir = tempfile::tempdir().unwrap();
-    let file = write_file(
-        &dir,
-        "identities.toml",
-        "[[account]]\nid = \"000000000000\"\n",
-    );
+    let file = write_file(&dir, "identities.toml", "[[account]]\nid = \"000000000000\"\n");
     let flags: &[&str] = match setup {
         Setup::Plain => &[],
         Setup::PropagationDelay => &["--propagation-delay", "5m"],
@@ -518,10 +376,7 @@ async fn check(setup: Setup) {
         lag: None,
         outage: None,
         snapshot: None,
-        callers: vec![
-            (Caller::MadeUpKey, key("test")),
-            (Caller::ForeignKey, key("AKIAFOREIGNKEY000000")),
-        ],
+        callers: vec![(Caller::MadeUpKey, key("test")), (Caller::ForeignKey, key("AKIAFOREIGNKEY000000"))],
         counts: [0; 2],
     };
     run.settle().await;
@@ -530,11 +385,7 @@ async fn check(setup: Setup) {
     }
     // An IAM write waits 3 seconds for a Region with an outage, so each run has only one.
     run.create_role_during_outage().await;
-    assert!(
-        run.counts.iter().all(|count| *count > STEPS / 10),
-        "{:?}",
-        run.counts
-    );
+    assert!(run.counts.iter().all(|count| *count > STEPS / 10), "{:?}", run.counts);
 }
 
 /// Catches issued credentials or a known name that fall back to the root user, and a made-up name that does not.

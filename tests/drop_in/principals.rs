@@ -11,12 +11,7 @@ use super::iam::credentials_in;
 use super::roles::send_signed;
 use super::{DEFAULT_REGION, small_cluster, write_file};
 
-const SPELLINGS: [&str; 4] = [
-    "app",
-    "role/app",
-    "000000000000:role/app",
-    "arn:aws:iam::000000000000:role/team/app",
-];
+const SPELLINGS: [&str; 4] = ["app", "role/app", "000000000000:role/app", "arn:aws:iam::000000000000:role/team/app"];
 
 /// A function's role, and a name that two other accounts have.
 const IDENTITIES: &str = r#"
@@ -45,16 +40,9 @@ role = [{ name = "twin", trust = { Statement = [{ Effect = "Allow", Principal = 
 /// Runs a command line, checks its exit status and a part of its output, and returns the output.
 #[track_caller]
 fn expect(line: &str, status: i32, part: &str) -> String {
-    let output = Command::new(keyrum())
-        .args(line.split(' '))
-        .output()
-        .unwrap();
+    let output = Command::new(keyrum()).args(line.split(' ')).output().unwrap();
     let text = combined_output(&output);
-    assert!(
-        output.status.code() == Some(status) && text.contains(part),
-        "{line}: {}: {text}",
-        output.status
-    );
+    assert!(output.status.code() == Some(status) && text.contains(part), "{line}: {}: {text}", output.status);
     text
 }
 
@@ -67,11 +55,7 @@ struct App {
 impl App {
     async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let dev = small_cluster(&[
-            "--identities",
-            &write_file(&dir, "identities.toml", IDENTITIES),
-        ])
-        .await;
+        let dev = small_cluster(&["--identities", &write_file(&dir, "identities.toml", IDENTITIES)]).await;
         let request = RawRequest::sts("Action=KeyrumCreateSession&Role=app");
         let session = credentials_in(&request.send(&dev.ready.endpoint).await.unwrap().text());
         Self { dev, session }
@@ -84,11 +68,7 @@ impl App {
 
     #[track_caller]
     fn expect(&self, line: &str, status: i32, part: &str) -> String {
-        expect(
-            &format!("{line} --endpoint {}", self.dev.ready.endpoint),
-            status,
-            part,
-        )
+        expect(&format!("{line} --endpoint {}", self.dev.ready.endpoint), status, part)
     }
 }
 
@@ -101,127 +81,60 @@ async fn every_command_accepts_every_spelling() {
     let commands = [
         ("identity show NAME", "role/team/app", 1),
         ("identity create-session NAME", "assumed-role/app/", 1),
-        (
-            "policy explain NAME ListKeys --region us-east-1",
-            "ALLOWED",
-            1,
-        ),
-        (
-            "log show --region us-east-1 --principal NAME",
-            "CreateKey",
-            0,
-        ),
-        (
-            "fault answer ThrottlingException --times 1 --caller NAME",
-            "fault",
-            0,
-        ),
+        ("policy explain NAME ListKeys --region us-east-1", "ALLOWED", 1),
+        ("log show --region us-east-1 --principal NAME", "CreateKey", 0),
+        ("fault answer ThrottlingException --times 1 --caller NAME", "fault", 0),
     ];
     for name in SPELLINGS {
         for (command, part, _) in commands {
             let text = app.expect(&command.replace("NAME", name), 0, part);
             assert!(!text.contains("warning"), "{text}");
         }
-        assert!(
-            app.call("ListKeys", &json!({}))
-                .await
-                .text()
-                .contains("ThrottlingException"),
-            "{name}"
-        );
+        assert!(app.call("ListKeys", &json!({})).await.text().contains("ThrottlingException"), "{name}");
     }
-    for (command, _, status) in commands
-        .into_iter()
-        .chain([("identity delete NAME", "", 1)])
-    {
+    for (command, _, status) in commands.into_iter().chain([("identity delete NAME", "", 1)]) {
         app.expect(&command.replace("NAME", "twin"), 1, "ambiguous");
         app.expect(&command.replace("NAME", "role/apps"), status, SPELLINGS[3]);
     }
     assert_eq!(app.call("ListKeys", &json!({})).await.status, 200);
     // The history outlives the role.
     app.expect("identity delete app", 0, "done");
-    app.expect(
-        "log show --region us-east-1 --principal app",
-        0,
-        "CreateKey",
-    );
+    app.expect("log show --region us-east-1 --principal app", 0, "CreateKey");
 }
 
 /// Catches a verdict that ignores the second Region, and one that hides what it has not evaluated.
 #[tokio::test]
 async fn explanations_cover_the_second_region() {
     let app = App::start().await;
-    let created = app
-        .call("CreateKey", &json!({ "MultiRegion": true }))
-        .await
-        .json();
+    let created = app.call("CreateKey", &json!({ "MultiRegion": true })).await.json();
     let key = &created["KeyMetadata"]["KeyId"];
     let explain = |operation: &str, request: &Value| {
-        format!(
-            "policy explain {} {operation} --region us-east-1 --request {request}",
-            SPELLINGS[2]
-        )
+        format!("policy explain {} {operation} --region us-east-1 --request {request}", SPELLINGS[2])
     };
     let no_move = json!({ "Statement": {
         "Effect": "Allow", "Principal": { "AWS": "000000000000" }, "NotAction": "kms:UpdatePrimaryRegion", "Resource": "*",
     }});
     // No replica Region is running when it is first named.
     for (operation, mut request, is_allowed) in [
-        (
-            "ReplicateKey",
-            json!({ "ReplicaRegion": "sa-east-1" }),
-            false,
-        ),
-        (
-            "ReplicateKey",
-            json!({ "ReplicaRegion": "eu-west-3", "Policy": no_move.to_string() }),
-            true,
-        ),
-        (
-            "UpdatePrimaryRegion",
-            json!({ "PrimaryRegion": "eu-west-3" }),
-            false,
-        ),
-        (
-            "ReplicateKey",
-            json!({ "ReplicaRegion": "us-east-2" }),
-            true,
-        ),
+        ("ReplicateKey", json!({ "ReplicaRegion": "sa-east-1" }), false),
+        ("ReplicateKey", json!({ "ReplicaRegion": "eu-west-3", "Policy": no_move.to_string() }), true),
+        ("UpdatePrimaryRegion", json!({ "PrimaryRegion": "eu-west-3" }), false),
+        ("ReplicateKey", json!({ "ReplicaRegion": "us-east-2" }), true),
     ] {
         request["KeyId"] = key.clone();
-        let (verdict, status) = if is_allowed {
-            ("ALLOWED", 0)
-        } else {
-            ("DENIED", 1)
-        };
+        let (verdict, status) = if is_allowed { ("ALLOWED", 0) } else { ("DENIED", 1) };
         let text = app.expect(&explain(operation, &request), 0, verdict);
-        app.expect(
-            &(explain(operation, &request) + " --check"),
-            status,
-            verdict,
-        );
+        app.expect(&(explain(operation, &request) + " --check"), status, verdict);
         let real = app.call(operation, &request).await;
         assert_eq!(real.status == 200, is_allowed, "{}", real.text());
-        if let Some(message) = real.json()["message"]
-            .as_str()
-            .or(real.json()["Message"].as_str())
-        {
-            assert!(
-                text.contains(&message.replace("/keyrum", "/what-if")),
-                "{text}"
-            );
+        if let Some(message) = real.json()["message"].as_str().or(real.json()["Message"].as_str()) {
+            assert!(text.contains(&message.replace("/keyrum", "/what-if")), "{text}");
         }
         app.expect("test settle", 0, "");
     }
-    let check_move = explain(
-        "UpdatePrimaryRegion",
-        &json!({ "KeyId": key, "PrimaryRegion": "us-east-2" }),
-    ) + " --check";
-    let text = app.expect(
-        &check_move,
-        0,
-        "kms:UpdatePrimaryRegion on arn:aws:kms:us-east-2",
-    );
+    let check_move =
+        explain("UpdatePrimaryRegion", &json!({ "KeyId": key, "PrimaryRegion": "us-east-2" })) + " --check";
+    let text = app.expect(&check_move, 0, "kms:UpdatePrimaryRegion on arn:aws:kms:us-east-2");
     assert!(!text.contains("Not evaluated"), "{text}");
     app.expect("cluster pause us-east-2/1", 0, "paused");
     app.expect(&check_move, 1, "NOT DECIDED");
@@ -234,49 +147,22 @@ async fn explanations_cover_the_second_region() {
 #[tokio::test]
 async fn the_record_of_a_move_has_the_second_regions_statement() {
     let app = App::start().await;
-    let created = app
-        .call("CreateKey", &json!({ "MultiRegion": true }))
-        .await
-        .json();
+    let created = app.call("CreateKey", &json!({ "MultiRegion": true })).await.json();
     let key = &created["KeyMetadata"]["KeyId"];
-    app.call(
-        "ReplicateKey",
-        &json!({ "KeyId": key, "ReplicaRegion": "eu-west-3" }),
-    )
-    .await;
+    app.call("ReplicateKey", &json!({ "KeyId": key, "ReplicaRegion": "eu-west-3" })).await;
     for sid in ["First", "Second"] {
         app.expect("test settle", 0, "");
         let policy = json!({ "Statement": [
             { "Effect": "Allow", "Principal": { "AWS": "000000000000" }, "Action": "kms:*", "Resource": "*" },
             { "Sid": sid, "Effect": "Deny", "Principal": "*", "Action": "kms:UpdatePrimaryRegion", "Resource": "*" },
         ]});
-        let put = RawRequest::kms(
-            "PutKeyPolicy",
-            json!({ "KeyId": key, "Policy": policy.to_string() }).to_string(),
-        );
-        assert_eq!(
-            send_signed(&app.dev, &app.session, ("eu-west-3", "kms"), put)
-                .await
-                .status,
-            200
-        );
-        app.call(
-            "UpdatePrimaryRegion",
-            &json!({ "KeyId": key, "PrimaryRegion": "eu-west-3" }),
-        )
-        .await;
+        let put = RawRequest::kms("PutKeyPolicy", json!({ "KeyId": key, "Policy": policy.to_string() }).to_string());
+        assert_eq!(send_signed(&app.dev, &app.session, ("eu-west-3", "kms"), put).await.status, 200);
+        app.call("UpdatePrimaryRegion", &json!({ "KeyId": key, "PrimaryRegion": "eu-west-3" })).await;
         let replica = format!("eu-west-3:000000000000:key/{}", key.as_str().unwrap());
-        app.expect(
-            "test calls",
-            0,
-            &format!("{replica} is denied by statement 2 ({sid}) of the key policy"),
-        );
+        app.expect("test calls", 0, &format!("{replica} is denied by statement 2 ({sid}) of the key policy"));
     }
-    app.expect(
-        "policy explain app Decrpyt --region us-east-1",
-        1,
-        "did you mean Decrypt?",
-    );
+    app.expect("policy explain app Decrpyt --region us-east-1", 1, "did you mean Decrypt?");
 }
 
 /// Catches a script that cannot act as a service's role, or that gets the root user's permissions instead of the role's.
@@ -288,17 +174,11 @@ fn a_script_acts_as_a_role_that_trusts_a_service() {
         let scenario = format!(
             "title = 't'\nscript = {script:?}\n[topology]\nregions = 1\nnodes = 1\nidentities = {identities:?}"
         );
-        expect(
-            &format!("lab run {}", write_file(&dir, "case.toml", &scenario)),
-            status,
-            part,
-        );
+        expect(&format!("lab run {}", write_file(&dir, "case.toml", &scenario)), status, part);
     };
-    let lines = SPELLINGS.map(|name| format!("us-east-1/1 as={name} CreateKey\nus-east-1/1 as={name} ListAliases => AccessDeniedException\n"));
-    run(
-        &(lines.concat() + "us-east-1 as=777788889999:role/app ListAliases"),
-        0,
-        "acts as an undeclared role",
-    );
+    let lines = SPELLINGS.map(|name| {
+        format!("us-east-1/1 as={name} CreateKey\nus-east-1/1 as={name} ListAliases => AccessDeniedException\n")
+    });
+    run(&(lines.concat() + "us-east-1 as=777788889999:role/app ListAliases"), 0, "acts as an undeclared role");
     run("us-east-1 as=twin ListKeys", 1, "ambiguous");
 }

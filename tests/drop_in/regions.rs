@@ -10,12 +10,7 @@ use super::{DEFAULT_REGION, call, call_ok, small_cluster, unsigned_request, writ
 /// Returns the names of the running Regions.
 async fn running_regions(dev: &Dev) -> Vec<String> {
     let health = dev.health().await;
-    health["regions"]
-        .as_object()
-        .unwrap()
-        .keys()
-        .cloned()
-        .collect()
+    health["regions"].as_object().unwrap().keys().cloned().collect()
 }
 
 /// Catches concurrent first requests that fail or bootstrap two Raft groups. Also catches a Region that is lost when
@@ -34,18 +29,12 @@ async fn a_region_starts_once_and_stays() {
     let names = ["us-west-2", "cn-north-1"].into_iter().cycle().take(12);
     let keys = join_all(names.map(|region| call_ok(&dev, region, "CreateKey", json!({})))).await;
     let created = |key: &serde_json::Value| key["KeyMetadata"]["CreationDate"].as_f64().unwrap();
-    assert!(
-        keys.iter().all(|key| created(key) >= created(&first_key)),
-        "{keys:?}"
-    );
+    assert!(keys.iter().all(|key| created(key) >= created(&first_key)), "{keys:?}");
     assert_eq!(dev.output().matches("started the Region").count(), 2);
     drop(dev);
 
     let dev = Dev::start(&args).await;
-    assert_eq!(
-        running_regions(&dev).await,
-        ["cn-north-1", "eu-west-1", DEFAULT_REGION, "us-west-2"]
-    );
+    assert_eq!(running_regions(&dev).await, ["cn-north-1", "eu-west-1", DEFAULT_REGION, "us-west-2"]);
     let listed = call_ok(&dev, "us-west-2", "ListKeys", json!({})).await;
     assert_eq!(listed["Keys"].as_array().unwrap().len(), 6);
 }
@@ -56,11 +45,7 @@ async fn a_region_starts_once_and_stays() {
 async fn replicas_and_seeds_start_regions() {
     let dir = tempfile::tempdir().unwrap();
     let id = "bc436485-5092-42b8-92a3-0aa8b93536dc";
-    let seed = write_file(
-        &dir,
-        "seed.yaml",
-        &format!("keys:\n  - id: {id}\n    region: sa-east-1\n"),
-    );
+    let seed = write_file(&dir, "seed.yaml", &format!("keys:\n  - id: {id}\n    region: sa-east-1\n"));
     let dev = small_cluster(&["--seed-file", &seed, "--default-region", "ap-south-1"]).await;
     call_ok(&dev, "sa-east-1", "DescribeKey", json!({ "KeyId": id })).await;
     let request = RawRequest::kms("CreateKey", r#"{"MultiRegion":true}"#);
@@ -71,28 +56,9 @@ async fn replicas_and_seeds_start_regions() {
     let replica = json!({ "KeyId": replica["ReplicaKeyMetadata"]["Arn"] });
     call_ok(&dev, "eu-north-1", "DescribeKey", replica).await;
     for invalid_region in ["cn-north-1", "us-moon-1"] {
-        assert_eq!(
-            call(
-                &dev,
-                "ap-south-1",
-                "ReplicateKey",
-                replicate(invalid_region)
-            )
-            .await
-            .status,
-            400
-        );
+        assert_eq!(call(&dev, "ap-south-1", "ReplicateKey", replicate(invalid_region)).await.status, 400);
     }
-    assert_eq!(
-        running_regions(&dev).await,
-        [
-            "ap-south-1",
-            "eu-north-1",
-            "eu-west-1",
-            "sa-east-1",
-            DEFAULT_REGION
-        ]
-    );
+    assert_eq!(running_regions(&dev).await, ["ap-south-1", "eu-north-1", "eu-west-1", "sa-east-1", DEFAULT_REGION]);
 }
 
 /// Catches a nonexistent or unlisted Region that starts, and a rejection that the log does not explain.
@@ -100,11 +66,7 @@ async fn replicas_and_seeds_start_regions() {
 async fn other_regions_are_rejected_with_a_log_line() {
     for (args, region, reason) in [
         (&[][..], "us-moon-1", "is not an AWS Region"),
-        (
-            &["--regions", DEFAULT_REGION],
-            "us-west-2",
-            "is not listed in --regions",
-        ),
+        (&["--regions", DEFAULT_REGION], "us-west-2", "is not listed in --regions"),
     ] {
         let dev = small_cluster(args).await;
         // Two requests cause only one log line.
@@ -113,12 +75,7 @@ async fn other_regions_are_rejected_with_a_log_line() {
             let response = call(&dev, region, "ListKeys", json!({})).await;
             response.assert_api_error(400, "InvalidSignatureException", message);
         }
-        assert_eq!(
-            dev.output()
-                .matches(&format!("{region}, which {reason}"))
-                .count(),
-            1
-        );
+        assert_eq!(dev.output().matches(&format!("{region}, which {reason}")).count(), 1);
         assert!(!running_regions(&dev).await.contains(&region.to_owned()));
     }
 }
@@ -131,24 +88,10 @@ async fn no_region_starts_in_a_locked_cluster() {
     let dev = Dev::start(&["--data", data, "--nodes", "1"]).await;
     let passphrase = write_file(&files, "passphrase", "correct horse battery staple\n");
     let mut lock = std::process::Command::new(keyrum_tests::keyrum());
-    lock.args([
-        "domain-key",
-        "lock",
-        "--data",
-        data,
-        "--passphrase-file",
-        &passphrase,
-    ]);
+    lock.args(["domain-key", "lock", "--data", data, "--passphrase-file", &passphrase]);
     assert!(lock.output().unwrap().status.success());
-    assert_eq!(
-        call(&dev, "us-west-2", "ListKeys", json!({})).await.status,
-        400
-    );
-    assert!(
-        dev.output().contains("domain keys are locked"),
-        "{}",
-        dev.output()
-    );
+    assert_eq!(call(&dev, "us-west-2", "ListKeys", json!({})).await.status, 400);
+    assert!(dev.output().contains("domain keys are locked"), "{}", dev.output());
 }
 
 /// Catches a new Region that serves requests before it has the declared identities, and so treats every user as a root
@@ -156,22 +99,13 @@ async fn no_region_starts_in_a_locked_cluster() {
 #[tokio::test]
 async fn a_new_region_waits_for_the_identities() {
     let dir = tempfile::tempdir().unwrap();
-    let identities = write_file(
-        &dir,
-        "identities.toml",
-        "[[account]]\nid = '111122223333'\n",
-    );
+    let identities = write_file(&dir, "identities.toml", "[[account]]\nid = '111122223333'\n");
     let data = dir.path().join("data");
     let data = data.to_str().unwrap();
     let dev = Dev::start(&["--data", data, "--nodes", "1", "--identities", &identities]).await;
     let fault = |args: &[&str]| {
         let mut command = std::process::Command::new(keyrum_tests::keyrum());
-        let output = command
-            .arg("fault")
-            .args(args)
-            .args(["--data", data])
-            .output()
-            .unwrap();
+        let output = command.arg("fault").args(args).args(["--data", data]).output().unwrap();
         assert!(output.status.success(), "{output:?}");
     };
     // The identities come from the first Region, so they cannot arrive while it is down.
@@ -179,8 +113,7 @@ async fn a_new_region_waits_for_the_identities() {
     for _ in 0..2 {
         let response = call(&dev, "us-west-2", "ListKeys", json!({})).await;
         assert!(
-            response.status.is_server_error()
-                && response.text().contains("identities have not arrived"),
+            response.status.is_server_error() && response.text().contains("identities have not arrived"),
             "{}",
             response.text()
         );
@@ -199,13 +132,7 @@ async fn a_large_cluster_closes_unused_connections() {
     const REGIONS: &str = "us-east-1,us-east-2,us-west-1,us-west-2,eu-west-1,eu-west-2,eu-west-3,eu-north-1,\
                            eu-south-1,eu-south-2,ap-south-1,ap-south-2";
     let dev = small_cluster(&["--regions", REGIONS]).await;
-    let key = call_ok(
-        &dev,
-        DEFAULT_REGION,
-        "CreateKey",
-        json!({ "MultiRegion": true }),
-    )
-    .await;
+    let key = call_ok(&dev, DEFAULT_REGION, "CreateKey", json!({ "MultiRegion": true })).await;
     let key = &key["KeyMetadata"]["KeyId"];
     for region in REGIONS.split(',').skip(1).take(2) {
         let replicate = json!({ "KeyId": key, "ReplicaRegion": region });

@@ -45,11 +45,7 @@ fn ada() -> Credentials {
 
 async fn cluster_with_roles() -> Dev {
     let dir = tempfile::tempdir().unwrap();
-    small_cluster(&[
-        "--identities",
-        &write_file(&dir, "identities.toml", IDENTITIES),
-    ])
-    .await
+    small_cluster(&["--identities", &write_file(&dir, "identities.toml", IDENTITIES)]).await
 }
 
 /// Returns an error's code in either protocol, or `ok`.
@@ -66,26 +62,14 @@ fn web_identity_form(changes: Value) -> String {
     let mut claims = json!({
         "iss": format!("https://{GITHUB}"), "sub": "repo:example/app:ref:main", "aud": "sts.amazonaws.com", "exp": u32::MAX,
     });
-    claims
-        .as_object_mut()
-        .unwrap()
-        .extend(changes.as_object().unwrap().clone());
+    claims.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
     let token = format!("e30.{}.x", URL_SAFE_NO_PAD.encode(claims.to_string()));
-    format!(
-        "AssumeRoleWithWebIdentity&RoleArn={ROLES}/pipeline&RoleSessionName=ci&WebIdentityToken={token}"
-    )
+    format!("AssumeRoleWithWebIdentity&RoleArn={ROLES}/pipeline&RoleSessionName=ci&WebIdentityToken={token}")
 }
 
 fn run_keyrum(arguments: &[&str]) -> (bool, String) {
-    let Output {
-        status,
-        stdout,
-        stderr,
-    } = Command::new(keyrum()).args(arguments).output().unwrap();
-    (
-        status.success(),
-        String::from_utf8([stdout, stderr].concat()).unwrap(),
-    )
+    let Output { status, stdout, stderr } = Command::new(keyrum()).args(arguments).output().unwrap();
+    (status.success(), String::from_utf8([stdout, stderr].concat()).unwrap())
 }
 
 /// Catches a token that is accepted although its provider, subject, audience or time is wrong, or its tags are not allowed.
@@ -94,38 +78,21 @@ async fn a_trust_policy_sees_the_claims_of_a_token() {
     let dev = cluster_with_roles().await;
     for (changes, expected) in [
         (json!({}), "ok"),
-        (
-            json!({ "aud": ["other", "sts.amazonaws.com"], "azp": "sts.amazonaws.com" }),
-            "ok",
-        ),
+        (json!({ "aud": ["other", "sts.amazonaws.com"], "azp": "sts.amazonaws.com" }), "ok"),
         (json!({ "azp": "other" }), "AccessDenied"),
-        (
-            json!({ "sub": "repo:example/other:ref:main" }),
-            "AccessDenied",
-        ),
+        (json!({ "sub": "repo:example/other:ref:main" }), "AccessDenied"),
         (json!({ "iss": "https://example.com" }), "AccessDenied"),
-        (
-            json!({ "https://aws.amazon.com/tags": { "principal_tags": { "team": ["a"] } } }),
-            "AccessDenied",
-        ),
+        (json!({ "https://aws.amazon.com/tags": { "principal_tags": { "team": ["a"] } } }), "AccessDenied"),
         (json!({ "exp": 1 }), "ExpiredTokenException"),
         (json!({ "nbf": u32::MAX }), "InvalidIdentityToken"),
         (json!({ "sub": null }), "InvalidIdentityToken"),
     ] {
         let request = RawRequest::sts(format!("Action={}", web_identity_form(changes.clone())));
-        assert_eq!(
-            outcome(&request.send(&dev.ready.endpoint).await.unwrap()),
-            expected,
-            "{changes}"
-        );
+        assert_eq!(outcome(&request.send(&dev.ready.endpoint).await.unwrap()), expected, "{changes}");
     }
     // An issuer that is named like a service is not that service.
-    let form =
-        web_identity_form(json!({ "iss": "lambda.amazonaws.com" })).replace("pipeline", "function");
-    assert_eq!(
-        outcome(&sts_as(&dev, &ada(), DEFAULT_REGION, &form).await),
-        "AccessDenied"
-    );
+    let form = web_identity_form(json!({ "iss": "lambda.amazonaws.com" })).replace("pipeline", "function");
+    assert_eq!(outcome(&sts_as(&dev, &ada(), DEFAULT_REGION, &form).await), "AccessDenied");
 }
 
 /// Catches a session for a role that does not exist or does not trust the service, and a command that does not get it.
@@ -138,63 +105,26 @@ async fn a_session_needs_a_role_that_trusts_the_service() {
         "Effect": "Allow", "Principal": { "Service": "lambda.amazonaws.com" }, "Action": "sts:AssumeRole", "Condition": condition,
     });
     let trust = json!({ "Statement": statement });
-    iam(
-        &dev,
-        &format!("CreateRole&RoleName=strict&Path=/apps/&AssumeRolePolicyDocument={trust}"),
-    )
-    .await;
+    iam(&dev, &format!("CreateRole&RoleName=strict&Path=/apps/&AssumeRolePolicyDocument={trust}")).await;
     for (arguments, succeeds, expected) in [
         (&["function"][..], true, "assumed-role/function/keyrum"),
-        (
-            &["000000000000:role/strict", "--source-arn", function],
-            true,
-            "assumed-role/strict/",
-        ),
+        (&["000000000000:role/strict", "--source-arn", function], true, "assumed-role/strict/"),
         (&["strict"], false, "aws:SourceArn"),
         (&["pipeline"], false, "trusts no AWS service"),
-        (
-            &["Func"],
-            false,
-            "Did you mean arn:aws:iam::000000000000:role/function?",
-        ),
-        (
-            &["arn:aws:iam::111122223333:role/function"],
-            false,
-            "does not exist",
-        ),
+        (&["Func"], false, "Did you mean arn:aws:iam::000000000000:role/function?"),
+        (&["arn:aws:iam::111122223333:role/function"], false, "does not exist"),
     ] {
-        let command = [
-            "identity",
-            "create-session",
-            "--endpoint",
-            &dev.ready.endpoint,
-        ];
+        let command = ["identity", "create-session", "--endpoint", &dev.ready.endpoint];
         let (succeeded, text) = run_keyrum(&[&command, arguments].concat());
-        assert!(
-            succeeded == succeeds && text.contains(expected),
-            "{arguments:?}: {text}"
-        );
+        assert!(succeeded == succeeds && text.contains(expected), "{arguments:?}: {text}");
     }
     // The session lasts until the next `keyrum env`, which must not mistake it for the user's own credentials.
     let script = r#"echo "$AWS_ACCESS_KEY_ID"; eval "$("$0" env)"; echo "then $AWS_ACCESS_KEY_ID$AWS_SESSION_TOKEN.""#;
     let dir = tempfile::tempdir().unwrap();
-    let (file, program) = (
-        write_file(&dir, "identities.toml", IDENTITIES),
-        keyrum().to_str().unwrap(),
-    );
-    let flags = [
-        "--port=0",
-        "--nodes=1",
-        "--identities",
-        &file,
-        "--role=function",
-    ];
-    let (_, text) =
-        run_keyrum(&[&["dev"], &flags[..], &["--", "sh", "-c", script, program]].concat());
-    assert!(
-        text.contains("ASIA") && text.contains("then test."),
-        "{text}"
-    );
+    let (file, program) = (write_file(&dir, "identities.toml", IDENTITIES), keyrum().to_str().unwrap());
+    let flags = ["--port=0", "--nodes=1", "--identities", &file, "--role=function"];
+    let (_, text) = run_keyrum(&[&["dev"], &flags[..], &["--", "sh", "-c", script, program]].concat());
+    assert!(text.contains("ASIA") && text.contains("then test."), "{text}");
 }
 
 /// Catches a service that keeps the permissions of the client that plays it, a call through a service that keeps the
@@ -202,27 +132,16 @@ async fn a_session_needs_a_role_that_trusts_the_service() {
 #[tokio::test]
 async fn policies_and_explanations_see_the_service() {
     let dev = cluster_with_roles().await;
-    let session = credentials_in(
-        &sts_as(
-            &dev,
-            &ada(),
-            DEFAULT_REGION,
-            "KeyrumCreateSession&Role=function",
-        )
-        .await
-        .text(),
-    );
+    let session =
+        credentials_in(&sts_as(&dev, &ada(), DEFAULT_REGION, "KeyrumCreateSession&Role=function").await.text());
     let (sns, function) = ("sns.amazonaws.com", format!("{ROLES}/function"));
-    let (topic, foreign) = (
-        "arn:aws:sns:us-east-1:000000000000:t",
-        "arn:aws:sns:us-east-1:111122223333:t",
-    );
+    let (topic, foreign) = ("arn:aws:sns:us-east-1:000000000000:t", "arn:aws:sns:us-east-1:111122223333:t");
     let for_sns = json!({ "Principal": { "Service": sns }, "Condition": { "StringEquals": { "aws:SourceAccount": "000000000000" } } });
     let for_role = |condition| json!({ "Principal": { "AWS": function }, "Condition": condition });
-    let through_s3 =
-        for_role(json!({ "StringEquals": { "kms:ViaService": "s3.us-east-1.amazonaws.com" } }));
+    let through_s3 = for_role(json!({ "StringEquals": { "kms:ViaService": "s3.us-east-1.amazonaws.com" } }));
     let from_office = for_role(json!({ "IpAddress": { "aws:SourceIp": "127.0.0.0/8" } }));
-    let for_account = json!({ "Principal": "*", "Condition": { "StringEquals": { "kms:CallerAccount": "000000000000" } } });
+    let for_account =
+        json!({ "Principal": "*", "Condition": { "StringEquals": { "kms:CallerAccount": "000000000000" } } });
     for (statement, [principal, via, source], is_allowed) in [
         (&for_sns, [sns, "", topic], true),
         (&for_sns, [sns, "", foreign], false),
@@ -235,75 +154,32 @@ async fn policies_and_explanations_see_the_service() {
         (&for_account, [sns, "", topic], false),
     ] {
         let key = create_key_for(&dev, DEFAULT_REGION, statement.clone()).await["KeyId"].clone();
-        let grant =
-            json!({ "KeyId": key, "GranteePrincipal": function, "Operations": ["Encrypt"] });
-        let headers = [
-            ("x-keyrum-service-principal", principal),
-            ("x-keyrum-via-service", via),
-            ("x-keyrum-source-arn", source),
-        ];
-        let explain = [
-            "policy",
-            "explain",
-            "--endpoint",
-            &dev.ready.endpoint,
-            "--json",
-        ]
-        .map(str::to_owned);
+        let grant = json!({ "KeyId": key, "GranteePrincipal": function, "Operations": ["Encrypt"] });
+        let headers =
+            [("x-keyrum-service-principal", principal), ("x-keyrum-via-service", via), ("x-keyrum-source-arn", source)];
+        let explain = ["policy", "explain", "--endpoint", &dev.ready.endpoint, "--json"].map(str::to_owned);
         let mut explain = Vec::from(explain);
         explain.extend(
-            [
-                if principal.is_empty() {
-                    &function
-                } else {
-                    principal
-                },
-                "DescribeKey",
-                key.as_str().unwrap(),
-            ]
-            .map(str::to_owned),
+            [if principal.is_empty() { &function } else { principal }, "DescribeKey", key.as_str().unwrap()]
+                .map(str::to_owned),
         );
         let flags = [("via-service", via), ("source-arn", source)];
         explain.extend(
-            flags
-                .iter()
-                .filter(|(_, value)| !value.is_empty())
-                .map(|(flag, value)| format!("--{flag}={value}")),
+            flags.iter().filter(|(_, value)| !value.is_empty()).map(|(flag, value)| format!("--{flag}={value}")),
         );
         let (_, explanation) = run_keyrum(&Vec::from_iter(explain.iter().map(String::as_str)));
-        assert_eq!(
-            serde_json::from_str::<Value>(&explanation).unwrap()["allowed"],
-            is_allowed,
-            "{explain:?}"
-        );
-        for (operation, body) in [
-            ("DescribeKey", json!({ "KeyId": key })),
-            ("CreateGrant", grant),
-        ] {
+        assert_eq!(serde_json::from_str::<Value>(&explanation).unwrap()["allowed"], is_allowed, "{explain:?}");
+        for (operation, body) in [("DescribeKey", json!({ "KeyId": key })), ("CreateGrant", grant)] {
             let mut request = RawRequest::kms(operation, body.to_string());
             let given = headers.iter().filter(|(_, value)| !value.is_empty());
-            request
-                .headers
-                .extend(given.map(|(name, value)| (*name, (*value).to_owned())));
+            request.headers.extend(given.map(|(name, value)| (*name, (*value).to_owned())));
             let response = send_signed(&dev, &session, (DEFAULT_REGION, "kms"), request).await;
-            let expected = if is_allowed {
-                "ok"
-            } else {
-                "AccessDeniedException"
-            };
-            assert_eq!(
-                outcome(&response),
-                expected,
-                "{operation} {headers:?} {statement}"
-            );
+            let expected = if is_allowed { "ok" } else { "AccessDeniedException" };
+            assert_eq!(outcome(&response), expected, "{operation} {headers:?} {statement}");
         }
     }
-    let as_sns = RawRequest::sts("Version=2010-05-08&Action=ListUsers")
-        .header("x-keyrum-service-principal", sns);
-    assert_eq!(
-        outcome(&as_sns.send(&dev.ready.endpoint).await.unwrap()),
-        "AccessDenied"
-    );
+    let as_sns = RawRequest::sts("Version=2010-05-08&Action=ListUsers").header("x-keyrum-service-principal", sns);
+    assert_eq!(outcome(&as_sns.send(&dev.ready.endpoint).await.unwrap()), "AccessDenied");
 }
 
 /// Catches a grant that its service cannot use or retire, because it is stored under the service's regional name.
@@ -311,8 +187,7 @@ async fn policies_and_explanations_see_the_service() {
 async fn a_service_uses_its_grant_for_the_source_that_it_names() {
     let dev = small_cluster(&[]).await;
     let (sns, topic) = ("sns.amazonaws.com", "arn:aws:sns:us-east-1:000000000000:t");
-    let key =
-        call_ok(&dev, DEFAULT_REGION, "CreateKey", json!({})).await["KeyMetadata"]["Arn"].clone();
+    let key = call_ok(&dev, DEFAULT_REGION, "CreateKey", json!({})).await["KeyMetadata"]["Arn"].clone();
     let grant = json!({
         "KeyId": key, "GranteeServicePrincipal": sns, "RetiringServicePrincipal": sns, "Operations": ["Encrypt"],
         "Constraints": { "SourceArn": topic },
@@ -321,27 +196,12 @@ async fn a_service_uses_its_grant_for_the_source_that_it_names() {
     let encrypt = json!({ "KeyId": key, "Plaintext": "eA==" });
     for (operation, body, source, expected) in [
         ("Encrypt", &encrypt, topic, "ok"),
-        (
-            "Encrypt",
-            &encrypt,
-            "arn:aws:sns:us-east-1:000000000000:other",
-            "AccessDeniedException",
-        ),
-        (
-            "RetireGrant",
-            &json!({ "KeyId": key, "GrantId": grant["GrantId"] }),
-            topic,
-            "ok",
-        ),
+        ("Encrypt", &encrypt, "arn:aws:sns:us-east-1:000000000000:other", "AccessDeniedException"),
+        ("RetireGrant", &json!({ "KeyId": key, "GrantId": grant["GrantId"] }), topic, "ok"),
         ("Encrypt", &encrypt, topic, "AccessDeniedException"),
     ] {
-        let request =
-            RawRequest::kms(operation, body.to_string()).header("x-keyrum-service-principal", sns);
-        let response = request
-            .header("x-keyrum-source-arn", source)
-            .send(&dev.ready.endpoint)
-            .await
-            .unwrap();
+        let request = RawRequest::kms(operation, body.to_string()).header("x-keyrum-service-principal", sns);
+        let response = request.header("x-keyrum-source-arn", source).send(&dev.ready.endpoint).await.unwrap();
         assert_eq!(outcome(&response), expected, "{operation} for {source}");
     }
 }
@@ -356,37 +216,17 @@ async fn only_a_lasting_session_survives_a_reset() {
     let create_role = async |effect: &str| {
         let trust = json!({ "Statement": { "Effect": effect, "Principal": { "Service": "lambda.amazonaws.com" }, "Action": "sts:AssumeRole",
             "Condition": { "StringEquals": { "aws:RequestedRegion": DEFAULT_REGION } } } });
-        iam(
-            &dev,
-            &format!("CreateRole&RoleName=function&AssumeRolePolicyDocument={trust}"),
-        )
-        .await;
+        iam(&dev, &format!("CreateRole&RoleName=function&AssumeRolePolicyDocument={trust}")).await;
     };
-    let start =
-        async |form| credentials_in(&sts_as(&dev, &root(), DEFAULT_REGION, form).await.text());
+    let start = async |form| credentials_in(&sts_as(&dev, &root(), DEFAULT_REGION, form).await.text());
     // The role has no permissions, unlike the root user. The Region starts on first use.
     let create_key = async |session| {
-        outcome(
-            &send_signed(
-                &dev,
-                session,
-                ("eu-west-3", "kms"),
-                RawRequest::kms("CreateKey", "{}"),
-            )
-            .await,
-        )
+        outcome(&send_signed(&dev, session, ("eu-west-3", "kms"), RawRequest::kms("CreateKey", "{}")).await)
     };
     create_role("Allow").await;
-    let (lasting, ordinary) = (
-        start(LASTING).await,
-        start("KeyrumCreateSession&Role=function").await,
-    );
+    let (lasting, ordinary) = (start(LASTING).await, start("KeyrumCreateSession&Role=function").await);
     let rejected = "UnrecognizedClientException";
-    for (trust, expected) in [
-        (None, rejected),
-        (Some("Deny"), rejected),
-        (Some("Allow"), "AccessDeniedException"),
-    ] {
+    for (trust, expected) in [(None, rejected), (Some("Deny"), rejected), (Some("Allow"), "AccessDeniedException")] {
         control(&dev, "POST", "reset", json!({})).await;
         if let Some(effect) = trust {
             create_role(effect).await;
@@ -394,14 +234,7 @@ async fn only_a_lasting_session_survives_a_reset() {
         assert_eq!(create_key(&lasting).await, expected, "{trust:?}");
         assert_eq!(create_key(&ordinary).await, rejected);
     }
-    iam(
-        &dev,
-        &format!(
-            "PutRolePolicy&RoleName=function&PolicyName=kms&{}",
-            allow("kms:*", "*")
-        ),
-    )
-    .await;
+    iam(&dev, &format!("PutRolePolicy&RoleName=function&PolicyName=kms&{}", allow("kms:*", "*"))).await;
     control(&dev, "POST", "settle", json!({})).await;
     assert_eq!(create_key(&lasting).await, "ok");
 }
@@ -410,67 +243,26 @@ async fn only_a_lasting_session_survives_a_reset() {
 #[tokio::test]
 async fn declared_credentials_turn_the_test_facilities_off() {
     let dir = tempfile::tempdir().unwrap();
-    let extra_config = format!(
-        "identities = {:?}",
-        write_file(&dir, "identities.toml", IDENTITIES)
-    );
-    let cluster = Cluster::up(&ClusterSpec {
-        credentials: "declared",
-        extra_config,
-        ..ClusterSpec::one_region(1)
-    })
-    .await;
+    let extra_config = format!("identities = {:?}", write_file(&dir, "identities.toml", IDENTITIES));
+    let cluster =
+        Cluster::up(&ClusterSpec { credentials: "declared", extra_config, ..ClusterSpec::one_region(1) }).await;
     let sts = |form: &str| RawRequest::sts(format!("Action={form}"));
     let kms = |name, value| RawRequest::kms("ListKeys", "{}").header(name, value);
-    let lasting = credentials_in(
-        &sts_as(&cluster_with_roles().await, &ada(), DEFAULT_REGION, LASTING)
-            .await
-            .text(),
-    );
-    for url in [
-        cluster.endpoint(),
-        &cluster.ready().nodes().next().unwrap().api,
-    ] {
+    let lasting = credentials_in(&sts_as(&cluster_with_roles().await, &ada(), DEFAULT_REGION, LASTING).await.text());
+    for url in [cluster.endpoint(), &cluster.ready().nodes().next().unwrap().api] {
         let request = sts("GetCallerIdentity").signed_with(&lasting, (url, DEFAULT_REGION, "sts"));
-        assert_eq!(
-            outcome(&request.send(url).await.unwrap()),
-            "InvalidClientTokenId"
-        );
+        assert_eq!(outcome(&request.send(url).await.unwrap()), "InvalidClientTokenId");
         for (service, request, expected) in [
             ("kms", kms("x-other", "s3"), "ok"),
-            (
-                "kms",
-                kms("x-keyrum-via-service", "s3"),
-                "ValidationException",
-            ),
-            (
-                "kms",
-                kms("x-keyrum-service-principal", "sns.amazonaws.com"),
-                "ValidationException",
-            ),
-            (
-                "kms",
-                kms("x-keyrum-source-arn", "arn:aws:s3:::bucket"),
-                "ValidationException",
-            ),
-            (
-                "sts",
-                sts("KeyrumCreateSession&Role=function"),
-                "ValidationError",
-            ),
-            (
-                "sts",
-                sts(&web_identity_form(json!({}))),
-                "InvalidIdentityToken",
-            ),
+            ("kms", kms("x-keyrum-via-service", "s3"), "ValidationException"),
+            ("kms", kms("x-keyrum-service-principal", "sns.amazonaws.com"), "ValidationException"),
+            ("kms", kms("x-keyrum-source-arn", "arn:aws:s3:::bucket"), "ValidationException"),
+            ("sts", sts("KeyrumCreateSession&Role=function"), "ValidationError"),
+            ("sts", sts(&web_identity_form(json!({}))), "InvalidIdentityToken"),
         ] {
             assert_ne!(request.send(url).await.unwrap().status, 200, "{request:?}");
             let signed = request.signed_with(&ada(), (url, DEFAULT_REGION, service));
-            assert_eq!(
-                outcome(&signed.send(url).await.unwrap()),
-                expected,
-                "{signed:?}"
-            );
+            assert_eq!(outcome(&signed.send(url).await.unwrap()), expected, "{signed:?}");
         }
     }
 }
@@ -479,48 +271,22 @@ async fn declared_credentials_turn_the_test_facilities_off() {
 /// theirs. `keyrum dev` and `keyrum cluster up` have different endpoints.
 #[tokio::test]
 async fn faults_reach_sts_and_iam() {
-    let (dev, cluster) = (
-        small_cluster(&[]).await,
-        Cluster::up(&ClusterSpec {
-            test_clock: true,
-            ..ClusterSpec::one_region(1)
-        })
-        .await,
-    );
+    let (dev, cluster) =
+        (small_cluster(&[]).await, Cluster::up(&ClusterSpec { test_clock: true, ..ClusterSpec::one_region(1) }).await);
     for url in [&dev.ready.endpoint, cluster.endpoint()] {
         for (fault, expected) in [
-            (
-                "answer Throttling sts:* iam:*",
-                ["Throttling", "Throttling", "ok"],
-            ),
-            (
-                "answer ServiceUnavailable",
-                ["ok", "ok", "ServiceUnavailable"],
-            ),
-            (
-                "answer ServiceFailure iam:*",
-                ["ok", "ServiceFailure", "ok"],
-            ),
+            ("answer Throttling sts:* iam:*", ["Throttling", "Throttling", "ok"]),
+            ("answer ServiceUnavailable", ["ok", "ok", "ServiceUnavailable"]),
+            ("answer ServiceFailure iam:*", ["ok", "ServiceFailure", "ok"]),
             (
                 "answer AccessDenied GetCallerIdentity ListUsers --caller 000000000000",
                 ["AccessDenied", "AccessDenied", "ok"],
             ),
-            (
-                "answer AccessDenied sts:* --caller 111122223333",
-                ["ok", "ok", "ok"],
-            ),
-            (
-                "answer InvalidSignatureException",
-                ["ok", "ok", "InvalidSignatureException"],
-            ),
+            ("answer AccessDenied sts:* --caller 111122223333", ["ok", "ok", "ok"]),
+            ("answer InvalidSignatureException", ["ok", "ok", "InvalidSignatureException"]),
             ("outage us-east-1", ["ServiceUnavailable"; 3]),
         ] {
-            let words = Vec::from_iter(
-                ["fault"]
-                    .into_iter()
-                    .chain(fault.split(' '))
-                    .chain(["--endpoint", url]),
-            );
+            let words = Vec::from_iter(["fault"].into_iter().chain(fault.split(' ')).chain(["--endpoint", url]));
             let (succeeded, text) = run_keyrum(&words);
             assert!(succeeded, "{text}");
             let requests = [
@@ -529,26 +295,13 @@ async fn faults_reach_sts_and_iam() {
                 RawRequest::kms("ListKeys", "{}"),
             ];
             for (request, expected) in requests.iter().zip(expected) {
-                assert_eq!(
-                    outcome(&request.send(url).await.unwrap()),
-                    expected,
-                    "{fault}: {request:?}"
-                );
+                assert_eq!(outcome(&request.send(url).await.unwrap()), expected, "{fault}: {request:?}");
             }
             assert!(run_keyrum(&["fault", "heal", "--endpoint", url]).0);
         }
     }
-    control(
-        &dev,
-        "POST",
-        "faults",
-        json!({ "fault": "outage", "region": "eu-west-1" }),
-    )
-    .await;
-    assert_eq!(
-        outcome(&sts_as(&dev, &root(), "eu-west-1", "GetCallerIdentity").await),
-        "ServiceUnavailable"
-    );
+    control(&dev, "POST", "faults", json!({ "fault": "outage", "region": "eu-west-1" })).await;
+    assert_eq!(outcome(&sts_as(&dev, &root(), "eu-west-1", "GetCallerIdentity").await), "ServiceUnavailable");
     assert_eq!(outcome(&iam_as(&dev, &root(), "ListUsers").await), "ok");
 }
 
@@ -561,16 +314,8 @@ async fn a_delay_hides_a_new_key_from_writes_on_request() {
         for _ in 0..10 {
             let key = call_ok(&dev, DEFAULT_REGION, "CreateKey", json!({})).await;
             let request = json!({ "KeyId": key["KeyMetadata"]["KeyId"] });
-            outcomes.push(outcome(
-                &call(&dev, DEFAULT_REGION, "DisableKey", request).await,
-            ));
+            outcomes.push(outcome(&call(&dev, DEFAULT_REGION, "DisableKey", request).await));
         }
-        assert_eq!(
-            outcomes
-                .iter()
-                .any(|outcome| outcome == "NotFoundException"),
-            !flags.is_empty(),
-            "{outcomes:?}"
-        );
+        assert_eq!(outcomes.iter().any(|outcome| outcome == "NotFoundException"), !flags.is_empty(), "{outcomes:?}");
     }
 }

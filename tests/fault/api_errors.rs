@@ -32,63 +32,30 @@ async fn clients_get_exactly_the_injected_errors() {
     };
     let (app_ciphertext, other_ciphertext) = (encrypt(&app).await, encrypt(&other).await);
     let decrypt = async |encrypted: &Blob| {
-        let decrypted = kms
-            .decrypt()
-            .ciphertext_blob(encrypted.clone())
-            .send()
-            .await;
+        let decrypted = kms.decrypt().ciphertext_blob(encrypted.clone()).send().await;
         error_code(decrypted.map_err(|error| error.into_service_error()))
     };
 
     // Fail exactly three requests for one key. The endpoint sends reads to each node in turn, and normally retries a
     // server error on another node.
-    let injected = fault(
-        &cluster,
-        &[
-            "answer",
-            "KMSInternalException",
-            "Decrypt",
-            "--key",
-            "alias/app",
-            "--times",
-            "3",
-        ],
-    );
+    let injected =
+        fault(&cluster, &["answer", "KMSInternalException", "Decrypt", "--key", "alias/app", "--times", "3"]);
     let injected = injected.await;
-    assert!(
-        injected.contains("for Decrypt on the key alias/app, the next 3 requests"),
-        "{injected}"
-    );
+    assert!(injected.contains("for Decrypt on the key alias/app, the next 3 requests"), "{injected}");
     assert_eq!(decrypt(&other_ciphertext).await, "ok");
     for _ in 0..3 {
         assert_eq!(decrypt(&app_ciphertext).await, "KMSInternalException");
     }
     assert_eq!(decrypt(&app_ciphertext).await, "ok");
     let printed = fault(&cluster, &["status"]).await;
-    assert!(
-        printed.contains("no requests left") && printed.contains("3 of 4 requests"),
-        "{printed}"
-    );
+    assert!(printed.contains("no requests left") && printed.contains("3 of 4 requests"), "{printed}");
     let healed = fault(&cluster, &["heal"]).await;
-    assert!(
-        healed.contains("cleared fault 1 on API responses: 3 of 4 requests"),
-        "{healed}"
-    );
+    assert!(healed.contains("cleared fault 1 on API responses: 3 of 4 requests"), "{healed}");
 
     // Fail the requests of one caller. An access key ID that is an account ID authenticates as that account.
     let account = "444455556666";
     let account_client = sdk::client(cluster.endpoint(), FIRST_REGION, account);
-    fault(
-        &cluster,
-        &[
-            "answer",
-            "ThrottlingException",
-            "ListKeys",
-            "--caller",
-            account,
-        ],
-    )
-    .await;
+    fault(&cluster, &["answer", "ThrottlingException", "ListKeys", "--caller", account]).await;
     let list = async |kms: &Client| {
         let listed = kms.list_keys().send().await;
         error_code(listed.map_err(|error| error.into_service_error()))
@@ -99,16 +66,7 @@ async fn clients_get_exactly_the_injected_errors() {
 
     // A failed CreateKey adds a third key only with `--after-change`.
     let key_count = async || kms.list_keys().send().await.unwrap().keys().len();
-    fault(
-        &cluster,
-        &[
-            "answer",
-            "KMSInternalException",
-            "CreateKey",
-            "--after-change",
-        ],
-    )
-    .await;
+    fault(&cluster, &["answer", "KMSInternalException", "CreateKey", "--after-change"]).await;
     assert!(kms.create_key().send().await.is_err());
     assert_eq!(key_count().await, 3);
     fault(&cluster, &["heal"]).await;
@@ -130,14 +88,7 @@ async fn a_silenced_region_accepts_requests_but_does_not_respond() {
     // A second request still waits when the fault is cleared. It then fails, and neither request has created a key.
     let pending = keyrum_runtime::spawn({
         let kms = kms.clone();
-        async move {
-            error_code(
-                kms.create_key()
-                    .send()
-                    .await
-                    .map_err(|error| error.into_service_error()),
-            )
-        }
+        async move { error_code(kms.create_key().send().await.map_err(|error| error.into_service_error())) }
     });
     wait::until_true("second silenced request", wait::LONG, async || {
         let printed = fault(&cluster, &["status"]).await;
@@ -155,34 +106,19 @@ async fn a_silenced_region_accepts_requests_but_does_not_respond() {
 async fn errors_that_kms_never_returns_are_rejected() {
     let cluster = Cluster::up(&ClusterSpec::one_region(1)).await;
     for (args, expected) in [
-        (
-            &["answer", "ThrottlingException", "decrypt"][..],
-            "did you mean Decrypt?",
-        ),
-        (
-            &["answer", "InvalidCiphertextException", "Encrypt"],
-            "Encrypt never returns",
-        ),
+        (&["answer", "ThrottlingException", "decrypt"][..], "did you mean Decrypt?"),
+        (&["answer", "InvalidCiphertextException", "Encrypt"], "Encrypt never returns"),
         (&["answer", "NoSuchException"], "KMS has no error"),
-        (
-            &["answer", "silence", "--region", "eu-west-1"],
-            "there is no Region eu-west-1",
-        ),
+        (&["answer", "silence", "--region", "eu-west-1"], "there is no Region eu-west-1"),
     ] {
         let rejection = fault_error(&cluster, args).await;
-        assert!(
-            rejection.contains("nothing was changed") && rejection.contains(expected),
-            "{rejection}"
-        );
+        assert!(rejection.contains("nothing was changed") && rejection.contains(expected), "{rejection}");
     }
     // The client sees the same error as from AWS KMS, plus a header that identifies the fault.
     fault(&cluster, &["answer", "ThrottlingException", "--times", "1"]).await;
-    let response = RawRequest::kms("ListKeys", "{}")
-        .send(cluster.endpoint())
-        .await;
+    let response = RawRequest::kms("ListKeys", "{}").send(cluster.endpoint()).await;
     let response = response.unwrap();
-    let rate =
-        "You have exceeded the rate at which you may call KMS. Reduce the frequency of your calls.";
+    let rate = "You have exceeded the rate at which you may call KMS. Reduce the frequency of your calls.";
     response.assert_api_error(400, "ThrottlingException", rate);
     assert_eq!(response.header("x-keyrum-fault"), Some("1"));
 }

@@ -10,25 +10,13 @@ use crate::fault::*;
 async fn invalid_targets_are_rejected_with_the_valid_ones() {
     let cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
     for (args, expected) in [
-        (
-            &["cut", "us-east-1/9"][..],
-            "us-east-1/1, us-east-1/2, us-east-1/3",
-        ),
-        (
-            &["cut", "us-east-1/1", "us-east-1/9"],
-            "there is no node us-east-1/9",
-        ),
+        (&["cut", "us-east-1/9"][..], "us-east-1/1, us-east-1/2, us-east-1/3"),
+        (&["cut", "us-east-1/1", "us-east-1/9"], "there is no node us-east-1/9"),
         (&["cut", "eu-west-1"], "the cluster has us-east-1"),
         (&["kill", "us-east-1/9"], "there is no node us-east-1/9"),
-        (
-            &["error", "us-east-1/9", "sync"],
-            "there is no node us-east-1/9",
-        ),
+        (&["error", "us-east-1/9", "sync"], "there is no node us-east-1/9"),
         (&["cut", "us-east-1"], "the only Region"),
-        (
-            &["cut", "us-east-1/1", "us-east-1/1"],
-            "specify two different nodes",
-        ),
+        (&["cut", "us-east-1/1", "us-east-1/1"], "specify two different nodes"),
         (&["cut", "us-east-1", "--shape", "ring"], "requires 4 nodes"),
         (&["heal", "7"], "no fault is active"),
     ] {
@@ -48,11 +36,7 @@ async fn invalid_targets_are_rejected_with_the_valid_ones() {
     assert_eq!(active_fault_count(&cluster).await, 1);
     fault(&cluster, &["heal"]).await;
     assert_eq!(active_fault_count(&cluster).await, 0);
-    assert!(
-        fault(&cluster, &["heal"])
-            .await
-            .contains("no faults to clear")
-    );
+    assert!(fault(&cluster, &["heal"]).await.contains("no faults to clear"));
 }
 
 /// Catches a process that stays killed or paused after `--for` has elapsed, a kill or pause that is not counted, and a
@@ -82,10 +66,7 @@ async fn killed_and_paused_nodes_are_brought_back() {
     assert_eq!(reports[1]["process"], "paused");
     assert_eq!(reports[1]["pauses"], 2);
     let healed = fault(&cluster, &["heal"]).await;
-    assert!(
-        healed.contains("us-east-1/1 has restarted; it was killed"),
-        "{healed}"
-    );
+    assert!(healed.contains("us-east-1/1 has restarted; it was killed"), "{healed}");
     assert!(healed.contains("us-east-1/2 has resumed"), "{healed}");
     cluster.wait_for_agreement().await;
 }
@@ -93,16 +74,9 @@ async fn killed_and_paused_nodes_are_brought_back() {
 /// Catches a fault that can be injected into a cluster which is not a test cluster.
 #[tokio::test]
 async fn only_test_clusters_accept_faults() {
-    let spec = ClusterSpec {
-        test_clock: false,
-        ..ClusterSpec::one_region(1)
-    };
+    let spec = ClusterSpec { test_clock: false, ..ClusterSpec::one_region(1) };
     let cluster = Cluster::up(&spec).await;
-    for args in [
-        &["error", "us-east-1/1", "sync"][..],
-        &["cut", "us-east-1/1", "--clients"],
-        &["status"],
-    ] {
+    for args in [&["error", "us-east-1/1", "sync"][..], &["cut", "us-east-1/1", "--clients"], &["status"]] {
         let error = fault_error(&cluster, args).await;
         assert!(error.contains("test clusters only"), "{args:?}: {error}");
     }
@@ -129,18 +103,9 @@ async fn dev_supports_network_and_file_faults() {
     let kms = sdk::client(&dev.ready.endpoint, FIRST_REGION, "test");
     create_key_with_retries(&kms, "by the others").await;
     let (succeeded, text) = run_fault(&["status"]).await;
-    assert!(
-        succeeded && text.contains("cut from every other node"),
-        "{text}"
-    );
+    assert!(succeeded && text.contains("cut from every other node"), "{text}");
     let (succeeded, text) = run_fault(&["error", "us-east-1/1", "--flip"]).await;
-    assert!(
-        !succeeded && text.contains("first with `keyrum fault kill us-east-1/1`"),
-        "{text}"
-    );
+    assert!(!succeeded && text.contains("first with `keyrum fault kill us-east-1/1`"), "{text}");
     let (succeeded, text) = run_fault(&["heal"]).await;
-    assert!(
-        succeeded && text.contains("cleared fault 1 on us-east-1/1"),
-        "{text}"
-    );
+    assert!(succeeded && text.contains("cleared fault 1 on us-east-1/1"), "{text}");
 }

@@ -5,9 +5,7 @@ use keyrum_tests::{Cluster, ClusterSpec, Dev};
 /// Returns a process's soft limit on the size of core files, which is the limit that the kernel applies.
 fn core_limit(pid: u32) -> String {
     let limits = std::fs::read_to_string(format!("/proc/{pid}/limits")).unwrap();
-    let line = limits
-        .lines()
-        .find_map(|line| line.strip_prefix("Max core file size"));
+    let line = limits.lines().find_map(|line| line.strip_prefix("Max core file size"));
     line.unwrap().split_whitespace().next().unwrap().to_owned()
 }
 

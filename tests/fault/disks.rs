@@ -117,52 +117,27 @@ async fn dev_recovers_when_its_disk_has_free_space() {
         Some(reasons["1"].as_str()?.to_owned())
     })
     .await;
-    assert!(
-        reason.contains("file size limit") && reason.contains("ulimit -f"),
-        "{reason}"
-    );
-    let failure = kms
-        .list_keys()
-        .send()
-        .await
-        .map_err(sdk::classify_error)
-        .unwrap_err();
-    let mentions_limit =
-        matches!(&failure, SdkFailure::Service(_, Some(message)) if message.contains("ulimit -f"));
+    assert!(reason.contains("file size limit") && reason.contains("ulimit -f"), "{reason}");
+    let failure = kms.list_keys().send().await.map_err(sdk::classify_error).unwrap_err();
+    let mentions_limit = matches!(&failure, SdkFailure::Service(_, Some(message)) if message.contains("ulimit -f"));
     assert!(mentions_limit, "{failure:?} after {first_failure:?}");
 
     // Raise the limit of the running process. It must recover with all acknowledged keys.
     let pid = Pid::from_raw(i32::try_from(dev.pid()).unwrap()).unwrap();
     let limit = rustix::process::getrlimit(Resource::Fsize);
-    prlimit(
-        Some(pid),
-        Resource::Fsize,
-        Rlimit {
-            current: limit.maximum,
-            ..limit
-        },
-    )
-    .unwrap();
-    wait::until_true("healthy cluster", wait::LONG, async || {
-        dev.health().await["status"] == "ok"
-    })
-    .await;
+    prlimit(Some(pid), Resource::Fsize, Rlimit { current: limit.maximum, ..limit }).unwrap();
+    wait::until_true("healthy cluster", wait::LONG, async || dev.health().await["status"] == "ok").await;
     for key in keys {
         kms.describe_key().key_id(key).send().await.unwrap();
     }
-    kms.create_key()
-        .description(&description)
-        .send()
-        .await
-        .unwrap();
+    kms.create_key().description(&description).send().await.unwrap();
 }
 
 /// Catches a process that fails because its log output cannot be written.
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn unwritable_log_output_is_harmless() {
-    let dev =
-        Dev::start_with_full_log(&["--ephemeral", "--nodes", "1", "--regions", FIRST_REGION]).await;
+    let dev = Dev::start_with_full_log(&["--ephemeral", "--nodes", "1", "--regions", FIRST_REGION]).await;
     let kms = sdk::client(&dev.ready.endpoint, FIRST_REGION, "test");
     create_key(&kms, "untold").await;
     assert_eq!(dev.health().await["status"], "ok");
@@ -200,10 +175,7 @@ async fn a_corrupted_node_serves_no_wrong_data() {
         assert!(reason.contains("is running"), "{reason}");
         fault(&cluster, &["kill", &node]).await;
         let printed = fault(&cluster, &["error", &node, corruption]).await;
-        assert!(
-            printed.contains("`keyrum fault heal` does not repair the file"),
-            "{printed}"
-        );
+        assert!(printed.contains("`keyrum fault heal` does not repair the file"), "{printed}");
         let healed = cluster.run_keyrum("fault", &["heal"]).await;
         if healed.status.success() {
             continue;

@@ -58,11 +58,7 @@ async fn a_killed_node_disconnects_and_restarts_from_its_disk() {
     let mut connection = connections.remove(usize::try_from(leader).unwrap() - 1);
     // The connection must be closed or reset, as if a process had exited.
     let ended = tokio::time::timeout(wait::SHORT, connection.read_u8()).await;
-    assert!(
-        ended
-            .expect("the killed node closes the connection")
-            .is_err()
-    );
+    assert!(ended.expect("the killed node closes the connection").is_err());
     create_key_with_retries(&kms, "without it").await;
     let health = dev.health().await;
     let reason = &health["regions"][FIRST_REGION]["reasons"][leader.to_string()];
@@ -71,10 +67,7 @@ async fn a_killed_node_disconnects_and_restarts_from_its_disk() {
     run_ok(&dev, &["cluster", "kill", "us-east-1/leader"]);
     // The last node has no quorum, so it cannot become the leader.
     let (succeeded, text) = try_run(&dev, &["cluster", "kill", "us-east-1/leader"]);
-    assert!(
-        !succeeded && text.contains("has no leader at the moment"),
-        "{text}"
-    );
+    assert!(!succeeded && text.contains("has no leader at the moment"), "{text}");
     // The quorum then depends on the restarted node.
     let first_killed = format!("us-east-1/{leader}");
     run_ok(&dev, &["cluster", "restart", &first_killed]);
@@ -119,10 +112,7 @@ async fn a_stopped_node_is_started_again() {
     .await;
     let healed = run_ok(&dev, &["fault", "heal"]);
     assert!(healed.contains("us-east-1/2 has restarted"), "{healed}");
-    wait::until_true("recovery of node 2", wait::LONG, async || {
-        dev.health().await["status"] == "ok"
-    })
-    .await;
+    wait::until_true("recovery of node 2", wait::LONG, async || dev.health().await["status"] == "ok").await;
 }
 
 /// Catches a reset that leaves nodes killed or paused, and an expiring `--for` that undoes a later fault.
@@ -130,10 +120,7 @@ async fn a_stopped_node_is_started_again() {
 async fn a_reset_brings_all_nodes_back() {
     let dev = three_nodes().await;
     run_ok(&dev, &["fault", "kill", "us-east-1/1", "--for", "1s"]);
-    wait::until_true("recovery of node 1", wait::LONG, async || {
-        dev.health().await["status"] == "ok"
-    })
-    .await;
+    wait::until_true("recovery of node 1", wait::LONG, async || dev.health().await["status"] == "ok").await;
     run_ok(&dev, &["cluster", "pause", "us-east-1/2"]);
     run_ok(&dev, &["cluster", "kill", "us-east-1/3"]);
     let reset = RawRequest::keyrum_route("POST", "reset");

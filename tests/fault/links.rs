@@ -34,10 +34,7 @@ async fn an_isolated_leader_serves_only_local_reads() {
     cluster.wait_for_agreement().await;
     let printed = fault(&cluster, &["cut", &old_leader]).await;
     assert!(printed.contains("cut from every other node"), "{printed}");
-    assert!(
-        printed.contains("(until `keyrum fault heal 1`)"),
-        "{printed}"
-    );
+    assert!(printed.contains("(until `keyrum fault heal 1`)"), "{printed}");
     let new_leader = wait_for_another_leader(&cluster, &old_leader).await;
     let new_leader_client = node_client(&cluster, &new_leader).await;
     let update = new_leader_client.update_key_description().key_id(&key);
@@ -45,21 +42,13 @@ async fn an_isolated_leader_serves_only_local_reads() {
 
     // The old leader serves its stale state for local reads, but no linearizable read and no write.
     let old_url = node_url(&cluster, &old_leader).await;
-    assert_eq!(
-        read_description(&old_url, &key, "local").await.as_deref(),
-        Some("before")
-    );
+    assert_eq!(read_description(&old_url, &key, "local").await.as_deref(), Some("before"));
     assert_eq!(read_description(&old_url, &key, "linearizable").await, None);
-    let write = old_leader_client
-        .create_key()
-        .description("lost?")
-        .send()
-        .await;
+    let write = old_leader_client.create_key().description("lost?").send().await;
     match classify_error(write.unwrap_err()) {
-        SdkFailure::Service(code, _) => assert!(
-            ["KMSInternalException", "DependencyTimeoutException"].contains(&&*code),
-            "{code}"
-        ),
+        SdkFailure::Service(code, _) => {
+            assert!(["KMSInternalException", "DependencyTimeoutException"].contains(&&*code), "{code}")
+        }
         other => panic!("{other:?}"),
     }
     wait_for_effect(&cluster, &old_leader, "bytes_held").await;
@@ -69,10 +58,7 @@ async fn an_isolated_leader_serves_only_local_reads() {
     assert!(healed.contains("fault 1 on"), "{healed}");
     assert!(healed.contains("bytes held"), "{healed}");
     cluster.wait_for_agreement().await;
-    assert_eq!(
-        read_description(&old_url, &key, "local").await.as_deref(),
-        Some("after")
-    );
+    assert_eq!(read_description(&old_url, &key, "local").await.as_deref(), Some("after"));
     assert_eq!(active_fault_count(&cluster).await, 0);
 }
 
@@ -100,9 +86,7 @@ async fn a_one_way_partition_blocks_only_one_follower() {
     .await;
     fault(&cluster, &["heal", "1"]).await;
     wait::until_true("key on the follower", wait::LONG, async || {
-        read_description(&follower_url, &key, "local")
-            .await
-            .is_some()
+        read_description(&follower_url, &key, "local").await.is_some()
     })
     .await;
     cluster.wait_for_agreement().await;
@@ -192,10 +176,7 @@ async fn minority_and_bridge_partitions_keep_a_quorum() {
     let cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
     let old_leader = cluster.leader().await;
     let printed = fault(&cluster, &["cut", FIRST_REGION, "--shape", "minority"]).await;
-    assert!(
-        printed.starts_with(&format!("fault 1: {old_leader}: ")),
-        "{printed}"
-    );
+    assert!(printed.starts_with(&format!("fault 1: {old_leader}: ")), "{printed}");
     let new_leader = wait_for_another_leader(&cluster, &old_leader).await;
     create_key_with_retries(&node_client(&cluster, &new_leader).await, "after").await;
     fault(&cluster, &["heal"]).await;

@@ -54,9 +54,7 @@ async fn wait_for_effect(cluster: &Cluster, node: &str, effect: &str) {
 /// Returns the number of active faults that the nodes report.
 async fn active_fault_count(cluster: &Cluster) -> usize {
     let lines = status(cluster).await;
-    let counts = lines
-        .iter()
-        .map(|line| line["faults"].as_array().map_or(0, Vec::len));
+    let counts = lines.iter().map(|line| line["faults"].as_array().map_or(0, Vec::len));
     counts.sum()
 }
 

@@ -8,27 +8,16 @@ use crate::fault::*;
 /// Catches a `keyrum fault cut` from a Region that hits the wrong nodes, lets requests through, or outlasts `heal`.
 #[tokio::test]
 async fn a_node_or_a_region_is_cut_from_another_region() {
-    let spec = ClusterSpec {
-        regions: vec![(FIRST_REGION, 3), (SECOND_REGION, 1)],
-        ..ClusterSpec::one_region(3)
-    };
+    let spec = ClusterSpec { regions: vec![(FIRST_REGION, 3), (SECOND_REGION, 1)], ..ClusterSpec::one_region(3) };
     let cluster = Cluster::up(&spec).await;
     let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
     let created = kms.create_key().multi_region(true).send().await.unwrap();
     let key = created.key_metadata.unwrap().key_id;
-    let replicate = || {
-        kms.replicate_key()
-            .key_id(&key)
-            .replica_region(SECOND_REGION)
-    };
+    let replicate = || kms.replicate_key().key_id(&key).replica_region(SECOND_REGION);
     // The command prints this text once for each node that it partitions from the other Region.
     let description = format!("cut from {SECOND_REGION}");
 
-    let printed = fault(
-        &cluster,
-        &["cut", &format!("{FIRST_REGION}/1"), SECOND_REGION],
-    )
-    .await;
+    let printed = fault(&cluster, &["cut", &format!("{FIRST_REGION}/1"), SECOND_REGION]).await;
     assert_eq!(printed.matches(&description).count(), 1, "{printed}");
     fault(&cluster, &["heal"]).await;
 

@@ -7,13 +7,7 @@ use crate::fault::*;
 /// Returns the ID of the material with which a key encrypts.
 async fn material(cluster: &Cluster, key: &str) -> String {
     let generate = cluster.clients("test")[0].generate_data_key().key_id(key);
-    generate
-        .number_of_bytes(1)
-        .send()
-        .await
-        .unwrap()
-        .key_material_id
-        .unwrap()
+    generate.number_of_bytes(1).send().await.unwrap().key_material_id.unwrap()
 }
 
 /// Catches a held rotation that takes effect early, also after a failover, that holds other keys, or that stays pending
@@ -22,32 +16,20 @@ async fn material(cluster: &Cluster, key: &str) -> String {
 async fn a_rotation_is_pending_for_as_long_as_its_hold() {
     let mut cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
     let kms = cluster.clients("test").remove(0);
-    let (held, other) = (
-        create_key(&kms, "held").await,
-        create_key(&kms, "other").await,
-    );
+    let (held, other) = (create_key(&kms, "held").await, create_key(&kms, "other").await);
     let rotate = async |key: &str| kms.rotate_key_on_demand().key_id(key).send().await.unwrap();
     let is_in_progress = async || {
         let status = kms.get_key_rotation_status().key_id(&held).send().await;
         status.unwrap().on_demand_rotation_start_date.is_some()
     };
-    let (first, first_of_other) = (
-        material(&cluster, &held).await,
-        material(&cluster, &other).await,
-    );
+    let (first, first_of_other) = (material(&cluster, &held).await, material(&cluster, &other).await);
 
     fault(&cluster, &["hold", "--pending-rotations", "--key", &held]).await;
     for key in [&held, &held, &other] {
         rotate(key).await;
     }
     cluster.command(&["restart", &cluster.leader().await]).await;
-    assert!(
-        cluster
-            .run_keyrum("test", &["settle"])
-            .await
-            .status
-            .success()
-    );
+    assert!(cluster.run_keyrum("test", &["settle"]).await.status.success());
     assert!(is_in_progress().await);
     assert_eq!(material(&cluster, &held).await, first);
     assert_ne!(material(&cluster, &other).await, first_of_other);

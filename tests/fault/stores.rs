@@ -9,12 +9,8 @@ use crate::fault::*;
 const ACCOUNT: &str = "111122223333";
 
 async fn call(cluster: &Cluster, operation: &str, body: Value) -> (u16, Value) {
-    let request =
-        RawRequest::kms(operation, body.to_string()).with_dummy_signature(ACCOUNT, FIRST_REGION);
-    let response = request
-        .send(&node_url(cluster, "us-east-1/1").await)
-        .await
-        .unwrap();
+    let request = RawRequest::kms(operation, body.to_string()).with_dummy_signature(ACCOUNT, FIRST_REGION);
+    let response = request.send(&node_url(cluster, "us-east-1/1").await).await.unwrap();
     let body = (!response.body.is_empty()).then(|| response.json());
     (response.status.as_u16(), body.unwrap_or_default())
 }
@@ -60,31 +56,16 @@ async fn key_store_faults_are_injected_and_cleared() {
     let decrypt = json!({ "CiphertextBlob": encrypted["CiphertextBlob"] });
 
     let rejection = fault_error(&cluster, &["store", "locks-out", "--only", "proxy"]).await;
-    assert!(
-        rejection.contains("only the mock HSM can lock out its crypto user"),
-        "{rejection}"
-    );
+    assert!(rejection.contains("only the mock HSM can lock out its crypto user"), "{rejection}");
     // Make the proxy forget its key. Decrypt fails, and the status counts the affected call.
     let printed = fault(&cluster, &["store", "forgets=foo", "--for", "10m"]).await;
-    assert!(
-        printed.contains("fault 1: key store proxy, key store HSM: reports foo as not found"),
-        "{printed}"
-    );
+    assert!(printed.contains("fault 1: key store proxy, key store HSM: reports foo as not found"), "{printed}");
     let (status, response) = call(&cluster, "Decrypt", decrypt.clone()).await;
-    assert_eq!(
-        (status, &response["__type"]),
-        (400, &json!("KMSInvalidStateException"))
-    );
+    assert_eq!((status, &response["__type"]), (400, &json!("KMSInvalidStateException")));
     let lines = super::status(&cluster).await;
-    let line = lines
-        .iter()
-        .find(|line| line["node"] == "key store proxy")
-        .unwrap();
+    let line = lines.iter().find(|line| line["node"] == "key store proxy").unwrap();
     assert_eq!(line["faults"][0]["fault"], "store-forgets");
-    assert!(
-        line["faults"][0]["effects"]["calls"].as_u64() > Some(0),
-        "{line}"
-    );
+    assert!(line["faults"][0]["effects"]["calls"].as_u64() > Some(0), "{line}");
     let table = fault(&cluster, &["status"]).await;
     assert!(table.contains("key store HSM"), "{table}");
     // Key store faults and node faults share one sequence of numbers.
@@ -92,10 +73,7 @@ async fn key_store_faults_are_injected_and_cleared() {
     assert!(cut.contains("fault 2"), "{cut}");
     fault(&cluster, &["heal", "2"]).await;
     let healed = fault(&cluster, &["heal", "1"]).await;
-    assert!(
-        healed.contains("cleared fault 1 on key store proxy"),
-        "{healed}"
-    );
+    assert!(healed.contains("cleared fault 1 on key store proxy"), "{healed}");
     call_with_retries(&cluster, "Decrypt", decrypt).await;
     assert_eq!(active_fault_count(&cluster).await, 0);
 }

@@ -52,18 +52,11 @@ async fn a_guard_clears_only_its_own_fault() {
     let lag = cluster.lag(SECOND_REGION).unwrap();
     stale.clear().unwrap();
     // Each outage ends when its guard is dropped at the end of the iteration.
-    for (mode, status) in [
-        (OutageMode::Unavailable, Some(503)),
-        (OutageMode::Refused, None),
-    ] {
+    for (mode, status) in [(OutageMode::Unavailable, Some(503)), (OutageMode::Refused, None)] {
         let outage = cluster.outage(FIRST_REGION, mode).unwrap();
         assert!(first_region.list_keys().send().await.is_err());
         assert_eq!(key_count(&second_region).await, 0);
-        let call = cluster
-            .calls("ListKeys", FIRST_REGION)
-            .unwrap()
-            .pop()
-            .unwrap();
+        let call = cluster.calls("ListKeys", FIRST_REGION).unwrap().pop().unwrap();
         assert_eq!((call.status, call.fault), (status, Some(outage.number())));
     }
     let faults = cluster.faults().unwrap();
@@ -92,12 +85,7 @@ async fn propagation_is_under_control() {
     let hold = cluster.hold().unwrap();
     let key = sdk::create_replicated_key(&first_region, SECOND_REGION).await;
     let state = async || {
-        let described = second_region
-            .describe_key()
-            .key_id(&key)
-            .send()
-            .await
-            .unwrap();
+        let described = second_region.describe_key().key_id(&key).send().await.unwrap();
         described.key_metadata.unwrap().key_state
     };
     assert_eq!(state().await, Some(KeyState::Creating));

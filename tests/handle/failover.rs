@@ -7,10 +7,7 @@ use keyrum_tests::sdk;
 
 use super::cluster_builder;
 
-const STACK: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../clients/failover-stack.yaml"
-);
+const STACK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../clients/failover-stack.yaml");
 
 /// Catches an option that does not reach the check, and a pass despite a finding, a typo or an unread Region.
 #[tokio::test]
@@ -33,10 +30,7 @@ async fn the_assertion_passes_only_if_every_selected_use_survives() {
     let to_europe = Failover::default().lose("us-east-1").to("eu-west-1");
     cluster.assert_failover(to_europe.key(&key).standby("east", "west"));
     cluster.assert_failover(Failover::default().key(&key).operation("Encrypt"));
-    let accepted = Failover::default()
-        .accept_key("alias/cache")
-        .accept_principal("east")
-        .accept_principal("west");
+    let accepted = Failover::default().accept_key("alias/cache").accept_principal("east").accept_principal("west");
     cluster.assert_failover(accepted.clone());
     expect_panic(Failover::default().principal("typo"), "typo");
     cluster.kill("eu-west-1/1").unwrap();

@@ -18,11 +18,7 @@ fn cluster_builder() -> Builder {
 /// Catches a method that kills, pauses, restarts, partitions or resets the cluster and that fails or has no effect.
 #[tokio::test]
 async fn a_region_stays_available_without_its_leader() {
-    let cluster = cluster_builder()
-        .regions(["us-east-1"])
-        .nodes(3)
-        .start()
-        .unwrap();
+    let cluster = cluster_builder().regions(["us-east-1"]).nodes(3).start().unwrap();
     let kms = sdk::client(cluster.endpoint(), "us-east-1", "test");
     let can_create_key = async || kms.create_key().send().await.is_ok();
     cluster.kill("us-east-1/leader").unwrap();
@@ -54,9 +50,7 @@ async fn the_sdk_receives_injected_errors() {
     let error = error.into_service_error();
     assert_eq!(error.meta().code(), Some("ThrottlingException"));
     let lost_response = Answer::with("KMSInternalException").to("CreateKey");
-    cluster
-        .answer(lost_response.times(1).after_change())
-        .unwrap();
+    cluster.answer(lost_response.times(1).after_change()).unwrap();
     assert!(kms.create_key().send().await.is_err());
     let listed = kms.list_keys().send().await.unwrap();
     assert_eq!(listed.keys().len(), 1);
@@ -71,16 +65,10 @@ fn errors_name_their_cause_and_drop_stops_the_cluster() {
     let missing = missing.unwrap_err().to_string();
     assert!(missing.contains("no/such/program") && missing.contains("KEYRUM_BIN"));
 
-    let cluster = cluster_builder()
-        .flag("--account")
-        .flag("111122223333")
-        .start();
+    let cluster = cluster_builder().flag("--account").flag("111122223333").start();
     let cluster = cluster.unwrap();
     let unknown = cluster.kill("us-east-1/9").unwrap_err().to_string();
-    assert!(
-        unknown.contains("there is no node us-east-1/9"),
-        "{unknown}"
-    );
+    assert!(unknown.contains("there is no node us-east-1/9"), "{unknown}");
     assert!(cluster.output().contains("keyrum is ready"));
     let endpoint = cluster.endpoint().to_owned();
     drop(cluster);
@@ -95,39 +83,20 @@ fn errors_name_their_cause_and_drop_stops_the_cluster() {
 async fn a_role_calls_through_a_service() {
     let cluster = cluster_builder().start().unwrap();
     let url = cluster.endpoint();
-    let linked =
-        "Version=2010-05-08&Action=CreateServiceLinkedRole&AWSServiceName=rds.amazonaws.com";
+    let linked = "Version=2010-05-08&Action=CreateServiceLinkedRole&AWSServiceName=rds.amazonaws.com";
     RawRequest::sts(linked).send(url).await.unwrap();
-    let session = cluster
-        .create_session("AWSServiceRoleForRDS", None)
-        .unwrap();
-    let credentials = Credentials::new(
-        session.access_key_id,
-        session.secret_access_key,
-        Some(session.session_token),
-        None,
-        "tests",
-    );
+    let session = cluster.create_session("AWSServiceRoleForRDS", None).unwrap();
+    let credentials =
+        Credentials::new(session.access_key_id, session.secret_access_key, Some(session.session_token), None, "tests");
     // The policy of an AWS managed key allows the account's principals only through its service.
-    RawRequest::kms("DescribeKey", r#"{"KeyId":"alias/aws/rds"}"#)
-        .send(url)
-        .await
-        .unwrap();
+    RawRequest::kms("DescribeKey", r#"{"KeyId":"alias/aws/rds"}"#).send(url).await.unwrap();
     let request = RawRequest::kms("Encrypt", r#"{"KeyId":"alias/aws/rds","Plaintext":"eA=="}"#);
-    for (call, status) in [
-        (ServiceCall::via("rds"), 200),
-        (ServiceCall::via("s3"), 400),
-        (ServiceCall::by("rds.amazonaws.com"), 400),
-    ] {
+    for (call, status) in
+        [(ServiceCall::via("rds"), 200), (ServiceCall::via("s3"), 400), (ServiceCall::by("rds.amazonaws.com"), 400)]
+    {
         let mut request = request.clone();
-        request
-            .headers
-            .extend_from_slice(call.source_arn("arn:aws:s3:::bucket").headers());
-        let response = request
-            .signed_with(&credentials, (url, "us-east-1", "kms"))
-            .send(url)
-            .await
-            .unwrap();
+        request.headers.extend_from_slice(call.source_arn("arn:aws:s3:::bucket").headers());
+        let response = request.signed_with(&credentials, (url, "us-east-1", "kms")).send(url).await.unwrap();
         assert_eq!(response.status, status, "{}", response.text());
     }
 }

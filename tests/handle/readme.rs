@@ -12,10 +12,7 @@ use keyrum_tests::sdk::{self, FIRST_REGION};
 
 use super::subprocess::{CHILD_ENV_VAR, run_child};
 
-async fn round_trip(
-    cluster: &keyrum::Cluster,
-    kms: aws_sdk_kms::Client,
-) -> Result<(), Box<dyn std::error::Error>> {
+async fn round_trip(cluster: &keyrum::Cluster, kms: aws_sdk_kms::Client) -> Result<(), Box<dyn std::error::Error>> {
     let setup = cluster.setup()?;
     let key = kms.create_key().send().await?.key_metadata.unwrap().key_id;
     setup.clear()?;
@@ -32,24 +29,13 @@ async fn extended_the_explorer_passes_the_example() {
     if std::env::var_os(CHILD_ENV_VAR).is_some() {
         let cluster = super::cluster_builder().start().unwrap();
         let timeouts = TimeoutConfig::builder().operation_attempt_timeout(Duration::from_secs(4));
-        let config = sdk::client(cluster.endpoint(), FIRST_REGION, "test")
-            .config()
-            .to_builder();
-        let config = config
-            .retry_config(RetryConfig::standard())
-            .timeout_config(timeouts.build());
-        return round_trip(&cluster, aws_sdk_kms::Client::from_conf(config.build()))
-            .await
-            .unwrap();
+        let config = sdk::client(cluster.endpoint(), FIRST_REGION, "test").config().to_builder();
+        let config = config.retry_config(RetryConfig::standard()).timeout_config(timeouts.build());
+        return round_trip(&cluster, aws_sdk_kms::Client::from_conf(config.build())).await.unwrap();
     }
-    let (_, example) = include_str!("../../clients/rust/README.md")
-        .rsplit_once("```rust\n")
-        .unwrap();
+    let (_, example) = include_str!("../../clients/rust/README.md").rsplit_once("```rust\n").unwrap();
     let (example, _) = example.split_once("\n```").unwrap();
-    assert!(
-        include_str!("readme.rs").contains(&example.replace('\n', "\n    ")),
-        "the README's example has changed"
-    );
+    assert!(include_str!("readme.rs").contains(&example.replace('\n', "\n    ")), "the README's example has changed");
     let mut explorer = Command::new(keyrum_tests::keyrum());
     explorer.args(["lab", "explore", "--jobs=3", "--"]);
     let (code, output) = run_child(explorer, "readme::extended_the_explorer_passes_the_example");
@@ -61,26 +47,14 @@ async fn extended_the_explorer_passes_the_example() {
 #[tokio::test]
 async fn a_role_survives_a_reset() {
     const ROLE: &str = "AWSServiceRoleForRDS";
-    let error = super::cluster_builder()
-        .flag("--role=app")
-        .start()
-        .unwrap_err();
+    let error = super::cluster_builder().flag("--role=app").start().unwrap_err();
     assert!(error.to_string().contains("as_role"), "{error}");
-    let cluster = super::cluster_builder()
-        .regions([FIRST_REGION])
-        .start()
-        .unwrap();
+    let cluster = super::cluster_builder().regions([FIRST_REGION]).start().unwrap();
     assert!(cluster.as_role(ROLE, None).is_err());
     let create_role = async || {
-        let _outage = cluster
-            .kms_outage(FIRST_REGION, OutageMode::Refused)
-            .unwrap();
-        let form =
-            "Version=2010-05-08&Action=CreateServiceLinkedRole&AWSServiceName=rds.amazonaws.com";
-        RawRequest::sts(form)
-            .send(cluster.endpoint())
-            .await
-            .unwrap();
+        let _outage = cluster.kms_outage(FIRST_REGION, OutageMode::Refused).unwrap();
+        let form = "Version=2010-05-08&Action=CreateServiceLinkedRole&AWSServiceName=rds.amazonaws.com";
+        RawRequest::sts(form).send(cluster.endpoint()).await.unwrap();
     };
     create_role().await;
     let role = cluster.as_role(ROLE, None).unwrap();
@@ -92,8 +66,5 @@ async fn a_role_survives_a_reset() {
     assert_ne!(first, second);
     let mut child = Command::new("printenv");
     role.apply_to(child.arg("AWS_ACCESS_KEY_ID")).unwrap();
-    assert_eq!(
-        child.output().unwrap().stdout.trim_ascii(),
-        second.as_bytes()
-    );
+    assert_eq!(child.output().unwrap().stdout.trim_ascii(), second.as_bytes());
 }

@@ -15,11 +15,7 @@ pub(super) const CHILD_ENV_VAR: &str = "CLUSTER_TEST_CHILD";
 pub(super) fn run_child(mut parent: Command, test: &str) -> (Option<i32>, String) {
     parent.arg(env::current_exe().unwrap());
     parent.args(["--exact", &format!("handle::{test}")]);
-    let output = parent
-        .env(CHILD_ENV_VAR, "1")
-        .stdin(Stdio::null())
-        .output()
-        .unwrap();
+    let output = parent.env(CHILD_ENV_VAR, "1").stdin(Stdio::null()).output().unwrap();
     let text = [output.stdout, output.stderr].concat();
     (output.status.code(), String::from_utf8(text).unwrap())
 }
@@ -29,23 +25,15 @@ pub(super) fn run_child(mut parent: Command, test: &str) -> (Option<i32>, String
 #[tokio::test]
 async fn a_panic_prints_calls_and_faults() {
     if env::var_os(CHILD_ENV_VAR).is_some() {
-        let cluster = super::cluster_builder()
-            .regions([FIRST_REGION])
-            .start()
-            .unwrap();
+        let cluster = super::cluster_builder().regions([FIRST_REGION]).start().unwrap();
         cluster.command(["fault", "lag"]).unwrap();
-        let _outage = cluster
-            .outage(FIRST_REGION, OutageMode::Unavailable)
-            .unwrap();
+        let _outage = cluster.outage(FIRST_REGION, OutageMode::Unavailable).unwrap();
         let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
         // The outage makes this panic.
         kms.list_keys().send().await.unwrap();
         return;
     }
-    let (code, output) = run_child(
-        Command::new("env"),
-        "subprocess::a_panic_prints_calls_and_faults",
-    );
+    let (code, output) = run_child(Command::new("env"), "subprocess::a_panic_prints_calls_and_faults");
     assert_eq!(code, Some(101), "expected a panic: {output}");
     let first_line = |title| output.lines().skip_while(|line| *line != title).nth(1);
     for (title, expected) in [
@@ -79,13 +67,8 @@ async fn the_explorer_sees_all_calls_except_set_up_calls() {
     }
     let explore = |call| {
         let mut command = Command::new(keyrum_tests::keyrum());
-        command.args([
-            "lab", "explore", "--fault", "throttle", "--call", call, "--",
-        ]);
-        run_child(
-            command,
-            "subprocess::the_explorer_sees_all_calls_except_set_up_calls",
-        )
+        command.args(["lab", "explore", "--fault", "throttle", "--call", call, "--"]);
+        run_child(command, "subprocess::the_explorer_sees_all_calls_except_set_up_calls")
     };
     let (code, output) = explore("ListKeys");
     assert_eq!(code, Some(1), "expected a finding: {output}");
@@ -99,27 +82,15 @@ async fn a_fault_warns_when_it_ends() {
     if env::var_os(CHILD_ENV_VAR).is_some() {
         let cluster = super::cluster_builder().start().unwrap();
         for alias in ["alias/later", "alias/typo"] {
-            cluster
-                .answer(Answer::with("reset").to("DescribeKey").key(alias))
-                .unwrap();
+            cluster.answer(Answer::with("reset").to("DescribeKey").key(alias)).unwrap();
         }
         let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
         let key = kms.create_key().send().await.unwrap().key_metadata.unwrap();
         let alias = kms.create_alias().alias_name("alias/later");
         alias.target_key_id(key.key_id).send().await.unwrap();
-        kms.describe_key()
-            .key_id("alias/later")
-            .send()
-            .await
-            .unwrap_err();
+        kms.describe_key().key_id("alias/later").send().await.unwrap_err();
         return;
     }
-    let (code, output) = run_child(
-        Command::new("env"),
-        "subprocess::a_fault_warns_when_it_ends",
-    );
-    assert!(
-        code == Some(0) && output.contains("alias/typo") && !output.contains("alias/later"),
-        "{output}"
-    );
+    let (code, output) = run_child(Command::new("env"), "subprocess::a_fault_warns_when_it_ends");
+    assert!(code == Some(0) && output.contains("alias/typo") && !output.contains("alias/later"), "{output}");
 }

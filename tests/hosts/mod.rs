@@ -6,7 +6,4 @@ mod net;
 mod three;
 
 #[cfg(target_os = "linux")]
-const REGIONS: [&str; 2] = [
-    keyrum_tests::sdk::FIRST_REGION,
-    keyrum_tests::sdk::SECOND_REGION,
-];
+const REGIONS: [&str; 2] = [keyrum_tests::sdk::FIRST_REGION, keyrum_tests::sdk::SECOND_REGION];

@@ -23,10 +23,7 @@ pub(crate) fn enter_private_network() -> bool {
         let output = namespace::current_test().stderr(Stdio::inherit()).output();
         let output = output.unwrap();
         let printed = String::from_utf8_lossy(&output.stdout);
-        assert!(
-            namespace::has_passed(&output),
-            "the test failed in its network namespace:\n{printed}"
-        );
+        assert!(namespace::has_passed(&output), "the test failed in its network namespace:\n{printed}");
     }
     false
 }
@@ -34,9 +31,7 @@ pub(crate) fn enter_private_network() -> bool {
 /// Runs a space-separated command line, which must succeed.
 pub(crate) fn run_command(line: &str) {
     let mut arguments = line.split(' ');
-    let output = Command::new(arguments.next().unwrap())
-        .args(arguments)
-        .output();
+    let output = Command::new(arguments.next().unwrap()).args(arguments).output();
     let output = output.unwrap();
     assert!(output.status.success(), "{line}: {output:?}");
 }
@@ -77,26 +72,14 @@ impl Host {
         let mut namespace_holder = namespace_holder.unwrap();
         // The namespace exists once the process has printed its line.
         let mut first_byte = [0];
-        std::io::Read::read_exact(namespace_holder.stdout.as_mut().unwrap(), &mut first_byte)
-            .unwrap();
+        std::io::Read::read_exact(namespace_holder.stdout.as_mut().unwrap(), &mut first_byte).unwrap();
         let disk = dir.join(format!("host{number}"));
         std::fs::create_dir(&disk).unwrap();
-        run_command(&format!(
-            "mount -t tmpfs -o size=128m disk {}",
-            disk.display()
-        ));
-        let host = Self {
-            number,
-            namespace_holder,
-            data: disk.join("data"),
-            disk,
-            clock_ahead_seconds: 0,
-            nodes: Vec::new(),
-        };
+        run_command(&format!("mount -t tmpfs -o size=128m disk {}", disk.display()));
+        let host =
+            Self { number, namespace_holder, data: disk.join("data"), disk, clock_ahead_seconds: 0, nodes: Vec::new() };
         let pid = host.namespace_holder.id();
-        run_command(&format!(
-            "ip link add port{number} type veth peer name eth0 netns {pid}"
-        ));
+        run_command(&format!("ip link add port{number} type veth peer name eth0 netns {pid}"));
         run_command(&format!("ip link set port{number} master wire up"));
         host.run_inside(&format!("ip addr add 10.77.0.{number}/24 dev eth0"));
         host.run_inside(&format!("ip addr add fd77::{number}/64 dev eth0 nodad"));
@@ -107,10 +90,7 @@ impl Host {
 
     /// Runs a command line in the host's network namespace.
     pub(crate) fn run_inside(&self, line: &str) {
-        run_command(&format!(
-            "nsenter --net=/proc/{}/ns/net {line}",
-            self.namespace_holder.id()
-        ));
+        run_command(&format!("nsenter --net=/proc/{}/ns/net {line}", self.namespace_holder.id()));
     }
 
     /// Silently drops all packets from and to other hosts, as a firewall does.
@@ -153,7 +133,8 @@ impl Host {
         let (host, port) = address.rsplit_once(':').unwrap();
         let host = host.trim_matches(['[', ']']);
         // The script's arguments are the address (`$0`), the path, the host and the port.
-        let script = r#"exec 3<>"/dev/tcp/$2/$3"; printf 'GET /%s HTTP/1.0\r\nHost: %s\r\n\r\n' "$1" "$0" >&3; head -1 <&3"#;
+        let script =
+            r#"exec 3<>"/dev/tcp/$2/$3"; printf 'GET /%s HTTP/1.0\r\nHost: %s\r\n\r\n' "$1" "$0" >&3; head -1 <&3"#;
         let output = Command::new("nsenter")
             .arg(format!("--net=/proc/{}/ns/net", self.namespace_holder.id()))
             .args(["bash", "-c", script, address, path, host, port])
@@ -170,10 +151,7 @@ impl Host {
     pub(crate) fn start_node(&mut self, node: &str, config: &Path, data: &Path) {
         let (region, id) = node.split_once('/').unwrap();
         let mut output = std::fs::File::options();
-        let output = output
-            .create(true)
-            .append(true)
-            .open(self.output_path(node));
+        let output = output.create(true).append(true).open(self.output_path(node));
         let output = output.unwrap();
         let mut command = Command::new("nsenter");
         if self.clock_ahead_seconds > 0 && self.can_shift_clock() {
@@ -205,10 +183,7 @@ impl Host {
 
     /// Kills the host's nodes of one Region.
     pub(crate) fn kill_region(&mut self, region: &str) {
-        for (_, mut node) in self
-            .nodes
-            .extract_if(.., |(name, _)| name.starts_with(region))
-        {
+        for (_, mut node) in self.nodes.extract_if(.., |(name, _)| name.starts_with(region)) {
             let _ = node.kill();
             let _ = node.wait();
         }

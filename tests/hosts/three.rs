@@ -34,15 +34,13 @@ struct Site {
 
 /// Returns the topology file, with `third` as the address of the third host.
 fn topology(third: &str) -> String {
-    let mut text =
-        "credentials = \"any\"\nanybody_on_the_network = true\ntest_clock = true\n".to_owned();
+    let mut text = "credentials = \"any\"\nanybody_on_the_network = true\ntest_clock = true\n".to_owned();
     for (index, region) in REGIONS.iter().enumerate() {
         text += &format!("[[region]]\nname = \"{region}\"\nnodes = [\n");
         for (id, address) in (1..).zip([ADDRESSES[0], ADDRESSES[1], third]) {
             let [api, peer, admin] = [4601, 4701, 4801].map(|port| port + index);
-            text += &format!(
-                "  {{ id = {id}, address = \"{address}\", api = {api}, peer = {peer}, admin = {admin} }},\n"
-            );
+            text +=
+                &format!("  {{ id = {id}, address = \"{address}\", api = {api}, peer = {peer}, admin = {admin} }},\n");
         }
         text += "]\n";
     }
@@ -51,12 +49,8 @@ fn topology(third: &str) -> String {
 
 /// Runs `keyrum` with the line `input` on its standard input.
 fn run_keyrum(args: &[&str], input: &str) -> Output {
-    let command = Command::new(keyrum())
-        .args(args)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn();
+    let command =
+        Command::new(keyrum()).args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let mut child = command.unwrap();
     // A command that reads no input may have exited already.
     let _ = writeln!(child.stdin.take().unwrap(), "{input}");
@@ -76,18 +70,11 @@ impl Site {
         create_network();
         let dir = tempfile::tempdir().unwrap();
         let hosts = (1..=3).map(|number| Host::new(number, dir.path()));
-        let site = Self {
-            hosts: hosts.collect(),
-            dir,
-        };
+        let site = Self { hosts: hosts.collect(), dir };
         site.set_second_host_address("10.77.0.2");
-        run_command(&format!(
-            "mount --bind {} /etc/hosts",
-            site.path("hosts").display()
-        ));
+        run_command(&format!("mount --bind {} /etc/hosts", site.path("hosts").display()));
         std::fs::write(site.config(), topology(ADDRESSES[2])).unwrap();
-        let [first_data, config] =
-            [&site.hosts[0].data, &site.config()].map(|path| path_string(path));
+        let [first_data, config] = [&site.hosts[0].data, &site.config()].map(|path| path_string(path));
         for host in &site.hosts[1..] {
             let file = path_string(&site.bundle(host.number));
             let nodes = REGIONS.map(|region| format!("{region}/{}", host.number));
@@ -169,10 +156,8 @@ async fn wait_for_leader(clients: &[Client]) {
 
 /// Waits until a node serves a linearizable read.
 async fn wait_until_serving(client: &Client) {
-    wait::until_true("response from the node", wait::LONG, async || {
-        client.list_keys().limit(1).send().await.is_ok()
-    })
-    .await;
+    wait::until_true("response from the node", wait::LONG, async || client.list_keys().limit(1).send().await.is_ok())
+        .await;
 }
 
 /// Waits until a node's output on `host` contains `expected`.
@@ -198,9 +183,7 @@ async fn wait_for_writes(writers: &Writers) {
 #[test]
 fn the_cluster_survives_the_loss_of_any_host() {
     if enter_private_network() {
-        tokio::runtime::Runtime::new()
-            .unwrap()
-            .block_on(lose_hosts());
+        tokio::runtime::Runtime::new().unwrap().block_on(lose_hosts());
     }
 }
 
@@ -209,8 +192,7 @@ async fn lose_hosts() {
     // A Region bootstraps only once its third node is online too.
     site.start(1);
     site.start(2);
-    let waiting_message =
-        "all of its nodes to be online at the same time: cannot reach node 3: [fd77::3]:4701";
+    let waiting_message = "all of its nodes to be online at the same time: cannot reach node 3: [fd77::3]:4701";
     wait_for_output(&site.hosts[0], "us-east-1/1", waiting_message).await;
     site.start(3);
     let clients = [0, 1].map(Site::clients);
@@ -218,8 +200,7 @@ async fn lose_hosts() {
         wait_for_leader(clients).await;
     }
     let writer_count = 3;
-    let writers =
-        [0, 1].map(|region| Writers::start(REGIONS[region], writer_count, &clients[region]));
+    let writers = [0, 1].map(|region| Writers::start(REGIONS[region], writer_count, &clients[region]));
     let wait_for_all_writers = async || {
         for writers in &writers {
             wait_for_writes(writers).await;
@@ -230,9 +211,7 @@ async fn lose_hosts() {
     let filler = site.hosts[2].fill_disk();
     let node = "us-east-1/3";
     wait::until_true("report of the full disk", wait::LONG, async || {
-        site.hosts[2]
-            .node_output(node)
-            .contains("it restarts automatically once")
+        site.hosts[2].node_output(node).contains("it restarts automatically once")
     })
     .await;
     wait_for_all_writers().await;
@@ -270,9 +249,7 @@ async fn lose_hosts() {
 #[test]
 fn operator_mistakes_are_reported() {
     if enter_private_network() {
-        tokio::runtime::Runtime::new()
-            .unwrap()
-            .block_on(make_mistakes());
+        tokio::runtime::Runtime::new().unwrap().block_on(make_mistakes());
     }
 }
 
@@ -309,9 +286,7 @@ async fn make_mistakes() {
     assert!(site.hosts[0].get(url).contains(" 403 "), "{url}");
 
     // Configure a port that another node on the host already uses.
-    let ports = topology(ADDRESSES[2])
-        .replace("api = 4601", "api = 4699")
-        .replace("api = 4602", "api = 4601");
+    let ports = topology(ADDRESSES[2]).replace("api = 4601", "api = 4699").replace("api = 4602", "api = 4601");
     std::fs::write(&wrong_config, ports).unwrap();
     let second_data = site.hosts[1].data.clone();
     site.hosts[1].cut_power();
@@ -331,15 +306,8 @@ async fn make_mistakes() {
     // Start a second copy of a node, with its data, on another host.
     let copy = site.path("copy");
     site.hosts[2].cut_power();
-    run_command(&format!(
-        "cp -r {} {}",
-        third_data.display(),
-        copy.display()
-    ));
-    let bound = topology(ADDRESSES[2]).replace(
-        "address = \"fd77::3\"",
-        "address = \"fd77::3\", bind = \"10.77.0.22\"",
-    );
+    run_command(&format!("cp -r {} {}", third_data.display(), copy.display()));
+    let bound = topology(ADDRESSES[2]).replace("address = \"fd77::3\"", "address = \"fd77::3\", bind = \"10.77.0.22\"");
     std::fs::write(&wrong_config, bound).unwrap();
     site.start(3);
     wait_until_serving(&Site::clients(0)[2]).await;

@@ -44,18 +44,10 @@ grep -q '"KeyState":"Enabled"' <&3
 fn an_applications_faults_and_duplicate_keys_are_reported() {
     let expects = "[[expect]]\nchecker = \"left-behind\"\nverdict = \"false\"\n";
     let scenario = format!("{ONE_NODE}{expects}");
-    let (output, experiment, report) =
-        run_scenario(&scenario, &["--", "bash", "-c", RETRYING_SCRIPT]);
+    let (output, experiment, report) = run_scenario(&scenario, &["--", "bash", "-c", RETRYING_SCRIPT]);
     let stdout = lossy_text(&output.stdout);
-    assert!(
-        output.status.success(),
-        "{stdout} {}",
-        lossy_text(&output.stderr)
-    );
-    assert!(
-        stdout.contains("two exist and the client knows of only one"),
-        "{stdout}"
-    );
+    assert!(output.status.success(), "{stdout} {}", lossy_text(&output.stderr));
+    assert!(stdout.contains("two exist and the client knows of only one"), "{stdout}");
     let outcomes: Vec<_> = experiment.calls.iter().map(|call| &call.outcome).collect();
     assert!(
         matches!(outcomes[..2], [Outcome::Unknown(why), Outcome::Done(_)] if why == "the client closed the connection before the response"),
@@ -65,24 +57,12 @@ fn an_applications_faults_and_duplicate_keys_are_reported() {
     faults.sort_unstable();
     assert_eq!(faults, ["slow-disk", "time-passes"]);
     // The results include the command, its output and the scenario's description.
-    assert!(
-        experiment.replay.contains(" --seed 1 -- bash -c '"),
-        "{}",
-        experiment.replay
-    );
+    assert!(experiment.replay.contains(" --seed 1 -- bash -c '"), "{}", experiment.replay);
     assert!(stdout.contains("hello from the program"), "{stdout}");
-    assert!(
-        report.contains("<td>hello from the program</td>") && report.contains("In its own words.")
-    );
+    assert!(report.contains("<td>hello from the program</td>") && report.contains("In its own words."));
     // The check `left-behind` fails because of the duplicate key.
-    let left_behind = experiment
-        .check_results
-        .iter()
-        .find(|result| result.checker == "left-behind");
-    assert_eq!(
-        left_behind.map(|result| result.verdict),
-        Some(CheckVerdict::False)
-    );
+    let left_behind = experiment.check_results.iter().find(|result| result.checker == "left-behind");
+    assert_eq!(left_behind.map(|result| result.verdict), Some(CheckVerdict::False));
 }
 
 /// An application that uses a key as a service, and then reads and writes under a lag.
@@ -111,13 +91,9 @@ call DisableKey "{$key}" | grep NotFound
 /// Catches a false violation from a service's call, or from a read or a rejected write under a lag.
 #[test]
 fn the_checkers_use_what_the_node_decided() {
-    let (output, experiment, _) =
-        run_scenario(ONE_NODE, &["--", "bash", "-c", SERVICE_AND_LAG_SCRIPT]);
+    let (output, experiment, _) = run_scenario(ONE_NODE, &["--", "bash", "-c", SERVICE_AND_LAG_SCRIPT]);
     assert!(output.status.success(), "{}", lossy_text(&output.stdout));
-    assert_eq!(
-        experiment.calls[1].service_principal(),
-        Some("sns.amazonaws.com")
-    );
+    assert_eq!(experiment.calls[1].service_principal(), Some("sns.amazonaws.com"));
     let decisions = experiment.calls.iter().flat_map(|call| &call.decision);
     assert_eq!(decisions.filter(|decision| decision.lag).count(), 2);
 }
@@ -129,32 +105,16 @@ fn an_idle_or_hanging_application_fails() {
     let (output, experiment, _) = run_scenario(ONE_NODE, &["--", "true"]);
     let stdout = lossy_text(&output.stdout);
     assert_eq!(output.status.code(), Some(1), "{stdout}");
-    assert!(
-        stdout.contains("made no calls to the lab's endpoint"),
-        "{stdout}"
-    );
+    assert!(stdout.contains("made no calls to the lab's endpoint"), "{stdout}");
     assert!(stdout.contains("AWS_ENDPOINT_URL"), "{stdout}");
-    assert!(
-        experiment.ended_us < 3_000_000,
-        "the run continued after the application had exited"
-    );
+    assert!(experiment.ended_us < 3_000_000, "the run continued after the application had exited");
 
     let hanging_script = format!("{CREATE_KEY}\nsleep 100");
-    let args = [
-        "--program-limit",
-        "100ms",
-        "--",
-        "bash",
-        "-c",
-        &hanging_script,
-    ];
+    let args = ["--program-limit", "100ms", "--", "bash", "-c", &hanging_script];
     let (output, experiment, _) = run_scenario(ONE_NODE, &args);
     let stdout = lossy_text(&output.stdout);
     assert_eq!(output.status.code(), Some(1), "{stdout}");
-    assert!(
-        stdout.contains("was still running 100ms after the last fault"),
-        "{stdout}"
-    );
+    assert!(stdout.contains("was still running 100ms after the last fault"), "{stdout}");
     assert_eq!(experiment.calls.len(), 1);
 }
 
@@ -171,29 +131,12 @@ fn several_seeds_are_run() {
     };
     // The application succeeds with seed 4 and fails with seed 5.
     let program = format!("{CREATE_KEY}\n[ \"$KEYRUM_LAB_SEED\" = 4 ]");
-    let output = lab(&[
-        "--seed",
-        "4",
-        "--seeds",
-        "2",
-        "--output",
-        "page.html",
-        "--",
-        "bash",
-        "-c",
-        &program,
-    ]);
+    let output = lab(&["--seed", "4", "--seeds", "2", "--output", "page.html", "--", "bash", "-c", &program]);
     let stdout = lossy_text(&output.stdout);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert!(stdout.contains("seed 4 passed\n"), "{stdout}");
-    assert!(
-        stdout.contains("replay: keyrum lab run one.toml --seed 5 -- bash"),
-        "{stdout}"
-    );
-    assert!(
-        stdout.ends_with("2 seeds: 1 passed, 1 FAILED (5)\n"),
-        "{stdout}"
-    );
+    assert!(stdout.contains("replay: keyrum lab run one.toml --seed 5 -- bash"), "{stdout}");
+    assert!(stdout.ends_with("2 seeds: 1 passed, 1 FAILED (5)\n"), "{stdout}");
     for report in ["page-4.html", "page-5.html"] {
         assert!(dir.path().join(report).is_file(), "{report}");
     }
@@ -203,8 +146,5 @@ fn several_seeds_are_run() {
     let stderr = lossy_text(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert!(stderr.contains("--output none/page.html: "), "{stderr}");
-    assert!(
-        stderr.contains("nothing was started") && !stderr.contains("starting 1"),
-        "{stderr}"
-    );
+    assert!(stderr.contains("nothing was started") && !stderr.contains("starting 1"), "{stderr}");
 }

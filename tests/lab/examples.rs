@@ -39,11 +39,7 @@ fn assert_only_repaired_versions_pass(program: impl Fn(&'static str) -> Vec<Stri
                     let output = run_example(program, repaired);
                     let printed = combined_output(&output);
                     assert_eq!(output.status.success(), repaired, "{name}: {printed}");
-                    assert_eq!(
-                        printed.contains(failure_message),
-                        !repaired,
-                        "{name}: {printed}"
-                    );
+                    assert_eq!(printed.contains(failure_message), !repaired, "{name}: {printed}");
                 });
             }
         });
@@ -55,20 +51,14 @@ fn assert_only_repaired_versions_pass(program: impl Fn(&'static str) -> Vec<Stri
 fn mistakes_in_rust_are_caught_and_repairs_are_not() {
     let test_binary = std::env::current_exe().unwrap();
     // The Rust examples are one binary, `silent`, whose first argument selects the example.
-    let example_binary = test_binary
-        .ancestors()
-        .nth(2)
-        .unwrap()
-        .join("examples/silent");
+    let example_binary = test_binary.ancestors().nth(2).unwrap().join("examples/silent");
     // `cargo test` has already built the example, unless only this test binary was selected.
     if !example_binary.exists() {
         let mut build = Command::new(env!("CARGO"));
         build.args(["build", "--quiet", "--workspace", "--example", "silent"]);
         assert!(build.status().unwrap().success() && example_binary.exists());
     }
-    assert_only_repaired_versions_pass(|name| {
-        vec![example_binary.to_str().unwrap().to_owned(), name.to_owned()]
-    });
+    assert_only_repaired_versions_pass(|name| vec![example_binary.to_str().unwrap().to_owned(), name.to_owned()]);
 }
 
 /// Catches a scenario that fails to expose the bugs of the Python examples, and a repair that does not work.
@@ -77,7 +67,5 @@ fn boto3_mistakes_are_caught_and_repairs_are_not() {
     if !keyrum_prerequisites::boto3() {
         return;
     }
-    assert_only_repaired_versions_pass(|name| {
-        vec!["python3".to_owned(), format!("examples/{name}.py")]
-    });
+    assert_only_repaired_versions_pass(|name| vec!["python3".to_owned(), format!("examples/{name}.py")]);
 }

@@ -38,9 +38,7 @@ impl ExplorationOutput {
     /// Returns the titles of the findings.
     fn titles(&self) -> Vec<&str> {
         let findings = self.json["findings"].as_array().unwrap().iter();
-        findings
-            .map(|finding| finding["title"].as_str().unwrap())
-            .collect()
+        findings.map(|finding| finding["title"].as_str().unwrap()).collect()
     }
 
     /// Returns the verdict for injecting `fault` into the distinct call with the index `row`.
@@ -53,23 +51,11 @@ impl ExplorationOutput {
 fn explore_command(directory: &Path, flags: &[&str], command: &[&str]) -> ExplorationOutput {
     let json = tempfile::NamedTempFile::new().unwrap();
     let mut explorer = Command::new(keyrum());
-    explorer
-        .current_dir(directory)
-        .args(["lab", "explore", "--json-file"])
-        .arg(json.path());
-    let output = explorer
-        .args(flags)
-        .arg("--")
-        .args(command)
-        .output()
-        .unwrap();
+    explorer.current_dir(directory).args(["lab", "explore", "--json-file"]).arg(json.path());
+    let output = explorer.args(flags).arg("--").args(command).output().unwrap();
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     let json = serde_json::from_slice(&std::fs::read(json.path()).unwrap());
-    ExplorationOutput {
-        code: output.status.code().unwrap(),
-        json: json.unwrap_or_else(|_| panic!("{text}")),
-        text,
-    }
+    ExplorationOutput { code: output.status.code().unwrap(), json: json.unwrap_or_else(|_| panic!("{text}")), text }
 }
 
 /// Runs `keyrum lab explore` on a Bash script, which can use the functions of `PRELUDE`.
@@ -90,75 +76,37 @@ alias="{\"AliasName\":\"alias/app\",\"TargetKeyId\":\"$key\"}"
 kms CreateAlias "$alias" || { sleep 0.25; kms CreateAlias "$alias"; } || exit 1
 for _ in 1 2 3; do kms Encrypt '{"KeyId":"alias/app","Plaintext":"c2VjcmV0"}' >/dev/null || { echo '<script>&'; exit 1; }; done
 "#;
-    let exploration = explore(
-        dir,
-        &[
-            "--output=r.html",
-            "--junit=r.xml",
-            "--fault=throttle,error-after,stale-read,outage",
-        ],
-        script,
-    );
+    let exploration =
+        explore(dir, &["--output=r.html", "--junit=r.xml", "--fault=throttle,error-after,stale-read,outage"], script);
     let expected = [
         "a retry of CreateKey leaves a duplicate key",
         "a retry of CreateAlias fails with AlreadyExistsException",
         "a transient error is not retried",
         "the command expects CreateAlias to be visible at once",
     ];
-    assert_eq!(
-        (exploration.code, exploration.titles()),
-        (1, expected.to_vec()),
-        "{}",
-        exploration.text
-    );
+    assert_eq!((exploration.code, exploration.titles()), (1, expected.to_vec()), "{}", exploration.text);
     assert_eq!(exploration.json["calls"].as_array().unwrap().len(), 4);
     assert_eq!(exploration.verdict(1, "stale-read"), "passed");
     assert_eq!(exploration.verdict(2, "outage"), "no-failover");
     // The reports escape the script's output, and omit the plaintext.
     for report in ["r.html", "r.xml"] {
         let report = std::fs::read_to_string(dir.join(report)).unwrap();
-        assert!(
-            report.contains("&lt;script&gt;&amp;")
-                && !report.contains("<script")
-                && !report.contains("c2VjcmV0")
-        );
+        assert!(report.contains("&lt;script&gt;&amp;") && !report.contains("<script") && !report.contains("c2VjcmV0"));
     }
 
     // Replay the last finding, with the flags between `keyrum lab explore` and `--` in its replay command.
     let replay = exploration.json["findings"][3]["replay"].as_str().unwrap();
-    let flags: Vec<&str> = replay
-        .split(' ')
-        .skip(3)
-        .take_while(|word| *word != "--")
-        .collect();
+    let flags: Vec<&str> = replay.split(' ').skip(3).take_while(|word| *word != "--").collect();
     let replayed = explore(dir, &flags, script);
     assert_eq!(replayed.titles(), expected[3..], "{}", replayed.text);
-    assert!(
-        replayed.text.contains("1 case at 1 distinct call: 1 FAIL"),
-        "{}",
-        replayed.text
-    );
+    assert!(replayed.text.contains("1 case at 1 distinct call: 1 FAIL"), "{}", replayed.text);
 
     // Accepted findings do not fail the exploration. The file has a byte order mark and Windows line endings.
-    std::fs::write(
-        dir.join("accepted"),
-        "\u{feff}CreateAlias * # known\r\nEncrypt stale-read\r\n",
-    )
-    .unwrap();
-    let flags = [
-        "--accept",
-        "accepted",
-        "--exclude",
-        "CreateKey",
-        "--fault",
-        "error-after,stale-read",
-    ];
+    std::fs::write(dir.join("accepted"), "\u{feff}CreateAlias * # known\r\nEncrypt stale-read\r\n").unwrap();
+    let flags = ["--accept", "accepted", "--exclude", "CreateKey", "--fault", "error-after,stale-read"];
     let accepted = explore(dir, &flags, script);
     assert_eq!(accepted.code, 0, "{}", accepted.text);
-    assert_eq!(
-        accepted.json["calls"][0]["cases"]["error-after"]["accepted"],
-        true
-    );
+    assert_eq!(accepted.json["calls"][0]["cases"]["error-after"]["accepted"], true);
 }
 
 /// Catches a `slow-transition` fault that never affects the command or never ends, and a fault that is injected into a
@@ -179,27 +127,14 @@ rotated() { kms ListKeyRotations "$key" | grep -q ON_DEMAND; }
         ("rotated", 1, "failed"),
         ("until rotated; do :; done", 0, "passed"),
         (r#"[ "$(material)" != "$old" ]"#, 1, "failed"),
-        (
-            r#"while [ "$(material)" = "$old" ]; do :; done"#,
-            0,
-            "passed",
-        ),
+        (r#"while [ "$(material)" = "$old" ]; do :; done"#, 0, "passed"),
         ("true", 0, "no-effect"),
         (r#""$KEYRUM_BIN" test settle && rotated"#, 0, "no-effect"),
     ] {
         let exploration = explore(directory.path(), &flags, &format!("{rotate}{script_end}"));
         assert_eq!(exploration.code, code, "{script_end}: {}", exploration.text);
-        assert_eq!(
-            exploration.verdict(0, "slow-transition"),
-            verdict,
-            "{script_end}"
-        );
-        assert_eq!(
-            exploration.json["calls"].as_array().unwrap().len(),
-            1,
-            "{}",
-            exploration.text
-        );
+        assert_eq!(exploration.verdict(0, "slow-transition"), verdict, "{script_end}");
+        assert_eq!(exploration.json["calls"].as_array().unwrap().len(), 1, "{}", exploration.text);
     }
 }
 
@@ -209,51 +144,19 @@ fn an_incomplete_exploration_is_inconclusive() {
     // A script that starts with this can behave differently in each run.
     let count_runs = "echo >>runs; runs=$(wc -l <runs);";
     for (flags, script, reason) in [
-        (
-            "--fault=throttle",
-            "kms ListKeys {}; exit 4".to_owned(),
-            "fails without any fault (exit status: 4)",
-        ),
+        ("--fault=throttle", "kms ListKeys {}; exit 4".to_owned(), "fails without any fault (exit status: 4)"),
         ("--fault=throttle", "true".to_owned(), "made no KMS call"),
-        (
-            "--call=Decrypt",
-            "kms ListKeys {}".to_owned(),
-            "no case to explore",
-        ),
+        ("--call=Decrypt", "kms ListKeys {}".to_owned(), "no case to explore"),
         ("--setup=exit 1", "true".to_owned(), "set-up command failed"),
-        (
-            "--fault=throttle",
-            format!("{count_runs} kms ListKeys {{}}; ((runs < 2))"),
-            "succeeded once",
-        ),
-        (
-            "--fault=throttle",
-            format!("{count_runs} ((runs > 2)) || kms ListKeys {{}}"),
-            "never injected",
-        ),
-        (
-            "--fault=throttle",
-            format!("{count_runs} kms ListKeys {{}} || ((runs > 3))"),
-            "should confirm it",
-        ),
-        (
-            "--check=false",
-            "kms ListKeys {}".to_owned(),
-            "the --check command failed",
-        ),
-        (
-            "--budget=3s",
-            "kms ListKeys {} || sleep 600".to_owned(),
-            "budget ran out",
-        ),
+        ("--fault=throttle", format!("{count_runs} kms ListKeys {{}}; ((runs < 2))"), "succeeded once"),
+        ("--fault=throttle", format!("{count_runs} ((runs > 2)) || kms ListKeys {{}}"), "never injected"),
+        ("--fault=throttle", format!("{count_runs} kms ListKeys {{}} || ((runs > 3))"), "should confirm it"),
+        ("--check=false", "kms ListKeys {}".to_owned(), "the --check command failed"),
+        ("--budget=3s", "kms ListKeys {} || sleep 600".to_owned(), "budget ran out"),
     ] {
         let directory = tempfile::tempdir().unwrap();
         let exploration = explore(directory.path(), &[flags], &script);
-        assert!(
-            exploration.code == 3 && exploration.text.contains(reason),
-            "{script}: {}",
-            exploration.text
-        );
+        assert!(exploration.code == 3 && exploration.text.contains(reason), "{script}: {}", exploration.text);
     }
 }
 
@@ -283,35 +186,19 @@ assume || exit 1
 retry ListKeys {} || { [[ -e renews ]] && assume && kms ListKeys {}; }"#;
     let flags = ["--fault=throttle,session-expired"];
     let exploration = explore(directory.path(), &flags, script);
-    assert_eq!(
-        exploration.titles(),
-        ["a transient error is not retried"],
-        "{}",
-        exploration.text
-    );
+    assert_eq!(exploration.titles(), ["a transient error is not retried"], "{}", exploration.text);
     assert_eq!(exploration.verdict(0, "throttle"), "failed");
     assert_eq!(exploration.verdict(1, "session-expired"), "failed-safely");
     std::fs::write(directory.path().join("renews"), "").unwrap();
-    let exploration = explore(
-        directory.path(),
-        &["--fault=session-expired", "--call=ListKeys"],
-        script,
-    );
-    assert_eq!(
-        exploration.verdict(0, "session-expired"),
-        "passed",
-        "{}",
-        exploration.text
-    );
+    let exploration = explore(directory.path(), &["--fault=session-expired", "--call=ListKeys"], script);
+    assert_eq!(exploration.verdict(0, "session-expired"), "passed", "{}", exploration.text);
 }
 
 /// Catches a command that runs without the role that the set-up command has created, and a check that runs as the role.
 #[test]
 fn only_the_command_runs_as_the_role() {
     let directory = tempfile::tempdir().unwrap();
-    let setup = format!(
-        "{PRELUDE}query 'CreateServiceLinkedRole&Version=2010-05-08&AWSServiceName=ecs.amazonaws.com'"
-    );
+    let setup = format!("{PRELUDE}query 'CreateServiceLinkedRole&Version=2010-05-08&AWSServiceName=ecs.amazonaws.com'");
     std::fs::write(directory.path().join("setup.sh"), setup).unwrap();
     let script = "[[ $AWS_ACCESS_KEY_ID == ASIA* ]] && retry ListKeys {}";
     let flags = [
@@ -321,12 +208,7 @@ fn only_the_command_runs_as_the_role() {
         "--fault=reset",
     ];
     let exploration = explore(directory.path(), &flags, script);
-    assert_eq!(
-        exploration.verdict(0, "reset"),
-        "passed",
-        "{}",
-        exploration.text
-    );
+    assert_eq!(exploration.verdict(0, "reset"), "passed", "{}", exploration.text);
 }
 
 /// Catches a swallowed error that passes once the command also asserts its result.
@@ -354,17 +236,9 @@ fn a_failover_must_survive_connection_errors() {
 #[test]
 fn a_hang_is_a_finding() {
     let directory = tempfile::tempdir().unwrap();
-    std::fs::write(
-        directory.path().join("setup.sh"),
-        format!("{PRELUDE}kms CreateKey {{}} | id >key"),
-    )
-    .unwrap();
+    std::fs::write(directory.path().join("setup.sh"), format!("{PRELUDE}kms CreateKey {{}} | id >key")).unwrap();
     let script = r#"kms ScheduleKeyDeletion "{\"KeyId\":\"$(cat key)\"}" || sleep 600"#;
-    let exploration = explore(
-        directory.path(),
-        &["--setup=bash setup.sh", "--fault=reset", "--timeout=3s"],
-        script,
-    );
+    let exploration = explore(directory.path(), &["--setup=bash setup.sh", "--fault=reset", "--timeout=3s"], script);
     assert_eq!(
         exploration.titles(),
         ["the command hangs after a transient fault in ScheduleKeyDeletion"],
@@ -393,11 +267,7 @@ blob() { grep -o '"CiphertextBlob":"[^"]*"'; }
 fn harm_is_a_finding_and_its_repair_is_not() {
     for (flags, buggy, repaired, title) in [
         (
-            &[
-                "--fault=burst",
-                "--jobs=2",
-                "--check=! grep secret out$KEYRUM_EXPLORE_JOB",
-            ][..],
+            &["--fault=burst", "--jobs=2", "--check=! grep secret out$KEYRUM_EXPLORE_JOB"][..],
             "out=out$KEYRUM_EXPLORE_JOB; echo secret >$out; encrypt || exit 1; : >$out",
             "encrypt || exit 1; : >out$KEYRUM_EXPLORE_JOB",
             "the check fails after a fault in Encrypt",
@@ -467,21 +337,11 @@ fn unmatched_selectors_are_reported() {
     let accepted = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&accepted, "Encrypt throttle\nDecrypt *\n").unwrap();
     let accept = format!("--accept={}", accepted.path().display());
-    let flags = [
-        &accept,
-        "--call=Encrypt,Sign",
-        "--exclude=eu-*/*",
-        "--fault=throttle,short-page",
-        "--must-fail-over",
-    ];
+    let flags = [&accept, "--call=Encrypt,Sign", "--exclude=eu-*/*", "--fault=throttle,short-page", "--must-fail-over"];
     let exploration = explore_with_key(&flags, "encrypt");
-    let warnings = exploration
-        .text
-        .lines()
-        .filter_map(|line| line.strip_prefix("Warning: "));
-    let selectors: Vec<_> = warnings
-        .filter_map(|line| line.split(" matches").next()?.split(" applies").next())
-        .collect();
+    let warnings = exploration.text.lines().filter_map(|line| line.strip_prefix("Warning: "));
+    let selectors: Vec<_> =
+        warnings.filter_map(|line| line.split(" matches").next()?.split(" applies").next()).collect();
     let expected = [
         "--call=Sign",
         "--exclude=eu-*/*",
@@ -489,48 +349,24 @@ fn unmatched_selectors_are_reported() {
         "--must-fail-over=cryptographic",
         "--accept line 2 (Decrypt *)",
     ];
-    assert_eq!(
-        (exploration.code, selectors),
-        (0, expected.to_vec()),
-        "{}",
-        exploration.text
-    );
+    assert_eq!((exploration.code, selectors), (0, expected.to_vec()), "{}", exploration.text);
 
-    let exploration = explore_with_key(
-        &["--fault=outage", "--must-fail-over=us-east1/Encrypt"],
-        "encrypt",
-    );
+    let exploration = explore_with_key(&["--fault=outage", "--must-fail-over=us-east1/Encrypt"], "encrypt");
     assert_eq!(exploration.code, 3, "{}", exploration.text);
-    assert!(
-        exploration
-            .text
-            .contains("us-east1/Encrypt matches no call")
-    );
+    assert!(exploration.text.contains("us-east1/Encrypt matches no call"));
 }
 
 /// Catches one finding for each fault and each call of a keyring that needs all of its keys, and advice that fits
 /// only the case that happened to finish first.
 #[test]
 fn a_missing_failover_is_one_finding() {
-    let flags = [
-        "--must-fail-over",
-        "--fault=key-disabled,burst,outage,outage-refused",
-        "--jobs=2",
-    ];
+    let flags = ["--must-fail-over", "--fault=key-disabled,burst,outage,outage-refused", "--jobs=2"];
     let exploration = explore_with_key(&flags, "data_key && encrypt");
-    let explanation = exploration.json["findings"][0]["explanation"]
-        .as_str()
-        .unwrap();
+    let explanation = exploration.json["findings"][0]["explanation"].as_str().unwrap();
     assert!(explanation.contains("keyring"), "{explanation}");
     let title = "encryption does not fail over to another Region";
     assert_eq!(exploration.titles(), [title], "{}", exploration.text);
-    assert_eq!(
-        exploration.json["findings"][0]["cases"]
-            .as_array()
-            .unwrap()
-            .len(),
-        8
-    );
+    assert_eq!(exploration.json["findings"][0]["cases"].as_array().unwrap().len(), 8);
 }
 
 /// Catches a progress line that names a case that has ended. The throttled case starts last and ends first.
@@ -538,15 +374,8 @@ fn a_missing_failover_is_one_finding() {
 fn the_progress_names_a_running_case() {
     let flags = ["--fault=silence,throttle", "--jobs=2", "--timeout=7s"];
     let exploration = explore_with_key(&flags, "encrypt || encrypt");
-    let mut progress = exploration
-        .text
-        .lines()
-        .filter(|line| line.contains("cases explored"));
-    assert!(
-        progress.next_back().unwrap().contains(" silence"),
-        "{}",
-        exploration.text
-    );
+    let mut progress = exploration.text.lines().filter(|line| line.contains("cases explored"));
+    assert!(progress.next_back().unwrap().contains(" silence"), "{}", exploration.text);
 }
 
 /// Explores a command without and with checks and requirements, and asserts that each addition keeps every finding with
@@ -567,14 +396,8 @@ fn assert_evidence_adds_up(check: &str, explore: impl Fn(&[&str]) -> Exploration
     assert!(!strictest.is_empty());
     for flag in [&check, "--must-fail-over"] {
         let stricter = findings(&[flag]);
-        assert!(
-            plain.is_subset(&stricter),
-            "{flag}: {plain:#?} {stricter:#?}"
-        );
-        assert!(
-            stricter.is_subset(&strictest),
-            "{flag}: {stricter:#?} {strictest:#?}"
-        );
+        assert!(plain.is_subset(&stricter), "{flag}: {plain:#?} {stricter:#?}");
+        assert!(stricter.is_subset(&strictest), "{flag}: {stricter:#?} {strictest:#?}");
     }
 }
 
@@ -582,13 +405,9 @@ fn assert_evidence_adds_up(check: &str, explore: impl Fn(&[&str]) -> Exploration
 /// the calls to which its case leads.
 #[test]
 fn evidence_adds_up() {
-    let script =
-        "rm -f leak; kms ListKeys {} || exit 1; encrypt || { touch leak; data_key; }; true";
+    let script = "rm -f leak; kms ListKeys {} || exit 1; encrypt || { touch leak; data_key; }; true";
     assert_evidence_adds_up("test ! -e leak", |flags| {
-        explore_with_key(
-            &[flags, &["--fault=short-page,throttle,key-disabled"]].concat(),
-            script,
-        )
+        explore_with_key(&[flags, &["--fault=short-page,throttle,key-disabled"]].concat(), script)
     });
 }
 
@@ -606,11 +425,7 @@ fn extended_evidence_adds_up_in_the_examples() {
         let directory = tempfile::tempdir().unwrap();
         let example = format!("{}/../examples/{example}", env!("CARGO_MANIFEST_DIR"));
         assert_evidence_adds_up("! grep -s card.4111 export.txt", |flags| {
-            explore_command(
-                directory.path(),
-                &[flags, &[faults]].concat(),
-                &["python3", &example],
-            )
+            explore_command(directory.path(), &[flags, &[faults]].concat(), &["python3", &example])
         });
     }
 }
@@ -626,8 +441,7 @@ fn a_silence_finds_a_missing_timeout() {
 /// Catches error handling whose calls get no faults.
 #[test]
 fn calls_that_appear_under_a_fault_are_explored() {
-    let script =
-        r#"encrypt || kms GenerateDataKey '{"KeyId":"alias/app","KeySpec":"AES_256"}' || true"#;
+    let script = r#"encrypt || kms GenerateDataKey '{"KeyId":"alias/app","KeySpec":"AES_256"}' || true"#;
     let exploration = explore_with_key(&["--fault=throttle"], script);
     let title = "the command reports success although GenerateDataKey never succeeded";
     assert_eq!(exploration.titles(), [title], "{}", exploration.text);
@@ -639,27 +453,20 @@ async fn a_killed_explorer_leaves_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let script = r#"sleep 600 & echo "$$ $! $KEYRUM_DATA" >new; mv new started; wait"#;
     let mut explorer = Command::new(keyrum());
-    explorer
-        .current_dir(directory.path())
-        .args(["lab", "explore", "--", "bash", "-c", script]);
+    explorer.current_dir(directory.path()).args(["lab", "explore", "--", "bash", "-c", script]);
     let mut explorer = explorer.stderr(Stdio::null()).spawn().unwrap();
     let started = async || std::fs::read_to_string(directory.path().join("started")).ok();
     let started = wait::until("the start of the command", wait::LONG, started).await;
     explorer.kill().unwrap();
     explorer.wait().unwrap();
-    let [shell, child, data] = started.split_whitespace().collect::<Vec<_>>()[..] else {
-        panic!("{started}")
-    };
+    let [shell, child, data] = started.split_whitespace().collect::<Vec<_>>()[..] else { panic!("{started}") };
     let is_gone = |pid: &str| {
-        let is_zombie = std::fs::read_to_string(format!("/proc/{pid}/stat"))
-            .is_ok_and(|stat| stat.contains(") Z "));
+        let is_zombie = std::fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| stat.contains(") Z "));
         is_zombie || test_kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap()).is_err()
     };
-    wait::until_true(
-        "the cleanup of the processes and the directory",
-        wait::LONG,
-        async || is_gone(shell) && is_gone(child) && !Path::new(data).exists(),
-    )
+    wait::until_true("the cleanup of the processes and the directory", wait::LONG, async || {
+        is_gone(shell) && is_gone(child) && !Path::new(data).exists()
+    })
     .await;
 }
 
@@ -672,29 +479,12 @@ fn the_bugs_of_the_examples_are_found() {
     let must_fail_over = "--must-fail-over";
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     for (example, flags, title) in [
-        (
-            "examples/retry.py",
-            "--fault=error-after",
-            "a retry of CreateKey leaves a duplicate key",
-        ),
-        (
-            "examples/failover.py",
-            "--fault=outage",
-            "after a failover, Decrypt fails with IncorrectKeyException",
-        ),
+        ("examples/retry.py", "--fault=error-after", "a retry of CreateKey leaves a duplicate key"),
+        ("examples/failover.py", "--fault=outage", "after a failover, Decrypt fails with IncorrectKeyException"),
     ] {
         let exploration = explore_command(&root, &[flags, must_fail_over], &["python3", example]);
-        assert_eq!(
-            (exploration.code, exploration.titles()),
-            (1, vec![title]),
-            "{}",
-            exploration.text
-        );
-        let repaired = explore_command(
-            &root,
-            &[flags, must_fail_over],
-            &["python3", example, "--repaired"],
-        );
+        assert_eq!((exploration.code, exploration.titles()), (1, vec![title]), "{}", exploration.text);
+        let repaired = explore_command(&root, &[flags, must_fail_over], &["python3", example, "--repaired"]);
         assert_eq!(repaired.code, 0, "{}", repaired.text);
     }
 }

@@ -33,21 +33,8 @@ workload = [{ kind = 'families', clients = 20 }]
 fn families_survive_many_kills_and_pauses() {
     let (output, experiment, _) = run_scenario(SCENARIO, &["--seed", "7"]);
     assert!(output.status.success(), "{}", lossy_text(&output.stdout));
-    for checker in [
-        "one-primary",
-        "moves-complete",
-        "families-agree",
-        "channels",
-        "decryptable",
-    ] {
-        let result = experiment
-            .check_results
-            .iter()
-            .find(|result| result.checker == checker);
-        assert_eq!(
-            result.map(|result| result.verdict),
-            Some(CheckVerdict::True),
-            "{checker}"
-        );
+    for checker in ["one-primary", "moves-complete", "families-agree", "channels", "decryptable"] {
+        let result = experiment.check_results.iter().find(|result| result.checker == checker);
+        assert_eq!(result.map(|result| result.verdict), Some(CheckVerdict::True), "{checker}");
     }
 }

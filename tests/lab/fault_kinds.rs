@@ -33,17 +33,11 @@ const PAUSE_MS: usize = 100;
 
 /// The kinds of faults that may have no effect, because the Regions may exchange no message, or the clients may not
 /// call the affected operations, while the fault is active. Faults of custom key stores are exempt for the same reason.
-const MAY_HAVE_NO_EFFECT: [&str; 6] =
-    ["sever", "cut-courier", "delay", "distant", "lose", "answer"];
+const MAY_HAVE_NO_EFFECT: [&str; 6] = ["sever", "cut-courier", "delay", "distant", "lose", "answer"];
 
 /// Returns a valid TOML value for a setting of a fault that is injected in the Region `here`. `other` is the other
 /// Region.
-fn setting_value(
-    kind: FaultKind,
-    setting: Setting,
-    (here, other): (&str, &str),
-    duration_ms: usize,
-) -> String {
+fn setting_value(kind: FaultKind, setting: Setting, (here, other): (&str, &str), duration_ms: usize) -> String {
     match setting {
         Setting::For => format!("\"{duration_ms}ms\""),
         Setting::Node => match kind {
@@ -80,40 +74,27 @@ fn setting_value(
 #[test]
 fn every_fault_takes_effect_with_every_setting() {
     let header = SCENARIO_HEADER.replace("MINUTES", "1");
-    let topology = Scenario::parse("head".as_ref(), &header, EXECUTION_MODE)
-        .unwrap()
-        .topology;
+    let topology = Scenario::parse("head".as_ref(), &header, EXECUTION_MODE).unwrap().topology;
     let regions = topology.regions();
     // Plan a fault of each supported kind, with all of its settings.
     // These have no settings of their own, and need particular requests, which `fault_table` makes.
     let only_words = [FaultKind::Lag, FaultKind::Hold, FaultKind::ReadFails];
-    let kinds = FaultKind::ALL
-        .into_iter()
-        .filter(|kind| !only_words.contains(kind));
+    let kinds = FaultKind::ALL.into_iter().filter(|kind| !only_words.contains(kind));
     let mut planned: Vec<(FaultKind, Vec<Setting>)> = Vec::new();
     for kind in kinds.filter(|kind| kind.check(EXECUTION_MODE, &topology).is_ok()) {
         let mut settings = kind.settings().to_vec();
         // `by` is an alternative to `days`. `Slow` gets no `to`, because a node has no regular traffic with another
         // Region.
-        settings.retain(|setting| {
-            *setting != Setting::By && (kind, *setting) != (FaultKind::Slow, Setting::To)
-        });
+        settings.retain(|setting| *setting != Setting::By && (kind, *setting) != (FaultKind::Slow, Setting::To));
         // `BetweenRegions` and `Node` select different links, so each gets its own fault.
         let without = |excluded: Setting| -> Vec<Setting> {
-            settings
-                .iter()
-                .copied()
-                .filter(|setting| *setting != excluded)
-                .collect()
+            settings.iter().copied().filter(|setting| *setting != excluded).collect()
         };
         if settings.contains(&Setting::BetweenRegions) {
             planned.push((kind, without(Setting::Node)));
             planned.push((
                 kind,
-                without(Setting::BetweenRegions)
-                    .into_iter()
-                    .filter(|setting| *setting != Setting::To)
-                    .collect(),
+                without(Setting::BetweenRegions).into_iter().filter(|setting| *setting != Setting::To).collect(),
             ));
         } else {
             planned.push((kind, settings));
@@ -126,21 +107,13 @@ fn every_fault_takes_effect_with_every_setting() {
             break;
         }
         let ineffective = run_faults(&planned, &regions, duration_ms);
-        planned.retain(|(kind, _)| {
-            ineffective
-                .iter()
-                .any(|ineffective| ineffective == kind.name())
-        });
+        planned.retain(|(kind, _)| ineffective.iter().any(|ineffective| ineffective == kind.name()));
     }
     assert!(planned.is_empty(), "without effect: {planned:?}");
 }
 
 /// Injects the faults one after another in a single run. Returns the kinds that should have had an effect but had none.
-fn run_faults(
-    planned: &[(FaultKind, Vec<Setting>)],
-    regions: &[String],
-    duration_ms: usize,
-) -> Vec<String> {
+fn run_faults(planned: &[(FaultKind, Vec<Setting>)], regions: &[String], duration_ms: usize) -> Vec<String> {
     let first_fault_ms = 1_500;
     let interval_ms = duration_ms + PAUSE_MS;
     let mut faults = String::new();
@@ -171,11 +144,8 @@ fn run_faults(
     planned.sort_unstable();
     assert_eq!(injected, planned);
     assert!(experiment.healed_at_us.is_some(), "{stderr}");
-    let must_have_effect =
-        |kind: &str| !MAY_HAVE_NO_EFFECT.contains(&kind) && !kind.starts_with("store-");
-    let ineffective = experiment
-        .faults
-        .into_iter()
-        .filter(|fault| fault.effects == Some(0) && must_have_effect(&fault.kind));
+    let must_have_effect = |kind: &str| !MAY_HAVE_NO_EFFECT.contains(&kind) && !kind.starts_with("store-");
+    let ineffective =
+        experiment.faults.into_iter().filter(|fault| fault.effects == Some(0) && must_have_effect(&fault.kind));
     ineffective.map(|fault| fault.kind.to_string()).collect()
 }

@@ -16,13 +16,9 @@ use serde_json::{Value, json};
 fn section(names: &[&str]) -> String {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("lab/fault_probes.txt");
     let text = std::fs::read_to_string(file).unwrap();
-    let mut sections = text
-        .split("\n[")
-        .filter_map(|section| section.split_once("]\n"));
+    let mut sections = text.split("\n[").filter_map(|section| section.split_once("]\n"));
     let found = sections.find(|(heading, _)| heading.split(", ").any(|name| names.contains(&name)));
-    let anchor = json!(include_str!(
-        "../../crates/lab/src/workload/kinds/anchor.pem"
-    ));
+    let anchor = json!(include_str!("../../crates/lab/src/workload/kinds/anchor.pem"));
     found.unwrap().1.replace("ANCHOR", &anchor.to_string())
 }
 
@@ -32,24 +28,16 @@ fn scenario(rows: &[&Row]) -> String {
     for row in rows {
         let probe = section(&[row.words, row.kind.name(), "others"]);
         if !probe.contains("FAULT") {
-            tables += &format!(
-                "[[fault]]\ninject = '{}'\nat = '2s'\nfor = '3s'\n",
-                row.words
-            );
+            tables += &format!("[[fault]]\ninject = '{}'\nat = '2s'\nfor = '3s'\n", row.words);
         }
-        script += &section(&["each"])
-            .replace("PROBE", &probe)
-            .replace("FAULT", &format!("fault {}", row.words));
+        script += &section(&["each"]).replace("PROBE", &probe).replace("FAULT", &format!("fault {}", row.words));
     }
     format!("title = 't'\nscript = '''\n{script}'''\n{tables}")
 }
 
 #[track_caller]
 fn assert_rejected(output: &Output, reason: &str) {
-    assert!(
-        !output.status.success() && combined_output(output).contains(reason),
-        "{output:?}"
-    );
+    assert!(!output.status.success() && combined_output(output).contains(reason), "{output:?}");
     assert!(reason.contains("`keyrum lab "), "{reason}");
 }
 
@@ -60,19 +48,13 @@ fn run_lab_column(mode: ExecutionMode, arguments: &[&str]) {
         std::fs::write(directory.path().join("s.toml"), scenario(rows)).unwrap();
         let mut command = Command::new(keyrum());
         command.current_dir(&directory).arg("lab").args(arguments);
-        command
-            .args(["s.toml", "--seed", "1", "--history", "h.json"])
-            .output()
-            .unwrap()
+        command.args(["s.toml", "--seed", "1", "--history", "h.json"]).output().unwrap()
     };
     let (all, mut runs) = (rows(), vec![Vec::new()]);
     for row in &all {
         let is_lasting = matches!(
             row.kind,
-            FaultKind::BitFlip
-                | FaultKind::OldDisk
-                | FaultKind::LostDisk
-                | FaultKind::CertificatesEnd
+            FaultKind::BitFlip | FaultKind::OldDisk | FaultKind::LostDisk | FaultKind::CertificatesEnd
         );
         match row.lab_error(mode) {
             Some(reason) => assert_rejected(&run(&[row]), &reason),
@@ -87,11 +69,7 @@ fn run_lab_column(mode: ExecutionMode, arguments: &[&str]) {
         let experiment: Experiment = serde_json::from_slice(&history).unwrap();
         let mut faults = experiment.faults.iter();
         for row in rows {
-            assert!(
-                faults.any(|fault| fault.kind == row.kind.name() && fault.effects != Some(0)),
-                "{}",
-                row.words
-            );
+            assert!(faults.any(|fault| fault.kind == row.kind.name() && fault.effects != Some(0)), "{}", row.words);
         }
     }
 }
@@ -115,8 +93,7 @@ fn extended_the_column_of_lab_run_is_true() {
 
 /// Returns the response of us-east-1, or null if there is none in time.
 async fn call(cluster: &Cluster, operation: &str, input: Value, limit: Duration) -> Value {
-    let request = RawRequest::kms(operation, input.to_string())
-        .with_dummy_signature("000000000000", "us-east-1");
+    let request = RawRequest::kms(operation, input.to_string()).with_dummy_signature("000000000000", "us-east-1");
     match tokio::time::timeout(limit, request.send(cluster.endpoint())).await {
         Ok(Ok(response)) => serde_json::from_str(&response.text()).unwrap_or_default(),
         _ => Value::Null,
@@ -126,8 +103,7 @@ async fn call(cluster: &Cluster, operation: &str, input: Value, limit: Duration)
 /// Creates both kinds of custom key store. Returns the response to an Encrypt in the external one, and the ID of the other.
 async fn create_key_stores(cluster: &Cluster) -> (Value, Value) {
     let call = async |operation, input| call(cluster, operation, input, wait::LONG).await;
-    let [proxy, hsm] =
-        ["proxy", "hsm"].map(|name| serde_json::from_str(&section(&[name])).unwrap());
+    let [proxy, hsm] = ["proxy", "hsm"].map(|name| serde_json::from_str(&section(&[name])).unwrap());
     let mut input = call("CreateCustomKeyStore", proxy).await;
     call("ConnectCustomKeyStore", input.clone()).await;
     cluster.run_keyrum("test", &["settle"]).await;
@@ -139,27 +115,16 @@ async fn create_key_stores(cluster: &Cluster) -> (Value, Value) {
 
 /// Makes requests that a fault of this kind can affect.
 async fn send_traffic(cluster: &Cluster, kind: FaultKind, (sealed, hsm): &(Value, Value)) {
-    let call =
-        async |operation, input| call(cluster, operation, input, Duration::from_millis(300)).await;
+    let call = async |operation, input| call(cluster, operation, input, Duration::from_millis(300)).await;
     match kind {
         FaultKind::Store(StoreFault::LocksOut) => call("ConnectCustomKeyStore", hsm.clone()).await,
         FaultKind::Store(StoreFault::Rotates) => call("Decrypt", sealed.clone()).await,
-        FaultKind::Store(_) => {
-            call(
-                "Encrypt",
-                json!({ "KeyId": sealed["KeyId"], "Plaintext": "aGk=" }),
-            )
-            .await
-        }
+        FaultKind::Store(_) => call("Encrypt", json!({ "KeyId": sealed["KeyId"], "Plaintext": "aGk=" })).await,
         FaultKind::Lag => call("ListKeys", json!({})).await,
         FaultKind::ReadFails => return drop(cluster.run_keyrum("log", &["verify"]).await),
         _ => {
             let key = call("CreateKey", json!({ "MultiRegion": true })).await;
-            call(
-                "ReplicateKey",
-                json!({ "KeyId": key["KeyMetadata"]["KeyId"], "ReplicaRegion": "eu-west-1" }),
-            )
-            .await
+            call("ReplicateKey", json!({ "KeyId": key["KeyMetadata"]["KeyId"], "ReplicaRegion": "eu-west-1" })).await
         }
     };
 }
@@ -172,19 +137,11 @@ async fn inject(cluster: &Cluster, words: &str) -> Value {
 }
 
 async fn fault_report(cluster: &Cluster) -> Value {
-    RawRequest::keyrum_route("GET", "faults")
-        .send(cluster.endpoint())
-        .await
-        .unwrap()
-        .json()
+    RawRequest::keyrum_route("GET", "faults").send(cluster.endpoint()).await.unwrap().json()
 }
 
 fn has_stopped_node(report: &Value) -> bool {
-    report["nodes"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .any(|node| node["running"] == false)
+    report["nodes"].as_array().unwrap().iter().any(|node| node["running"] == false)
 }
 
 /// Corrupts a follower, checks that it no longer runs, and replaces it with the node `new_id`.
@@ -197,14 +154,9 @@ async fn observe_corruption(cluster: &Cluster, words: &str, new_id: usize) {
     assert_ne!(node, cluster.leader().await);
     inject(cluster, words).await;
     cluster.try_command(&["restart", node]).await;
-    wait::until_true(words, wait::LONG, async || {
-        has_stopped_node(&fault_report(cluster).await)
-    })
-    .await;
+    wait::until_true(words, wait::LONG, async || has_stopped_node(&fault_report(cluster).await)).await;
     cluster.command(&["remove", node]).await;
-    cluster
-        .command(&["add", &format!("us-east-1/{new_id}")])
-        .await;
+    cluster.command(&["add", &format!("us-east-1/{new_id}")]).await;
 }
 
 /// Catches words that `keyrum fault` accepts but ignores, or rejects without naming another mode.
@@ -224,16 +176,8 @@ async fn extended_the_column_of_a_running_cluster_is_true() {
         }
         wait::until_true("a settled cluster", wait::LONG, async || {
             // After a full disk, a node restarts on its own, some time after the heal.
-            cluster
-                .try_command(&["status", "--check"])
-                .await
-                .status
-                .success()
-                && cluster
-                    .run_keyrum("test", &["settle"])
-                    .await
-                    .status
-                    .success()
+            cluster.try_command(&["status", "--check"]).await.status.success()
+                && cluster.run_keyrum("test", &["settle"]).await.status.success()
         })
         .await;
         if matches!(row.kind, FaultKind::BitFlip | FaultKind::Tear) {
@@ -245,11 +189,7 @@ async fn extended_the_column_of_a_running_cluster_is_true() {
         wait::until_true(row.words, wait::LONG, async || {
             send_traffic(&cluster, row.kind, &stores).await;
             let report = fault_report(&cluster).await;
-            report["faults"]
-                .as_array()
-                .unwrap()
-                .iter()
-                .any(|fault| fault["effect_count"].as_u64() > Some(0))
+            report["faults"].as_array().unwrap().iter().any(|fault| fault["effect_count"].as_u64() > Some(0))
                 || may_stop_node && has_stopped_node(&report)
         })
         .await;

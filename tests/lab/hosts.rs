@@ -58,10 +58,7 @@ fn a_host_loses_power_and_a_leader_is_isolated() {
     for fault in &experiment.faults {
         assert!(fault.effects > Some(0), "{fault:?}");
     }
-    let observed_leaders = experiment
-        .leaders
-        .iter()
-        .filter_map(|observation| observation.leader);
+    let observed_leaders = experiment.leaders.iter().filter_map(|observation| observation.leader);
     let leaders: BTreeSet<_> = observed_leaders.collect();
     assert!(leaders.len() > 1, "the leader never changed: {leaders:?}");
     assert!(experiment.replay.ends_with(" --hosts"));
@@ -97,15 +94,9 @@ fn membership_changes_are_rejected_on_hosts() {
     let expect_rejection = |change: &str| {
         let keyrum = keyrum();
         let keyrum = keyrum.display();
-        format!(
-            "'{keyrum}' cluster {change} 2>&1 | grep -q 'does not support adding or removing' || exit 8\n"
-        )
+        format!("'{keyrum}' cluster {change} 2>&1 | grep -q 'does not support adding or removing' || exit 8\n")
     };
-    let changes = [
-        "add us-east-1/4",
-        "remove us-east-1/3",
-        "add-region eu-west-1",
-    ];
+    let changes = ["add us-east-1/4", "remove us-east-1/3", "add-region eu-west-1"];
     let program = changes.map(expect_rejection).concat() + CREATE_KEY;
     let (output, ..) = run_scenario(short_scenario, &["--hosts", "--", "bash", "-c", &program]);
     assert!(output.status.success(), "{output:?}");
@@ -123,12 +114,6 @@ fn a_scenario_that_needs_another_host_is_rejected() {
     let output = command.arg(&keep_dir).arg(&file).output().unwrap();
     let stderr = lossy_text(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{stderr}");
-    assert!(
-        stderr.starts_with("keyrum: --hosts: the fault member-added "),
-        "{stderr}"
-    );
-    assert!(
-        stderr.contains("nothing was started") && !keep_dir.exists(),
-        "{stderr}"
-    );
+    assert!(stderr.starts_with("keyrum: --hosts: the fault member-added "), "{stderr}");
+    assert!(stderr.contains("nothing was started") && !keep_dir.exists(), "{stderr}");
 }

@@ -82,10 +82,7 @@ fn packets_are_dropped_in_a_network_namespace() {
     if !can_use_network_namespaces() {
         return;
     }
-    let (output, experiment, report) = run_scenario(
-        SCENARIO,
-        &["--packets", "--", "bash", "-c", NAMESPACE_SCRIPT],
-    );
+    let (output, experiment, report) = run_scenario(SCENARIO, &["--packets", "--", "bash", "-c", NAMESPACE_SCRIPT]);
     assert!(output.status.success(), "{output:?}");
     assert!(experiment.healed_at_us.is_some());
     let kinds: Vec<_> = experiment.faults.iter().map(|f| f.kind.as_ref()).collect();
@@ -93,10 +90,7 @@ fn packets_are_dropped_in_a_network_namespace() {
     for fault in &experiment.faults {
         assert!(fault.effects > Some(0), "{fault:?}");
     }
-    let observed_leaders = experiment
-        .leaders
-        .iter()
-        .filter_map(|observation| observation.leader);
+    let observed_leaders = experiment.leaders.iter().filter_map(|observation| observation.leader);
     let leaders: std::collections::BTreeSet<_> = observed_leaders.collect();
     assert!(leaders.len() > 1, "the leader never changed: {leaders:?}");
     assert!(experiment.replay.contains(" --packets -- bash") && report.contains("--packets"));
@@ -125,11 +119,7 @@ fn expect_startup_error(dir: &Path, tool_path: ToolPath) -> String {
         ToolPath::MocksOnly => dir.display().to_string(),
         ToolPath::MocksThenSystem => format!("{}:{system_path}", dir.display()),
     };
-    let Output {
-        status,
-        stdout,
-        stderr,
-    } = Command::new(keyrum())
+    let Output { status, stdout, stderr } = Command::new(keyrum())
         .args(["lab", "run", "--packets", "--keep"])
         .arg(&keep_dir)
         .arg(&file)
@@ -156,36 +146,22 @@ fn missing_tools_are_reported_before_anything_starts() {
         std::fs::set_permissions(&file, PermissionsExt::from_mode(0o755)).unwrap();
     };
     let message = expect_startup_error(dir.path(), ToolPath::MocksOnly);
-    assert!(
-        message.contains("install unshare (package util-linux)"),
-        "{message}"
-    );
+    assert!(message.contains("install unshare (package util-linux)"), "{message}");
 
     install_mock_tool("nft", "echo 'no such protocol' >&2; exit 1");
     if can_use_network_namespaces() {
         let message = expect_startup_error(dir.path(), ToolPath::MocksThenSystem);
         assert!(
-            message.contains(
-                "nft add table ip keyrum` failed in the network namespace: no such protocol."
-            ),
+            message.contains("nft add table ip keyrum` failed in the network namespace: no such protocol."),
             "{message}"
         );
     }
     install_mock_tool("ip", "exit 0");
     install_mock_tool("unshare", "echo 'unshare: not permitted' >&2; exit 1");
     let message = expect_startup_error(dir.path(), ToolPath::MocksOnly);
-    assert!(
-        message.contains("cannot create a network namespace (unshare: not permitted)"),
-        "{message}"
-    );
+    assert!(message.contains("cannot create a network namespace (unshare: not permitted)"), "{message}");
     // This `unshare` runs its command without creating a namespace.
-    install_mock_tool(
-        "unshare",
-        "while [ \"$1\" != -- ]; do shift; done; shift; exec \"$@\"",
-    );
+    install_mock_tool("unshare", "while [ \"$1\" != -- ]; do shift; done; shift; exec \"$@\"");
     let message = expect_startup_error(dir.path(), ToolPath::MocksOnly);
-    assert!(
-        message.contains("unshare did not create a new network namespace"),
-        "{message}"
-    );
+    assert!(message.contains("unshare did not create a new network namespace"), "{message}");
 }

@@ -36,9 +36,7 @@ impl Medians {
         let mut problems = Vec::new();
         let runs = runs.inspect(|run| {
             let conclusion = run.conclusion();
-            if conclusion.status == Status::Failed
-                || run.faults.iter().all(|fault| fault.effects == Some(0))
-            {
+            if conclusion.status == Status::Failed || run.faults.iter().all(|fault| fault.effects == Some(0)) {
                 problems.push(format!("{}: {}", run.replay, conclusion.format_reasons()));
             }
         });
@@ -48,11 +46,7 @@ impl Medians {
             values.sort_by(f64::total_cmp);
             values[values.len() / 2]
         };
-        Self {
-            availability_percent: median("availability_percent"),
-            outage_ms: median("longest_outage_ms"),
-            problems,
-        }
+        Self { availability_percent: median("availability_percent"), outage_ms: median("longest_outage_ms"), problems }
     }
 }
 
@@ -65,11 +59,7 @@ fn scenario(kind: FaultKind) -> String {
         Component::KeyStores => (1, "key-stores", 4),
         _ => (1, "counters", CLIENTS),
     };
-    let reads = if kind == FaultKind::Lag {
-        "reads = 'eventual'\n"
-    } else {
-        ""
-    };
+    let reads = if kind == FaultKind::Lag { "reads = 'eventual'\n" } else { "" };
     let nodes = if kind == FaultKind::Ring { 5 } else { 3 };
     let settings = kind.settings().iter().filter_map(|setting| {
         let value = match setting {
@@ -98,20 +88,12 @@ fn simulate(text: &str, seed: u64) -> Experiment {
     std::fs::write(&file, text).unwrap();
     let mut command = Command::new(keyrum());
     command
-        .args([
-            "lab",
-            "sim",
-            "--measure",
-            "--seed",
-            &seed.to_string(),
-            "--scenario",
-        ])
+        .args(["lab", "sim", "--measure", "--seed", &seed.to_string(), "--scenario"])
         .arg(file)
         .arg("--history")
         .arg(&history);
     let output = command.output().unwrap();
-    serde_json::from_slice(&std::fs::read(history).unwrap_or_else(|_| panic!("{output:?}")))
-        .unwrap()
+    serde_json::from_slice(&std::fs::read(history).unwrap_or_else(|_| panic!("{output:?}"))).unwrap()
 }
 
 /// Catches a simulated fault that affects clients differently than the real fault does. Prints the comparison that
@@ -119,25 +101,17 @@ fn simulate(text: &str, seed: u64) -> Experiment {
 #[test]
 #[ignore = "about 40 minutes: part of make test-long"]
 fn a_simulation_predicts_real_processes() {
-    let modes = [
-        ExecutionMode::Simulation,
-        ExecutionMode::Processes { power_loss: false },
-    ];
+    let modes = [ExecutionMode::Simulation, ExecutionMode::Processes { power_loss: false }];
     let (mut compared, mut differing) = (0, Vec::new());
     let selection = std::env::var("KEYRUM_LAB_KINDS").unwrap_or_default();
     let selected = Vec::from_iter(selection.split_whitespace());
     let is_selected = |kind: &FaultKind| selected.is_empty() || selected.contains(&kind.name());
     for kind in FaultKind::ALL.into_iter().filter(is_selected) {
         let text = scenario(kind);
-        if modes
-            .iter()
-            .any(|mode| Scenario::parse("t".as_ref(), &text, *mode).is_err())
-        {
+        if modes.iter().any(|mode| Scenario::parse("t".as_ref(), &text, *mode).is_err()) {
             continue;
         }
-        let real = Medians::of(
-            (1..=REAL_RUNS).map(|seed| run_scenario(&text, &["--seed", &seed.to_string()]).1),
-        );
+        let real = Medians::of((1..=REAL_RUNS).map(|seed| run_scenario(&text, &["--seed", &seed.to_string()]).1));
         let simulated = Medians::of((1..=SIMULATIONS).map(|seed| simulate(&text, seed)));
         println!(
             "| `{kind}` | {:.0}%, {:.0}% | {:.1} s, {:.1} s |",
@@ -150,8 +124,7 @@ fn a_simulation_predicts_real_processes() {
         let problems = [simulated.problems, real.problems].concat();
         print!("{}", problems.concat());
         if !problems.is_empty()
-            || (simulated.availability_percent - real.availability_percent).abs()
-                > AVAILABILITY_TOLERANCE_POINTS
+            || (simulated.availability_percent - real.availability_percent).abs() > AVAILABILITY_TOLERANCE_POINTS
             || (simulated.outage_ms - real.outage_ms).abs() > OUTAGE_TOLERANCE_MS
         {
             differing.push(kind);

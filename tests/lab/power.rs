@@ -39,10 +39,7 @@ for = "500ms"
 /// Returns the command-line arguments that load the power-loss library.
 fn power_loss_args() -> [&'static str; 2] {
     let library = powerloss_library();
-    [
-        "--power-loss",
-        library.to_str().expect("the library's path is UTF-8"),
-    ]
+    ["--power-loss", library.to_str().expect("the library's path is UTF-8")]
 }
 
 /// Catches nodes that keep unsynced writes through a power loss, or that lose acknowledged writes.
@@ -50,18 +47,14 @@ fn power_loss_args() -> [&'static str; 2] {
 fn a_blackout_loses_only_unsynced_writes() {
     let torn = BLACKOUT.replace("\"lost\"", "\"torn\"");
     // Between the two blackouts, an additional fault cuts the power at a sync.
-    for (scenario, sync_fault_kind) in [(BLACKOUT.to_owned(), "lost-writes"), (torn, "torn-writes")]
-    {
+    for (scenario, sync_fault_kind) in [(BLACKOUT.to_owned(), "lost-writes"), (torn, "torn-writes")] {
         let extra_tables = format!(
             "[[fault]]\nkind = \"{sync_fault_kind}\"\nafter_syncs = 3\nat = \"4s\"\nfor = \"1s\"\n\
              [[expect]]\nchecker = \"durable\"\nverdict = \"true\"\n"
         );
-        let (output, experiment, _) =
-            run_scenario_with_env(&[], &(scenario + &extra_tables), &power_loss_args());
+        let (output, experiment, _) = run_scenario_with_env(&[], &(scenario + &extra_tables), &power_loss_args());
         assert!(output.status.success(), "{output:?}");
-        let [_, at_sync, blackout] = &experiment.faults[..] else {
-            panic!("{:?}", experiment.faults)
-        };
+        let [_, at_sync, blackout] = &experiment.faults[..] else { panic!("{:?}", experiment.faults) };
         assert!(at_sync.effects > Some(0), "{at_sync:?}");
         assert!(blackout.effects > Some(0), "{blackout:?}");
     }
@@ -71,21 +64,14 @@ fn a_blackout_loses_only_unsynced_writes() {
 #[test]
 fn a_disk_that_ignores_syncs_is_detected() {
     let ignore_sync = [("KEYRUM_POWERLOSS_IGNORE_SYNC", "1")];
-    let (output, experiment, report) =
-        run_scenario_with_env(&ignore_sync, BLACKOUT, &power_loss_args());
+    let (output, experiment, report) = run_scenario_with_env(&ignore_sync, BLACKOUT, &power_loss_args());
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert!(experiment.faults[1].effects > Some(100), "{output:?}");
     let stdout = lossy_text(&output.stdout);
     // The nodes detect the loss before any client can, because their data is older than their last recorded start.
     let healed = stdout.lines().find(|line| line.starts_with("healed"));
-    assert!(
-        healed.is_some_and(|line| line.contains(" false ")),
-        "{stdout}"
-    );
-    assert!(
-        stdout.contains("store is older than the node") && report.contains("older than the node"),
-        "{stdout}"
-    );
+    assert!(healed.is_some_and(|line| line.contains(" false ")), "{stdout}");
+    assert!(stdout.contains("store is older than the node") && report.contains("older than the node"), "{stdout}");
 }
 
 /// Catches a scenario with a power loss that runs without the library, and so would lose nothing. Also catches an error
@@ -102,30 +88,21 @@ fn a_power_loss_without_the_library_is_rejected() {
         assert_eq!(output.status.code(), Some(1), "{output:?}");
         let stderr = lossy_text(&output.stderr);
         assert!(!stderr.contains("starting 3 nodes"), "{stderr}");
-        assert!(
-            stderr.contains("cargo build --package keyrum-powerloss"),
-            "{stderr}"
-        );
+        assert!(stderr.contains("cargo build --package keyrum-powerloss"), "{stderr}");
         stderr
     };
     assert!(lab(&[]).contains("--power-loss LIBRARY"));
     assert!(lab(&["--power-loss", "no-such.so"]).contains("no-such.so"));
-    assert!(
-        lab(&["--power-loss", keyrum().to_str().unwrap()]).contains("not the power-loss library")
-    );
+    assert!(lab(&["--power-loss", keyrum().to_str().unwrap()]).contains("not the power-loss library"));
 
     // A cluster that is not a test cluster must reject `--power-loss`.
     let config = dir.path().join("topology.toml");
-    let topology =
-        "port = 0\ncredentials = \"any\"\n[[region]]\nname = \"us-east-1\"\nnodes = [{ id = 1 }]\n";
+    let topology = "port = 0\ncredentials = \"any\"\n[[region]]\nname = \"us-east-1\"\nnodes = [{ id = 1 }]\n";
     std::fs::write(&config, topology).unwrap();
     let mut up = Command::new(keyrum());
     up.args(["cluster", "up", "--config"]).arg(&config);
     up.arg("--data").arg(dir.path().join("data"));
     let output = up.args(power_loss_args()).output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
-    assert!(
-        lossy_text(&output.stderr).contains("test_clock"),
-        "{output:?}"
-    );
+    assert!(lossy_text(&output.stderr).contains("test_clock"), "{output:?}");
 }

@@ -35,8 +35,7 @@ pub(crate) fn run_scenario_with_env(
     args: &[&str],
 ) -> (Output, Experiment, String) {
     let dir = tempfile::tempdir().unwrap();
-    let [file, history, report] =
-        ["scenario.toml", "history.json", "report.html"].map(|name| dir.path().join(name));
+    let [file, history, report] = ["scenario.toml", "history.json", "report.html"].map(|name| dir.path().join(name));
     std::fs::write(&file, scenario).unwrap();
     let output = Command::new(keyrum())
         .envs(envs.iter().copied())
@@ -63,8 +62,7 @@ pub(crate) fn lossy_text(bytes: &[u8]) -> String {
 /// whether its expectations were met.
 #[test]
 fn a_deposed_leader_gives_stale_reads() {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../cluster-config/experiments/stale-read-local.toml");
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../cluster-config/experiments/stale-read-local.toml");
     let scenario = std::fs::read_to_string(file).unwrap();
     let (output, experiment, html) = run_scenario(&scenario, &[]);
     let stdout = lossy_text(&output.stdout);
@@ -75,22 +73,12 @@ fn a_deposed_leader_gives_stale_reads() {
     };
     assert!(line("linearizable ").contains(" true "), "{stdout}");
     assert!(line("linearizable-all ").contains(" false "), "{stdout}");
-    assert!(
-        line("linearizable-all ").ends_with("as expected"),
-        "{stdout}"
-    );
+    assert!(line("linearizable-all ").ends_with("as expected"), "{stdout}");
     assert_eq!(experiment.faults.len(), 1);
     assert!(experiment.faults[0].effects > Some(0));
     assert!(experiment.healed_at_us.is_some());
-    let leaders: Vec<_> = experiment
-        .leaders
-        .iter()
-        .filter_map(|observation| observation.leader)
-        .collect();
-    assert!(
-        leaders.windows(2).any(|pair| pair[0] != pair[1]),
-        "{leaders:?}"
-    );
+    let leaders: Vec<_> = experiment.leaders.iter().filter_map(|observation| observation.leader).collect();
+    assert!(leaders.windows(2).any(|pair| pair[0] != pair[1]), "{leaders:?}");
     assert!(html.contains("linearizable-all"));
 
     // A run fails if a verdict differs from the expected one.
@@ -100,10 +88,7 @@ fn a_deposed_leader_gives_stale_reads() {
     let (output, ..) = run_scenario(unmet_expectation, &[]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let stdout = lossy_text(&output.stdout);
-    assert!(
-        stdout.contains("expected the verdict false, but it is true"),
-        "{stdout}"
-    );
+    assert!(stdout.contains("expected the verdict false, but it is true"), "{stdout}");
 }
 
 /// Catches an application that cannot find the endpoint, whose calls are not recorded, whose credentials are mistaken
@@ -117,21 +102,14 @@ fn a_program_is_the_workload() {
     let (output, experiment, _) = run_scenario(scenario, &["--", "bash", "-c", CREATE_KEY]);
     assert!(output.status.success(), "{output:?}");
     assert_eq!(experiment.clients, ["program-1"]);
-    let [call] = &experiment.calls[..] else {
-        panic!("{:?}", experiment.calls)
-    };
+    let [call] = &experiment.calls[..] else { panic!("{:?}", experiment.calls) };
     assert_eq!((&*call.operation, &call.caller), ("CreateKey", &None));
-    assert!(
-        matches!(&call.outcome, Outcome::Done(response) if response["KeyMetadata"]["Enabled"] == true)
-    );
+    assert!(matches!(&call.outcome, Outcome::Done(response) if response["KeyMetadata"]["Enabled"] == true));
 
     let (output, ..) = run_scenario(scenario, &["--", "bash", "-c", "exit 3"]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let stdout = lossy_text(&output.stdout);
-    assert!(
-        stdout.contains("the application failed (exit status: 3)"),
-        "{stdout}"
-    );
+    assert!(stdout.contains("the application failed (exit status: 3)"), "{stdout}");
 }
 
 /// Catches a run that fails because one fault removes a node from its group while another fault has that node stopped.
@@ -144,12 +122,7 @@ fn a_node_removed_while_down_is_not_restarted() {
     let (output, experiment, _) = run_scenario(scenario, &[]);
     assert!(output.status.success(), "{output:?}");
     assert_eq!(experiment.faults.len(), 2);
-    assert!(
-        experiment
-            .calls
-            .iter()
-            .any(|call| matches!(call.outcome, Outcome::Done(_)))
-    );
+    assert!(experiment.calls.iter().any(|call| matches!(call.outcome, Outcome::Done(_))));
 }
 
 /// Catches multi-Region keys that are not checked on real processes, and Region logs that the lab does not read.
@@ -167,10 +140,7 @@ fn primaries_are_checked_against_the_logs() {
     let primary_changes = steps.filter(|step| matches!(step.event, LogEvent::Primary(_)));
     assert!(primary_changes.count() > 2, "no primary moved");
     let stdout = lossy_text(&output.stdout);
-    assert!(
-        stdout.contains("according to the logs of 2 Regions"),
-        "{stdout}"
-    );
+    assert!(stdout.contains("according to the logs of 2 Regions"), "{stdout}");
 }
 
 /// Catches an interrupt that leaves nodes running, or whose exit code looks like a verdict.
@@ -190,10 +160,7 @@ async fn an_interrupt_stops_all_nodes() {
         .spawn()
         .unwrap();
     let ready = keep_dir.join("ready.json");
-    wait::until_true("the cluster's ready file", wait::LONG, async || {
-        ready.exists()
-    })
-    .await;
+    wait::until_true("the cluster's ready file", wait::LONG, async || ready.exists()).await;
     let ready: Value = serde_json::from_slice(&std::fs::read(ready).unwrap()).unwrap();
     let nodes = ready["regions"].as_object().unwrap().values();
     let nodes = nodes.flat_map(|region| region["nodes"].as_array().unwrap());
@@ -201,10 +168,7 @@ async fn an_interrupt_stops_all_nodes() {
     assert!(!pids.is_empty());
     let pid = lab.id().and_then(|pid| Pid::from_raw(pid.cast_signed()));
     kill_process(pid.unwrap(), Signal::INT).unwrap();
-    let status = tokio::time::timeout(wait::LONG, lab.wait())
-        .await
-        .unwrap()
-        .unwrap();
+    let status = tokio::time::timeout(wait::LONG, lab.wait()).await.unwrap().unwrap();
     // By convention, the exit code is 128 plus the number of SIGINT.
     assert_eq!(status.code(), Some(130));
     for pid in pids {

@@ -22,12 +22,8 @@ fn lossy_text(bytes: &[u8]) -> String {
 /// totals.
 #[test]
 fn a_sweep_matches_the_single_runs_of_its_seeds() {
-    let single_run = sim("--seed 4 --region-count 1 --minutes 0.25 --json")
-        .output()
-        .unwrap();
-    let sweep = sim("--seed 3 --seeds 3 --region-count 1 --minutes 0.25 --json")
-        .output()
-        .unwrap();
+    let single_run = sim("--seed 4 --region-count 1 --minutes 0.25 --json").output().unwrap();
+    let sweep = sim("--seed 3 --seeds 3 --region-count 1 --minutes 0.25 --json").output().unwrap();
     let verdicts = |output: &Output| -> Vec<Value> {
         let lines = lossy_text(&output.stdout);
         let lines = lines.lines().map(serde_json::from_str::<Value>);
@@ -36,42 +32,23 @@ fn a_sweep_matches_the_single_runs_of_its_seeds() {
     assert!(sweep.status.success(), "{sweep:?}");
     let mut per_seed = verdicts(&sweep);
     let totals = per_seed.pop().unwrap();
-    assert_eq!(
-        (&totals["seeds"], &totals["passed"]),
-        (&3.into(), &3.into())
-    );
+    assert_eq!((&totals["seeds"], &totals["passed"]), (&3.into(), &3.into()));
     per_seed.sort_by_key(|verdict| verdict["seed"].as_u64());
-    let seeds: Vec<_> = per_seed
-        .iter()
-        .map(|verdict| verdict["seed"].as_u64().unwrap())
-        .collect();
+    let seeds: Vec<_> = per_seed.iter().map(|verdict| verdict["seed"].as_u64().unwrap()).collect();
     assert_eq!(seeds, [3, 4, 5]);
     assert_eq!(verdicts(&single_run), [per_seed[1].clone()]);
-    let calls: u64 = per_seed
-        .iter()
-        .map(|verdict| verdict["figures"]["calls"].as_u64().unwrap())
-        .sum();
+    let calls: u64 = per_seed.iter().map(|verdict| verdict["figures"]["calls"].as_u64().unwrap()).sum();
     assert_eq!(totals["figures"]["calls"], calls);
     let summary = lossy_text(&sweep.stderr);
-    assert!(
-        summary.contains("3 seeds: 3 passed, none failed\n"),
-        "{summary}"
-    );
-    assert!(
-        summary.contains(&format!("calls: {calls} in total,")),
-        "{summary}"
-    );
+    assert!(summary.contains("3 seeds: 3 passed, none failed\n"), "{summary}");
+    assert!(summary.contains(&format!("calls: {calls} in total,")), "{summary}");
 }
 
 /// Starts a sweep of long simulations. Returns its process, and the process IDs of the first simulations that it has
 /// started.
 async fn start_long_sweep(seeds: &str) -> (Child, Vec<Pid>) {
     let mut command = sim(&format!("--seeds {seeds} --region-count 1 --minutes 600"));
-    let sweep = command
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let sweep = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let children = format!("/proc/{0}/task/{0}/children", sweep.id());
     let mut runs = Vec::new();
     wait::until_true("the start of a simulation", wait::SHORT, async || {
@@ -92,15 +69,9 @@ async fn a_killed_simulation_is_reported() {
     let output = sweep.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let summary = "1 seed: 0 passed, none failed, 1 ended without a verdict (1)\n";
-    assert!(
-        lossy_text(&output.stdout).starts_with(summary),
-        "{output:?}"
-    );
+    assert!(lossy_text(&output.stdout).starts_with(summary), "{output:?}");
     let stderr = lossy_text(&output.stderr);
-    assert!(
-        stderr.contains("seed 1 ended without a verdict (signal: 9"),
-        "{stderr}"
-    );
+    assert!(stderr.contains("seed 1 ended without a verdict (signal: 9"), "{stderr}");
     let replay = "replay: keyrum lab sim --seed 1 --region-count 1 --minutes 600\n";
     assert!(stderr.contains(replay), "{stderr}");
 }
@@ -113,14 +84,10 @@ async fn a_sweep_can_be_interrupted() {
     let output = sweep.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(130), "{output:?}");
     let text = lossy_text(&output.stdout);
-    assert!(
-        text.starts_with("interrupted after 0 of 1000 seeds\n"),
-        "{text}"
-    );
+    assert!(text.starts_with("interrupted after 0 of 1000 seeds\n"), "{text}");
     wait::until_true("the exit of all simulations", wait::SHORT, async || {
         // `/proc/PID/exe` is unreadable once a process has exited, even if it is still a zombie.
-        runs.iter()
-            .all(|run| read_link(format!("/proc/{run}/exe")).is_err())
+        runs.iter().all(|run| read_link(format!("/proc/{run}/exe")).is_err())
     })
     .await;
 }
@@ -132,25 +99,17 @@ fn faults_can_be_chosen() {
     const BASE_ARGS: &str = "--seed 4 --region-count 1 --minutes 0.25";
     // `--faults` selects faults by their positions in the seed's fault plan.
     for (chosen, count) in [("none", 0), ("0", 1), ("0,2", 2)] {
-        let output = sim(&format!("{BASE_ARGS} --json --faults {chosen}"))
-            .output()
-            .unwrap();
+        let output = sim(&format!("{BASE_ARGS} --json --faults {chosen}")).output().unwrap();
         assert!(output.status.success(), "{chosen}: {output:?}");
         let verdict: Value = serde_json::from_slice(&output.stdout).unwrap();
         let kinds = verdict["figures"]["faults"].as_object().unwrap();
-        let injected: u64 = kinds
-            .values()
-            .map(|injected| injected.as_u64().unwrap())
-            .sum();
+        let injected: u64 = kinds.values().map(|injected| injected.as_u64().unwrap()).sum();
         assert_eq!(injected, count, "{chosen}");
     }
     // A run that passes has nothing to shrink.
     let output = sim(&format!("{BASE_ARGS} --shorten")).output().unwrap();
     assert!(output.status.success(), "{output:?}");
-    assert!(
-        lossy_text(&output.stdout).starts_with("seed 4: passed\n"),
-        "{output:?}"
-    );
+    assert!(lossy_text(&output.stdout).starts_with("seed 4: passed\n"), "{output:?}");
     // Invalid options are usage errors.
     for (options, expected) in [
         ("--faults 1;2", "such as 0,3,7, or none"),
@@ -160,10 +119,7 @@ fn faults_can_be_chosen() {
     ] {
         let output = sim(&format!("{BASE_ARGS} {options}")).output().unwrap();
         assert_eq!(output.status.code(), Some(2), "{options}");
-        assert!(
-            lossy_text(&output.stderr).contains(expected),
-            "{options}: {output:?}"
-        );
+        assert!(lossy_text(&output.stderr).contains(expected), "{options}: {output:?}");
     }
 }
 
@@ -172,10 +128,7 @@ fn faults_can_be_chosen() {
 fn a_simulation_outlives_the_reader_of_its_trace() {
     let (reader, writer) = io::pipe().unwrap();
     drop(reader);
-    let output = sim("--seed 2 --minutes 0.25 --trace -")
-        .stdout(writer)
-        .output()
-        .unwrap();
+    let output = sim("--seed 2 --minutes 0.25 --trace -").stdout(writer).output().unwrap();
     let stderr = lossy_text(&output.stderr);
     assert!(output.status.success(), "{stderr}");
     assert!(stderr.starts_with("seed 2: passed"), "{stderr}");
@@ -191,8 +144,5 @@ fn a_search_stops_at_a_failure_that_replays() {
     let (_, replay) = text.split_once("replay: keyrum lab sim ").unwrap();
     let replayed = sim(replay.lines().next().unwrap()).output().unwrap();
     assert_eq!(replayed.status.code(), Some(1), "{replayed:?}");
-    assert!(
-        lossy_text(&replayed.stdout).contains("  randomized: "),
-        "{replayed:?}"
-    );
+    assert!(lossy_text(&replayed.stdout).contains("  randomized: "), "{replayed:?}");
 }

@@ -12,28 +12,16 @@ use crate::lab::run::lossy_text;
 /// `keyrum` is the binary under test.
 fn shell(directory: &Path, line: &str) -> Output {
     let sweeps = Path::new(env!("CARGO_MANIFEST_DIR")).join("../cluster-config/sweeps");
-    for name in [
-        "read-modes.toml",
-        "election-timeout.toml",
-        "primary-moves.toml",
-    ] {
+    for name in ["read-modes.toml", "election-timeout.toml", "primary-moves.toml"] {
         std::fs::copy(sweeps.join(name), directory.join(name)).unwrap();
     }
     let script = format!("keyrum() {{ \"$0\" \"$@\"; }}; {line}");
-    Command::new("sh")
-        .args(["-c", &script])
-        .arg(keyrum())
-        .current_dir(directory)
-        .output()
-        .unwrap()
+    Command::new("sh").args(["-c", &script]).arg(keyrum()).current_dir(directory).output().unwrap()
 }
 
 /// Runs a sweep with one seed, and returns its cells. A cell holds the results for one combination of settings.
 fn run_sweep(directory: &Path, arguments: &str) -> Vec<Value> {
-    let output = shell(
-        directory,
-        &format!("keyrum lab sweep {arguments} --seeds 1 --json"),
-    );
+    let output = shell(directory, &format!("keyrum lab sweep {arguments} --seeds 1 --json"));
     assert!(output.status.success(), "{output:?}");
     let mut sweep: Value = serde_json::from_slice(&output.stdout).unwrap();
     serde_json::from_value(sweep["cells"].take()).unwrap()
@@ -54,39 +42,27 @@ fn a_sweep_shows_the_trade_off_of_read_modes() {
         directory,
         "read-modes.toml --vary reads=linearizable,local --output r.html --csv r.csv --plot r.svg",
     );
-    let [linearizable, local] = &results[..] else {
-        panic!("{results:?}")
-    };
+    let [linearizable, local] = &results[..] else { panic!("{results:?}") };
     assert!(
-        median(linearizable, "stale_reads_percent") == 0.0
-            && median(local, "stale_reads_percent") > 0.0,
+        median(linearizable, "stale_reads_percent") == 0.0 && median(local, "stale_reads_percent") > 0.0,
         "{results:?}"
     );
     assert!(
-        median(linearizable, "read_availability_percent")
-            < median(local, "read_availability_percent"),
+        median(linearizable, "read_availability_percent") < median(local, "read_availability_percent"),
         "{results:?}"
     );
 
     // A cell's replay command reproduces its measurements.
     let replay = local["replay"].as_str().unwrap();
     let output = shell(directory, &format!("{replay} --json"));
-    let verdict: Value =
-        serde_json::from_str(lossy_text(&output.stdout).lines().next().unwrap()).unwrap();
-    assert_eq!(
-        verdict["measurements"]["stale_age_ms"],
-        median(local, "stale_age_ms")
-    );
+    let verdict: Value = serde_json::from_str(lossy_text(&output.stdout).lines().next().unwrap()).unwrap();
+    assert_eq!(verdict["measurements"]["stale_age_ms"], median(local, "stale_age_ms"));
 
     // The CSV file has a header and one row for each cell.
     let read = |name: &str| std::fs::read_to_string(directory.join(name)).unwrap();
     let csv = read("r.csv");
     let rows: Vec<Vec<&str>> = csv.lines().map(|line| line.split(',').collect()).collect();
-    assert_eq!(
-        (rows.len(), &rows[2][..4]),
-        (3, &["local", "1", "0", "0"][..]),
-        "{csv}"
-    );
+    assert_eq!((rows.len(), &rows[2][..4]), (3, &["local", "1", "0", "0"][..]), "{csv}");
     assert!(rows.iter().all(|row| row.len() == rows[0].len()), "{csv}");
     // Released columns keep their positions.
     assert_eq!(rows[0][54..56], ["no_primary_max_ms_max", "replay"]);
@@ -100,26 +76,10 @@ fn latency_and_timing_settings_take_effect() {
     let directory = tempfile::tempdir().unwrap();
     // Each sweep has two cells. The metric must grow by more than `increase_ms_min` from the first to the second.
     for (arguments, metric, increase_ms_min) in [
-        (
-            "primary-moves.toml --set nodes=1 --vary round_trip_ms=0,300",
-            "no_primary_ms",
-            100.0,
-        ),
-        (
-            "primary-moves.toml --set nodes=1 --vary hold_transient=0s,2s",
-            "convergence_ms",
-            1_000.0,
-        ),
-        (
-            "election-timeout.toml --vary node_round_trip_ms=0,100",
-            "p50_ms",
-            80.0,
-        ),
-        (
-            "election-timeout.toml --vary election_timeout=300ms,2s",
-            "failover_ms",
-            1_000.0,
-        ),
+        ("primary-moves.toml --set nodes=1 --vary round_trip_ms=0,300", "no_primary_ms", 100.0),
+        ("primary-moves.toml --set nodes=1 --vary hold_transient=0s,2s", "convergence_ms", 1_000.0),
+        ("election-timeout.toml --vary node_round_trip_ms=0,100", "p50_ms", 80.0),
+        ("election-timeout.toml --vary election_timeout=300ms,2s", "failover_ms", 1_000.0),
     ] {
         let results = run_sweep(directory.path(), arguments);
         assert!(
@@ -135,67 +95,34 @@ fn latency_and_timing_settings_take_effect() {
 fn mistakes_are_rejected_before_any_run() {
     let directory = tempfile::tempdir().unwrap();
     for (arguments, exit_code, cause) in [
-        (
-            "--vary nodes=3,9",
-            1,
-            "with nodes=9: a Region must have 1 to 5 nodes",
-        ),
+        ("--vary nodes=3,9", 1, "with nodes=9: a Region must have 1 to 5 nodes"),
         ("--vary nodes=3,1", 1, "has only one node"),
-        (
-            "--vary speed=1",
-            1,
-            "there is no setting \"speed\"; use one of regions, ",
-        ),
+        ("--vary speed=1", 1, "there is no setting \"speed\"; use one of regions, "),
         ("--vary topology.speed=1", 1, "unknown field `speed`"),
         ("--vary fault.2.for=1s", 1, "a number from 1 to 1"),
-        (
-            "--vary 'fault.inject=cut us-east-1/4'",
-            1,
-            "us-east-1 has no node 4",
-        ),
+        ("--vary 'fault.inject=cut us-east-1/4'", 1, "us-east-1 has no node 4"),
         ("--vary per_minute=1", 1, "no `random` table"),
         ("--vary loss=0.1", 1, "the topology has only one"),
         ("--vary nodes=3 --vary topology.nodes=5", 1, "varies twice"),
         ("--vary nodes=3 --csv none/a.csv", 1, "nothing was started"),
         ("--vary 'expect.checker=x'", 1, "no `expect` table"),
-        (
-            "--vary nodes=3 --set nodes=5",
-            1,
-            "in both --set and --vary",
-        ),
-        (
-            "--vary nodes=3 --csv read-modes.toml",
-            1,
-            "the input is the same file",
-        ),
+        ("--vary nodes=3 --set nodes=5", 1, "in both --set and --vary"),
+        ("--vary nodes=3 --csv read-modes.toml", 1, "the input is the same file"),
         ("--vary election_timeout=300", 1, "a duration with a unit"),
         ("--vary nodes=3,3", 2, "listed twice"),
         ("--vary nodes", 2, "NAME=VALUE"),
     ] {
         // With this many seeds, the test would not finish if any cell ran.
-        let output = shell(
-            directory.path(),
-            &format!("keyrum lab sweep read-modes.toml --seeds 100000 {arguments}"),
-        );
-        assert_eq!(
-            output.status.code(),
-            Some(exit_code),
-            "{arguments}: {output:?}"
-        );
-        assert!(
-            lossy_text(&output.stderr).contains(cause),
-            "{arguments}: {output:?}"
-        );
+        let output = shell(directory.path(), &format!("keyrum lab sweep read-modes.toml --seeds 100000 {arguments}"));
+        assert_eq!(output.status.code(), Some(exit_code), "{arguments}: {output:?}");
+        assert!(lossy_text(&output.stderr).contains(cause), "{arguments}: {output:?}");
     }
 }
 
 /// Catches an expectation that `--set` or `--vary` drops, and a script's value that a sweep cannot vary.
 #[test]
 fn expectations_hold_for_every_setting() {
-    let file = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../cluster-config/experiments/stale-read-local.toml"
-    );
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../cluster-config/experiments/stale-read-local.toml");
     let output = Command::new(keyrum())
         .args([
             "lab",
@@ -214,8 +141,5 @@ fn expectations_hold_for_every_setting() {
     let sweep: Value = serde_json::from_slice(&output.stdout).unwrap();
     // The scenario expects stale reads, which occur with `local` but not with `lease`.
     let verdicts = |cell: usize| &sweep["cells"][cell]["verdicts"];
-    assert!(
-        verdicts(0)["passed"] == 1 && verdicts(1)["failed"] == 1,
-        "{sweep}"
-    );
+    assert!(verdicts(0)["passed"] == 1 && verdicts(1)["failed"] == 1, "{sweep}");
 }

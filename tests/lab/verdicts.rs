@@ -15,39 +15,25 @@ const ONE_NODE: &str = "title = 't'\nminutes = 0.05\n[topology]\nregions = 1\nno
 fn all_outputs_of_a_simulation_agree() {
     let directory = tempfile::tempdir().unwrap();
     // The fault's table ends with the key `operations`, whose value each case appends.
-    let fault = "[[fault]]\nkind = 'answer'\nanswer = 'ThrottlingException'\npercent = 100\nat = '1s'\nfor = '1s'\noperations";
+    let fault =
+        "[[fault]]\nkind = 'answer'\nanswer = 'ThrottlingException'\npercent = 100\nat = '1s'\nfor = '1s'\noperations";
     for (fault_table, exit_code, status, headline) in [
-        (
-            format!("{fault} = ['TagResource']"),
-            0,
-            "passed",
-            "Passed: ",
-        ),
-        (
-            format!("{fault} = ['Decrypt']"),
-            3,
-            "inconclusive",
-            "Inconclusive: ",
-        ),
+        (format!("{fault} = ['TagResource']"), 0, "passed", "Passed: "),
+        (format!("{fault} = ['Decrypt']"), 3, "inconclusive", "Inconclusive: "),
         (format!("{fault} = ['Sign']"), 1, "failed", "Failed: "),
     ] {
         let scenario = format!("{ONE_NODE}[[workload]]\nkind = 'counters'\n{fault_table}");
         std::fs::write(directory.path().join("s.toml"), scenario).unwrap();
         let [plain, full] = ["--json", "--json --history h.json --output r.html"].map(|flags| {
             let mut command = Command::new(keyrum());
-            command
-                .args("lab sim --seed 1 --scenario s.toml".split(' '))
-                .args(flags.split(' '));
+            command.args("lab sim --seed 1 --scenario s.toml".split(' ')).args(flags.split(' '));
             command.current_dir(directory.path()).output().unwrap()
         });
         assert_eq!((plain.status, &plain.stdout), (full.status, &full.stdout));
         assert_eq!(plain.status.code(), Some(exit_code), "{plain:?}");
         let read = |name: &str| std::fs::read_to_string(directory.path().join(name)).unwrap();
         for json in [lossy_text(&plain.stdout), read("h.json")] {
-            assert_eq!(
-                serde_json::from_str::<Value>(&json).unwrap()["status"],
-                status
-            );
+            assert_eq!(serde_json::from_str::<Value>(&json).unwrap()["status"], status);
         }
         assert!(read("r.html").contains(headline), "{status}");
     }
@@ -56,28 +42,18 @@ fn all_outputs_of_a_simulation_agree() {
 /// Catches an application that passes although no fault affected it, or although KMS rejected all of its requests.
 #[test]
 fn a_program_that_tested_nothing_is_inconclusive() {
-    let fault_in_other_region = format!(
-        "{ONE_NODE}[[fault]]\nkind = 'crash'\nregion = 'eu-west-1'\nat = '0s'\nfor = '2s'\n"
-    );
+    let fault_in_other_region =
+        format!("{ONE_NODE}[[fault]]\nkind = 'crash'\nregion = 'eu-west-1'\nat = '0s'\nfor = '2s'\n");
     // KMS rejects DescribeKey without a key ID, but the script exits with status 0.
-    let rejected = CREATE_KEY
-        .replace("CreateKey", "DescribeKey")
-        .replace("|| exit 9", "|| true");
+    let rejected = CREATE_KEY.replace("CreateKey", "DescribeKey").replace("|| exit 9", "|| true");
     for (scenario, program, reason) in [
-        (
-            &*fault_in_other_region.replace("regions = 1", "regions = 2"),
-            CREATE_KEY,
-            "did not test it under faults",
-        ),
+        (&*fault_in_other_region.replace("regions = 1", "regions = 2"), CREATE_KEY, "did not test it under faults"),
         (ONE_NODE, &rejected, "no call succeeded"),
     ] {
         let (output, experiment, report) = run_scenario(scenario, &["--", "bash", "-c", program]);
         assert_eq!(output.status.code(), Some(3), "{output:?}");
         assert_eq!(experiment.status, Some(Status::Inconclusive));
-        assert!(
-            lossy_text(&output.stdout).contains(reason) && report.contains(reason),
-            "{output:?}"
-        );
+        assert!(lossy_text(&output.stdout).contains(reason) && report.contains(reason), "{output:?}");
     }
 }
 
@@ -89,13 +65,8 @@ fn a_scenario_loads_its_seed_file_and_identities() {
         return;
     }
     let directory = tempfile::tempdir().unwrap();
-    let [seed, identities] =
-        ["seed.yaml", "identities.toml"].map(|name| directory.path().join(name));
-    std::fs::write(
-        &seed,
-        "keys:\n  - id: bc436485-5092-42b8-92a3-0aa8b93536dc\n    aliases: [alias/app]\n",
-    )
-    .unwrap();
+    let [seed, identities] = ["seed.yaml", "identities.toml"].map(|name| directory.path().join(name));
+    std::fs::write(&seed, "keys:\n  - id: bc436485-5092-42b8-92a3-0aa8b93536dc\n    aliases: [alias/app]\n").unwrap();
     let account = "[[account]]\nid = '111122223333'\naccess_keys = [{ id = 'AKIAEXAMPLEEXAMPLE00', secret = 'not-a-real-secret-key' }]\n";
     std::fs::write(&identities, account).unwrap();
     let program = "import boto3\n\

@@ -12,10 +12,7 @@ async fn an_open_bind_is_reported() {
     let cluster = Cluster::up(&spec).await;
     let outputs = wait::until("banners", wait::LONG, async || {
         let outputs = [dev.output(), cluster.output()];
-        outputs
-            .iter()
-            .all(|text| text.contains("Ctrl-C"))
-            .then_some(outputs)
+        outputs.iter().all(|text| text.contains("Ctrl-C")).then_some(outputs)
     })
     .await;
     // Only `keyrum dev` has a reset route to warn about.

@@ -54,12 +54,7 @@ async fn metrics_count_requests_and_reveal_no_caller_data() {
     // Send successful and failing requests that contain text chosen by the caller.
     let kms = client(url, FIRST_REGION, ACCOUNT);
     let caller_text = "words-of-a-caller";
-    let key = kms
-        .create_key()
-        .description(caller_text)
-        .send()
-        .await
-        .unwrap();
+    let key = kms.create_key().description(caller_text).send().await.unwrap();
     let key = key.key_metadata.unwrap().key_id;
     let alias = format!("alias/{caller_text}");
     let create_alias = kms.create_alias().alias_name(&alias).target_key_id(&key);
@@ -76,30 +71,19 @@ async fn metrics_count_requests_and_reveal_no_caller_data() {
         let response = RawRequest::kms(name, "{}").send(url).await.unwrap();
         assert_eq!(response.status, 400);
     }
-    let unknown_region =
-        RawRequest::kms("ListKeys", "{}").with_dummy_signature(ACCOUNT, "xx-nowhere-1");
+    let unknown_region = RawRequest::kms("ListKeys", "{}").with_dummy_signature(ACCOUNT, "xx-nowhere-1");
     assert_eq!(unknown_region.send(url).await.unwrap().status, 400);
 
     let after = scrape(url).await;
     let calls = |labels: &[&str]| sum_samples(&after, "keyrum_calls_total", labels);
-    assert_eq!(
-        calls(&["\"Encrypt\"", FIRST_REGION, "\"ok\""]),
-        3.0,
-        "{after}"
-    );
+    assert_eq!(calls(&["\"Encrypt\"", FIRST_REGION, "\"ok\""]), 3.0, "{after}");
     assert_eq!(calls(&["\"DescribeKey\"", "\"NotFoundException\""]), 1.0);
     assert_eq!(calls(&["operation=\"unknown\"", "region=\"unknown\""]), 2.0);
     assert_eq!(calls(&["\"ListKeys\"", "region=\"unknown\""]), 1.0);
     let duration_count = "keyrum_call_duration_seconds_count";
     assert_eq!(sum_samples(&after, duration_count, &["\"Encrypt\""]), 3.0);
-    assert!(
-        sum_samples(&after, "keyrum_keys", &["Enabled"]) >= 3.0,
-        "{after}"
-    );
-    for growing_metric in [
-        "keyrum_log_committed_index",
-        "keyrum_log_sync_duration_seconds_count",
-    ] {
+    assert!(sum_samples(&after, "keyrum_keys", &["Enabled"]) >= 3.0, "{after}");
+    for growing_metric in ["keyrum_log_committed_index", "keyrum_log_sync_duration_seconds_count"] {
         assert!(
             sum_samples(&after, growing_metric, &[]) > sum_samples(&before, growing_metric, &[]),
             "{growing_metric}"
@@ -110,15 +94,8 @@ async fn metrics_count_requests_and_reveal_no_caller_data() {
     }
 
     // Requests from a browser are rejected.
-    for (name, value) in [
-        ("origin", "http://localhost:3000"),
-        ("sec-fetch-site", "same-origin"),
-    ] {
-        assert_eq!(
-            get_metrics(url, &[(name, value)]).await.status,
-            403,
-            "{name}"
-        );
+    for (name, value) in [("origin", "http://localhost:3000"), ("sec-fetch-site", "same-origin")] {
+        assert_eq!(get_metrics(url, &[(name, value)]).await.status, 403, "{name}");
     }
 }
 
@@ -134,38 +111,13 @@ async fn one_scrape_covers_all_nodes() {
     let missing = kms.describe_key().key_id("alias/missing").send().await;
     missing.unwrap_err();
     let cluster_metrics = scrape(cluster.endpoint()).await;
-    assert_eq!(
-        sum_samples(&cluster_metrics, "keyrum_node_up", &[]),
-        4.0,
-        "{cluster_metrics}"
-    );
-    assert_eq!(
-        sum_samples(
-            &cluster_metrics,
-            "keyrum_calls_total",
-            &["CreateKey", FIRST_REGION]
-        ),
-        1.0
-    );
-    assert_eq!(
-        sum_samples(
-            &cluster_metrics,
-            "keyrum_calls_total",
-            &["\"NotFoundException\"", FIRST_REGION]
-        ),
-        1.0
-    );
+    assert_eq!(sum_samples(&cluster_metrics, "keyrum_node_up", &[]), 4.0, "{cluster_metrics}");
+    assert_eq!(sum_samples(&cluster_metrics, "keyrum_calls_total", &["CreateKey", FIRST_REGION]), 1.0);
+    assert_eq!(sum_samples(&cluster_metrics, "keyrum_calls_total", &["\"NotFoundException\"", FIRST_REGION]), 1.0);
     // A node's own port reports only that node.
     let node_metrics = scrape(&cluster.ready().regions[FIRST_REGION].nodes[1].api).await;
-    assert_eq!(
-        sum_samples(&node_metrics, "keyrum_node_up", &["node=\"2\""]),
-        1.0
-    );
-    assert_eq!(
-        sum_samples(&node_metrics, "keyrum_node_up", &[]),
-        1.0,
-        "{node_metrics}"
-    );
+    assert_eq!(sum_samples(&node_metrics, "keyrum_node_up", &["node=\"2\""]), 1.0);
+    assert_eq!(sum_samples(&node_metrics, "keyrum_node_up", &[]), 1.0, "{node_metrics}");
     assert_promtool_accepts(&["check", "metrics"], &cluster_metrics);
 
     // Every metric that the alerts and the dashboard use exists.
@@ -187,18 +139,11 @@ async fn one_scrape_covers_all_nodes() {
     let tests = files.join("alerts.test.yml").to_str().unwrap().to_owned();
     assert_promtool_accepts(&["check", "rules", &rules], "");
     let long_outage_tests = files.join("long-outage.test.yml");
-    assert_promtool_accepts(
-        &["test", "rules", &tests, long_outage_tests.to_str().unwrap()],
-        "",
-    );
+    assert_promtool_accepts(&["test", "rules", &tests, long_outage_tests.to_str().unwrap()], "");
 
     cluster.command(&["kill", "us-east-1/3"]).await;
     wait::until_true("metrics that show two nodes up", wait::LONG, async || {
-        sum_samples(
-            &scrape(cluster.endpoint()).await,
-            "keyrum_node_up",
-            &[FIRST_REGION],
-        ) == 2.0
+        sum_samples(&scrape(cluster.endpoint()).await, "keyrum_node_up", &[FIRST_REGION]) == 2.0
     })
     .await;
 }

@@ -14,15 +14,9 @@ const FAILURE: i32 = 1;
 /// Runs a command against the cluster, checks its exit code, and returns all of its output.
 fn run(cluster: &ReadyFile, line: &str, expected_exit_code: i32) -> String {
     let mut command = Command::new(keyrum());
-    command
-        .args(line.split(' '))
-        .env("KEYRUM_DATA", cluster.data());
+    command.args(line.split(' ')).env("KEYRUM_DATA", cluster.data());
     let output = command.output().unwrap();
-    assert_eq!(
-        output.status.code(),
-        Some(expected_exit_code),
-        "{line}: {output:?}"
-    );
+    assert_eq!(output.status.code(), Some(expected_exit_code), "{line}: {output:?}");
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
 }
 
@@ -31,10 +25,7 @@ fn run(cluster: &ReadyFile, line: &str, expected_exit_code: i32) -> String {
 async fn wait_for_readiness(node: &Node, cause: Option<&str>) {
     let description = format!("cause {cause:?} on node {}", node.id);
     wait::until_true(&description, wait::LONG, async || {
-        let Ok(health) = RawRequest::keyrum_route("GET", "health")
-            .send(&node.api)
-            .await
-        else {
+        let Ok(health) = RawRequest::keyrum_route("GET", "health").send(&node.api).await else {
             return false;
         };
         let report = &health.json()["regions"][FIRST_REGION]["not_ready"][node.id.to_string()];
@@ -55,9 +46,7 @@ async fn heal(cluster: &ReadyFile) {
 /// Returns the leader and the followers.
 async fn roles(cluster: &ReadyFile) -> (&Node, Vec<&Node>) {
     let id = wait::until("leader", wait::LONG, async || {
-        let health = RawRequest::keyrum_route("GET", "health")
-            .send(&cluster.endpoint)
-            .await;
+        let health = RawRequest::keyrum_route("GET", "health").send(&cluster.endpoint).await;
         health.unwrap().json()["regions"][FIRST_REGION]["leader"].as_u64()
     })
     .await;
@@ -73,10 +62,7 @@ fn local_read(operation: &str, body: &str) -> RawRequest {
 /// Isolates a follower and then the leader, and checks the reported readiness after each step.
 async fn check_quorum_loss(cluster: &ReadyFile) {
     let endpoint = &cluster.endpoint;
-    assert_eq!(
-        sum_samples(&scrape(endpoint).await, "keyrum_node_ready", &[]),
-        3.0
-    );
+    assert_eq!(sum_samples(&scrape(endpoint).await, "keyrum_node_ready", &[]), 3.0);
     run(cluster, "clock advance 30d", SUCCESS);
     run(cluster, "cluster status --check", SUCCESS);
 
@@ -87,17 +73,11 @@ async fn check_quorum_loss(cluster: &ReadyFile) {
     wait_for_readiness(followers[0], Some("quorum")).await;
     run(cluster, &format!("health {endpoint}"), SUCCESS);
     let status = run(cluster, "cluster status --check", FAILURE);
-    assert!(
-        status.contains(&format!("{isolated}: not ready: no quorum")),
-        "{status}"
-    );
+    assert!(status.contains(&format!("{isolated}: not ready: no quorum")), "{status}");
     assert!(status.contains("every Region still has"), "{status}");
     // The isolated node never learns of this key. So a long run of successful local reads shows that the endpoint no
     // longer routes requests to that node.
-    let key = RawRequest::kms("CreateKey", "{}")
-        .send(&leader.api)
-        .await
-        .unwrap();
+    let key = RawRequest::kms("CreateKey", "{}").send(&leader.api).await.unwrap();
     let body = format!(r#"{{"KeyId":{}}}"#, key.json()["KeyMetadata"]["KeyId"]);
     let describe = local_read("DescribeKey", &body);
     let mut successes = 0;
@@ -109,26 +89,15 @@ async fn check_quorum_loss(cluster: &ReadyFile) {
     .await;
 
     // With the leader isolated too, no node is ready, but liveness checks and local reads still succeed.
-    run(
-        cluster,
-        &format!("fault cut {FIRST_REGION}/{}", leader.id),
-        SUCCESS,
-    );
+    run(cluster, &format!("fault cut {FIRST_REGION}/{}", leader.id), SUCCESS);
     for node in cluster.nodes() {
         wait_for_readiness(node, Some("quorum")).await;
     }
     let metrics = scrape(endpoint).await;
-    for name in [
-        "keyrum_leader",
-        "keyrum_node_ready",
-        "keyrum_clock_skew_seconds",
-    ] {
+    for name in ["keyrum_leader", "keyrum_node_ready", "keyrum_clock_skew_seconds"] {
         assert_eq!(sum_samples(&metrics, name, &[]), 0.0, "{name}");
     }
-    assert_eq!(
-        sum_samples(&metrics, "keyrum_node_not_ready", &["quorum"]),
-        3.0
-    );
+    assert_eq!(sum_samples(&metrics, "keyrum_node_not_ready", &["quorum"]), 3.0);
     for url in [endpoint, &leader.api] {
         assert!(run(cluster, &format!("health {url}"), FAILURE).contains("no quorum"));
         run(cluster, &format!("health --live {url}"), SUCCESS);
@@ -165,25 +134,14 @@ async fn partial_contact_is_not_enough() {
     let (_, followers) = roles(cluster).await;
     // Two followers each lose one direction of their traffic.
     for (node, direction) in followers.iter().zip(["in", "out"]) {
-        run(
-            cluster,
-            &format!(
-                "fault cut {FIRST_REGION}/{} --direction {direction}",
-                node.id
-            ),
-            SUCCESS,
-        );
+        run(cluster, &format!("fault cut {FIRST_REGION}/{} --direction {direction}", node.id), SUCCESS);
     }
     for node in &followers[..2] {
         wait_for_readiness(node, Some("quorum")).await;
     }
     wait_for_readiness(followers[3], None).await;
     // Without a third follower, the leader has no quorum, although the fourth still receives its heartbeats.
-    run(
-        cluster,
-        &format!("cluster kill {FIRST_REGION}/{}", followers[2].id),
-        SUCCESS,
-    );
+    run(cluster, &format!("cluster kill {FIRST_REGION}/{}", followers[2].id), SUCCESS);
     wait_for_readiness(followers[3], Some("quorum")).await;
     heal(cluster).await;
 }
@@ -204,10 +162,7 @@ async fn a_single_node_depends_on_its_disk() {
     heal(cluster).await;
 
     run(cluster, "fault error us-east-1/1 slow=60s", SUCCESS);
-    let write = RawRequest::kms("CreateKey", "{}")
-        .send(&node.api)
-        .await
-        .unwrap();
+    let write = RawRequest::kms("CreateKey", "{}").send(&node.api).await.unwrap();
     assert_eq!(write.status, 500);
     wait_for_readiness(node, Some("lag")).await;
     heal(cluster).await;

@@ -61,12 +61,9 @@ async fn a_write_produces_one_span_tree() {
     let collector = Collector::default();
     let url = collector.start().await;
     let mut spec = ClusterSpec::one_region(3);
-    spec.envs = [
-        ("OTEL_EXPORTER_OTLP_ENDPOINT", &*url),
-        ("OTEL_BSP_SCHEDULE_DELAY", "50"),
-    ]
-    .map(|(name, value)| (name.to_owned(), value.to_owned()))
-    .to_vec();
+    spec.envs = [("OTEL_EXPORTER_OTLP_ENDPOINT", &*url), ("OTEL_BSP_SCHEDULE_DELAY", "50")]
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .to_vec();
     let cluster = Cluster::up(&spec).await;
     // A Region's first write is preceded by a separate write that confirms the clock, so send that first write before
     // checking any trace.
@@ -78,12 +75,9 @@ async fn a_write_produces_one_span_tree() {
     // ID.
     for (number, node) in (1u8..).zip(&cluster.ready().regions[FIRST_REGION].nodes) {
         let trace = format!("{:032x}", u128::from(number));
-        let request = RawRequest::kms(
-            "CreateKey",
-            format!("{{\"Description\":\"{caller_text}\"}}"),
-        )
-        .header("traceparent", &format!("00-{trace}-cafe000000000001-01"))
-        .header("tracestate", &format!("x={caller_text}"));
+        let request = RawRequest::kms("CreateKey", format!("{{\"Description\":\"{caller_text}\"}}"))
+            .header("traceparent", &format!("00-{trace}-cafe000000000001-01"))
+            .header("tracestate", &format!("x={caller_text}"));
         let response = request.send(&node.api).await.unwrap();
         assert_eq!(response.status, 200, "{response:?}");
         let id = response.json()["KeyMetadata"]["KeyId"].clone();
@@ -111,17 +105,13 @@ async fn a_write_produces_one_span_tree() {
         // No exported byte reveals the caller's text, the key ID or the account.
         let bodies = collector.0.lock().unwrap().concat();
         for private_text in [caller_text, &id, "000000000000"] {
-            let found = bodies
-                .windows(private_text.len())
-                .any(|part| part == private_text.as_bytes());
+            let found = bodies.windows(private_text.len()).any(|part| part == private_text.as_bytes());
             assert!(!found, "a span contains {private_text}");
         }
     }
     // If a request goes through the endpoint, the endpoint's span is between the caller's span and the node's.
-    let via_endpoint = RawRequest::kms("ListGrants", "{}").header(
-        "traceparent",
-        "00-00000000000000000000000000000099-cafe000000000001-01",
-    );
+    let via_endpoint = RawRequest::kms("ListGrants", "{}")
+        .header("traceparent", "00-00000000000000000000000000000099-cafe000000000001-01");
     via_endpoint.send(cluster.endpoint()).await.unwrap();
     let [outer, inner] = wait::until("both spans", wait::LONG, async || {
         let mut spans = collector.spans();
@@ -133,22 +123,16 @@ async fn a_write_produces_one_span_tree() {
     assert_eq!(outer.parent_span_id, caller_span_id);
     assert_eq!(inner.parent_span_id, outer.span_id);
     // A request is not traced if the caller's `traceparent` has the sampled flag off.
-    let unsampled = RawRequest::kms("ListKeys", "{}").header(
-        "traceparent",
-        "00-000000000000000000000000000000ff-cafe000000000001-00",
-    );
+    let unsampled = RawRequest::kms("ListKeys", "{}")
+        .header("traceparent", "00-000000000000000000000000000000ff-cafe000000000001-00");
     unsampled.send(cluster.endpoint()).await.unwrap();
     let without_traceparent = RawRequest::kms("ListAliases", "{}");
     without_traceparent.send(cluster.endpoint()).await.unwrap();
-    let spans = wait::until(
-        "the span of the request without a traceparent",
-        wait::LONG,
-        async || {
-            let spans = collector.spans();
-            let has_arrived = spans.iter().any(|span| span.name == "ListAliases");
-            has_arrived.then_some(spans)
-        },
-    )
+    let spans = wait::until("the span of the request without a traceparent", wait::LONG, async || {
+        let spans = collector.spans();
+        let has_arrived = spans.iter().any(|span| span.name == "ListAliases");
+        has_arrived.then_some(spans)
+    })
     .await;
     assert!(spans.iter().all(|span| span.name != "ListKeys"));
     assert!(spans.iter().any(|span| span.name == "read"));

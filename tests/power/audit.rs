@@ -11,9 +11,7 @@ async fn synced_records_survive_a_rotation() {
     let (switch, trail) = (PowerSwitch::new(dir.path()), dir.path().join("audit"));
     let ignore_sync = false;
     let mut cluster = Cluster::up(&ClusterSpec {
-        extra_config: format!(
-            "audit = {{ folder = {trail:?}, required = true, sync = true, file_mib = 1 }}"
-        ),
+        extra_config: format!("audit = {{ folder = {trail:?}, required = true, sync = true, file_mib = 1 }}"),
         envs: switch.environment(&trail, ignore_sync),
         ..ClusterSpec::one_region(1)
     })
@@ -27,12 +25,7 @@ async fn synced_records_survive_a_rotation() {
     switch.cut();
     cluster.wait_for_exit(wait::SHORT).await;
     let has_undone_changes = async || switch.reports().len() == 2;
-    wait::until_true(
-        "the power loss of both processes",
-        wait::SHORT,
-        has_undone_changes,
-    )
-    .await;
+    wait::until_true("the power loss of both processes", wait::SHORT, has_undone_changes).await;
     let records = std::fs::read_to_string(trail.join("us-east-1-1.jsonl")).unwrap();
     assert!(records.contains(&last_key));
 }

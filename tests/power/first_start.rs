@@ -92,10 +92,7 @@ impl Start {
         let output = File::create(dir.join("output")).unwrap();
         let mut command = Command::new("sh");
         command.args(["-ec", mode.script]).current_dir(dir);
-        command
-            .env("KEYRUM", keyrum())
-            .envs(envs)
-            .stdin(Stdio::null());
+        command.env("KEYRUM", keyrum()).envs(envs).stdin(Stdio::null());
         command.stdout(output.try_clone().unwrap()).stderr(output);
         Self(command.process_group(0).spawn().unwrap())
     }
@@ -115,8 +112,7 @@ impl Drop for Start {
 /// Returns the endpoint of a cluster that is ready, or else the output of its start.
 fn endpoint(dir: &Path) -> Result<String, String> {
     let read = |name| fs::read_to_string(dir.join(name)).unwrap_or_default();
-    let ready: Value = serde_json::from_str(&read("ready"))
-        .map_err(|_| format!("the start: {}", read("output")))?;
+    let ready: Value = serde_json::from_str(&read("ready")).map_err(|_| format!("the start: {}", read("output")))?;
     Ok(ready["endpoint"].as_str().unwrap().to_owned())
 }
 
@@ -128,18 +124,10 @@ async fn interrupt(mode: &Mode, dir: &Path, interruption: Interruption, point: u
         Interruption::PowerLoss => switch.cut_at_sync(point),
         Interruption::FullDisk => switch.fill_disk_at_sync(point - 1),
     }
-    let mut start = Start::spawn(
-        mode,
-        dir,
-        switch.environment(&dir.join("disk"), ignore_sync),
-    );
+    let mut start = Start::spawn(mode, dir, switch.environment(&dir.join("disk"), ignore_sync));
     let is_interrupted = || switch.is_cut() || switch.is_disk_full();
     let has_ended = async || {
-        if is_interrupted() {
-            Ok(())
-        } else {
-            endpoint(dir).map(drop)
-        }
+        if is_interrupted() { Ok(()) } else { endpoint(dir).map(drop) }
     };
     wait::until_ok(wait::LONG, has_ended).await;
     if !is_interrupted() {
@@ -170,39 +158,20 @@ async fn restart(mode: &Mode, dir: &Path, context: &str) {
     let endpoint = wait::until_ok(wait::LONG, async || endpoint(dir)).await;
     wait::until_ok(wait::LONG, async || {
         let mut status = tokio::process::Command::new(keyrum());
-        status
-            .args(["cluster", "status", "--check", "--data"])
-            .arg(dir.join("disk/data"));
+        status.args(["cluster", "status", "--check", "--data"]).arg(dir.join("disk/data"));
         let output = status.output().await.unwrap();
-        output
-            .status
-            .success()
-            .then_some(())
-            .ok_or(format!("{context}: {output:?}"))
+        output.status.success().then_some(()).ok_or(format!("{context}: {output:?}"))
     })
     .await;
     let kms = sdk::client(&endpoint, FIRST_REGION, "test");
-    let key = kms
-        .create_key()
-        .multi_region(true)
-        .send()
-        .await
-        .expect(context);
+    let key = kms.create_key().multi_region(true).send().await.expect(context);
     let replicate = kms.replicate_key().key_id(key.key_metadata.unwrap().key_id);
-    replicate
-        .replica_region(SECOND_REGION)
-        .send()
-        .await
-        .expect(context);
+    replicate.replica_region(SECOND_REGION).send().await.expect(context);
 }
 
 /// Interrupts a first start in each way, at the given points up to the start's end.
 async fn sweep(mode: &Mode, points: impl Iterator<Item = u32> + Clone) {
-    for interruption in [
-        Interruption::Kill,
-        Interruption::PowerLoss,
-        Interruption::FullDisk,
-    ] {
+    for interruption in [Interruption::Kill, Interruption::PowerLoss, Interruption::FullDisk] {
         for (round, point) in points.clone().enumerate() {
             let temporary = tempfile::tempdir().unwrap();
             let dir = temporary.path().canonicalize().unwrap();
@@ -228,10 +197,7 @@ async fn sweep(mode: &Mode, points: impl Iterator<Item = u32> + Clone) {
 /// nodes' stores.
 #[tokio::test(flavor = "multi_thread")]
 async fn extended_an_interrupted_first_start_can_be_repeated() {
-    tokio::join!(
-        sweep(&DEV, [25, 150].into_iter()),
-        sweep(&CLUSTER_UP, [20, 170].into_iter())
-    );
+    tokio::join!(sweep(&DEV, [25, 150].into_iter()), sweep(&CLUSTER_UP, [20, 170].into_iter()));
 }
 
 /// Catches the same defect at every point of `keyrum dev`.

@@ -29,25 +29,14 @@ struct Case {
     result: &'static str,
 }
 
-const fn case(
-    nodes: u64,
-    setup: &'static [&'static str],
-    command: &'static str,
-    result: &'static str,
-) -> Case {
-    Case {
-        nodes,
-        setup,
-        command,
-        result,
-    }
+const fn case(nodes: u64, setup: &'static [&'static str], command: &'static str, result: &'static str) -> Case {
+    Case { nodes, setup, command, result }
 }
 
 impl Case {
     /// Returns whether the long tests run this case. `KEYRUM_TESTS_COMMAND` selects the commands that start with it.
     fn is_selected(&self) -> bool {
-        self.command
-            .starts_with(&std::env::var("KEYRUM_TESTS_COMMAND").unwrap_or_default())
+        self.command.starts_with(&std::env::var("KEYRUM_TESTS_COMMAND").unwrap_or_default())
     }
 }
 
@@ -70,29 +59,14 @@ const ONLINE_CASES: [Case; 16] = [
     case(1, &["test snapshot"], "test restore HANDLE", ONE),
     case(3, &[], "cluster restart us-east-1/1", THREE),
     case(1, &[], ADD_REGION, "eu-west-1/1 us-east-1/1"),
-    case(
-        1,
-        &[ADD_REGION],
-        "cluster remove-region eu-west-1 --yes",
-        ONE,
-    ),
+    case(1, &[ADD_REGION], "cluster remove-region eu-west-1 --yes", ONE),
     case(1, &[], "cluster backup --output copy", ONE),
     case(1, &[], "cluster backup --archive --output archive", ONE),
     case(2, &[], "cluster certs rotate", TWO),
     case(2, &[], "cluster certs rotate --authority", TWO),
     case(1, &[], "domain-key rotate", ONE),
-    case(
-        1,
-        &["domain-key rotate", "clock advance 2d"],
-        "domain-key destroy 1",
-        ONE,
-    ),
-    case(
-        1,
-        &[],
-        "domain-key backup --output keys --passphrase-file passphrase",
-        ONE,
-    ),
+    case(1, &["domain-key rotate", "clock advance 2d"], "domain-key destroy 1", ONE),
+    case(1, &[], "domain-key backup --output keys --passphrase-file passphrase", ONE),
     case(1, &[], "identity apply identities.toml", ONE),
 ];
 
@@ -114,31 +88,16 @@ struct Disk {
 /// Returns a cluster that has not been started, and its disk with the files that the commands read.
 fn prepare(nodes: u64) -> (Cluster, Disk) {
     let switch_dir = tempfile::tempdir().unwrap();
-    let (switch, mut spec) = (
-        PowerSwitch::new(switch_dir.path()),
-        ClusterSpec::one_region(nodes),
-    );
+    let (switch, mut spec) = (PowerSwitch::new(switch_dir.path()), ClusterSpec::one_region(nodes));
     let mut cluster = Cluster::prepare(&spec);
     let (dir, ignore_sync) = (cluster.dir().to_owned(), false);
     spec.envs = switch.environment(&dir, ignore_sync);
     cluster.set_spec(&spec);
-    std::fs::write(
-        dir.join("identities.toml"),
-        "[[account]]\nid = \"111122223333\"",
-    )
-    .unwrap();
+    std::fs::write(dir.join("identities.toml"), "[[account]]\nid = \"111122223333\"").unwrap();
     let passphrase = dir.join("passphrase");
     std::fs::write(&passphrase, "a passphrase for a test").unwrap();
     std::fs::set_permissions(&passphrase, std::fs::Permissions::from_mode(0o600)).unwrap();
-    (
-        cluster,
-        Disk {
-            dir,
-            switch,
-            envs: spec.envs,
-            _switch_dir: switch_dir,
-        },
-    )
+    (cluster, Disk { dir, switch, envs: spec.envs, _switch_dir: switch_dir })
 }
 
 impl Disk {
@@ -146,9 +105,7 @@ impl Disk {
     async fn run(&self, words: &str) -> Output {
         let mut command = Command::new(keyrum());
         command.args(words.split(' ')).current_dir(&self.dir);
-        command
-            .envs(self.envs.clone())
-            .env("KEYRUM_DATA", self.dir.join("data"));
+        command.envs(self.envs.clone()).env("KEYRUM_DATA", self.dir.join("data"));
         command.kill_on_drop(true).output().await.unwrap()
     }
 
@@ -169,10 +126,7 @@ impl Disk {
         self.switch.fill_disk_at_sync(syncs);
         let mut running = std::pin::pin!(self.run(words));
         let stayed_full = async {
-            wait::until_true("a full disk", wait::LONG, async || {
-                self.switch.is_disk_full()
-            })
-            .await;
+            wait::until_true("a full disk", wait::LONG, async || self.switch.is_disk_full()).await;
             tokio::time::sleep(FULL_TIME_MAX).await;
         };
         let output = tokio::select! {
@@ -196,32 +150,23 @@ impl Disk {
 
     /// Returns whether the running nodes have recovered from the full disk, as far as they can without the others.
     async fn has_settled(&self) -> bool {
-        let (running, down): (Vec<_>, Vec<_>) = self
-            .reports()
-            .await
-            .into_iter()
-            .partition(|report| report.pid.is_some());
-        let has_restarted =
-            |report: &NodeReport| report.status.is_some() && report.field("stopped").is_null();
-        let is_serving =
-            |report: &NodeReport| report.node == ONE && report.field("not_ready").is_null();
+        let (running, down): (Vec<_>, Vec<_>) =
+            self.reports().await.into_iter().partition(|report| report.pid.is_some());
+        let has_restarted = |report: &NodeReport| report.status.is_some() && report.field("stopped").is_null();
+        let is_serving = |report: &NodeReport| report.node == ONE && report.field("not_ready").is_null();
         running.iter().all(has_restarted) && (!down.is_empty() || running.iter().any(is_serving))
     }
 
     /// Returns whether `cluster status --check` passes, and it, `cluster.json` and Raft all list exactly these nodes.
     async fn has_healthy_nodes(&self, expected: &str) -> bool {
         let record: Value =
-            serde_json::from_slice(&std::fs::read(self.dir.join("data/cluster.json")).unwrap())
-                .unwrap();
+            serde_json::from_slice(&std::fs::read(self.dir.join("data/cluster.json")).unwrap()).unwrap();
         let regions = record["regions"].as_array().unwrap().iter();
-        let recorded: usize = regions
-            .map(|region| region["nodes"].as_array().unwrap().len())
-            .sum();
+        let recorded: usize = regions.map(|region| region["nodes"].as_array().unwrap().len()).sum();
         let reports = self.reports().await;
         let has_all_voters = |report: &NodeReport| {
             let region = report.node.split('/').next().unwrap();
-            report.field("voters").as_array().map(Vec::len)
-                == Some(expected.matches(region).count())
+            report.field("voters").as_array().map(Vec::len) == Some(expected.matches(region).count())
         };
         Vec::from_iter(reports.iter().map(|report| &*report.node)).join(" ") == expected
             && recorded == reports.len()
@@ -241,23 +186,14 @@ async fn rerun(case: &Case, mode: Mode, syncs: u32) -> bool {
         }
         Mode::Dev => {
             let (data, nodes) = (cluster.data(), case.nodes.to_string());
-            let arguments = [
-                "--regions",
-                FIRST_REGION,
-                "--nodes",
-                &nodes,
-                "--data",
-                data.to_str().unwrap(),
-            ];
+            let arguments = ["--regions", FIRST_REGION, "--nodes", &nodes, "--data", data.to_str().unwrap()];
             dev = Dev::start_with(&disk.envs, &arguments).await;
             &dev.ready.endpoint
         }
     };
     let kms = sdk::client(endpoint, FIRST_REGION, "test");
     kms.create_key().send().await.unwrap();
-    let command = case
-        .command
-        .replace("HANDLE", &disk.run_all(case.setup).await);
+    let command = case.command.replace("HANDLE", &disk.run_all(case.setup).await);
 
     let Some(first) = disk.run_until_full(&command, syncs).await else {
         return false;
@@ -271,32 +207,15 @@ async fn rerun(case: &Case, mode: Mode, syncs: u32) -> bool {
     let mut output = first;
     while !output.status.success() {
         let has_settled = async || disk.has_settled().await;
-        wait::until_true(
-            &format!("the restarts after {context}"),
-            wait::LONG,
-            has_settled,
-        )
-        .await;
+        wait::until_true(&format!("the restarts after {context}"), wait::LONG, has_settled).await;
         output = disk.run(&command).await;
         // A node notices within a second that a background write has failed, and the rerun may come first.
         let is_late_failure = String::from_utf8_lossy(&output.stderr).contains("disk full during");
-        assert!(
-            output.status.success() || is_late_failure,
-            "{context}; the rerun: {output:?}"
-        );
+        assert!(output.status.success() || is_late_failure, "{context}; the rerun: {output:?}");
     }
-    wait::until_true(
-        &format!("{} after {context}", case.result),
-        wait::LONG,
-        is_healthy,
-    )
-    .await;
+    wait::until_true(&format!("{} after {context}", case.result), wait::LONG, is_healthy).await;
     let keys = kms.list_keys().send().await.expect(&context);
-    assert_eq!(
-        keys.keys().is_empty(),
-        case.command == RESET.command,
-        "{context}"
-    );
+    assert_eq!(keys.keys().is_empty(), case.command == RESET.command, "{context}");
     true
 }
 
@@ -306,10 +225,7 @@ async fn sweep(case: &Case, mode: Mode, step: u32) {
     while rerun(case, mode, syncs).await {
         syncs += step;
     }
-    println!(
-        "`{}` under {mode:?} has fewer than {syncs} syncs",
-        case.command
-    );
+    println!("`{}` under {mode:?} has fewer than {syncs} syncs", case.command);
 }
 
 /// Catches a change of membership, a snapshot or a reset that cannot be rerun after a full disk, or that leaves nodes
@@ -339,35 +255,12 @@ async fn commands_for_a_stopped_cluster_can_be_rerun() {
     const KEY_BACKUP: &str = "domain-key backup --output keys --passphrase-file passphrase";
     // Each case has the paths that are lost after its setup, and the commands that follow it.
     let cases: [(Case, &[&str], &[&str]); 5] = [
-        (
-            case(
-                2,
-                &[],
-                "cluster force-quorum us-east-1/1 --lost us-east-1/2",
-                ONE,
-            ),
-            &["data/us-east-1/node-2"],
-            &[],
-        ),
-        (
-            case(
-                1,
-                &["cluster backup --archive --output archive"],
-                "cluster restore archive",
-                ONE,
-            ),
-            &["data"],
-            &[],
-        ),
+        (case(2, &[], "cluster force-quorum us-east-1/1 --lost us-east-1/2", ONE), &["data/us-east-1/node-2"], &[]),
+        (case(1, &["cluster backup --archive --output archive"], "cluster restore archive", ONE), &["data"], &[]),
         (case(1, &[], LOCK, ONE), &[], &[UNLOCK]),
         (case(1, &[LOCK], UNLOCK, ONE), &[], &[]),
         (
-            case(
-                1,
-                &[KEY_BACKUP],
-                "domain-key restore --from keys --unlock passphrase",
-                ONE,
-            ),
+            case(1, &[KEY_BACKUP], "domain-key restore --from keys --unlock passphrase", ONE),
             &["data/us-east-1/domain.key"],
             &[UNLOCK],
         ),
@@ -376,11 +269,7 @@ async fn commands_for_a_stopped_cluster_can_be_rerun() {
         for syncs in 0.. {
             let (mut cluster, disk) = prepare(case.nodes);
             cluster.start().await;
-            cluster.clients("test")[0]
-                .create_key()
-                .send()
-                .await
-                .unwrap();
+            cluster.clients("test")[0].create_key().send().await.unwrap();
             cluster.stop().await;
             disk.run_all(case.setup).await;
             for path in *lost {
@@ -395,10 +284,7 @@ async fn commands_for_a_stopped_cluster_can_be_rerun() {
             }
             disk.run_all(afterwards).await;
             cluster.start().await;
-            wait::until_true(case.result, wait::LONG, async || {
-                disk.has_healthy_nodes(case.result).await
-            })
-            .await;
+            wait::until_true(case.result, wait::LONG, async || disk.has_healthy_nodes(case.result).await).await;
             assert_eq!(cluster.status().await[0].number("keys"), 1);
         }
     }

@@ -29,14 +29,7 @@ fn victim() {
     };
     let dir = Path::new(&dir);
     let sync_directory = || File::open(dir).unwrap().sync_all().unwrap();
-    let file = |name: &str| {
-        File::options()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .open(dir.join(name))
-            .unwrap()
-    };
+    let file = |name: &str| File::options().create(true).truncate(false).write(true).open(dir.join(name)).unwrap();
 
     // These changes are all synced.
     let kept = file("kept");
@@ -81,22 +74,14 @@ enum Syncs {
 
 /// Runs `victim` in a child process and cuts the power once it has made all of its changes, or earlier if `configure`
 /// sets the switch to do so. The victim's files are in the subdirectory `machine` of the returned directory.
-async fn lose_power(
-    syncs: Syncs,
-    configure: impl FnOnce(&PowerSwitch),
-) -> (tempfile::TempDir, PowerSwitch) {
+async fn lose_power(syncs: Syncs, configure: impl FnOnce(&PowerSwitch)) -> (tempfile::TempDir, PowerSwitch) {
     let dir = tempfile::tempdir().unwrap();
     let machine = dir.path().join("machine");
     fs::create_dir(&machine).unwrap();
     let switch = PowerSwitch::new(dir.path());
     configure(&switch);
     let mut victim = Command::new(std::env::current_exe().unwrap())
-        .args([
-            "--exact",
-            "power::library::victim",
-            "--ignored",
-            "--nocapture",
-        ])
+        .args(["--exact", "power::library::victim", "--ignored", "--nocapture"])
         .env(VICTIM, &machine)
         .envs(switch.environment(&machine, syncs == Syncs::Ignored))
         .stdin(Stdio::piped())
@@ -104,24 +89,16 @@ async fn lose_power(
         .unwrap();
     let done = machine.with_extension("done");
     let mut is_finished = || done.exists() || victim.try_wait().unwrap().is_some();
-    wait::until_true("the victim's last change", wait::SHORT, async || {
-        is_finished()
-    })
-    .await;
+    wait::until_true("the victim's last change", wait::SHORT, async || is_finished()).await;
     switch.cut();
-    let status = wait::until("the victim's exit", wait::SHORT, async || {
-        victim.try_wait().unwrap()
-    })
-    .await;
+    let status = wait::until("the victim's exit", wait::SHORT, async || victim.try_wait().unwrap()).await;
     assert_eq!(status.code(), Some(POWER_LOSS_EXIT_CODE));
     (dir, switch)
 }
 
 fn file_names(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).unwrap();
-    let mut names: Vec<_> = entries
-        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-        .collect();
+    let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
     names.sort();
     names
 }
@@ -131,10 +108,7 @@ fn file_names(dir: &Path) -> Vec<String> {
 async fn unsynced_changes_are_undone() {
     let (dir, switch) = lose_power(Syncs::Honored, |_| {}).await;
     let machine = dir.path().join("machine");
-    assert_eq!(
-        file_names(&machine),
-        ["emptied", "kept", "kept-folder", "old", "removed", "wide"]
-    );
+    assert_eq!(file_names(&machine), ["emptied", "kept", "kept-folder", "old", "removed", "wide"]);
     let read = |name: &str| String::from_utf8(fs::read(machine.join(name)).unwrap()).unwrap();
     assert_eq!(read("kept"), "synced");
     assert_eq!(read("emptied"), "precious");
@@ -143,10 +117,7 @@ async fn unsynced_changes_are_undone() {
     assert_eq!(read("wide"), "a".repeat(WIDE_BYTES));
     let reports = switch.reports();
     assert_eq!(reports.len(), 1);
-    assert!(
-        reports[0].writes >= 4 && reports[0].names >= 4,
-        "{reports:?}"
-    );
+    assert!(reports[0].writes >= 4 && reports[0].names >= 4, "{reports:?}");
     assert_eq!(reports[0].torn, 0);
 }
 
@@ -161,16 +132,9 @@ async fn unsynced_writes_are_torn() {
     // part.
     let mut is_sector_new = Vec::new();
     for (nth, sector) in wide.chunks(SECTOR_BYTES).enumerate() {
-        let before = if nth * SECTOR_BYTES < WIDE_BYTES {
-            b'a'
-        } else {
-            0
-        };
+        let before = if nth * SECTOR_BYTES < WIDE_BYTES { b'a' } else { 0 };
         let is_filled_with = |byte| sector.iter().all(|other| *other == byte);
-        assert!(
-            is_filled_with(b'b') || is_filled_with(before),
-            "sector {nth}: {sector:?}"
-        );
+        assert!(is_filled_with(b'b') || is_filled_with(before), "sector {nth}: {sector:?}");
         is_sector_new.push(is_filled_with(b'b'));
     }
     let (overwritten, appended) = is_sector_new.split_at(WIDE_BYTES / SECTOR_BYTES);
@@ -182,12 +146,7 @@ async fn unsynced_writes_are_torn() {
     // Changes to directory entries survive in order: once one is lost, all later ones are lost too.
     let names = file_names(&machine);
     let has = |name: &str| names.iter().any(|other| other == name);
-    let survived = [
-        !has("removed"),
-        has("new"),
-        has("renamed"),
-        has("lost-folder"),
-    ];
+    let survived = [!has("removed"), has("new"), has("renamed"), has("lost-folder")];
     assert!(survived.is_sorted_by(|a, b| a >= b), "{names:?}");
 }
 

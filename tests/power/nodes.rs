@@ -46,11 +46,7 @@ pub(crate) async fn lose_power(cluster: &mut Cluster, switch: &PowerSwitch, chan
     wait::until_true("the exit of every process", wait::SHORT, all_exited).await;
     cluster.wait_for_exit(wait::SHORT).await;
     let reports = switch.reports();
-    assert_eq!(
-        reports.len(),
-        4,
-        "every process loses its power: {reports:?}"
-    );
+    assert_eq!(reports.len(), 4, "every process loses its power: {reports:?}");
     switch.turn_on();
     reports.iter().map(|report| report.writes).sum()
 }
@@ -131,9 +127,6 @@ async fn without_syncs_acknowledged_writes_are_lost() {
     if cluster.try_start().await.is_ok() {
         let client = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
         let violations = writers::check(&client, &histories).await;
-        assert!(
-            !violations.is_empty(),
-            "acknowledged without a sync, yet nothing was lost"
-        );
+        assert!(!violations.is_empty(), "acknowledged without a sync, yet nothing was lost");
     }
 }

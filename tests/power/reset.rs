@@ -37,13 +37,8 @@ async fn a_reset_survives_a_power_loss() {
         let encrypt = encrypt.plaintext(Blob::new("secret"));
         let blob = encrypt.send().await.unwrap().ciphertext_blob.unwrap();
         switch.cut_before_change(changes);
-        let response = RawRequest::keyrum_route("POST", "reset")
-            .send(&dev.ready.endpoint)
-            .await;
-        assert!(
-            response.is_err(),
-            "the reset finished before file change {changes}: {response:?}"
-        );
+        let response = RawRequest::keyrum_route("POST", "reset").send(&dev.ready.endpoint).await;
+        assert!(response.is_err(), "the reset finished before file change {changes}: {response:?}");
         let ended = async || dev.child().try_wait().unwrap();
         wait::until("the exit of `keyrum dev`", wait::SHORT, ended).await;
         let reset_started = has_reset_started(&data);
@@ -60,15 +55,8 @@ async fn a_reset_survives_a_power_loss() {
         } else {
             rounds_with_keys += 1;
             let decrypted = kms.decrypt().ciphertext_blob(blob).send().await.unwrap();
-            assert_eq!(
-                decrypted.plaintext().unwrap().as_ref(),
-                b"secret",
-                "{context}"
-            );
+            assert_eq!(decrypted.plaintext().unwrap().as_ref(), b"secret", "{context}");
         }
     }
-    assert!(
-        rounds_with_keys > 0 && rounds_without_keys > 0,
-        "{rounds_with_keys}, {rounds_without_keys}"
-    );
+    assert!(rounds_with_keys > 0 && rounds_without_keys > 0, "{rounds_with_keys}, {rounds_without_keys}");
 }

@@ -34,10 +34,7 @@ async fn update_until_failure(kms: Client, acknowledged: Arc<AtomicU64>) -> Upda
         let update = kms.update_key_description().key_id(&id).description(&next);
         if update.send().await.is_err() {
             let possible_descriptions = [last, next];
-            return UpdatedKey {
-                id,
-                possible_descriptions,
-            };
+            return UpdatedKey { id, possible_descriptions };
         }
         acknowledged.fetch_add(1, Ordering::Relaxed);
         last = next;
@@ -68,11 +65,8 @@ async fn torn_writes_of_large_entries_lose_no_data() {
         let enough = async || acknowledged.load(Ordering::Relaxed) >= DESCRIPTIONS;
         wait::until_true("large entries", wait::LONG, enough).await;
         // Query the history, so that the leader's index is open during the power loss.
-        let (succeeded, _, stderr) = log(
-            &cluster,
-            &format!("show --region {FIRST_REGION} --operation CreateKey"),
-        )
-        .await;
+        let (succeeded, _, stderr) =
+            log(&cluster, &format!("show --region {FIRST_REGION} --operation CreateKey")).await;
         assert!(succeeded, "{stderr}");
         switch.set_tear_seed(round);
         let changes_until_cut = 1 + round * 5;
@@ -83,29 +77,15 @@ async fn torn_writes_of_large_entries_lose_no_data() {
         cluster.start().await;
         cluster.wait_for_agreement().await;
         let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
-        for UpdatedKey {
-            id,
-            possible_descriptions,
-        } in &updated_keys
-        {
+        for UpdatedKey { id, possible_descriptions } in &updated_keys {
             let described = kms.describe_key().key_id(id).send().await.unwrap();
             let description = described.key_metadata.unwrap().description.unwrap();
-            assert!(
-                possible_descriptions.contains(&description),
-                "round {round}, {id}: {description:.9}"
-            );
+            assert!(possible_descriptions.contains(&description), "round {round}, {id}: {description:.9}");
         }
-        let (_, created, _) = log(
-            &cluster,
-            &format!("show --region {FIRST_REGION} --operation CreateKey"),
-        )
-        .await;
+        let (_, created, _) = log(&cluster, &format!("show --region {FIRST_REGION} --operation CreateKey")).await;
         assert_eq!(created.len(), updated_keys.len(), "round {round}");
     }
     let (succeeded, results, _) = log(&cluster, "verify").await;
-    assert!(
-        succeeded && results[0]["is_whole_state"] == true,
-        "{results:?}"
-    );
+    assert!(succeeded && results[0]["is_whole_state"] == true, "{results:?}");
     cluster.stop().await;
 }

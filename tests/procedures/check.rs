@@ -32,12 +32,7 @@ enum Verdict {
 }
 
 /// Panics unless the cluster keeps its promises. With `must_be_healthy`, `cluster status --check` must also succeed.
-pub(crate) async fn check(
-    site: &mut Site,
-    ledger: &mut Ledger,
-    rng: &mut Rng,
-    must_be_healthy: bool,
-) {
+pub(crate) async fn check(site: &mut Site, ledger: &mut Ledger, rng: &mut Rng, must_be_healthy: bool) {
     let deadline = Instant::now() + PROBLEM_TIMEOUT;
     let host = site.random_host(rng);
     loop {
@@ -90,8 +85,7 @@ async fn inspect(
                 continue;
             }
             // A Region that is known to have stored the promise must never break it.
-            let is_stored =
-                promise.stored_in.contains(region) || promise.inherited_in.contains(region);
+            let is_stored = promise.stored_in.contains(region) || promise.inherited_in.contains(region);
             match test_promise(&client, promise).await {
                 Verdict::Kept => promise.confirm(node),
                 Verdict::Broken(detail) if is_stored => {
@@ -105,9 +99,7 @@ async fn inspect(
                     {
                         credential.known_in.insert(region);
                     }
-                    if is_reported_healthy
-                        || layout.must_serve(node) && (is_stored || is_replication_expected)
-                    {
+                    if is_reported_healthy || layout.must_serve(node) && (is_stored || is_replication_expected) {
                         result = Err(format!("on {}, {promise} {detail}", node.name));
                     }
                 }
@@ -115,18 +107,13 @@ async fn inspect(
         }
         // Record which of the valid access keys have reached this Region.
         for credential in &mut ledger.credentials {
-            if !credential.known_in.contains(node.region)
-                && is_accepted(&client, credential).await.is_ok()
-            {
+            if !credential.known_in.contains(node.region) && is_accepted(&client, credential).await.is_ok() {
                 credential.known_in.insert(node.region);
             }
         }
     }
     // A healthy cluster must serve requests in every Region that has stored a promise.
-    let mut held_in = ledger
-        .promises
-        .iter()
-        .flat_map(|promise| &promise.stored_in);
+    let mut held_in = ledger.promises.iter().flat_map(|promise| &promise.stored_in);
     match held_in.find(|region| !inspected_regions.contains(*region)) {
         Some(region) if is_reported_healthy => Err(format!("no node of {region} serves requests")),
         _ => result,
@@ -139,13 +126,9 @@ async fn serving_nodes(layout: &Layout) -> Result<Vec<Node>, String> {
         let client = node.client();
         let read = client.call("ListKeys", json!({ "Limit": 1 }));
         if layout.must_serve(&node) {
-            let problem =
-                |failure| format!("{} has a quorum but does not serve: {failure:?}", node.name);
+            let problem = |failure| format!("{} has a quorum but does not serve: {failure:?}", node.name);
             read.await.map_err(problem)?;
-        } else if !matches!(
-            tokio::time::timeout(OPTIONAL_NODE_TIMEOUT, read).await,
-            Ok(Ok(_))
-        ) {
+        } else if !matches!(tokio::time::timeout(OPTIONAL_NODE_TIMEOUT, read).await, Ok(Ok(_))) {
             return Ok(None);
         }
         assert!(
@@ -153,14 +136,8 @@ async fn serving_nodes(layout: &Layout) -> Result<Vec<Node>, String> {
             "{} lost its votes and its log, but serves requests again",
             node.name
         );
-        let forged = client
-            .call_as((ROOT_KEY, "wrong"), "ListKeys", json!({}))
-            .await;
-        assert!(
-            forged.is_err(),
-            "{} serves a declared access key without verifying its signature",
-            node.name
-        );
+        let forged = client.call_as((ROOT_KEY, "wrong"), "ListKeys", json!({})).await;
+        assert!(forged.is_err(), "{} serves a declared access key without verifying its signature", node.name);
         Ok(Some(node))
     };
     let started = layout.select(|node| node.is_started);
@@ -170,27 +147,18 @@ async fn serving_nodes(layout: &Layout) -> Result<Vec<Node>, String> {
 
 async fn test_promise(client: &Client, promise: &Promise) -> Verdict {
     match &promise.subject {
-        Subject::Ciphertext {
-            blob, plaintext, ..
-        } => {
-            match client
-                .call("Decrypt", json!({ "CiphertextBlob": blob }))
-                .await
-            {
+        Subject::Ciphertext { blob, plaintext, .. } => {
+            match client.call("Decrypt", json!({ "CiphertextBlob": blob })).await {
                 Ok(response) if response["Plaintext"] == *plaintext => Verdict::Kept,
                 Ok(_) => Verdict::Broken("decrypts to another plaintext".to_owned()),
                 Err(Failure::Rejected(error)) => Verdict::Broken(format!("is lost: {error}")),
-                Err(Failure::Unavailable(error)) => {
-                    Verdict::Unknown(format!("does not decrypt: {error}"))
-                }
+                Err(Failure::Unavailable(error)) => Verdict::Unknown(format!("does not decrypt: {error}")),
             }
         }
         Subject::Revocation(credential) => match is_accepted(client, credential).await {
             Ok(()) => Verdict::Broken("is not enforced: the access key works".to_owned()),
             Err(Failure::Rejected(_)) => Verdict::Kept,
-            Err(Failure::Unavailable(error)) => {
-                Verdict::Unknown(format!("cannot be tested: {error}"))
-            }
+            Err(Failure::Unavailable(error)) => Verdict::Unknown(format!("cannot be tested: {error}")),
         },
     }
 }

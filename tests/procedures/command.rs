@@ -23,10 +23,7 @@ pub(crate) struct CommandError(pub(crate) String);
 
 /// Treats an error that contains `message` as success. A rerun fails with that error if the interrupted run had already
 /// done the work.
-pub(crate) fn or_already_done(
-    result: Result<String, CommandError>,
-    message: &str,
-) -> Result<String, CommandError> {
+pub(crate) fn or_already_done(result: Result<String, CommandError>, message: &str) -> Result<String, CommandError> {
     match result {
         Err(CommandError(reason)) if reason.contains(message) => Ok(String::new()),
         result => result,
@@ -43,20 +40,14 @@ impl Process {
         let mut options = File::options();
         let log = options.create(true).append(true);
         let log = log.open(directory.join("output")).unwrap();
-        Self::spawn(
-            directory,
-            line,
-            [&tempfile::tempfile().unwrap(), &log, &log],
-        )
+        Self::spawn(directory, line, [&tempfile::tempfile().unwrap(), &log, &log])
     }
 
     fn spawn(directory: &Path, line: &str, streams: [&File; 3]) -> Self {
         let [stdin, stdout, stderr] = streams.map(|file| file.try_clone().unwrap());
         let mut command = Command::new(keyrum());
         command.args(line.split_whitespace()).current_dir(directory);
-        command
-            .env_remove("KEYRUM_DATA")
-            .env_remove("KEYRUM_ENDPOINT");
+        command.env_remove("KEYRUM_DATA").env_remove("KEYRUM_ENDPOINT");
         command.stdin(stdin).stdout(stdout).stderr(stderr);
         Self(command.spawn().expect("keyrum can be started"))
     }
@@ -66,10 +57,7 @@ impl Process {
     }
 
     pub(crate) async fn wait(&mut self) -> ExitStatus {
-        wait::until("exit of the command", COMMAND_TIMEOUT, async || {
-            self.exit_status()
-        })
-        .await
+        wait::until("exit of the command", COMMAND_TIMEOUT, async || self.exit_status()).await
     }
 }
 
@@ -90,11 +78,7 @@ pub(crate) struct Invocation {
 
 impl Invocation {
     pub(crate) fn new(directory: PathBuf, line: &str) -> Self {
-        Self {
-            directory,
-            line: line.to_owned(),
-            input: String::new(),
-        }
+        Self { directory, line: line.to_owned(), input: String::new() }
     }
 
     pub(crate) fn input(mut self, input: &str) -> Self {
@@ -125,18 +109,13 @@ impl Invocation {
         });
         match status.code() {
             Some(0) => Ok(stdout),
-            Some(1 | 2) if !stderr.is_empty() => {
-                Err(CommandError(stderr.trim().replace('\n', " ")))
-            }
+            Some(1 | 2) if !stderr.is_empty() => Err(CommandError(stderr.trim().replace('\n', " "))),
             _ => panic!("`keyrum {}` ended with {status}: {stderr}", self.line),
         }
     }
 
     /// Runs the command. One time in three, interrupts it first, and then reruns it as the manual says.
-    pub(crate) async fn run_with_random_interruption(
-        &self,
-        rng: &mut Rng,
-    ) -> Result<String, CommandError> {
+    pub(crate) async fn run_with_random_interruption(&self, rng: &mut Rng) -> Result<String, CommandError> {
         // Commands take from a few milliseconds to a second, so the delay is spread over that range logarithmically.
         let delay = Duration::from_millis(8).mul_f64(64_f64.powf(rng.f64()));
         let signals = [("SIGINT", Signal::INT), ("SIGKILL", Signal::KILL)];
@@ -149,10 +128,7 @@ impl Invocation {
         if process.exit_status().is_none() {
             kill_process(Pid::from_child(&process.0), signal).unwrap();
             let host = prompt(&self.directory);
-            eprintln!(
-                "    {host}$ keyrum {} # {INTERRUPTED} {name} after {delay:.0?}",
-                self.line
-            );
+            eprintln!("    {host}$ keyrum {} # {INTERRUPTED} {name} after {delay:.0?}", self.line);
         }
         process.wait().await;
         self.run().await

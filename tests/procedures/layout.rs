@@ -6,14 +6,7 @@ use std::fmt::Write as _;
 use crate::client::Client;
 
 /// The names that Regions get, in order. A removed Region's name cannot be used again.
-pub(crate) const REGIONS: [&str; 6] = [
-    "us-east-1",
-    "eu-west-1",
-    "ap-south-1",
-    "us-west-2",
-    "sa-east-1",
-    "eu-north-1",
-];
+pub(crate) const REGIONS: [&str; 6] = ["us-east-1", "eu-west-1", "ap-south-1", "us-west-2", "sa-east-1", "eu-north-1"];
 
 /// A host's number. On one machine, a host is only a group of nodes that fail together.
 pub(crate) type Host = u8;
@@ -30,11 +23,7 @@ pub(crate) struct Region {
 
 impl Region {
     pub(crate) fn new(name: &'static str) -> Self {
-        Self {
-            name,
-            has_served: false,
-            needs_reconciliation: false,
-        }
+        Self { name, has_served: false, needs_reconciliation: false }
     }
 }
 
@@ -77,10 +66,7 @@ impl Node {
     }
 
     pub(crate) fn client(&self) -> Client {
-        Client {
-            url: self.url.clone(),
-            region: self.region,
-        }
+        Client { url: self.url.clone(), region: self.region }
     }
 }
 
@@ -129,10 +115,7 @@ impl Layout {
     }
 
     pub(crate) fn node_mut(&mut self, name: &str) -> &mut Node {
-        self.nodes
-            .iter_mut()
-            .find(|node| node.name == name)
-            .unwrap()
+        self.nodes.iter_mut().find(|node| node.name == name).unwrap()
     }
 
     pub(crate) fn select(&self, filter: impl Fn(&Node) -> bool) -> Vec<Node> {
@@ -157,8 +140,7 @@ impl Layout {
 
     /// Returns whether the first Region has a quorum, and need not be reconciled with another Region first.
     pub(crate) fn accepts_identity_writes(&self) -> bool {
-        self.has_quorum(self.first_region())
-            && (self.regions.len() == 1 || !self.regions[0].needs_reconciliation)
+        self.has_quorum(self.first_region()) && (self.regions.len() == 1 || !self.regions[0].needs_reconciliation)
     }
 
     /// Returns the Regions that have lost the data of so many voters that they can never have a quorum again.
@@ -174,11 +156,7 @@ impl Layout {
 
     /// Returns whether every Region can receive every other Region's messages.
     pub(crate) fn is_connected(&self) -> bool {
-        self.all_have_quorum()
-            && !self
-                .regions
-                .iter()
-                .any(|region| region.needs_reconciliation)
+        self.all_have_quorum() && !self.regions.iter().any(|region| region.needs_reconciliation)
     }
 
     /// Returns whether a node must serve requests: it is a running voter with its data, and its Region has a quorum and
@@ -204,11 +182,7 @@ impl Layout {
                 write!(text, "{{ id = {}", node.id).unwrap();
                 if self.is_multi_host {
                     let (address, [api, peer, admin]) = (address(node.host), ports(region));
-                    write!(
-                        text,
-                        ", address = {address:?}, api = {api}, peer = {peer}, admin = {admin}"
-                    )
-                    .unwrap();
+                    write!(text, ", address = {address:?}, api = {api}, peer = {peer}, admin = {admin}").unwrap();
                 }
                 text += " },\n";
             }
@@ -222,11 +196,7 @@ impl std::fmt::Display for Layout {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         for node in &self.nodes {
             write!(f, " {}@{}", node.name, node.host)?;
-            let marks = [
-                (!node.is_voter, "(learner)"),
-                (!node.is_started, "(down)"),
-                (node.is_wiped, "(wiped)"),
-            ];
+            let marks = [(!node.is_voter, "(learner)"), (!node.is_started, "(down)"), (node.is_wiped, "(wiped)")];
             for (_, mark) in marks.iter().filter(|(applies, _)| *applies) {
                 f.write_str(mark)?;
             }

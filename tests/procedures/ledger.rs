@@ -24,11 +24,7 @@ pub(crate) struct Credential {
 #[derive(Debug, Clone)]
 pub(crate) enum Subject {
     /// A ciphertext that must decrypt. The blob and the plaintext are in Base64.
-    Ciphertext {
-        key: String,
-        blob: String,
-        plaintext: String,
-    },
+    Ciphertext { key: String, blob: String, plaintext: String },
     /// An access key that must be rejected.
     Revocation(Credential),
 }
@@ -51,12 +47,7 @@ pub(crate) struct Promise {
 
 impl Promise {
     /// Returns a promise that `region` has acknowledged, and that it replicates to the Regions in `owed_in`.
-    pub(crate) fn new(
-        subject: Subject,
-        step: usize,
-        region: &'static str,
-        mut owed_in: Regions,
-    ) -> Self {
+    pub(crate) fn new(subject: Subject, step: usize, region: &'static str, mut owed_in: Regions) -> Self {
         owed_in.insert(region);
         Self {
             subject,
@@ -133,9 +124,7 @@ impl Ledger {
                     promise.confirmed_nodes.clear();
                 }
             }
-            Change::QuorumForced(survivors) => {
-                survivors.iter().for_each(|node| self.force_quorum(node))
-            }
+            Change::QuorumForced(survivors) => survivors.iter().for_each(|node| self.force_quorum(node)),
             Change::RegionAdded { region, first } => {
                 for promise in &mut self.promises {
                     if let Subject::Revocation(_) = promise.subject {
@@ -159,8 +148,7 @@ impl Ledger {
             }
         }
         // A promise that no remaining Region is known to have stored may be lost.
-        self.promises
-            .retain(|promise| !promise.stored_in.is_empty());
+        self.promises.retain(|promise| !promise.stored_in.is_empty());
     }
 
     /// Stops assuming that the survivor's Region has anything that the survivor itself was not seen to have.

@@ -40,22 +40,11 @@ pub(crate) struct Load {
 impl Load {
     pub(crate) fn new(rng: Rng, step: usize, layout: &Layout, ledger: &Ledger) -> Self {
         let nodes = layout.select(|node| layout.must_serve(node));
-        let keys = ledger
-            .promises
-            .iter()
-            .filter_map(|promise| match &promise.subject {
-                Subject::Ciphertext { key, .. } => Some(Key {
-                    id: key.clone(),
-                    regions: promise.required_in.clone(),
-                }),
-                Subject::Revocation(_) => None,
-            });
-        Self {
-            rng,
-            step,
-            clients: nodes.iter().map(Node::client).collect(),
-            keys: keys.collect(),
-        }
+        let keys = ledger.promises.iter().filter_map(|promise| match &promise.subject {
+            Subject::Ciphertext { key, .. } => Some(Key { id: key.clone(), regions: promise.required_in.clone() }),
+            Subject::Revocation(_) => None,
+        });
+        Self { rng, step, clients: nodes.iter().map(Node::client).collect(), keys: keys.collect() }
     }
 
     /// Writes at least once and until the step is over, and returns the acknowledged ciphertexts.
@@ -76,14 +65,10 @@ impl Load {
     /// With `encrypts`, encrypts under a new or a just changed key, and returns the ciphertext as a promise that it
     /// will decrypt. Otherwise, updates a key's description.
     async fn write(&mut self, client: &Client, encrypts: bool) -> Option<Promise> {
-        let keys = self
-            .keys
-            .iter()
-            .filter(|key| key.regions.contains(client.region));
+        let keys = self.keys.iter().filter(|key| key.regions.contains(client.region));
         let existing = self.rng.choice(keys.collect::<Vec<_>>()).cloned();
         if !encrypts {
-            let body =
-                json!({ "KeyId": existing?.id, "Description": self.rng.u32(..).to_string() });
+            let body = json!({ "KeyId": existing?.id, "Description": self.rng.u32(..).to_string() });
             client.call("UpdateKeyDescription", body).await.ok()?;
             return None;
         }
@@ -94,11 +79,8 @@ impl Load {
         let plaintext = STANDARD.encode(self.rng.u64(..).to_be_bytes());
         let body = json!({ "KeyId": key, "Plaintext": plaintext });
         let response = client.call("Encrypt", body).await.ok()?;
-        let subject = Subject::Ciphertext {
-            key,
-            blob: response["CiphertextBlob"].as_str().unwrap().to_owned(),
-            plaintext,
-        };
+        let subject =
+            Subject::Ciphertext { key, blob: response["CiphertextBlob"].as_str().unwrap().to_owned(), plaintext };
         Some(Promise::new(subject, self.step, client.region, regions))
     }
 
@@ -109,10 +91,7 @@ impl Load {
         let response = client.call("CreateKey", body).await.ok()?;
         let id = response["KeyMetadata"]["KeyId"].as_str().unwrap();
         let body = json!({ "KeyId": id, "ReplicaRegion": other });
-        let mut key = Key {
-            id: id.to_owned(),
-            regions: BTreeSet::from([client.region]),
-        };
+        let mut key = Key { id: id.to_owned(), regions: BTreeSet::from([client.region]) };
         if other != client.region && client.call("ReplicateKey", body).await.is_ok() {
             key.regions.insert(other);
         }
@@ -123,10 +102,9 @@ impl Load {
     /// Tries to rotate a key or to move its primary. The key stays usable whether or not that succeeds.
     async fn change_key(&mut self, client: &Client, key: Key) -> Key {
         let (operation, body) = match key.regions.iter().find(|region| **region != client.region) {
-            Some(other) if self.rng.u8(..3) == 0 => (
-                "UpdatePrimaryRegion",
-                json!({ "KeyId": key.id, "PrimaryRegion": other }),
-            ),
+            Some(other) if self.rng.u8(..3) == 0 => {
+                ("UpdatePrimaryRegion", json!({ "KeyId": key.id, "PrimaryRegion": other }))
+            }
             _ => ("RotateKeyOnDemand", json!({ "KeyId": key.id })),
         };
         let _ = client.call(operation, body).await;

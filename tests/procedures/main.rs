@@ -37,10 +37,7 @@ const FULL_RUN: u64 = 30;
 const SEQUENCES_PER_CORE: usize = 2;
 
 fn env_number(name: &str, default: u64) -> u64 {
-    let parse = |text: String| {
-        text.parse()
-            .unwrap_or_else(|error| panic!("{name}: {error}"))
-    };
+    let parse = |text: String| text.parse().unwrap_or_else(|error| panic!("{name}: {error}"));
     std::env::var(name).map_or(default, parse)
 }
 
@@ -58,9 +55,7 @@ async fn no_sequence_loses_a_key_or_revives_access() {
         return;
     }
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let mut runs = stream::iter(first..first + count)
-        .map(run_isolated)
-        .buffer_unordered(cores * SEQUENCES_PER_CORE);
+    let mut runs = stream::iter(first..first + count).map(run_isolated).buffer_unordered(cores * SEQUENCES_PER_CORE);
     let (mut failed, mut logs) = (Vec::new(), String::new());
     while let Some((seed, output)) = runs.next().await {
         let log = String::from_utf8_lossy(&output.stderr);

@@ -55,9 +55,7 @@ async fn run_in(directory: &Path, rng: &mut Rng) {
             weighted_kinds.extend(std::iter::repeat_n(kind, bias * operator.weight(kind)));
         }
         let mut rng = rng.fork();
-        let kind = rng
-            .choice(weighted_kinds)
-            .expect("some step is always possible");
+        let kind = rng.choice(weighted_kinds).expect("some step is always possible");
         step(&mut operator, kind, rng, started).await;
     }
     eprintln!("The remaining steps repair the cluster.");
@@ -68,18 +66,9 @@ async fn run_in(directory: &Path, rng: &mut Rng) {
         }
     }
     let unfinished = operator.next_repair();
-    assert!(
-        unfinished.is_none(),
-        "the repair {unfinished:?} is still needed after {REPAIR_STEPS} steps"
-    );
+    assert!(unfinished.is_none(), "the repair {unfinished:?} is still needed after {REPAIR_STEPS} steps");
     let must_be_healthy = true;
-    check(
-        &mut operator.site,
-        &mut operator.ledger,
-        rng,
-        must_be_healthy,
-    )
-    .await;
+    check(&mut operator.site, &mut operator.ledger, rng, must_be_healthy).await;
     operator.site.shut_down().await;
 }
 
@@ -88,10 +77,7 @@ async fn step(operator: &mut Operator, kind: StepKind, mut rng: Rng, started: In
     operator.step += 1;
     operator.rng = rng.fork();
     let (number, layout) = (operator.step, &operator.site.layout);
-    eprintln!(
-        "step {number} at {:.0?}: {kind:?} on{layout}",
-        started.elapsed()
-    );
+    eprintln!("step {number} at {:.0?}: {kind:?} on{layout}", started.elapsed());
     let load = Load::new(rng.fork(), number, layout, &operator.ledger);
     let is_over = Cell::new(false);
     let procedure = async {
@@ -100,18 +86,9 @@ async fn step(operator: &mut Operator, kind: StepKind, mut rng: Rng, started: In
         result
     };
     let (result, promises) = tokio::join!(procedure, load.run(&is_over));
-    eprintln!(
-        "  {kind:?} {}",
-        if result.is_ok() { COMPLETED } else { REFUSED }
-    );
+    eprintln!("  {kind:?} {}", if result.is_ok() { COMPLETED } else { REFUSED });
     operator.ledger.promises.extend(promises);
     operator.ledger.apply(result.unwrap_or(Change::None));
     let must_be_healthy = false;
-    check(
-        &mut operator.site,
-        &mut operator.ledger,
-        &mut rng,
-        must_be_healthy,
-    )
-    .await;
+    check(&mut operator.site, &mut operator.ledger, &mut rng, must_be_healthy).await;
 }

@@ -53,10 +53,7 @@ impl Site {
         let config = "--config ../topology.toml";
         if let Some(backup) = backup {
             let restore = site.command(FIRST_HOST, &format!("cluster restore {backup} {config}"));
-            or_already_done(
-                restore.run_with_random_interruption(rng).await,
-                "is not empty",
-            )?;
+            or_already_done(restore.run_with_random_interruption(rng).await, "is not empty")?;
         }
         if site.layout.is_multi_host {
             site.install(&site.layout.nodes.clone(), config).await?;
@@ -88,32 +85,18 @@ impl Site {
     pub(crate) fn random_host(&self, rng: &mut Rng) -> Host {
         let usable = |node: &Node| self.has_data(node.host);
         let any = rng.choice(self.layout.hosts(usable));
-        let outdated = rng.choice(
-            self.layout
-                .hosts(|node| usable(node) && !node.is_active_voter()),
-        );
+        let outdated = rng.choice(self.layout.hosts(|node| usable(node) && !node.is_active_voter()));
         outdated.filter(|_| rng.u8(..3) > 0).or(any).unwrap()
     }
 
     /// Runs a command on a random host, perhaps with an interruption. If it fails there, reruns it on another host that
     /// has a serving node.
-    pub(crate) async fn run_on_random_host(
-        &self,
-        rng: &mut Rng,
-        line: &str,
-    ) -> Result<String, CommandError> {
+    pub(crate) async fn run_on_random_host(&self, rng: &mut Rng, line: &str) -> Result<String, CommandError> {
         let host = self.random_host(rng);
-        let result = self
-            .command(host, line)
-            .run_with_random_interruption(rng)
-            .await;
-        let others = self
-            .layout
-            .hosts(|node| node.host != host && self.layout.must_serve(node));
+        let result = self.command(host, line).run_with_random_interruption(rng).await;
+        let others = self.layout.hosts(|node| node.host != host && self.layout.must_serve(node));
         match rng.choice(others) {
-            Some(other) if result.is_err() && self.layout.is_multi_host => {
-                self.command(other, line).run().await
-            }
+            Some(other) if result.is_err() && self.layout.is_multi_host => self.command(other, line).run().await,
             _ => result,
         }
     }
@@ -131,19 +114,12 @@ impl Site {
     }
 
     /// Gives new nodes of a multi-host cluster their bundles, and starts them.
-    pub(crate) async fn install(
-        &mut self,
-        nodes: &[Node],
-        flags: &str,
-    ) -> Result<(), CommandError> {
+    pub(crate) async fn install(&mut self, nodes: &[Node], flags: &str) -> Result<(), CommandError> {
         let authority = self.ca_host.expect("a host has the CA");
         let hosts: BTreeSet<_> = nodes.iter().map(|node| node.host).collect();
         for host in hosts.into_iter().filter(|&host| host != authority) {
             let host_nodes = nodes.iter().filter(|node| node.host == host);
-            let names = host_nodes
-                .map(|node| node.name.as_str())
-                .collect::<Vec<_>>()
-                .join(" ");
+            let names = host_nodes.map(|node| node.name.as_str()).collect::<Vec<_>>().join(" ");
             let file = format!("{}.bundle", self.bundles.entry(host).or_default().len());
             // This call creates the directory into which the bundle is written.
             self.host_directory(host);
@@ -173,10 +149,7 @@ impl Site {
                 let _ = self.unpack(host, &bundle).await;
             }
         }
-        for node in self
-            .layout
-            .select(|node| node.host == host && !node.is_started)
-        {
+        for node in self.layout.select(|node| node.host == host && !node.is_started) {
             self.start(&node).await;
         }
     }
@@ -232,13 +205,8 @@ impl Site {
     pub(crate) fn delete(&self, host: Host, path: &str) {
         let path = self.host_directory(host).join(".keyrum").join(path);
         if path.exists() {
-            eprintln!(
-                "    rm -r {}",
-                path.strip_prefix(&self.directory).unwrap().display()
-            );
-            std::fs::remove_file(&path)
-                .or_else(|_| std::fs::remove_dir_all(&path))
-                .unwrap();
+            eprintln!("    rm -r {}", path.strip_prefix(&self.directory).unwrap().display());
+            std::fs::remove_file(&path).or_else(|_| std::fs::remove_dir_all(&path)).unwrap();
         }
     }
 
@@ -262,9 +230,7 @@ impl Site {
         if let Some(status) = supervisor.exit_status() {
             let output = std::fs::read_to_string(directory.join("output")).unwrap();
             let reason = output.lines().last().unwrap_or_default();
-            return Err(CommandError(format!(
-                "`cluster up` ended with {status}: {reason}"
-            )));
+            return Err(CommandError(format!("`cluster up` ended with {status}: {reason}")));
         }
         self.supervisor = Some(supervisor);
         for node in &mut self.layout.nodes {

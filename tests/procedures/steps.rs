@@ -111,10 +111,7 @@ pub(crate) struct Operator {
 impl Operator {
     /// Starts a new cluster in an empty directory.
     pub(crate) async fn new(directory: &Path, layout: Layout, mut rng: Rng) -> Self {
-        let mut ledger = Ledger {
-            promises: Vec::new(),
-            credentials: identities::declare(directory),
-        };
+        let mut ledger = Ledger { promises: Vec::new(), credentials: identities::declare(directory) };
         let used_regions = layout.regions.len();
         let site = Site::create(directory.join("cluster0"), layout, None, &mut rng).await;
         let mut site = site.expect("a new cluster starts");
@@ -139,10 +136,7 @@ impl Operator {
         let layout = &self.site.layout;
         let has_authority = self.site.ca_host.is_some();
         let has_any = |filter: fn(&Node) -> bool| layout.nodes.iter().any(filter);
-        let needs_reconciliation = layout
-            .regions
-            .iter()
-            .any(|region| region.needs_reconciliation);
+        let needs_reconciliation = layout.regions.iter().any(|region| region.needs_reconciliation);
         let can_add_region = layout.regions.len() < 3 && self.used_regions < REGIONS.len();
         let (is_possible, weight) = match kind {
             StepKind::Backup if self.is_backup_due => (layout.all_have_quorum(), 40),
@@ -153,37 +147,24 @@ impl Operator {
             StepKind::RestoreAuthority => (self.authority_backup().is_some(), 20),
             StepKind::AddNode => (has_authority && !self.growable_regions().is_empty(), 6),
             StepKind::PromoteNode => (!self.promotable_nodes().is_empty(), 3),
-            StepKind::RemoveNode if has_any(|node| node.is_wiped) => {
-                (!self.removable_nodes().is_empty(), 4)
-            }
+            StepKind::RemoveNode if has_any(|node| node.is_wiped) => (!self.removable_nodes().is_empty(), 4),
             StepKind::RemoveNode => (!self.removable_nodes().is_empty(), 1),
-            StepKind::AddRegion => (
-                has_authority && can_add_region && has_any(Node::is_active_voter),
-                4,
-            ),
+            StepKind::AddRegion => (has_authority && can_add_region && has_any(Node::is_active_voter), 4),
             StepKind::RemoveRegion => (layout.regions.len() > 1 && layout.is_connected(), 2),
             StepKind::RemoveLostRegion => (!self.expendable_regions().is_empty(), 3),
-            StepKind::ForceQuorum if has_any(|node| !node.is_started) => {
-                (!self.survivors().is_empty(), 4)
-            }
+            StepKind::ForceQuorum if has_any(|node| !node.is_started) => (!self.survivors().is_empty(), 4),
             StepKind::ForceQuorum => (!self.survivors().is_empty(), 1),
             StepKind::Reconcile => (needs_reconciliation && layout.all_have_quorum(), 10),
-            StepKind::RotateDomainKey if has_any(|node| !node.is_started) => {
-                (layout.all_have_quorum(), 2)
-            }
+            StepKind::RotateDomainKey if has_any(|node| !node.is_started) => (layout.all_have_quorum(), 2),
             StepKind::RotateDomainKey => (layout.all_have_quorum(), 8),
             StepKind::RotateCertificates | StepKind::RotateAuthority => (has_authority, 1),
             StepKind::CreateAccessKey => (layout.accepts_identity_writes(), 3),
             StepKind::DeleteUser | StepKind::DeleteAccessKey | StepKind::DisableAccessKey => {
                 (!self.revocable_credentials().is_empty(), 4)
             }
-            StepKind::StopHost if has_any(|node| !node.is_started) => {
-                (has_any(|node| node.is_started), 1)
-            }
+            StepKind::StopHost if has_any(|node| !node.is_started) => (has_any(|node| node.is_started), 1),
             StepKind::StopHost => (true, 10),
-            StepKind::StartHost if layout.all_have_quorum() => {
-                (has_any(|node| !node.is_started), 3)
-            }
+            StepKind::StartHost if layout.all_have_quorum() => (has_any(|node| !node.is_started), 3),
             StepKind::StartHost => (has_any(|node| !node.is_started), 12),
             StepKind::WipeHost => (!self.wipeable_hosts().is_empty(), 2),
             StepKind::Outage => (true, 2),
@@ -196,25 +177,17 @@ impl Operator {
         let layout = &self.site.layout;
         let has_any = |filter: fn(&Node) -> bool| layout.nodes.iter().any(filter);
         let repairs = [
-            (
-                StepKind::StartHost,
-                has_any(|node| !node.is_started && !node.is_wiped),
-            ),
+            (StepKind::StartHost, has_any(|node| !node.is_started && !node.is_wiped)),
             (StepKind::ForceQuorum, !layout.without_quorum().is_empty()),
             (StepKind::RemoveNode, has_any(|node| node.is_wiped)),
             (StepKind::PromoteNode, has_any(|node| !node.is_voter)),
             (StepKind::Reconcile, !layout.is_connected()),
         ];
-        repairs
-            .into_iter()
-            .find_map(|(kind, is_needed)| is_needed.then_some(kind))
+        repairs.into_iter().find_map(|(kind, is_needed)| is_needed.then_some(kind))
     }
 
     pub(crate) async fn perform(&mut self, kind: StepKind) -> StepResult {
-        self.is_backup_due = matches!(
-            kind,
-            StepKind::RotateDomainKey | StepKind::AddRegion | StepKind::RemoveRegion
-        );
+        self.is_backup_due = matches!(kind, StepKind::RotateDomainKey | StepKind::AddRegion | StepKind::RemoveRegion);
         match kind {
             StepKind::Backup | StepKind::PartialBackup => {
                 let is_partial = kind == StepKind::PartialBackup;
@@ -234,9 +207,7 @@ impl Operator {
             StepKind::RotateCertificates => self.rotate_certificates("").await,
             StepKind::RotateAuthority => self.rotate_authority().await,
             StepKind::CreateAccessKey => self.create_access_key().await,
-            StepKind::DeleteUser | StepKind::DeleteAccessKey | StepKind::DisableAccessKey => {
-                self.revoke(kind).await
-            }
+            StepKind::DeleteUser | StepKind::DeleteAccessKey | StepKind::DisableAccessKey => self.revoke(kind).await,
             StepKind::StopHost => self.stop_host().await,
             StepKind::StartHost => self.start_host().await,
             StepKind::WipeHost => self.wipe_host().await,
@@ -250,15 +221,9 @@ impl Operator {
 
     async fn rotate_domain_key(&mut self) -> StepResult {
         // A rotation cannot finish while a node is down, and then continues in the background.
-        let can_finish = self
-            .site
-            .layout
-            .nodes
-            .iter()
-            .all(|node| node.is_started && !node.is_wiped);
+        let can_finish = self.site.layout.nodes.iter().all(|node| node.is_started && !node.is_wiped);
         let wait = if can_finish { "20s" } else { "1s" };
-        self.run_on_random_host(&format!("domain-key rotate --wait {wait}"))
-            .await?;
+        self.run_on_random_host(&format!("domain-key rotate --wait {wait}")).await?;
         Ok(Change::None)
     }
 

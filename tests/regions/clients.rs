@@ -21,9 +21,7 @@ impl RegionClients {
     pub(crate) fn new(endpoint: &str, test: &str) -> Self {
         let account = sdk::account_of(test);
         let client = |region| (region, sdk::client(endpoint, region, &account));
-        Self {
-            clients: REGIONS.map(client).into(),
-        }
+        Self { clients: REGIONS.map(client).into() }
     }
 
     pub(crate) fn kms(&self, region: &str) -> &Client {
@@ -34,10 +32,7 @@ impl RegionClients {
     pub(crate) async fn create_primary(&self) -> String {
         let call = self.kms(REGIONS[0]).create_key().multi_region(true);
         let created = call.send().await.expect("CreateKey succeeds");
-        created
-            .key_metadata
-            .expect("CreateKey returns metadata")
-            .key_id
+        created.key_metadata.expect("CreateKey returns metadata").key_id
     }
 
     pub(crate) async fn replicate(&self, key: &str, from: &str, to: &str) {
@@ -57,12 +52,7 @@ impl RegionClients {
         metadata.unwrap_or_else(|| panic!("{key} is not in {region}"))
     }
 
-    pub(crate) async fn wait_for_state(
-        &self,
-        region: &str,
-        key: &str,
-        state: KeyState,
-    ) -> KeyMetadata {
+    pub(crate) async fn wait_for_state(&self, region: &str, key: &str, state: KeyState) -> KeyMetadata {
         let what = format!("{state} in {region}");
         wait::until(&what, wait::LONG, async || {
             let metadata = self.try_describe(region, key).await?;
@@ -96,18 +86,13 @@ impl RegionClients {
         let call = self.kms(region).encrypt().key_id(key);
         let call = call.plaintext(Blob::new(text));
         let encrypted = call.send().await.expect("Encrypt succeeds");
-        encrypted
-            .ciphertext_blob
-            .expect("Encrypt returns a ciphertext")
+        encrypted.ciphertext_blob.expect("Encrypt returns a ciphertext")
     }
 
     pub(crate) async fn decrypt(&self, region: &str, blob: &Blob) -> String {
         let call = self.kms(region).decrypt().ciphertext_blob(blob.clone());
         let decrypted = call.send().await.expect("Decrypt succeeds");
-        let bytes = decrypted
-            .plaintext
-            .expect("Decrypt returns a plaintext")
-            .into_inner();
+        let bytes = decrypted.plaintext.expect("Decrypt returns a plaintext").into_inner();
         String::from_utf8(bytes).expect("the tests encrypt only UTF-8")
     }
 
@@ -125,23 +110,13 @@ impl RegionClients {
 /// Returns whether a key is a primary or a replica, the primary's Region, and the replicas' Regions, as the key's
 /// metadata lists them.
 pub(crate) fn family_of(metadata: &KeyMetadata) -> (MultiRegionKeyType, String, Vec<String>) {
-    let family = metadata
-        .multi_region_configuration()
-        .expect("the key is a multi-Region key");
+    let family = metadata.multi_region_configuration().expect("the key is a multi-Region key");
     let primary = family.primary_key().and_then(|key| key.region());
     let replicas = family.replica_keys().iter();
     (
-        family
-            .multi_region_key_type()
-            .expect("the key is a primary or a replica")
-            .clone(),
-        primary
-            .expect("the metadata names the primary's Region")
-            .to_owned(),
-        replicas
-            .filter_map(|key| key.region())
-            .map(str::to_owned)
-            .collect(),
+        family.multi_region_key_type().expect("the key is a primary or a replica").clone(),
+        primary.expect("the metadata names the primary's Region").to_owned(),
+        replicas.filter_map(|key| key.region()).map(str::to_owned).collect(),
     )
 }
 
@@ -155,9 +130,6 @@ pub(crate) async fn start_dev() -> Dev {
 pub(crate) fn advance_clocks(dev: &Dev, by: &str) {
     let mut command = std::process::Command::new(keyrum());
     command.args(["clock", "advance", by, "--data"]);
-    let output = command
-        .arg(dev.ready.data())
-        .output()
-        .expect("keyrum can be started");
+    let output = command.arg(dev.ready.data()).output().expect("keyrum can be started");
     assert!(output.status.success(), "{output:?}");
 }

@@ -10,11 +10,8 @@ use crate::regions::clients::{REGIONS, RegionClients};
 #[tokio::test]
 async fn a_clock_that_missed_an_advance_is_leveled() {
     let [east, ireland, _] = REGIONS;
-    let cluster = Cluster::up(&ClusterSpec {
-        regions: vec![(east, 1), (ireland, 1)],
-        ..ClusterSpec::one_region(1)
-    })
-    .await;
+    let cluster =
+        Cluster::up(&ClusterSpec { regions: vec![(east, 1), (ireland, 1)], ..ClusterSpec::one_region(1) }).await;
     let clients = RegionClients::new(cluster.endpoint(), "clocks");
     let created = clients.kms(ireland).create_key().send().await.unwrap();
     let key = created.key_metadata.unwrap().key_id;
@@ -27,10 +24,7 @@ async fn a_clock_that_missed_an_advance_is_leveled() {
     let advanced = cluster.run_keyrum("clock", &["advance", "31d"]).await;
     assert!(!advanced.status.success(), "{advanced:?}");
     let stdout = String::from_utf8_lossy(&advanced.stdout);
-    assert!(
-        stdout.contains(east) && !stdout.contains(ireland),
-        "{stdout}"
-    );
+    assert!(stdout.contains(east) && !stdout.contains(ireland), "{stdout}");
     let stderr = String::from_utf8_lossy(&advanced.stderr);
     for part in [ireland, "was not moved", "keyrum clock level"] {
         assert!(stderr.contains(part), "{part:?} is not in: {stderr}");
@@ -49,8 +43,5 @@ async fn a_clock_that_missed_an_advance_is_leveled() {
     assert!(!stdout.contains(east), "{stdout}");
     assert!(clients.try_describe(ireland, &key).await.is_none());
     let again = cluster.run_keyrum("clock", &["level"]).await;
-    assert_eq!(
-        String::from_utf8_lossy(&again.stdout),
-        "no Region's clock is behind; nothing was changed\n"
-    );
+    assert_eq!(String::from_utf8_lossy(&again.stdout), "no Region's clock is behind; nothing was changed\n");
 }

@@ -10,10 +10,8 @@ use crate::regions::clients::{REGIONS, RegionClients, family_of};
 /// catches a message that is lost, or missing from the status, if that Region goes down afterwards.
 #[tokio::test]
 async fn messages_wait_for_a_region_that_is_down() {
-    let spec = ClusterSpec {
-        regions: vec![(REGIONS[0], 3), (REGIONS[1], 3), (REGIONS[2], 1)],
-        ..ClusterSpec::one_region(3)
-    };
+    let spec =
+        ClusterSpec { regions: vec![(REGIONS[0], 3), (REGIONS[1], 3), (REGIONS[2], 1)], ..ClusterSpec::one_region(3) };
     let cluster = Cluster::up(&spec).await;
     let clients = RegionClients::new(cluster.endpoint(), "down");
     let [east, ireland, west] = REGIONS;
@@ -21,9 +19,7 @@ async fn messages_wait_for_a_region_that_is_down() {
     let key = clients.create_primary().await;
     let replicated_key = clients.create_primary().await;
     clients.replicate(&replicated_key, east, ireland).await;
-    clients
-        .wait_for_family(&replicated_key, east, &[east, ireland])
-        .await;
+    clients.wait_for_family(&replicated_key, east, &[east, ireland]).await;
     // Requests that need the Region that is down fail, and change nothing.
     for node in &nodes {
         cluster.command(&["kill", node]).await;
@@ -35,14 +31,9 @@ async fn messages_wait_for_a_region_that_is_down() {
         panic!("ReplicateKey got no response");
     };
     assert_eq!(code, "DependencyTimeoutException");
-    let call = clients
-        .kms(east)
-        .update_primary_region()
-        .key_id(&replicated_key);
+    let call = clients.kms(east).update_primary_region().key_id(&replicated_key);
     let error = call.primary_region(ireland).send().await.unwrap_err();
-    assert!(
-        matches!(classify_error(error), SdkFailure::Service(code, _) if code == "DependencyTimeoutException")
-    );
+    assert!(matches!(classify_error(error), SdkFailure::Service(code, _) if code == "DependencyTimeoutException"));
 
     let (_, _, replica_regions) = family_of(&clients.describe(east, &key).await);
     assert!(replica_regions.is_empty());
@@ -52,10 +43,7 @@ async fn messages_wait_for_a_region_that_is_down() {
     let last_log_index = async || {
         let lines = cluster.status().await;
         let region_lines = lines.iter().filter(|line| line.node.starts_with(east));
-        region_lines
-            .map(|line| line.number("last_log"))
-            .max()
-            .unwrap()
+        region_lines.map(|line| line.number("last_log")).max().unwrap()
     };
     let before = last_log_index().await;
     for text in 0..20 {
@@ -66,9 +54,7 @@ async fn messages_wait_for_a_region_that_is_down() {
 
     // Replicating to a third Region queues a message for the Region that is down, and the status reports it.
     clients.replicate(&replicated_key, east, west).await;
-    clients
-        .wait_for_state(west, &replicated_key, KeyState::Enabled)
-        .await;
+    clients.wait_for_state(west, &replicated_key, KeyState::Enabled).await;
     wait::until_true("a queued message in the status", wait::SHORT, async || {
         let status = cluster.command(&["status"]).await;
         let text = String::from_utf8(status.stdout).expect("the status is UTF-8");
@@ -83,9 +69,7 @@ async fn messages_wait_for_a_region_that_is_down() {
     for node in &nodes {
         cluster.command(&["restart", node]).await;
     }
-    clients
-        .wait_for_family(&replicated_key, east, &REGIONS)
-        .await;
+    clients.wait_for_family(&replicated_key, east, &REGIONS).await;
     clients.replicate(&key, east, ireland).await;
     clients.wait_for_family(&key, east, &[east, ireland]).await;
     // Delivered messages leave the queue shortly afterwards.
@@ -99,10 +83,7 @@ async fn messages_wait_for_a_region_that_is_down() {
 /// Catches a Region that can reach another Region only through that Region's initial members.
 #[tokio::test]
 async fn messages_follow_membership_changes_of_the_other_region() {
-    let spec = ClusterSpec {
-        regions: vec![(REGIONS[0], 1), (REGIONS[1], 1)],
-        ..ClusterSpec::one_region(1)
-    };
+    let spec = ClusterSpec { regions: vec![(REGIONS[0], 1), (REGIONS[1], 1)], ..ClusterSpec::one_region(1) };
     let cluster = Cluster::up(&spec).await;
     let clients = RegionClients::new(cluster.endpoint(), "come-and-go");
     let [east, ireland, _] = REGIONS;
@@ -114,7 +95,5 @@ async fn messages_follow_membership_changes_of_the_other_region() {
     clients.wait_for_family(&key, east, &[east, ireland]).await;
     let call = clients.kms(east).update_primary_region().key_id(&key);
     call.primary_region(ireland).send().await.unwrap();
-    clients
-        .wait_for_family(&key, ireland, &[east, ireland])
-        .await;
+    clients.wait_for_family(&key, ireland, &[east, ireland]).await;
 }

@@ -74,28 +74,17 @@ async fn list_keys_error(url: &str, region: &str, (id, secret): (&str, &str)) ->
 
 /// Waits until every running node of `regions` responds to the access key with the error `code`, or accepts the key if
 /// `code` is `None`.
-async fn wait_for_result_on_all_nodes(
-    cluster: &Cluster,
-    regions: &[&str],
-    key: (&str, &str),
-    code: Option<&str>,
-) {
+async fn wait_for_result_on_all_nodes(cluster: &Cluster, regions: &[&str], key: (&str, &str), code: Option<&str>) {
     let status = cluster.status().await;
     let running = status.iter().filter(|line| line.process == "running");
     for line in running {
-        let region = line
-            .node
-            .split('/')
-            .next()
-            .expect("a node's name is REGION/ID");
+        let region = line.node.split('/').next().expect("a node's name is REGION/ID");
         if !regions.contains(&region) {
             continue;
         }
         let what = format!("{} to return the error {code:?} for {}", line.node, key.0);
-        wait::until_true(&what, wait::LONG, async || {
-            list_keys_error(&line.api, region, key).await.as_deref() == code
-        })
-        .await;
+        wait::until_true(&what, wait::LONG, async || list_keys_error(&line.api, region, key).await.as_deref() == code)
+            .await;
     }
 }
 
@@ -113,8 +102,7 @@ async fn identities_reach_every_region() {
     wait_for_result_on_all_nodes(&cluster, &both, ADA_KEY, None).await;
     let invalid_signature = Some("InvalidSignatureException");
     wait_for_result_on_all_nodes(&cluster, &both, (ADA_KEY.0, "another"), invalid_signature).await;
-    wait_for_result_on_all_nodes(&cluster, &both, ("AKIANOBODY0000000001", "x"), UNRECOGNIZED)
-        .await;
+    wait_for_result_on_all_nodes(&cluster, &both, ("AKIANOBODY0000000001", "x"), UNRECOGNIZED).await;
 
     // Kill the first Region's leader and one node of the other Region.
     let leader = cluster.leader().await;
@@ -139,18 +127,14 @@ async fn identities_reach_every_region() {
 
     // The command names an unreachable Region, which receives the change once it is back.
     for node in 1..=3 {
-        cluster
-            .command(&["pause", &format!("{IRELAND}/{node}")])
-            .await;
+        cluster.command(&["pause", &format!("{IRELAND}/{node}")]).await;
     }
     let deleted = change_identity(&cluster, &["delete-access-key", &id]).await;
     assert_eq!(deleted["has"], serde_json::json!([EAST]), "{deleted}");
     assert_eq!(deleted["waits"], serde_json::json!([IRELAND]));
     wait_for_result_on_all_nodes(&cluster, &[EAST], (&id, &secret), UNRECOGNIZED).await;
     for node in 1..=3 {
-        cluster
-            .command(&["resume", &format!("{IRELAND}/{node}")])
-            .await;
+        cluster.command(&["resume", &format!("{IRELAND}/{node}")]).await;
     }
     wait_for_result_on_all_nodes(&cluster, &both, (&id, &secret), UNRECOGNIZED).await;
 
@@ -160,11 +144,7 @@ async fn identities_reach_every_region() {
     wait_for_result_on_all_nodes(&cluster, &[WEST], (&id, &secret), UNRECOGNIZED).await;
     let listed = run_identity_command(&cluster, &["list"]).await;
     let listed = String::from_utf8(listed.stdout).unwrap();
-    for part in [
-        "arn:aws:iam::111122223333:user/ada",
-        ADA_KEY.0,
-        "role/deploy",
-    ] {
+    for part in ["arn:aws:iam::111122223333:user/ada", ADA_KEY.0, "role/deploy"] {
         assert!(listed.contains(part), "{part} is not in {listed}");
     }
     let unknown_user = run_identity_command(&cluster, &["show", "111122223333:user/eve"]).await;
@@ -188,9 +168,7 @@ async fn identities_reach_every_region() {
     wait_for_result_on_all_nodes(&cluster, &[EAST, IRELAND, WEST], ADA_KEY, None).await;
 
     // No secret appears in the history or in any file.
-    let history = cluster
-        .keyrum("log", &["show", "--region", EAST, "--json"])
-        .output();
+    let history = cluster.keyrum("log", &["show", "--region", EAST, "--json"]).output();
     let history = String::from_utf8(history.unwrap().stdout).unwrap();
     assert!(history.contains("IdentityPut") && !history.contains(ADA_KEY.1));
     cluster.stop().await;
@@ -281,9 +259,7 @@ async fn boto3_assumes_a_role_in_every_region() {
     let url = dev.ready.endpoint.clone();
     let run = move || {
         let mut python = std::process::Command::new("python3");
-        python
-            .args(["-c", SCRIPT, &url, ADA_KEY.0, ADA_KEY.1])
-            .output()
+        python.args(["-c", SCRIPT, &url, ADA_KEY.0, ADA_KEY.1]).output()
     };
     let output = keyrum_runtime::Blocking::Threads.run(run).await;
     let output = output.expect("python3 can be started");

@@ -13,10 +13,7 @@ use crate::regions::clients::{REGIONS, RegionClients, advance_clocks};
 
 fn two_regions(nodes_per_region: u64) -> ClusterSpec {
     ClusterSpec {
-        regions: vec![
-            (REGIONS[0], nodes_per_region),
-            (REGIONS[1], nodes_per_region),
-        ],
+        regions: vec![(REGIONS[0], nodes_per_region), (REGIONS[1], nodes_per_region)],
         ..ClusterSpec::one_region(nodes_per_region)
     }
 }
@@ -30,16 +27,12 @@ fn has_channel_to(line: &NodeReport, region: &str) -> bool {
 
 /// Waits until every node's status lists a message channel to each other Region.
 async fn wait_for_all_channels(cluster: &Cluster, regions: &[&str]) {
-    wait::until_true(
-        "channels from every node to every other Region",
-        wait::LONG,
-        async || {
-            cluster.status().await.iter().all(|line| {
-                let mut others = regions.iter().filter(|r| !line.node.starts_with(**r));
-                others.all(|region| has_channel_to(line, region))
-            })
-        },
-    )
+    wait::until_true("channels from every node to every other Region", wait::LONG, async || {
+        cluster.status().await.iter().all(|line| {
+            let mut others = regions.iter().filter(|r| !line.node.starts_with(**r));
+            others.all(|region| has_channel_to(line, region))
+        })
+    })
     .await;
 }
 
@@ -65,10 +58,7 @@ async fn a_region_joins_under_load() {
         let is_follower = line.field("role") == "follower";
         is_follower && line.node.starts_with(east)
     });
-    let paused = paused
-        .expect("the first Region has a follower")
-        .node
-        .clone();
+    let paused = paused.expect("the first Region has a follower").node.clone();
     let killed = format!("{ireland}/3");
     cluster.command(&["pause", &paused]).await;
     cluster.command(&["kill", &killed]).await;
@@ -98,20 +88,14 @@ async fn a_region_joins_under_load() {
     };
     let output = cluster.command(&["add-region", west]).await;
     let printed = String::from_utf8(output.stdout).unwrap();
-    for part in [
-        format!("{west} has joined with 3 nodes"),
-        format!("{paused} (paused)"),
-        format!("{killed} (killed)"),
-    ] {
+    for part in [format!("{west} has joined with 3 nodes"), format!("{paused} (paused)"), format!("{killed} (killed)")]
+    {
         assert!(printed.contains(&part), "{part:?} is not in: {printed}");
     }
     // Every running node knows the new Region as soon as the command returns, without having to discover it.
     let status = cluster.status().await;
     for line in status.iter().filter(|line| line.status.is_some()) {
-        assert!(
-            line.node.starts_with(west) || has_channel_to(line, west),
-            "{line:?}"
-        );
+        assert!(line.node.starts_with(west) || has_channel_to(line, west), "{line:?}");
         let previous = before.iter().find(|previous| previous.node == line.node);
         assert!(previous.is_none_or(|previous| previous.pid == line.pid));
     }
@@ -169,19 +153,15 @@ async fn a_node_that_was_not_notified_discovers_the_region() {
     clients.wait_for_family(&key, east, &[east, ireland]).await;
     let call = clients.kms(east).update_primary_region().key_id(&key);
     call.primary_region(ireland).send().await.unwrap();
-    clients
-        .wait_for_family(&key, ireland, &[east, ireland])
-        .await;
+    clients.wait_for_family(&key, ireland, &[east, ireland]).await;
     // Run the first Region's node outside the supervisor, which regards it as killed and so does not notify it.
     cluster.command(&["kill", &format!("{east}/1")]).await;
     let mut command = cluster.keyrum("node", &["--region", east, "--node", "1"]);
     let command = command.arg("--config").arg(cluster.config());
     let _node = StandaloneNode(command.stdout(Stdio::null()).spawn().unwrap());
-    wait::until_true(
-        "a response of the standalone node",
-        wait::LONG,
-        async || clients.try_describe(east, &key).await.is_some(),
-    )
+    wait::until_true("a response of the standalone node", wait::LONG, async || {
+        clients.try_describe(east, &key).await.is_some()
+    })
     .await;
 
     let add = async |region: &str| {
@@ -228,13 +208,7 @@ async fn a_crash_leaves_a_whole_region_or_none() {
         let text = std::fs::read(cluster.data().join("cluster.json")).unwrap();
         serde_json::from_slice(&text).unwrap()
     };
-    let joined = |cluster: &Cluster| {
-        read_cluster_json(cluster)["regions"]
-            .as_array()
-            .unwrap()
-            .len()
-            == 3
-    };
+    let joined = |cluster: &Cluster| read_cluster_json(cluster)["regions"].as_array().unwrap().len() == 3;
     for crash_point in crash_points.iter().map(Some).chain([None]) {
         let mut cluster = Cluster::up(&two_regions(1)).await;
         let mut adding = cluster.keyrum("cluster", &["add-region", west]);
@@ -266,11 +240,7 @@ async fn a_crash_leaves_a_whole_region_or_none() {
         cluster.stop().await;
         cluster.start().await;
         let clients = RegionClients::new(cluster.endpoint(), "crash");
-        assert_eq!(
-            clients.decrypt(west, &ciphertext).await,
-            "kept",
-            "{crash_point:?}"
-        );
+        assert_eq!(clients.decrypt(west, &ciphertext).await, "kept", "{crash_point:?}");
     }
 }
 
@@ -280,8 +250,7 @@ async fn a_crash_leaves_a_whole_region_or_none() {
 async fn impossible_additions_are_rejected() {
     let mut cluster = Cluster::up(&two_regions(1)).await;
     let [east, ireland, west] = REGIONS;
-    let read_cluster_json =
-        |cluster: &Cluster| std::fs::read(cluster.data().join("cluster.json")).unwrap();
+    let read_cluster_json = |cluster: &Cluster| std::fs::read(cluster.data().join("cluster.json")).unwrap();
     let before = read_cluster_json(&cluster);
     let assert_rejected = async |cluster: &Cluster, args: &[&str], parts: &[&str]| {
         let output = cluster.try_command(args).await;
@@ -293,10 +262,7 @@ async fn impossible_additions_are_rejected() {
     };
     // Each case has the arguments, and the texts that the error must contain.
     for (args, parts) in [
-        (
-            vec!["add-region", ireland],
-            vec!["nothing was changed", ireland],
-        ),
+        (vec!["add-region", ireland], vec!["nothing was changed", ireland]),
         (vec!["add-region", "nowhere"], vec!["nowhere", "Region"]),
         (vec!["add-region", west, "--nodes", "0"], vec!["1..=9"]),
         (vec!["add-region", west, "--nodes", "10"], vec!["1..=9"]),
@@ -319,9 +285,7 @@ async fn impossible_additions_are_rejected() {
     let key = clients.create_primary().await;
     let call = clients.kms(east).replicate_key().key_id(&key);
     let error = call.replica_region(west).send().await.unwrap_err();
-    assert!(
-        matches!(classify_error(error), SdkFailure::Service(code, _) if code == "ValidationException")
-    );
+    assert!(matches!(classify_error(error), SdkFailure::Service(code, _) if code == "ValidationException"));
     for file in [&certificate, &secret] {
         std::fs::remove_file(file).unwrap();
     }
@@ -329,37 +293,23 @@ async fn impossible_additions_are_rejected() {
     let node = cluster.data().join(west).join("node-1");
     std::fs::create_dir_all(&node).unwrap();
     std::fs::write(node.join("started"), "").unwrap();
-    assert_rejected(
-        &cluster,
-        &args,
-        &["cluster.json", "move that directory away"],
-    )
-    .await;
+    assert_rejected(&cluster, &args, &["cluster.json", "move that directory away"]).await;
     assert!(node.join("started").exists());
     std::fs::remove_dir_all(cluster.data().join(west)).unwrap();
 
     // A Region of another AWS partition can join, but keys cannot be replicated to it.
-    cluster
-        .command(&["add-region", "cn-north-1", "--nodes", "1"])
-        .await;
+    cluster.command(&["add-region", "cn-north-1", "--nodes", "1"]).await;
     let china = sdk::client(cluster.endpoint(), "cn-north-1", "test");
     china.create_key().send().await.unwrap();
     let call = clients.kms(east).replicate_key().key_id(&key);
     let error = call.replica_region("cn-north-1").send().await.unwrap_err();
-    assert!(
-        matches!(classify_error(error), SdkFailure::Service(code, _) if code == "ValidationException")
-    );
+    assert!(matches!(classify_error(error), SdkFailure::Service(code, _) if code == "ValidationException"));
     cluster.command(&args).await;
     clients.replicate(&key, east, west).await;
     clients.wait_for_family(&key, east, &[east, west]).await;
 
     cluster.stop().await;
-    assert_rejected(
-        &cluster,
-        &["add-region", "ap-south-1"],
-        &["no cluster is running"],
-    )
-    .await;
+    assert_rejected(&cluster, &["add-region", "ap-south-1"], &["no cluster is running"]).await;
     // A topology file that lists an additional Region also adds that Region.
     let mut extended_spec = two_regions(1);
     extended_spec.regions.push(("ap-south-1", 1));
@@ -420,10 +370,7 @@ async fn dev_accepts_an_additional_region() {
     command.extend(fewer.iter().map(String::as_str));
     let output = keyrum_command(&command);
     let printed = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(
-        !output.status.success() && printed.contains(west),
-        "{printed}"
-    );
+    assert!(!output.status.success() && printed.contains(west), "{printed}");
 
     // Without `--regions`, `keyrum dev` starts the Regions in the data directory.
     let dev = Dev::start(&["--nodes", "1", "--data", &data]).await;

@@ -65,10 +65,7 @@ async fn replicas_of_every_key_spec_share_the_material() {
             assert_eq!(metadata.current_key_material_id(), None);
         }
         if usage == "GENERATE_VERIFY_MAC" {
-            assert_eq!(
-                clients.mac(east, key).await,
-                clients.mac(ireland, key).await
-            );
+            assert_eq!(clients.mac(east, key).await, clients.mac(ireland, key).await);
             continue;
         }
         let public_key = clients.public_key(east, key).await;

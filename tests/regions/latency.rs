@@ -14,9 +14,7 @@ async fn a_primary_move_takes_the_expected_round_trips() {
     let [east, ireland, _] = REGIONS;
     let cluster = Cluster::up(&ClusterSpec {
         regions: vec![(east, 1), (ireland, 1)],
-        extra_config: format!(
-            r#"link = [{{ between = ["{east}", "{ireland}"], round_trip_ms = 100 }}]"#
-        ),
+        extra_config: format!(r#"link = [{{ between = ["{east}", "{ireland}"], round_trip_ms = 100 }}]"#),
         ..ClusterSpec::one_region(1)
     })
     .await;
@@ -27,9 +25,7 @@ async fn a_primary_move_takes_the_expected_round_trips() {
     // The request first queries the other Region, which takes one round trip. Enabling the replica takes three more
     // one-way trips: the family record (the key's shared properties), its confirmation, and the updated record.
     assert!(start.elapsed() >= Duration::from_millis(100));
-    clients
-        .wait_for_state(ireland, &key, KeyState::Enabled)
-        .await;
+    clients.wait_for_state(ireland, &key, KeyState::Enabled).await;
     assert!(start.elapsed() >= Duration::from_millis(250));
     clients.wait_for_family(&key, east, &[east, ireland]).await;
 
@@ -39,10 +35,7 @@ async fn a_primary_move_takes_the_expected_round_trips() {
         call.primary_region(to).send().await.unwrap();
         // The request takes two round trips: a query to the other Region, and then the move request and its response.
         let request_time = start.elapsed();
-        assert!(
-            request_time >= Duration::from_millis(200),
-            "{request_time:?}"
-        );
+        assert!(request_time >= Duration::from_millis(200), "{request_time:?}");
         clients.wait_for_family(&key, to, &[east, ireland]).await;
         // Finishing the move takes another round trip: the old primary's last family record, and the new primary's
         // first.

@@ -18,19 +18,13 @@ fn copy_dir(from: &std::path::Path, to: &std::path::Path) {
 /// `cluster reconcile`, or that lose data which one of them still has.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_region_restored_from_an_older_copy_is_reported_and_reconciled() {
-    let spec = ClusterSpec {
-        regions: vec![(FIRST_REGION, 1), (SECOND_REGION, 1)],
-        ..ClusterSpec::one_region(1)
-    };
+    let spec = ClusterSpec { regions: vec![(FIRST_REGION, 1), (SECOND_REGION, 1)], ..ClusterSpec::one_region(1) };
     let mut cluster = Cluster::up(&spec).await;
     let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
     let key_in_copy = sdk::create_replicated_key(&kms, SECOND_REGION).await;
     cluster.wait_until_settled().await;
     cluster.stop().await;
-    let (region_dir, older_copy) = (
-        cluster.data().join(SECOND_REGION),
-        cluster.dir().join("older"),
-    );
+    let (region_dir, older_copy) = (cluster.data().join(SECOND_REGION), cluster.dir().join("older"));
     copy_dir(&region_dir, &older_copy);
     // The copy lacks these writes: a replica, a primary and a rotation.
     cluster.start().await;
@@ -40,24 +34,13 @@ async fn a_region_restored_from_an_older_copy_is_reported_and_reconciled() {
     let lost_primary = sdk::create_replicated_key(&second_region_kms, FIRST_REGION).await;
     let rotated = kms.rotate_key_on_demand().key_id(&key_in_copy).send().await;
     rotated.unwrap();
-    wait::until_true(
-        "the rotation in the second Region",
-        wait::LONG,
-        async || {
-            let listed = second_region_kms
-                .list_key_rotations()
-                .key_id(&key_in_copy)
-                .send()
-                .await;
-            listed.is_ok_and(|listed| listed.rotations().len() == 1)
-        },
-    )
+    wait::until_true("the rotation in the second Region", wait::LONG, async || {
+        let listed = second_region_kms.list_key_rotations().key_id(&key_in_copy).send().await;
+        listed.is_ok_and(|listed| listed.rotations().len() == 1)
+    })
     .await;
     cluster.wait_until_settled().await;
-    let encrypted = kms
-        .encrypt()
-        .key_id(&key_in_copy)
-        .plaintext(Blob::new("new"));
+    let encrypted = kms.encrypt().key_id(&key_in_copy).plaintext(Blob::new("new"));
     let encrypted = encrypted.send().await.unwrap().ciphertext_blob.unwrap();
 
     // Restore the second Region from the copy. The status reports it, and replication fails in both directions.
@@ -67,20 +50,13 @@ async fn a_region_restored_from_an_older_copy_is_reported_and_reconciled() {
     cluster.start().await;
 
     let mut printed = String::new();
-    wait::until_true(
-        "the status to report the older data",
-        wait::LONG,
-        async || {
-            let status = cluster.command(&["status"]).await;
-            printed = String::from_utf8(status.stdout).unwrap();
-            printed.contains("the data of eu-west-1 is older than us-east-1 expects")
-        },
-    )
+    wait::until_true("the status to report the older data", wait::LONG, async || {
+        let status = cluster.command(&["status"]).await;
+        printed = String::from_utf8(status.stdout).unwrap();
+        printed.contains("the data of eu-west-1 is older than us-east-1 expects")
+    })
     .await;
-    assert!(
-        printed.contains("start all Regions from the same copy"),
-        "{printed}"
-    );
+    assert!(printed.contains("start all Regions from the same copy"), "{printed}");
     for (from, to) in [(FIRST_REGION, SECOND_REGION), (SECOND_REGION, FIRST_REGION)] {
         let kms = sdk::client(cluster.endpoint(), from, "test");
         let created = kms.create_key().multi_region(true).send().await.unwrap();
@@ -102,22 +78,10 @@ async fn a_region_restored_from_an_older_copy_is_reported_and_reconciled() {
         })
         .await;
     }
-    wait::until_true(
-        "the recovery of the lost material",
-        wait::LONG,
-        async || {
-            let decrypted = second_region_kms
-                .decrypt()
-                .ciphertext_blob(encrypted.clone())
-                .send()
-                .await;
-            decrypted.is_ok_and(|decrypted| {
-                decrypted
-                    .plaintext
-                    .is_some_and(|text| text.as_ref() == b"new")
-            })
-        },
-    )
+    wait::until_true("the recovery of the lost material", wait::LONG, async || {
+        let decrypted = second_region_kms.decrypt().ciphertext_blob(encrypted.clone()).send().await;
+        decrypted.is_ok_and(|decrypted| decrypted.plaintext.is_some_and(|text| text.as_ref() == b"new"))
+    })
     .await;
     for (from, to) in [(FIRST_REGION, SECOND_REGION), (SECOND_REGION, FIRST_REGION)] {
         let kms = sdk::client(cluster.endpoint(), from, "test");
@@ -131,58 +95,26 @@ async fn a_region_restored_from_an_older_copy_is_reported_and_reconciled() {
 #[tokio::test(flavor = "multi_thread")]
 async fn diverged_material_is_merged() {
     const DOWN: &str = "ap-south-1";
-    let spec = ClusterSpec {
-        regions: vec![(FIRST_REGION, 1), (DOWN, 1), (SECOND_REGION, 1)],
-        ..ClusterSpec::one_region(1)
-    };
+    let spec =
+        ClusterSpec { regions: vec![(FIRST_REGION, 1), (DOWN, 1), (SECOND_REGION, 1)], ..ClusterSpec::one_region(1) };
     let mut cluster = Cluster::up(&spec).await;
     let client = |cluster: &Cluster, region| sdk::client(cluster.endpoint(), region, "test");
-    let created = client(&cluster, FIRST_REGION)
-        .create_key()
-        .multi_region(true)
-        .send()
-        .await;
+    let created = client(&cluster, FIRST_REGION).create_key().multi_region(true).send().await;
     let key = created.unwrap().key_metadata.unwrap().key_id;
     let rotate_and_encrypt = async |cluster: &Cluster| {
         let kms = client(cluster, FIRST_REGION);
-        kms.rotate_key_on_demand()
-            .key_id(&key)
-            .send()
-            .await
-            .unwrap();
-        let rotations = async || {
-            kms.list_key_rotations()
-                .key_id(&key)
-                .send()
-                .await
-                .unwrap()
-                .rotations()
-                .len()
-        };
+        kms.rotate_key_on_demand().key_id(&key).send().await.unwrap();
+        let rotations = async || kms.list_key_rotations().key_id(&key).send().await.unwrap().rotations().len();
         wait::until_true("the rotation", wait::LONG, async || rotations().await == 1).await;
-        let encrypted = kms
-            .encrypt()
-            .key_id(&key)
-            .plaintext(Blob::new("x"))
-            .send()
-            .await;
+        let encrypted = kms.encrypt().key_id(&key).plaintext(Blob::new("x")).send().await;
         encrypted.unwrap().ciphertext_blob.unwrap()
     };
     // Copy the primary's Region, and then replicate and rotate the key.
     cluster.stop().await;
-    let (region_dir, older_copy) = (
-        cluster.data().join(FIRST_REGION),
-        cluster.dir().join("older"),
-    );
+    let (region_dir, older_copy) = (cluster.data().join(FIRST_REGION), cluster.dir().join("older"));
     copy_dir(&region_dir, &older_copy);
     cluster.start().await;
-    client(&cluster, FIRST_REGION)
-        .replicate_key()
-        .key_id(&key)
-        .replica_region(SECOND_REGION)
-        .send()
-        .await
-        .unwrap();
+    client(&cluster, FIRST_REGION).replicate_key().key_id(&key).replica_region(SECOND_REGION).send().await.unwrap();
     let ciphertext_before_restore = rotate_and_encrypt(&cluster).await;
     cluster.wait_until_settled().await;
 
@@ -198,12 +130,8 @@ async fn diverged_material_is_merged() {
     let status = async || String::from_utf8(cluster.command(&["status"]).await.stdout).unwrap();
     assert!(status().await.contains(&key), "{}", status().await);
     let output = cluster.try_command(&["reconcile", FIRST_REGION]).await;
-    let [printed, error] =
-        [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
-    assert!(
-        printed.contains(&key) && error.contains(DOWN) && !output.status.success(),
-        "{output:?}"
-    );
+    let [printed, error] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    assert!(printed.contains(&key) && error.contains(DOWN) && !output.status.success(), "{output:?}");
     assert!(!status().await.contains(&key));
     for (region, encrypted) in [
         (FIRST_REGION, &ciphertext_before_restore),
@@ -211,11 +139,6 @@ async fn diverged_material_is_merged() {
         (SECOND_REGION, &ciphertext_before_restore),
         (SECOND_REGION, &ciphertext_after_restore),
     ] {
-        client(&cluster, region)
-            .decrypt()
-            .ciphertext_blob(encrypted.clone())
-            .send()
-            .await
-            .unwrap();
+        client(&cluster, region).decrypt().ciphertext_blob(encrypted.clone()).send().await.unwrap();
     }
 }

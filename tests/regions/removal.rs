@@ -8,20 +8,13 @@ const THIRD: &str = "ap-south-1";
 
 /// Starts three Regions that share a multi-Region key and an account. Returns the cluster and the key's ID.
 async fn start() -> (Cluster, String) {
-    let spec = ClusterSpec {
-        regions: vec![(FIRST_REGION, 1), (SECOND_REGION, 1), (THIRD, 1)],
-        ..ClusterSpec::one_region(1)
-    };
+    let spec =
+        ClusterSpec { regions: vec![(FIRST_REGION, 1), (SECOND_REGION, 1), (THIRD, 1)], ..ClusterSpec::one_region(1) };
     let cluster = Cluster::up(&spec).await;
     declare_account(&cluster, "111122223333").await;
     let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
     let key = sdk::create_replicated_key(&kms, SECOND_REGION).await;
-    kms.replicate_key()
-        .key_id(&key)
-        .replica_region(THIRD)
-        .send()
-        .await
-        .unwrap();
+    kms.replicate_key().key_id(&key).replica_region(THIRD).send().await.unwrap();
     cluster.wait_until_settled().await;
     (cluster, key)
 }
@@ -29,9 +22,7 @@ async fn start() -> (Cluster, String) {
 async fn declare_account(cluster: &Cluster, account: &str) {
     let file = cluster.dir().join("identities.toml");
     std::fs::write(&file, format!("[[account]]\nid = \"{account}\"\n")).unwrap();
-    let output = cluster
-        .run_keyrum("identity", &["apply", file.to_str().unwrap()])
-        .await;
+    let output = cluster.run_keyrum("identity", &["apply", file.to_str().unwrap()]).await;
     assert!(output.status.success(), "{output:?}");
 }
 
@@ -39,49 +30,18 @@ async fn declare_account(cluster: &Cluster, account: &str) {
 /// rotated, and cannot be replicated to the removed Region. Declares `account` to check that identities can be changed.
 async fn check_remaining(cluster: &Cluster, key: &str, primary: &str, account: &str) {
     let kms = sdk::client(cluster.endpoint(), primary, "test");
-    let metadata = kms
-        .describe_key()
-        .key_id(key)
-        .send()
-        .await
-        .unwrap()
-        .key_metadata
-        .unwrap();
+    let metadata = kms.describe_key().key_id(key).send().await.unwrap().key_metadata.unwrap();
     let family = metadata.multi_region_configuration.unwrap();
-    assert_eq!(
-        family.multi_region_key_type,
-        Some(MultiRegionKeyType::Primary)
-    );
+    assert_eq!(family.multi_region_key_type, Some(MultiRegionKeyType::Primary));
     assert_eq!(family.replica_keys().len(), 1);
-    let rotations = async || {
-        kms.list_key_rotations()
-            .key_id(key)
-            .send()
-            .await
-            .unwrap()
-            .rotations()
-            .len()
-    };
+    let rotations = async || kms.list_key_rotations().key_id(key).send().await.unwrap().rotations().len();
     let before = rotations().await;
     kms.rotate_key_on_demand().key_id(key).send().await.unwrap();
-    wait::until_true("the rotation", wait::LONG, async || {
-        rotations().await > before
-    })
-    .await;
-    assert!(
-        kms.replicate_key()
-            .key_id(key)
-            .replica_region(FIRST_REGION)
-            .send()
-            .await
-            .is_err()
-    );
+    wait::until_true("the rotation", wait::LONG, async || rotations().await > before).await;
+    assert!(kms.replicate_key().key_id(key).replica_region(FIRST_REGION).send().await.is_err());
     declare_account(cluster, account).await;
     let status = String::from_utf8(cluster.command(&["status", "--check"]).await.stdout).unwrap();
-    assert!(
-        !status.contains(FIRST_REGION) && !status.contains("repair"),
-        "{status}"
-    );
+    assert!(!status.contains(FIRST_REGION) && !status.contains("repair"), "{status}");
 }
 
 /// Catches a removal without confirmation, a running Region that is treated as lost, and a removed Region that comes
@@ -93,45 +53,20 @@ async fn a_running_region_is_drained_and_stays_removed() {
     for (arguments, cause) in [
         (&[FIRST_REGION][..], "pass --yes"),
         (&[FIRST_REGION, "--lost", "--yes"], "is not lost"),
-        (
-            &[FIRST_REGION, SECOND_REGION, THIRD, "--yes"],
-            "at least one Region",
-        ),
+        (&[FIRST_REGION, SECOND_REGION, THIRD, "--yes"], "at least one Region"),
         (&["us-west-2", "--yes"], "no Region us-west-2"),
     ] {
-        let output = cluster
-            .try_command(&[&["remove-region"], arguments].concat())
-            .await;
+        let output = cluster.try_command(&[&["remove-region"], arguments].concat()).await;
         let error = String::from_utf8_lossy(&output.stderr);
-        assert!(
-            error.contains("nothing was changed") && error.contains(cause),
-            "{output:?}"
-        );
+        assert!(error.contains("nothing was changed") && error.contains(cause), "{output:?}");
     }
-    let output = cluster
-        .command(&[
-            "remove-region",
-            FIRST_REGION,
-            "--promote",
-            SECOND_REGION,
-            "--yes",
-        ])
-        .await;
-    assert!(
-        String::from_utf8_lossy(&output.stdout).contains(&key),
-        "{output:?}"
-    );
+    let output = cluster.command(&["remove-region", FIRST_REGION, "--promote", SECOND_REGION, "--yes"]).await;
+    assert!(String::from_utf8_lossy(&output.stdout).contains(&key), "{output:?}");
     check_remaining(&cluster, &key, SECOND_REGION, "222233334444").await;
     cluster.stop().await;
     cluster.start().await;
     check_remaining(&cluster, &key, SECOND_REGION, "333344445555").await;
-    assert!(
-        !cluster
-            .try_command(&["add-region", FIRST_REGION])
-            .await
-            .status
-            .success()
-    );
+    assert!(!cluster.try_command(&["add-region", FIRST_REGION]).await.status.success());
 }
 
 /// Catches a cluster that can never start again because one Region's data is gone.
@@ -157,18 +92,10 @@ async fn a_drain_is_canceled_when_another_region_is_lost() {
     // Hold back a rotation's messages, so that the first Region cannot finish draining, and then kill the removal.
     let hold = cluster.run_keyrum("fault", &["hold"]).await;
     assert!(hold.status.success());
-    kms.rotate_key_on_demand()
-        .key_id(&key)
-        .send()
-        .await
-        .unwrap();
+    kms.rotate_key_on_demand().key_id(&key).send().await.unwrap();
     let mut removal = cluster.keyrum("cluster", &["remove-region", FIRST_REGION, "--yes"]);
-    let mut removal = removal
-        .stdout(std::process::Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut lines =
-        std::io::BufRead::lines(std::io::BufReader::new(removal.stdout.take().unwrap()));
+    let mut removal = removal.stdout(std::process::Stdio::piped()).spawn().unwrap();
+    let mut lines = std::io::BufRead::lines(std::io::BufReader::new(removal.stdout.take().unwrap()));
     assert!(lines.any(|line| line.unwrap().contains("rejects writes")));
     removal.kill().unwrap();
     removal.wait().unwrap();
@@ -178,12 +105,7 @@ async fn a_drain_is_canceled_when_another_region_is_lost() {
 
     // Removing a lost Region cancels the drain, and the first Region accepts writes again.
     cluster.command(&["kill", "ap-south-1/1"]).await;
-    let output = cluster
-        .command(&["remove-region", THIRD, "--lost", "--yes"])
-        .await;
-    assert!(
-        String::from_utf8_lossy(&output.stdout).contains("is canceled"),
-        "{output:?}"
-    );
+    let output = cluster.command(&["remove-region", THIRD, "--lost", "--yes"]).await;
+    assert!(String::from_utf8_lossy(&output.stdout).contains("is canceled"), "{output:?}");
     kms.create_key().send().await.unwrap();
 }

@@ -15,24 +15,14 @@ const UNRECOGNIZED: &str = "UnrecognizedClientException";
 
 /// Starts a cluster whose identity file declares the users ada and bob. Only bob has a permission.
 async fn start(regions: &[(&'static str, u64)], credentials: &'static str) -> Cluster {
-    let mut spec = ClusterSpec {
-        regions: regions.to_vec(),
-        credentials,
-        ..ClusterSpec::one_region(1)
-    };
+    let mut spec = ClusterSpec { regions: regions.to_vec(), credentials, ..ClusterSpec::one_region(1) };
     let mut cluster = Cluster::prepare(&spec);
     let file = cluster.dir().join("identities.toml");
     let user = |name, key| {
-        format!(
-            "[[account.user]]\nname = '{name}'\naccess_keys = [{{ id = '{key}', secret = '{SECRET}' }}]\n"
-        )
+        format!("[[account.user]]\nname = '{name}'\naccess_keys = [{{ id = '{key}', secret = '{SECRET}' }}]\n")
     };
     let policy = r#"policies.all = '{"Statement": {"Effect": "Allow", "Action": "kms:*", "Resource": "*"}}'"#;
-    let text = format!(
-        "[[account]]\nid = '111122223333'\n{}{}{policy}\n",
-        user("ada", ADA),
-        user("bob", BOB)
-    );
+    let text = format!("[[account]]\nid = '111122223333'\n{}{}{policy}\n", user("ada", ADA), user("bob", BOB));
     std::fs::write(&file, text).unwrap();
     spec.extra_config = format!("identities = {file:?}");
     cluster.set_spec(&spec);
@@ -69,11 +59,7 @@ async fn lose_a_revocation(region: &'static str, revocation: &[&str]) -> Cluster
     wait::until_true("the revocation", wait::LONG, is_revoked).await;
     // A message that is still queued would be delivered again after the forced quorum.
     let is_delivered = async || {
-        let mut nodes = cluster
-            .status()
-            .await
-            .into_iter()
-            .filter(|line| line.node != survivor);
+        let mut nodes = cluster.status().await.into_iter().filter(|line| line.node != survivor);
         nodes.all(|line| line.field("channels")[0]["waiting"] == 0)
     };
     wait::until_true("an empty queue", wait::LONG, is_delivered).await;
@@ -81,14 +67,7 @@ async fn lose_a_revocation(region: &'static str, revocation: &[&str]) -> Cluster
     for node in ["node-1", "node-2"] {
         std::fs::remove_dir_all(cluster.data().join(region).join(node)).unwrap();
     }
-    cluster
-        .command(&[
-            "force-quorum",
-            &survivor,
-            "--lost",
-            &format!("{region}/1,{region}/2"),
-        ])
-        .await;
+    cluster.command(&["force-quorum", &survivor, "--lost", &format!("{region}/1,{region}/2")]).await;
     cluster.start().await;
     assert_eq!(list_keys(&cluster, region, BOB).await, "ok");
     cluster
@@ -99,37 +78,16 @@ async fn lose_a_revocation(region: &'static str, revocation: &[&str]) -> Cluster
 async fn reconcile(cluster: &Cluster, region: &str) -> String {
     let status = cluster.try_command(&["status", "--check"]).await;
     let text = String::from_utf8_lossy(&status.stdout);
-    assert!(
-        !status.status.success() && text.contains("user bob"),
-        "{status:?}"
-    );
-    assert!(
-        text.contains(&format!("keyrum cluster reconcile {region}")),
-        "{text}"
-    );
+    assert!(!status.status.success() && text.contains("user bob"), "{status:?}");
+    assert!(text.contains(&format!("keyrum cluster reconcile {region}")), "{text}");
     // No Region can be removed before the reconciliation.
-    let removal = cluster
-        .try_command(&["remove-region", SECOND_REGION, "--yes"])
-        .await;
-    assert!(
-        String::from_utf8_lossy(&removal.stderr).contains("nothing was changed"),
-        "{removal:?}"
-    );
+    let removal = cluster.try_command(&["remove-region", SECOND_REGION, "--yes"]).await;
+    assert!(String::from_utf8_lossy(&removal.stderr).contains("nothing was changed"), "{removal:?}");
     let output = cluster.command(&["reconcile", region]).await;
     for region in [FIRST_REGION, SECOND_REGION] {
-        assert_eq!(
-            list_keys(cluster, region, BOB).await,
-            UNRECOGNIZED,
-            "{region}"
-        );
+        assert_eq!(list_keys(cluster, region, BOB).await, UNRECOGNIZED, "{region}");
     }
-    let is_healthy = async || {
-        cluster
-            .try_command(&["status", "--check"])
-            .await
-            .status
-            .success()
-    };
+    let is_healthy = async || cluster.try_command(&["status", "--check"]).await.status.success();
     wait::until_true("a passing check", wait::LONG, is_healthy).await;
     String::from_utf8(output.stdout).unwrap()
 }
@@ -149,10 +107,7 @@ async fn a_forced_quorum_in_the_first_region_revives_no_access_key() {
     let change = ["create-access-key", "111122223333:user/bob"];
     let rejected = cluster.run_keyrum("identity", &change).await;
     let remedy = format!("keyrum cluster reconcile {FIRST_REGION}");
-    assert!(
-        String::from_utf8_lossy(&rejected.stderr).contains(&remedy),
-        "{rejected:?}"
-    );
+    assert!(String::from_utf8_lossy(&rejected.stderr).contains(&remedy), "{rejected:?}");
     assert_eq!(list_keys(&cluster, SECOND_REGION, BOB).await, UNRECOGNIZED);
     // The status must say so even if the Region that it waits for is down.
     cluster.command(&["kill", "eu-west-1/1"]).await;
@@ -162,10 +117,7 @@ async fn a_forced_quorum_in_the_first_region_revives_no_access_key() {
     let is_back = async || list_keys(&cluster, SECOND_REGION, BOB).await == UNRECOGNIZED;
     wait::until_true("the restarted Region", wait::LONG, is_back).await;
     let output = reconcile(&cluster, FIRST_REGION).await;
-    assert!(
-        output.contains("user bob of account 111122223333: updated"),
-        "{output}"
-    );
+    assert!(output.contains("user bob of account 111122223333: updated"), "{output}");
     change_identity(&cluster, &change).await;
 }
 
@@ -173,8 +125,7 @@ async fn a_forced_quorum_in_the_first_region_revives_no_access_key() {
 #[tokio::test(flavor = "multi_thread")]
 async fn many_identities_are_recovered_at_once() {
     let file = tempfile::NamedTempFile::new().unwrap();
-    let users =
-        Vec::from_iter((0..300).map(|number| format!("[[account.user]]\nname = 'user{number}'\n")));
+    let users = Vec::from_iter((0..300).map(|number| format!("[[account.user]]\nname = 'user{number}'\n")));
     let text = format!(
         "[[account]]\nid = '111122223333'\n[[account.user]]\nname = 'bob'\n\
          access_keys = [{{ id = '{BOB}', secret = '{SECRET}', active = false }}]\n{}",
@@ -183,18 +134,10 @@ async fn many_identities_are_recovered_at_once() {
     std::fs::write(&file, text).unwrap();
     let cluster = lose_a_revocation(FIRST_REGION, &["apply", file.path().to_str().unwrap()]).await;
     cluster.command(&["reconcile", FIRST_REGION]).await;
-    for (region, event) in [
-        (FIRST_REGION, "StagedIdentitiesMerged"),
-        (SECOND_REGION, "IdentitiesSwitched"),
-    ] {
+    for (region, event) in [(FIRST_REGION, "StagedIdentitiesMerged"), (SECOND_REGION, "IdentitiesSwitched")] {
         assert_eq!(list_keys(&cluster, region, BOB).await, UNRECOGNIZED);
-        let history = cluster
-            .run_keyrum("log", &["show", "--json", "--region", region])
-            .await;
-        assert!(
-            String::from_utf8_lossy(&history.stdout).contains(event),
-            "{region} has no {event}"
-        );
+        let history = cluster.run_keyrum("log", &["show", "--json", "--region", region]).await;
+        assert!(String::from_utf8_lossy(&history.stdout).contains(event), "{region} has no {event}");
     }
     cluster.command(&["status", "--check"]).await;
 }
@@ -211,13 +154,7 @@ async fn a_deleted_user_stays_deleted_without_the_first_region() {
     let remove = ["remove-region", FIRST_REGION, "--lost", "--yes"];
     cluster.command(&remove).await;
     cluster.start().await;
-    assert!(
-        !cluster
-            .try_command(&["status", "--check"])
-            .await
-            .status
-            .success()
-    );
+    assert!(!cluster.try_command(&["status", "--check"]).await.status.success());
     cluster.command(&remove).await;
     cluster.stop().await;
     cluster.start().await;
@@ -231,17 +168,9 @@ async fn a_deleted_user_stays_deleted_without_the_first_region() {
 async fn a_new_region_waits_for_the_identities() {
     let cluster = start(&[(FIRST_REGION, 1), (SECOND_REGION, 1)], "any").await;
     cluster.command(&["kill", "us-east-1/1"]).await;
-    let added = cluster
-        .command(&["add-region", THIRD, "--nodes", "1"])
-        .await;
-    assert!(
-        String::from_utf8_lossy(&added.stdout).contains("rejects requests for now"),
-        "{added:?}"
-    );
-    assert_eq!(
-        list_keys(&cluster, THIRD, ADA).await,
-        "DependencyTimeoutException"
-    );
+    let added = cluster.command(&["add-region", THIRD, "--nodes", "1"]).await;
+    assert!(String::from_utf8_lossy(&added.stdout).contains("rejects requests for now"), "{added:?}");
+    assert_eq!(list_keys(&cluster, THIRD, ADA).await, "DependencyTimeoutException");
     let status = String::from_utf8(cluster.command(&["status"]).await.stdout).unwrap();
     assert!(status.contains("no:joining"), "{status}");
     let is_denied = async || {
@@ -259,15 +188,10 @@ async fn a_new_region_waits_for_the_identities() {
 /// Catches a new Region that waits for the first Region although the cluster has no identities.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_without_identities_grows_while_its_first_region_is_down() {
-    let spec = ClusterSpec {
-        regions: vec![(FIRST_REGION, 1), (SECOND_REGION, 1)],
-        ..ClusterSpec::one_region(1)
-    };
+    let spec = ClusterSpec { regions: vec![(FIRST_REGION, 1), (SECOND_REGION, 1)], ..ClusterSpec::one_region(1) };
     let cluster = Cluster::up(&spec).await;
     cluster.command(&["kill", "us-east-1/1"]).await;
-    cluster
-        .command(&["add-region", THIRD, "--nodes", "1"])
-        .await;
+    cluster.command(&["add-region", THIRD, "--nodes", "1"]).await;
     let serves = async || list_keys(&cluster, THIRD, "test").await == "ok";
     wait::until_true("the new Region", wait::LONG, serves).await;
 }
@@ -279,23 +203,17 @@ async fn a_partial_backup_records_the_log_loss() {
     cluster.command(&["kill", "us-east-1/1"]).await;
     let backup = cluster.dir().join("backup");
     let backup = backup.to_str().unwrap();
-    cluster
-        .command(&["backup", "--output", backup, "--archive", "--partial"])
-        .await;
+    cluster.command(&["backup", "--output", backup, "--archive", "--partial"]).await;
     let mut restored = Cluster::prepare(&ClusterSpec {
         regions: vec![(FIRST_REGION, 1), (SECOND_REGION, 1)],
         ..ClusterSpec::one_region(1)
     });
     let config = restored.config().to_str().unwrap().to_owned();
-    restored
-        .command(&["restore", backup, "--partial", "--config", &config])
-        .await;
+    restored.command(&["restore", backup, "--partial", "--config", &config]).await;
     restored.start().await;
     // Nothing was lost, so the Region compares itself with the other one and resumes without an operator.
     let has_compared = async || {
-        let history = restored
-            .run_keyrum("log", &["show", "--region", FIRST_REGION])
-            .await;
+        let history = restored.run_keyrum("log", &["show", "--region", FIRST_REGION]).await;
         String::from_utf8_lossy(&history.stdout).contains("RegionsReunited")
     };
     wait::until_true("the comparison", wait::LONG, has_compared).await;

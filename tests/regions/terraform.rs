@@ -72,21 +72,13 @@ impl RegionClients {
         Some(Resource {
             metadata,
             policy: serde_json::from_str(&policy).expect("a key policy is JSON"),
-            rotation: (
-                status.key_rotation_enabled(),
-                status.rotation_period_in_days(),
-            ),
+            rotation: (status.key_rotation_enabled(), status.rotation_period_in_days()),
             tags: listed.tags().iter().map(pair).collect(),
         })
     }
 
     /// Reads the resource until `is_updated` holds, as the provider does when it waits for propagation.
-    async fn wait_for_propagation(
-        &self,
-        region: &str,
-        key: &str,
-        is_updated: impl Fn(&Resource) -> bool,
-    ) -> Resource {
+    async fn wait_for_propagation(&self, region: &str, key: &str, is_updated: impl Fn(&Resource) -> bool) -> Resource {
         wait::until("propagation", wait::SHORT, async || {
             let resource = self.read_resource(region, key).await;
             resource.filter(&is_updated)
@@ -99,10 +91,8 @@ impl RegionClients {
     async fn destroy(&self, region: &str, key: &str) -> KeyState {
         let call = self.kms(region).schedule_key_deletion().key_id(key);
         let response = call.pending_window_in_days(7).send().await.unwrap();
-        wait::until_true("the key to count as gone", wait::SHORT, async || {
-            self.find_key(region, key).await.is_none()
-        })
-        .await;
+        wait::until_true("the key to count as gone", wait::SHORT, async || self.find_key(region, key).await.is_none())
+            .await;
         response.key_state.unwrap()
     }
 }
@@ -121,9 +111,7 @@ async fn a_family_is_applied_and_destroyed() {
     let expected_policy = policy("primary", &account);
     let call = clients.kms(east).create_key().multi_region(true);
     let call = call.bypass_policy_lockout_safety_check(false);
-    let call = call
-        .description("by terraform")
-        .policy(expected_policy.to_string());
+    let call = call.description("by terraform").policy(expected_policy.to_string());
     let created = call.tags(tag("env", "test")).send().await.unwrap();
     let key = created.key_metadata.unwrap().key_id;
     let call = clients.kms(east).enable_key_rotation().key_id(&key);
@@ -136,10 +124,7 @@ async fn a_family_is_applied_and_destroyed() {
         })
         .await;
     let (key_type, primary_region, replicas) = family_of(&primary.metadata);
-    assert_eq!(
-        (key_type, &*primary_region),
-        (MultiRegionKeyType::Primary, east)
-    );
+    assert_eq!((key_type, &*primary_region), (MultiRegionKeyType::Primary, east));
     assert!(replicas.is_empty());
 
     // Two `aws_kms_replica_key` resources are created concurrently. Each is pending while Creating, and done once
@@ -164,42 +149,26 @@ async fn a_family_is_applied_and_destroyed() {
     };
     tokio::join!(replicate(ireland), replicate(west));
     for region in [ireland, west] {
-        let resource = clients
-            .read_resource(region, &key)
-            .await
-            .expect("the replica exists");
+        let resource = clients.read_resource(region, &key).await.expect("the replica exists");
         assert_eq!(resource.policy, policy(region, &account));
         assert_eq!(resource.tags, tags(&[("in", region)]));
         assert_eq!(resource.metadata.description(), Some(region));
-        assert_eq!(
-            resource.rotation,
-            (true, Some(180)),
-            "a replica has the primary's rotation settings"
-        );
+        assert_eq!(resource.rotation, (true, Some(180)), "a replica has the primary's rotation settings");
         let (key_type, primary_region, _) = family_of(&resource.metadata);
-        assert_eq!(
-            (key_type, &*primary_region),
-            (MultiRegionKeyType::Replica, east)
-        );
+        assert_eq!((key_type, &*primary_region), (MultiRegionKeyType::Replica, east));
     }
 
     // Update each property. Only the rotation settings are shared between the Regions.
     let call = clients.kms(east).enable_key_rotation().key_id(&key);
     call.rotation_period_in_days(365).send().await.unwrap();
     for region in REGIONS {
-        clients
-            .wait_for_propagation(region, &key, |resource| {
-                resource.rotation == (true, Some(365))
-            })
-            .await;
+        clients.wait_for_propagation(region, &key, |resource| resource.rotation == (true, Some(365))).await;
     }
     let call = clients.kms(ireland).update_key_description().key_id(&key);
     call.description("changed").send().await.unwrap();
     let expected_policy = policy("changed", &account);
     let call = clients.kms(ireland).put_key_policy().key_id(&key);
-    let call = call
-        .policy_name("default")
-        .policy(expected_policy.to_string());
+    let call = call.policy_name("default").policy(expected_policy.to_string());
     call.send().await.unwrap();
     let call = clients.kms(ireland).untag_resource().key_id(&key);
     call.tag_keys("in").send().await.unwrap();
@@ -215,28 +184,20 @@ async fn a_family_is_applied_and_destroyed() {
                 && !resource.metadata.enabled()
         })
         .await;
-    let other = clients
-        .read_resource(west, &key)
-        .await
-        .expect("the replica exists");
+    let other = clients.read_resource(west, &key).await.expect("the replica exists");
     assert_eq!(other.tags, tags(&[("in", west)]));
     assert!(other.metadata.enabled());
 
     // Terraform destroys the replicas first, and then the primary that they depend on.
     let (one, two) = tokio::join!(clients.destroy(ireland, &key), clients.destroy(west, &key));
-    assert_eq!(
-        [one, two],
-        [KeyState::PendingDeletion, KeyState::PendingDeletion]
-    );
+    assert_eq!([one, two], [KeyState::PendingDeletion, KeyState::PendingDeletion]);
     let last = clients.destroy(east, &key).await;
     assert_eq!(last, KeyState::PendingReplicaDeletion);
     advance_clocks(&dev, "8d");
     for region in [ireland, west] {
         assert!(clients.try_describe(region, &key).await.is_none());
     }
-    clients
-        .wait_for_state(east, &key, KeyState::PendingDeletion)
-        .await;
+    clients.wait_for_state(east, &key, KeyState::PendingDeletion).await;
     advance_clocks(&dev, "8d");
     wait::until_true("the deletion of the primary", wait::SHORT, async || {
         clients.try_describe(east, &key).await.is_none()

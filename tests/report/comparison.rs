@@ -19,9 +19,7 @@ const COLLISIONS: &str = "(() => {
 fn write_comparison(dir: &Path, arguments: &[&str]) -> PathBuf {
     let file = dir.join("comparison.html");
     let mut command = Command::new(keyrum());
-    command
-        .args(["lab", "compare", "--without"])
-        .args(arguments);
+    command.args(["lab", "compare", "--without"]).args(arguments);
     let output = command.arg("--output").arg(&file).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     file
@@ -29,9 +27,7 @@ fn write_comparison(dir: &Path, arguments: &[&str]) -> PathBuf {
 
 /// Returns how many elements each of the two diagrams has for a selector.
 fn counts(browser: &mut Browser, selector: &str) -> Vec<u64> {
-    let runs = format!(
-        "[...document.querySelectorAll('.run')].map(run => run.querySelectorAll('{selector}').length)"
-    );
+    let runs = format!("[...document.querySelectorAll('.run')].map(run => run.querySelectorAll('{selector}').length)");
     serde_json::from_value(browser.evaluate(&runs)).unwrap()
 }
 
@@ -45,21 +41,11 @@ fn every_mechanism_has_a_readable_diagram() {
     for mechanism in Mechanism::ALL {
         browser.set_viewport(DESKTOP_WIDTH, DESKTOP_HEIGHT, LIGHT);
         browser.open(&write_comparison(dir.path(), &[mechanism.name()]));
-        assert_eq!(
-            counts(&mut browser, "line.divergence"),
-            [0, 1],
-            "{mechanism}"
-        );
+        assert_eq!(counts(&mut browser, "line.divergence"), [0, 1], "{mechanism}");
         let violations = counts(&mut browser, "line.violation-mark");
-        assert!(
-            violations[0] == 0 && violations[1] > 0,
-            "{mechanism}: {violations:?}"
-        );
+        assert!(violations[0] == 0 && violations[1] > 0, "{mechanism}: {violations:?}");
         for selector in [".arrow:not(.client)", "rect.leader", "rect.faulty"] {
-            assert!(
-                !counts(&mut browser, selector).contains(&0),
-                "{mechanism}: {selector}"
-            );
+            assert!(!counts(&mut browser, selector).contains(&0), "{mechanism}: {selector}");
         }
         assert_eq!(browser.evaluate(COLLISIONS), json!([]), "{mechanism}");
         browser.set_viewport(PHONE_WIDTH, PHONE_HEIGHT, DARK);
@@ -81,10 +67,7 @@ fn a_busy_scenario_shows_the_calls_of_its_violation() {
         [[fault]]\nkind = 'isolate'\nnode = 1\nat = '4s'\nfor = '6s'\n";
     std::fs::write(&scenario, text).unwrap();
     browser.set_viewport(DESKTOP_WIDTH, DESKTOP_HEIGHT, LIGHT);
-    browser.open(&write_comparison(
-        dir.path(),
-        &["read-index", "--scenario", scenario.to_str().unwrap()],
-    ));
+    browser.open(&write_comparison(dir.path(), &["read-index", "--scenario", scenario.to_str().unwrap()]));
     assert_eq!(text_of(&mut browser, "h2"), "<img src=x>");
     assert_eq!(browser.evaluate("document.images.length"), 0);
     assert!(counts(&mut browser, ".ring")[1] > 0 && counts(&mut browser, "text.call")[1] >= 2);

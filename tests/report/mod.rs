@@ -85,10 +85,7 @@ fn a_browser_shows_ten_thousand_calls() {
         browser.open(&file);
         browser.wait_for_paint();
         let drawn = browser.evaluate("document.documentElement.dataset.drawnMs");
-        println!(
-            "{name}: drawn {} ms after it began to load",
-            drawn.as_str().unwrap()
-        );
+        println!("{name}: drawn {} ms after it began to load", drawn.as_str().unwrap());
         assert_no_overflow(&mut browser, width);
         for panel in [
             "#overview",
@@ -146,8 +143,7 @@ fn the_timeline_can_be_used() {
     assert_eq!(text_of(&mut browser, "#call"), "");
     // With the mouse, select a time range in the overview, and then hover over a call.
     let bounds = |browser: &mut Browser, selector: &str| {
-        let scrolled =
-            format!("document.querySelector('{selector}').scrollIntoView({{block: 'center'}})");
+        let scrolled = format!("document.querySelector('{selector}').scrollIntoView({{block: 'center'}})");
         browser.evaluate(&scrolled);
         let bounds = format!(
             "(() => {{ const b = document.querySelector('{selector}').getBoundingClientRect(); \
@@ -186,8 +182,7 @@ fn the_timeline_can_be_used() {
 /// report's script.
 #[test]
 fn hostile_text_stays_text() {
-    const HOSTILE: &str =
-        "</script><script>window.broken=1</script><img src=x onerror='window.broken=1'>\u{2028}";
+    const HOSTILE: &str = "</script><script>window.broken=1</script><img src=x onerror='window.broken=1'>\u{2028}";
     let dir = tempfile::tempdir().unwrap();
     let mut experiment = sample::experiment();
     let hostile = |text: &mut String| HOSTILE.clone_into(text);
@@ -198,10 +193,7 @@ fn hostile_text_stays_text() {
         hostile(&mut call.operation);
         hostile(&mut call.region);
         call.input = serde_json::json!({ HOSTILE: HOSTILE });
-        call.outcome = Outcome::Refused {
-            error: HOSTILE.to_owned(),
-            message: HOSTILE.to_owned(),
-        };
+        call.outcome = Outcome::Refused { error: HOSTILE.to_owned(), message: HOSTILE.to_owned() };
     }
     for fault in &mut experiment.faults {
         fault.kind = HOSTILE.into();
@@ -231,10 +223,7 @@ fn hostile_text_stays_text() {
     browser.evaluate("document.getElementById('calls').focus()");
     browser.press("v");
     assert!(text_of(&mut browser, "#call").contains(HOSTILE));
-    assert_eq!(
-        browser.evaluate("window.broken === undefined && document.images.length === 0"),
-        true
-    );
+    assert_eq!(browser.evaluate("window.broken === undefined && document.images.length === 0"), true);
     assert_eq!(text_of(&mut browser, "h1"), HOSTILE.trim());
     assert_no_overflow(&mut browser, PHONE_WIDTH);
     let errors = browser.problems();
@@ -252,43 +241,24 @@ fn empty_runs_render_and_verdicts_need_no_script() {
         return;
     };
     browser.set_viewport(PHONE_WIDTH, PHONE_HEIGHT, LIGHT);
-    browser.command(
-        "Emulation.setScriptExecutionDisabled",
-        serde_json::json!({"value": true}),
-    );
+    browser.command("Emulation.setScriptExecutionDisabled", serde_json::json!({"value": true}));
     browser.open(&file);
     save_screenshot("phone-without-script", &browser.screenshot(FULL_PAGE));
-    browser.command(
-        "Emulation.setScriptExecutionDisabled",
-        serde_json::json!({"value": false}),
-    );
+    browser.command("Emulation.setScriptExecutionDisabled", serde_json::json!({"value": false}));
     let shown = text_of(&mut browser, ".verdicts");
-    assert!(
-        shown.contains("false") && shown.contains("linearizable"),
-        "{shown}"
-    );
+    assert!(shown.contains("false") && shown.contains("linearizable"), "{shown}");
     let lanes = browser.evaluate("document.querySelectorAll('.drawing .bar').length");
     assert!(lanes.as_u64() > Some(5), "{lanes}");
-    assert_eq!(
-        browser.evaluate("document.getElementById('bar').offsetHeight"),
-        0
-    );
+    assert_eq!(browser.evaluate("document.getElementById('bar').offsetHeight"), 0);
     // An experiment with one node, in which nothing happened.
     experiment = Experiment {
-        regions: vec![keyrum_lab::experiment::RegionMembers {
-            name: "us-east-1".to_owned(),
-            nodes: vec![1],
-        }],
+        regions: vec![keyrum_lab::experiment::RegionMembers { name: "us-east-1".to_owned(), nodes: vec![1] }],
         ..Experiment::default()
     };
     let file = write_report(dir.path(), &experiment);
     browser.set_viewport(DESKTOP_WIDTH, DESKTOP_HEIGHT, LIGHT);
     browser.open(&file);
-    assert!(
-        !browser
-            .evaluate("document.documentElement.dataset.drawnMs")
-            .is_null()
-    );
+    assert!(!browser.evaluate("document.documentElement.dataset.drawnMs").is_null());
     save_screenshot("desk-nothing", &browser.screenshot(FULL_PAGE));
     for (selector, expected) in [
         (".summary", "No checks were run."),
@@ -297,20 +267,14 @@ fn empty_runs_render_and_verdicts_need_no_script() {
     ] {
         assert_eq!(text_of(&mut browser, selector), expected);
     }
-    assert_eq!(
-        browser.evaluate("document.querySelector('#panel-calls .none').offsetHeight > 0"),
-        true
-    );
+    assert_eq!(browser.evaluate("document.querySelector('#panel-calls .none').offsetHeight > 0"), true);
     let errors = browser.problems();
     assert!(errors.is_empty(), "{errors:#?}");
 }
 
 fn run_report_command(arguments: &[&str], dir: &Path) -> Output {
     let mut command = Command::new(keyrum());
-    command
-        .args(["lab", "report"])
-        .args(arguments)
-        .current_dir(dir);
+    command.args(["lab", "report"]).args(arguments).current_dir(dir);
     command.output().unwrap()
 }
 
@@ -342,37 +306,19 @@ fn the_command_writes_the_report() {
     std::fs::write(path_of("bad.json"), "{\"title\": 1}").unwrap();
     for (arguments, expected) in [
         (&["none.json"][..], "cannot read none.json"),
-        (
-            &["bad.json"],
-            "bad.json is not a JSON history of an experiment: invalid type",
-        ),
-        (
-            &["run.json", "--output", "run.json"],
-            "specify another file with --output",
-        ),
-        (
-            &["run.json", "--output", "no/folder.html"],
-            "cannot write no/folder.html",
-        ),
+        (&["bad.json"], "bad.json is not a JSON history of an experiment: invalid type"),
+        (&["run.json", "--output", "run.json"], "specify another file with --output"),
+        (&["run.json", "--output", "no/folder.html"], "cannot write no/folder.html"),
     ] {
         let output = run_report_command(arguments, dir.path());
         assert_eq!(output.status.code(), Some(1), "{arguments:?}");
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(stderr.contains(expected), "{arguments:?}: {stderr}");
     }
-    let history_after: Value =
-        serde_json::from_str(&std::fs::read_to_string(path_of("run.json")).unwrap()).unwrap();
-    assert_eq!(
-        history_after,
-        serde_json::from_str::<Value>(&history).unwrap()
-    );
-    let mut file_names: Vec<_> = std::fs::read_dir(dir.path())
-        .unwrap()
-        .map(|entry| entry.unwrap().file_name())
-        .collect();
+    let history_after: Value = serde_json::from_str(&std::fs::read_to_string(path_of("run.json")).unwrap()).unwrap();
+    assert_eq!(history_after, serde_json::from_str::<Value>(&history).unwrap());
+    let mut file_names: Vec<_> =
+        std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     file_names.sort();
-    assert_eq!(
-        file_names,
-        ["bad.json", "other.htm", "run.html", "run.json"]
-    );
+    assert_eq!(file_names, ["bad.json", "other.htm", "run.html", "run.json"]);
 }

@@ -7,8 +7,8 @@ use keyrum_lab::experiment::FaultWindow;
 use keyrum_tests::Browser;
 
 use super::{
-    DARK, DESKTOP_HEIGHT, LIGHT, VIEWPORT_ONLY, assert_no_overflow, painted_pixels, sample,
-    save_screenshot, text_of, write_report,
+    DARK, DESKTOP_HEIGHT, LIGHT, VIEWPORT_ONLY, assert_no_overflow, painted_pixels, sample, save_screenshot, text_of,
+    write_report,
 };
 
 /// Returns an animation of a leader's heartbeats, in which every tenth heartbeat is lost.
@@ -16,29 +16,14 @@ fn heartbeat_animation() -> Animation {
     let count = 6_000;
     let (interval, latency, never_arrived) = (10, 8, -1);
     Animation {
-        hosts: ["us-east-1/1", "us-east-1/2", "us-east-1/3", "client-1"]
-            .map(str::to_owned)
-            .to_vec(),
+        hosts: ["us-east-1/1", "us-east-1/2", "us-east-1/3", "client-1"].map(str::to_owned).to_vec(),
         // Each row has the time, the index in `hosts` and the new role.
-        roles: vec![
-            (0, 0, Role::Candidate),
-            (5, 0, Role::Leader),
-            (5, 1, Role::Follower),
-            (5, 2, Role::Down),
-        ],
+        roles: vec![(0, 0, Role::Candidate), (5, 0, Role::Leader), (5, 1, Role::Follower), (5, 2, Role::Down)],
         // No message is omitted by sampling.
         sampling_interval: 1,
         messages: Messages {
             since_previous_ms: vec![interval; count],
-            in_flight_ms: (0..count)
-                .map(|nth| {
-                    if nth % 10 == 9 {
-                        never_arrived
-                    } else {
-                        latency
-                    }
-                })
-                .collect(),
+            in_flight_ms: (0..count).map(|nth| if nth % 10 == 9 { never_arrived } else { latency }).collect(),
             from: vec![0; count],
             to: (0..count).map(|nth| 1 + nth % 3).collect(),
             kinds: vec![MessageKind::Entries; count],
@@ -88,10 +73,7 @@ fn a_run_can_be_played() {
         }
         browser.press(" ");
         assert_eq!(text_of(&mut browser, "#play"), "Play");
-        save_screenshot(
-            &format!("player-{width}"),
-            &browser.screenshot(VIEWPORT_ONLY),
-        );
+        save_screenshot(&format!("player-{width}"), &browser.screenshot(VIEWPORT_ONLY));
         let errors = browser.problems();
         assert!(errors.is_empty(), "{errors:#?}");
     }
@@ -116,9 +98,7 @@ fn cut_links_are_drawn_with_their_direction() {
         let mut experiment = sample::experiment();
         experiment.faults = vec![FaultWindow {
             kind: "cut".into(),
-            cut_links: (links.iter())
-                .map(|(from, to)| (name(from), name(to)))
-                .collect(),
+            cut_links: (links.iter()).map(|(from, to)| (name(from), name(to))).collect(),
             ..FaultWindow::default()
         }];
         browser.open(&write_report(dir.path(), &experiment));

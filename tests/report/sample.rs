@@ -22,10 +22,7 @@ struct SampleRng(u64);
 impl SampleRng {
     /// Returns a pseudorandom number in `0..limit`.
     fn below(&mut self, limit: u64) -> u64 {
-        self.0 = self
-            .0
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
+        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % limit
     }
 
@@ -51,19 +48,10 @@ pub(crate) fn experiment() -> Experiment {
         replay: "keyrum lab sim --seed 17 --scenario experiments/primary-moves.toml".to_owned(),
         simulated: true,
         regions: (REGIONS.iter())
-            .map(|name| RegionMembers {
-                name: (*name).to_owned(),
-                nodes: vec![1, 2, 3],
-            })
+            .map(|name| RegionMembers { name: (*name).to_owned(), nodes: vec![1, 2, 3] })
             .collect(),
         clients: (0..CLIENTS)
-            .map(|nth| {
-                format!(
-                    "{}-{}",
-                    ["mover", "user", "reader", "admin"][nth % 4],
-                    nth / 4 + 1
-                )
-            })
+            .map(|nth| format!("{}-{}", ["mover", "user", "reader", "admin"][nth % 4], nth / 4 + 1))
             .collect(),
         leaders: leaders(&mut rng, &faults),
         animation: Animation::default(),
@@ -99,8 +87,7 @@ fn faults(rng: &mut SampleRng) -> Vec<FaultWindow> {
             FaultWindow {
                 kind: kind.into(),
                 description: description.to_owned(),
-                region: (!affects_several_regions)
-                    .then(|| REGIONS[rng.below(3) as usize].to_owned()),
+                region: (!affects_several_regions).then(|| REGIONS[rng.below(3) as usize].to_owned()),
                 nodes: match kind {
                     "sever" | "lose" => Vec::new(),
                     _ => vec![1 + rng.below(3)],
@@ -124,32 +111,23 @@ fn calls(rng: &mut SampleRng, keys: &[String], faults: &[FaultWindow]) -> Vec<Ca
     let mut idle_at_us = [0u64; CLIENTS];
     let mut calls = Vec::with_capacity(CALLS);
     while calls.len() < CALLS {
-        let client = (0..CLIENTS)
-            .min_by_key(|&client| idle_at_us[client])
-            .unwrap();
+        let client = (0..CLIENTS).min_by_key(|&client| idle_at_us[client]).unwrap();
         let start_us = idle_at_us[client] + 200 + rng.below(56_000);
         // A client calls its home Region three times in four, and otherwise the next Region.
         let region = REGIONS[(client + rng.below(4) as usize / 3) % 3];
         let key = &keys[rng.below(10) as usize];
         let during_fault = (faults.iter()).any(|fault| {
-            let is_same_region = fault
-                .region
-                .as_deref()
-                .is_none_or(|fault_region| fault_region == region);
+            let is_same_region = fault.region.as_deref().is_none_or(|fault_region| fault_region == region);
             is_same_region && fault.from_us <= start_us && fault.until_us > Some(start_us)
         });
         let (operation, input, response) = random_request(rng, key, region, client);
         let roll = rng.below(1000);
         let (duration_us, outcome) = match (during_fault, roll) {
-            (true, 0..40) => (
-                5_000_000,
-                Outcome::Unknown("no answer within 5 s".to_owned()),
-            ),
+            (true, 0..40) => (5_000_000, Outcome::Unknown("no answer within 5 s".to_owned())),
             (true, 40..90) => (
                 rng.below(5_000_000),
                 Outcome::NotDone(
-                    "DependencyTimeoutException: no leader was found in time; nothing was proposed"
-                        .to_owned(),
+                    "DependencyTimeoutException: no leader was found in time; nothing was proposed".to_owned(),
                 ),
             ),
             (_, 960..1000) => (
@@ -160,10 +138,7 @@ fn calls(rng: &mut SampleRng, keys: &[String], faults: &[FaultWindow]) -> Vec<Ca
                 },
             ),
             (true, 90..300) => (20_000 + rng.below(900_000), Outcome::Done(response)),
-            _ => (
-                900 + rng.below(2500) + rng.below(2) * rng.below(9000),
-                Outcome::Done(response),
-            ),
+            _ => (900 + rng.below(2500) + rng.below(2) * rng.below(9000), Outcome::Done(response)),
         };
         idle_at_us[client] = start_us + duration_us;
         calls.push(Call {
@@ -174,8 +149,7 @@ fn calls(rng: &mut SampleRng, keys: &[String], faults: &[FaultWindow]) -> Vec<Ca
             node: Some(1 + rng.below(3)),
             operation: operation.to_owned(),
             caller: None,
-            reads: (operation == "DescribeKey")
-                .then_some(["linearizable", "lease", "local"][client % 3].into()),
+            reads: (operation == "DescribeKey").then_some(["linearizable", "lease", "local"][client % 3].into()),
             input,
             outcome,
             role: None,
@@ -197,14 +171,8 @@ fn calls(rng: &mut SampleRng, keys: &[String], faults: &[FaultWindow]) -> Vec<Ca
 }
 
 /// Returns the operation name, the input and the successful response of a random call.
-fn random_request(
-    rng: &mut SampleRng,
-    key: &str,
-    region: &str,
-    client: usize,
-) -> (&'static str, Value, Value) {
-    let fingerprint =
-        |rng: &mut SampleRng| format!("fp:{:08x}{:08x}", rng.below(1 << 31), rng.below(1 << 31));
+fn random_request(rng: &mut SampleRng, key: &str, region: &str, client: usize) -> (&'static str, Value, Value) {
+    let fingerprint = |rng: &mut SampleRng| format!("fp:{:08x}{:08x}", rng.below(1 << 31), rng.below(1 << 31));
     let id = json!({ "KeyId": key });
     let arn = format!("arn:aws:kms:{region}:000000000000:key/{key}");
     // Only the "mover" clients, which are every fourth, draw the last two operations.
@@ -229,16 +197,8 @@ fn random_request(
                 "MultiRegion": true, "MultiRegionConfiguration": {"MultiRegionKeyType": "PRIMARY", "PrimaryKey":
                 {"Arn": arn, "Region": region}, "ReplicaKeys": []}, "Origin": "AWS_KMS"}}),
         ),
-        8 => (
-            "UpdatePrimaryRegion",
-            json!({"KeyId": key, "PrimaryRegion": REGIONS[rng.below(3) as usize]}),
-            json!({}),
-        ),
-        _ => (
-            "UpdateKeyDescription",
-            json!({"KeyId": key, "Description": fingerprint(rng)}),
-            json!({}),
-        ),
+        8 => ("UpdatePrimaryRegion", json!({"KeyId": key, "PrimaryRegion": REGIONS[rng.below(3) as usize]}), json!({})),
+        _ => ("UpdateKeyDescription", json!({"KeyId": key, "Description": fingerprint(rng)}), json!({})),
     }
 }
 
@@ -254,9 +214,7 @@ fn rewrite_call(
 ) -> usize {
     let is_short = |call: &Call| call.end_us.is_some_and(|end| end - call.start_us < 900_000);
     let index = (calls.iter())
-        .position(|call| {
-            call.start_us > after_us && is_short(call) && call.region == REGIONS[region]
-        })
+        .position(|call| call.start_us > after_us && is_short(call) && call.region == REGIONS[region])
         .unwrap();
     operation.clone_into(&mut calls[index].operation);
     calls[index].reads = (operation == "DescribeKey").then_some("linearizable".into());
@@ -269,37 +227,22 @@ fn rewrite_call(
 /// those calls.
 fn plant_stale_read(calls: &mut [Call], key: &str) -> Vec<usize> {
     let write = |text: &str| json!({"Description": text, "KeyId": key});
-    let read =
-        |text: &str| Outcome::Done(json!({"KeyMetadata": {"Description": text, "KeyId": key}}));
-    let unknown =
-        |call: &Call| matches!(call.outcome, Outcome::Unknown(_)) && call.start_us > 9_000_000;
+    let read = |text: &str| Outcome::Done(json!({"KeyMetadata": {"Description": text, "KeyId": key}}));
+    let unknown = |call: &Call| matches!(call.outcome, Outcome::Unknown(_)) && call.start_us > 9_000_000;
     let first = calls.iter().position(unknown).unwrap();
     "UpdateKeyDescription".clone_into(&mut calls[first].operation);
     calls[first].input = write("blue");
     calls[first].reads = None;
     let start_us = calls[first].start_us;
     let mut rewrite = |after_us, region, operation, input, outcome| {
-        rewrite_call(
-            calls,
-            start_us + after_us,
-            region,
-            operation,
-            input,
-            outcome,
-        )
+        rewrite_call(calls, start_us + after_us, region, operation, input, outcome)
     };
     let id = || json!({ "KeyId": key });
     let done = Outcome::Done(json!({}));
     let eu_west = 1;
     vec![
         first,
-        rewrite(
-            400_000,
-            eu_west,
-            "UpdateKeyDescription",
-            write("green"),
-            done,
-        ),
+        rewrite(400_000, eu_west, "UpdateKeyDescription", write("green"), done),
         rewrite(900_000, eu_west, "DescribeKey", id(), read("green")),
         rewrite(1_600_000, eu_west, "DescribeKey", id(), read("red")),
     ]
@@ -310,41 +253,22 @@ fn plant_stale_read(calls: &mut [Call], key: &str) -> Vec<usize> {
 fn plant_failed_decrypt(calls: &mut [Call], key: &str) -> Vec<usize> {
     const BLOB: &str = "fp:0c6baee9728662da";
     let mut rewrite = |after_us: u64, region, operation, input, outcome| {
-        rewrite_call(
-            calls,
-            40_000_000 + after_us,
-            region,
-            operation,
-            input,
-            outcome,
-        )
+        rewrite_call(calls, 40_000_000 + after_us, region, operation, input, outcome)
     };
     let (us_east, eu_west) = (0, 1);
     let move_primary = json!({"KeyId": key, "PrimaryRegion": REGIONS[0]});
     let encrypt = json!({"KeyId": key, "Plaintext": "fp:58c91e77a3d20b64"});
     let encrypted = Outcome::Done(json!({"CiphertextBlob": BLOB}));
-    let rejected = Outcome::Refused {
-        error: "InvalidCiphertextException".to_owned(),
-        message: String::new(),
-    };
+    let rejected = Outcome::Refused { error: "InvalidCiphertextException".to_owned(), message: String::new() };
     let decrypt = json!({"CiphertextBlob": BLOB, "KeyId": key});
     vec![
-        rewrite(
-            0,
-            eu_west,
-            "UpdatePrimaryRegion",
-            move_primary,
-            Outcome::Done(json!({})),
-        ),
+        rewrite(0, eu_west, "UpdatePrimaryRegion", move_primary, Outcome::Done(json!({}))),
         rewrite(300_000, us_east, "Encrypt", encrypt, encrypted),
         rewrite(1_500_000, eu_west, "Decrypt", decrypt, rejected),
     ]
 }
 
-fn check_results(
-    stale_read_calls: Vec<usize>,
-    failed_decrypt_calls: Vec<usize>,
-) -> Vec<CheckResult> {
+fn check_results(stale_read_calls: Vec<usize>, failed_decrypt_calls: Vec<usize>) -> Vec<CheckResult> {
     let check_result = |checker: &'static str, holds, about: &str, findings| CheckResult {
         checker: checker.into(),
         verdict: holds,
@@ -378,12 +302,7 @@ fn check_results(
                 failed_decrypt_calls,
             )],
         ),
-        check_result(
-            "one-primary",
-            CheckVerdict::True,
-            "at most one primary in 4,118 consistent cuts",
-            vec![],
-        ),
+        check_result("one-primary", CheckVerdict::True, "at most one primary in 4,118 consistent cuts", vec![]),
         check_result(
             "acknowledged",
             CheckVerdict::True,
@@ -402,18 +321,8 @@ fn check_results(
             "no request was applied twice, of 1,240 that were repeated",
             vec![],
         ),
-        check_result(
-            "digests",
-            CheckVerdict::True,
-            "9 replicas agree at 2,201 indexes",
-            vec![],
-        ),
-        check_result(
-            "exercised",
-            CheckVerdict::True,
-            "every kind of fault took effect",
-            vec![],
-        ),
+        check_result("digests", CheckVerdict::True, "9 replicas agree at 2,201 indexes", vec![]),
+        check_result("exercised", CheckVerdict::True, "every kind of fault took effect", vec![]),
     ]
 }
 
@@ -422,22 +331,13 @@ fn leaders(rng: &mut SampleRng, faults: &[FaultWindow]) -> Vec<LeaderObservation
     let mut observed = Vec::new();
     for region in REGIONS {
         let mut record = |at_us, node, term, leader| {
-            observed.push(LeaderObservation {
-                at_us,
-                region: region.to_owned(),
-                node,
-                term,
-                leader,
-            });
+            observed.push(LeaderObservation { at_us, region: region.to_owned(), node, term, leader });
         };
         let (mut leader, mut term) = (1 + rng.below(3), 1);
         for node in 1..=3 {
             record(120_000 + rng.below(90_000), node, term, Some(leader));
         }
-        for fault in faults
-            .iter()
-            .filter(|fault| fault.region.as_deref() == Some(region))
-        {
+        for fault in faults.iter().filter(|fault| fault.region.as_deref() == Some(region)) {
             if fault.nodes != [leader] || !["crash", "isolate"].contains(&&*fault.kind) {
                 continue;
             }
@@ -448,12 +348,7 @@ fn leaders(rng: &mut SampleRng, faults: &[FaultWindow]) -> Vec<LeaderObservation
             record(at_us, old_leader, term - 1, None);
             for node in (1..=3).filter(|node| *node != old_leader) {
                 record(at_us + 150_000, node, term - 1, None);
-                record(
-                    at_us + 240_000 + rng.below(20_000),
-                    node,
-                    term,
-                    Some(leader),
-                );
+                record(at_us + 240_000 + rng.below(20_000), node, term, Some(leader));
             }
             record(until_us + 50_000, old_leader, term, Some(leader));
         }
@@ -483,12 +378,7 @@ fn members(rng: &mut SampleRng, keys: &[String]) -> Vec<MemberObservation> {
         for other in [(primary + 1) % 3, (primary + 2) % 3] {
             at_us += 250_000;
             record(at_us, other, "Creating", as_replica);
-            record(
-                at_us + 180_000 + rng.below(900_000),
-                other,
-                "Enabled",
-                as_replica,
-            );
+            record(at_us + 180_000 + rng.below(900_000), other, "Enabled", as_replica);
         }
         at_us += 2_000_000;
         while at_us < FAULTS_CLEARED_US - 6_000_000 {

@@ -29,27 +29,13 @@ pub fn powerloss_library() -> &'static Path {
 fn build(package: &str) -> PathBuf {
     // The test binary is <target>/[<triple>/]<profile>/deps/<name>.
     let test_binary = std::env::current_exe().expect("the test binary has a path");
-    let profile_dir = test_binary
-        .ancestors()
-        .nth(2)
-        .expect("the test binary is in <profile>/deps");
-    let profile = profile_dir
-        .file_name()
-        .and_then(|name| name.to_str())
-        .expect("the profile's directory has a UTF-8 name");
+    let profile_dir = test_binary.ancestors().nth(2).expect("the test binary is in <profile>/deps");
+    let profile =
+        profile_dir.file_name().and_then(|name| name.to_str()).expect("the profile's directory has a UTF-8 name");
     let profile = if profile == "debug" { "dev" } else { profile };
-    let target = profile_dir
-        .parent()
-        .expect("the profile's directory is in the target directory");
+    let target = profile_dir.parent().expect("the profile's directory is in the target directory");
     let status = Command::new(env!("CARGO"))
-        .args([
-            "build",
-            "--quiet",
-            "--package",
-            package,
-            "--profile",
-            profile,
-        ])
+        .args(["build", "--quiet", "--package", package, "--profile", profile])
         .arg("--target-dir")
         .arg(target)
         .current_dir(env!("CARGO_MANIFEST_DIR"))

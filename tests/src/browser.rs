@@ -50,27 +50,10 @@ impl Browser {
         let profile = tempfile::tempdir().unwrap();
         // Chromium reads commands from file descriptor 3, and writes responses to 4.
         let mut child = Command::new("sh")
-            .args([
-                "-c",
-                "exec \"$0\" \"$@\" 3<&0 4>&1 </dev/null >/dev/null",
-                name,
-            ])
-            .args([
-                "--headless=new",
-                "--remote-debugging-pipe",
-                "--no-sandbox",
-                "--disable-gpu",
-            ])
-            .args([
-                "--no-first-run",
-                "--disable-extensions",
-                "--disable-background-networking",
-            ])
-            .args([
-                "--disable-dev-shm-usage",
-                "--hide-scrollbars",
-                "--force-color-profile=srgb",
-            ])
+            .args(["-c", "exec \"$0\" \"$@\" 3<&0 4>&1 </dev/null >/dev/null", name])
+            .args(["--headless=new", "--remote-debugging-pipe", "--no-sandbox", "--disable-gpu"])
+            .args(["--no-first-run", "--disable-extensions", "--disable-background-networking"])
+            .args(["--disable-dev-shm-usage", "--hide-scrollbars", "--force-color-profile=srgb"])
             // Even a headless Chromium renders a start page and its address bar's popups, which takes seconds of CPU.
             .args([
                 "--no-startup-window",
@@ -153,10 +136,7 @@ impl Browser {
     pub fn evaluate(&mut self, expression: &str) -> Value {
         let params = json!({"expression": expression, "awaitPromise": true, "returnByValue": true});
         let mut response = self.command("Runtime.evaluate", params);
-        assert!(
-            response.get("exceptionDetails").is_none(),
-            "{expression}: {response}"
-        );
+        assert!(response.get("exceptionDetails").is_none(), "{expression}: {response}");
         response["result"]["value"].take()
     }
 
@@ -184,10 +164,8 @@ impl Browser {
 
     /// Returns a PNG screenshot of the full page, or only of the viewport.
     pub fn screenshot(&mut self, full_page: bool) -> Vec<u8> {
-        let response = self.command(
-            "Page.captureScreenshot",
-            json!({"format": "png", "captureBeyondViewport": full_page}),
-        );
+        let response =
+            self.command("Page.captureScreenshot", json!({"format": "png", "captureBeyondViewport": full_page}));
         STANDARD.decode(response["data"].as_str().unwrap()).unwrap()
     }
 
@@ -198,18 +176,15 @@ impl Browser {
         self.evaluate("1");
         let is_problem = |event: &&Value| match event["method"].as_str().unwrap_or_default() {
             "Runtime.exceptionThrown" => true,
-            "Runtime.consoleAPICalled" => ["error", "warning", "assert"]
-                .iter()
-                .any(|kind| event["params"]["type"] == *kind),
+            "Runtime.consoleAPICalled" => {
+                ["error", "warning", "assert"].iter().any(|kind| event["params"]["type"] == *kind)
+            }
             "Log.entryAdded" => {
                 let entry = &event["params"]["entry"];
-                entry["level"] != "verbose"
-                    && !(self.allowed_origin.is_some() && entry["source"] == "network")
+                entry["level"] != "verbose" && !(self.allowed_origin.is_some() && entry["source"] == "network")
             }
             "Network.requestWillBeSent" => {
-                let url = event["params"]["request"]["url"]
-                    .as_str()
-                    .unwrap_or_default();
+                let url = event["params"]["request"]["url"].as_str().unwrap_or_default();
                 match &self.allowed_origin {
                     // The browser's built-in images, such as a date picker's icon, are `data:` URLs.
                     Some(origin) => !url.starts_with(origin.as_str()) && !url.starts_with("data:"),

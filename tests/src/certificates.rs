@@ -20,10 +20,7 @@ impl Cluster {
     pub fn cluster_id(&self) -> String {
         let record = std::fs::read(self.data().join("cluster.json")).expect("cluster.json exists");
         let record: Value = serde_json::from_slice(&record).expect("cluster.json is JSON");
-        record["cluster_id"]
-            .as_str()
-            .expect("the ID is a string")
-            .to_owned()
+        record["cluster_id"].as_str().expect("the ID is a string").to_owned()
     }
 
     /// Connects to each node's peer port, and returns the SHA-256 fingerprint of the certificate that it presents, by
@@ -42,8 +39,7 @@ impl Cluster {
     async fn served_fingerprint(&self, region: &str, id: u64, peer: &str) -> String {
         let mut roots = RootCertStore::empty();
         let file = self.data().join("certs").join("authority.pem");
-        let authorities =
-            CertificateDer::pem_file_iter(file).expect("the CA's certificate file exists");
+        let authorities = CertificateDer::pem_file_iter(file).expect("the CA's certificate file exists");
         for authority in authorities {
             let authority = authority.expect("the file is PEM");
             roots.add(authority).expect("the CA's certificate is valid");
@@ -64,9 +60,7 @@ impl Cluster {
         let stream = connector.connect(name, stream).await;
         let stream = stream.unwrap_or_else(|error| panic!("{region}/{id}: {error}"));
         let (_, connection) = stream.get_ref();
-        let chain = connection
-            .peer_certificates()
-            .expect("the node presents a certificate");
+        let chain = connection.peer_certificates().expect("the node presents a certificate");
         let digest = ring::digest::digest(&ring::digest::SHA256, &chain[0]);
         hex(digest.as_ref())
     }

@@ -103,9 +103,7 @@ pub struct NodeReport {
 impl NodeReport {
     /// Returns a field of the node's status, or null if the node does not respond.
     pub fn field(&self, field: &str) -> &Value {
-        self.status
-            .as_ref()
-            .map_or(&Value::Null, |status| &status[field])
+        self.status.as_ref().map_or(&Value::Null, |status| &status[field])
     }
 
     /// Returns a numeric field of the node's status, or 0 if it is missing.
@@ -118,14 +116,8 @@ impl Cluster {
     /// Creates the directory and topology file of a cluster, without starting it.
     pub fn prepare(spec: &ClusterSpec) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
-        let cluster = Self {
-            dir,
-            spec: spec.clone(),
-            supervisor: None,
-            ready: None,
-        };
-        std::fs::write(cluster.config(), spec.topology_toml())
-            .expect("the topology file can be written");
+        let cluster = Self { dir, spec: spec.clone(), supervisor: None, ready: None };
+        std::fs::write(cluster.config(), spec.topology_toml()).expect("the topology file can be written");
         cluster
     }
 
@@ -168,16 +160,9 @@ impl Cluster {
             let exit_status = child.try_wait().expect("a child can be waited for");
             exit_status.map(Err)
         };
-        match wait::until(
-            "the ready file or the supervisor's exit",
-            wait::LONG,
-            ready_or_exited,
-        )
-        .await
-        {
+        match wait::until("the ready file or the supervisor's exit", wait::LONG, ready_or_exited).await {
             Ok(contents) => {
-                self.ready =
-                    Some(serde_json::from_slice(&contents).expect("the ready file is JSON"));
+                self.ready = Some(serde_json::from_slice(&contents).expect("the ready file is JSON"));
                 self.supervisor = Some(child);
                 Ok(())
             }
@@ -187,31 +172,17 @@ impl Cluster {
 
     /// Rewrites the topology file and spawns the supervisor.
     fn launch(&mut self) -> Child {
-        assert!(
-            self.supervisor.is_none(),
-            "the supervisor is already running"
-        );
-        std::fs::write(self.config(), self.spec.topology_toml())
-            .expect("the topology file can be written");
+        assert!(self.supervisor.is_none(), "the supervisor is already running");
+        std::fs::write(self.config(), self.spec.topology_toml()).expect("the topology file can be written");
         let _ = std::fs::remove_file(self.ready_file());
         let mut output = std::fs::File::options();
-        let output = output
-            .create(true)
-            .append(true)
-            .open(self.output_file())
-            .expect("the output file can be opened");
+        let output = output.create(true).append(true).open(self.output_file()).expect("the output file can be opened");
         let mut command = self.keyrum("cluster", &["up"]);
-        command
-            .arg("--config")
-            .arg(self.config())
-            .arg("--ready-file")
-            .arg(self.ready_file());
+        command.arg("--config").arg(self.config()).arg("--ready-file").arg(self.ready_file());
         command.envs(self.spec.envs.iter().cloned());
         command.args(&self.spec.arguments);
         command.stdin(Stdio::null());
-        command
-            .stdout(output.try_clone().expect("a file handle can be duplicated"))
-            .stderr(output);
+        command.stdout(output.try_clone().expect("a file handle can be duplicated")).stderr(output);
         command.spawn().expect("keyrum can be started")
     }
 
@@ -235,8 +206,7 @@ impl Cluster {
         let region = self.spec.regions[0].0;
         let nodes = &self.ready().regions[region].nodes;
         let urls = std::iter::once(self.endpoint()).chain(nodes.iter().map(|n| n.api.as_str()));
-        urls.map(|url| crate::sdk::client(url, region, account))
-            .collect()
+        urls.map(|url| crate::sdk::client(url, region, account)).collect()
     }
 
     /// Returns the temporary directory that holds all files of this cluster, including its data directory.
@@ -270,22 +240,14 @@ impl Cluster {
     /// Returns everything that the node `REGION/ID` has printed, over all its runs.
     pub fn node_output(&self, node: &str) -> String {
         let (region, id) = node.split_once('/').expect("a node's name is REGION/ID");
-        let file = self
-            .data()
-            .join(region)
-            .join(format!("node-{id}"))
-            .join("output");
+        let file = self.data().join(region).join(format!("node-{id}")).join("output");
         std::fs::read_to_string(file).unwrap_or_default()
     }
 
     /// Returns the command `keyrum <subcommand> <args>` with this cluster's `--data`.
     pub fn keyrum(&self, subcommand: &str, args: &[&str]) -> Command {
         let mut command = Command::new(binary::keyrum());
-        command
-            .arg(subcommand)
-            .args(args)
-            .arg("--data")
-            .arg(self.data());
+        command.arg(subcommand).args(args).arg("--data").arg(self.data());
         command
     }
 
@@ -314,17 +276,13 @@ impl Cluster {
 
     /// Waits until every node responds and has no message waiting for another Region.
     pub async fn wait_until_settled(&self) {
-        wait::until_true(
-            "the delivery of all messages between Regions",
-            wait::LONG,
-            async || {
-                let reports = self.status().await;
-                reports.iter().all(|report| {
-                    let channels = report.field("channels").as_array();
-                    channels.is_some_and(|all| all.iter().all(|channel| channel["waiting"] == 0))
-                })
-            },
-        )
+        wait::until_true("the delivery of all messages between Regions", wait::LONG, async || {
+            let reports = self.status().await;
+            reports.iter().all(|report| {
+                let channels = report.field("channels").as_array();
+                channels.is_some_and(|all| all.iter().all(|channel| channel["waiting"] == 0))
+            })
+        })
         .await;
     }
 
@@ -336,13 +294,8 @@ impl Cluster {
             let mut reports = self.status().await;
             reports.retain(|report| report.node.starts_with(self.spec.regions[0].0));
             let term = reports.iter().map(|report| report.number("term")).max()?;
-            let is_leader = |report: &&NodeReport| {
-                report.field("role") == "leader" && report.number("term") == term
-            };
-            reports
-                .iter()
-                .find(is_leader)
-                .map(|report| report.node.clone())
+            let is_leader = |report: &&NodeReport| report.field("role") == "leader" && report.number("term") == term;
+            reports.iter().find(is_leader).map(|report| report.node.clone())
         })
         .await
     }
@@ -356,10 +309,7 @@ impl Cluster {
             let reports = self.status().await;
             let agreed = reports.iter().all(|report| report.status.is_some())
                 && self.spec.regions.iter().all(|(region, _)| {
-                    let in_region: Vec<_> = reports
-                        .iter()
-                        .filter(|report| report.node.starts_with(region))
-                        .collect();
+                    let in_region: Vec<_> = reports.iter().filter(|report| report.node.starts_with(region)).collect();
                     in_region.windows(2).all(|pair| {
                         pair[0].number("applied") == pair[1].number("applied")
                             && pair[0].number("last_log") == pair[0].number("applied")
@@ -385,19 +335,14 @@ impl Cluster {
 
     /// Returns the supervisor's process ID.
     pub fn pid(&self) -> u32 {
-        self.supervisor
-            .as_ref()
-            .expect("the supervisor is running")
-            .id()
+        self.supervisor.as_ref().expect("the supervisor is running").id()
     }
 
     /// Waits until the supervisor exits, and returns its exit status. Panics after `timeout`.
     pub async fn wait_for_exit(&mut self, timeout: std::time::Duration) -> ExitStatus {
         let mut child = self.supervisor.take().expect("the supervisor is running");
-        wait::until("the supervisor's exit", timeout, async || {
-            child.try_wait().expect("a child can be waited for")
-        })
-        .await
+        wait::until("the supervisor's exit", timeout, async || child.try_wait().expect("a child can be waited for"))
+            .await
     }
 
     /// Stops the cluster with SIGINT, as Ctrl-C does, and asserts that the supervisor exits successfully.
@@ -410,19 +355,14 @@ impl Cluster {
     /// Returns the process IDs of the nodes in `run.json`, followed by the supervisor's.
     pub fn pids(&self) -> Vec<u32> {
         let nodes = self.node_pids().into_iter();
-        nodes
-            .chain(self.supervisor.as_ref().map(Child::id))
-            .collect()
+        nodes.chain(self.supervisor.as_ref().map(Child::id)).collect()
     }
 
     /// Returns the process IDs of the nodes in `run.json`, in order.
     pub fn node_pids(&self) -> Vec<u32> {
         let file = std::fs::read(self.data().join("run.json")).unwrap_or_default();
         let run: Value = serde_json::from_slice(&file).unwrap_or_default();
-        let nodes = run["regions"]
-            .as_object()
-            .into_iter()
-            .flat_map(|map| map.values());
+        let nodes = run["regions"].as_object().into_iter().flat_map(|map| map.values());
         let nodes = nodes.flat_map(|region| region["nodes"].as_array().into_iter().flatten());
         let pids = nodes.filter_map(|node| node["pid"].as_u64()?.try_into().ok());
         pids.filter(|&pid| pid != 0).collect()
@@ -431,12 +371,7 @@ impl Cluster {
 
 /// Runs a command to completion without blocking the test's other tasks.
 pub(crate) async fn run(mut command: Command) -> Output {
-    let work = move || {
-        command
-            .stdin(Stdio::null())
-            .output()
-            .expect("keyrum can be started")
-    };
+    let work = move || command.stdin(Stdio::null()).output().expect("keyrum can be started");
     Blocking::Threads.run(work).await
 }
 

@@ -68,16 +68,10 @@ impl Dev {
     async fn launch(mut command: Command, args: &[&str]) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
         let ready_file = dir.path().join("ready.json");
-        let output = std::fs::File::create(dir.path().join("output"))
-            .expect("the output file can be created");
-        command
-            .args(["dev", "--port", "0", "--ready-file"])
-            .arg(&ready_file)
-            .args(args);
+        let output = std::fs::File::create(dir.path().join("output")).expect("the output file can be created");
+        command.args(["dev", "--port", "0", "--ready-file"]).arg(&ready_file).args(args);
         command.stdin(Stdio::piped());
-        command
-            .stdout(output.try_clone().expect("a file handle can be duplicated"))
-            .stderr(output);
+        command.stdout(output.try_clone().expect("a file handle can be duplicated")).stderr(output);
         let mut child = command.spawn().expect("keyrum can be started");
         let ready = wait_for_ready_file(&ready_file, &mut child, &dir.path().join("output")).await;
         Self { ready, child, dir }
@@ -96,25 +90,12 @@ impl Dev {
     /// Returns the response of `GET /_keyrum/health`.
     pub async fn health(&self) -> Value {
         let addr = self.ready.endpoint.trim_start_matches("http://");
-        let request =
-            format!("GET /_keyrum/health HTTP/1.1\r\nhost: {addr}\r\nconnection: close\r\n\r\n");
-        let mut stream = World::real()
-            .network
-            .connect(addr)
-            .await
-            .expect("the endpoint accepts connections");
-        stream
-            .write_all(request.as_bytes())
-            .await
-            .expect("a request can be sent");
+        let request = format!("GET /_keyrum/health HTTP/1.1\r\nhost: {addr}\r\nconnection: close\r\n\r\n");
+        let mut stream = World::real().network.connect(addr).await.expect("the endpoint accepts connections");
+        stream.write_all(request.as_bytes()).await.expect("a request can be sent");
         let mut response = String::new();
-        stream
-            .read_to_string(&mut response)
-            .await
-            .expect("the endpoint responds");
-        let (_, body) = response
-            .split_once("\r\n\r\n")
-            .expect("an empty line ends the headers");
+        stream.read_to_string(&mut response).await.expect("the endpoint responds");
+        let (_, body) = response.split_once("\r\n\r\n").expect("an empty line ends the headers");
         serde_json::from_str(body).expect("the body is JSON")
     }
 
@@ -136,11 +117,7 @@ impl Drop for Dev {
 }
 
 /// Waits for the ready file and parses it. Panics with the contents of the file `output` if the process exits first.
-pub(crate) async fn wait_for_ready_file(
-    file: &Path,
-    child: &mut Child,
-    output: &Path,
-) -> ReadyFile {
+pub(crate) async fn wait_for_ready_file(file: &Path, child: &mut Child, output: &Path) -> ReadyFile {
     let read_if_present = async || {
         if let Some(status) = child.try_wait().expect("a child can be waited for") {
             let printed = std::fs::read_to_string(output).unwrap_or_default();
@@ -161,10 +138,7 @@ pub async fn shared_dev() -> &'static ReadyFile {
     static DEV: OnceCell<Dev> = OnceCell::const_new();
     if let Some(file) = std::env::var_os("KEYRUM_SHARED_READY_FILE") {
         let read = async || {
-            let text = wait::until("the shared ready file", wait::LONG, async || {
-                std::fs::read(&file).ok()
-            })
-            .await;
+            let text = wait::until("the shared ready file", wait::LONG, async || std::fs::read(&file).ok()).await;
             serde_json::from_slice(&text).expect("the ready file is JSON")
         };
         return READY.get_or_init(read).await;
@@ -173,11 +147,7 @@ pub async fn shared_dev() -> &'static ReadyFile {
         // A static is never dropped, so a shell stops `keyrum dev` instead. The shell waits for the end of its standard
         // input, which comes when this process exits.
         let mut shell = Command::new("sh");
-        shell.args([
-            "-c",
-            r#""$@" </dev/null & read -r _; kill $!; wait $!"#,
-            "sh",
-        ]);
+        shell.args(["-c", r#""$@" </dev/null & read -r _; kill $!; wait $!"#, "sh"]);
         shell.arg(binary::keyrum());
         Dev::launch(shell, &["--ephemeral"]).await
     };

@@ -70,34 +70,21 @@ impl RawRequest {
 
     /// Creates a request for `/_keyrum/<name>`, one of Keyrum's own routes such as `reset`.
     pub fn keyrum_route(method: &'static str, name: &str) -> Self {
-        Self {
-            method,
-            path: format!("/_keyrum/{name}"),
-            headers: Vec::new(),
-            body: Vec::new(),
-            http2: false,
-        }
+        Self { method, path: format!("/_keyrum/{name}"), headers: Vec::new(), body: Vec::new(), http2: false }
     }
 
     /// Adds a dummy signature that selects this account and Region. A cluster with `credentials = "any"` accepts it.
     pub fn with_dummy_signature(mut self, account: &str, region: &str) -> Self {
         let scope = format!("{account}/20260101/{region}/kms/aws4_request");
-        let value = format!(
-            "AWS4-HMAC-SHA256 Credential={scope}, SignedHeaders=host;x-amz-date, Signature={}",
-            "0".repeat(64)
-        );
+        let value =
+            format!("AWS4-HMAC-SHA256 Credential={scope}, SignedHeaders=host;x-amz-date, Signature={}", "0".repeat(64));
         self.headers.push(("authorization", value));
-        self.headers
-            .push(("x-amz-date", "20260101T000000Z".to_owned()));
+        self.headers.push(("x-amz-date", "20260101T000000Z".to_owned()));
         self
     }
 
     /// Adds a valid SigV4 signature for the current time, and the session token if the credentials have one.
-    pub fn signed_with(
-        mut self,
-        credentials: &Credentials,
-        (url, region, service): (&str, &str, &str),
-    ) -> Self {
+    pub fn signed_with(mut self, credentials: &Credentials, (url, region, service): (&str, &str, &str)) -> Self {
         let now = World::real().clock.now();
         let identity = credentials.clone().into();
         let params = v4::SigningParams::builder()
@@ -110,19 +97,14 @@ impl RawRequest {
             .expect("all required parameters are set")
             .into();
         let headers = self.headers.iter().map(|(name, value)| (*name, &**value));
-        let signable = SignableRequest::new(
-            self.method,
-            format!("{url}{}", self.path),
-            headers,
-            SignableBody::Bytes(&self.body),
-        );
+        let signable =
+            SignableRequest::new(self.method, format!("{url}{}", self.path), headers, SignableBody::Bytes(&self.body));
         let signable = signable.expect("the URL and the headers are valid");
         let signed = aws_sigv4::http_request::sign(signable, &params);
         let (instructions, _) = signed.expect("the request can be signed").into_parts();
         let (headers, _) = instructions.into_parts();
         for header in headers {
-            self.headers
-                .push((header.name(), header.value().to_owned()));
+            self.headers.push((header.name(), header.value().to_owned()));
         }
         self
     }
@@ -160,11 +142,7 @@ impl RawRequest {
     }
 
     fn build(&self, host: &str) -> hyper::http::Result<Request<Full<Bytes>>> {
-        let uri = if self.http2 {
-            format!("http://{host}{}", self.path)
-        } else {
-            self.path.clone()
-        };
+        let uri = if self.http2 { format!("http://{host}{}", self.path) } else { self.path.clone() };
         let mut request = Request::builder().method(self.method).uri(uri);
         if !self.http2 {
             request = request.header("host", host);
@@ -181,8 +159,7 @@ impl RawRequest {
         let request = self.build(host)?;
         // The connection's future must be polled together with the request's, and is dropped with it.
         let response = if self.http2 {
-            let (mut sender, connection) =
-                hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await?;
+            let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await?;
             let response = async { collect(sender.send_request(request).await?).await };
             drive_connection(connection, response).await?
         } else {
@@ -215,12 +192,7 @@ async fn collect(response: hyper::Response<hyper::body::Incoming>) -> hyper::Res
     let (parts, body) = response.into_parts();
     let body = body.collect().await?.to_bytes().to_vec();
     let (status, version, headers) = (parts.status, parts.version, parts.headers);
-    Ok(RawResponse {
-        status,
-        version,
-        headers,
-        body,
-    })
+    Ok(RawResponse { status, version, headers, body })
 }
 
 impl RawResponse {

@@ -20,13 +20,10 @@ pub fn is_inside() -> bool {
 #[must_use]
 pub fn is_available() -> bool {
     let works = |program: &str, arguments: &str| {
-        let probe = isolated(Path::new(program))
-            .args(arguments.split(' '))
-            .output();
+        let probe = isolated(Path::new(program)).args(arguments.split(' ')).output();
         probe.is_ok_and(|output| output.status.success())
     };
-    let is_allowed =
-        || works("ip", "link add probe type bridge") && works("nft", "add table inet probe");
+    let is_allowed = || works("ip", "link add probe type bridge") && works("nft", "add table inet probe");
     network_tools() && Prerequisite::Namespaces.check(is_allowed())
 }
 

@@ -41,9 +41,7 @@ impl PowerSwitch {
     /// Creates a switch with the power on. Its files go to `dir`, which must be on the same file system as the tracked
     /// directory, but outside it.
     pub fn new(dir: &Path) -> Self {
-        let switch = Self {
-            file: dir.join("switch"),
-        };
+        let switch = Self { file: dir.join("switch") };
         switch.turn_on();
         switch
     }
@@ -80,12 +78,8 @@ impl PowerSwitch {
     }
 
     fn write_word(&self, offset: u64, word: u32) {
-        let file = std::fs::File::options()
-            .write(true)
-            .open(&self.file)
-            .expect("the switch file exists");
-        file.write_all_at(&word.to_ne_bytes(), offset)
-            .expect("the switch can be written");
+        let file = std::fs::File::options().write(true).open(&self.file).expect("the switch file exists");
+        file.write_all_at(&word.to_ne_bytes(), offset).expect("the switch can be written");
     }
 
     /// Cuts the power now.
@@ -143,8 +137,6 @@ impl PowerSwitch {
     /// Returns one report for each process that lost power.
     pub fn reports(&self) -> Vec<PowerLossReport> {
         let text = std::fs::read_to_string(self.path_with_suffix(".report")).unwrap_or_default();
-        text.lines()
-            .map(|line| serde_json::from_str(line).expect("a report is JSON"))
-            .collect()
+        text.lines().map(|line| serde_json::from_str(line).expect("a report is JSON")).collect()
     }
 }

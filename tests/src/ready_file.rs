@@ -51,10 +51,6 @@ impl ReadyFile {
     pub fn data(&self) -> PathBuf {
         let node = self.nodes().next().expect("a cluster has a node");
         // A node's directory is <data>/<region>/node-<id>.
-        node.data
-            .ancestors()
-            .nth(2)
-            .expect("a node's directory is in the data directory")
-            .to_owned()
+        node.data.ancestors().nth(2).expect("a node's directory is in the data directory").to_owned()
     }
 }

@@ -30,7 +30,6 @@ pub fn recipient(document: &[u8]) -> RecipientInfo {
 pub fn root_file(hypervisor: &Hypervisor) -> NamedTempFile {
     let mut root = NamedTempFile::new().expect("a temporary file");
     let pem = hypervisor.root_pem.as_bytes();
-    root.write_all(pem)
-        .expect("a temporary file can be written");
+    root.write_all(pem).expect("a temporary file can be written");
     root
 }

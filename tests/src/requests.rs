@@ -58,10 +58,8 @@ pub fn request(operation: &str, key: &str, overrides: Value) -> Value {
 /// If an operation needs an earlier output of its key, returns the operation that yields it, and the name of the member
 /// in both that response and this request.
 pub fn input_source(operation: &str) -> Option<(&'static str, &'static str)> {
-    let needs_input = matches!(
-        operation,
-        "Decapsulate" | "Decrypt" | "DeriveSharedSecret" | "ReEncrypt" | "Verify" | "VerifyMac"
-    );
+    let needs_input =
+        matches!(operation, "Decapsulate" | "Decrypt" | "DeriveSharedSecret" | "ReEncrypt" | "Verify" | "VerifyMac");
     needs_input.then(|| KeyKind::for_operation(operation).output())
 }
 
@@ -72,8 +70,7 @@ pub const WRAPPING_ALGORITHM: &str = "RSAES_OAEP_SHA_256";
 /// response of GetParametersForImport for this wrapping algorithm.
 pub fn import_request(key: &str, parameters: &Value, algorithm: &str, material: &[u8]) -> Value {
     let wrapped = wrap(algorithm, &decode_blob(&parameters["PublicKey"]), material);
-    let members =
-        json!({"ImportToken": parameters["ImportToken"], "EncryptedKeyMaterial": blob(wrapped)});
+    let members = json!({"ImportToken": parameters["ImportToken"], "EncryptedKeyMaterial": blob(wrapped)});
     request("ImportKeyMaterial", key, members)
 }
 
@@ -90,11 +87,7 @@ pub struct KeyKind {
 
 const fn kind(spec: &'static str, usage: &'static str) -> KeyKind {
     let imported = false;
-    KeyKind {
-        spec,
-        usage,
-        imported,
-    }
+    KeyKind { spec, usage, imported }
 }
 
 /// A symmetric encryption key.
@@ -132,19 +125,14 @@ impl KeyKind {
             "DeriveSharedSecret" => KEY_AGREEMENT,
             "Encapsulate" | "Decapsulate" => ML_KEM,
             "GenerateMac" | "VerifyMac" => MAC,
-            "DeleteImportedKeyMaterial" | "GetParametersForImport" | "ImportKeyMaterial" => {
-                SYMMETRIC.imported()
-            }
+            "DeleteImportedKeyMaterial" | "GetParametersForImport" | "ImportKeyMaterial" => SYMMETRIC.imported(),
             _ => SYMMETRIC,
         }
     }
 
     /// Returns this kind with origin EXTERNAL.
     pub const fn imported(self) -> Self {
-        Self {
-            imported: true,
-            ..self
-        }
+        Self { imported: true, ..self }
     }
 
     /// Returns this kind with origin AWS_KMS.
@@ -192,7 +180,5 @@ pub fn blob(bytes: impl AsRef<[u8]>) -> Value {
 /// Decodes a binary member of a response.
 pub fn decode_blob(blob: &Value) -> Vec<u8> {
     let text = blob.as_str().expect("a binary member is a string");
-    BASE64_STANDARD
-        .decode(text)
-        .expect("a binary member is base64")
+    BASE64_STANDARD.decode(text).expect("a binary member is base64")
 }

@@ -23,11 +23,7 @@ pub fn client(endpoint: &str, region: &str, account: &str) -> Client {
 }
 
 /// Returns a client that never retries, and signs with an access key, its secret and an optional session token.
-pub fn signing_client(
-    endpoint: &str,
-    region: &str,
-    (access_key, secret, token): (&str, &str, Option<&str>),
-) -> Client {
+pub fn signing_client(endpoint: &str, region: &str, (access_key, secret, token): (&str, &str, Option<&str>)) -> Client {
     let token = token.map(str::to_owned);
     let credentials = Credentials::new(access_key, secret, token, None, "tests");
     // The operation timeout exceeds the five seconds within which a cluster without a quorum responds.
@@ -94,10 +90,7 @@ where
 {
     let error = result.expect_err("the call should fail");
     let message = (!message.is_empty()).then(|| message.to_owned());
-    assert_eq!(
-        classify_error(error),
-        SdkFailure::Service(code.to_owned(), message)
-    );
+    assert_eq!(classify_error(error), SdkFailure::Service(code.to_owned(), message));
 }
 
 /// The end of the AccessDeniedException message for a resource that does not exist or that the caller may not see.
@@ -106,38 +99,29 @@ pub const HIDDEN_RESOURCE_REASON: &str = "because the resource does not exist in
 
 /// Returns the AccessDeniedException message for a key that does not exist or that the caller may not see.
 pub fn hidden_key_message(caller: &str, action: &str) -> String {
-    format!(
-        "User: {caller} is not authorized to perform: kms:{action} on this resource {HIDDEN_RESOURCE_REASON}"
-    )
+    format!("User: {caller} is not authorized to perform: kms:{action} on this resource {HIDDEN_RESOURCE_REASON}")
 }
 
 /// Returns the AccessDeniedException message for decrypting a ciphertext whose key does not exist or is hidden from the
 /// caller.
 pub fn hidden_ciphertext_message(caller: &str) -> String {
-    hidden_key_message(caller, "Decrypt").replace(
-        "this resource",
-        "the resource associated with this ciphertext",
-    )
+    hidden_key_message(caller, "Decrypt").replace("this resource", "the resource associated with this ciphertext")
 }
 
 /// Retries a call while it fails with DependencyTimeoutException, and panics on any other error. Generating an RSA key
 /// can time out on a busy machine, and clients of AWS KMS retry too.
-pub async fn retry_on_timeout<T, E, R>(
-    mut call: impl AsyncFnMut() -> Result<T, SdkError<E, R>>,
-) -> T
+pub async fn retry_on_timeout<T, E, R>(mut call: impl AsyncFnMut() -> Result<T, SdkError<E, R>>) -> T
 where
     E: ProvideErrorMetadata + std::error::Error + 'static,
     R: std::fmt::Debug + 'static,
 {
-    crate::wait::until(
-        "a response without a timeout",
-        crate::wait::LONG,
-        async || match call().await.map_err(classify_error) {
+    crate::wait::until("a response without a timeout", crate::wait::LONG, async || {
+        match call().await.map_err(classify_error) {
             Ok(response) => Some(response),
             Err(SdkFailure::Service(code, _)) if code == "DependencyTimeoutException" => None,
             Err(error) => panic!("{error:?}"),
-        },
-    )
+        }
+    })
     .await
 }
 
@@ -146,10 +130,7 @@ pub async fn create_replicated_key(kms: &Client, replica_region: &str) -> String
     let created = kms.create_key().multi_region(true).send().await;
     let key = created.expect("CreateKey succeeds").key_metadata;
     let key = key.expect("CreateKey returns metadata").key_id;
-    let replicate = kms
-        .replicate_key()
-        .key_id(&key)
-        .replica_region(replica_region);
+    let replicate = kms.replicate_key().key_id(&key).replica_region(replica_region);
     replicate.send().await.expect("ReplicateKey succeeds");
     key
 }
@@ -160,16 +141,9 @@ pub async fn create_replicated_key(kms: &Client, replica_region: &str) -> String
 /// so entries that create no keys cause a snapshot sooner.
 pub async fn write_log_entries(kms: &Client, entries: u32) -> String {
     let created = kms.create_key().send().await.expect("CreateKey succeeds");
-    let id = created
-        .key_metadata()
-        .expect("CreateKey returns metadata")
-        .key_id()
-        .to_owned();
+    let id = created.key_metadata().expect("CreateKey returns metadata").key_id().to_owned();
     for number in 1..=entries {
-        let call = kms
-            .update_key_description()
-            .key_id(&id)
-            .description(number.to_string());
+        let call = kms.update_key_description().key_id(&id).description(number.to_string());
         call.send().await.expect("UpdateKeyDescription succeeds");
     }
     id
@@ -178,8 +152,8 @@ pub async fn write_log_entries(kms: &Client, entries: u32) -> String {
 /// Returns an account ID that is derived from a hash of the test's name, so that tests can share a cluster.
 pub fn account_of(test: &str) -> String {
     // FNV-1a is short to implement, and gives the same hash in every run.
-    let hash = test.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-    });
+    let hash = test
+        .bytes()
+        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
     format!("{:012}", hash % 899_999_999_999 + 100_000_000_000)
 }

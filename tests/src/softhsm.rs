@@ -5,11 +5,8 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-const LIBRARIES: [&str; 3] = [
-    "/usr/lib/softhsm/libsofthsm2.so",
-    "/usr/lib64/pkcs11/libsofthsm2.so",
-    "/opt/homebrew/lib/softhsm/libsofthsm2.so",
-];
+const LIBRARIES: [&str; 3] =
+    ["/usr/lib/softhsm/libsofthsm2.so", "/usr/lib64/pkcs11/libsofthsm2.so", "/opt/homebrew/lib/softhsm/libsofthsm2.so"];
 
 /// A temporary SoftHSM configuration with one token, whose label is `cluster`.
 #[derive(Debug)]
@@ -30,12 +27,8 @@ impl SoftHsm {
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
         let softhsm = Self { library, dir };
         std::fs::create_dir(softhsm.tokens_dir()).expect("the token directory can be created");
-        let config = format!(
-            "directories.tokendir = {}\n",
-            softhsm.tokens_dir().display()
-        );
-        std::fs::write(softhsm.config_file(), config)
-            .expect("the configuration file can be written");
+        let config = format!("directories.tokendir = {}\n", softhsm.tokens_dir().display());
+        std::fs::write(softhsm.config_file(), config).expect("the configuration file can be written");
         let (variable, file) = softhsm.env();
         let output = Command::new("softhsm2-util")
             .args(["--init-token", "--free", "--label", "cluster"])
@@ -63,10 +56,7 @@ impl SoftHsm {
         let files = |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().flatten();
         let objects = files(&self.tokens_dir()).flat_map(|token| files(&token.path()));
         let names = objects.map(|object| object.file_name());
-        names
-            .filter(|name| *name != "token.object")
-            .filter(|name| name.to_string_lossy().ends_with(".object"))
-            .count()
+        names.filter(|name| *name != "token.object").filter(|name| name.to_string_lossy().ends_with(".object")).count()
     }
 
     fn config_file(&self) -> PathBuf {

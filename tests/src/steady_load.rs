@@ -34,10 +34,8 @@ impl SteadyLoad {
     /// Waits until at least `calls` more requests have succeeded.
     pub async fn wait_for_calls(&self, calls: u64) {
         let target = self.calls.load(Ordering::Relaxed) + calls;
-        wait::until_true("successful requests", wait::LONG, async || {
-            self.calls.load(Ordering::Relaxed) >= target
-        })
-        .await;
+        wait::until_true("successful requests", wait::LONG, async || self.calls.load(Ordering::Relaxed) >= target)
+            .await;
     }
 
     /// Lets every task finish its current round. Returns the number of requests in successful rounds, and the errors.
@@ -63,16 +61,11 @@ async fn run_client(kms: Client, stop: Arc<AtomicBool>, calls: Arc<AtomicU64>) -
 async fn round(kms: &Client) -> Result<(), String> {
     let created = kms.create_key().send().await;
     let created = created.map_err(|error| format!("CreateKey: {:?}", classify_error(error)))?;
-    let key = created
-        .key_metadata
-        .expect("CreateKey returns metadata")
-        .key_id;
+    let key = created.key_metadata.expect("CreateKey returns metadata").key_id;
     let call = kms.encrypt().key_id(key).plaintext(Blob::new("plain"));
     let encrypted = call.send().await;
     let encrypted = encrypted.map_err(|error| format!("Encrypt: {:?}", classify_error(error)))?;
-    let blob = encrypted
-        .ciphertext_blob
-        .expect("Encrypt returns a ciphertext");
+    let blob = encrypted.ciphertext_blob.expect("Encrypt returns a ciphertext");
     let decrypted = kms.decrypt().ciphertext_blob(blob).send().await;
     let decrypted = decrypted.map_err(|error| format!("Decrypt: {:?}", classify_error(error)))?;
     match decrypted.plaintext.as_ref().map(Blob::as_ref) {

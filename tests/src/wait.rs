@@ -10,18 +10,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Polls `check` until it succeeds, and returns its value. After `timeout`, panics with the last error, which describes
 /// what is still missing.
-pub async fn until_ok<T, E: Display>(
-    timeout: Duration,
-    mut check: impl AsyncFnMut() -> Result<T, E>,
-) -> T {
+pub async fn until_ok<T, E: Display>(timeout: Duration, mut check: impl AsyncFnMut() -> Result<T, E>) -> T {
     let deadline = Instant::now() + timeout;
     loop {
         match check().await {
             Ok(value) => return value,
-            Err(missing) => assert!(
-                Instant::now() < deadline,
-                "timed out after {timeout:?} waiting for {missing}"
-            ),
+            Err(missing) => assert!(Instant::now() < deadline, "timed out after {timeout:?} waiting for {missing}"),
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -29,20 +23,12 @@ pub async fn until_ok<T, E: Display>(
 
 /// Polls `check` until it returns a value, and returns that value. After `timeout`, panics with a message that contains
 /// `description`.
-pub async fn until<T>(
-    description: &str,
-    timeout: Duration,
-    mut check: impl AsyncFnMut() -> Option<T>,
-) -> T {
+pub async fn until<T>(description: &str, timeout: Duration, mut check: impl AsyncFnMut() -> Option<T>) -> T {
     until_ok(timeout, async || check().await.ok_or(description)).await
 }
 
 /// Polls `check` until it returns true. Panics like [`until`].
-pub async fn until_true(
-    description: &str,
-    timeout: Duration,
-    mut check: impl AsyncFnMut() -> bool,
-) {
+pub async fn until_true(description: &str, timeout: Duration, mut check: impl AsyncFnMut() -> bool) {
     until(description, timeout, async || check().await.then_some(())).await;
 }
 

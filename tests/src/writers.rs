@@ -67,11 +67,7 @@ impl Writers {
             };
             tasks.spawn(writer.run(stop.clone()));
         }
-        Self {
-            stop,
-            acknowledged,
-            tasks,
-        }
+        Self { stop, acknowledged, tasks }
     }
 
     /// Returns the number of writes acknowledged so far.
@@ -120,31 +116,18 @@ impl Writer {
     /// Creates a key, and returns its index in the history if the creation was acknowledged.
     async fn create(&mut self, step: u64) -> Option<usize> {
         let description = format!("{} {step}", self.name);
-        let response = self.clients[0]
-            .create_key()
-            .description(&description)
-            .send()
-            .await;
+        let response = self.clients[0].create_key().description(&description).send().await;
         let response = self.classify("CreateKey", response.map_err(classify_error));
         let id = match response {
-            WriteOutcome::Applied(output) => Some(
-                output
-                    .key_metadata()
-                    .expect("the response has the key's metadata")
-                    .key_id()
-                    .to_owned(),
-            ),
+            WriteOutcome::Applied(output) => {
+                Some(output.key_metadata().expect("the response has the key's metadata").key_id().to_owned())
+            }
             WriteOutcome::NotApplied => return None,
             WriteOutcome::Unknown => None,
         };
         let usable = id.is_some();
         let enabled = BTreeSet::from([true]);
-        let record = KeyRecord {
-            description,
-            id,
-            enabled,
-            aliases: BTreeMap::new(),
-        };
+        let record = KeyRecord { description, id, enabled, aliases: BTreeMap::new() };
         self.history.keys.push(record);
         usable.then(|| self.history.keys.len() - 1)
     }
@@ -156,10 +139,7 @@ impl Writer {
         match step % 3 {
             0 => {
                 let name = format!("alias/{}/{step}", self.name);
-                let call = self.clients[0]
-                    .create_alias()
-                    .alias_name(&name)
-                    .target_key_id(id);
+                let call = self.clients[0].create_alias().alias_name(&name).target_key_id(id);
                 let response = call.send().await.map_err(classify_error);
                 let exists = match self.classify("CreateAlias", response) {
                     WriteOutcome::Applied(_) => BTreeSet::from([true]),
@@ -171,35 +151,20 @@ impl Writer {
                 is_outcome_known.then_some(index)
             }
             1 if self.history.keys[index].enabled.contains(&false) => {
-                let response = self.clients[0]
-                    .enable_key()
-                    .key_id(id)
-                    .send()
-                    .await
-                    .map_err(classify_error);
+                let response = self.clients[0].enable_key().key_id(id).send().await.map_err(classify_error);
                 let outcome = self.classify("EnableKey", response);
                 self.record_enabled(index, true, &outcome)
             }
             1 => {
-                let response = self.clients[0]
-                    .disable_key()
-                    .key_id(id)
-                    .send()
-                    .await
-                    .map_err(classify_error);
+                let response = self.clients[0].disable_key().key_id(id).send().await.map_err(classify_error);
                 let outcome = self.classify("DisableKey", response);
                 self.record_enabled(index, false, &outcome)
             }
             _ => {
-                let certainly_exists = |(_, exists): &(&String, &BTreeSet<bool>)| {
-                    exists.len() == 1 && exists.contains(&true)
-                };
+                let certainly_exists =
+                    |(_, exists): &(&String, &BTreeSet<bool>)| exists.len() == 1 && exists.contains(&true);
                 let aliases = &self.history.keys[index].aliases;
-                let Some(name) = aliases
-                    .iter()
-                    .find(certainly_exists)
-                    .map(|(name, _)| name.clone())
-                else {
+                let Some(name) = aliases.iter().find(certainly_exists).map(|(name, _)| name.clone()) else {
                     return Some(index);
                 };
                 let call = self.clients[0].delete_alias().alias_name(&name);
@@ -216,12 +181,7 @@ impl Writer {
         }
     }
 
-    fn record_enabled<T>(
-        &mut self,
-        index: usize,
-        enabled: bool,
-        outcome: &WriteOutcome<T>,
-    ) -> Option<usize> {
+    fn record_enabled<T>(&mut self, index: usize, enabled: bool, outcome: &WriteOutcome<T>) -> Option<usize> {
         let states = &mut self.history.keys[index].enabled;
         match outcome {
             WriteOutcome::Applied(_) => *states = BTreeSet::from([enabled]),
@@ -280,15 +240,11 @@ type ActualKey = (String, bool);
 pub async fn check(client: &Client, histories: &[WriterHistory]) -> Vec<String> {
     let keys = describe(client, all_keys(client).await).await;
     let mut violations = compare(&keys, &all_aliases(client).await, histories);
-    let requested: BTreeSet<&str> = records(histories)
-        .map(|key| key.description.as_str())
-        .collect();
+    let requested: BTreeSet<&str> = records(histories).map(|key| key.description.as_str()).collect();
     let mut seen = BTreeSet::new();
     for (id, (description, _)) in &keys {
         if !seen.insert(description) {
-            violations.push(format!(
-                "{description} was applied more than once, also as {id}"
-            ));
+            violations.push(format!("{description} was applied more than once, also as {id}"));
         }
         if !requested.contains(description.as_str()) {
             violations.push(format!("no writer requested the key {id}, {description:?}"));
@@ -302,10 +258,7 @@ pub async fn check(client: &Client, histories: &[WriterHistory]) -> Vec<String> 
 pub fn assert_no_violations(when: &str, violations: &[String]) {
     let examples: Vec<_> = violations.iter().take(10).collect();
     let count = violations.len();
-    assert!(
-        count == 0,
-        "{count} violations {when}, such as {examples:#?}"
-    );
+    assert!(count == 0, "{count} violations {when}, such as {examples:#?}");
 }
 
 /// Like [`check`], but compares only the keys whose creation these writers saw acknowledged, and ignores all others.
@@ -326,10 +279,7 @@ fn compare(
     aliases: &BTreeMap<String, String>,
     histories: &[WriterHistory],
 ) -> Vec<String> {
-    let mut violations: Vec<String> = histories
-        .iter()
-        .flat_map(|h| h.violations.clone())
-        .collect();
+    let mut violations: Vec<String> = histories.iter().flat_map(|h| h.violations.clone()).collect();
     for record in records(histories) {
         let Some(id) = &record.id else { continue };
         let Some((description, enabled)) = keys.get(id) else {
@@ -353,19 +303,9 @@ async fn all_keys(client: &Client) -> Vec<String> {
     let mut ids = Vec::new();
     let mut marker = None;
     loop {
-        let page = client
-            .list_keys()
-            .limit(1000)
-            .set_marker(marker)
-            .send()
-            .await;
+        let page = client.list_keys().limit(1000).set_marker(marker).send().await;
         let page = page.expect("keys can be listed");
-        ids.extend(
-            page.keys()
-                .iter()
-                .filter_map(|key| key.key_id())
-                .map(str::to_owned),
-        );
+        ids.extend(page.keys().iter().filter_map(|key| key.key_id()).map(str::to_owned));
         marker = page.next_marker().map(str::to_owned);
         if marker.is_none() {
             return ids;
@@ -383,9 +323,7 @@ async fn describe(client: &Client, ids: Vec<String>) -> BTreeMap<String, ActualK
             for id in ids.iter().skip(first).step_by(DESCRIBE_CONCURRENCY) {
                 let response = client.describe_key().key_id(id).send().await;
                 let response = response.expect("a listed key can be described");
-                let metadata = response
-                    .key_metadata()
-                    .expect("the response has the key's metadata");
+                let metadata = response.key_metadata().expect("the response has the key's metadata");
                 let description = metadata.description().unwrap_or_default().to_owned();
                 keys.push((id.clone(), (description, metadata.enabled())));
             }
@@ -400,12 +338,7 @@ async fn all_aliases(client: &Client) -> BTreeMap<String, String> {
     let mut aliases = BTreeMap::new();
     let mut marker = None;
     loop {
-        let page = client
-            .list_aliases()
-            .limit(100)
-            .set_marker(marker)
-            .send()
-            .await;
+        let page = client.list_aliases().limit(100).set_marker(marker).send().await;
         let page = page.expect("aliases can be listed");
         let with_key = |alias: &&AliasListEntry| alias.target_key_id().is_some();
         for alias in page.aliases().iter().filter(with_key) {

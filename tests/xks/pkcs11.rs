@@ -56,11 +56,7 @@ async fn wait_until_sent() {
 }
 
 fn new_client(program: &Path, library: &Path, token: &str) -> Client {
-    let hsm = Hsm::Module {
-        program: program.to_owned(),
-        library: library.to_owned(),
-        token: token.to_owned(),
-    };
+    let hsm = Hsm::Module { program: program.to_owned(), library: library.to_owned(), token: token.to_owned() };
     Client::for_hsm(&World::real(), hsm)
 }
 
@@ -85,33 +81,19 @@ async fn a_module_stores_and_protects_keys() {
     let bad_login = client.log_in("kmsPswd2", &call_context()).await;
     assert_eq!(expect_rejection(bad_login), ProxyError::IncorrectPassword);
     client.log_in(PASSWORD, &call_context()).await.unwrap();
-    client
-        .change_password(PASSWORD, "kmsPswd2", &call_context())
-        .await
-        .unwrap();
+    client.change_password(PASSWORD, "kmsPswd2", &call_context()).await.unwrap();
     client.create_key(KEY_ARN, &call_context()).await.unwrap();
     let duplicate = client.create_key(KEY_ARN, &call_context()).await;
     assert_eq!(expect_rejection(duplicate), ProxyError::InvalidState);
     // Decryption requires the same associated data.
     for associated_data in [&b""[..], b"context"] {
-        let ciphertext = client
-            .encrypt(KEY_ARN, b"hello", associated_data, &call_context())
-            .await
-            .unwrap();
-        let decrypted = client
-            .decrypt(KEY_ARN, &ciphertext, associated_data, &call_context())
-            .await
-            .unwrap();
+        let ciphertext = client.encrypt(KEY_ARN, b"hello", associated_data, &call_context()).await.unwrap();
+        let decrypted = client.decrypt(KEY_ARN, &ciphertext, associated_data, &call_context()).await.unwrap();
         assert_eq!(decrypted.as_slice(), b"hello");
-        let decrypted = client
-            .decrypt(KEY_ARN, &ciphertext, b"other", &call_context())
-            .await;
+        let decrypted = client.decrypt(KEY_ARN, &ciphertext, b"other", &call_context()).await;
         assert_eq!(expect_rejection(decrypted), ProxyError::InvalidCiphertext);
     }
-    assert_eq!(
-        client.random(1024, &call_context()).await.unwrap().len(),
-        1024
-    );
+    assert_eq!(client.random(1024, &call_context()).await.unwrap().len(), 1024);
     client.log_in("kmsPswd2", &call_context()).await.unwrap();
     client.destroy_key(KEY_ARN, &call_context()).await.unwrap();
     let after_destroy = client.encrypt(KEY_ARN, b"a", b"", &call_context()).await;
@@ -121,10 +103,7 @@ async fn a_module_stores_and_protects_keys() {
     let program = hsm.dir().join("keyrum");
     let other = new_client(&program, &hsm.library, "another");
     let missing = other.log_in(PASSWORD, &call_context()).await.unwrap_err();
-    assert_eq!(
-        missing.connection_error(KeyStoreType::Cloudhsm),
-        ConnectionError::ClusterNotFound
-    );
+    assert_eq!(missing.connection_error(KeyStoreType::Cloudhsm), ConnectionError::ClusterNotFound);
     let other = new_client(&program, Path::new("/nowhere.so"), "cluster");
     let missing = other.log_in(PASSWORD, &call_context()).await.unwrap_err();
     assert!(missing.to_string().contains("/nowhere.so"), "{missing}");
@@ -140,20 +119,13 @@ async fn a_module_that_dies_is_restarted() {
     let client = &fixture.client;
     client.log_in(PASSWORD, &call_context()).await.unwrap();
     client.create_key(KEY_ARN, &call_context()).await.unwrap();
-    let ciphertext = client
-        .encrypt(KEY_ARN, b"hello", b"", &call_context())
-        .await
-        .unwrap();
+    let ciphertext = client.encrypt(KEY_ARN, b"hello", b"", &call_context()).await.unwrap();
 
     // Suspend the module's process, so that the request is still pending when the process is killed.
     let first = fixture.module_pid();
     kill_process(first, Signal::STOP).unwrap();
     let (task_client, task_ciphertext) = (client.clone(), ciphertext.clone());
-    let decrypting = spawn(async move {
-        task_client
-            .decrypt(KEY_ARN, &task_ciphertext, b"", &call_context())
-            .await
-    });
+    let decrypting = spawn(async move { task_client.decrypt(KEY_ARN, &task_ciphertext, b"", &call_context()).await });
     wait_until_sent().await;
     assert!(!decrypting.is_finished());
     kill_process(first, Signal::KILL).unwrap();
@@ -168,22 +140,14 @@ async fn a_module_that_dies_is_restarted() {
     wait_until_sent().await;
     kill_process(second, Signal::KILL).unwrap();
     let unknown = creating.await.unwrap().unwrap_err();
-    assert!(
-        matches!(unknown, CallError::ConnectionClosed { .. }),
-        "{unknown}"
-    );
-    client
-        .decrypt(KEY_ARN, &ciphertext, b"", &call_context())
-        .await
-        .unwrap();
+    assert!(matches!(unknown, CallError::ConnectionClosed { .. }), "{unknown}");
+    client.decrypt(KEY_ARN, &ciphertext, b"", &call_context()).await.unwrap();
 
     let third = fixture.module_pid();
     client.log_out();
-    wait::until_true(
-        "the exit of the module's process",
-        wait::SHORT,
-        async || rustix::process::test_kill_process(third).is_err(),
-    )
+    wait::until_true("the exit of the module's process", wait::SHORT, async || {
+        rustix::process::test_kill_process(third).is_err()
+    })
     .await;
 }
 
@@ -197,11 +161,7 @@ async fn using_a_key_does_not_read_the_other_keys() {
     };
     let client = &fixture.client;
     let reads = || -> u64 {
-        let io = fs::read_to_string(format!(
-            "/proc/{}/io",
-            fixture.module_pid().as_raw_nonzero()
-        ))
-        .unwrap();
+        let io = fs::read_to_string(format!("/proc/{}/io", fixture.module_pid().as_raw_nonzero())).unwrap();
         let count = io.lines().find_map(|line| line.strip_prefix("syscr: "));
         count.unwrap().parse().unwrap()
     };
@@ -211,14 +171,8 @@ async fn using_a_key_does_not_read_the_other_keys() {
         client.key_metadata(KEY_ARN, &call_context()).await.unwrap();
         let before = reads();
         for _ in 0..10 {
-            let ciphertext = client
-                .encrypt(KEY_ARN, b"a", b"", &call_context())
-                .await
-                .unwrap();
-            client
-                .decrypt(KEY_ARN, &ciphertext, b"", &call_context())
-                .await
-                .unwrap();
+            let ciphertext = client.encrypt(KEY_ARN, b"a", b"", &call_context()).await.unwrap();
+            client.decrypt(KEY_ARN, &ciphertext, b"", &call_context()).await.unwrap();
         }
         reads() - before
     };
@@ -226,16 +180,10 @@ async fn using_a_key_does_not_read_the_other_keys() {
     client.create_key(KEY_ARN, &call_context()).await.unwrap();
     let with_one_key = count_reads().await;
     for other in 0..40 {
-        client
-            .create_key(&other.to_string(), &call_context())
-            .await
-            .unwrap();
+        client.create_key(&other.to_string(), &call_context()).await.unwrap();
     }
     let with_many_keys = count_reads().await;
-    assert!(
-        with_many_keys < 2 * with_one_key,
-        "{with_one_key} reads with 1 key, {with_many_keys} with 41"
-    );
+    assert!(with_many_keys < 2 * with_one_key, "{with_one_key} reads with 1 key, {with_many_keys} with 41");
 }
 
 /// Catches a cached handle that is used after another node has replaced or destroyed the key.
@@ -250,14 +198,8 @@ async fn stale_handles_are_not_used() {
     }
     for _ in 0..2 {
         other.create_key(KEY_ARN, &call_context()).await.unwrap();
-        let ciphertext = client
-            .encrypt(KEY_ARN, b"a", b"", &call_context())
-            .await
-            .unwrap();
-        other
-            .decrypt(KEY_ARN, &ciphertext, b"", &call_context())
-            .await
-            .unwrap();
+        let ciphertext = client.encrypt(KEY_ARN, b"a", b"", &call_context()).await.unwrap();
+        other.decrypt(KEY_ARN, &ciphertext, b"", &call_context()).await.unwrap();
         other.destroy_key(KEY_ARN, &call_context()).await.unwrap();
     }
     let after_destroy = client.key_metadata(KEY_ARN, &call_context()).await;
@@ -274,10 +216,7 @@ async fn concurrent_requests_share_a_login() {
     client.health(&call_context()).await.unwrap();
     let process = fixture.module_pid();
     let request = async || {
-        client
-            .ensure_logged_in(PASSWORD, &call_context())
-            .await
-            .unwrap();
+        client.ensure_logged_in(PASSWORD, &call_context()).await.unwrap();
         let unknown = client.key_metadata(KEY_ARN, &call_context()).await;
         assert_eq!(expect_rejection(unknown), ProxyError::KeyNotFound);
     };

@@ -15,14 +15,9 @@ fn no_machine_paths() {
             for prefix in &prefixes {
                 // Match only the start of a path, not the middle of another path or of a URL.
                 let has_path = line.match_indices(prefix.as_str()).any(|(offset, _)| {
-                    !line[..offset]
-                        .ends_with(|c: char| c.is_alphanumeric() || "}.*_-~$:/".contains(c))
+                    !line[..offset].ends_with(|c: char| c.is_alphanumeric() || "}.*_-~$:/".contains(c))
                 });
-                assert!(
-                    !has_path,
-                    "{name}:{}: a machine-specific path: {line}",
-                    number + 1
-                );
+                assert!(!has_path, "{name}:{}: a machine-specific path: {line}", number + 1);
             }
         }
     }
@@ -35,10 +30,7 @@ fn no_placeholder_macros() {
     let macro_calls = ["todo", "unimplemented"].map(|name| format!("{name}!("));
     for (name, text) in rust_files() {
         for macro_call in &macro_calls {
-            assert!(
-                !text.contains(macro_call.as_str()),
-                "{name} contains {macro_call}"
-            );
+            assert!(!text.contains(macro_call.as_str()), "{name} contains {macro_call}");
         }
     }
 }
@@ -48,10 +40,7 @@ fn no_placeholder_macros() {
 fn files_are_short() {
     for (name, text) in rust_files() {
         let lines = text.lines().count();
-        assert!(
-            lines <= LINES_MAX,
-            "{name} has {lines} lines, more than {LINES_MAX}"
-        );
+        assert!(lines <= LINES_MAX, "{name} has {lines} lines, more than {LINES_MAX}");
     }
 }
 
@@ -64,16 +53,9 @@ fn every_test_has_a_doc_comment() {
             if !(line.starts_with("#[test]") || line.starts_with("#[tokio::test")) {
                 continue;
             }
-            let above = lines[..index]
-                .iter()
-                .rev()
-                .find(|line| !line.starts_with("#["));
+            let above = lines[..index].iter().rev().find(|line| !line.starts_with("#["));
             let is_documented = above.is_some_and(|line| line.starts_with("///"));
-            assert!(
-                is_documented,
-                "{name}:{}: a test without a doc comment",
-                index + 1
-            );
+            assert!(is_documented, "{name}:{}: a test without a doc comment", index + 1);
         }
     }
 }
@@ -84,17 +66,11 @@ fn the_architecture_names_every_crate() {
     let text = std::fs::read_to_string(repository::root().join("ARCHITECTURE.md")).unwrap();
     for entry in std::fs::read_dir(repository::root().join("crates")).unwrap() {
         let name = entry.unwrap().file_name().into_string().unwrap();
-        let is_mentioned =
-            text.contains(&format!("crates/{name}")) || text.contains(&format!("`{name}`"));
-        assert!(
-            is_mentioned,
-            "ARCHITECTURE.md does not mention the crate {name}"
-        );
+        let is_mentioned = text.contains(&format!("crates/{name}")) || text.contains(&format!("`{name}`"));
+        assert!(is_mentioned, "ARCHITECTURE.md does not mention the crate {name}");
     }
 }
 
 fn rust_files() -> impl Iterator<Item = (String, String)> {
-    repository::texts()
-        .into_iter()
-        .filter(|(name, _)| name.ends_with(".rs"))
+    repository::texts().into_iter().filter(|(name, _)| name.ends_with(".rs"))
 }

@@ -77,19 +77,7 @@ const RESTRICTED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "fuzz",
         ],
     ),
-    (
-        "hyper-util",
-        &[
-            "server",
-            "endpoint",
-            "xks",
-            "http-fixtures",
-            "console",
-            "keyrum",
-            "tests",
-            "benches",
-        ],
-    ),
+    ("hyper-util", &["server", "endpoint", "xks", "http-fixtures", "console", "keyrum", "tests", "benches"]),
     (
         "http-body-util",
         &[
@@ -145,15 +133,8 @@ const RESTRICTED_DEPENDENCIES: &[(&str, &[&str])] = &[
 const SYNCHRONOUS_CRATES: &[&str] = &["types", "state", "authz", "crypto", "store"];
 
 /// The dependencies that count as asynchronous.
-const ASYNC_DEPENDENCIES: &[&str] = &[
-    "tokio",
-    "tokio-rustls",
-    "futures",
-    "futures-util",
-    "async-trait",
-    "hyper",
-    "openraft",
-];
+const ASYNC_DEPENDENCIES: &[&str] =
+    &["tokio", "tokio-rustls", "futures", "futures-util", "async-trait", "hyper", "openraft"];
 
 /// Returns the direct dependencies of each workspace crate, without its dev-dependencies. The keys lack the prefix
 /// `keyrum-`.
@@ -166,29 +147,20 @@ fn manifests() -> BTreeMap<String, BTreeSet<String>> {
             let dependencies = package["dependencies"].as_array().unwrap().iter();
             let shipped = dependencies.filter(|dependency| dependency["kind"] != "dev");
             let names = shipped.map(|dependency| dependency["name"].as_str().unwrap().to_owned());
-            (
-                without_prefix(package["name"].as_str().unwrap()),
-                names.collect(),
-            )
+            (without_prefix(package["name"].as_str().unwrap()), names.collect())
         })
         .collect()
 }
 
 fn workspace_crates(dependencies: &BTreeSet<String>) -> BTreeSet<&str> {
-    dependencies
-        .iter()
-        .filter_map(|name| name.strip_prefix("keyrum-"))
-        .collect()
+    dependencies.iter().filter_map(|name| name.strip_prefix("keyrum-")).collect()
 }
 
 /// Returns all crates that are directly or indirectly below this one.
 fn allowed_dependencies(name: &str) -> BTreeSet<&'static str> {
     let layer = LAYERS.iter().find(|(upper, _)| *upper == name);
     let (_, lower) = layer.unwrap_or_else(|| panic!("the crate {name} is missing from LAYERS"));
-    lower
-        .iter()
-        .flat_map(|lower| allowed_dependencies(lower).into_iter().chain([*lower]))
-        .collect()
+    lower.iter().flat_map(|lower| allowed_dependencies(lower).into_iter().chain([*lower])).collect()
 }
 
 /// Catches a dependency that the design forbids, such as `state` on `crypto`, and a crate that is missing from
@@ -198,10 +170,7 @@ fn crates_depend_downwards_only() {
     for (name, dependencies) in manifests() {
         let allowed = allowed_dependencies(&name);
         for dependency in workspace_crates(&dependencies) {
-            assert!(
-                allowed.contains(dependency),
-                "{name} must not depend on {dependency}"
-            );
+            assert!(allowed.contains(dependency), "{name} must not depend on {dependency}");
         }
     }
 }
@@ -226,10 +195,7 @@ fn the_lower_crates_are_synchronous() {
     let manifests = manifests();
     for name in SYNCHRONOUS_CRATES {
         for dependency in ASYNC_DEPENDENCIES {
-            assert!(
-                !manifests[*name].contains(*dependency),
-                "{name} must not depend on {dependency}"
-            );
+            assert!(!manifests[*name].contains(*dependency), "{name} must not depend on {dependency}");
         }
     }
 }

@@ -16,9 +16,8 @@ fn every_experiment_has_a_checked_section() {
     let root = repository::root();
     let entries = std::fs::read_dir(root.join("cluster-config/experiments")).unwrap();
     let files = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    let mut experiments: BTreeSet<String> = files
-        .filter_map(|file| file.strip_suffix(".toml").map(str::to_owned))
-        .collect();
+    let mut experiments: BTreeSet<String> =
+        files.filter_map(|file| file.strip_suffix(".toml").map(str::to_owned)).collect();
     assert!(experiments.remove(SETTINGS_EXAMPLE) && experiments.len() >= 12);
 
     let catalogue = std::fs::read_to_string(root.join(CATALOGUE)).unwrap();

@@ -11,20 +11,14 @@ const SCREEN_LINES: usize = 70;
 
 /// The functions that may be longer, because each is one exhaustive match with independent arms.
 const TABLES: [(&str, &str); 12] = [
-    (
-        "crates/lab/src/scenario/injection/command.rs",
-        "command_effects",
-    ),
+    ("crates/lab/src/scenario/injection/command.rs", "command_effects"),
     ("crates/checkers/src/coverage.rs", "members"),
     ("crates/state/src/authorization/condition_keys.rs", "values"),
     ("crates/control/src/faults/request.rs", "into_action"),
     ("crates/control/src/faults/grammar.rs", "into_request"),
     ("crates/server/src/admin/history/events.rs", "event_json"),
     ("crates/server/src/operations/errors.rs", "api_error"),
-    (
-        "crates/server/src/operations/errors/refusal.rs",
-        "refusal_to_api_error",
-    ),
+    ("crates/server/src/operations/errors/refusal.rs", "refusal_to_api_error"),
     ("crates/state/src/lib.rs", "decide"),
     ("crates/state/src/state.rs", "put"),
     ("crates/state/src/state.rs", "remove"),
@@ -37,13 +31,11 @@ fn functions(source: &str) -> Vec<(&str, usize)> {
     let lines: Vec<&str> = source.lines().collect();
     let indentation = |line: &str| line.len() - line.trim_start().len();
     let measure = |(start, line): (usize, &&'_ str)| {
-        let is_qualifier =
-            |word: &&str| word.starts_with("pub") || ["async", "const"].contains(word);
+        let is_qualifier = |word: &&str| word.starts_with("pub") || ["async", "const"].contains(word);
         let mut words = lines[start].split_whitespace().skip_while(is_qualifier);
         (words.next()? == "fn").then_some(())?;
         let name = words.next()?.split(['(', '<']).next()?;
-        let is_end =
-            |other: &&str| indentation(other) == indentation(line) && other.ends_with(['}', ';']);
+        let is_end = |other: &&str| indentation(other) == indentation(line) && other.ends_with(['}', ';']);
         Some((name, lines[start..].iter().position(is_end)? + 1))
     };
     lines.iter().enumerate().filter_map(measure).collect()
@@ -53,18 +45,11 @@ fn functions(source: &str) -> Vec<(&str, usize)> {
 #[test]
 fn functions_are_short() {
     let is_product = |file: &str| {
-        let path = file
-            .strip_prefix("crates/")
-            .and_then(|path| path.split_once("/src/"));
-        path.is_some_and(|(_, path)| {
-            path.ends_with(".rs") && !path.contains("tests") && !path.contains("testing")
-        })
+        let path = file.strip_prefix("crates/").and_then(|path| path.split_once("/src/"));
+        path.is_some_and(|(_, path)| path.ends_with(".rs") && !path.contains("tests") && !path.contains("testing"))
     };
     let (mut too_long, mut long) = (Vec::new(), 0);
-    for (file, text) in repository::texts()
-        .iter()
-        .filter(|(file, _)| is_product(file))
-    {
+    for (file, text) in repository::texts().iter().filter(|(file, _)| is_product(file)) {
         for (name, lines) in functions(text) {
             long += usize::from(lines > SCREEN_LINES);
             if lines > LINES_MAX && !TABLES.contains(&(file, name)) {
@@ -72,19 +57,14 @@ fn functions_are_short() {
             }
         }
     }
-    assert!(
-        too_long.is_empty(),
-        "give the phases of these functions names: {too_long:#?}"
-    );
-    assert!(
-        long <= LONG_FUNCTIONS_MAX,
-        "{long} functions have more than {SCREEN_LINES} lines; split one of them"
-    );
+    assert!(too_long.is_empty(), "give the phases of these functions names: {too_long:#?}");
+    assert!(long <= LONG_FUNCTIONS_MAX, "{long} functions have more than {SCREEN_LINES} lines; split one of them");
 }
 
 /// Catches a check that passes because it finds no function, or that runs past the end of one.
 #[test]
 fn lengths_are_measured() {
-    let source = "trait A {\n    fn a();\n    fn b() {}\n}\npub(crate) async fn c<T>(\n    x: T,\n) {\n    if x {\n    }\n}\n";
+    let source =
+        "trait A {\n    fn a();\n    fn b() {}\n}\npub(crate) async fn c<T>(\n    x: T,\n) {\n    if x {\n    }\n}\n";
     assert_eq!(functions(source), [("a", 1), ("b", 1), ("c", 6)]);
 }

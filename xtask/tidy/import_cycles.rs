@@ -48,12 +48,7 @@ fn tokens(source: &str) -> Vec<String> {
 
 /// Parses the path that starts at `position`, adds each path that its braces expand to to `paths`, and advances
 /// `position` past it.
-fn expand(
-    tokens: &[String],
-    position: &mut usize,
-    mut path: Vec<String>,
-    paths: &mut Vec<Vec<String>>,
-) {
+fn expand(tokens: &[String], position: &mut usize, mut path: Vec<String>, paths: &mut Vec<Vec<String>>) {
     if tokens[*position] == "{" {
         *position += 1;
         while tokens[*position] != "}" {
@@ -102,9 +97,7 @@ fn paths(module: &Module, source: &str) -> Vec<Module> {
 }
 
 fn graph(files: &[(String, String)]) -> Graph {
-    let sources = files
-        .iter()
-        .filter_map(|(name, text)| Some((module_of(name)?, text)));
+    let sources = files.iter().filter_map(|(name, text)| Some((module_of(name)?, text)));
     let sources: BTreeMap<_, _> = sources.collect();
     let mut graph = Graph::new();
     for (module, source) in &sources {

@@ -21,31 +21,17 @@ const APPROVED: &[&str] = &[
 /// The approved exceptions. Each has a package, the license that it is used under, and the reason why that is
 /// acceptable.
 const EXCEPTIONS: &[(&str, &str, &str)] = &[
-    (
-        "unicode-ident",
-        "Unicode-3.0",
-        "Unicode data tables, whose license requires only a notice",
-    ),
-    (
-        "unicode-normalization",
-        "Unicode-3.0",
-        "Unicode data tables, whose license requires only a notice",
-    ),
+    ("unicode-ident", "Unicode-3.0", "Unicode data tables, whose license requires only a notice"),
+    ("unicode-normalization", "Unicode-3.0", "Unicode data tables, whose license requires only a notice"),
 ];
 
 /// Returns whether an SPDX expression can be satisfied with the licenses that `is_approved` accepts. A slash is an
 /// older spelling of OR.
 fn is_satisfiable(expression: &str, is_approved: &dyn Fn(&str) -> bool) -> bool {
-    let spaced = expression
-        .replace('(', " ( ")
-        .replace(')', " ) ")
-        .replace('/', " OR ");
+    let spaced = expression.replace('(', " ( ").replace(')', " ) ").replace('/', " OR ");
     let mut tokens: Vec<&str> = spaced.split_whitespace().rev().collect();
     let accepted = evaluate_or(&mut tokens, is_approved);
-    assert!(
-        tokens.is_empty(),
-        "{expression:?} is not a license expression"
-    );
+    assert!(tokens.is_empty(), "{expression:?} is not a license expression");
     accepted
 }
 
@@ -69,9 +55,7 @@ fn evaluate_and(tokens: &mut Vec<&str>, is_approved: &dyn Fn(&str) -> bool) -> b
 }
 
 fn evaluate_term(tokens: &mut Vec<&str>, is_approved: &dyn Fn(&str) -> bool) -> bool {
-    let token = tokens
-        .pop()
-        .expect("an expression does not end in an operator");
+    let token = tokens.pop().expect("an expression does not end in an operator");
     if token == "(" {
         let accepted = evaluate_or(tokens, is_approved);
         assert_eq!(tokens.pop(), Some(")"));
@@ -89,10 +73,7 @@ fn evaluate_term(tokens: &mut Vec<&str>, is_approved: &dyn Fn(&str) -> bool) -> 
 fn host_triple() -> String {
     let output = Command::new("rustc").arg("-vV").output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
-    text.lines()
-        .find_map(|line| line.strip_prefix("host: "))
-        .unwrap()
-        .to_owned()
+    text.lines().find_map(|line| line.strip_prefix("host: ")).unwrap().to_owned()
 }
 
 /// Catches a dependency without an approved license, and an exception that is no longer needed.
@@ -111,24 +92,16 @@ fn every_dependency_has_an_approved_license() {
         let exception = EXCEPTIONS.iter().find(|(package, ..)| *package == name);
         match exception {
             Some((_, license, _))
-                if is_satisfiable(expression, &|candidate| {
-                    is_approved(candidate) || candidate == *license
-                }) =>
+                if is_satisfiable(expression, &|candidate| is_approved(candidate) || candidate == *license) =>
             {
                 used_exceptions.push(name);
             }
             _ => rejected.push(format!("{name}: {expression}")),
         }
     }
-    assert!(
-        rejected.is_empty(),
-        "these licenses are not approved: {rejected:#?}"
-    );
+    assert!(rejected.is_empty(), "these licenses are not approved: {rejected:#?}");
     for (package, ..) in EXCEPTIONS {
-        assert!(
-            used_exceptions.contains(package),
-            "the exception for {package} is no longer needed"
-        );
+        assert!(used_exceptions.contains(package), "the exception for {package} is no longer needed");
     }
 }
 
@@ -145,10 +118,6 @@ fn spdx_expressions_are_evaluated_correctly() {
         ("ISC AND (GPL-3.0 OR MIT)", true),
         ("A WITH B OR GPL-3.0", true),
     ] {
-        assert_eq!(
-            is_satisfiable(expression, &is_approved),
-            expected,
-            "{expression}"
-        );
+        assert_eq!(is_satisfiable(expression, &is_approved), expected, "{expression}");
     }
 }

@@ -17,10 +17,7 @@ fn prose(page: &str) -> impl Iterator<Item = &str> {
 
 /// Returns the anchor that GitHub gives to a heading.
 fn anchor(heading: &str) -> String {
-    let allowed = heading
-        .trim()
-        .chars()
-        .filter(|c| c.is_alphanumeric() || " -_".contains(*c));
+    let allowed = heading.trim().chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
     allowed.collect::<String>().to_lowercase().replace(' ', "-")
 }
 
@@ -37,11 +34,7 @@ fn normalize(path: &Path) -> PathBuf {
     let mut normalized = PathBuf::new();
     for part in path.components() {
         match part {
-            Component::ParentDir => assert!(
-                normalized.pop(),
-                "{} is outside the repository",
-                path.display()
-            ),
+            Component::ParentDir => assert!(normalized.pop(), "{} is outside the repository", path.display()),
             part => normalized.push(part),
         }
     }
@@ -52,10 +45,8 @@ fn normalize(path: &Path) -> PathBuf {
 #[test]
 fn every_link_has_a_target() {
     let texts = repository::texts().into_iter();
-    let pages: BTreeMap<PathBuf, String> = texts
-        .filter(|(name, _)| name.ends_with(".md"))
-        .map(|(name, text)| (PathBuf::from(name), text))
-        .collect();
+    let pages: BTreeMap<PathBuf, String> =
+        texts.filter(|(name, _)| name.ends_with(".md")).map(|(name, text)| (PathBuf::from(name), text)).collect();
     let mut count = 0;
     for (name, text) in &pages {
         for target in targets(text) {
@@ -66,20 +57,11 @@ fn every_link_has_a_target() {
                 file => normalize(&name.with_file_name(file)),
             };
             let exists = repository::root().join(&path).exists();
-            assert!(
-                exists,
-                "{}: the link target {target} does not exist",
-                name.display()
-            );
+            assert!(exists, "{}: the link target {target} does not exist", name.display());
             if !section.is_empty() {
                 let mut headings = prose(&pages[&path]).filter(|line| line.starts_with('#'));
-                let exists =
-                    headings.any(|heading| anchor(heading.trim_start_matches('#')) == section);
-                assert!(
-                    exists,
-                    "{}: the section {target} does not exist",
-                    name.display()
-                );
+                let exists = headings.any(|heading| anchor(heading.trim_start_matches('#')) == section);
+                assert!(exists, "{}: the section {target} does not exist", name.display());
             }
         }
     }
@@ -103,24 +85,13 @@ fn every_mentioned_page_exists() {
         }
         // Check the section titles that follow a page's path in quotes.
         for (offset, mark) in text.match_indices(".md, \"") {
-            let page = text[..offset]
-                .rsplit(|c| !is_path(c))
-                .next()
-                .unwrap_or_default();
-            let section = text[offset + mark.len()..]
-                .split('"')
-                .next()
-                .unwrap_or_default();
+            let page = text[..offset].rsplit(|c| !is_path(c)).next().unwrap_or_default();
+            let section = text[offset + mark.len()..].split('"').next().unwrap_or_default();
             let page_text = texts.iter().find(|(name, _)| *name == format!("{page}.md"));
-            let (_, page_text) =
-                page_text.unwrap_or_else(|| panic!("{name} mentions the missing page {page}.md"));
-            let exists = prose(page_text).any(|line| {
-                line.starts_with('#') && line.trim_start_matches('#').trim() == section
-            });
-            assert!(
-                exists,
-                "{name} mentions a missing section of {page}.md: {section}"
-            );
+            let (_, page_text) = page_text.unwrap_or_else(|| panic!("{name} mentions the missing page {page}.md"));
+            let exists =
+                prose(page_text).any(|line| line.starts_with('#') && line.trim_start_matches('#').trim() == section);
+            assert!(exists, "{name} mentions a missing section of {page}.md: {section}");
             sections += 1;
         }
     }

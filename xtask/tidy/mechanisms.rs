@@ -25,25 +25,17 @@ fn only_the_simulator_switches_mechanisms_off() {
 fn the_manual_links_to_every_switch() {
     let read = |name: &str| std::fs::read_to_string(repository::root().join(name)).unwrap();
     let (definitions, page) = (read(DEFINITIONS), read(PAGE));
-    let arms = definitions.lines().filter_map(|line| {
-        line.trim()
-            .strip_prefix("Self::")?
-            .strip_suffix("\",")?
-            .split_once(" => \"")
-    });
+    let arms = definitions
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("Self::")?.strip_suffix("\",")?.split_once(" => \""));
     let mut count = 0;
     for (variant, name) in arms {
         count += 1;
-        let row = page
-            .lines()
-            .find(|line| line.starts_with(&format!("| `{name}` |")));
+        let row = page.lines().find(|line| line.starts_with(&format!("| `{name}` |")));
         let row = row.unwrap_or_else(|| panic!("{PAGE} has no row for {name}"));
         let (_, link) = row.rsplit_once("](../../").unwrap();
         let (file, _) = link.split_once(')').unwrap();
-        assert!(
-            read(file).contains(&format!("skips(Mechanism::{variant})")),
-            "{file} has no switch for {name}"
-        );
+        assert!(read(file).contains(&format!("skips(Mechanism::{variant})")), "{file} has no switch for {name}");
     }
     assert!(count >= 13, "the check found only {count} mechanisms");
 }

@@ -28,9 +28,7 @@ fn every_planted_bug_is_used_and_documented() {
     let (bugs, _) = bugs.split_once("\n}").unwrap();
     let bugs = bugs.lines().map(str::trim);
     let bugs: Vec<&str> = bugs.filter_map(|line| line.strip_suffix(',')).collect();
-    let bugs = bugs
-        .iter()
-        .filter(|bug| bug.chars().all(char::is_alphabetic));
+    let bugs = bugs.iter().filter(|bug| bug.chars().all(char::is_alphabetic));
     let mut count = 0;
     for bug in bugs {
         count += 1;
@@ -45,10 +43,7 @@ fn every_planted_bug_is_used_and_documented() {
         let kebab_name = kebab_name.collect::<String>();
         // This bug keeps its released name.
         let kebab_name = kebab_name.replace("reconcile-only", "reunion-only");
-        assert!(
-            table.contains(&format!("`{kebab_name}`")),
-            "{BUG_TABLE_PAGE} lacks {kebab_name}"
-        );
+        assert!(table.contains(&format!("`{kebab_name}`")), "{BUG_TABLE_PAGE} lacks {kebab_name}");
     }
     assert!(count >= 10, "the check found only {count} bugs");
 }
@@ -59,11 +54,8 @@ fn every_planted_bug_is_used_and_documented() {
 fn release_profiles_exclude_planted_bugs() {
     for (name, text) in repository::texts() {
         let is_cargo_config = name.ends_with("Cargo.toml") || name.ends_with("config.toml");
-        let mut tables = text
-            .split("\n[")
-            .filter(|table| !table.starts_with("profile.dev"));
-        let enables_assertions =
-            is_cargo_config && tables.any(|table| table.contains("debug-assertions"));
+        let mut tables = text.split("\n[").filter(|table| !table.starts_with("profile.dev"));
+        let enables_assertions = is_cargo_config && tables.any(|table| table.contains("debug-assertions"));
         assert!(!enables_assertions, "{name} sets debug-assertions");
     }
 }

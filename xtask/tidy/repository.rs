@@ -8,11 +8,7 @@ use serde_json::Value;
 /// Returns the repository's root directory.
 pub(crate) fn root() -> PathBuf {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
-    package
-        .ancestors()
-        .nth(2)
-        .expect("this package is in xtask/tidy")
-        .to_owned()
+    package.ancestors().nth(2).expect("this package is in xtask/tidy").to_owned()
 }
 
 /// Returns every file of the project as its path relative to the root and its absolute path, sorted.
@@ -22,12 +18,7 @@ pub(crate) fn files() -> Vec<(String, PathBuf)> {
     while let Some(dir) = pending.pop() {
         for entry in std::fs::read_dir(&dir).unwrap() {
             let path = entry.unwrap().path();
-            let name = path
-                .strip_prefix(root())
-                .unwrap()
-                .to_str()
-                .unwrap()
-                .to_owned();
+            let name = path.strip_prefix(root()).unwrap().to_str().unwrap().to_owned();
             if ["target", ".git", ".keyrum", "Cargo.lock"].contains(&name.as_str()) {
                 continue;
             }
@@ -39,10 +30,7 @@ pub(crate) fn files() -> Vec<(String, PathBuf)> {
         }
     }
     files.sort();
-    assert!(
-        files.len() > 50,
-        "the listing has too few files to include the sources"
-    );
+    assert!(files.len() > 50, "the listing has too few files to include the sources");
     files
 }
 
@@ -62,10 +50,6 @@ pub(crate) fn metadata(arguments: &[&str]) -> Value {
         .current_dir(root())
         .output()
         .unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     serde_json::from_slice(&output.stdout).unwrap()
 }

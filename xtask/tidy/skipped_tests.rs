@@ -26,10 +26,7 @@ fn skips_are_listed_and_fail_unless_allowed() {
     let recorded = "softhsm\tb\tinstall it\nreleased\tc\task\nsofthsm\ta\tinstall it\n";
     let listed = "Skipped for lack of released (ask):\n  c\nSkipped for lack of softhsm (install it):\n  a\n  b\n";
     for allowed in [None, Some("softhsm released")] {
-        assert_eq!(
-            run_skips_script(recorded, allowed),
-            (true, listed.to_owned())
-        );
+        assert_eq!(run_skips_script(recorded, allowed), (true, listed.to_owned()));
     }
     for allowed in ["", "released", "released hsm"] {
         let (passed, printed) = run_skips_script(recorded, Some(allowed));

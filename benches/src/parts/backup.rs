@@ -29,15 +29,8 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     back_up_and_restore(settings, report, settings.keys).await
 }
 
-async fn back_up_and_restore(
-    settings: &RunSettings,
-    report: &mut Report,
-    count: usize,
-) -> Result<(), Failure> {
-    let (dir, restored_dir) = (
-        settings.data_dir.join("backup"),
-        settings.data_dir.join("restored"),
-    );
+async fn back_up_and_restore(settings: &RunSettings, report: &mut Report, count: usize) -> Result<(), Failure> {
+    let (dir, restored_dir) = (settings.data_dir.join("backup"), settings.data_dir.join("restored"));
     let cluster = Cluster::up_single_node(settings, &dir).await?;
     create_keys(&cluster, count).await?;
     wait_until_idle(&cluster.pids()).await?;
@@ -52,36 +45,18 @@ async fn back_up_and_restore(
     std::fs::set_permissions(&passphrase, Permissions::from_mode(0o600))?;
     let keyrum = |subcommand: &str| {
         let mut command = Command::new(&settings.keyrum);
-        command
-            .args(["cluster", subcommand, "--passphrase-file"])
-            .arg(&passphrase);
+        command.args(["cluster", subcommand, "--passphrase-file"]).arg(&passphrase);
         command
     };
-    let backup = measure(
-        keyrum("backup")
-            .arg("--output")
-            .arg(&file)
-            .arg("--data")
-            .arg(dir.join("data")),
-    )
-    .await?;
+    let backup = measure(keyrum("backup").arg("--output").arg(&file).arg("--data").arg(dir.join("data"))).await?;
     cluster.stop().await?;
     // Restore the backup as a cluster of three nodes.
     let topology = std::fs::read_to_string(dir.join("topology.toml"))?;
     let config = dir.join("three.toml");
-    std::fs::write(
-        &config,
-        topology.replace("{ id = 1 }", "{ id = 1 }, { id = 2 }, { id = 3 }"),
-    )?;
-    let restore = measure(
-        keyrum("restore")
-            .arg(&file)
-            .arg("--config")
-            .arg(&config)
-            .arg("--data")
-            .arg(restored_dir.join("data")),
-    )
-    .await?;
+    std::fs::write(&config, topology.replace("{ id = 1 }", "{ id = 1 }, { id = 2 }, { id = 3 }"))?;
+    let restore =
+        measure(keyrum("restore").arg(&file).arg("--config").arg(&config).arg("--data").arg(restored_dir.join("data")))
+            .await?;
     // Start the restored cluster, and check that it has every key.
     let began = Instant::now();
     let cluster = Cluster::up(settings, &restored_dir).await?;
@@ -118,15 +93,9 @@ async fn measure(command: &mut Command) -> Result<(f64, u64), Failure> {
     let (began, mut peak) = (Instant::now(), 0);
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::null()).spawn()?;
     loop {
-        let status =
-            std::fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap_or_default();
-        let high_water_mark = status.lines().find_map(|line| {
-            line.strip_prefix("VmHWM:")?
-                .split_whitespace()
-                .next()?
-                .parse()
-                .ok()
-        });
+        let status = std::fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap_or_default();
+        let high_water_mark =
+            status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse().ok());
         peak = peak.max(high_water_mark.unwrap_or(0));
         match child.try_wait()? {
             None => sleep(Duration::from_millis(2)).await,

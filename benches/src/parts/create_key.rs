@@ -32,24 +32,10 @@ struct Workload {
     slices: f64,
 }
 
-const SPREAD: Workload = Workload {
-    label: "64 clients over 3 nodes",
-    clients: CLIENTS,
-    is_spread: true,
-    slices: 2.0,
-};
-const ON_LEADER: Workload = Workload {
-    label: "64 clients on the leader",
-    clients: CLIENTS,
-    is_spread: false,
-    slices: 0.5,
-};
-const SINGLE_CLIENT: Workload = Workload {
-    label: "1 client",
-    clients: 1,
-    is_spread: false,
-    slices: 0.25,
-};
+const SPREAD: Workload = Workload { label: "64 clients over 3 nodes", clients: CLIENTS, is_spread: true, slices: 2.0 };
+const ON_LEADER: Workload =
+    Workload { label: "64 clients on the leader", clients: CLIENTS, is_spread: false, slices: 0.5 };
+const SINGLE_CLIENT: Workload = Workload { label: "1 client", clients: 1, is_spread: false, slices: 0.25 };
 
 /// The clusters that are compared. Keyrum is contestant 0, followed by one cluster for each etcd version.
 struct Contestants<'a> {
@@ -79,10 +65,7 @@ impl<'a> Contestants<'a> {
             let node = if workload.is_spread { node } else { leader };
             clients.push(LoadClient::http(&node.api, request(self.last_account)).await?);
         }
-        let pids = MeasuredPids {
-            responding: vec![leader.pid],
-            all: self.keyrum.pids(),
-        };
+        let pids = MeasuredPids { responding: vec![leader.pid], all: self.keyrum.pids() };
         Ok((clients, pids))
     }
 
@@ -94,12 +77,8 @@ impl<'a> Contestants<'a> {
         settings: &RunSettings,
         report: &mut Report,
     ) -> Result<(Series, Option<(&'a str, Series)>), Failure> {
-        let systems = ["CreateKey"]
-            .into_iter()
-            .chain(self.etcds.iter().map(|(name, _)| *name));
-        let names: Vec<_> = systems
-            .map(|name| format!("{name}, {}", workload.label))
-            .collect();
+        let systems = ["CreateKey"].into_iter().chain(self.etcds.iter().map(|(name, _)| *name));
+        let names: Vec<_> = systems.map(|name| format!("{name}, {}", workload.label)).collect();
         let seconds = settings.slice_seconds * workload.slices;
         let connect = async |contestant| self.clients(contestant, workload).await;
         let mut all = turns::compare(&names, seconds, report, connect).await?;
@@ -118,28 +97,20 @@ pub(crate) fn request(account: u64) -> Vec<u8> {
 
 pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
     let dir = settings.data_dir.join("create");
-    let mut contestants = Contestants {
-        keyrum: Cluster::up(settings, &dir.join("keyrum")).await?,
-        etcds: Vec::new(),
-        last_account: 0,
-    };
+    let mut contestants =
+        Contestants { keyrum: Cluster::up(settings, &dir.join("keyrum")).await?, etcds: Vec::new(), last_account: 0 };
     for (index, program) in settings.etcds.iter().enumerate() {
         let etcd = EtcdCluster::start(program, &dir.join(format!("etcd{index}"))).await?;
         report.baseline(&program.name);
         contestants.etcds.push((&program.name, etcd));
     }
     type ReportRows = fn(&mut Report, &str, &Series, &str, &Series);
-    let workloads: [(Workload, ReportRows); 3] = [
-        (SPREAD, report_spread),
-        (ON_LEADER, report_on_leader),
-        (SINGLE_CLIENT, report_single_client),
-    ];
+    let workloads: [(Workload, ReportRows); 3] =
+        [(SPREAD, report_spread), (ON_LEADER, report_on_leader), (SINGLE_CLIENT, report_single_client)];
     for (workload, report_rows) in workloads {
         let label = format!("CreateKey, {}", workload.label);
         match contestants.measure(workload, settings, report).await? {
-            (keyrum, Some((etcd, baseline))) => {
-                report_rows(report, &label, &keyrum, etcd, &baseline)
-            }
+            (keyrum, Some((etcd, baseline))) => report_rows(report, &label, &keyrum, etcd, &baseline),
             (keyrum, None) => report.skipped(&label, &without_etcd(&keyrum)),
         }
     }
@@ -175,22 +146,10 @@ fn report_spread(report: &mut Report, label: &str, keyrum: &Series, etcd: &str, 
     });
 }
 
-fn report_on_leader(
-    report: &mut Report,
-    label: &str,
-    keyrum: &Series,
-    etcd: &str,
-    baseline: &Series,
-) {
+fn report_on_leader(report: &mut Report, label: &str, keyrum: &Series, etcd: &str, baseline: &Series) {
     let ratio = keyrum.rate_against(baseline);
     let p99_ratio = keyrum.latency_ms(0.99) / baseline.latency_ms(0.99);
-    let summary = |series: &Series| {
-        format!(
-            "{:.0}/s, p99 {:.1} ms",
-            series.rate(),
-            series.latency_ms(0.99)
-        )
-    };
+    let summary = |series: &Series| format!("{:.0}/s, p99 {:.1} ms", series.rate(), series.latency_ms(0.99));
     report.row(&Row {
         label,
         setup: THREE_NODES,
@@ -199,13 +158,7 @@ fn report_on_leader(
     });
 }
 
-fn report_single_client(
-    report: &mut Report,
-    label: &str,
-    keyrum: &Series,
-    etcd: &str,
-    baseline: &Series,
-) {
+fn report_single_client(report: &mut Report, label: &str, keyrum: &Series, etcd: &str, baseline: &Series) {
     let (ours, theirs) = (keyrum.latency_ms(0.5), baseline.latency_ms(0.5));
     report.row(&Row {
         label,

@@ -63,27 +63,15 @@ struct Limit {
 
 impl Limit {
     fn cpu_percent(max: f64) -> Self {
-        Self {
-            max,
-            unit: "% of a core",
-            decimals: 2,
-        }
+        Self { max, unit: "% of a core", decimals: 2 }
     }
 
     fn megabytes(max: f64) -> Self {
-        Self {
-            max,
-            unit: "MB",
-            decimals: 1,
-        }
+        Self { max, unit: "MB", decimals: 1 }
     }
 
     fn whole(max: f64, unit: &'static str) -> Self {
-        Self {
-            max,
-            unit,
-            decimals: 0,
-        }
+        Self { max, unit, decimals: 0 }
     }
 }
 
@@ -92,8 +80,7 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
 
     // The start times of two Regions, and of the baseline with one node.
     let [fresh_ms, restart_ms] = time_starts(settings, &dir, &TWO_REGIONS, 3).await?;
-    let [one_node_fresh_ms, one_node_restart_ms] =
-        time_starts(settings, &dir, &TWO_REGIONS[..1], 1).await?;
+    let [one_node_fresh_ms, one_node_restart_ms] = time_starts(settings, &dir, &TWO_REGIONS[..1], 1).await?;
 
     // Two Regions: the idle cost.
     let nodes_per_region = 3;
@@ -112,11 +99,7 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     remove_dir(&dir);
 
     let mut report_limit = |label, (regions, setup), value: f64, limit: Limit| {
-        let Limit {
-            max,
-            unit,
-            decimals,
-        } = limit;
+        let Limit { max, unit, decimals } = limit;
         let row = Row {
             label: &format!("`keyrum dev`, {regions}: {label}"),
             setup,
@@ -125,40 +108,12 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
         };
         report.headline(&row, format!("<= {max} {unit}"), max / value);
     };
-    let (small, large) = (
-        ("2 Regions", TWO_REGIONS_SETUP),
-        ("36 one-node Regions", ALL_REGIONS_SETUP),
-    );
-    report_limit(
-        "idle CPU",
-        small,
-        small_idle.cpu_percent,
-        Limit::cpu_percent(0.5),
-    );
-    report_limit(
-        "idle memory",
-        small,
-        small_idle.megabytes,
-        Limit::megabytes(50.0),
-    );
-    report_limit(
-        "idle CPU",
-        large,
-        large_idle.cpu_percent,
-        Limit::cpu_percent(2.0),
-    );
-    report_limit(
-        "idle memory",
-        large,
-        large_idle.megabytes,
-        Limit::megabytes(150.0),
-    );
-    report_limit(
-        "threads",
-        large,
-        large_idle.threads,
-        Limit::whole(100.0, "threads"),
-    );
+    let (small, large) = (("2 Regions", TWO_REGIONS_SETUP), ("36 one-node Regions", ALL_REGIONS_SETUP));
+    report_limit("idle CPU", small, small_idle.cpu_percent, Limit::cpu_percent(0.5));
+    report_limit("idle memory", small, small_idle.megabytes, Limit::megabytes(50.0));
+    report_limit("idle CPU", large, large_idle.cpu_percent, Limit::cpu_percent(2.0));
+    report_limit("idle memory", large, large_idle.megabytes, Limit::megabytes(150.0));
+    report_limit("threads", large, large_idle.threads, Limit::whole(100.0, "threads"));
     let start_row = |label, ms: f64, one_node_ms: f64| Row {
         label,
         setup: TWO_REGIONS_SETUP,
@@ -183,12 +138,7 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
 }
 
 /// Starts the cluster. Returns it with the milliseconds until it was ready *and* every Region had acknowledged a write.
-async fn start(
-    settings: &RunSettings,
-    dir: &Path,
-    regions: &[&str],
-    nodes: usize,
-) -> Result<(Cluster, f64), Failure> {
+async fn start(settings: &RunSettings, dir: &Path, regions: &[&str], nodes: usize) -> Result<(Cluster, f64), Failure> {
     let since = Instant::now();
     let cluster = Cluster::dev_nodes(settings, dir, regions, nodes).await?;
     if cluster.ready().regions.len() != regions.len() {
@@ -199,12 +149,7 @@ async fn start(
 }
 
 /// Returns the median milliseconds of a first start, and of a restart with the same data.
-async fn time_starts(
-    settings: &RunSettings,
-    dir: &Path,
-    regions: &[&str],
-    nodes: usize,
-) -> Result<[f64; 2], Failure> {
+async fn time_starts(settings: &RunSettings, dir: &Path, regions: &[&str], nodes: usize) -> Result<[f64; 2], Failure> {
     let mut first_and_again = [Vec::new(), Vec::new()];
     for _ in 0..STARTS {
         for times in &mut first_and_again {
@@ -220,21 +165,14 @@ async fn time_starts(
 /// Creates a key in each Region. Returns the milliseconds from `since` until the last was acknowledged.
 async fn write_everywhere(cluster: &Cluster, since: Instant) -> Result<f64, Failure> {
     for region in cluster.ready().regions.keys() {
-        let call = KmsRequest {
-            region,
-            ..KmsRequest::new("CreateKey", "{}")
-        };
+        let call = KmsRequest { region, ..KmsRequest::new("CreateKey", "{}") };
         time_to_first_success(&cluster.ready().endpoint, &call, since).await?;
     }
     Ok(since.elapsed().as_secs_f64() * 1e3)
 }
 
 /// Leaves a cluster alone and measures it. Then checks that it still works, because a stuck cluster is cheap too.
-async fn measure_idle(
-    settings: &RunSettings,
-    cluster: &Cluster,
-    report: &mut Report,
-) -> Result<IdleCost, Failure> {
+async fn measure_idle(settings: &RunSettings, cluster: &Cluster, report: &mut Report) -> Result<IdleCost, Failure> {
     let pid = cluster.pid();
     let megabytes = || resident_bytes(pid).map(|bytes| bytes as f64 / 1e6);
     let (first_threads, first_megabytes) = (threads(pid)?, megabytes()?);

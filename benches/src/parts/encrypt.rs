@@ -43,11 +43,7 @@ const ENDPOINT_TARGET: f64 = 1.0;
 pub(crate) fn request(key: &str, mode: &str) -> Vec<u8> {
     let plaintext = STANDARD.encode([7; PLAINTEXT_BYTES]);
     let body = serde_json::json!({"KeyId": key, "Plaintext": plaintext}).to_string();
-    KmsRequest {
-        consistency: Some(mode),
-        ..KmsRequest::new("Encrypt", &body)
-    }
-    .to_bytes()
+    KmsRequest { consistency: Some(mode), ..KmsRequest::new("Encrypt", &body) }.to_bytes()
 }
 
 pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
@@ -59,21 +55,11 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     let leader = cluster.leader().await?.clone();
     let key = client::create_key(&leader.api).await?;
 
-    let in_front_of_nodes = |pid| MeasuredPids {
-        responding: vec![pid],
-        all: [cluster.pids(), vec![pid]].concat(),
-    };
-    let on_leader = MeasuredPids {
-        responding: vec![leader.pid],
-        all: cluster.pids(),
-    };
+    let in_front_of_nodes = |pid| MeasuredPids { responding: vec![pid], all: [cluster.pids(), vec![pid]].concat() };
+    let on_leader = MeasuredPids { responding: vec![leader.pid], all: cluster.pids() };
     let mut servers = vec![
         ("Leader", leader.api.as_str(), on_leader),
-        (
-            "Endpoint",
-            &cluster.ready().endpoint,
-            in_front_of_nodes(cluster.pid()),
-        ),
+        ("Endpoint", &cluster.ready().endpoint, in_front_of_nodes(cluster.pid())),
     ];
     if let Some(haproxy) = &haproxy {
         report.baseline(&haproxy.name);
@@ -90,10 +76,7 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     }
     let connect = async |index: usize| {
         let (addr, mode, pids) = &contestants[index];
-        Ok((
-            connect_clients(addr, &request(&key, mode)).await?,
-            pids.clone(),
-        ))
+        Ok((connect_clients(addr, &request(&key, mode)).await?, pids.clone()))
     };
     let all = turns::compare(&names, settings.slice_seconds, report, connect).await?;
 
@@ -105,17 +88,8 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     for (index, mode) in ["lease", "linearizable"].into_iter().enumerate() {
         let label = &format!("Encrypt through the endpoint, {mode} reads");
         match all.get(5 + index) {
-            Some(other) => report_share(
-                report,
-                label,
-                &endpoint[index],
-                ("HAProxy", other),
-                ENDPOINT_TARGET,
-            ),
-            None => report.skipped(
-                label,
-                &format!("HAProxy is not installed: {}", haproxy::INSTALL),
-            ),
+            Some(other) => report_share(report, label, &endpoint[index], ("HAProxy", other), ENDPOINT_TARGET),
+            None => report.skipped(label, &format!("HAProxy is not installed: {}", haproxy::INSTALL)),
         }
     }
     cluster.stop().await?;
@@ -124,13 +98,7 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
 }
 
 /// Reports a headline row with a rate as a share of a named baseline's.
-fn report_share(
-    report: &mut Report,
-    label: &str,
-    series: &Series,
-    (name, baseline): (&str, &Series),
-    target: f64,
-) {
+fn report_share(report: &mut Report, label: &str, series: &Series, (name, baseline): (&str, &Series), target: f64) {
     let share = series.rate_against(baseline);
     let row = Row {
         label,

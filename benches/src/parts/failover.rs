@@ -59,11 +59,7 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     report.detail(format!("Keyrum, each failover: {} ms", format_list(&ours)));
     let mut medians = Vec::new();
     for (program, times) in settings.etcds.iter().zip(theirs) {
-        report.detail(format!(
-            "{}, each failover: {} ms",
-            program.name,
-            format_list(&times)
-        ));
+        report.detail(format!("{}, each failover: {} ms", program.name, format_list(&times)));
         report.baseline(&program.name);
         medians.push((&program.name, median(times)));
     }
@@ -75,12 +71,7 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
         result.push_str(&format!("; {etcd}: median {etcd_ms:.0} ms"));
         ratio = format!("{:.2}x", ms / etcd_ms);
     }
-    let row = Row {
-        label: "Leader killed: time to the next write",
-        setup: THREE_NODES,
-        result,
-        ratio,
-    };
+    let row = Row { label: "Leader killed: time to the next write", setup: THREE_NODES, result, ratio };
     let target = format!("<= {limit} ms (vote lease + {MARGIN_MS} ms)");
     report.headline(&row, target, limit / ms);
     Ok(())
@@ -98,11 +89,7 @@ async fn keyrum_failover_ms(settings: &RunSettings, dir: &Path) -> Result<f64, F
     signal(leader.pid, Signal::KILL);
     let write = |attempt: usize| {
         let api = followers[attempt % followers.len()].api.clone();
-        async move {
-            client::call_once(&api, &KmsRequest::new("CreateKey", "{}"))
-                .await
-                .map(drop)
-        }
+        async move { client::call_once(&api, &KmsRequest::new("CreateKey", "{}")).await.map(drop) }
     };
     let ms = first_write(killed, write).await?;
     cluster.kill().await?;
@@ -135,9 +122,7 @@ where
             }
         }
     };
-    timeout(TIMEOUT, until_success)
-        .await
-        .map_err(|_| "no write succeeded after the leader was killed")?;
+    timeout(TIMEOUT, until_success).await.map_err(|_| "no write succeeded after the leader was killed")?;
     Ok(since.elapsed().as_secs_f64() * 1e3)
 }
 

@@ -38,35 +38,18 @@ async fn measure(settings: &RunSettings, keys: usize) -> Result<f64, Failure> {
     let dir = settings.data_dir.join("check");
     std::fs::create_dir_all(&dir)?;
     let (seeds, identities) = (dir.join("keys.yaml"), dir.join("roles.toml"));
-    std::fs::write(
-        &seeds,
-        json!({ "keys": Value::from_iter((0..keys).map(key)) }).to_string(),
-    )?;
+    std::fs::write(&seeds, json!({ "keys": Value::from_iter((0..keys).map(key)) }).to_string())?;
     let roles = String::from_iter((0..ROLES).map(|number| role(number, keys)));
-    std::fs::write(
-        &identities,
-        format!("[[account]]\nid = \"{ACCOUNT}\"\n{roles}"),
-    )?;
+    std::fs::write(&identities, format!("[[account]]\nid = \"{ACCOUNT}\"\n{roles}"))?;
     let mut dev = settings.server_command(&settings.keyrum);
-    dev.args([
-        "dev",
-        "--port=0",
-        "--nodes=1",
-        "--regions",
-        &REGIONS.join(","),
-    ]);
-    dev.arg("--seed-file")
-        .arg(seeds)
-        .arg("--identities")
-        .arg(identities);
+    dev.args(["dev", "--port=0", "--nodes=1", "--regions", &REGIONS.join(",")]);
+    dev.arg("--seed-file").arg(seeds).arg("--identities").arg(identities);
     let cluster = Cluster::start(dev, &dir).await?;
     wait_until_idle(&[cluster.pid()]).await?;
     let mut times = Vec::new();
     for _ in 0..3 {
         let (began, mut check) = (Instant::now(), Command::new(&settings.keyrum));
-        check
-            .args(["failover", "check", "--data"])
-            .arg(dir.join("data"));
+        check.args(["failover", "check", "--data"]).arg(dir.join("data"));
         let printed = String::from_utf8(check.stderr(Stdio::inherit()).output()?.stdout)?;
         times.push(began.elapsed().as_secs_f64());
         if !printed.contains(&format!("{} of {keys} keys break", keys / 4)) {
@@ -85,10 +68,7 @@ fn policy(statements: Value) -> String {
 
 /// Returns a key with two replicas. No two keys have the same policy.
 fn key(number: usize) -> Value {
-    let (aliases, tags) = (
-        json!([format!("alias/key-{number}")]),
-        json!({ "team": (number % 10).to_string() }),
-    );
+    let (aliases, tags) = (json!([format!("alias/key-{number}")]), json!({ "team": (number % 10).to_string() }));
     let reader = format!("arn:aws:iam::{ACCOUNT}:role/role-{}", number % ROLES);
     json!({
         "id": format!("mrk-{number:032x}"),
@@ -107,30 +87,18 @@ fn key(number: usize) -> Value {
 fn role(number: usize, keys: usize) -> String {
     let own_keys = |region: &str| {
         Value::from_iter(
-            (number..keys)
-                .step_by(ROLES)
-                .map(|key| format!("arn:aws:kms:{region}:{ACCOUNT}:key/mrk-{key:032x}")),
+            (number..keys).step_by(ROLES).map(|key| format!("arn:aws:kms:{region}:{ACCOUNT}:key/mrk-{key:032x}")),
         )
     };
     let (resource, condition) = match number % 4 {
         0 => (own_keys(REGIONS[0]), json!({})),
         1 => (own_keys("*"), json!({})),
-        2 => (
-            json!("*"),
-            json!({ "StringLike": { "kms:ViaService": "s3.*.amazonaws.com" } }),
-        ),
-        _ => (
-            json!("*"),
-            json!({ "StringEquals": { "aws:ResourceTag/team": (number % 10).to_string() } }),
-        ),
+        2 => (json!("*"), json!({ "StringLike": { "kms:ViaService": "s3.*.amazonaws.com" } })),
+        _ => (json!("*"), json!({ "StringEquals": { "aws:ResourceTag/team": (number % 10).to_string() } })),
     };
-    let trust = policy(
-        json!({ "Effect": "Allow", "Principal": { "AWS": ACCOUNT }, "Action": "sts:AssumeRole" }),
-    );
+    let trust = policy(json!({ "Effect": "Allow", "Principal": { "AWS": ACCOUNT }, "Action": "sts:AssumeRole" }));
     let uses = policy(
         json!({ "Effect": "Allow", "Action": ["kms:Decrypt", "kms:GenerateDataKey*"], "Resource": resource, "Condition": condition }),
     );
-    format!(
-        "[[account.role]]\nname = \"role-{number}\"\ntrust = '{trust}'\npolicies = {{ uses = '{uses}' }}\n"
-    )
+    format!("[[account.role]]\nname = \"role-{number}\"\ntrust = '{trust}'\npolicies = {{ uses = '{uses}' }}\n")
 }

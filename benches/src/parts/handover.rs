@@ -87,11 +87,7 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
         ratio: format!("{ratio:.2}x"),
     };
     let target = format!("<= {TARGET}x the stall before, no failed request");
-    let score = if failures.is_empty() {
-        TARGET / ratio
-    } else {
-        0.0
-    };
+    let score = if failures.is_empty() { TARGET / ratio } else { 0.0 };
     report.headline(&row, target, score);
     Ok(())
 }
@@ -103,10 +99,7 @@ async fn stop_leader(settings: &RunSettings, dir: &Path) -> Result<Round, Failur
     let end = Arc::new(OnceLock::new());
     let mut writers = JoinSet::new();
     for (account, node) in (1..).zip(followers.iter().cycle().take(WRITERS)) {
-        let call = KmsRequest {
-            account,
-            ..KmsRequest::new("CreateKey", "{}")
-        };
+        let call = KmsRequest { account, ..KmsRequest::new("CreateKey", "{}") };
         writers.spawn(write(node.api.clone(), call.to_bytes(), end.clone()));
     }
     sleep(WRITE_BEFORE_SIGNAL).await;
@@ -117,9 +110,8 @@ async fn stop_leader(settings: &RunSettings, dir: &Path) -> Result<Round, Failur
     signal(leader.pid, Signal::TERM);
     wait_for_exit(&[leader.pid]).await?;
     end.get_or_init(|| Instant::now() + WRITE_AFTER_EXIT);
-    let all = timeout(TIMEOUT, writers.join_all())
-        .await
-        .map_err(|_| "no write succeeded after the leader was stopped")?;
+    let all =
+        timeout(TIMEOUT, writers.join_all()).await.map_err(|_| "no write succeeded after the leader was stopped")?;
     let mut round = Round::default();
     for writes in all {
         let writes = writes?;
@@ -134,11 +126,7 @@ async fn stop_leader(settings: &RunSettings, dir: &Path) -> Result<Round, Failur
 }
 
 /// Writes without a pause until a write is acknowledged after `end`, so that no stall is cut short.
-async fn write(
-    addr: String,
-    request: Vec<u8>,
-    end: Arc<OnceLock<Instant>>,
-) -> Result<Writes, Failure> {
+async fn write(addr: String, request: Vec<u8>, end: Arc<OnceLock<Instant>>) -> Result<Writes, Failure> {
     let mut writes = Writes::default();
     let mut client = LoadClient::http(&addr, request.clone()).await?;
     loop {

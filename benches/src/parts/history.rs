@@ -72,9 +72,7 @@ async fn measure_queries(settings: &RunSettings, report: &mut Report) -> Result<
     let status = large.nodes()[0].status().await?;
     let index_bytes = status["history"]["index_bytes"].as_u64().unwrap_or(0);
     let files = std::fs::read_dir(large.nodes()[0].data.join("store/history"))?.flatten();
-    let history_bytes: u64 = files
-        .filter_map(|file| Some(file.metadata().ok()?.len()))
-        .sum();
+    let history_bytes: u64 = files.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
     small.stop().await?;
     large.stop().await?;
     // After a graceful restart, the first query opens the existing index.
@@ -102,28 +100,15 @@ async fn measure_queries(settings: &RunSettings, report: &mut Report) -> Result<
 async fn fill(cluster: &Cluster, events: usize) -> Result<String, Failure> {
     let api = [cluster.nodes()[0].api.clone()];
     let queried_key = client::create_key(&api[0]).await?;
-    let others = load::send_all(
-        &api,
-        KEYS,
-        |_| KmsRequest::new("CreateKey", "{}").to_bytes(),
-        client::created_key_id,
-    )
-    .await?;
+    let others =
+        load::send_all(&api, KEYS, |_| KmsRequest::new("CreateKey", "{}").to_bytes(), client::created_key_id).await?;
     // Each key's creation was one event. Updates make up the rest, and every `spacing`th one is of the queried key.
     let updates = events - KEYS - 1;
     let spacing = updates.div_ceil(QUERIED_KEY_ENTRIES - 1);
     let key = queried_key.clone();
     let request = move |number: usize| {
-        let key = if number.is_multiple_of(spacing) {
-            &key
-        } else {
-            &others[number % KEYS]
-        };
-        KmsRequest::new(
-            "UpdateKeyDescription",
-            &format!(r#"{{"KeyId":"{key}","Description":"{number}"}}"#),
-        )
-        .to_bytes()
+        let key = if number.is_multiple_of(spacing) { &key } else { &others[number % KEYS] };
+        KmsRequest::new("UpdateKeyDescription", &format!(r#"{{"KeyId":"{key}","Description":"{number}"}}"#)).to_bytes()
     };
     eprintln!("   writing {events} events");
     load::send_all(&api, updates, request, |_| Ok(())).await?;
@@ -132,10 +117,8 @@ async fn fill(cluster: &Cluster, events: usize) -> Result<String, Failure> {
 
 /// Queries the control API for a key's history, and returns the number of entries.
 async fn query(cluster: &Cluster, key: &str) -> Result<usize, Failure> {
-    let request = format!(
-        "GET /_keyrum/log?region={}&key_id={key} HTTP/1.1\r\nhost: localhost\r\n\r\n",
-        client::REGION
-    );
+    let request =
+        format!("GET /_keyrum/log?region={}&key_id={key} HTTP/1.1\r\nhost: localhost\r\n\r\n", client::REGION);
     let mut connection = Connection::open(&cluster.ready().endpoint).await?;
     let response = connection.exchange(request.as_bytes()).await?;
     response.check_ok()?;
@@ -168,37 +151,21 @@ async fn measure_writes(settings: &RunSettings, report: &mut Report) -> Result<(
             // The first query opens the index.
             query(&cluster, &key).await?;
         }
-        contestants.push(Contestant {
-            cluster,
-            key,
-            is_queried_every_second,
-            series: Series::new(name),
-        });
+        contestants.push(Contestant { cluster, key, is_queried_every_second, series: Series::new(name) });
     }
     // An account holds at most 100,000 keys, so each client has its own.
     let mut account = 0;
     for turn in 0..3 * TURNS {
         // Rotate the order, so that each cluster takes each position equally often.
         for number in (0..3).map(|position| (position + turn) % 3) {
-            let Contestant {
-                cluster,
-                key,
-                is_queried_every_second,
-                series,
-            } = &mut contestants[number];
+            let Contestant { cluster, key, is_queried_every_second, series } = &mut contestants[number];
             let mut clients = Vec::new();
             for node in cluster.nodes().iter().cycle().take(CLIENTS) {
                 account += 1;
-                let request = KmsRequest {
-                    account,
-                    ..KmsRequest::new("CreateKey", "{}")
-                };
+                let request = KmsRequest { account, ..KmsRequest::new("CreateKey", "{}") };
                 clients.push(LoadClient::http(&node.api, request.to_bytes()).await?);
             }
-            let pids = MeasuredPids {
-                responding: cluster.pids(),
-                all: cluster.pids(),
-            };
+            let pids = MeasuredPids { responding: cluster.pids(), all: cluster.pids() };
             tokio::select! {
                 done = series.run_turn(clients, &pids, settings.slice_seconds / 1.5) => done?,
                 failed = query_forever(cluster, key), if *is_queried_every_second => return Err(failed),
@@ -214,18 +181,11 @@ async fn measure_writes(settings: &RunSettings, report: &mut Report) -> Result<(
         report.row(&Row {
             label: &format!("CreateKey {label}, 64 clients"),
             setup: THREE_NODES,
-            result: format!(
-                "{:.0}/s; without an index: {:.0}/s",
-                series.rate(),
-                baseline.rate()
-            ),
+            result: format!("{:.0}/s; without an index: {:.0}/s", series.rate(), baseline.rate()),
             ratio: format!("{:.1} %", share * 100.0),
         });
     }
-    for Contestant {
-        cluster, series, ..
-    } in contestants
-    {
+    for Contestant { cluster, series, .. } in contestants {
         report.detail(series.summary());
         cluster.stop().await?;
     }

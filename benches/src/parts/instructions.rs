@@ -44,13 +44,7 @@ struct Load<'a> {
 impl<'a> Load<'a> {
     /// Returns a load in which all clients send the same read.
     fn read(name: &'a str, label: &'a str, pids: Vec<u32>, client: (&'a str, Vec<u8>)) -> Self {
-        Self {
-            name,
-            label,
-            pids,
-            clients: vec![client; CLIENTS],
-            rounds: 100,
-        }
+        Self { name, label, pids, clients: vec![client; CLIENTS], rounds: 100 }
     }
 }
 
@@ -73,18 +67,10 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
         return Ok(());
     };
     report.baseline(&callgrind.name);
-    let settings = &RunSettings {
-        launcher: callgrind.launcher(),
-        ..settings.clone()
-    };
+    let settings = &RunSettings { launcher: callgrind.launcher(), ..settings.clone() };
     let profiles = binary::repository().join("target/callgrind");
     std::fs::create_dir_all(&profiles)?;
-    let mut counter = Counter {
-        callgrind,
-        report,
-        profiles,
-        baseline: None,
-    };
+    let mut counter = Counter { callgrind, report, profiles, baseline: None };
 
     let cluster = Cluster::up_with_config(settings, &dir.join("open"), SLOW_NODES).await?;
     let leader = cluster.leader().await?;
@@ -93,18 +79,8 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     let lease = encrypt::request(&key, "lease");
     let creators = cluster.nodes().iter().cycle().zip(1..=CLIENTS as u64);
     let loads = [
-        Load::read(
-            "bare",
-            "Bare server",
-            vec![bare.pid()],
-            (bare.addr(), lease.clone()),
-        ),
-        Load::read(
-            "lease",
-            "Encrypt, lease reads: the leader",
-            vec![leader.pid],
-            (&leader.api, lease.clone()),
-        ),
+        Load::read("bare", "Bare server", vec![bare.pid()], (bare.addr(), lease.clone())),
+        Load::read("lease", "Encrypt, lease reads: the leader", vec![leader.pid], (&leader.api, lease.clone())),
         Load::read(
             "linearizable",
             "Encrypt, linearizable reads: all nodes",
@@ -121,9 +97,7 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
             name: "create",
             label: "CreateKey over 3 nodes: all nodes",
             pids: cluster.pids(),
-            clients: creators
-                .map(|(node, account)| (node.api.as_str(), create_key::request(account)))
-                .collect(),
+            clients: creators.map(|(node, account)| (node.api.as_str(), create_key::request(account))).collect(),
             rounds: 30,
         },
     ];
@@ -194,18 +168,11 @@ impl Counter<'_> {
 }
 
 /// Lets all clients send one request at once and waits for their responses, `rounds` times. Returns the clients.
-async fn send_rounds(
-    mut clients: Vec<LoadClient>,
-    rounds: usize,
-) -> Result<Vec<LoadClient>, Failure> {
+async fn send_rounds(mut clients: Vec<LoadClient>, rounds: usize) -> Result<Vec<LoadClient>, Failure> {
     for _ in 0..rounds {
         let call = |mut client: LoadClient| async { client.call().await.map(|()| client) };
         let calls: JoinSet<_> = clients.into_iter().map(call).collect();
-        clients = calls
-            .join_all()
-            .await
-            .into_iter()
-            .collect::<Result<_, _>>()?;
+        clients = calls.join_all().await.into_iter().collect::<Result<_, _>>()?;
     }
     Ok(clients)
 }

@@ -50,23 +50,16 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
 
     let start = Instant::now();
     let keys = create_keys(&cluster, settings.keys).await?;
-    report.detail(format!(
-        "{} keys created in {:.1} s",
-        keys.len(),
-        start.elapsed().as_secs_f64()
-    ));
+    report.detail(format!("{} keys created in {:.1} s", keys.len(), start.elapsed().as_secs_f64()));
     wait_until_idle(&cluster.pids()).await?;
     sleep(SETTLE).await;
     let filled = memory(&cluster)?;
     let nodes = cluster.nodes().iter();
-    let disk = nodes
-        .map(|node| disk_usage(&node.data))
-        .collect::<std::io::Result<Vec<_>>>()?;
+    let disk = nodes.map(|node| disk_usage(&node.data)).collect::<std::io::Result<Vec<_>>>()?;
 
     // Measure reads during snapshots.
     let leader = cluster.leader().await?.clone();
-    let ([between_snapshots, during_snapshots], snapshot_seconds) =
-        read_during_snapshots(&leader, &keys).await?;
+    let ([between_snapshots, during_snapshots], snapshot_seconds) = read_during_snapshots(&leader, &keys).await?;
     let after_snapshots = memory(&cluster)?;
 
     // Restart after SIGKILL, and again after a graceful stop.
@@ -78,10 +71,7 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     // Report the results. `per_key` is the memory growth per key on the node that grew most.
     let count = settings.keys;
     let per_key = |now: &[u64]| {
-        let costs = now
-            .iter()
-            .zip(&fresh)
-            .map(|(now, fresh)| now.saturating_sub(*fresh) / count as u64);
+        let costs = now.iter().zip(&fresh).map(|(now, fresh)| now.saturating_sub(*fresh) / count as u64);
         costs.max().unwrap_or(0)
     };
     report.row(&Row {
@@ -94,8 +84,7 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
         ),
         ratio: String::new(),
     });
-    let [killed_seconds, stopped_seconds] =
-        [&killed, &stopped].map(|times| times.all_nodes.as_secs_f64());
+    let [killed_seconds, stopped_seconds] = [&killed, &stopped].map(|times| times.all_nodes.as_secs_f64());
     report.row(&Row {
         label: &format!("Restart of all nodes, {count} keys"),
         setup: THREE_NODES,
@@ -105,24 +94,14 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
         ),
         ratio: format!("{:.2}x", killed_seconds.max(stopped_seconds) / snapshot_seconds),
     });
-    let [p99, other_p99] =
-        [&during_snapshots, &between_snapshots].map(|latency| quantile_ms(latency, 0.99));
+    let [p99, other_p99] = [&during_snapshots, &between_snapshots].map(|latency| quantile_ms(latency, 0.99));
     report.row(&Row {
         label: &format!("DescribeKey during a snapshot of {count} keys, 8 clients"),
         setup: THREE_NODES,
-        result: format!(
-            "p99 {p99:.2} ms of {} requests; otherwise {other_p99:.2} ms",
-            during_snapshots.len()
-        ),
+        result: format!("p99 {p99:.2} ms of {} requests; otherwise {other_p99:.2} ms", during_snapshots.len()),
         ratio: format!("{:.2}x", p99 / other_p99),
     });
-    let mib = |bytes: &[u64]| {
-        bytes
-            .iter()
-            .map(|bytes| format!("{} MiB", bytes >> 20))
-            .collect::<Vec<_>>()
-            .join(" ")
-    };
+    let mib = |bytes: &[u64]| bytes.iter().map(|bytes| format!("{} MiB", bytes >> 20)).collect::<Vec<_>>().join(" ");
     report.detail(format!(
         "resident memory of the three nodes: fresh {}; filled {}; after {SNAPSHOTS} snapshots of \
          the leader {}; restarted {}",
@@ -169,11 +148,7 @@ fn disk_usage(dir: &Path) -> std::io::Result<u64> {
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
         let metadata = entry.metadata()?;
-        bytes += if metadata.is_dir() {
-            disk_usage(&entry.path())?
-        } else {
-            metadata.blocks() * 512
-        };
+        bytes += if metadata.is_dir() { disk_usage(&entry.path())? } else { metadata.blocks() * 512 };
     }
     Ok(bytes)
 }
@@ -185,38 +160,23 @@ fn account_of(number: usize) -> u64 {
 
 fn describe_request(number: usize, id: &str, consistency: Option<&str>) -> Vec<u8> {
     let body = format!("{{\"KeyId\":\"{id}\"}}");
-    let call = KmsRequest {
-        account: account_of(number),
-        consistency,
-        ..KmsRequest::new("DescribeKey", &body)
-    };
+    let call = KmsRequest { account: account_of(number), consistency, ..KmsRequest::new("DescribeKey", &body) };
     call.to_bytes()
 }
 
 /// Creates `count` keys through all nodes, and returns their IDs.
 pub(crate) async fn create_keys(cluster: &Cluster, count: usize) -> Result<Vec<String>, Failure> {
-    let addrs: Vec<_> = cluster
-        .nodes()
-        .iter()
-        .map(|node| node.api.clone())
-        .collect();
+    let addrs: Vec<_> = cluster.nodes().iter().map(|node| node.api.clone()).collect();
     let request = |number| {
         let account = account_of(number);
-        KmsRequest {
-            account,
-            ..KmsRequest::new("CreateKey", "{}")
-        }
-        .to_bytes()
+        KmsRequest { account, ..KmsRequest::new("CreateKey", "{}") }.to_bytes()
     };
     load::send_all(&addrs, count, request, client::created_key_id).await
 }
 
 /// Makes the leader build snapshots while clients read keys from it. Returns the latencies of the reads that did not
 /// overlap a snapshot, and of those that did, and the median seconds per snapshot.
-async fn read_during_snapshots(
-    leader: &Node,
-    keys: &[String],
-) -> Result<([LatencyHistogram; 2], f64), Failure> {
+async fn read_during_snapshots(leader: &Node, keys: &[String]) -> Result<([LatencyHistogram; 2], f64), Failure> {
     // The counter is odd while a snapshot is being built.
     let phase = Arc::new(AtomicU64::new(0));
     let done = Arc::new(AtomicBool::new(false));
@@ -246,10 +206,7 @@ async fn read_during_snapshots(
     for round in 0..SNAPSHOTS {
         sleep(Duration::from_millis(200)).await;
         // Write something first, so that there is a new state to snapshot.
-        let body = format!(
-            "{{\"KeyId\":\"{}\",\"Description\":\"round {round}\"}}",
-            keys[0]
-        );
+        let body = format!("{{\"KeyId\":\"{}\",\"Description\":\"round {round}\"}}", keys[0]);
         client::call_once(&leader.api, &KmsRequest::new("UpdateKeyDescription", &body))
             .await
             .or_else(accept_empty_body)?;
@@ -260,8 +217,7 @@ async fn read_during_snapshots(
         took.push(start.elapsed().as_secs_f64());
     }
     done.store(true, Ordering::Relaxed);
-    let [mut between_snapshots, mut during_snapshots] =
-        [load::new_histogram(), load::new_histogram()];
+    let [mut between_snapshots, mut during_snapshots] = [load::new_histogram(), load::new_histogram()];
     while let Some(latencies) = readers.join_next().await {
         let [between, during] = latencies??;
         between_snapshots += between;
@@ -272,11 +228,7 @@ async fn read_during_snapshots(
 
 /// Treats a JSON parse error as success, because an operation without output responds with an empty body.
 fn accept_empty_body(failure: Failure) -> Result<serde_json::Value, Failure> {
-    if failure.is::<serde_json::Error>() {
-        Ok(serde_json::Value::Null)
-    } else {
-        Err(failure)
-    }
+    if failure.is::<serde_json::Error>() { Ok(serde_json::Value::Null) } else { Err(failure) }
 }
 
 /// How the nodes are stopped before a restart.
@@ -301,11 +253,7 @@ async fn restart(
     keys: &[String],
     shutdown: Shutdown,
 ) -> Result<(Cluster, RestartTimes), Failure> {
-    let apis: Vec<String> = cluster
-        .nodes()
-        .iter()
-        .map(|node| node.api.clone())
-        .collect();
+    let apis: Vec<String> = cluster.nodes().iter().map(|node| node.api.clone()).collect();
     match shutdown {
         Shutdown::Killed => cluster.kill().await?,
         Shutdown::Stopped => cluster.stop().await?,
@@ -317,10 +265,7 @@ async fn restart(
     for api in apis {
         let body = body.clone();
         waiting.spawn(async move {
-            let call = KmsRequest {
-                consistency: Some("linearizable"),
-                ..KmsRequest::new("DescribeKey", &body)
-            };
+            let call = KmsRequest { consistency: Some("linearizable"), ..KmsRequest::new("DescribeKey", &body) };
             time_to_first_success(&api, &call, start).await
         });
     }
@@ -332,12 +277,5 @@ async fn restart(
     }
     let first_node = response_times.iter().min().copied().unwrap_or_default();
     let all_nodes = response_times.iter().max().copied().unwrap_or_default();
-    Ok((
-        cluster,
-        RestartTimes {
-            first_node,
-            all_nodes,
-            ready_file,
-        },
-    ))
+    Ok((cluster, RestartTimes { first_node, all_nodes, ready_file }))
 }

@@ -50,22 +50,12 @@ struct Emulator {
 
 impl Emulator {
     fn new(name: &'static str, addr: String, pid: u32, process: Option<ChildGuard>) -> Self {
-        Self {
-            name,
-            addr,
-            pid,
-            process,
-            encrypt: Series::new("Encrypt"),
-            create: Series::new("CreateKey"),
-        }
+        Self { name, addr, pid, process, encrypt: Series::new("Encrypt"), create: Series::new("CreateKey") }
     }
 
     /// Measures Encrypt and then CreateKey, each for `seconds`. The emulators take such turns one after another.
     async fn measure_turn(&mut self, turn: u64, seconds: f64) -> Result<(), Failure> {
-        let pids = MeasuredPids {
-            responding: vec![self.pid],
-            all: vec![self.pid],
-        };
+        let pids = MeasuredPids { responding: vec![self.pid], all: vec![self.pid] };
         let key = client::create_key(&self.addr).await?;
         let body = serde_json::json!({
             "KeyId": key,
@@ -114,29 +104,18 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     }
     for turn in 0..TURNS as u64 {
         for emulator in &mut emulators {
-            emulator
-                .measure_turn(turn, settings.slice_seconds / 2.0)
-                .await?;
+            emulator.measure_turn(turn, settings.slice_seconds / 2.0).await?;
         }
     }
     let (ours, others) = emulators.split_first().ok_or("no emulator is running")?;
     for other in others {
-        for (label, keyrum, baseline) in [
-            ("Encrypt 1 KiB", &ours.encrypt, &other.encrypt),
-            ("CreateKey", &ours.create, &other.create),
-        ] {
+        for (label, keyrum, baseline) in
+            [("Encrypt 1 KiB", &ours.encrypt, &other.encrypt), ("CreateKey", &ours.create, &other.create)]
+        {
             report.row(&Row {
-                label: &format!(
-                    "{label}, {CONNECTIONS} clients: `keyrum dev` vs. {}",
-                    other.name
-                ),
+                label: &format!("{label}, {CONNECTIONS} clients: `keyrum dev` vs. {}", other.name),
                 setup: "2 x 3 nodes in one process, fsynced; baseline in memory",
-                result: format!(
-                    "{:.0}/s; {}: {:.0}/s",
-                    keyrum.rate(),
-                    other.name,
-                    baseline.rate()
-                ),
+                result: format!("{:.0}/s; {}: {:.0}/s", keyrum.rate(), other.name, baseline.rate()),
                 ratio: format!("{:.1}x", keyrum.rate_against(baseline)),
             });
         }
@@ -146,10 +125,7 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
             report.detail(format!("{}, {}", emulator.name, series.summary()));
         }
     }
-    for process in emulators
-        .into_iter()
-        .filter_map(|emulator| emulator.process)
-    {
+    for process in emulators.into_iter().filter_map(|emulator| emulator.process) {
         process.stop().await?;
     }
     cluster.stop().await?;

@@ -52,25 +52,15 @@ pub(crate) struct SecuredCluster {
 
 impl SecuredCluster {
     /// Starts the cluster in `dir`, with `extra_config` added to the top level of the topology file.
-    pub(crate) async fn up(
-        settings: &RunSettings,
-        dir: &Path,
-        extra_config: &str,
-    ) -> Result<Self, Failure> {
+    pub(crate) async fn up(settings: &RunSettings, dir: &Path, extra_config: &str) -> Result<Self, Failure> {
         std::fs::create_dir_all(dir)?;
         let (identities, records) = (dir.join("identities.toml"), dir.join("records"));
         std::fs::write(&identities, IDENTITIES)?;
-        let config = format!(
-            "identities = {identities:?}\naudit = {{ folder = {records:?} }}\n{extra_config}"
-        );
+        let config = format!("identities = {identities:?}\naudit = {{ folder = {records:?} }}\n{extra_config}");
         let cluster = Cluster::up_with_config(settings, dir, &config).await?;
         let leader = cluster.leader().await?.clone();
         let key = create_restricted_key(&leader.api).await?;
-        Ok(Self {
-            cluster,
-            leader,
-            key,
-        })
+        Ok(Self { cluster, leader, key })
     }
 
     /// Encodes a signed Encrypt request, which is valid for five minutes.
@@ -89,17 +79,10 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     let label = "Encrypt with signature, policy, grant and audit record";
     let connect = async |index: usize| {
         let (cluster, leader, request) = match index {
-            0 => (
-                &open,
-                open_leader,
-                signed_request(&encrypt_body(&open_key))?,
-            ),
+            0 => (&open, open_leader, signed_request(&encrypt_body(&open_key))?),
             _ => (&secured.cluster, &secured.leader, secured.request()?),
         };
-        let pids = MeasuredPids {
-            responding: vec![leader.pid],
-            all: cluster.pids(),
-        };
+        let pids = MeasuredPids { responding: vec![leader.pid], all: cluster.pids() };
         Ok((connect_clients(&leader.api, &request).await?, pids))
     };
     let names = ["Encrypt without checks", label];
@@ -127,10 +110,7 @@ fn encrypt_body(key: &str) -> String {
 /// Creates a key with a grant that lets the user ada encrypt for tenant 42, and a policy that denies ada all other
 /// tenants. Returns the key's ID.
 async fn create_restricted_key(addr: &str) -> Result<String, Failure> {
-    let root = |operation, body| KmsRequest {
-        account: 111_122_223_333,
-        ..KmsRequest::new(operation, body)
-    };
+    let root = |operation, body| KmsRequest { account: 111_122_223_333, ..KmsRequest::new(operation, body) };
     let policy = json!({"Version": "2012-10-17", "Statement": [
         {
             "Effect": "Allow", "Principal": {"AWS": "arn:aws:iam::111122223333:root"},
@@ -144,9 +124,7 @@ async fn create_restricted_key(addr: &str) -> Result<String, Failure> {
     let body = json!({"Policy": policy.to_string()}).to_string();
     let created = client::call_once(addr, &root("CreateKey", &body)).await?;
     let key = created["KeyMetadata"]["KeyId"].as_str();
-    let key = key
-        .ok_or("the CreateKey response has no key ID")?
-        .to_owned();
+    let key = key.ok_or("the CreateKey response has no key ID")?.to_owned();
     let grant = json!({
         "KeyId": key, "GranteePrincipal": USER, "Operations": ["Encrypt", "Decrypt"],
         "Constraints": {"EncryptionContextSubset": {"tenant": "42"}},
@@ -159,15 +137,9 @@ async fn create_restricted_key(addr: &str) -> Result<String, Failure> {
 fn signed_request(body: &str) -> Result<Vec<u8>, Failure> {
     let seconds = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
     let date = amz_date(seconds);
-    let (host, length) = (
-        format!("kms.{}.amazonaws.com", client::REGION),
-        body.len().to_string(),
-    );
+    let (host, length) = (format!("kms.{}.amazonaws.com", client::REGION), body.len().to_string());
     let headers = [
-        (
-            "amz-sdk-invocation-id",
-            "5ad0bd1c-0ae5-4bb3-9bb5-5fb6b33a1ee4",
-        ),
+        ("amz-sdk-invocation-id", "5ad0bd1c-0ae5-4bb3-9bb5-5fb6b33a1ee4"),
         ("amz-sdk-request", "attempt=1; max=3"),
         ("content-length", &length),
         ("content-type", "application/x-amz-json-1.1"),
@@ -175,18 +147,9 @@ fn signed_request(body: &str) -> Result<Vec<u8>, Failure> {
         ("x-amz-date", &date),
         ("x-amz-target", "TrentService.Encrypt"),
     ];
-    let signer = Signer {
-        access_key: ACCESS_KEY,
-        secret: SECRET,
-        region: client::REGION,
-        service: "kms",
-        date: &date,
-    };
+    let signer = Signer { access_key: ACCESS_KEY, secret: SECRET, region: client::REGION, service: "kms", date: &date };
     let authorization = signer.authorization("/", &headers, body.as_bytes());
-    let lines: String = headers
-        .iter()
-        .map(|(name, value)| format!("{name}: {value}\r\n"))
-        .collect();
+    let lines: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
     let text = format!(
         "POST / HTTP/1.1\r\n{lines}user-agent: keyrum-benches\r\nx-keyrum-consistency: lease\r\n\
          authorization: {authorization}\r\n\r\n{body}"

@@ -34,11 +34,8 @@ impl Total {
             .args(["lab", "sim", "--json", "--seed", &seed.to_string()])
             .args(["--minutes", "1"])
             .output();
-        let output =
-            output.map_err(|error| format!("cannot start {}: {error}", keyrum.display()))?;
-        self.cpu_s += cpu_time_of_children()?
-            .saturating_sub(cpu_before)
-            .as_secs_f64();
+        let output = output.map_err(|error| format!("cannot start {}: {error}", keyrum.display()))?;
+        self.cpu_s += cpu_time_of_children()?.saturating_sub(cpu_before).as_secs_f64();
         let verdict: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
         let Some(calls) = verdict["figures"]["calls"].as_f64() else {
             return Err(format!("{} printed no verdict for seed {seed}", keyrum.display()).into());
@@ -71,16 +68,9 @@ pub(crate) fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Fai
     report.row(&Row {
         label,
         setup: "3 x 3 simulated nodes, one thread",
-        result: format!(
-            "{:.0}; released binary: {:.0}",
-            ours.speed(),
-            theirs.speed()
-        ),
+        result: format!("{:.0}; released binary: {:.0}", ours.speed(), theirs.speed()),
         ratio: format!("{ratio:.2}x"),
     });
-    report.detail(format!(
-        "{SEEDS} seeds made {} calls, and {} with the released binary",
-        ours.calls, theirs.calls
-    ));
+    report.detail(format!("{SEEDS} seeds made {} calls, and {} with the released binary", ours.calls, theirs.calls));
     Ok(())
 }

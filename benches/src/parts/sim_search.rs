@@ -26,9 +26,7 @@ pub(super) fn run(keyrum: &Path, report: &mut Report) -> Result<(), Failure> {
         for (seed, total) in FIRST_SEEDS.into_iter().zip(&mut totals) {
             let cpu_before = cpu_time_of_children()?;
             let (failed_seed, check) = search(keyrum, mechanism, seed)?;
-            let cpu_s = cpu_time_of_children()?
-                .saturating_sub(cpu_before)
-                .as_secs_f64();
+            let cpu_s = cpu_time_of_children()?.saturating_sub(cpu_before).as_secs_f64();
             *total += cpu_s;
             check_control(keyrum, failed_seed)?;
             finds.push(format!("{cpu_s:.1} s (seed {failed_seed}: {check})"));
@@ -48,25 +46,15 @@ pub(super) fn run(keyrum: &Path, report: &mut Report) -> Result<(), Failure> {
 fn search(keyrum: &Path, mechanism: Mechanism, first_seed: u64) -> Result<(u64, String), Failure> {
     let output = Command::new(keyrum)
         .args(["lab", "sim", "--json", "--until-failure"])
-        .args([
-            "--without",
-            mechanism.name(),
-            "--seed",
-            &first_seed.to_string(),
-        ])
+        .args(["--without", mechanism.name(), "--seed", &first_seed.to_string()])
         .output()
         .map_err(|error| format!("cannot start {}: {error}", keyrum.display()))?;
     let verdicts = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>();
-    let find = verdicts
-        .map_while(Result::ok)
-        .filter(|verdict| verdict["status"] == "failed")
-        .find_map(|verdict| {
-            let check = verdict["findings"][0]["check"].as_str()?;
-            Some((verdict["seed"].as_u64()?, check.to_owned()))
-        });
-    Ok(find.ok_or_else(|| {
-        format!("the search from seed {first_seed} found no failure without {mechanism}")
-    })?)
+    let find = verdicts.map_while(Result::ok).filter(|verdict| verdict["status"] == "failed").find_map(|verdict| {
+        let check = verdict["findings"][0]["check"].as_str()?;
+        Some((verdict["seed"].as_u64()?, check.to_owned()))
+    });
+    Ok(find.ok_or_else(|| format!("the search from seed {first_seed} found no failure without {mechanism}"))?)
 }
 
 /// Fails unless a seed passes with every mechanism on. Otherwise its failure says nothing about the missing one.

@@ -48,10 +48,7 @@ done; sleep 0.5"#;
 pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
     let dir = settings.data_dir.join("fixture");
     std::fs::create_dir_all(&dir)?;
-    for (nodes, setup) in [
-        ("1", "2 x 1 nodes in one process, ephemeral"),
-        ("3", THREE_NODES),
-    ] {
+    for (nodes, setup) in [("1", "2 x 1 nodes in one process, ephemeral"), ("3", THREE_NODES)] {
         let start = async || Cluster::start(dev_command(settings, nodes), &dir).await;
         let mut starts = Vec::new();
         for _ in 0..STARTS {
@@ -64,10 +61,7 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
         let results = [
             ("Reset", reset_ms),
             ("Restore of 100 keys", restore_ms),
-            (
-                "`lab explore`: overhead per run",
-                explore(settings, &["--nodes", nodes], PROGRAM, "overhead_ms")?,
-            ),
+            ("`lab explore`: overhead per run", explore(settings, &["--nodes", nodes], PROGRAM, "overhead_ms")?),
         ];
         cluster.stop().await?;
         let baseline = median(starts);
@@ -94,11 +88,7 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
 }
 
 /// Compares a reset of a cluster that has `SEEDED_KEYS` seeded keys with a restore of the same cluster.
-async fn time_seeded_reset(
-    settings: &RunSettings,
-    report: &mut Report,
-    dir: &Path,
-) -> Result<(), Failure> {
+async fn time_seeded_reset(settings: &RunSettings, report: &mut Report, dir: &Path) -> Result<(), Failure> {
     let mut seed = "keys:\n".to_owned();
     for number in 0..SEEDED_KEYS {
         writeln!(seed, "  - id: 00000000-0000-4000-8000-{number:012}")?;
@@ -130,9 +120,7 @@ fn elapsed_ms(since: Instant) -> f64 {
 }
 
 async fn post_control(connection: &mut Connection, operation: &str) -> Result<Value, Failure> {
-    let request = format!(
-        "POST /_keyrum/{operation} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n"
-    );
+    let request = format!("POST /_keyrum/{operation} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n");
     let response = connection.exchange(request.as_bytes()).await?;
     response.check_ok()?;
     Ok(serde_json::from_slice(response.body)?)
@@ -147,10 +135,7 @@ async fn time_reset_and_restore(cluster: &Cluster) -> Result<(f64, f64), Failure
     }
     let mut connection = Connection::open(endpoint).await?;
     let saved = post_control(&mut connection, "snapshots").await?;
-    let restore = format!(
-        "snapshots/{}/restore",
-        saved["snapshot"].as_str().unwrap_or_default()
-    );
+    let restore = format!("snapshots/{}/restore", saved["snapshot"].as_str().unwrap_or_default());
     let (mut resets, mut restores) = (Vec::new(), Vec::new());
     for _ in 0..REPEATS {
         for (operation, times) in [("reset", &mut resets), (restore.as_str(), &mut restores)] {
@@ -164,30 +149,12 @@ async fn time_reset_and_restore(cluster: &Cluster) -> Result<(f64, f64), Failure
 }
 
 /// Explores a bash program with three faults, and returns a number from the result.
-fn explore(
-    settings: &RunSettings,
-    flags: &[&str],
-    program: &str,
-    field: &str,
-) -> Result<f64, Failure> {
+fn explore(settings: &RunSettings, flags: &[&str], program: &str, field: &str) -> Result<f64, Failure> {
     let file = settings.data_dir.join("fixture").join("explore.json");
     let mut command = Command::new(&settings.keyrum);
-    command
-        .args([
-            "lab",
-            "explore",
-            "--fault=throttle,error-before,reset",
-            "--json",
-        ])
-        .arg(&file)
-        .args(flags);
-    command
-        .args(["--", "bash", "-c", program])
-        .stdin(Stdio::null())
-        .output()?;
+    command.args(["lab", "explore", "--fault=throttle,error-before,reset", "--json"]).arg(&file).args(flags);
+    command.args(["--", "bash", "-c", program]).stdin(Stdio::null()).output()?;
     let result: Value = serde_json::from_slice(&std::fs::read(file)?)?;
-    let number = result[field]
-        .as_f64()
-        .filter(|_| result["baseline"] == "passed");
+    let number = result[field].as_f64().filter(|_| result["baseline"] == "passed");
     Ok(number.ok_or_else(|| format!("the exploration did not run: {}", result["reasons"]))?)
 }

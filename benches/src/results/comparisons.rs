@@ -5,26 +5,11 @@ use crate::report::StoredRow;
 
 /// The label of each selected row, and its description in the README.
 pub(super) const SELECTED: [(&str, &str); 6] = [
-    (
-        "Encrypt 1 KiB, 16 clients: `keyrum dev` vs. moto",
-        "Encrypt under `keyrum dev`, 16 clients",
-    ),
-    (
-        "CreateKey, 16 clients: `keyrum dev` vs. MiniStack",
-        "CreateKey under `keyrum dev`, 16 clients",
-    ),
-    (
-        "CreateKey, 64 clients over 3 nodes",
-        "CreateKey or etcd put, 64 clients",
-    ),
-    (
-        "Leader killed: time to the next write",
-        "Next write after the leader is killed, median",
-    ),
-    (
-        "Encrypt 1 KiB, 64 clients, linearizable reads",
-        "Encrypt on the leader's port, 64 clients",
-    ),
+    ("Encrypt 1 KiB, 16 clients: `keyrum dev` vs. moto", "Encrypt under `keyrum dev`, 16 clients"),
+    ("CreateKey, 16 clients: `keyrum dev` vs. MiniStack", "CreateKey under `keyrum dev`, 16 clients"),
+    ("CreateKey, 64 clients over 3 nodes", "CreateKey or etcd put, 64 clients"),
+    ("Leader killed: time to the next write", "Next write after the leader is killed, median"),
+    ("Encrypt 1 KiB, 64 clients, linearizable reads", "Encrypt on the leader's port, 64 clients"),
     (
         "Encrypt through the endpoint, linearizable reads",
         "Encrypt through the proxy of `keyrum cluster up`, 64 clients",
@@ -46,17 +31,8 @@ fn cells(description: &str, row: &StoredRow) -> Option<[String; 4]> {
     let (ours, baseline) = row.result.split_once("; ")?;
     let (name, theirs) = baseline.split_once(": ")?;
     let ((ours, our_speed), (theirs, their_speed)) = (first_figure(ours)?, first_figure(theirs)?);
-    let direction = if our_speed >= their_speed {
-        "faster"
-    } else {
-        "**slower**"
-    };
-    Some([
-        description.to_owned(),
-        ours.to_owned(),
-        format!("{name}: {theirs}"),
-        format!("{} ({direction})", row.ratio),
-    ])
+    let direction = if our_speed >= their_speed { "faster" } else { "**slower**" };
+    Some([description.to_owned(), ours.to_owned(), format!("{name}: {theirs}"), format!("{} ({direction})", row.ratio)])
 }
 
 /// Returns the first rate or duration in the text, and its speed: the rate, or the reciprocal of the duration.

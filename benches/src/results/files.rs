@@ -18,8 +18,7 @@ pub(crate) const GENERATED: [&str; 4] = [DATA, PAGE, PLOT, README];
 
 /// Reads the stored results. The error explains why there are none.
 pub(crate) fn load(root: &Path) -> Result<Results, String> {
-    let text = std::fs::read(root.join(DATA))
-        .map_err(|error| format!("{DATA} cannot be read ({error})"))?;
+    let text = std::fs::read(root.join(DATA)).map_err(|error| format!("{DATA} cannot be read ({error})"))?;
     serde_json::from_slice(&text).map_err(|error| format!("{DATA} is invalid ({error})"))
 }
 
@@ -31,8 +30,7 @@ pub(crate) fn check_readme(root: &Path) -> Result<(), Failure> {
 /// Writes all files. Each is replaced atomically, and `results.json` is written first, so that no row is lost.
 pub(crate) fn save(root: &Path, results: &Results) -> Result<(), Failure> {
     let write = |name: &str, text: String| {
-        replace_atomically(&root.join(name), &text)
-            .map_err(|error| format!("cannot write {name}: {error}"))
+        replace_atomically(&root.join(name), &text).map_err(|error| format!("cannot write {name}: {error}"))
     };
     write(DATA, serde_json::to_string_pretty(results)? + "\n")?;
     for (name, text) in rendered(root, results)? {
@@ -42,10 +40,7 @@ pub(crate) fn save(root: &Path, results: &Results) -> Result<(), Failure> {
 }
 
 /// Returns the name and text of each file that is generated from `results.json`.
-pub(super) fn rendered(
-    root: &Path,
-    results: &Results,
-) -> Result<[(&'static str, String); 3], Failure> {
+pub(super) fn rendered(root: &Path, results: &Results) -> Result<[(&'static str, String); 3], Failure> {
     Ok([
         (PLOT, plot::svg(&results.headlines())),
         (PAGE, markdown::page(results)),
@@ -55,11 +50,8 @@ pub(super) fn rendered(
 
 /// Returns the README's text, with `block` replacing the markers and everything between them.
 fn readme_with(root: &Path, block: &str) -> Result<String, Failure> {
-    let text = std::fs::read_to_string(root.join(README))
-        .map_err(|error| format!("cannot read {README}: {error}"))?;
-    let around = text
-        .split_once(BEGIN)
-        .and_then(|(before, rest)| Some((before, rest.split_once(END)?.1)));
+    let text = std::fs::read_to_string(root.join(README)).map_err(|error| format!("cannot read {README}: {error}"))?;
+    let around = text.split_once(BEGIN).and_then(|(before, rest)| Some((before, rest.split_once(END)?.1)));
     let (before, after) = around.ok_or_else(|| {
         format!("{README} has no markers for the headline figures; add the lines `{BEGIN}` and `{END}` to it")
     })?;

@@ -11,23 +11,14 @@ pub(super) const END: &str = "<!-- end: headline figures -->";
 
 /// The sections after the headline. Other pages link to their titles.
 pub(super) const SECTIONS: [(&str, &[Part]); 9] = [
-    (
-        "Requests",
-        &[Part::Create, Part::Encrypt, Part::SecurityOverhead],
-    ),
+    ("Requests", &[Part::Create, Part::Encrypt, Part::SecurityOverhead]),
     ("Work per request", &[Part::Instructions]),
     ("Leader changes", &[Part::Failover, Part::Handover]),
-    (
-        "Development and test clusters",
-        &[Part::Dev, Part::Fixture, Part::OtherEmulators],
-    ),
+    ("Development and test clusters", &[Part::Dev, Part::Fixture, Part::OtherEmulators]),
     ("Many keys", &[Part::Keys]),
     ("Backup and restore", &[Part::Backup]),
     ("Event history", &[Part::History]),
-    (
-        "Multi-Region keys",
-        &[Part::Propagation, Part::Rotations, Part::FailoverCheck],
-    ),
+    ("Multi-Region keys", &[Part::Propagation, Part::Rotations, Part::FailoverCheck]),
     ("Simulator", &[Part::Sim]),
 ];
 
@@ -65,9 +56,7 @@ pub(super) fn readme_block(results: &Results) -> String {
     let build = &results.build;
     let caveat = match build.benches_profile.as_str() {
         "dist" => "",
-        _ => {
-            "\n**The load generator and the bare server lacked the `dist` profile, which distorts the ratios.**"
-        }
+        _ => "\n**The load generator and the bare server lacked the `dist` profile, which distorts the ratios.**",
     };
     let mut table = header(&["Measurement", "Keyrum", "Compared with", "Ratio"]);
     for cells in comparisons::rows(results) {
@@ -110,15 +99,10 @@ fn provenance(results: &Results, requested: &[Part]) -> String {
     let mut runs = BTreeMap::<&Run, Vec<String>>::new();
     for (part, result) in results.in_order() {
         baselines.extend(result.report.baselines.iter().map(String::as_str));
-        runs.entry(&result.run)
-            .or_default()
-            .push(format!("`{part}`"));
+        runs.entry(&result.run).or_default().push(format!("`{part}`"));
     }
     if !baselines.is_empty() {
-        text += &format!(
-            "- **Baselines:** {}.\n",
-            Vec::from_iter(baselines).join(", ")
-        );
+        text += &format!("- **Baselines:** {}.\n", Vec::from_iter(baselines).join(", "));
     }
     for (run, parts) in &runs {
         let parts = match runs.len() {

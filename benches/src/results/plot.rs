@@ -66,10 +66,7 @@ pub(super) fn svg(rows: &[(&StoredRow, &Target)]) -> String {
             (x - TARGET_X).abs().max(2.0),
         );
         // Rounded down, so that a near miss does not read as 1.00.
-        let label = format!(
-            "{:.2}x, {verdict}",
-            (target.score * 100.0 + 1e-6).floor() / 100.0
-        );
+        let label = format!("{:.2}x, {verdict}", (target.score * 100.0 + 1e-6).floor() / 100.0);
         svg += &text(x.max(TARGET_X) + 8.0, y + 17, "start", &label);
     }
     svg + "</svg>\n"
@@ -81,9 +78,6 @@ fn x_of(score: f64) -> f64 {
 }
 
 fn text(x: f64, y: usize, anchor: &str, text: &str) -> String {
-    let text = text
-        .replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('`', "");
+    let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('`', "");
     format!("<text x=\"{x:.1}\" y=\"{y}\" text-anchor=\"{anchor}\">{text}</text>\n")
 }

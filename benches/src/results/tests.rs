@@ -9,10 +9,7 @@ fn build() -> Build {
         keyrum: Binary {
             sha256: "aa".repeat(32),
             profile: "dist".to_owned(),
-            source: BinarySource::Built {
-                commit: "c0ffee00".to_owned(),
-                is_modified: false,
-            },
+            source: BinarySource::Built { commit: "c0ffee00".to_owned(), is_modified: false },
         },
         benches_profile: "dist".to_owned(),
         machine: "2 cores".to_owned(),
@@ -24,35 +21,19 @@ fn part_result(ending: Ending, rows: &[(&str, Option<f64>)]) -> PartResult {
     let mut report = Report::default();
     report.baseline("etcd 3.4.23");
     for &(label, score) in rows {
-        let row = Row {
-            label,
-            setup: "3 nodes",
-            result: "1 s".to_owned(),
-            ratio: String::new(),
-        };
+        let row = Row { label, setup: "3 nodes", result: "1 s".to_owned(), ratio: String::new() };
         match score {
             Some(score) => report.headline(&row, "<= 1 s".to_owned(), score),
             None => report.row(&row),
         }
     }
-    let run = Run {
-        started: "2026-01-02T03:04:05Z".to_owned(),
-        conditions: "idle".to_owned(),
-    };
-    PartResult {
-        run,
-        seconds: 1,
-        ending,
-        report,
-    }
+    let run = Run { started: "2026-01-02T03:04:05Z".to_owned(), conditions: "idle".to_owned() };
+    PartResult { run, seconds: 1, ending, report }
 }
 
 fn stored() -> Results {
     let mut results = Results::new(build());
-    results.record(
-        Part::Backup,
-        part_result(Ending::Completed, &[("Restore", None)]),
-    );
+    results.record(Part::Backup, part_result(Ending::Completed, &[("Restore", None)]));
     let rows = [("Latency", None), ("Throughput", Some(0.5))];
     results.record(Part::Create, part_result(Ending::Completed, &rows));
     results
@@ -70,10 +51,7 @@ fn only_a_full_run_replaces_another_build() {
     others[0].keyrum.sha256 = "bb".repeat(32);
     others[1].benches_profile = "release".to_owned();
     others[2].machine = "4 cores".to_owned();
-    for (other, cause) in others
-        .into_iter()
-        .zip(["keyrum binary", "profile", "machine"])
-    {
+    for (other, cause) in others.into_iter().zip(["keyrum binary", "profile", "machine"]) {
         let all_but_one = &Part::ALL[1..];
         let error = Results::resume(Ok(stored()), other.clone(), all_but_one).unwrap_err();
         assert!(error.contains(&format!("another {cause}")), "{error}");
@@ -93,10 +71,7 @@ fn a_part_of_the_same_binary_is_merged() {
     unknown_commit.keyrum.source = BinarySource::Unknown;
     let mut results = Results::resume(Ok(stored()), unknown_commit, &[Part::Create]).unwrap();
     assert_eq!(results, stored());
-    results.record(
-        Part::Create,
-        part_result(Ending::Completed, &[("New", None)]),
-    );
+    results.record(Part::Create, part_result(Ending::Completed, &[("New", None)]));
     assert_eq!(labels(&results, Part::Create), ["New"]);
     assert_eq!(labels(&results, Part::Backup), ["Restore"]);
 }
@@ -105,10 +80,7 @@ fn a_part_of_the_same_binary_is_merged() {
 #[test]
 fn an_incomplete_part_loses_no_rows() {
     let mut results = stored();
-    results.record(
-        Part::Create,
-        part_result(Ending::Interrupted, &[("New", None)]),
-    );
+    results.record(Part::Create, part_result(Ending::Interrupted, &[("New", None)]));
     assert_eq!(results, stored());
     let failed = || Ending::Failed("disk\nfull".to_owned());
     results.record(Part::Create, part_result(failed(), &[]));
@@ -116,18 +88,11 @@ fn an_incomplete_part_loses_no_rows() {
     assert_eq!(labels(&results, Part::Create), ["Latency", "Throughput"]);
     assert_eq!(labels(&results, Part::Dev), ["Idle"]);
     let page = markdown::page(&results);
-    for expected in [
-        "`create` failed: disk full",
-        "`dev` failed",
-        "`keys` was not measured",
-    ] {
+    for expected in ["`create` failed: disk full", "`dev` failed", "`keys` was not measured"] {
         assert!(page.contains(expected), "{expected}");
     }
     results.record(Part::Dev, part_result(Ending::Completed, &[("Idle", None)]));
-    assert_eq!(
-        results.unfinished(&[Part::Create, Part::Dev]),
-        [Part::Create]
-    );
+    assert_eq!(results.unfinished(&[Part::Create, Part::Dev]), [Part::Create]);
 }
 
 /// Catches a part whose rows no section shows, or that two sections show.
@@ -154,22 +119,14 @@ fn the_page_starts_with_provenance_and_headlines() {
         "| Latency |",
         "| Restore |",
     ];
-    assert!(
-        expected
-            .map(|text| page.find(text).expect(text))
-            .is_sorted()
-    );
+    assert!(expected.map(|text| page.find(text).expect(text)).is_sorted());
     assert_eq!(page.matches("Throughput").count(), 1);
 }
 
 /// Catches a bar on the wrong side of the target or outside the plot, and a label that breaks the XML.
 #[test]
 fn bars_start_at_the_target() {
-    let rows = [
-        ("a < `b`", Some(0.5)),
-        ("free", Some(f64::INFINITY)),
-        ("close", Some(0.9999)),
-    ];
+    let rows = [("a < `b`", Some(0.5)), ("free", Some(f64::INFINITY)), ("close", Some(0.9999))];
     let mut results = Results::new(build());
     results.record(Part::Dev, part_result(Ending::Completed, &rows));
     let svg = plot::svg(&results.headlines());
@@ -193,11 +150,7 @@ fn saved_results_are_read_back() {
     std::fs::write(root.join("README.md"), format!("before\n{BEGIN}\n")).unwrap();
     // The README lacks its end marker, and nothing has been saved yet.
     assert!(files::check_readme(root).is_err() && files::load(root).is_err());
-    std::fs::write(
-        root.join("README.md"),
-        format!("before\n{BEGIN}\nold\n{END}\nafter\n"),
-    )
-    .unwrap();
+    std::fs::write(root.join("README.md"), format!("before\n{BEGIN}\nold\n{END}\nafter\n")).unwrap();
     for _ in 0..2 {
         files::save(root, &stored()).unwrap();
     }
@@ -215,10 +168,7 @@ fn saved_results_are_read_back() {
 fn comparisons_show_the_ratios_of_their_rows() {
     let mut result = part_result(
         Ending::Completed,
-        &[
-            ("CreateKey, 64 clients over 3 nodes", None),
-            ("Leader killed: time to the next write", None),
-        ],
+        &[("CreateKey, 64 clients over 3 nodes", None), ("Leader killed: time to the next write", None)],
     );
     result.report.rows[0].result = "100/s; etcd 3.4: 250/s".to_owned();
     result.report.rows[1].result = "median 50 ms, max 900 ms; etcd 3.4: median 1000 ms".to_owned();
@@ -227,10 +177,7 @@ fn comparisons_show_the_ratios_of_their_rows() {
     let mut results = Results::new(build());
     results.record(Part::Create, result);
     let block = markdown::readme_block(&results);
-    for row in [
-        "| 100/s | etcd 3.4: 250/s | 0.43x (**slower**) |",
-        "| 50 ms | etcd 3.4: 1000 ms | 0.05x (faster) |",
-    ] {
+    for row in ["| 100/s | etcd 3.4: 250/s | 0.43x (**slower**) |", "| 50 ms | etcd 3.4: 1000 ms | 0.05x (faster) |"] {
         assert!(block.contains(row), "{row}\n{block}");
     }
 }
@@ -241,18 +188,12 @@ fn comparisons_show_the_ratios_of_their_rows() {
 fn the_published_figures_match_the_stored_results() {
     let root = crate::binary::repository();
     let results = files::load(root).unwrap();
-    assert_eq!(
-        comparisons::rows(&results).len(),
-        comparisons::SELECTED.len()
-    );
+    assert_eq!(comparisons::rows(&results).len(), comparisons::SELECTED.len());
     if std::env::var_os("KEYRUM_UPDATE_GOLDEN").is_some() {
         files::save(root, &results).unwrap();
     }
     for (name, text) in files::rendered(root, &results).unwrap() {
         let is_current = std::fs::read_to_string(root.join(name)).unwrap() == text;
-        assert!(
-            is_current,
-            "{name} is stale; rerun this test with KEYRUM_UPDATE_GOLDEN=1"
-        );
+        assert!(is_current, "{name} is stale; rerun this test with KEYRUM_UPDATE_GOLDEN=1");
     }
 }

@@ -84,12 +84,11 @@ impl Builder {
     /// flags. It resets that cluster unless another [`Cluster`] of this process is using it. It fails if the
     /// builder requires IAM enforcement or seed files, and that cluster has none.
     pub fn start(self) -> Result<Cluster, Error> {
-        if self.has_flag("--role")
-            || std::env::var_os("KEYRUM_ROLE").is_some_and(|role| !role.is_empty())
-        {
+        if self.has_flag("--role") || std::env::var_os("KEYRUM_ROLE").is_some_and(|role| !role.is_empty()) {
             return Err(Error(
                 "--role and KEYRUM_ROLE cannot change the credentials of a test's clients: remove the setting, and \
-                 take the credentials from `Cluster::as_role`".to_owned(),
+                 take the credentials from `Cluster::as_role`"
+                    .to_owned(),
             ));
         }
         let configured = self.program.clone().map(PathBuf::into_os_string);
@@ -104,11 +103,7 @@ impl Builder {
                 return Err(Error("the test requires seed files, but the explorer's cluster has none: pass --seed-file to `keyrum lab explore`".to_owned()));
             }
             let _attachment = Attachment::new(&facts.endpoint)?;
-            return Ok(Cluster::new(
-                program,
-                Server::Explorer { _attachment },
-                facts,
-            ));
+            return Ok(Cluster::new(program, Server::Explorer { _attachment }, facts));
         }
         let mut command = Command::new(&program);
         command.args(self.own_arguments());
@@ -118,11 +113,7 @@ impl Builder {
 
     /// Returns the arguments that precede the user's flags. `keyrum dev` rejects a repeated flag.
     fn own_arguments(&self) -> Vec<String> {
-        let mut arguments = vec![
-            "dev".into(),
-            "--port=0".into(),
-            format!("--nodes={}", self.nodes),
-        ];
+        let mut arguments = vec!["dev".into(), "--port=0".into(), format!("--nodes={}", self.nodes)];
         if !self.regions.is_empty() {
             arguments.push(format!("--regions={}", self.regions.join(",")));
         }
@@ -153,9 +144,6 @@ mod tests {
         let enforcing = Builder::new().enforce_iam(true);
         assert_eq!(switches(Builder::new()), "--ephemeral");
         assert_eq!(switches(enforcing.clone()), "--ephemeral --enforce-iam");
-        assert_eq!(
-            switches(enforcing.flag("--enforce-iam").flag("--data=keys")),
-            ""
-        );
+        assert_eq!(switches(enforcing.flag("--enforce-iam").flag("--data=keys")), "");
     }
 }

@@ -20,11 +20,7 @@ impl Commands {
         let mut nodes = facts.regions.values().flat_map(|region| &region.nodes);
         // A node's directory is DATA/REGION/node-ID.
         let data = nodes.next().and_then(|node| node.data.ancestors().nth(2));
-        Self {
-            program,
-            data: data.map(PathBuf::from),
-            generation: AtomicU64::new(0),
-        }
+        Self { program, data: data.map(PathBuf::from), generation: AtomicU64::new(0) }
     }
 
     /// Runs a command, and returns its standard output.
@@ -35,8 +31,7 @@ impl Commands {
             command.env("KEYRUM_DATA", data);
         }
         let output = command.output();
-        let output =
-            output.map_err(|error| Error(format!("{}: {error}", self.program.display())))?;
+        let output = output.map_err(|error| Error(format!("{}: {error}", self.program.display())))?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         if output.status.success() {
             forward_warnings(&text(&output.stderr));

@@ -130,15 +130,9 @@ impl Cluster {
 
     /// Returns the ARN of a template's key, alias, role, user or managed policy, given as `Key` or `STACK.Key`. `region`
     /// is `None`, or the Region to prefer if keys or aliases of several Regions have the logical ID.
-    pub fn arn<'a>(
-        &self,
-        logical_id: &str,
-        region: impl Into<Option<&'a str>>,
-    ) -> Result<String, Error> {
+    pub fn arn<'a>(&self, logical_id: &str, region: impl Into<Option<&'a str>>) -> Result<String, Error> {
         let body = json!({ "name": logical_id, "region": region.into() });
-        let found: Value = self
-            .send(Request::new("POST", "resolve").json(&body))?
-            .json()?;
+        let found: Value = self.send(Request::new("POST", "resolve").json(&body))?.json()?;
         let arn = found["arn"].as_str().map(str::to_owned);
         arn.ok_or_else(|| Error(format!("the cluster returned no ARN for {logical_id}")))
     }
@@ -165,9 +159,7 @@ impl Cluster {
             }
         }
         let log: CallLog = self.send(Request::new("GET", &path))?.json()?;
-        if let Some(region) =
-            region.filter(|name| log.calls.is_empty() && !self.facts().regions.contains_key(*name))
-        {
+        if let Some(region) = region.filter(|name| log.calls.is_empty() && !self.facts().regions.contains_key(*name)) {
             self.warn_unless_running(region)?;
         }
         log.complete()
@@ -177,14 +169,10 @@ impl Cluster {
     fn warn_unless_running(&self, region: &str) -> Result<(), Error> {
         let status: Value = self.send(Request::new("GET", "nodes"))?.json()?;
         let nodes = status["nodes"].as_array().into_iter().flatten();
-        let running: BTreeSet<_> = nodes
-            .filter_map(|node| node["node"].as_str()?.split('/').next())
-            .collect();
+        let running: BTreeSet<_> = nodes.filter_map(|node| node["node"].as_str()?.split('/').next()).collect();
         if !running.contains(region) {
             let running = Vec::from_iter(running).join(", ");
-            warn(&format!(
-                "no call can match the Region {region}: use one of the cluster's, {running}"
-            ));
+            warn(&format!("no call can match the Region {region}: use one of the cluster's, {running}"));
         }
         Ok(())
     }

@@ -17,10 +17,7 @@ struct Usage {
 }
 
 fn usage() -> MutexGuard<'static, Usage> {
-    static USAGE: Mutex<Usage> = Mutex::new(Usage {
-        attachments: 0,
-        setup_guards: 0,
-    });
+    static USAGE: Mutex<Usage> = Mutex::new(Usage { attachments: 0, setup_guards: 0 });
     USAGE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -31,10 +28,7 @@ pub(crate) fn ready_file() -> Option<OsString> {
 
 /// Fails if the explorer's cluster accepts an unknown access key, which shows that it does not enforce IAM.
 pub(crate) fn require_enforcement(endpoint: &str) -> Result<(), Error> {
-    match Request::get_caller_identity("AKIAUNKNOWNTOKEYRUM2")
-        .send(endpoint)?
-        .status
-    {
+    match Request::get_caller_identity("AKIAUNKNOWNTOKEYRUM2").send(endpoint)?.status {
         200 => Err(Error(
             "the test requires IAM enforcement, but the explorer's cluster has none: \
              pass --enforce-iam to `keyrum lab explore`"
@@ -116,8 +110,6 @@ impl Cluster {
         let mut usage = usage();
         mark_setup(self.endpoint(), true)?;
         usage.setup_guards += 1;
-        Ok(SetupGuard {
-            endpoint: Some(self.endpoint()),
-        })
+        Ok(SetupGuard { endpoint: Some(self.endpoint()) })
     }
 }

@@ -126,29 +126,21 @@ impl FaultGuard<'_> {
     }
 
     fn end(&mut self) -> Result<(), Error> {
-        let is_latest =
-            self.cluster.latest_guards.counts().get(&self.number) == Some(&self.position);
-        let Some(target) = self
-            .target
-            .take()
-            .filter(|target| is_latest || matches!(target, Target::Stopped(_)))
-        else {
+        let is_latest = self.cluster.latest_guards.counts().get(&self.number) == Some(&self.position);
+        let Some(target) = self.target.take().filter(|target| is_latest || matches!(target, Target::Stopped(_))) else {
             return Ok(());
         };
         let description = match target {
             Target::Reserved(description) => description,
             Target::Stopped(node) => return self.cluster.bring_back(&node),
             Target::Reusable { kind, must_match } => {
-                let is_own =
-                    |fault: &ActiveFault| fault.number == self.number && fault.kind == kind;
+                let is_own = |fault: &ActiveFault| fault.number == self.number && fault.kind == kind;
                 let Some(own) = self.cluster.faults()?.into_iter().find(is_own) else {
                     return Ok(());
                 };
                 if must_match {
                     let mut pending = self.cluster.pending_warnings.lock();
-                    pending
-                        .entry(self.number)
-                        .or_insert_with(|| "check its filters".to_owned());
+                    pending.entry(self.number).or_insert_with(|| "check its filters".to_owned());
                 }
                 own.description
             }
@@ -182,35 +174,19 @@ impl Cluster {
         let result: Value = self.run_fault_command(words, &[])?;
         let text = |name: &str| result[name].as_str().map(str::to_owned);
         let (number, warning) = (result["number"].as_u64().unwrap_or(0), text("warning"));
-        let own = self
-            .faults()?
-            .into_iter()
-            .find(|fault| fault.number == number);
+        let own = self.faults()?.into_iter().find(|fault| fault.number == number);
         Ok(match own {
-            Some(ActiveFault { kind, .. }) => self.guard(
-                Injected { number, warning },
-                Target::Reusable {
-                    kind,
-                    must_match: false,
-                },
-            ),
-            None => FaultGuard {
-                cluster: self,
-                number,
-                position: 0,
-                target: text("node").map(Target::Stopped),
-            },
+            Some(ActiveFault { kind, .. }) => {
+                self.guard(Injected { number, warning }, Target::Reusable { kind, must_match: false })
+            }
+            None => FaultGuard { cluster: self, number, position: 0, target: text("node").map(Target::Stopped) },
         })
     }
 
     /// Resumes or restarts a node, unless it runs.
     fn bring_back(&self, node: &str) -> Result<(), Error> {
         let status: FaultStatus = self.send(Request::new("GET", "faults"))?.json()?;
-        match status
-            .nodes
-            .iter()
-            .find(|other| other.node == node && !other.running)
-        {
+        match status.nodes.iter().find(|other| other.node == node && !other.running) {
             Some(stopped) if stopped.process == "paused" => self.resume(node),
             Some(_) => self.restart(node),
             None => Ok(()),
@@ -227,12 +203,7 @@ impl Cluster {
         self.inject_outage(json!({ "kms_only": true }), region, mode)
     }
 
-    fn inject_outage(
-        &self,
-        mut fault: Value,
-        region: &str,
-        mode: OutageMode,
-    ) -> Result<FaultGuard<'_>, Error> {
+    fn inject_outage(&self, mut fault: Value, region: &str, mode: OutageMode) -> Result<FaultGuard<'_>, Error> {
         let mode = match mode {
             OutageMode::Unavailable => "unavailable",
             OutageMode::Refused => "refused",
@@ -298,26 +269,13 @@ impl Cluster {
         must_match: bool,
     ) -> Result<FaultGuard<'_>, Error> {
         let injected = self.run_fault_command(kind, arguments)?;
-        Ok(self.guard(
-            injected,
-            Target::Reusable {
-                kind: kind.to_owned(),
-                must_match,
-            },
-        ))
+        Ok(self.guard(injected, Target::Reusable { kind: kind.to_owned(), must_match }))
     }
 
-    fn run_fault_command<T: DeserializeOwned>(
-        &self,
-        words: &str,
-        arguments: &[&str],
-    ) -> Result<T, Error> {
+    fn run_fault_command<T: DeserializeOwned>(&self, words: &str, arguments: &[&str]) -> Result<T, Error> {
         let output = self.control_output(&[&["fault", words, "--json"], arguments].concat())?;
-        serde_json::from_str(&output).map_err(|error| {
-            Error(format!(
-                "unexpected output of `keyrum fault {words}`: {error}"
-            ))
-        })
+        serde_json::from_str(&output)
+            .map_err(|error| Error(format!("unexpected output of `keyrum fault {words}`: {error}")))
     }
 
     fn guard(&self, Injected { number, warning }: Injected, target: Target) -> FaultGuard<'_> {
@@ -328,23 +286,13 @@ impl Cluster {
         let mut counts = self.latest_guards.counts();
         let count = counts.entry(number).or_default();
         *count += 1;
-        FaultGuard {
-            cluster: self,
-            number,
-            position: *count,
-            target: Some(target),
-        }
+        FaultGuard { cluster: self, number, position: *count, target: Some(target) }
     }
 
     /// Prints the pending warning of a fault that is about to end, or those of all faults, unless it has had an effect.
     pub(crate) fn warn_about_unmatched(&self, ending: Option<u64>) {
-        let is_ending =
-            |number: &u64, _: &mut String| ending.is_none_or(|ending| ending == *number);
-        let warnings: Vec<_> = self
-            .pending_warnings
-            .lock()
-            .extract_if(.., is_ending)
-            .collect();
+        let is_ending = |number: &u64, _: &mut String| ending.is_none_or(|ending| ending == *number);
+        let warnings: Vec<_> = self.pending_warnings.lock().extract_if(.., is_ending).collect();
         for (number, warning) in warnings {
             // A cluster that does not respond fails the caller's own request.
             let mut parts = self.faults().unwrap_or_default();
@@ -352,9 +300,7 @@ impl Cluster {
             if let Some(ActiveFault { description, .. }) = parts.first()
                 && parts.iter().all(|part| part.effect_count == 0)
             {
-                warn(&format!(
-                    "fault {number} ({description}) has affected no request: {warning}"
-                ));
+                warn(&format!("fault {number} ({description}) has affected no request: {warning}"));
             }
         }
     }

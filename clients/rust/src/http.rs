@@ -64,29 +64,18 @@ impl<'a> Request<'a> {
     /// Sends the request, and returns the response regardless of its status.
     pub(crate) fn send(&self, endpoint: &str) -> Result<Response, Error> {
         let failed = |cause: &str| {
-            let Self {
-                method, root, path, ..
-            } = self;
+            let Self { method, root, path, .. } = self;
             Error(format!("{method} {endpoint}{root}{path} failed: {cause}"))
         };
-        let address = endpoint.strip_prefix("http://").ok_or_else(|| {
-            failed("this crate does not support HTTPS: start the cluster without --tls-cert")
-        })?;
-        let text = self
-            .exchange(address)
-            .map_err(|error| failed(&error.to_string()))?;
+        let address = endpoint
+            .strip_prefix("http://")
+            .ok_or_else(|| failed("this crate does not support HTTPS: start the cluster without --tls-cert"))?;
+        let text = self.exchange(address).map_err(|error| failed(&error.to_string()))?;
         Response::parse(&text).ok_or_else(|| failed("the response is not valid HTTP"))
     }
 
     fn exchange(&self, address: &str) -> io::Result<String> {
-        let Self {
-            method,
-            root,
-            path,
-            headers,
-            body,
-            timeout,
-        } = self;
+        let Self { method, root, path, headers, body, timeout } = self;
         let length = body.len();
         // An HTTP/1.0 response is never chunked, and ends when the connection closes.
         let request = format!(
@@ -113,10 +102,7 @@ impl Response {
     fn parse(text: &str) -> Option<Self> {
         let (head, body) = text.split_once("\r\n\r\n")?;
         let status = head.split(' ').nth(1)?.parse().ok()?;
-        Some(Self {
-            status,
-            body: body.to_owned(),
-        })
+        Some(Self { status, body: body.to_owned() })
     }
 
     /// Returns the parsed body of a successful response, or the error in any other response.
@@ -132,16 +118,10 @@ impl Response {
             return Ok(());
         }
         let body: Value = serde_json::from_str(&self.body).unwrap_or_default();
-        Err(Error(
-            match body["error"].as_str().or(body["Message"].as_str()) {
-                Some(message) => message.to_owned(),
-                None => format!(
-                    "the control API returned {}: {}",
-                    self.status,
-                    self.body.trim()
-                ),
-            },
-        ))
+        Err(Error(match body["error"].as_str().or(body["Message"].as_str()) {
+            Some(message) => message.to_owned(),
+            None => format!("the control API returned {}: {}", self.status, self.body.trim()),
+        }))
     }
 }
 

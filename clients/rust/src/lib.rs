@@ -70,9 +70,7 @@ fn warn(message: &str) {
 /// Prints the warnings in the output of a `keyrum` command.
 fn forward_warnings(output: &str) {
     let lines = output.lines();
-    lines
-        .filter_map(|line| line.strip_prefix("warning: "))
-        .for_each(warn);
+    lines.filter_map(|line| line.strip_prefix("warning: ")).for_each(warn);
 }
 
 /// Keyrum failed to start, or a Keyrum command failed. The message gives the cause.

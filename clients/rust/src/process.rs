@@ -30,11 +30,7 @@ impl Process {
     pub(crate) fn start(mut command: Command, flags: &[OsString]) -> Result<(Self, Facts), Error> {
         let output_path = unique_temp_path();
         let failed = |error: io::Error| Error(format!("{}: {error}", output_path.display()));
-        let output = File::options()
-            .read(true)
-            .write(true)
-            .create_new(true)
-            .open(&output_path);
+        let output = File::options().read(true).write(true).create_new(true).open(&output_path);
         let output = output.map_err(failed)?;
         // Unlink the output file, so that nothing is left behind if this process is killed.
         fs::remove_file(&output_path).map_err(failed)?;

@@ -97,12 +97,7 @@ fn call_line(call: &Call) -> String {
 fn fault_lines(status: FaultStatus) -> Vec<String> {
     let stopped = status.nodes.iter().filter(|node| !node.running);
     let stopped = stopped.map(|node| format!("{}: {}", node.node, node.process));
-    status
-        .faults
-        .iter()
-        .map(fault_line)
-        .chain(stopped)
-        .collect()
+    status.faults.iter().map(fault_line).chain(stopped).collect()
 }
 
 fn fault_line(fault: &ActiveFault) -> String {

@@ -23,17 +23,10 @@ impl Role {
     pub fn session(&self) -> Result<Session, Error> {
         let generation = self.commands.generation.load(Ordering::Relaxed);
         let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, session)) = latest
-            .as_ref()
-            .filter(|(issued_in, _)| *issued_in == generation)
-        {
+        if let Some((_, session)) = latest.as_ref().filter(|(issued_in, _)| *issued_in == generation) {
             return Ok(session.clone());
         }
-        let session = self.commands.create_session(
-            &self.name,
-            self.source_arn.as_deref(),
-            &["--survive-reset"],
-        )?;
+        let session = self.commands.create_session(&self.name, self.source_arn.as_deref(), &["--survive-reset"])?;
         *latest = Some((generation, session.clone()));
         Ok(session)
     }

@@ -23,9 +23,7 @@ pub struct Session {
 
 impl fmt::Debug for Session {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Session")
-            .field("access_key_id", &self.access_key_id)
-            .finish_non_exhaustive()
+        f.debug_struct("Session").field("access_key_id", &self.access_key_id).finish_non_exhaustive()
     }
 }
 
@@ -51,11 +49,7 @@ impl Commands {
         arguments.extend(["--", role]);
         let printed = serde_json::from_str::<Value>(&self.run(&arguments)?);
         let session = printed.and_then(|printed| Session::deserialize(&printed["Credentials"]));
-        session.map_err(|error| {
-            Error(format!(
-                "unexpected output of keyrum identity create-session: {error}"
-            ))
-        })
+        session.map_err(|error| Error(format!("unexpected output of keyrum identity create-session: {error}")))
     }
 }
 

@@ -43,10 +43,7 @@ pub struct Rotation {
 
 impl Default for Rotation {
     fn default() -> Self {
-        Self {
-            file_bytes_max: 64 << 20,
-            files_max: 100,
-        }
+        Self { file_bytes_max: 64 << 20, files_max: 100 }
     }
 }
 
@@ -120,24 +117,16 @@ impl TrailFile {
         let absolute = std::path::absolute(dir)?;
         let missing = absolute.ancestors().take_while(|dir| !dir.exists()).count();
         fs::create_dir_all(dir)?;
-        absolute
-            .ancestors()
-            .skip(1)
-            .take(missing)
-            .try_for_each(sync_directory)?;
+        absolute.ancestors().skip(1).take(missing).try_for_each(sync_directory)?;
         let mut trail = Self::open_in_existing_directory(dir, name, rotation, sync)?;
         // A sync of the previous process may have failed, so the records after the checkpoint count as unsynced.
-        let checkpoint = trail
-            .read_checkpoint()
-            .map(|checkpoint| checkpoint.position);
+        let checkpoint = trail.read_checkpoint().map(|checkpoint| checkpoint.position);
         let checkpoint = checkpoint.filter(|position| position.file == trail.position.file);
         let synced_bytes = checkpoint.map_or(0, |position| position.bytes);
         let length = trail.position.bytes.saturating_sub(synced_bytes);
         if length > 0 {
             trail.file.seek(SeekFrom::Start(synced_bytes))?;
-            (&trail.file)
-                .take(length)
-                .read_to_end(&mut trail.unsynced)?;
+            (&trail.file).take(length).read_to_end(&mut trail.unsynced)?;
             trail.sync_failure = SyncFailure::Possible;
         }
         Ok(trail)
@@ -145,36 +134,24 @@ impl TrailFile {
 
     /// Opens the current file in a directory that must already exist. A directory that disappears while the node runs
     /// is not recreated, because it may be on a disk that will be mounted again.
-    fn open_in_existing_directory(
-        dir: &Path,
-        name: &str,
-        rotation: Rotation,
-        sync: bool,
-    ) -> io::Result<Self> {
+    fn open_in_existing_directory(dir: &Path, name: &str, rotation: Rotation, sync: bool) -> io::Result<Self> {
         let current = dir.join(format!("{name}.jsonl"));
         let mut file = open_locked(&current).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => io::Error::new(
-                error.kind(),
-                "the audit directory is missing; requests resume when it exists again",
-            ),
+            io::ErrorKind::NotFound => {
+                io::Error::new(error.kind(), "the audit directory is missing; requests resume when it exists again")
+            }
             _ => error,
         })?;
         let bytes = end_of_last_line(&mut file)?;
-        let has_fragment = file.seek(SeekFrom::End(0))? != bytes
-            && append_only::if_permitted(file.set_len(bytes))?.is_none();
-        let newest = rotated_file_numbers(dir, name)?
-            .last()
-            .copied()
-            .unwrap_or(0);
+        let has_fragment =
+            file.seek(SeekFrom::End(0))? != bytes && append_only::if_permitted(file.set_len(bytes))?.is_none();
+        let newest = rotated_file_numbers(dir, name)?.last().copied().unwrap_or(0);
         Ok(Self {
             directory: dir.to_owned(),
             name: name.to_owned(),
             is_stream: !file.metadata()?.is_file(),
             file,
-            position: TrailPosition {
-                file: newest + 1,
-                bytes,
-            },
+            position: TrailPosition { file: newest + 1, bytes },
             rotation,
             sync,
             unsynced: Vec::new(),
@@ -211,8 +188,7 @@ impl TrailFile {
             FileStatus::Intact => Ok(()),
             FileStatus::Truncated(bytes) => {
                 let removed = usize::try_from(self.position.bytes - bytes).unwrap_or(usize::MAX);
-                self.unsynced
-                    .truncate(self.unsynced.len().saturating_sub(removed));
+                self.unsynced.truncate(self.unsynced.len().saturating_sub(removed));
                 self.position.bytes = bytes;
                 self.reset_checkpoint_position(self.position)
             }
@@ -234,13 +210,11 @@ impl TrailFile {
             return Ok(FileStatus::Replaced);
         }
         // Only a regular file has a length. A pipe, for example, has none.
-        Ok(
-            if open_file.is_file() && open_file.len() < self.position.bytes {
-                FileStatus::Truncated(open_file.len())
-            } else {
-                FileStatus::Intact
-            },
-        )
+        Ok(if open_file.is_file() && open_file.len() < self.position.bytes {
+            FileStatus::Truncated(open_file.len())
+        } else {
+            FileStatus::Intact
+        })
     }
 
     /// Opens the file that is at the trail's path, and creates it if necessary. Records that cannot be synced in the
@@ -249,12 +223,7 @@ impl TrailFile {
         if self.file.sync_data().is_err() {
             self.sync_failure = SyncFailure::Known;
         }
-        let mut next = Self::open_in_existing_directory(
-            &self.directory,
-            &self.name,
-            self.rotation,
-            self.sync,
-        )?;
+        let mut next = Self::open_in_existing_directory(&self.directory, &self.name, self.rotation, self.sync)?;
         let start = next.position;
         if self.needs_rewrite() {
             next.write(&self.unsynced)?;
@@ -270,10 +239,7 @@ impl TrailFile {
     /// Moves the checkpoint's position, because the records after the old position are no longer in this file.
     fn reset_checkpoint_position(&self, position: TrailPosition) -> io::Result<()> {
         match self.read_checkpoint() {
-            Some(checkpoint) => self.write_checkpoint(&Checkpoint {
-                position,
-                ..checkpoint
-            }),
+            Some(checkpoint) => self.write_checkpoint(&Checkpoint { position, ..checkpoint }),
             None => Ok(()),
         }
     }
@@ -364,19 +330,13 @@ impl TrailFile {
         if append_only::if_permitted(renamed)?.is_none() {
             tracing::warn!(file = %current.display(),
                 "the audit file keeps growing, because it may not be renamed; if it is append-only, run `chattr -a` on it");
-            self.rotate_at_bytes = self
-                .position
-                .bytes
-                .saturating_add(self.rotation.file_bytes_max);
+            self.rotate_at_bytes = self.position.bytes.saturating_add(self.rotation.file_bytes_max);
             return Ok(());
         }
         self.file = open_locked(&current)?;
         (self.has_fragment, self.rotate_at_bytes) = (false, self.rotation.file_bytes_max);
         (self.is_stream, self.is_directory_synced) = (false, false);
-        self.position = TrailPosition {
-            file: self.position.file + 1,
-            bytes: 0,
-        };
+        self.position = TrailPosition { file: self.position.file + 1, bytes: 0 };
         let all = rotated_file_numbers(&self.directory, &self.name)?;
         let oldest_kept = self.position.file.saturating_sub(self.rotation.files_max);
         for number in all.into_iter().filter(|number| *number < oldest_kept) {
@@ -401,11 +361,7 @@ impl TrailFile {
             self.follow_path()?;
         }
         self.sync_records()?;
-        self.write_checkpoint(&Checkpoint {
-            cluster: cluster.to_owned(),
-            through,
-            position: self.position,
-        })
+        self.write_checkpoint(&Checkpoint { cluster: cluster.to_owned(), through, position: self.position })
     }
 
     /// Replaces the checkpoint file atomically and durably.
@@ -425,17 +381,10 @@ impl TrailFile {
     }
 
     /// Returns the event IDs of all records after `position`.
-    pub(crate) fn event_ids_after(
-        &self,
-        position: TrailPosition,
-    ) -> io::Result<BTreeSet<[u8; 16]>> {
+    pub(crate) fn event_ids_after(&self, position: TrailPosition) -> io::Result<BTreeSet<[u8; 16]>> {
         let mut ids = BTreeSet::new();
         for number in position.file..=self.position.file {
-            let path = if number == self.position.file {
-                self.current_path()
-            } else {
-                self.rotated_path(number)
-            };
+            let path = if number == self.position.file { self.current_path() } else { self.rotated_path(number) };
             let mut file = match File::open(path) {
                 Ok(file) => file,
                 // Rotation has deleted this file, whose records were older than all remaining records.
@@ -471,10 +420,9 @@ fn open_locked(path: &Path) -> io::Result<File> {
     let file = options.mode(0o600).open(path)?;
     match file.try_lock() {
         Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(io::Error::new(
-            io::ErrorKind::ResourceBusy,
-            "another process is writing to the audit trail",
-        )),
+        Err(TryLockError::WouldBlock) => {
+            Err(io::Error::new(io::ErrorKind::ResourceBusy, "another process is writing to the audit trail"))
+        }
         Err(TryLockError::Error(error)) => Err(error),
     }
 }
@@ -517,9 +465,7 @@ fn rotated_file_numbers(dir: &Path, name: &str) -> io::Result<Vec<u64>> {
 /// strings are escaped.
 pub(crate) fn event_id(line: &[u8]) -> Option<[u8; 16]> {
     const EVENT_ID_PREFIX: &[u8] = b"\"eventID\":\"";
-    let at = line
-        .windows(EVENT_ID_PREFIX.len())
-        .rposition(|part| part == EVENT_ID_PREFIX)?;
+    let at = line.windows(EVENT_ID_PREFIX.len()).rposition(|part| part == EVENT_ID_PREFIX)?;
     // A UUID has 36 characters: 32 hex digits and 4 dashes.
     let text = line.get(at + EVENT_ID_PREFIX.len()..)?.get(..36)?;
     let digits: Vec<u8> = text.iter().copied().filter(|byte| *byte != b'-').collect();
@@ -534,10 +480,7 @@ mod tests {
     const SYNC: bool = true;
     const NO_SYNC: bool = false;
 
-    const SMALL_FILES: Rotation = Rotation {
-        file_bytes_max: 8,
-        files_max: 2,
-    };
+    const SMALL_FILES: Rotation = Rotation { file_bytes_max: 8, files_max: 2 };
 
     fn read_files(dir: &Path) -> Vec<(String, String)> {
         let mut files: Vec<_> = fs::read_dir(dir)
@@ -575,11 +518,7 @@ mod tests {
         let pair = |name: &str, text: &str| (name.to_owned(), text.to_owned());
         assert_eq!(
             read_files(dir.path()),
-            [
-                pair("n.2.jsonl", "second-2\n"),
-                pair("n.3.jsonl", "third--3\nfourth\n"),
-                pair("n.jsonl", "kept\n6\n"),
-            ]
+            [pair("n.2.jsonl", "second-2\n"), pair("n.3.jsonl", "third--3\nfourth\n"), pair("n.jsonl", "kept\n6\n"),]
         );
         // The open trail is locked against a second writer.
         let second_writer = TrailFile::open(dir.path(), "n", SMALL_FILES, SYNC);
@@ -607,19 +546,11 @@ mod tests {
         file.append(b"3\n").unwrap();
         assert_eq!(fs::read(&current).unwrap(), b"3\n");
         // As `logrotate` does with `copytruncate`.
-        File::options()
-            .write(true)
-            .open(&current)
-            .unwrap()
-            .set_len(0)
-            .unwrap();
+        File::options().write(true).open(&current).unwrap().set_len(0).unwrap();
         file.append(b"4\n").unwrap();
         assert_eq!(fs::read(&current).unwrap(), b"4\n");
         fs::remove_dir_all(&dir).unwrap();
-        assert_eq!(
-            file.append(b"5\n").unwrap_err().kind(),
-            io::ErrorKind::NotFound
-        );
+        assert_eq!(file.append(b"5\n").unwrap_err().kind(), io::ErrorKind::NotFound);
         fs::create_dir(&dir).unwrap();
         file.append(b"5\n").unwrap();
         assert_eq!(fs::read(&current).unwrap(), b"5\n");
@@ -635,10 +566,7 @@ mod tests {
         // Each line has a caller's `eventID` before the real one.
         let line = |byte: u8| {
             let id = keyrum_server::http::RequestUid::from_bytes([byte; 16]);
-            format!(
-                "{{\"p\":{{\"eventID\":\"{}\"}},\"eventID\":\"{id}\",\"x\":1}}\n",
-                "f".repeat(36)
-            )
+            format!("{{\"p\":{{\"eventID\":\"{}\"}},\"eventID\":\"{id}\",\"x\":1}}\n", "f".repeat(36))
         };
         file.append(line(1).as_bytes()).unwrap();
         file.save_checkpoint("c", 7).unwrap();
@@ -650,12 +578,7 @@ mod tests {
         assert_eq!((checkpoint.cluster.as_str(), checkpoint.through), ("c", 7));
         let ids = file.event_ids_after(checkpoint.position).unwrap();
         assert_eq!(ids, BTreeSet::from([[2; 16], [3; 16]]));
-        assert_eq!(
-            file.event_ids_after(TrailPosition::default())
-                .unwrap()
-                .len(),
-            3
-        );
+        assert_eq!(file.event_ids_after(TrailPosition::default()).unwrap().len(), 3);
     }
 
     /// Catches a checkpoint that covers records whose sync failed and that were not written again, whether the writer

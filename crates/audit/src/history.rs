@@ -18,12 +18,11 @@ use keyrum_server::protocol::json::ObjectWriter;
 use keyrum_server::protocol::model::Model;
 use keyrum_service::KeyMetadata;
 use keyrum_state::{
-    AuditDetails, Event, Family, FamilyChange, Key, KeyRef, KeyStore, MaterialVersion, Message,
-    Rotation, State,
+    AuditDetails, Event, Family, FamilyChange, Key, KeyRef, KeyStore, MaterialVersion, Message, Rotation, State,
 };
 use keyrum_types::{
-    AccountId, AliasName, KeyState, KeyStoreId, MaterialId, MultiRegionRole, Operation, Origin,
-    Region, RotationKind, alias_arn, key_arn,
+    AccountId, AliasName, KeyState, KeyStoreId, MaterialId, MultiRegionRole, Operation, Origin, Region, RotationKind,
+    alias_arn, key_arn,
 };
 use ring::digest::{Context, SHA256};
 
@@ -77,15 +76,7 @@ pub(crate) fn build_records(
         && let Some(operation) = Model::get().operation(&entry.command)
         && !operation.id.is_read_only()
     {
-        build_request_records(
-            scope,
-            entry,
-            origin,
-            account,
-            details,
-            &mut next_event_id,
-            &mut write,
-        );
+        build_request_records(scope, entry, origin, account, details, &mut next_event_id, &mut write);
     }
     // The Region's automatic actions.
     for event in &entry.events {
@@ -97,11 +88,7 @@ pub(crate) fn build_records(
                 name: service_event.name,
                 at: entry.at,
                 actor: Actor::Region(service_event.account),
-                source: RequestSource {
-                    ip_address: INTERNAL,
-                    user_agent: INTERNAL,
-                    ..RequestSource::default()
-                },
+                source: RequestSource { ip_address: INTERNAL, user_agent: INTERNAL, ..RequestSource::default() },
                 error: None,
                 parameters: &service_event.parameters,
                 response: &service_event.response,
@@ -201,11 +188,7 @@ impl RequestEffect {
         let mut effect = Self::default();
         let alias = entry.events.iter().find_map(changed_alias);
         if let Some((account, name)) = alias {
-            effect.resources.push(Resource {
-                account,
-                arn: alias_arn(region, account, name),
-                is_alias: true,
-            });
+            effect.resources.push(Resource { account, arn: alias_arn(region, account, name), is_alias: true });
         }
         if let Some(store) = entry.events.iter().find_map(changed_key_store) {
             return Self::of_key_store(entry, store);
@@ -216,11 +199,7 @@ impl RequestEffect {
         let arn = key_arn(region, key.account, key.id);
         effect.owner = Some(key.account);
         effect.response_elements = response(region, entry, &arn);
-        effect.resources.push(Resource {
-            account: key.account,
-            arn,
-            is_alias: false,
-        });
+        effect.resources.push(Resource { account: key.account, arn, is_alias: false });
         if let Some(Event::GrantRetired { grant, .. }) = entry.events.first() {
             let mut additional = ObjectWriter::new();
             additional.text("grantId", &grant.to_string());
@@ -228,11 +207,7 @@ impl RequestEffect {
         }
         // A key in a CloudHSM key store is backed by a key in the HSM cluster, which the record names.
         let backing = entry.events.iter().find_map(|event| match event {
-            Event::BackingKeyLinked {
-                stored,
-                cluster: Some(_),
-                ..
-            } => Some(&stored.name),
+            Event::BackingKeyLinked { stored, cluster: Some(_), .. } => Some(&stored.name),
             _ => None,
         });
         if let Some(name) = backing {
@@ -252,9 +227,7 @@ impl RequestEffect {
             effect.response_elements = response.finish();
         }
         let mut additional = ObjectWriter::new();
-        additional
-            .text("customKeyStoreName", &store.name)
-            .text_if("clusterId", store.cluster_id());
+        additional.text("customKeyStoreName", &store.name).text_if("clusterId", store.cluster_id());
         effect.additional = additional.finish();
         effect
     }
@@ -332,11 +305,7 @@ fn write_scheduled_deletion(object: &mut ObjectWriter, entry: &HistoryEntry) {
                     .number("pendingWindowInDays", (*wait_days).into());
                 return;
             }
-            Event::FamilyChanged {
-                state: KeyState::PendingReplicaDeletion,
-                family,
-                ..
-            } => {
+            Event::FamilyChanged { state: KeyState::PendingReplicaDeletion, family, .. } => {
                 object.text("keyState", KeyState::PendingReplicaDeletion.name());
                 if let Some(days) = family.wait_days {
                     object.number("pendingWindowInDays", days.into());
@@ -352,12 +321,9 @@ fn write_scheduled_deletion(object: &mut ObjectWriter, entry: &HistoryEntry) {
 /// replica's Region.
 fn write_replica(object: &mut ObjectWriter, entry: &HistoryEntry) {
     let added = entry.events.iter().find_map(|event| match event {
-        Event::FamilyChanged {
-            change: FamilyChange::ReplicaAdded { region },
-            family,
-            sent,
-            ..
-        } => Some((region, family, sent)),
+        Event::FamilyChanged { change: FamilyChange::ReplicaAdded { region }, family, sent, .. } => {
+            Some((region, family, sent))
+        }
         _ => None,
     });
     let Some((replica_region, family, sent)) = added else {
@@ -365,25 +331,13 @@ fn write_replica(object: &mut ObjectWriter, entry: &HistoryEntry) {
     };
     let sent_record = sent.iter().find_map(|(region, message)| match message {
         _ if region != replica_region => None,
-        Message::FirstRecord {
-            record: family_record,
-            created,
-            ..
-        } => Some((family_record, *created)),
-        Message::Record {
-            record: family_record,
-            ..
+        Message::FirstRecord { record: family_record, created, .. } => Some((family_record, *created)),
+        Message::Record { record: family_record, .. } | Message::ImportedRecord { record: family_record, .. } => {
+            Some((family_record, entry.at))
         }
-        | Message::ImportedRecord {
-            record: family_record,
-            ..
-        } => Some((family_record, entry.at)),
         _ => None,
     });
-    let initial = family
-        .roster
-        .get(replica_region)
-        .and_then(|entry| entry.initial_settings.clone());
+    let initial = family.roster.get(replica_region).and_then(|entry| entry.initial_settings.clone());
     let (Some((family_record, created)), Some(initial)) = (sent_record, initial) else {
         return;
     };
@@ -403,8 +357,7 @@ fn write_replica(object: &mut ObjectWriter, entry: &HistoryEntry) {
         tags: initial.tags.clone(),
         materials: Vec::new(),
     };
-    let key_metadata =
-        KeyMetadata::of(&key, replica_region).with_family(MultiRegionRole::Replica, family);
+    let key_metadata = KeyMetadata::of(&key, replica_region).with_family(MultiRegionRole::Replica, family);
     object.raw("replicaKeyMetadata", &key_metadata_json(&key_metadata));
     // The stored policy has unique IDs where the response had ARNs, so prefer the request's text.
     let policy = initial.policy.as_deref().map(|stored| {
@@ -461,66 +414,32 @@ impl ServiceEvent {
 }
 
 /// Returns the automatic actions that an event represents. Most events represent none.
-fn service_events(
-    region: &Region,
-    state: &State,
-    entry: &HistoryEntry,
-    event: &Event,
-) -> Vec<ServiceEvent> {
+fn service_events(region: &Region, state: &State, entry: &HistoryEntry, event: &Event) -> Vec<ServiceEvent> {
     let service_event = match event {
         // `BackingKeyCleanupQueued` means that the HSM still holds the key, and `BackingKeyCleanupFinished` follows
         // with the outcome. The deletion is recorded then, once it is known whether the backing key was destroyed.
-        Event::KeyDeleted { key, .. }
-            if entry
-                .events
-                .contains(&Event::BackingKeyCleanupQueued { key: *key }) =>
-        {
+        Event::KeyDeleted { key, .. } if entry.events.contains(&Event::BackingKeyCleanupQueued { key: *key }) => {
             return Vec::new();
         }
-        Event::BackingKeyCleanupFinished {
-            key,
-            store,
-            cluster,
-            destroyed,
-        } => delete_hsm_key_event(region, *key, store, cluster, *destroyed),
-        Event::KeyDeleted { key, .. } => delete_key_event(region, *key),
-        Event::KeyMaterialExpired { key, material, .. } => {
-            expired_material_event(region, *key, *material)
+        Event::BackingKeyCleanupFinished { key, store, cluster, destroyed } => {
+            delete_hsm_key_event(region, *key, store, cluster, *destroyed)
         }
+        Event::KeyDeleted { key, .. } => delete_key_event(region, *key),
+        Event::KeyMaterialExpired { key, material, .. } => expired_material_event(region, *key, *material),
         // A seeded key is created together with its earlier versions. They were never current, so no rotation took
         // place.
         Event::KeyRotated { .. } if entry.command == "SeedKey" => return Vec::new(),
-        Event::KeyRotated {
-            key,
-            origin,
-            previous,
-            material,
-            kind,
-            ..
-        } => rotate_key_event(region, *key, *origin, Some(*previous), material.id, *kind),
+        Event::KeyRotated { key, origin, previous, material, kind, .. } => {
+            rotate_key_event(region, *key, *origin, Some(*previous), material.id, *kind)
+        }
         Event::KeyReplicated { key, family, .. } => return replica_events(region, key, family),
         // AWS managed keys and seeded keys are created without a CreateKey request.
         Event::KeyCreated { key } if entry.command != "CreateKey" => {
             create_key_event(region, key, &KeyMetadata::of(key, region))
         }
-        Event::FamilyChanged {
-            key,
-            change,
-            family,
-            materials,
-            rotation,
-            ..
-        } => {
+        Event::FamilyChanged { key, change, family, materials, rotation, .. } => {
             let rotation = rotation.as_ref();
-            return family_change_events(
-                region,
-                state,
-                *key,
-                change,
-                family,
-                &materials[..],
-                rotation,
-            );
+            return family_change_events(region, state, *key, change, family, &materials[..], rotation);
         }
         _ => return Vec::new(),
     };
@@ -547,25 +466,14 @@ fn delete_hsm_key_event(
         .text("customKeyStoreId", &store.to_string())
         .text("clusterId", cluster)
         .text("backingKeys", &key.id.to_string())
-        .text(
-            "backingKeysDeletionStatus",
-            if destroyed { "SUCCESS" } else { "FAILURE" },
-        );
-    ServiceEvent {
-        additional: additional.finish(),
-        ..delete_key_event(region, key)
-    }
+        .text("backingKeysDeletionStatus", if destroyed { "SUCCESS" } else { "FAILURE" });
+    ServiceEvent { additional: additional.finish(), ..delete_key_event(region, key) }
 }
 
 fn expired_material_event(region: &Region, key: KeyRef, material: MaterialId) -> ServiceEvent {
     let mut details = ObjectWriter::new();
-    details
-        .text("keyId", &key.id.to_string())
-        .text("keyMaterialId", &material.to_string());
-    ServiceEvent {
-        details: details.finish(),
-        ..ServiceEvent::new(region, "DeleteExpiredKeyMaterial", key)
-    }
+    details.text("keyId", &key.id.to_string()).text("keyMaterialId", &material.to_string());
+    ServiceEvent { details: details.finish(), ..ServiceEvent::new(region, "DeleteExpiredKeyMaterial", key) }
 }
 
 /// Returns the actions that create a replica key in its own Region.
@@ -612,19 +520,10 @@ fn rotate_key_event(
     kind: RotationKind,
 ) -> ServiceEvent {
     let mut details = ObjectWriter::new();
-    details
-        .text("keyId", &key.id.to_string())
-        .text("keyOrigin", origin.name())
-        .text("rotationType", kind.name());
-    details.text_if(
-        "previousKeyMaterialId",
-        previous.map(|id| id.to_string()).as_deref(),
-    );
+    details.text("keyId", &key.id.to_string()).text("keyOrigin", origin.name()).text("rotationType", kind.name());
+    details.text_if("previousKeyMaterialId", previous.map(|id| id.to_string()).as_deref());
     details.text("currentKeyMaterialId", &current.to_string());
-    ServiceEvent {
-        details: details.finish(),
-        ..ServiceEvent::new(region, "RotateKey", key)
-    }
+    ServiceEvent { details: details.finish(), ..ServiceEvent::new(region, "RotateKey", key) }
 }
 
 /// Returns the automatic actions that a change to a multi-Region key represents. `SteppedUp` means that this replica
@@ -641,10 +540,7 @@ fn family_change_events(
     let rotated = received_rotation_event(region, state, key, materials, rotation);
     match change {
         // The previous primary's last family record may be the first to report a completed rotation.
-        FamilyChange::SteppedUp => rotated
-            .into_iter()
-            .chain([update_primary_region_event(region, key)])
-            .collect(),
+        FamilyChange::SteppedUp => rotated.into_iter().chain([update_primary_region_event(region, key)]).collect(),
         FamilyChange::RecordApplied if rotated.is_some() => rotated.into_iter().collect(),
         FamilyChange::RecordApplied if !materials.is_empty() || rotation.is_some() => {
             vec![synchronize_key_event(&family.primary, key)]
@@ -658,9 +554,7 @@ fn family_change_events(
 fn update_primary_region_event(region: &Region, key: KeyRef) -> ServiceEvent {
     let arn = key_arn(region, key.account, key.id);
     let mut parameters = ObjectWriter::new();
-    parameters
-        .text("keyId", &arn)
-        .text("primaryRegion", region.as_str());
+    parameters.text("keyId", &arn).text("primaryRegion", region.as_str());
     ServiceEvent {
         parameters: parameters.finish(),
         response: key_id_response(&arn),
@@ -693,14 +587,7 @@ fn received_rotation_event(
         let earlier = versions.take_while(|version| version.id != last.material);
         earlier.last().map(|version| version.id)
     });
-    Some(rotate_key_event(
-        region,
-        key,
-        origin,
-        previous,
-        last.material,
-        last.kind,
-    ))
+    Some(rotate_key_event(region, key, origin, previous, last.material, last.kind))
 }
 
 #[cfg(test)]
@@ -716,10 +603,7 @@ mod tests {
     #[test]
     fn new_primary_records_a_rotation_received_with_the_handover() {
         let region: Region = "eu-west-1".parse().unwrap();
-        let key = KeyRef {
-            account: "111122223333".parse().unwrap(),
-            id: KeyId::multi_region([1; 16]),
-        };
+        let key = KeyRef { account: "111122223333".parse().unwrap(), id: KeyId::multi_region([1; 16]) };
         let family = Family {
             stamp: Stamp::default(),
             primary: region.clone(),
@@ -729,10 +613,7 @@ mod tests {
             rejected_move: None,
             wait_days: None,
         };
-        let material = MaterialVersion {
-            id: MaterialId([2; 32]),
-            sealed: SealedMaterial(Arc::default()),
-        };
+        let material = MaterialVersion { id: MaterialId([2; 32]), sealed: SealedMaterial(Arc::default()) };
         let rotation = Rotation {
             rotations: vec![CompletedRotation {
                 material: material.id,

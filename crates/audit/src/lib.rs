@@ -47,8 +47,8 @@ use keyrum_server::protocol::json::ObjectWriter;
 use keyrum_server::protocol::model::OperationModel;
 use record::{Actor, Record, Resource};
 use request::{
-    PendingRecord, RequestMetadata, error_code, executed_unrecorded_error, identity,
-    request_rejected_error, response_withheld_error,
+    PendingRecord, RequestMetadata, error_code, executed_unrecorded_error, identity, request_rejected_error,
+    response_withheld_error,
 };
 use storage::TrailStorage;
 use writer::Trail;
@@ -132,33 +132,27 @@ impl Audit {
             AuditTarget::Files(settings) => (settings.directory.clone(), settings.required),
             AuditTarget::Memory(_) => (PathBuf::new(), false),
         };
-        let open_error = |cause| AuditError {
-            directory: dir.clone(),
-            name: name.clone(),
-            cause,
-        };
+        let open_error = |cause| AuditError { directory: dir.clone(), name: name.clone(), cause };
         let storage: Box<dyn TrailStorage> = match target {
             AuditTarget::Memory(memory) => Box::new(memory),
             AuditTarget::Files(files) => {
                 let name = name.clone();
-                let open =
-                    move || TrailFile::open(&files.directory, &name, files.rotation, files.sync);
+                let open = move || TrailFile::open(&files.directory, &name, files.rotation, files.sync);
                 Box::new(world.blocking.run(open).await.map_err(open_error)?)
             }
         };
         // Find the log index at which recording resumes, and the records that were written after the checkpoint.
         let trail = Trail::start(storage, required, world.blocking);
         let resumed = trail.resume().await.map_err(open_error)?;
-        let (last_recorded_index, written_ids) =
-            match resumed.filter(|(checkpoint, _)| checkpoint.cluster == cluster) {
-                Some((checkpoint, written_ids)) => (checkpoint.through, written_ids),
-                None => {
-                    // This cluster has no checkpoint, so the trail begins at the current end of the event history.
-                    let last_recorded_index = group.history_ends();
-                    trail.save_checkpoint(cluster, last_recorded_index).await;
-                    (last_recorded_index, Default::default())
-                }
-            };
+        let (last_recorded_index, written_ids) = match resumed.filter(|(checkpoint, _)| checkpoint.cluster == cluster) {
+            Some((checkpoint, written_ids)) => (checkpoint.through, written_ids),
+            None => {
+                // This cluster has no checkpoint, so the trail begins at the current end of the event history.
+                let last_recorded_index = group.history_ends();
+                trail.save_checkpoint(cluster, last_recorded_index).await;
+                (last_recorded_index, Default::default())
+            }
+        };
         let mut event_id_base = [0; 16];
         world.entropy.fill(&mut event_id_base);
         let audit = Self(Arc::new(Inner {
@@ -171,9 +165,7 @@ impl Audit {
             recorded_through: watch::Sender::new(last_recorded_index),
             closing: watch::Sender::new(false),
         }));
-        world
-            .tasks
-            .spawn_background(record_history(audit.clone(), written_ids));
+        world.tasks.spawn_background(record_history(audit.clone(), written_ids));
         Ok(audit)
     }
 
@@ -192,35 +184,18 @@ impl Audit {
         }
         inner.closing.send_replace(true);
         let last_recorded_index = *inner.recorded_through.borrow();
-        inner
-            .trail
-            .save_checkpoint(&inner.cluster, last_recorded_index)
-            .await;
+        inner.trail.save_checkpoint(&inner.cluster, last_recorded_index).await;
         inner.trail.close().await;
     }
 
     /// Writes the record of an STS or IAM request.
     async fn record_query(&self, call: QueryCall<'_>) -> Result<(), ApiError> {
-        let QueryCall {
-            service,
-            read_only,
-            action,
-            role,
-            request,
-            context,
-            parameters,
-            response,
-            error,
-        } = call;
+        let QueryCall { service, read_only, action, role, request, context, parameters, response, error } = call;
         let metadata = RequestMetadata::of(request);
         let source = metadata.source_text();
         // The account ID is the fifth field of an ARN.
         let role = role.and_then(|arn| {
-            Some(Resource {
-                account: arn.split(':').nth(4)?.parse().ok()?,
-                arn: arn.to_owned(),
-                is_alias: false,
-            })
+            Some(Resource { account: arn.split(':').nth(4)?.parse().ok()?, arn: arn.to_owned(), is_alias: false })
         });
         let record = Record {
             region: self.region(),
@@ -254,11 +229,7 @@ impl Audit {
         let count = self.0.event_id_counter.fetch_add(1, Ordering::Relaxed);
         let mut id = self.0.event_id_base;
         let (_, low) = id.split_at_mut(8);
-        let start = u64::from_be_bytes(
-            (&*low)
-                .try_into()
-                .expect("the low half of an event ID has eight bytes"),
-        );
+        let start = u64::from_be_bytes((&*low).try_into().expect("the low half of an event ID has eight bytes"));
         low.copy_from_slice(&start.wrapping_add(count).to_be_bytes());
         // Set the UUID's version and variant bits.
         id[6] = (id[6] & 0x0f) | 0x40;
@@ -287,10 +258,7 @@ impl Auditor for Audit {
         operation: &'a OperationModel,
         request: &'a IncomingRequest,
     ) -> Result<Box<dyn AuditedCall + 'a>, ApiError> {
-        self.0
-            .trail
-            .check_writable()
-            .map_err(request_rejected_error)?;
+        self.0.trail.check_writable().map_err(request_rejected_error)?;
         Ok(Box::new(PendingRecord::new(self, operation, request)))
     }
 
@@ -307,9 +275,7 @@ impl Auditor for Audit {
 fn request_details(region: &Region) -> Vec<u8> {
     let mut details = ObjectWriter::new();
     details.object("RequestDetails", |details| {
-        details
-            .text("awsServingRegion", region.as_str())
-            .text("endpointType", "regional");
+        details.text("awsServingRegion", region.as_str()).text("endpointType", "regional");
     });
     details.finish()
 }
@@ -330,10 +296,7 @@ async fn record_history(audit: Audit, mut written_ids: BTreeSet<[u8; 16]>) {
         // Mark the applied index as seen, so that the wait at the end of the loop ends only for later entries.
         applied.borrow_and_update();
         let wait_for_peers = gap_since.is_none_or(|since| since.elapsed() < HISTORY_GAP_TIMEOUT);
-        let batch = match group
-            .audit_batch_after(last_recorded_index, wait_for_peers)
-            .await
-        {
+        let batch = match group.audit_batch_after(last_recorded_index, wait_for_peers).await {
             Ok(batch) => batch,
             Err(reason) => {
                 tracing::warn!(%reason, "can no longer read the history of committed writes, from which audit \
@@ -369,10 +332,7 @@ async fn record_history(audit: Audit, mut written_ids: BTreeSet<[u8; 16]>) {
             inner.recorded_through.send_replace(last_recorded_index);
             if last_checkpoint.elapsed() >= CHECKPOINT_INTERVAL {
                 last_checkpoint = Instant::now();
-                inner
-                    .trail
-                    .save_checkpoint(&inner.cluster, last_recorded_index)
-                    .await;
+                inner.trail.save_checkpoint(&inner.cluster, last_recorded_index).await;
             }
             continue;
         }
@@ -384,28 +344,15 @@ async fn record_history(audit: Audit, mut written_ids: BTreeSet<[u8; 16]>) {
 }
 
 /// Appends the records of `entries` to `lines`. Skips each record in `written_ids`, and removes its ID from that set.
-fn append_records(
-    inner: &Inner,
-    entries: &[HistoryEntry],
-    written_ids: &mut BTreeSet<[u8; 16]>,
-    lines: &mut Vec<u8>,
-) {
+fn append_records(inner: &Inner, entries: &[HistoryEntry], written_ids: &mut BTreeSet<[u8; 16]>, lines: &mut Vec<u8>) {
     let group = inner.service.group();
     let state = group.state();
-    let scope = HistoryScope {
-        cluster: &inner.cluster,
-        region: group.region(),
-    };
+    let scope = HistoryScope { cluster: &inner.cluster, region: group.region() };
     for entry in entries {
-        history::build_records(
-            scope,
-            &state,
-            entry,
-            |record, recipient, shared_event_id| {
-                if !written_ids.remove(&record.event_id) {
-                    record.write(lines, recipient, shared_event_id);
-                }
-            },
-        );
+        history::build_records(scope, &state, entry, |record, recipient, shared_event_id| {
+            if !written_ids.remove(&record.event_id) {
+                record.write(lines, recipient, shared_event_id);
+            }
+        });
     }
 }

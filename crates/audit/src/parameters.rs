@@ -40,21 +40,13 @@ struct RecordedMember {
 }
 
 /// The recorded parameters of each operation, in the order of [`Operation::ALL`].
-static MEMBERS: LazyLock<Vec<Vec<RecordedMember>>> = LazyLock::new(|| {
-    Operation::ALL
-        .iter()
-        .copied()
-        .map(recorded_members)
-        .collect()
-});
+static MEMBERS: LazyLock<Vec<Vec<RecordedMember>>> =
+    LazyLock::new(|| Operation::ALL.iter().copied().map(recorded_members).collect());
 
 /// Resolves an operation's allowlist against the service model.
 fn recorded_members(operation: Operation) -> Vec<RecordedMember> {
     let (model, audit) = (Model::get(), &operation.descriptor().audit);
-    let Some(operation) = model
-        .operation(operation.name())
-        .filter(|_| !audit.parameters.is_empty())
-    else {
+    let Some(operation) = model.operation(operation.name()).filter(|_| !audit.parameters.is_empty()) else {
         return Vec::new();
     };
     let members = model.members(operation.input);
@@ -63,10 +55,7 @@ fn recorded_members(operation: Operation) -> Vec<RecordedMember> {
         let member = members.iter().find(|member| member.name == *name)?;
         let mut name_writer = ParameterWriter { out: Vec::new() };
         name_writer.write_name(name);
-        let default_value = audit
-            .defaults
-            .iter()
-            .find(|(parameter, _)| parameter == name);
+        let default_value = audit.defaults.iter().find(|(parameter, _)| parameter == name);
         Some(RecordedMember {
             name,
             json_name: name_writer.out.into(),
@@ -85,9 +74,7 @@ pub(crate) fn unclosed_object(operation: &OperationModel, input: &Fields<'_>) ->
     if members.is_empty() {
         return Vec::new();
     }
-    let mut writer = ParameterWriter {
-        out: Vec::with_capacity(512),
-    };
+    let mut writer = ParameterWriter { out: Vec::with_capacity(512) };
     writer.out.push(b'{');
     for recorded in members {
         let mut value = input.get(recorded.name);
@@ -110,9 +97,7 @@ pub(crate) fn unclosed_object(operation: &OperationModel, input: &Fields<'_>) ->
         writer.out.extend_from_slice(&recorded.json_name);
         match (value, default_value) {
             (Some(value), _) => writer.write_value(recorded.shape, value),
-            (None, default_value) => writer
-                .out
-                .extend_from_slice(default_value.unwrap_or("null").as_bytes()),
+            (None, default_value) => writer.out.extend_from_slice(default_value.unwrap_or("null").as_bytes()),
         }
     }
     if writer.out.len() > BYTES_MAX {
@@ -123,9 +108,7 @@ pub(crate) fn unclosed_object(operation: &OperationModel, input: &Fields<'_>) ->
 
 /// Returns whether a CreateKey request specifies `SYMMETRIC_DEFAULT`, explicitly or by default.
 fn is_symmetric(input: &Fields<'_>) -> bool {
-    let spec = input
-        .get("KeySpec")
-        .or_else(|| input.get("CustomerMasterKeySpec"));
+    let spec = input.get("KeySpec").or_else(|| input.get("CustomerMasterKeySpec"));
     spec.is_none_or(|spec| matches!(spec, Value::Text(spec) if spec == "SYMMETRIC_DEFAULT"))
 }
 
@@ -203,8 +186,7 @@ impl ParameterWriter {
             (Kind::Structure(shape_members), Value::Object(members)) => {
                 self.out.push(b'{');
                 let find_member = |name| keyrum_server::protocol::json::find(members, name);
-                let is_secret =
-                    matches!(find_member("TagKey"), Some(Value::Text(key)) if key == MATERIAL_TAG);
+                let is_secret = matches!(find_member("TagKey"), Some(Value::Text(key)) if key == MATERIAL_TAG);
                 for member in shape_members {
                     let Some(value) = find_member(member.name) else {
                         continue;
@@ -242,21 +224,12 @@ mod tests {
         let without_parameters = ["GenerateRandom", "RetireGrant"];
         for operation in Model::get().operations() {
             let allowlist = operation.id.descriptor().audit.parameters;
-            assert_eq!(
-                allowlist.is_empty(),
-                without_parameters.contains(&operation.name),
-                "{}",
-                operation.name
-            );
+            assert_eq!(allowlist.is_empty(), without_parameters.contains(&operation.name), "{}", operation.name);
             let members = Model::get().members(operation.input);
             for recorded in allowlist {
                 let member = members.iter().find(|member| member.name == *recorded);
                 let shape = Model::get().shape(member.expect(recorded).shape);
-                assert!(
-                    !matches!(shape.kind, Kind::Blob),
-                    "{recorded} of {}",
-                    operation.name
-                );
+                assert!(!matches!(shape.kind, Kind::Blob), "{recorded} of {}", operation.name);
                 assert!(!shape.sensitive, "{recorded} of {}", operation.name);
             }
         }
@@ -272,10 +245,7 @@ mod tests {
             ),
             r#"{"keyId":"k","encryptionAlgorithm":"SYMMETRIC_DEFAULT","encryptionContext":{"Team":"a\"b"}}"#
         );
-        assert_eq!(
-            recorded_parameters("GenerateRandom", r#"{"NumberOfBytes":8}"#),
-            ""
-        );
+        assert_eq!(recorded_parameters("GenerateRandom", r#"{"NumberOfBytes":8}"#), "");
         assert_eq!(recorded_parameters("ListKeys", "{}"), "{}");
         assert_eq!(
             recorded_parameters(
@@ -286,10 +256,7 @@ mod tests {
         );
         let spec = recorded_parameters("CreateKey", r#"{"CustomerMasterKeySpec":"RSA_2048"}"#);
         assert!(spec.contains(r#""keySpec":"RSA_2048""#), "{spec}");
-        assert!(
-            !spec.contains("keyUsage"),
-            "an RSA key must not get a default key usage: {spec}"
-        );
+        assert!(!spec.contains("keyUsage"), "an RSA key must not get a default key usage: {spec}");
         let sign = r#""KeyId":"k","Message":"c2VjcmV0","SigningAlgorithm":"ECDSA_SHA_256""#;
         assert_eq!(
             recorded_parameters("Sign", &format!("{{{sign},\"DryRun\":true}}")),

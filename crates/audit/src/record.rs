@@ -134,12 +134,7 @@ impl LineWriter<'_> {
 impl Record<'_> {
     /// Appends the record for the account `recipient`, followed by a newline. `shared_event_id` links the copies of a
     /// record that several accounts receive.
-    pub(crate) fn write(
-        &self,
-        out: &mut Vec<u8>,
-        recipient: AccountId,
-        shared_event_id: Option<[u8; 16]>,
-    ) {
+    pub(crate) fn write(&self, out: &mut Vec<u8>, recipient: AccountId, shared_event_id: Option<[u8; 16]>) {
         let mut line = LineWriter(out);
         self.write_origin(&mut line, recipient);
         self.write_request(&mut line);
@@ -151,26 +146,20 @@ impl Record<'_> {
     fn write_origin(&self, line: &mut LineWriter<'_>, recipient: AccountId) {
         line.literal(br#"{"eventVersion":"1.11","userIdentity":{"#);
         match &self.actor {
-            Actor::Caller(caller) if caller.account != recipient => {
-                write_cross_account_identity(line, caller)
-            }
+            Actor::Caller(caller) if caller.account != recipient => write_cross_account_identity(line, caller),
             Actor::Caller(caller) => write_own_account_identity(line, caller),
             Actor::Region(account) => {
                 line.literal(br#""accountId":""#).account(*account);
                 line.literal(br#"","invokedBy":"#).text(INTERNAL);
             }
         }
-        line.literal(br#"},"eventTime":""#)
-            .raw(&iso_seconds(self.at));
-        line.literal(br#"","eventSource":""#)
-            .raw(self.service.as_bytes());
+        line.literal(br#"},"eventTime":""#).raw(&iso_seconds(self.at));
+        line.literal(br#"","eventSource":""#).raw(self.service.as_bytes());
         line.literal(br#".amazonaws.com","eventName":"#);
         line.text(self.name).literal(br#","awsRegion":""#);
         line.raw(self.region.as_str().as_bytes());
         let by_service = match &self.actor {
-            Actor::Caller(caller) => {
-                !caller.invoked_by.is_empty() || !caller.arn.starts_with("arn:")
-            }
+            Actor::Caller(caller) => !caller.invoked_by.is_empty() || !caller.arn.starts_with("arn:"),
             Actor::Region(_) => true,
         };
         let or_placeholder = |text| match (by_service, text) {
@@ -179,8 +168,7 @@ impl Record<'_> {
             (false, text) => text,
         };
         line.literal(br#"","sourceIPAddress":"#);
-        line.text(or_placeholder(self.source.ip_address))
-            .literal(br#","userAgent":"#);
+        line.text(or_placeholder(self.source.ip_address)).literal(br#","userAgent":"#);
         line.text(or_placeholder(self.source.user_agent));
     }
 
@@ -192,17 +180,14 @@ impl Record<'_> {
                 line.literal(br#","errorMessage":"#).text(message);
             }
         }
-        line.literal(br#","requestParameters":"#)
-            .json(self.parameters);
+        line.literal(br#","requestParameters":"#).json(self.parameters);
         line.literal(br#","responseElements":"#).json(self.response);
         if !self.additional_event_data.is_empty() {
             line.literal(br#","additionalEventData":"#);
             line.raw(self.additional_event_data);
         }
         if let Some(request) = self.request_id {
-            line.literal(br#","requestID":""#)
-                .uuid(request)
-                .literal(b"\"");
+            line.literal(br#","requestID":""#).uuid(request).literal(b"\"");
         }
         line.literal(br#","eventID":""#).uuid(self.event_id);
         line.literal(br#"","readOnly":"#).boolean(self.read_only);
@@ -223,12 +208,7 @@ impl Record<'_> {
     }
 
     /// Closes the `resources` array, and writes the record's classification, its recipient and the TLS details.
-    fn write_classification(
-        &self,
-        line: &mut LineWriter<'_>,
-        recipient: AccountId,
-        shared_event_id: Option<[u8; 16]>,
-    ) {
+    fn write_classification(&self, line: &mut LineWriter<'_>, recipient: AccountId, shared_event_id: Option<[u8; 16]>) {
         if self.is_service_event {
             line.literal(br#"],"eventType":"AwsServiceEvent""#)
         } else {
@@ -237,8 +217,7 @@ impl Record<'_> {
         line.literal(br#","managementEvent":true,"recipientAccountId":""#);
         line.account(recipient);
         if let Some(shared_event_id) = shared_event_id {
-            line.literal(br#"","sharedEventID":""#)
-                .uuid(shared_event_id);
+            line.literal(br#"","sharedEventID":""#).uuid(shared_event_id);
         }
         if !self.service_details.is_empty() {
             line.literal(br#"","serviceEventDetails":"#);
@@ -248,14 +227,11 @@ impl Record<'_> {
             line.literal(br#"","eventCategory":"Management""#);
         }
         if let Some((version, suite, exchange)) = self.source.tls {
-            line.literal(br#","tlsDetails":{"tlsVersion":"#)
-                .text(version);
+            line.literal(br#","tlsDetails":{"tlsVersion":"#).text(version);
             line.literal(br#","cipherSuite":"#).text(suite);
             line.literal(br#","clientProvidedHostHeader":"#);
             line.text(self.source.host);
-            line.literal(br#","keyExchange":"#)
-                .text(exchange)
-                .literal(b"}");
+            line.literal(br#","keyExchange":"#).text(exchange).literal(b"}");
         }
     }
 }
@@ -434,10 +410,7 @@ mod tests {
             serde_json::json!({"type": "AWSAccount", "principalId": "AIDA1", "accountId": OWN})
         );
         assert_eq!(other["recipientAccountId"], "444455556666");
-        assert_eq!(
-            other["sharedEventID"],
-            "03030303-0303-0303-0303-030303030303"
-        );
+        assert_eq!(other["sharedEventID"], "03030303-0303-0303-0303-030303030303");
         assert_eq!(other["errorMessage"], "no \"way\"");
         assert_eq!(
             other["tlsDetails"],
@@ -447,10 +420,7 @@ mod tests {
             })
         );
         let service = record_json("s3.amazonaws.com", "", OWN);
-        assert_eq!(
-            service["userIdentity"],
-            serde_json::json!({"type": "AWSService", "invokedBy": "s3.amazonaws.com"})
-        );
+        assert_eq!(service["userIdentity"], serde_json::json!({"type": "AWSService", "invokedBy": "s3.amazonaws.com"}));
     }
 
     /// Catches a date that is off by one day.

@@ -26,9 +26,7 @@ use crate::{Audit, parameters};
 
 /// Returns the error for a request that was not executed because no record can be written.
 pub(crate) fn request_rejected_error(write_error: AuditWriteError) -> ApiError {
-    ApiError::dependency_timeout(format!(
-        "The request was rejected because {write_error}. Nothing was changed."
-    ))
+    ApiError::dependency_timeout(format!("The request was rejected because {write_error}. Nothing was changed."))
 }
 
 /// Returns the error for a request that has already changed the state, but whose record cannot be written yet.
@@ -48,9 +46,7 @@ pub(crate) fn executed_unrecorded_error(write_error: AuditWriteError) -> ApiErro
 /// Returns the error for a request that changed nothing, and whose response is withheld because its record cannot be
 /// written.
 pub(crate) fn response_withheld_error(write_error: AuditWriteError) -> ApiError {
-    ApiError::dependency_timeout(format!(
-        "The response was withheld because {write_error}. Nothing was changed."
-    ))
+    ApiError::dependency_timeout(format!("The response was withheld because {write_error}. Nothing was changed."))
 }
 
 /// Returns the `errorCode` that a record uses for an API error.
@@ -90,10 +86,7 @@ impl<'a> RequestMetadata<'a> {
             ip_address: source,
             user_agent: self.0.user_agent.unwrap_or_default(),
             host: self.0.host.unwrap_or_default(),
-            tls: self
-                .0
-                .tls
-                .map(|tls| (tls.version, tls.cipher_suite, tls.key_exchange)),
+            tls: self.0.tls.map(|tls| (tls.version, tls.cipher_suite, tls.key_exchange)),
         }
     }
 }
@@ -153,18 +146,8 @@ pub(crate) struct PendingRecord<'a> {
 }
 
 impl<'a> PendingRecord<'a> {
-    pub(crate) fn new(
-        audit: &'a Audit,
-        operation: &'a OperationModel,
-        request: &'a IncomingRequest,
-    ) -> Self {
-        Self {
-            audit,
-            operation,
-            metadata: RequestMetadata::of(request),
-            parameters: Vec::new(),
-            is_validated: false,
-        }
+    pub(crate) fn new(audit: &'a Audit, operation: &'a OperationModel, request: &'a IncomingRequest) -> Self {
+        Self { audit, operation, metadata: RequestMetadata::of(request), parameters: Vec::new(), is_validated: false }
     }
 }
 
@@ -190,20 +173,16 @@ impl AuditedCall for PendingRecord<'_> {
             *audit = AuditDetails {
                 parameters: String::from_utf8(parameters).expect("JSON is written as UTF-8"),
                 host: source.host.to_owned(),
-                tls: source.tls.map(|(version, suite, exchange)| {
-                    (version.to_owned(), suite.to_owned(), exchange.to_owned())
-                }),
+                tls: source
+                    .tls
+                    .map(|(version, suite, exchange)| (version.to_owned(), suite.to_owned(), exchange.to_owned())),
                 ..*audit
             };
         }
         context.caller.details.audit = Some(audit);
     }
 
-    fn end<'a>(
-        &'a mut self,
-        context: &'a RequestContext,
-        result: CallResult,
-    ) -> BoxFuture<'a, CallResult> {
+    fn end<'a>(&'a mut self, context: &'a RequestContext, result: CallResult) -> BoxFuture<'a, CallResult> {
         Box::pin(self.record(context, result))
     }
 }
@@ -226,9 +205,7 @@ impl PendingRecord<'_> {
             Ok(()) => result,
             // An error response need not be withheld, and it may have to report that the outcome is unknown.
             Err(_) if result.is_err() => result,
-            Err(write_error) if self.operation.id.is_read_only() => {
-                Err(response_withheld_error(write_error))
-            }
+            Err(write_error) if self.operation.id.is_read_only() => Err(response_withheld_error(write_error)),
             Err(write_error) => Err(executed_unrecorded_error(write_error)),
         }
     }
@@ -251,9 +228,7 @@ impl PendingRecord<'_> {
         };
         let source = self.metadata.source_text();
         let response = match result {
-            Ok(body) if !self.operation.id.is_read_only() => {
-                self.no_op_response_elements(&resources, body)
-            }
+            Ok(body) if !self.operation.id.is_read_only() => self.no_op_response_elements(&resources, body),
             _ => Vec::new(),
         };
         // For a failed request, this contains only the measurements of the recipient's enclave.
@@ -295,11 +270,7 @@ impl PendingRecord<'_> {
         record.write(lines, account, shared_event_id);
         for owner in owners {
             let event_id = self.audit.next_event_id();
-            Record {
-                event_id,
-                ..record.clone()
-            }
-            .write(lines, owner, shared_event_id);
+            Record { event_id, ..record.clone() }.write(lines, owner, shared_event_id);
         }
     }
 
@@ -340,13 +311,7 @@ impl PendingRecord<'_> {
         resources.extend(trace_data.ciphertext_key.map(resource));
         let key_parameters = ["sourceKeyId", "destinationKeyId", "keyId", "targetKeyId"];
         let key_identifiers = key_parameters.into_iter().filter_map(text);
-        let keys = key_identifiers.filter_map(|text| {
-            self.audit
-                .0
-                .service
-                .log()
-                .resolve_key_for_audit(context, text)
-        });
+        let keys = key_identifiers.filter_map(|text| self.audit.0.service.log().resolve_key_for_audit(context, text));
         resources.extend(keys.map(resource));
         resources
     }
@@ -379,9 +344,7 @@ impl PendingRecord<'_> {
         // Pair each member name with the ID of the material that was used, and skip keys without one.
         let used = trace_data.used.iter().flatten().filter(|_| succeeded);
         let versions = names.iter().zip(used);
-        let mut versions = versions
-            .filter_map(|(name, (_, id))| Some((*name, (*id)?)))
-            .peekable();
+        let mut versions = versions.filter_map(|(name, (_, id))| Some((*name, (*id)?))).peekable();
         let key_store = trace_data.key_store.as_ref().filter(|_| succeeded);
         if versions.peek().is_none() && trace_data.recipient.is_empty() && key_store.is_none() {
             return Vec::new();

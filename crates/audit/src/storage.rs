@@ -37,12 +37,7 @@ impl TrailStorage for TrailFile {
     }
 
     fn resume(&self) -> io::Result<ResumePoint> {
-        let with_ids = |checkpoint: Checkpoint| {
-            Ok((
-                checkpoint.clone(),
-                self.event_ids_after(checkpoint.position)?,
-            ))
-        };
+        let with_ids = |checkpoint: Checkpoint| Ok((checkpoint.clone(), self.event_ids_after(checkpoint.position)?));
         self.read_checkpoint().map(with_ids).transpose()
     }
 }
@@ -74,11 +69,7 @@ impl TrailStorage for MemoryTrail {
 
     fn save_checkpoint(&mut self, cluster: &str, through: LogIndex) -> io::Result<()> {
         let mut contents = lock(&self.0);
-        let checkpoint = Checkpoint {
-            cluster: cluster.to_owned(),
-            through,
-            position: TrailPosition::default(),
-        };
+        let checkpoint = Checkpoint { cluster: cluster.to_owned(), through, position: TrailPosition::default() };
         contents.checkpoint = Some((checkpoint, contents.ids.len()));
         Ok(())
     }
@@ -86,8 +77,6 @@ impl TrailStorage for MemoryTrail {
     fn resume(&self) -> io::Result<ResumePoint> {
         let MemoryContents { ids, checkpoint } = &*lock(&self.0);
         let since = |count: usize| ids[count..].iter().copied().collect();
-        Ok(checkpoint
-            .clone()
-            .map(|(checkpoint, count)| (checkpoint, since(count))))
+        Ok(checkpoint.clone().map(|(checkpoint, count)| (checkpoint, since(count))))
     }
 }

@@ -54,9 +54,7 @@ struct Progress {
 impl Progress {
     fn write_error(&self) -> AuditWriteError {
         let reason = self.failure.clone();
-        AuditWriteError {
-            reason: reason.unwrap_or_else(|| closed_error().to_string().into()),
-        }
+        AuditWriteError { reason: reason.unwrap_or_else(|| closed_error().to_string().into()) }
     }
 }
 
@@ -109,10 +107,7 @@ impl Trail {
             blocking,
         });
         let task = spawn(run_writer(shared.clone()));
-        Self {
-            shared,
-            task: Mutex::new(Some(task)),
-        }
+        Self { shared, task: Mutex::new(Some(task)) }
     }
 
     /// Returns an error if requests must be rejected, because records are required and cannot be written.
@@ -121,11 +116,7 @@ impl Trail {
             return Ok(());
         }
         let current = self.shared.progress.borrow();
-        if current.failure.is_some() || current.is_closed {
-            Err(current.write_error())
-        } else {
-            Ok(())
-        }
+        if current.failure.is_some() || current.is_closed { Err(current.write_error()) } else { Ok(()) }
     }
 
     /// If writes are failing, returns a message with the reason and the effect on requests.
@@ -133,17 +124,12 @@ impl Trail {
         let reason = self.shared.progress.borrow().failure.clone()?;
         let effect = match (self.shared.required, lock(&self.shared.buffer).dropped) {
             (true, _) => "requests are rejected until records can be written again".to_owned(),
-            (false, 0) => {
-                "requests are still served, and records will be lost when the buffer is full"
-                    .to_owned()
-            }
+            (false, 0) => "requests are still served, and records will be lost when the buffer is full".to_owned(),
             (false, lost) => {
                 format!("requests are still served, and the records of {lost} requests are lost")
             }
         };
-        Some(format!(
-            "audit records cannot be written ({reason}): {effect}"
-        ))
+        Some(format!("audit records cannot be written ({reason}): {effect}"))
     }
 
     /// Adds prepared lines to the buffer if they are not yet in it. If records are required, also waits until the lines
@@ -206,9 +192,7 @@ impl Trail {
             add_to_buffer(&mut buffer, lines)
         };
         self.shared.wake.notify_one();
-        let result = progress
-            .wait_for(|current| current.written_bytes >= end || current.is_closed)
-            .await;
+        let result = progress.wait_for(|current| current.written_bytes >= end || current.is_closed).await;
         result.is_ok_and(|current| current.written_bytes >= end)
     }
 
@@ -237,26 +221,18 @@ impl Trail {
     /// Waits until the buffered bytes up to the offset `end` are in the file. Returns an error if writing fails first.
     async fn wait_until_written(&self, end: u64) -> Result<(), AuditWriteError> {
         let mut progress = self.shared.progress.subscribe();
-        let is_finished = |current: &Progress| {
-            current.written_bytes >= end || current.failure.is_some() || current.is_closed
-        };
+        let is_finished =
+            |current: &Progress| current.written_bytes >= end || current.failure.is_some() || current.is_closed;
         let current = progress.wait_for(is_finished).await;
         let current = current.expect("the trail owns the progress sender, so the channel is open");
-        if current.written_bytes >= end {
-            Ok(())
-        } else {
-            Err(current.write_error())
-        }
+        if current.written_bytes >= end { Ok(()) } else { Err(current.write_error()) }
     }
 
     /// Waits until a write fails or the trail is closed.
     pub(crate) async fn wait_for_failure(&self) -> AuditWriteError {
         let mut progress = self.shared.progress.subscribe();
         let failed = progress.wait_for(|current| current.failure.is_some() || current.is_closed);
-        failed
-            .await
-            .expect("the trail owns the progress sender, so the channel is open")
-            .write_error()
+        failed.await.expect("the trail owns the progress sender, so the channel is open").write_error()
     }
 
     /// Saves a checkpoint, which states that the records up to the log index `through` have been written.
@@ -393,9 +369,7 @@ async fn run_writer(shared: Arc<Shared>) {
             }
         }
     }
-    shared
-        .progress
-        .send_modify(|progress| progress.is_closed = true);
+    shared.progress.send_modify(|progress| progress.is_closed = true);
 }
 
 #[cfg(test)]
@@ -406,10 +380,7 @@ mod tests {
     use crate::file::{Rotation, TrailFile};
 
     /// A rotation that starts a new file for every append.
-    const ONE_LINE: Rotation = Rotation {
-        file_bytes_max: 1,
-        files_max: 9,
-    };
+    const ONE_LINE: Rotation = Rotation { file_bytes_max: 1, files_max: 9 };
 
     const REQUIRED: bool = true;
     const NOT_REQUIRED: bool = false;
@@ -439,10 +410,7 @@ mod tests {
         // The next line needs a new file, which cannot be created without the directory.
         fs::remove_dir_all(&trail_dir).unwrap();
         let error = put(&trail, b"2\n").await.unwrap_err();
-        assert!(
-            error.to_string().contains("audit directory is missing"),
-            "{error}"
-        );
+        assert!(error.to_string().contains("audit directory is missing"), "{error}");
         assert_eq!(trail.check_writable(), Err(error));
 
         // Once the directory and the file are back, the retry writes the failed record together with the new one.
@@ -451,13 +419,8 @@ mod tests {
         assert!(trail.write_and_wait(b"3\n").await);
         trail.check_writable().unwrap();
         trail.close().await;
-        let all =
-            ["n.1.jsonl", "n.jsonl"].map(|name| fs::read_to_string(trail_dir.join(name)).unwrap());
-        assert_eq!(
-            all,
-            ["1\n", "2\n3\n"],
-            "the record of the rejected request must be written after recovery"
-        );
+        let all = ["n.1.jsonl", "n.jsonl"].map(|name| fs::read_to_string(trail_dir.join(name)).unwrap());
+        assert_eq!(all, ["1\n", "2\n3\n"], "the record of the rejected request must be written after recovery");
         assert!(trail.check_writable().is_err());
     }
 

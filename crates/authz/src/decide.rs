@@ -45,10 +45,7 @@ pub struct IdentitySide<'a> {
 impl IdentitySide<'_> {
     /// Returns the identity side of an account's root user.
     pub fn of_root() -> Self {
-        Self {
-            is_root: true,
-            ..Self::default()
-        }
+        Self { is_root: true, ..Self::default() }
     }
 
     /// Returns whether a Deny with `NotPrincipal` applies to the requester even if it lists the requester. Source: IAM
@@ -114,15 +111,11 @@ impl KeyPolicy<'_> {
                 let revised_rules = true;
                 Verdict {
                     denied: false,
-                    allowed: NamedPrincipal::Account(owner)
-                        .match_requester(&view.request.requester, revised_rules),
+                    allowed: NamedPrincipal::Account(owner).match_requester(&view.request.requester, revised_rules),
                 }
             }
             Self::Parsed(policy) => policy.evaluate(view),
-            Self::Unparsable => Verdict {
-                denied: false,
-                allowed: PrincipalMatch::NoMatch,
-            },
+            Self::Unparsable => Verdict { denied: false, allowed: PrincipalMatch::NoMatch },
         }
     }
 }
@@ -141,16 +134,10 @@ pub struct GrantMatch {
 impl GrantMatch {
     /// Returns the grant that requires the least from the requester's own policies. `matches` are the grants that allow
     /// the request on a key of the account `owner`.
-    pub fn strongest(
-        matches: impl Iterator<Item = Self>,
-        requester: &Requester<'_>,
-        owner: AccountId,
-    ) -> Option<Self> {
+    pub fn strongest(matches: impl Iterator<Item = Self>, requester: &Requester<'_>, owner: AccountId) -> Option<Self> {
         let mut strongest = None;
         for grant in matches {
-            let rank = grant
-                .requirements(requester, owner)
-                .map_or(0, Requirements::rank);
+            let rank = grant.requirements(requester, owner).map_or(0, Requirements::rank);
             // No grant can require less, so skip the remaining grants, of which there may be thousands.
             if rank == Requirements::NONE.rank() {
                 return Some(grant);
@@ -179,18 +166,9 @@ struct Requirements {
 }
 
 impl Requirements {
-    const NONE: Self = Self {
-        needs_identity_policy: false,
-        needs_boundary_and_session: false,
-    };
-    const BOUNDARY_AND_SESSION: Self = Self {
-        needs_identity_policy: false,
-        needs_boundary_and_session: true,
-    };
-    const ALL: Self = Self {
-        needs_identity_policy: true,
-        needs_boundary_and_session: true,
-    };
+    const NONE: Self = Self { needs_identity_policy: false, needs_boundary_and_session: false };
+    const BOUNDARY_AND_SESSION: Self = Self { needs_identity_policy: false, needs_boundary_and_session: true };
+    const ALL: Self = Self { needs_identity_policy: true, needs_boundary_and_session: true };
 
     /// Ranks the requirements from 1 to 3. A higher rank requires less.
     fn rank(self) -> u8 {
@@ -239,28 +217,14 @@ pub fn decide(
 /// does not allow the requester to call PutKeyPolicy.
 ///
 /// `request` is the request that sets the policy. Its condition keys are assumed to hold for a later PutKeyPolicy too.
-pub fn locks_out(
-    policy: &Policy,
-    request: &AuthorizationRequest<'_>,
-    identity: &IdentitySide<'_>,
-) -> bool {
-    let put_key_policy = AuthorizationRequest {
-        action: "PutKeyPolicy",
-        ..*request
-    };
-    let key = ResourceSide::Key {
-        owner: request.requester.account,
-        policy: KeyPolicy::Parsed(policy),
-        grant: None,
-    };
+pub fn locks_out(policy: &Policy, request: &AuthorizationRequest<'_>, identity: &IdentitySide<'_>) -> bool {
+    let put_key_policy = AuthorizationRequest { action: "PutKeyPolicy", ..*request };
+    let key = ResourceSide::Key { owner: request.requester.account, policy: KeyPolicy::Parsed(policy), grant: None };
     evaluate(&put_key_policy, identity, &key).is_err()
 }
 
 /// Returns how the denial message identifies the resource. The ARN of another account's resource is hidden.
-fn denied_resource(
-    request: &AuthorizationRequest<'_>,
-    resource: &ResourceSide<'_>,
-) -> DeniedResource {
+fn denied_resource(request: &AuthorizationRequest<'_>, resource: &ResourceSide<'_>) -> DeniedResource {
     match resource {
         ResourceSide::Key { owner, .. } | ResourceSide::Retirement { owner, .. }
             if *owner != request.requester.account =>
@@ -285,35 +249,20 @@ fn evaluate(
     // identity side meets the requirements of any alternative.
     let alternatives = match *resource {
         ResourceSide::None => [Some(Requirements::ALL), None],
-        ResourceSide::Key {
-            owner,
-            policy,
-            grant,
-        } => {
+        ResourceSide::Key { owner, policy, grant } => {
             let view = view.for_resource_policy(identity.is_never_exempt());
             let Verdict { denied, allowed } = policy.evaluate(&view, owner);
             if denied {
                 return Err(DeniedReason::DeniedByResourcePolicy);
             }
             let by_grant = grant.and_then(|grant| grant.requirements(&request.requester, owner));
-            let by_policy = requirements_for(
-                &request.requester,
-                owner == request.requester.account,
-                allowed,
-            );
+            let by_policy = requirements_for(&request.requester, owner == request.requester.account, allowed);
             [by_policy, by_grant]
         }
-        ResourceSide::Retirement {
-            issuer,
-            principal_match,
-            ..
-        } => {
+        ResourceSide::Retirement { issuer, principal_match, .. } => {
             let is_issuer = issuer == request.requester.account;
             let as_issuer = is_issuer.then_some(Requirements::ALL);
-            [
-                requirements_for(&request.requester, is_issuer, principal_match),
-                as_issuer,
-            ]
+            [requirements_for(&request.requester, is_issuer, principal_match), as_issuer]
         }
     };
     let mut denied = None;
@@ -341,13 +290,7 @@ fn requirements_for(
 ) -> Option<Requirements> {
     let requirements = Requirements::for_match(principal_match)?;
     // An AWS service has no account whose identity policies could allow the request.
-    Some(
-        if is_same_account || requester.kind == PrincipalKind::Service {
-            requirements
-        } else {
-            Requirements::ALL
-        },
-    )
+    Some(if is_same_account || requester.kind == PrincipalKind::Service { requirements } else { Requirements::ALL })
 }
 
 /// Which layers of the identity side allow a request that none of them explicitly denies.
@@ -382,8 +325,7 @@ impl IdentityVerdict {
         };
         let session = any_allows(&side.session_policies, DeniedReason::DeniedBySessionPolicy)?;
         // A federated user has only the permissions that its session policies allow.
-        let is_unrestricted =
-            side.session_policies.is_empty() && requester.kind != PrincipalKind::FederatedUser;
+        let is_unrestricted = side.session_policies.is_empty() && requester.kind != PrincipalKind::FederatedUser;
         Ok(Self {
             identity_allows: side.is_root || identity,
             boundary_allows: boundary,

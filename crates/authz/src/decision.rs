@@ -41,11 +41,7 @@ impl Permit {
 /// Decides whether `caller` may perform `action` (without `kms:`) on a resource of the account `owner`.
 ///
 /// This is the legacy rule below feature level 4: every caller in the owning account is allowed.
-pub fn authorize(
-    caller: Principal<'_>,
-    action: &'static str,
-    owner: AccountId,
-) -> Result<Permit, Denied> {
+pub fn authorize(caller: Principal<'_>, action: &'static str, owner: AccountId) -> Result<Permit, Denied> {
     if owner == caller.account {
         return Ok(Permit::new(action));
     }
@@ -133,9 +129,7 @@ impl fmt::Display for DeniedReason {
             Self::NoIdentityBasedPolicy => "no identity-based policy allows it",
             Self::NoResourceBasedPolicy => "no resource-based policy allows it",
             Self::NoCaller => "the command does not identify the principal that sent it",
-            Self::RegionOnly => {
-                "this command is internal to Keyrum, and no API caller can issue it"
-            }
+            Self::RegionOnly => "this command is internal to Keyrum, and no API caller can issue it",
             Self::DeniedByIdentityPolicy => "an identity-based policy denies it",
             Self::DeniedByResourcePolicy => "a resource-based policy denies it",
             Self::DeniedBySessionPolicy => "a session policy denies it",
@@ -153,10 +147,7 @@ mod tests {
     const OWN: &str = "000000000001";
 
     fn caller(arn: &str) -> Principal<'_> {
-        Principal {
-            account: OWN.parse().unwrap(),
-            arn,
-        }
+        Principal { account: OWN.parse().unwrap(), arn }
     }
 
     /// Catches an owner that is denied its own resource, a permit for the wrong action, and another account that is

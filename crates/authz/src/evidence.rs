@@ -102,10 +102,8 @@ pub fn collect_evidence<T>(collected: &mut Vec<Evidence>, action: impl FnOnce() 
             self.output.extend(collected.into_iter().flatten());
         }
     }
-    let _guard = CollectionGuard {
-        output: collected,
-        enclosing: COLLECTED.with(|slot| slot.replace(Some(Vec::new()))),
-    };
+    let _guard =
+        CollectionGuard { output: collected, enclosing: COLLECTED.with(|slot| slot.replace(Some(Vec::new()))) };
     action()
 }
 
@@ -130,12 +128,10 @@ pub fn gather_evidence(
     let mut statements: Vec<EvaluatedStatement> = Vec::new();
     let mut add_statements = |policy: &Policy, source: PolicySource, view: &RequestView<'_>| {
         let numbered = policy.statements().iter().enumerate();
-        let evaluated = numbered
-            .filter_map(|(index, statement)| evaluate_statement(statement, index, source, view));
+        let evaluated = numbered.filter_map(|(index, statement)| evaluate_statement(statement, index, source, view));
         for statement in evaluated {
             // The deciding Deny is reported even beyond the limit.
-            let is_deciding =
-                statement.denies() && !statements.iter().any(EvaluatedStatement::denies);
+            let is_deciding = statement.denies() && !statements.iter().any(EvaluatedStatement::denies);
             if statements.len() < STATEMENTS_MAX || is_deciding {
                 statements.push(statement);
             }
@@ -151,35 +147,22 @@ pub fn gather_evidence(
         add_statements(policy, PolicySource::Session(index), &view);
     }
     let mut grant = None;
-    if let ResourceSide::Key {
-        policy,
-        grant: grant_match,
-        ..
-    } = resource
-    {
+    if let ResourceSide::Key { policy, grant: grant_match, .. } = resource {
         grant = grant_match.map(|grant_match| grant_match.id);
         let view = view.for_resource_policy(identity.is_never_exempt());
         match policy {
             KeyPolicy::Parsed(policy) => add_statements(policy, PolicySource::Resource, &view),
             // The default policy's only statement delegates everything to the key's account.
-            KeyPolicy::Default if request.requester.account == owner => {
-                statements.push(EvaluatedStatement {
-                    policy: PolicySource::Resource,
-                    index: 0,
-                    is_deny: false,
-                    unmet: None,
-                })
-            }
+            KeyPolicy::Default if request.requester.account == owner => statements.push(EvaluatedStatement {
+                policy: PolicySource::Resource,
+                index: 0,
+                is_deny: false,
+                unmet: None,
+            }),
             KeyPolicy::Default | KeyPolicy::Unparsable => {}
         }
     }
-    Evidence {
-        action: request.action,
-        resource: request.resource.to_owned(),
-        denied: result.err(),
-        statements,
-        grant,
-    }
+    Evidence { action: request.action, resource: request.resource.to_owned(), denied: result.err(), statements, grant }
 }
 
 /// Evaluates one statement. Returns `None` if the statement covers another action or principal.
@@ -204,10 +187,5 @@ fn evaluate_statement(
             },
         }),
     };
-    Some(EvaluatedStatement {
-        policy,
-        index,
-        is_deny: statement.deny,
-        unmet,
-    })
+    Some(EvaluatedStatement { policy, index, is_deny: statement.deny, unmet })
 }

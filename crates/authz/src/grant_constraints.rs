@@ -36,11 +36,7 @@ pub fn regional_service_name(region: &Region, name: &str) -> String {
 ///
 /// `revised_rules` is true from feature level 6 on. Below that level, the ARN of an account's root matches that account
 /// in every partition.
-pub fn match_grant_principal(
-    principal: &str,
-    requester: &Requester<'_>,
-    revised_rules: bool,
-) -> PrincipalMatch {
+pub fn match_grant_principal(principal: &str, requester: &Requester<'_>, revised_rules: bool) -> PrincipalMatch {
     if requester.kind == PrincipalKind::Service {
         return PrincipalMatch::NoMatch;
     }
@@ -55,16 +51,12 @@ pub fn match_grant_principal(
         _ if principal.is_empty() => PrincipalMatch::NoMatch,
         // An account ID is also the unique ID of its root user, but it names the whole account.
         Some("") if requester.kind != PrincipalKind::Root => PrincipalMatch::Direct,
-        Some(rest) if rest.starts_with(':') && requester.kind == PrincipalKind::AssumedRole => {
-            PrincipalMatch::Role
-        }
+        Some(rest) if rest.starts_with(':') && requester.kind == PrincipalKind::AssumedRole => PrincipalMatch::Role,
         _ => match account_root(principal) {
             Some((partition, _)) if revised_rules && partition_of(requester.arn) != partition => {
                 PrincipalMatch::NoMatch
             }
-            Some((_, account)) => {
-                NamedPrincipal::Account(account).match_requester(requester, revised_rules)
-            }
+            Some((_, account)) => NamedPrincipal::Account(account).match_requester(requester, revised_rules),
             None => PrincipalMatch::NoMatch,
         },
     }
@@ -96,12 +88,8 @@ pub fn constraints_met(
         Some(_) | None => true,
     };
     let context_matches = !checks_encryption_context(operation)
-        || (constraints
-            .context_equals
-            .is_none_or(|required| contexts_equal(required, context))
-            && constraints
-                .context_subset
-                .is_none_or(|required| includes(context, required)));
+        || (constraints.context_equals.is_none_or(|required| contexts_equal(required, context))
+            && constraints.context_subset.is_none_or(|required| includes(context, required)));
     source_matches && context_matches
 }
 
@@ -118,13 +106,9 @@ pub fn checks_encryption_context(operation: GrantOperation) -> bool {
 
 /// Returns whether the constraints `child` allow nothing that the constraints `parent` forbid.
 pub fn at_least_as_strict(child: &Constraints<'_>, parent: &Constraints<'_>) -> bool {
-    let keeps_source_arn = parent
-        .source_arn
-        .is_none_or(|arn| child.source_arn == Some(arn));
+    let keeps_source_arn = parent.source_arn.is_none_or(|arn| child.source_arn == Some(arn));
     let keeps_context_equals = (parent.context_equals).is_none_or(|required| {
-        child
-            .context_equals
-            .is_some_and(|child_context| contexts_equal(child_context, required))
+        child.context_equals.is_some_and(|child_context| contexts_equal(child_context, required))
     });
     let keeps_context_subset = parent.context_subset.is_none_or(|required| {
         let narrower = [child.context_equals, child.context_subset];
@@ -141,9 +125,7 @@ pub fn allows_child_grant(
 ) -> bool {
     let (parent_operations, parent_constraints) = parent;
     let (child_operations, child_constraints) = child;
-    child_operations
-        .iter()
-        .all(|operation| parent_operations.contains(operation))
+    child_operations.iter().all(|operation| parent_operations.contains(operation))
         && at_least_as_strict(child_constraints, parent_constraints)
 }
 
@@ -151,8 +133,7 @@ pub fn allows_child_grant(
 fn includes(all: &BTreeMap<String, String>, subset: &BTreeMap<String, String>) -> bool {
     subset.iter().all(|(key, value)| {
         all.get(key) == Some(value)
-            || (all.iter())
-                .any(|(other, other_value)| other.eq_ignore_ascii_case(key) && other_value == value)
+            || (all.iter()).any(|(other, other_value)| other.eq_ignore_ascii_case(key) && other_value == value)
     })
 }
 

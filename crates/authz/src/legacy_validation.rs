@@ -37,20 +37,12 @@ pub fn check_policy(
     }
     let covers = |statement: &Statement| {
         statement.principals.covers(caller_arn, account)
-            && statement
-                .actions
-                .covers("kms:PutKeyPolicy", Case::Insensitive)
+            && statement.actions.covers("kms:PutKeyPolicy", Case::Insensitive)
             && statement.resources.covers(key_arn, Case::Sensitive)
     };
     let allowed = statements.iter().any(|s| s.allow && covers(s));
-    let denied = statements
-        .iter()
-        .any(|s| !s.allow && !s.conditional && covers(s));
-    if allowed && !denied {
-        Ok(())
-    } else {
-        Err(MalformedPolicy::LocksCallerOut)
-    }
+    let denied = statements.iter().any(|s| !s.allow && !s.conditional && covers(s));
+    if allowed && !denied { Ok(()) } else { Err(MalformedPolicy::LocksCallerOut) }
 }
 
 /// The parts of a statement that the lockout check needs.
@@ -88,10 +80,7 @@ impl Patterns {
             Case::Insensitive => s.to_ascii_lowercase(),
             Case::Sensitive => s.to_owned(),
         };
-        let is_listed = self
-            .patterns
-            .iter()
-            .any(|pattern| matches(&fold(pattern), &fold(text)));
+        let is_listed = self.patterns.iter().any(|pattern| matches(&fold(pattern), &fold(text)));
         is_listed != self.negated
     }
 }
@@ -123,11 +112,7 @@ fn matches(pattern: &str, text: &str) -> bool {
 fn parse(text: &str) -> Result<Vec<Statement>, MalformedPolicy> {
     let too_deep = nesting_depth(text) > DEPTH_MAX;
     // The JSON parser's message is omitted. It could change with the library, and a command's result must not.
-    let value = if too_deep {
-        None
-    } else {
-        serde_json::from_str(text).ok()
-    };
+    let value = if too_deep { None } else { serde_json::from_str(text).ok() };
     let Some(Value::Object(policy)) = value else {
         return Err(syntax("the policy is not a JSON object"));
     };
@@ -231,23 +216,15 @@ fn invalid_principal(error: InvalidPrincipal) -> MalformedPolicy {
     }
 }
 
-fn parse_patterns(
-    members: &Map<String, Value>,
-    name: &str,
-    not_name: &str,
-) -> Result<Patterns, MalformedPolicy> {
+fn parse_patterns(members: &Map<String, Value>, name: &str, not_name: &str) -> Result<Patterns, MalformedPolicy> {
     let (negated, value) = match (members.get(name), members.get(not_name)) {
         (None, None) => return Ok(Patterns::default()),
         (Some(value), None) => (false, value),
         (None, Some(value)) => (true, value),
         (Some(_), Some(_)) => return Err(syntax(format!("both {name} and {not_name}"))),
     };
-    let texts =
-        string_values(value).ok_or_else(|| syntax(format!("{name} is not a list of texts")))?;
-    Ok(Patterns {
-        negated,
-        patterns: texts.into_iter().map(str::to_owned).collect(),
-    })
+    let texts = string_values(value).ok_or_else(|| syntax(format!("{name} is not a list of texts")))?;
+    Ok(Patterns { negated, patterns: texts.into_iter().map(str::to_owned).collect() })
 }
 
 /// Returns the strings of a JSON string or of a non-empty array of strings.

@@ -42,12 +42,10 @@ mod wording;
 
 pub use decide::{GrantMatch, IdentitySide, KeyPolicy, ResourceSide, decide, locks_out};
 pub use decision::{Denied, DeniedReason, DeniedResource, Permit, Principal, authorize};
-pub use evidence::{
-    EvaluatedStatement, Evidence, PolicySource, UnmetRequirement, collect_evidence, gather_evidence,
-};
+pub use evidence::{EvaluatedStatement, Evidence, PolicySource, UnmetRequirement, collect_evidence, gather_evidence};
 pub use grant_constraints::{
-    Constraints, allows_child_grant, at_least_as_strict, checks_encryption_context,
-    constraints_met, match_grant_principal, regional_service_name,
+    Constraints, allows_child_grant, at_least_as_strict, checks_encryption_context, constraints_met,
+    match_grant_principal, regional_service_name,
 };
 pub use legacy_validation::check_policy;
 pub use managed::{VIA_SERVICE, managed_key_allows, managed_key_policy};
@@ -59,11 +57,10 @@ pub use policy::statement::Statement;
 pub use policy::statement::inspect::matches_wildcards;
 pub use policy::{Policy, PolicyKind, default_policy};
 pub use principal::{
-    InvalidPrincipal, NamedPrincipal, PrincipalMatch, check_grant_principal, is_service_name,
-    names_provider,
+    InvalidPrincipal, NamedPrincipal, PrincipalMatch, check_grant_principal, is_service_name, names_provider,
 };
 pub use request::{
-    AuthorizationRequest, CREATE_SERVICE_LINKED_ROLE, ConditionContext, ConditionValues,
-    EmptyContext, PrincipalKind, Requester, service_of,
+    AuthorizationRequest, CREATE_SERVICE_LINKED_ROLE, ConditionContext, ConditionValues, EmptyContext, PrincipalKind,
+    Requester, service_of,
 };
 pub use wording::reword;

@@ -19,9 +19,7 @@ const RECORDED_POLICIES: &str = include_str!("managed/policies.txt");
 const RECORDED_ACCOUNT: &str = "111111111111";
 
 fn recorded_policy(alias: &AliasName) -> Option<&'static str> {
-    let mut entries = RECORDED_POLICIES
-        .split("\n\n")
-        .filter_map(|part| part.split_once('\n'));
+    let mut entries = RECORDED_POLICIES.split("\n\n").filter_map(|part| part.split_once('\n'));
     let (_, policy) = entries.find(|(name, _)| *name == alias.as_str())?;
     Some(policy.trim_end())
 }
@@ -29,12 +27,7 @@ fn recorded_policy(alias: &AliasName) -> Option<&'static str> {
 /// Returns the policy of a service's AWS managed key, formatted as AWS KMS stores it.
 ///
 /// Deviation: a service whose real policy is not known gets the policy that most other services have.
-pub fn managed_key_policy(
-    region: &Region,
-    account: AccountId,
-    alias: &AliasName,
-    service: &ManagedService,
-) -> String {
+pub fn managed_key_policy(region: &Region, account: AccountId, alias: &AliasName, service: &ManagedService) -> String {
     if let Some(policy) = recorded_policy(alias) {
         return policy
             .replace(RECORDED_ACCOUNT, &account.to_string())
@@ -76,18 +69,13 @@ pub fn managed_key_policy(
 
 /// Returns whether the policy of an AWS managed key allows `action` (without `kms:`) to a caller in the key's account.
 /// `via` holds the request's `kms:ViaService` values.
-pub fn managed_key_allows(
-    region: &Region,
-    alias: &AliasName,
-    action: &str,
-    via: &[String],
-) -> bool {
+pub fn managed_key_allows(region: &Region, alias: &AliasName, action: &str, via: &[String]) -> bool {
     let has_prefix = |prefixes: &[&str]| prefixes.iter().any(|prefix| action.starts_with(prefix));
     if has_prefix(&["Describe", "Get", "List"]) || action == "RevokeGrant" {
         return true;
     }
-    let is_service_action = has_prefix(&["ReEncrypt", "GenerateDataKey"])
-        || matches!(action, "Encrypt" | "Decrypt" | "CreateGrant");
+    let is_service_action =
+        has_prefix(&["ReEncrypt", "GenerateDataKey"]) || matches!(action, "Encrypt" | "Decrypt" | "CreateGrant");
     is_service_action && via.contains(&via_service(alias, region))
 }
 
@@ -95,8 +83,8 @@ pub fn managed_key_allows(
 mod tests {
     use super::*;
     use crate::{
-        AuthorizationRequest, ConditionContext, ConditionValues, IdentitySide, KeyPolicy, Policy,
-        PolicyKind, PrincipalKind, Requester, ResourceSide, decide,
+        AuthorizationRequest, ConditionContext, ConditionValues, IdentitySide, KeyPolicy, Policy, PolicyKind,
+        PrincipalKind, Requester, ResourceSide, decide,
     };
 
     /// Catches a managed key that a caller can change, use directly or use through another service. Also catches a key
@@ -106,38 +94,16 @@ mod tests {
         let region: Region = "us-east-1".parse().unwrap();
         let alias = AliasName::new("alias/aws/ebs").unwrap();
         // Values of `kms:ViaService`. EBS uses its key through EC2.
-        let [none, other, own] = [
-            "",
-            "s3.us-east-1.amazonaws.com",
-            "ec2.us-east-1.amazonaws.com",
-        ];
-        let allows =
-            |action, via: &str| managed_key_allows(&region, &alias, action, &[via.to_owned()]);
-        for action in [
-            "DescribeKey",
-            "GetKeyPolicy",
-            "ListResourceTags",
-            "RevokeGrant",
-        ] {
+        let [none, other, own] = ["", "s3.us-east-1.amazonaws.com", "ec2.us-east-1.amazonaws.com"];
+        let allows = |action, via: &str| managed_key_allows(&region, &alias, action, &[via.to_owned()]);
+        for action in ["DescribeKey", "GetKeyPolicy", "ListResourceTags", "RevokeGrant"] {
             assert!(allows(action, none), "{action}");
         }
-        for action in [
-            "Encrypt",
-            "Decrypt",
-            "ReEncryptTo",
-            "GenerateDataKeyPair",
-            "CreateGrant",
-        ] {
+        for action in ["Encrypt", "Decrypt", "ReEncryptTo", "GenerateDataKeyPair", "CreateGrant"] {
             assert!(!allows(action, none) && !allows(action, other), "{action}");
             assert!(allows(action, own), "{action}");
         }
-        for action in [
-            "DisableKey",
-            "PutKeyPolicy",
-            "EncryptX",
-            "Sign",
-            "CreateAlias",
-        ] {
+        for action in ["DisableKey", "PutKeyPolicy", "EncryptX", "Sign", "CreateAlias"] {
             assert!(!allows(action, own), "{action}");
         }
         assert!(!managed_key_allows(&region, &alias, "Encrypt", &[]));
@@ -202,11 +168,7 @@ mod tests {
             "DisableKey",
             "ScheduleKeyDeletion",
         ] {
-            for via in [
-                "",
-                "s3.us-east-1.amazonaws.com",
-                "ec2.us-east-1.amazonaws.com",
-            ] {
+            for via in ["", "s3.us-east-1.amazonaws.com", "ec2.us-east-1.amazonaws.com"] {
                 let hard_coded = managed_key_allows(&region, &alias, action, &[via.to_owned()]);
                 assert_eq!(allows(action, via, account), hard_coded, "{action} {via}");
                 assert!(!allows(action, via, other), "{action} {via}");
@@ -223,8 +185,7 @@ mod tests {
         for alias in ManagedService::aliases() {
             let service = ManagedService::from_alias(alias).unwrap();
             let policy = managed_key_policy(&region, account, alias, service);
-            Policy::parse(&policy, PolicyKind::Key)
-                .unwrap_or_else(|error| panic!("{alias}: {error}"));
+            Policy::parse(&policy, PolicyKind::Key).unwrap_or_else(|error| panic!("{alias}: {error}"));
             for foreign in [RECORDED_ACCOUNT, "us-east-1", "arn:aws:"] {
                 assert!(!policy.contains(foreign), "{alias}: {policy}");
             }

@@ -72,20 +72,10 @@ impl Policy {
     }
 
     /// Parses a policy document. `is_stored` selects the lenient rules of [`Policy::parse_stored`].
-    fn parse_document(
-        text: &str,
-        kind: PolicyKind,
-        is_stored: bool,
-    ) -> Result<Self, MalformedPolicy> {
-        let document = if is_stored {
-            Json::parse_allowing_duplicates(text)
-        } else {
-            Json::parse(text)
-        };
-        let document = document.map_err(|error| MalformedPolicy::NotJson {
-            line: error.detected_line,
-            cause: error.cause,
-        })?;
+    fn parse_document(text: &str, kind: PolicyKind, is_stored: bool) -> Result<Self, MalformedPolicy> {
+        let document = if is_stored { Json::parse_allowing_duplicates(text) } else { Json::parse(text) };
+        let document =
+            document.map_err(|error| MalformedPolicy::NotJson { line: error.detected_line, cause: error.cause })?;
         let Json::Object(members) = document else {
             return Err(syntax(NO_OBJECT));
         };
@@ -116,21 +106,13 @@ impl Policy {
             Some(value @ (Json::List(_) | Json::Object(_))) => value.items(),
             Some(_) => return Err(syntax("Statement is not a list")),
         };
-        let options = ParseOptions {
-            kind,
-            supports_variables,
-            is_stored,
-        };
-        let statements: Box<[Statement]> = statements
-            .iter()
-            .map(|value| statement::parse(value, options))
-            .collect::<Result<_, _>>()?;
+        let options = ParseOptions { kind, supports_variables, is_stored };
+        let statements: Box<[Statement]> =
+            statements.iter().map(|value| statement::parse(value, options)).collect::<Result<_, _>>()?;
         // Only a key policy may repeat a `Sid`.
         if kind != PolicyKind::Key {
             let mut seen_sids = BTreeSet::new();
-            let all_sids = statements
-                .iter()
-                .filter_map(|statement| statement.sid.as_ref());
+            let all_sids = statements.iter().filter_map(|statement| statement.sid.as_ref());
             for sid in all_sids.filter(|sid| !sid.is_empty()) {
                 if !seen_sids.insert(sid) {
                     return Err(MalformedPolicy::DuplicateSid);
@@ -164,10 +146,7 @@ impl Policy {
         let mut keys = self.statements.iter().flat_map(Statement::condition_keys);
         keys.any(|key| {
             let name = key.split('/').next().unwrap_or_default();
-            matches!(
-                name,
-                "aws:resourcetag" | "kms:resourcetag" | "kms:resourcealiases"
-            )
+            matches!(name, "aws:resourcetag" | "kms:resourcetag" | "kms:resourcealiases")
         })
     }
 
@@ -182,19 +161,13 @@ impl Policy {
         for statement in &self.statements {
             if statement.deny {
                 if statement.principal_match(view) != PrincipalMatch::NoMatch {
-                    return Verdict {
-                        denied: true,
-                        allowed: PrincipalMatch::NoMatch,
-                    };
+                    return Verdict { denied: true, allowed: PrincipalMatch::NoMatch };
                 }
             } else if allowed != PrincipalMatch::Direct {
                 allowed = allowed.max(statement.principal_match(view));
             }
         }
-        Verdict {
-            denied: false,
-            allowed,
-        }
+        Verdict { denied: false, allowed }
     }
 }
 

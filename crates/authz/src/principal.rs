@@ -67,10 +67,7 @@ pub fn check_grant_principal(arn: &str) -> Result<AccountId, InvalidPrincipal> {
     }
     NamedPrincipal::parse(arn)?;
     // An ARN has the form `arn:partition:service:region:account:resource`.
-    let account = arn
-        .split(':')
-        .nth(4)
-        .and_then(|account| account.parse().ok());
+    let account = arn.split(':').nth(4).and_then(|account| account.parse().ok());
     account.ok_or(InvalidPrincipal::Invalid)
 }
 
@@ -99,16 +96,9 @@ impl NamedPrincipal {
         }
         let has_name = |rest: &str| !rest.is_empty() && !rest.ends_with('/');
         match (service, resource.split_once('/')) {
-            ("iam", None) if resource == "root" => Ok(Self::Root {
-                partition: partition.to_owned(),
-                account,
-            }),
-            ("iam", Some(("user" | "role", rest))) if has_name(rest) => {
-                Ok(Self::Arn(text.to_owned()))
-            }
-            ("sts", Some(("federated-user", rest))) if has_name(rest) => {
-                Ok(Self::Arn(text.to_owned()))
-            }
+            ("iam", None) if resource == "root" => Ok(Self::Root { partition: partition.to_owned(), account }),
+            ("iam", Some(("user" | "role", rest))) if has_name(rest) => Ok(Self::Arn(text.to_owned())),
+            ("sts", Some(("federated-user", rest))) if has_name(rest) => Ok(Self::Arn(text.to_owned())),
             ("sts", Some(("assumed-role", rest)))
                 if rest.split('/').count() == 2 && !rest.starts_with('/') && has_name(rest) =>
             {
@@ -119,10 +109,7 @@ impl NamedPrincipal {
     }
 
     /// Parses an `AWS` principal of a policy, which may also be a unique ID.
-    pub(crate) fn parse_in_policy(
-        text: &str,
-        allows_session_id: bool,
-    ) -> Result<Self, InvalidPrincipal> {
+    pub(crate) fn parse_in_policy(text: &str, allows_session_id: bool) -> Result<Self, InvalidPrincipal> {
         let id = match text.split_once(':') {
             Some((role, _)) if allows_session_id && role.starts_with("AROA") => role,
             _ => text,
@@ -138,23 +125,13 @@ impl NamedPrincipal {
 
     /// Returns how `requester` matches this principal. `revised_rules` is false below feature level 6, where the ARN of
     /// an account's root matches that account in every partition.
-    pub(crate) fn match_requester(
-        &self,
-        requester: &Requester<'_>,
-        revised_rules: bool,
-    ) -> PrincipalMatch {
+    pub(crate) fn match_requester(&self, requester: &Requester<'_>, revised_rules: bool) -> PrincipalMatch {
         let match_if = |principal_match: PrincipalMatch, condition: bool| {
-            if condition {
-                principal_match
-            } else {
-                PrincipalMatch::NoMatch
-            }
+            if condition { principal_match } else { PrincipalMatch::NoMatch }
         };
         match self {
             Self::Anyone => PrincipalMatch::Direct,
-            Self::Root { partition, .. }
-                if revised_rules && partition_of(requester.arn) != partition =>
-            {
+            Self::Root { partition, .. } if revised_rules && partition_of(requester.arn) != partition => {
                 PrincipalMatch::NoMatch
             }
             Self::Account(account) | Self::Root { account, .. } => match requester.kind {
@@ -179,10 +156,7 @@ impl NamedPrincipal {
             }
             Self::Federated(name) => {
                 let is_web_identity = requester.kind == PrincipalKind::WebIdentity;
-                match_if(
-                    PrincipalMatch::Direct,
-                    is_web_identity && names_provider(name, requester),
-                )
+                match_if(PrincipalMatch::Direct, is_web_identity && names_provider(name, requester))
             }
         }
     }
@@ -201,12 +175,8 @@ impl NamedPrincipal {
 }
 
 /// The identity providers that a policy names by their domain. Source: IAM User Guide, "OIDC federated principals".
-const BUILT_IN_PROVIDERS: [&str; 4] = [
-    "accounts.google.com",
-    "cognito-identity.amazonaws.com",
-    "graph.facebook.com",
-    "www.amazon.com",
-];
+const BUILT_IN_PROVIDERS: [&str; 4] =
+    ["accounts.google.com", "cognito-identity.amazonaws.com", "graph.facebook.com", "www.amazon.com"];
 
 /// Returns whether a federated principal is the provider of a web identity. A provider must be in the role's account.
 pub fn names_provider(principal: &str, requester: &Requester<'_>) -> bool {
@@ -239,25 +209,15 @@ pub fn is_service_name(name: &str) -> bool {
     };
     let labels = (SERVICE_DOMAINS.iter()).find_map(|domain| name.strip_suffix(domain));
     labels.is_some_and(|labels| {
-        (labels.split('.'))
-            .all(|label| is_label(label) && label != "amazonaws" && !is_misspelled_region(label))
+        (labels.split('.')).all(|label| is_label(label) && label != "amazonaws" && !is_misspelled_region(label))
     })
 }
 
 /// Returns whether an ASCII label starts like a Region, with two letters and a direction, but does not have the form of
 /// `us-east-1` or `us-gov-west-1`.
 fn is_misspelled_region(label: &str) -> bool {
-    const DIRECTIONS: [&str; 9] = [
-        "north",
-        "south",
-        "east",
-        "west",
-        "central",
-        "northeast",
-        "northwest",
-        "southeast",
-        "southwest",
-    ];
+    const DIRECTIONS: [&str; 9] =
+        ["north", "south", "east", "west", "central", "northeast", "northwest", "southeast", "southwest"];
     let joined = label.replace('-', "");
     let rest = joined.get(2..).unwrap_or_default();
     let rest = rest.strip_prefix("gov").unwrap_or(rest);
@@ -279,19 +239,13 @@ pub(crate) fn partition_of(arn: &str) -> &str {
 fn is_session_of_role(role: &str, session: &str) -> bool {
     let role: Vec<&str> = role.splitn(6, ':').collect();
     let session: Vec<&str> = session.splitn(6, ':').collect();
-    let (
-        [_, _, "iam", _, role_account, role_resource],
-        [_, _, "sts", _, session_account, session_resource],
-    ) = (&role[..], &session[..])
+    let ([_, _, "iam", _, role_account, role_resource], [_, _, "sts", _, session_account, session_resource]) =
+        (&role[..], &session[..])
     else {
         return false;
     };
-    let role_name = role_resource
-        .strip_prefix("role/")
-        .and_then(|path| path.rsplit('/').next());
-    let assumed_role_name = session_resource
-        .strip_prefix("assumed-role/")
-        .and_then(|rest| rest.split('/').next());
+    let role_name = role_resource.strip_prefix("role/").and_then(|path| path.rsplit('/').next());
+    let assumed_role_name = session_resource.strip_prefix("assumed-role/").and_then(|rest| rest.split('/').next());
     role_account == session_account && role_name.is_some() && role_name == assumed_role_name
 }
 
@@ -326,23 +280,10 @@ mod tests {
             "arn:aws:sts::111122223333:assumed-role/r",
             "arn:aws:s3:::bucket",
         ] {
-            assert_eq!(
-                NamedPrincipal::parse(invalid),
-                Err(InvalidPrincipal::Invalid),
-                "{invalid}"
-            );
+            assert_eq!(NamedPrincipal::parse(invalid), Err(InvalidPrincipal::Invalid), "{invalid}");
         }
-        for malformed in [
-            "arn:",
-            "arn:aws:iam",
-            "arn:aws:iam::111122223333",
-            "arn::::::",
-        ] {
-            assert_eq!(
-                NamedPrincipal::parse(malformed),
-                Err(InvalidPrincipal::MalformedArn),
-                "{malformed}"
-            );
+        for malformed in ["arn:", "arn:aws:iam", "arn:aws:iam::111122223333", "arn::::::"] {
+            assert_eq!(NamedPrincipal::parse(malformed), Err(InvalidPrincipal::MalformedArn), "{malformed}");
         }
     }
 
@@ -378,11 +319,7 @@ mod tests {
             assert_eq!(account_of(good).as_deref(), Ok("111122223333"), "{good}");
         }
         for invalid in ["*", "111122223333", "AROAEXAMPLE", "arn:aws:s3:::bucket"] {
-            assert_eq!(
-                account_of(invalid),
-                Err(InvalidPrincipal::Invalid),
-                "{invalid}"
-            );
+            assert_eq!(account_of(invalid), Err(InvalidPrincipal::Invalid), "{invalid}");
         }
         assert_eq!(account_of("arn:aws"), Err(InvalidPrincipal::MalformedArn));
     }

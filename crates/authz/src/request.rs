@@ -73,11 +73,7 @@ pub const CREATE_SERVICE_LINKED_ROLE: &str = "CreateServiceLinkedRole";
 
 /// Returns the service prefix of an action that a KMS operation needs.
 pub fn service_of(action: &str) -> &'static str {
-    if action == CREATE_SERVICE_LINKED_ROLE {
-        "iam"
-    } else {
-        "kms"
-    }
+    if action == CREATE_SERVICE_LINKED_ROLE { "iam" } else { "kms" }
 }
 
 /// A request to authorize: may `requester` perform `action` on `resource`?

@@ -58,17 +58,14 @@ impl<'q> RequestView<'q> {
 
     /// Returns the view that the resource's policy sees.
     pub(crate) fn for_resource_policy(self, is_never_exempt: bool) -> Self {
-        Self {
-            is_resource_policy: true,
-            is_never_exempt,
-            ..self
-        }
+        Self { is_resource_policy: true, is_never_exempt, ..self }
     }
 
     pub(crate) fn action(&self) -> &str {
         match &self.action {
-            ActionText::Short(bytes, length) => std::str::from_utf8(&bytes[..*length])
-                .expect("two strings joined by a colon are valid UTF-8"),
+            ActionText::Short(bytes, length) => {
+                std::str::from_utf8(&bytes[..*length]).expect("two strings joined by a colon are valid UTF-8")
+            }
             ActionText::Long(text) => text,
         }
     }
@@ -84,15 +81,11 @@ impl<'q> RequestView<'q> {
             "aws:principalarn" => one(Cow::Borrowed(requester.role_arn.unwrap_or(requester.arn))),
             // The account of an AWS service is not exposed.
             "aws:principalaccount" | "kms:calleraccount" if is_outside_iam => None,
-            "aws:principalaccount" | "kms:calleraccount" => {
-                one(Cow::Owned(requester.account.to_string()))
-            }
+            "aws:principalaccount" | "kms:calleraccount" => one(Cow::Owned(requester.account.to_string())),
             "aws:userid" => one(Cow::Borrowed(requester.unique_id)),
             "aws:username" => {
                 let is_user = requester.kind == PrincipalKind::User;
-                let name = is_user
-                    .then(|| requester.arn.rsplit('/').next())
-                    .flatten()?;
+                let name = is_user.then(|| requester.arn.rsplit('/').next()).flatten()?;
                 one(Cow::Borrowed(name))
             }
             "aws:principaltype" => one(Cow::Borrowed(match requester.kind {
@@ -102,18 +95,12 @@ impl<'q> RequestView<'q> {
                 PrincipalKind::FederatedUser => "FederatedUser",
                 PrincipalKind::Service | PrincipalKind::WebIdentity => return None,
             })),
-            "aws:principalisawsservice" => {
-                one(Cow::Borrowed(if is_service { "true" } else { "false" }))
-            }
+            "aws:principalisawsservice" => one(Cow::Borrowed(if is_service { "true" } else { "false" })),
             "aws:principalservicename" if is_service => one(Cow::Borrowed(requester.arn)),
             "aws:principalservicename" => None,
-            "aws:principalservicenameslist" if is_service => {
-                Some(ConditionValues::Many(vec![requester.arn.into()]))
-            }
+            "aws:principalservicenameslist" if is_service => Some(ConditionValues::Many(vec![requester.arn.into()])),
             // The rules below feature level 6 do not derive this key.
-            "aws:resourceaccount" if self.request.revised_rules => {
-                one(Cow::Owned(self.owner.to_string()))
-            }
+            "aws:resourceaccount" if self.request.revised_rules => one(Cow::Owned(self.owner.to_string())),
             // Source: AWS KMS Developer Guide, "AWS KMS condition keys". These keys are available only in IAM policies.
             "kms:resourcealiases" if self.is_resource_policy => None,
             key if self.is_resource_policy && key.starts_with("aws:resourcetag/") => None,

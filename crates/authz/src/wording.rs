@@ -8,94 +8,34 @@
 /// the same order. The first matching pair applies.
 const WORDING: &[(&str, &str)] = &[
     // The structure of a policy.
-    (
-        "Statement is not a list",
-        "Statement must be a JSON object or an array of JSON objects",
-    ),
+    ("Statement is not a list", "Statement must be a JSON object or an array of JSON objects"),
     ("Id is not a text", "Id must be a string"),
     ("Sid is not a text", "Sid must be a string"),
-    (
-        "a policy has no element {}",
-        "unknown top-level policy element {}",
-    ),
-    (
-        "a statement has no element {}",
-        "a statement contains the unknown element {}",
-    ),
-    (
-        "a trust policy has no element NotPrincipal",
-        "a trust policy cannot contain NotPrincipal",
-    ),
-    (
-        "both {} and {}",
-        "a statement cannot contain both {} and {}",
-    ),
-    (
-        "there is no condition operator {}",
-        "unknown condition operator {}",
-    ),
-    (
-        "the values of {} are not texts",
-        "the values of the condition key {} must be strings, numbers or booleans",
-    ),
-    (
-        "{} cannot be compared with {}",
-        "the condition operator {} does not accept the value {}",
-    ),
+    ("a policy has no element {}", "unknown top-level policy element {}"),
+    ("a statement has no element {}", "a statement contains the unknown element {}"),
+    ("a trust policy has no element NotPrincipal", "a trust policy cannot contain NotPrincipal"),
+    ("both {} and {}", "a statement cannot contain both {} and {}"),
+    ("there is no condition operator {}", "unknown condition operator {}"),
+    ("the values of {} are not texts", "the values of the condition key {} must be strings, numbers or booleans"),
+    ("{} cannot be compared with {}", "the condition operator {} does not accept the value {}"),
     ("{} is not an object", "{} must be a JSON object"),
-    (
-        "{} is not a list of texts",
-        "{} must be a string or a non-empty array of strings",
-    ),
-    (
-        "{} is not a resource",
-        "the resource {} contains an invalid policy variable or too many ? wildcards",
-    ),
+    ("{} is not a list of texts", "{} must be a string or a non-empty array of strings"),
+    ("{} is not a resource", "the resource {} contains an invalid policy variable or too many ? wildcards"),
     // The JSON syntax of a policy.
-    (
-        "something follows behind the end",
-        "there is unexpected text after the end of the JSON document",
-    ),
-    (
-        "the text ends too early",
-        "the JSON document ends where a value is expected",
-    ),
-    (
-        "too many brackets are open",
-        "JSON objects and arrays are nested too deeply",
-    ),
-    (
-        "a name in quotes is missing",
-        "expected a JSON member name in double quotes",
-    ),
-    (
-        "a colon is missing behind {}",
-        "expected a colon after the JSON member name {}",
-    ),
-    (
-        "a comma is missing",
-        "expected a comma or a closing bracket after a JSON value",
-    ),
+    ("something follows behind the end", "there is unexpected text after the end of the JSON document"),
+    ("the text ends too early", "the JSON document ends where a value is expected"),
+    ("too many brackets are open", "JSON objects and arrays are nested too deeply"),
+    ("a name in quotes is missing", "expected a JSON member name in double quotes"),
+    ("a colon is missing behind {}", "expected a colon after the JSON member name {}"),
+    ("a comma is missing", "expected a comma or a closing bracket after a JSON value"),
     (
         "a backslash stands before what is no escape",
         "a JSON string contains a backslash that does not start a valid escape sequence",
     ),
-    (
-        "a quote is not closed",
-        "a JSON string has no closing quote on this line, or contains a control character",
-    ),
-    (
-        "this is no value; texts stand in quotes",
-        "expected a JSON value; strings must be in double quotes",
-    ),
-    (
-        "{} is there twice",
-        "the member {} appears twice in the same JSON object",
-    ),
-    (
-        "{} is missing",
-        "the JSON document ends without a closing '{}'",
-    ),
+    ("a quote is not closed", "a JSON string has no closing quote on this line, or contains a control character"),
+    ("this is no value; texts stand in quotes", "expected a JSON value; strings must be in double quotes"),
+    ("{} is there twice", "the member {} appears twice in the same JSON object"),
+    ("{} is missing", "the JSON document ends without a closing '{}'"),
     // Identities.
     (
         "the alias {} is not 3 to 63 of a-z, 0-9 and -",
@@ -105,10 +45,7 @@ const WORDING: &[(&str, &str)] = &[
         "sessions of {} s: the most can be {} to {} s",
         "the maximum session duration is {} seconds, but must be {} to {} seconds",
     ),
-    (
-        "versions count from 1",
-        "the version number must be at least 1",
-    ),
+    ("versions count from 1", "the version number must be at least 1"),
     ("it has no bytes", "the session key's secret is empty"),
     (
         "the name {} is not 1 to {} letters, digits and _+=,.@-",
@@ -149,30 +86,12 @@ const WORDING: &[(&str, &str)] = &[
         "another's name differs in the case of letters alone",
         "the name differs only in case from the name of an existing identity, and names are case-insensitive",
     ),
-    (
-        "a newer version is there already",
-        "a newer version of the session key already exists",
-    ),
-    (
-        "its unique id cannot change",
-        "the unique id of an existing user or role cannot be changed",
-    ),
-    (
-        "a session key cannot change",
-        "the secret of an existing session key version cannot be changed",
-    ),
-    (
-        "{} tags: {} are the most",
-        "the identity has {} tags, but the limit is {}",
-    ),
-    (
-        "{} access keys: {} are the most",
-        "the identity has {} access keys, but the limit is {}",
-    ),
-    (
-        "{} has {} characters: {} are the most",
-        "{} has {} characters (excluding whitespace), but the limit is {}",
-    ),
+    ("a newer version is there already", "a newer version of the session key already exists"),
+    ("its unique id cannot change", "the unique id of an existing user or role cannot be changed"),
+    ("a session key cannot change", "the secret of an existing session key version cannot be changed"),
+    ("{} tags: {} are the most", "the identity has {} tags, but the limit is {}"),
+    ("{} access keys: {} are the most", "the identity has {} access keys, but the limit is {}"),
+    ("{} has {} characters: {} are the most", "{} has {} characters (excluding whitespace), but the limit is {}"),
     (
         "{} of its users and roles are left",
         "an account cannot be deleted while it has users or roles, and this account still has {}",
@@ -296,23 +215,15 @@ mod tests {
     #[test]
     fn every_pair_applies() {
         for (stored, displayed) in WORDING {
-            assert_eq!(
-                stored.matches("{}").count(),
-                displayed.matches("{}").count(),
-                "{stored}"
-            );
-            assert_eq!(
-                reword(&stored.replace("{}", "7")),
-                displayed.replace("{}", "7")
-            );
+            assert_eq!(stored.matches("{}").count(), displayed.matches("{}").count(), "{stored}");
+            assert_eq!(reword(&stored.replace("{}", "7")), displayed.replace("{}", "7"));
         }
     }
 
     /// Catches a syntax error that loses its subject, line or hint, and a change to a text that has no pair.
     #[test]
     fn surrounding_text_is_kept() {
-        let syntax_error =
-            |cause: &str| format!("the policy p: {SYNTAX}line 3: {cause}{HINT}curly quotes).");
+        let syntax_error = |cause: &str| format!("the policy p: {SYNTAX}line 3: {cause}{HINT}curly quotes).");
         assert_eq!(
             reword(&syntax_error("a name in quotes is missing")),
             syntax_error("expected a JSON member name in double quotes")

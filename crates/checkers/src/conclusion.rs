@@ -9,9 +9,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use crate::experiment::{
-    CheckResult, CheckVerdict, EXERCISED, Experiment, NOT_EXERCISED, Status, Violation,
-};
+use crate::experiment::{CheckResult, CheckVerdict, EXERCISED, Experiment, NOT_EXERCISED, Status, Violation};
 use crate::finding::Finding;
 use crate::formatting::{count, list};
 
@@ -42,10 +40,7 @@ impl Conclusion {
         let shown = self.reasons.iter().take(REASONS_SHOWN_MAX);
         let mut lines: Vec<String> = shown.map(|reason| format!("  {reason}\n")).collect();
         if self.reasons.len() > REASONS_SHOWN_MAX {
-            lines.push(format!(
-                "  and {} more\n",
-                self.reasons.len() - REASONS_SHOWN_MAX
-            ));
+            lines.push(format!("  and {} more\n", self.reasons.len() - REASONS_SHOWN_MAX));
         }
         lines.concat()
     }
@@ -54,20 +49,15 @@ impl Conclusion {
 impl Experiment {
     /// Returns the result of the run.
     pub fn conclusion(&self) -> Conclusion {
-        let statuses = self
-            .check_results
-            .iter()
-            .map(|result| self.status_of(result));
+        let statuses = self.check_results.iter().map(|result| self.status_of(result));
         let Some(status) = statuses.max() else {
             return Conclusion {
                 status: Status::Inconclusive,
                 reasons: vec![Finding::new("run", "no checks were run")],
             };
         };
-        let worst_results = self
-            .check_results
-            .iter()
-            .filter(|result| status != Status::Passed && self.status_of(result) == status);
+        let worst_results =
+            self.check_results.iter().filter(|result| status != Status::Passed && self.status_of(result) == status);
         let reasons = worst_results.flat_map(|result| self.reasons(result));
         // A failure in a Region beyond the fault model proves no bug, so it makes the run only inconclusive.
         match self
@@ -77,15 +67,9 @@ impl Experiment {
         {
             Some(reason) => Conclusion {
                 status: Status::Inconclusive,
-                reasons: [Finding::new("fault-model", reason)]
-                    .into_iter()
-                    .chain(reasons)
-                    .collect(),
+                reasons: [Finding::new("fault-model", reason)].into_iter().chain(reasons).collect(),
             },
-            None => Conclusion {
-                status,
-                reasons: reasons.collect(),
-            },
+            None => Conclusion { status, reasons: reasons.collect() },
         }
     }
 
@@ -106,26 +90,13 @@ impl Experiment {
     fn failures_are_beyond_fault_model(&self) -> bool {
         let excused = &self.regions_beyond_fault_model;
         let may_be_excused = |violation: &Violation| {
-            let calls = violation
-                .calls
-                .iter()
-                .filter_map(|call| self.calls.get(*call));
-            let regions: Vec<&String> = calls
-                .map(|call| &call.region)
-                .chain(&violation.finding.region)
-                .collect();
+            let calls = violation.calls.iter().filter_map(|call| self.calls.get(*call));
+            let regions: Vec<&String> = calls.map(|call| &call.region).chain(&violation.finding.region).collect();
             // Histories that older releases wrote do not name the Regions.
-            excused.is_empty()
-                || regions.is_empty()
-                || regions.iter().any(|region| excused.contains(*region))
+            excused.is_empty() || regions.is_empty() || regions.iter().any(|region| excused.contains(*region))
         };
-        let failed = self
-            .check_results
-            .iter()
-            .filter(|result| self.status_of(result) == Status::Failed);
-        failed
-            .flat_map(|result| &result.findings)
-            .all(may_be_excused)
+        let failed = self.check_results.iter().filter(|result| self.status_of(result) == Status::Failed);
+        failed.flat_map(|result| &result.findings).all(may_be_excused)
     }
 
     /// Returns whether the `exercised` check found that the run did not test what it was meant to test.
@@ -137,16 +108,11 @@ impl Experiment {
     /// Returns a violation's finding, under the check name from `SESSION_CHECKS` if the violation involves a client of
     /// the `sessions` workload.
     fn reported_finding(&self, violation: &Violation) -> Finding {
-        let calls = violation
-            .calls
-            .iter()
-            .filter_map(|call| self.calls.get(*call));
+        let calls = violation.calls.iter().filter_map(|call| self.calls.get(*call));
         let mut clients = calls.filter_map(|call| self.clients.get(call.client));
         let mut finding = violation.finding.clone();
         if clients.any(|client| client.starts_with("sessions"))
-            && let Some((_, name)) = SESSION_CHECKS
-                .iter()
-                .find(|(checker, _)| *checker == finding.check)
+            && let Some((_, name)) = SESSION_CHECKS.iter().find(|(checker, _)| *checker == finding.check)
         {
             finding.check = (*name).into();
         }
@@ -155,26 +121,16 @@ impl Experiment {
 
     /// Returns the findings that explain why a check did not pass.
     fn reasons(&self, result: &CheckResult) -> Vec<Finding> {
-        let CheckResult {
-            checker,
-            verdict,
-            about,
-            findings,
-        } = result;
-        let mut findings = findings
-            .iter()
-            .map(|violation| self.reported_finding(violation));
+        let CheckResult { checker, verdict, about, findings } = result;
+        let mut findings = findings.iter().map(|violation| self.reported_finding(violation));
         match self.expected.get(checker.as_ref()) {
             Some(expected) => {
                 let reason = findings.next().map_or(about.clone(), |first| first.message);
-                let message =
-                    format_args!("expected the verdict {expected}, but it is {verdict}: {reason}");
+                let message = format_args!("expected the verdict {expected}, but it is {verdict}: {reason}");
                 vec![Finding::new(checker.clone(), message)]
             }
             None if *verdict == CheckVerdict::Unknown => vec![Finding::new(checker.clone(), about)],
-            None if checker == EXERCISED => findings
-                .map(|gap| Finding::new(NOT_EXERCISED, gap.message))
-                .collect(),
+            None if checker == EXERCISED => findings.map(|gap| Finding::new(NOT_EXERCISED, gap.message)).collect(),
             None => findings.collect(),
         }
     }
@@ -222,28 +178,16 @@ impl SeedTally {
 impl fmt::Display for SeedTally {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const SHOWN_MAX: usize = 12;
-        write!(
-            f,
-            "{}: {} passed",
-            count(self.runs(), "seed", "seeds"),
-            self.passed
-        )?;
+        write!(f, "{}: {} passed", count(self.runs(), "seed", "seeds"), self.passed)?;
         if self.failed.is_empty() {
             f.write_str(", none failed")?;
         }
-        for (seeds, label) in [
-            (&self.failed, "FAILED"),
-            (&self.inconclusive, "INCONCLUSIVE"),
-            (&self.aborted, "ended without a verdict"),
-        ] {
+        for (seeds, label) in
+            [(&self.failed, "FAILED"), (&self.inconclusive, "INCONCLUSIVE"), (&self.aborted, "ended without a verdict")]
+        {
             if !seeds.is_empty() {
                 let more = if seeds.len() > SHOWN_MAX { ", ..." } else { "" };
-                write!(
-                    f,
-                    ", {} {label} ({}{more})",
-                    seeds.len(),
-                    list(seeds.iter().take(SHOWN_MAX))
-                )?;
+                write!(f, ", {} {label} ({}{more})", seeds.len(), list(seeds.iter().take(SHOWN_MAX)))?;
             }
         }
         Ok(())
@@ -264,16 +208,9 @@ mod tests {
     fn conclude(checks: &[(&'static str, CheckVerdict, Option<CheckVerdict>)]) -> (u8, usize) {
         let mut experiment = Experiment::default();
         for &(name, verdict, expected) in checks {
-            let findings = Vec::from_iter(
-                (verdict == CheckVerdict::False).then(|| Finding::new(name, "wrong")),
-            );
-            experiment.check_results.push(CheckResult {
-                verdict,
-                ..CheckResult::from_findings(name, findings)
-            });
-            experiment
-                .expected
-                .extend(expected.map(|expected| (name.to_owned(), expected)));
+            let findings = Vec::from_iter((verdict == CheckVerdict::False).then(|| Finding::new(name, "wrong")));
+            experiment.check_results.push(CheckResult { verdict, ..CheckResult::from_findings(name, findings) });
+            experiment.expected.extend(expected.map(|expected| (name.to_owned(), expected)));
         }
         let Conclusion { status, reasons } = experiment.conclusion();
         (status.exit_code(), reasons.len())
@@ -283,9 +220,7 @@ mod tests {
     #[test]
     fn a_lost_disk_excuses_only_its_own_region() {
         let status = |regions: &[&str]| {
-            let findings = regions
-                .iter()
-                .map(|region| Finding::new("ballots", "wrong").in_region(region));
+            let findings = regions.iter().map(|region| Finding::new("ballots", "wrong").in_region(region));
             let experiment = Experiment {
                 beyond_fault_model: Some("a lost disk".to_owned()),
                 regions_beyond_fault_model: ["us-east-1".to_owned()].into(),
@@ -303,25 +238,13 @@ mod tests {
     fn the_worst_check_decides() {
         use CheckVerdict::{False, True, Unknown};
         assert_eq!(conclude(&[]), (INCONCLUSIVE, 1));
-        assert_eq!(
-            conclude(&[("a", True, None), ("b", False, Some(False))]),
-            (PASSED, 0)
-        );
+        assert_eq!(conclude(&[("a", True, None), ("b", False, Some(False))]), (PASSED, 0));
         assert_eq!(conclude(&[("a", Unknown, Some(Unknown))]), (PASSED, 0));
-        assert_eq!(
-            conclude(&[("a", True, None), ("b", Unknown, None)]),
-            (INCONCLUSIVE, 1)
-        );
+        assert_eq!(conclude(&[("a", True, None), ("b", Unknown, None)]), (INCONCLUSIVE, 1));
         assert_eq!(conclude(&[("a", Unknown, Some(True))]), (INCONCLUSIVE, 1));
         assert_eq!(conclude(&[("a", True, Some(False))]), (FAILED, 1));
         assert_eq!(conclude(&[(EXERCISED, False, None)]), (INCONCLUSIVE, 1));
-        assert_eq!(
-            conclude(&[(EXERCISED, False, None), ("a", True, Some(False))]),
-            (INCONCLUSIVE, 2)
-        );
-        assert_eq!(
-            conclude(&[(EXERCISED, False, None), ("a", False, None)]),
-            (FAILED, 1)
-        );
+        assert_eq!(conclude(&[(EXERCISED, False, None), ("a", True, Some(False))]), (INCONCLUSIVE, 2));
+        assert_eq!(conclude(&[(EXERCISED, False, None), ("a", False, None)]), (FAILED, 1));
     }
 }

@@ -29,9 +29,7 @@ impl PrimaryPeriod<'_> {
     /// Returns whether a consistent cut can fall within both periods. Two periods of the same Region never overlap.
     pub(super) fn may_overlap(&self, other: &PrimaryPeriod) -> bool {
         let ends_before = |earlier: &PrimaryPeriod, later: &PrimaryPeriod| {
-            earlier
-                .end_step
-                .is_some_and(|end| later.start_clock[earlier.log] >= end)
+            earlier.end_step.is_some_and(|end| later.start_clock[earlier.log] >= end)
         };
         self.log != other.log && !ends_before(self, other) && !ends_before(other, self)
     }
@@ -56,9 +54,8 @@ pub(super) fn primary_periods(logs: &[RegionLog]) -> Result<Vec<PrimaryPeriod<'_
             log.region, log.begins
         ));
     }
-    let log_by_region: BTreeMap<&str, usize> = (logs.iter().enumerate())
-        .map(|(position, log)| (log.region.as_str(), position))
-        .collect();
+    let log_by_region: BTreeMap<&str, usize> =
+        (logs.iter().enumerate()).map(|(position, log)| (log.region.as_str(), position)).collect();
     let mut replay = CausalReplay {
         positions: vec![0; logs.len()],
         clocks: vec![vec![0; logs.len()]; logs.len()],
@@ -74,8 +71,7 @@ pub(super) fn primary_periods(logs: &[RegionLog]) -> Result<Vec<PrimaryPeriod<'_
                 made_progress = true;
             }
         }
-        let blocked = (logs.iter().zip(&replay.positions))
-            .find(|(log, position)| **position < log.steps.len());
+        let blocked = (logs.iter().zip(&replay.positions)).find(|(log, position)| **position < log.steps.len());
         match blocked {
             None => return Ok(replay.periods),
             Some(_) if made_progress => {}
@@ -106,30 +102,16 @@ struct CausalReplay<'a> {
 impl<'a> CausalReplay<'a> {
     /// Replays the next step of a log. Returns false if the log is finished, or if the step applies a message that has
     /// not been sent yet. `log` is the position of `region_log` among all logs.
-    fn step(
-        &mut self,
-        log: usize,
-        region_log: &'a RegionLog,
-        log_by_region: &BTreeMap<&str, usize>,
-    ) -> bool {
+    fn step(&mut self, log: usize, region_log: &'a RegionLog, log_by_region: &BTreeMap<&str, usize>) -> bool {
         let Some(step) = region_log.steps.get(self.positions[log]) else {
             return false;
         };
-        if let LogEvent::Applied {
-            from,
-            number: message_number,
-        } = &step.event
-        {
+        if let LogEvent::Applied { from, number: message_number } = &step.event {
             // Merge the clock that the sender had when it sent this message. Messages are numbered from 1.
             let from = log_by_region.get(from.as_str());
             let sent = from.and_then(|from| self.sent.get(&(*from, log)));
-            let message_index = usize::try_from(*message_number)
-                .ok()
-                .and_then(|number| number.checked_sub(1));
-            let Some(sender_clock) = sent
-                .zip(message_index)
-                .and_then(|(sent, index)| sent.get(index))
-            else {
+            let message_index = usize::try_from(*message_number).ok().and_then(|number| number.checked_sub(1));
+            let Some(sender_clock) = sent.zip(message_index).and_then(|(sent, index)| sent.get(index)) else {
                 return false;
             };
             for (known, new) in self.clocks[log].iter_mut().zip(sender_clock) {

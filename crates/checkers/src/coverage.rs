@@ -30,8 +30,7 @@ use Coverage::{Modeled, Timeless};
 /// own members.
 type Members = &'static [(Coverage, &'static str)];
 
-const CLOCK: Coverage =
-    Coverage::Unchecked("The dates follow the Region's clock, which no request reveals.");
+const CLOCK: Coverage = Coverage::Unchecked("The dates follow the Region's clock, which no request reveals.");
 
 const PAGE: (Coverage, &str) = (Modeled, "NextMarker Truncated");
 
@@ -67,19 +66,14 @@ pub fn members(operation: Operation) -> Members {
             ),
         ],
         ListKeys => &[(Modeled, "Keys KeyCount"), PAGE],
-        ScheduleKeyDeletion => &[
-            (Modeled, "KeyState DeletionDate"),
-            (Timeless, "KeyId PendingWindowInDays"),
-        ],
+        ScheduleKeyDeletion => &[(Modeled, "KeyState DeletionDate"), (Timeless, "KeyId PendingWindowInDays")],
         CancelKeyDeletion | RotateKeyOnDemand => &[(Timeless, "KeyId")],
         GetKeyPolicy => &[(Modeled, "Policy"), (Timeless, "PolicyName")],
         ListKeyPolicies => &[(Timeless, "PolicyNames NextMarker Truncated")],
         ListResourceTags => &[(Modeled, "Tags"), PAGE],
-        ListAliases => &[
-            (Modeled, "AliasName AliasArn TargetKeyId AliasCount"),
-            PAGE,
-            (CLOCK, "CreationDate LastUpdatedDate"),
-        ],
+        ListAliases => {
+            &[(Modeled, "AliasName AliasArn TargetKeyId AliasCount"), PAGE, (CLOCK, "CreationDate LastUpdatedDate")]
+        }
         CreateGrant => &[(Modeled, "GrantId"), (Timeless, "GrantToken")],
         ListGrants | ListRetirableGrants => &[
             (Modeled, "KeyId GrantId GrantCount"),
@@ -105,9 +99,7 @@ pub fn members(operation: Operation) -> Members {
             (Timeless, "KeyId RotationDate"),
         ],
         GetParametersForImport => &[(Timeless, "KeyId ImportToken PublicKey ParametersValidTo")],
-        ImportKeyMaterial | DeleteImportedKeyMaterial => {
-            &[(Modeled, "KeyMaterialId"), (Timeless, "KeyId")]
-        }
+        ImportKeyMaterial | DeleteImportedKeyMaterial => &[(Modeled, "KeyMaterialId"), (Timeless, "KeyId")],
         GetKeyLastUsage => &[
             (Timeless, "KeyId TrackingStartDate KeyCreationDate"),
             (
@@ -126,70 +118,37 @@ pub fn members(operation: Operation) -> Members {
                  UriEndpoint UriPath VpcEndpointServiceName VpcEndpointServiceOwner",
             ),
             PAGE,
+            (Timeless, "CreationDate CustomKeyStoreType TrustAnchorCertificate"),
             (
-                Timeless,
-                "CreationDate CustomKeyStoreType TrustAnchorCertificate",
-            ),
-            (
-                Coverage::Unchecked(
-                    "It depends on the HSM or proxy, which the history does not show.",
-                ),
+                Coverage::Unchecked("It depends on the HSM or proxy, which the history does not show."),
                 "ConnectionErrorCode",
             ),
         ],
-        Encrypt => &[
-            (Modeled, "KeyId CiphertextBlob"),
-            (Timeless, "EncryptionAlgorithm"),
-        ],
-        Decrypt => &[
-            (Modeled, "KeyId"),
-            (
-                Timeless,
-                "Plaintext CiphertextForRecipient EncryptionAlgorithm KeyMaterialId",
-            ),
-        ],
+        Encrypt => &[(Modeled, "KeyId CiphertextBlob"), (Timeless, "EncryptionAlgorithm")],
+        Decrypt => {
+            &[(Modeled, "KeyId"), (Timeless, "Plaintext CiphertextForRecipient EncryptionAlgorithm KeyMaterialId")]
+        }
         ReEncrypt => &[
-            (
-                Modeled,
-                "KeyId SourceKeyId CiphertextBlob DestinationKeyMaterialId",
-            ),
-            (
-                Timeless,
-                "SourceEncryptionAlgorithm DestinationEncryptionAlgorithm SourceKeyMaterialId",
-            ),
+            (Modeled, "KeyId SourceKeyId CiphertextBlob DestinationKeyMaterialId"),
+            (Timeless, "SourceEncryptionAlgorithm DestinationEncryptionAlgorithm SourceKeyMaterialId"),
         ],
-        GenerateDataKey | GenerateDataKeyWithoutPlaintext => &[
-            (Modeled, "KeyId KeyMaterialId CiphertextBlob"),
-            (Timeless, "Plaintext CiphertextForRecipient"),
-        ],
+        GenerateDataKey | GenerateDataKeyWithoutPlaintext => {
+            &[(Modeled, "KeyId KeyMaterialId CiphertextBlob"), (Timeless, "Plaintext CiphertextForRecipient")]
+        }
         GenerateDataKeyPair | GenerateDataKeyPairWithoutPlaintext => &[
             (Modeled, "KeyId KeyMaterialId PrivateKeyCiphertextBlob"),
-            (
-                Timeless,
-                "PrivateKeyPlaintext PublicKey KeyPairSpec CiphertextForRecipient",
-            ),
+            (Timeless, "PrivateKeyPlaintext PublicKey KeyPairSpec CiphertextForRecipient"),
         ],
         GenerateRandom => &[(Timeless, "Plaintext CiphertextForRecipient")],
         GetPublicKey => &[(Modeled, "KeyId"), (Timeless, "PublicKey"), FIXED_METADATA],
-        Sign | Verify => &[
-            (Modeled, "KeyId"),
-            (Timeless, "Signature SignatureValid SigningAlgorithm"),
-        ],
+        Sign | Verify => &[(Modeled, "KeyId"), (Timeless, "Signature SignatureValid SigningAlgorithm")],
         GenerateMac | VerifyMac => &[(Modeled, "KeyId"), (Timeless, "Mac MacValid MacAlgorithm")],
-        DeriveSharedSecret => &[
-            (Modeled, "KeyId"),
-            (
-                Timeless,
-                "SharedSecret CiphertextForRecipient KeyAgreementAlgorithm KeyOrigin",
-            ),
-        ],
-        Encapsulate | Decapsulate => &[
-            (Modeled, "KeyId"),
-            (
-                Timeless,
-                "SharedSecret SharedSecretCiphertextBlob EncapsulationAlgorithm",
-            ),
-        ],
+        DeriveSharedSecret => {
+            &[(Modeled, "KeyId"), (Timeless, "SharedSecret CiphertextForRecipient KeyAgreementAlgorithm KeyOrigin")]
+        }
+        Encapsulate | Decapsulate => {
+            &[(Modeled, "KeyId"), (Timeless, "SharedSecret SharedSecretCiphertextBlob EncapsulationAlgorithm")]
+        }
         // These responses are empty.
         ConnectCustomKeyStore
         | CreateAlias
@@ -225,10 +184,8 @@ fn add_unchecked_members(operation: Operation, value: &Value, parts: &mut BTreeS
         add_unchecked_members(operation, item, parts);
     }
     for (name, member) in value.as_object().into_iter().flatten() {
-        let is_structure = member.is_object()
-            || member
-                .as_array()
-                .is_some_and(|items| items.iter().all(Value::is_object));
+        let is_structure =
+            member.is_object() || member.as_array().is_some_and(|items| items.iter().all(Value::is_object));
         match coverage_of(operation, name) {
             Some(Modeled | Timeless) => {}
             None if is_structure => add_unchecked_members(operation, member, parts),
@@ -261,10 +218,7 @@ fn unchecked_parts(call: &Call, response: &Value) -> BTreeSet<String> {
 
 /// Counts the responses that were not fully checked, by operation. `checks_weak_reads` tells whether the run has a
 /// checker of weak reads that does not need to know their nodes.
-pub(super) fn count_unchecked(
-    history: &History<'_>,
-    checks_weak_reads: bool,
-) -> BTreeMap<String, Unchecked> {
+pub(super) fn count_unchecked(history: &History<'_>, checks_weak_reads: bool) -> BTreeMap<String, Unchecked> {
     let mut counts: BTreeMap<String, Unchecked> = BTreeMap::new();
     for (number, call) in history.calls.iter().enumerate() {
         let response = call.outcome.response();
@@ -274,8 +228,7 @@ pub(super) fn count_unchecked(
         if let Some(Authorization::Unchecked) = history.authorizations().get(&number) {
             parts.insert("authorization".to_owned());
         }
-        if is_weak(call) && call.node.is_none() && call.outcome.is_definite() && !checks_weak_reads
-        {
+        if is_weak(call) && call.node.is_none() && call.outcome.is_definite() && !checks_weak_reads {
             parts.insert("a weak read from an unknown node".to_owned());
         }
         if !parts.is_empty() {
@@ -297,9 +250,9 @@ mod tests {
     fn full_value(shapes: &Value, shape: &Value) -> Value {
         let shape = &shapes[shape["shape"].as_str().unwrap_or_default()];
         match shape["members"].as_object() {
-            Some(members) => (members.iter())
-                .map(|(name, member)| (name.clone(), full_value(shapes, member)))
-                .collect(),
+            Some(members) => {
+                (members.iter()).map(|(name, member)| (name.clone(), full_value(shapes, member))).collect()
+            }
             None if shape["type"] == "list" => json!([full_value(shapes, &shape["member"])]),
             None => json!(1),
         }
@@ -313,11 +266,7 @@ mod tests {
         for operation in Operation::ALL {
             let output = &model["operations"][operation.name()]["output"];
             let mut parts = BTreeSet::new();
-            add_unchecked_members(
-                *operation,
-                &full_value(&model["shapes"], output),
-                &mut parts,
-            );
+            add_unchecked_members(*operation, &full_value(&model["shapes"], output), &mut parts);
             parts.retain(|member| coverage_of(*operation, member).is_none());
             assert!(parts.is_empty(), "{operation}: {parts:?}");
         }

@@ -159,13 +159,9 @@ pub struct Unchecked {
 
 /// Describes the unchecked responses of a run in one line, or returns `None` if there are none.
 pub fn describe_unchecked(unchecked: &BTreeMap<String, Unchecked>) -> Option<String> {
-    let operations = unchecked.iter().map(|(operation, unchecked)| {
-        format!(
-            "{} {operation} ({})",
-            unchecked.responses,
-            list(&unchecked.parts)
-        )
-    });
+    let operations = unchecked
+        .iter()
+        .map(|(operation, unchecked)| format!("{} {operation} ({})", unchecked.responses, list(&unchecked.parts)));
     let operations: Vec<String> = operations.collect();
     (!operations.is_empty()).then(|| operations.join("; "))
 }

@@ -16,18 +16,14 @@ pub(super) fn sentence(
     let call = &experiment.calls[offender];
     let others = calls.iter().filter(|number| **number != offender);
     let others = others.map(|number| &experiment.calls[*number]);
-    let earlier =
-        others.filter(|other| other.outcome.is_definite() && other.end_us < Some(call.start_us));
+    let earlier = others.filter(|other| other.outcome.is_definite() && other.end_us < Some(call.start_us));
     // Missing an earlier call explains only a value that was once valid.
     let is_stale = mismatch.as_ref().is_none_or(|mismatch| mismatch.is_stale);
-    let latest = earlier
-        .max_by_key(|other| other.end_us)
-        .filter(|_| is_stale);
+    let latest = earlier.max_by_key(|other| other.end_us).filter(|_| is_stale);
     let end = |call: &Call| call.end_us.unwrap_or(call.start_us);
     // Show as many digits as it takes to tell the two times apart.
-    let is_distinct = |digits: &usize| {
-        latest.is_none_or(|other| seconds(end(other), *digits) != seconds(end(call), *digits))
-    };
+    let is_distinct =
+        |digits: &usize| latest.is_none_or(|other| seconds(end(other), *digits) != seconds(end(call), *digits));
     let digits = [1, 2, 3].into_iter().find(is_distinct).unwrap_or(6);
     let contradiction = match latest {
         None => "with a result that no request explains".to_owned(),
@@ -35,10 +31,7 @@ pub(super) fn sentence(
             let at = seconds(end(other), digits);
             match other.outcome.response().and(change(other)) {
                 Some((subject, done)) => format!("as if {subject} had not been {done} at {at}"),
-                None => format!(
-                    "from older state than {} had shown at {at}",
-                    other.operation
-                ),
+                None => format!("from older state than {} had shown at {at}", other.operation),
             }
         }
     };
@@ -49,9 +42,7 @@ pub(super) fn sentence(
     };
     let (action, at) = (action(call), seconds(end(call), digits));
     let cause = cause(&experiment.faults, call, digits).unwrap_or_default();
-    let values = mismatch
-        .map(|mismatch| format!(" {mismatch}"))
-        .unwrap_or_default();
+    let values = mismatch.map(|mismatch| format!(" {mismatch}")).unwrap_or_default();
     format!("{server} {action} at {at} {contradiction}{cause}.{values}")
 }
 
@@ -90,9 +81,7 @@ fn change(call: &Call) -> Option<(&'static str, &'static str)> {
         UpdatePrimaryRegion => ("the primary Region", "changed"),
         ImportKeyMaterial => ("the key material", "imported"),
         DeleteImportedKeyMaterial => ("the key material", "deleted"),
-        EnableKeyRotation if !call.input["RotationPeriodInDays"].is_null() => {
-            ("the rotation period", "set")
-        }
+        EnableKeyRotation if !call.input["RotationPeriodInDays"].is_null() => ("the rotation period", "set"),
         EnableKeyRotation => ("rotation", "enabled"),
         DisableKeyRotation => ("rotation", "disabled"),
         TagResource => ("the tag", "set"),
@@ -142,29 +131,18 @@ fn change(call: &Call) -> Option<(&'static str, &'static str)> {
 
 /// Describes the fault that affected a call's node, or else its Region, when the call started.
 fn cause(faults: &[FaultWindow], call: &Call, digits: usize) -> Option<String> {
-    let is_on_node =
-        |fault: &FaultWindow| call.node.is_some_and(|node| fault.nodes.contains(&node));
-    let cuts_off = |fault: &FaultWindow| {
-        is_on_node(fault) && ["isolate", "minority"].contains(&fault.kind.as_ref())
-    };
+    let is_on_node = |fault: &FaultWindow| call.node.is_some_and(|node| fault.nodes.contains(&node));
+    let cuts_off = |fault: &FaultWindow| is_on_node(fault) && ["isolate", "minority"].contains(&fault.kind.as_ref());
     let active = faults.iter().filter(|fault| {
-        fault
-            .region
-            .as_ref()
-            .is_none_or(|region| *region == call.region)
+        fault.region.as_ref().is_none_or(|region| *region == call.region)
             && fault.from_us <= call.start_us
-            && fault
-                .until_us
-                .is_none_or(|until_us| until_us > call.start_us)
+            && fault.until_us.is_none_or(|until_us| until_us > call.start_us)
     });
     let fault = active.max_by_key(|fault| (cuts_off(fault), is_on_node(fault), fault.from_us))?;
     let since = seconds(fault.from_us, digits);
     Some(if cuts_off(fault) {
         format!("; it had been cut off from its quorum since {since}")
     } else {
-        format!(
-            "; the fault `{}` had been active since {since}",
-            fault.description
-        )
+        format!("; the fault `{}` had been active since {since}", fault.description)
     })
 }

@@ -21,20 +21,12 @@ pub struct Finding {
 impl Finding {
     /// Creates a finding of the given check.
     pub fn new(check: impl Into<Cow<'static, str>>, message: impl fmt::Display) -> Self {
-        Self {
-            check: check.into(),
-            message: message.to_string(),
-            region: None,
-        }
+        Self { check: check.into(), message: message.to_string(), region: None }
     }
 
     /// Attributes the finding to one Region, and prefixes its message with the Region's name.
     pub fn in_region(self, region: impl fmt::Display) -> Self {
-        Self {
-            message: format!("{region}: {}", self.message),
-            region: Some(region.to_string()),
-            ..self
-        }
+        Self { message: format!("{region}: {}", self.message), region: Some(region.to_string()), ..self }
     }
 }
 

@@ -40,15 +40,8 @@ pub fn millis(duration: Duration) -> u64 {
 /// Formats a duration as one word that a scenario can contain, such as `1500ms` or `8d`.
 pub fn compact_duration(duration: Duration) -> String {
     let ms = millis(duration);
-    let units = [
-        (86_400_000, "d"),
-        (3_600_000, "h"),
-        (60_000, "m"),
-        (1_000, "s"),
-    ];
-    let unit = units
-        .into_iter()
-        .find(|(size, _)| ms > 0 && ms.is_multiple_of(*size));
+    let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
+    let unit = units.into_iter().find(|(size, _)| ms > 0 && ms.is_multiple_of(*size));
     let (size, name) = unit.unwrap_or((1, "ms"));
     format!("{}{name}", ms / size)
 }

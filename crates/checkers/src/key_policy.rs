@@ -107,11 +107,7 @@ impl<'c> Caller<'c> {
             Identity::Role(role) if resource.strip_prefix("role/") == Some(role) => Match::Yes,
             // The resource may be a session of the role, or the role with a path.
             Identity::Role(role) if resource.split('/').any(|part| part == role) => Match::Maybe,
-            Identity::LimitedRole(role)
-                if resource
-                    .split('/')
-                    .any(|part| part.eq_ignore_ascii_case(role)) =>
-            {
+            Identity::LimitedRole(role) if resource.split('/').any(|part| part.eq_ignore_ascii_case(role)) => {
                 Match::Maybe
             }
             Identity::Root | Identity::Role(_) | Identity::LimitedRole(_) => Match::No,
@@ -146,17 +142,11 @@ pub(super) fn match_grant(terms: &Value, caller: Caller<'_>, action: &str, call:
     }];
     let is_met = |(kind, required): (&String, &Value)| match (kind.as_str(), required.as_object()) {
         ("EncryptionContextEquals", _) => required == context,
-        ("EncryptionContextSubset", Some(pairs)) => {
-            pairs.iter().all(|(name, value)| context[name] == *value)
-        }
+        ("EncryptionContextSubset", Some(pairs)) => pairs.iter().all(|(name, value)| context[name] == *value),
         _ => false,
     };
     // A grant cannot allow a wider one, and an application's user or role may need an identity policy too.
-    let is_certain = terms["Constraints"]
-        .as_object()
-        .into_iter()
-        .flatten()
-        .all(is_met)
+    let is_certain = terms["Constraints"].as_object().into_iter().flatten().all(is_met)
         && action != "CreateGrant"
         && matches!(caller.identity, Identity::Root | Identity::Role(_));
     let grantee = terms["GranteePrincipal"].as_str();
@@ -195,12 +185,8 @@ fn match_statement(statement: &Value, caller: Caller<'_>, action: &str) -> Match
     };
     let principal = match &statement["Principal"] {
         Value::Object(kinds) => {
-            let aws = kinds
-                .get("AWS")
-                .map(|names| best(names, &|name| caller.matches(name)));
-            let service = kinds
-                .get("Service")
-                .map(|names| best(names, &|name| caller.matches_service(name)));
+            let aws = kinds.get("AWS").map(|names| best(names, &|name| caller.matches(name)));
+            let service = kinds.get("Service").map(|names| best(names, &|name| caller.matches_service(name)));
             aws.max(service).unwrap_or(Match::No)
         }
         other => best(other, &|name| caller.matches(name)),
@@ -212,13 +198,9 @@ fn match_statement(statement: &Value, caller: Caller<'_>, action: &str) -> Match
             Match::No
         }
     });
-    let is_unconditional = statement["Condition"].is_null()
-        && one_or_many(&statement["Resource"]).any(|resource| resource == "*");
-    let limit = if is_unconditional {
-        Match::Yes
-    } else {
-        Match::Maybe
-    };
+    let is_unconditional =
+        statement["Condition"].is_null() && one_or_many(&statement["Resource"]).any(|resource| resource == "*");
+    let limit = if is_unconditional { Match::Yes } else { Match::Maybe };
     principal.min(action).min(limit)
 }
 
@@ -292,10 +274,7 @@ mod tests {
             let decision = decide(statements, account, identity, action);
             assert_eq!(decision, expected, "{statements:?} {identity:?} {action}");
         }
-        let caller = Caller {
-            account: OWNER,
-            identity: root,
-        };
+        let caller = Caller { account: OWNER, identity: root };
         assert_eq!(super::decide("no policy", caller, "Encrypt"), Unknown);
     }
 }

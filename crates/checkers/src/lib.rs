@@ -92,13 +92,11 @@ impl<'e> History<'e> {
     }
 
     fn model(&self) -> &ObjectModel {
-        self.model
-            .get_or_init(|| ObjectModel::of(self.experiment, &self.index))
+        self.model.get_or_init(|| ObjectModel::of(self.experiment, &self.index))
     }
 
     fn authorizations(&self) -> &BTreeMap<usize, Authorization> {
-        self.authorizations
-            .get_or_init(|| authorization_order::judge_calls(self))
+        self.authorizations.get_or_init(|| authorization_order::judge_calls(self))
     }
 }
 
@@ -250,9 +248,7 @@ pub fn check_guarantees(experiment: &Experiment) -> Vec<CheckResult> {
 fn check_guarantees_of(checkers: &[Checker], history: &History<'_>) -> Vec<CheckResult> {
     let guaranteed = checkers.iter().filter(|checker| checker.is_guaranteed);
     let results = guaranteed.map(|checker| checker.check_history(history));
-    results
-        .filter(|result| !result.about.starts_with(NOTHING_TO_CHECK))
-        .collect()
+    results.filter(|result| !result.about.starts_with(NOTHING_TO_CHECK)).collect()
 }
 
 /// Returns the checker with this name.
@@ -267,18 +263,10 @@ impl CheckResult {
     /// Creates the result of a check that was made elsewhere, for example on the nodes' state during a simulation. The
     /// verdict is true if there are no findings.
     pub fn from_findings(checker: impl Into<Cow<'static, str>>, findings: Vec<Finding>) -> Self {
-        let to_violation = |finding| Violation {
-            finding,
-            calls: Vec::new(),
-            offender: None,
-        };
+        let to_violation = |finding| Violation { finding, calls: Vec::new(), offender: None };
         Self {
             checker: checker.into(),
-            verdict: if findings.is_empty() {
-                CheckVerdict::True
-            } else {
-                CheckVerdict::False
-            },
+            verdict: if findings.is_empty() { CheckVerdict::True } else { CheckVerdict::False },
             about: "checked during the run".to_owned(),
             findings: findings.into_iter().map(to_violation).collect(),
         }
@@ -286,11 +274,7 @@ impl CheckResult {
 
     /// Returns a result that makes a run inconclusive, for the given reason.
     pub fn unknown(checker: &'static str, reason: impl Into<String>) -> Self {
-        Self {
-            verdict: CheckVerdict::Unknown,
-            about: reason.into(),
-            ..Self::from_findings(checker, Vec::new())
-        }
+        Self { verdict: CheckVerdict::Unknown, about: reason.into(), ..Self::from_findings(checker, Vec::new()) }
     }
 }
 
@@ -335,11 +319,7 @@ impl ResultBuilder {
         calls.dedup();
         let finding = Finding::new(self.checker, message);
         let offender = calls.last().copied();
-        self.findings.push(Violation {
-            finding,
-            calls,
-            offender,
-        });
+        self.findings.push(Violation { finding, calls, offender });
     }
 
     /// Reports a call whose result contradicts the other calls. The message follows a sentence in plain words.
@@ -351,8 +331,7 @@ impl ResultBuilder {
         offender: Option<usize>,
         mismatch: Option<mismatch::Mismatch>,
     ) {
-        let sentence =
-            offender.map(|offender| explanation::sentence(experiment, &calls, offender, mismatch));
+        let sentence = offender.map(|offender| explanation::sentence(experiment, &calls, offender, mismatch));
         match sentence {
             Some(sentence) => self.report_violation(format_args!("{sentence} ({message})"), calls),
             None => self.report_violation(message, calls),
@@ -420,18 +399,9 @@ impl ResultBuilder {
         } else {
             CheckVerdict::True
         };
-        let mut summary_parts = if checked_nothing {
-            vec![NOTHING_TO_CHECK.to_owned()]
-        } else {
-            Vec::new()
-        };
+        let mut summary_parts = if checked_nothing { vec![NOTHING_TO_CHECK.to_owned()] } else { Vec::new() };
         summary_parts.extend(self.unknown);
         summary_parts.extend(self.remarks);
-        CheckResult {
-            checker: self.checker.into(),
-            verdict,
-            about: summary_parts.join("; "),
-            findings: self.findings,
-        }
+        CheckResult { checker: self.checker.into(), verdict, about: summary_parts.join("; "), findings: self.findings }
     }
 }

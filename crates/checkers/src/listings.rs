@@ -44,15 +44,11 @@ impl Existence {
     /// Returns the number of the acknowledged call that created the item, if the item certainly existed from `from` to
     /// `until`.
     pub(super) fn certainly_existed(&self, from: u64, until: u64) -> Option<usize> {
-        let earlier_creations = self
-            .creations
-            .iter()
-            .filter(|creation| creation.end_us.is_some_and(|end| end < from));
+        let earlier_creations = self.creations.iter().filter(|creation| creation.end_us.is_some_and(|end| end < from));
         // Every deletion must have taken effect before the creation, or have started after the period.
         let mut surviving_creations = earlier_creations.filter(|creation| {
             self.deletions.iter().all(|deletion| {
-                let was_earlier = deletion.end_us.is_some_and(|end| end < creation.start_us)
-                    && !deletion.is_deferred;
+                let was_earlier = deletion.end_us.is_some_and(|end| end < creation.start_us) && !deletion.is_deferred;
                 was_earlier || deletion.start_us > until
             })
         });
@@ -72,15 +68,11 @@ impl Existence {
             return true;
         }
         // Otherwise, a deletion must have ended before the period, with no creation that could have undone it.
-        let mut immediate_deletions = self
-            .deletions
-            .iter()
-            .filter(|deletion| !deletion.is_deferred);
+        let mut immediate_deletions = self.deletions.iter().filter(|deletion| !deletion.is_deferred);
         immediate_deletions.any(|deletion| {
             deletion.end_us.is_some_and(|end| end < from)
                 && self.creations.iter().all(|creation| {
-                    starts_later(creation)
-                        || creation.end_us.is_some_and(|end| end < deletion.start_us)
+                    starts_later(creation) || creation.end_us.is_some_and(|end| end < deletion.start_us)
                 })
         })
     }
@@ -102,11 +94,7 @@ impl Inventory {
     }
 
     /// Returns all items that calls created in a list or deleted from it.
-    pub(super) fn in_list(
-        &self,
-        region: &str,
-        list: &List,
-    ) -> impl Iterator<Item = (&String, &Existence)> {
+    pub(super) fn in_list(&self, region: &str, list: &List) -> impl Iterator<Item = (&String, &Existence)> {
         let items = self.0.get(&(region.to_owned(), list.clone()));
         items.into_iter().flatten()
     }
@@ -123,12 +111,7 @@ impl Inventory {
             Outcome::Unknown(_) => None,
             Outcome::Refused { .. } | Outcome::NotDone(_) => return,
         };
-        let change = ExistenceChange {
-            call: number,
-            start_us: call.start_us,
-            end_us,
-            is_deferred: false,
-        };
+        let change = ExistenceChange { call: number, start_us: call.start_us, end_us, is_deferred: false };
         let key = key_of(call);
         let alias = name_in(&call.input, "AliasName", call);
         let account = Scope::of(call).account.to_owned();
@@ -140,22 +123,15 @@ impl Inventory {
                 item.has_generated_id = !key.starts_with("mrk-");
             }
             (Some(Operation::ScheduleKeyDeletion), Some(key), _) => {
-                let deferred = ExistenceChange {
-                    is_deferred: true,
-                    ..change
-                };
-                self.item(call, List::Keys(account), &key)
-                    .deletions
-                    .push(deferred);
+                let deferred = ExistenceChange { is_deferred: true, ..change };
+                self.item(call, List::Keys(account), &key).deletions.push(deferred);
             }
-            (Some(Operation::CreateAlias), _, Some(alias)) => self
-                .item(call, List::Aliases(account), &alias)
-                .creations
-                .push(change),
-            (Some(Operation::DeleteAlias), _, Some(alias)) => self
-                .item(call, List::Aliases(account), &alias)
-                .deletions
-                .push(change),
+            (Some(Operation::CreateAlias), _, Some(alias)) => {
+                self.item(call, List::Aliases(account), &alias).creations.push(change)
+            }
+            (Some(Operation::DeleteAlias), _, Some(alias)) => {
+                self.item(call, List::Aliases(account), &alias).deletions.push(change)
+            }
             (Some(Operation::CreateGrant), Some(key), _) => {
                 for id in named_grants.created_by(call) {
                     let item = self.item(call, List::Grants(key.clone()), id);
@@ -165,9 +141,7 @@ impl Inventory {
             }
             (Some(Operation::RevokeGrant | Operation::RetireGrant), Some(key), _) => {
                 if let Some(id) = string_field(&call.input, "GrantId") {
-                    self.item(call, List::Grants(key), id)
-                        .deletions
-                        .push(change);
+                    self.item(call, List::Grants(key), id).deletions.push(change);
                 }
             }
             _ => {}
@@ -190,16 +164,8 @@ impl Inventory {
             if call.is(Operation::ScheduleKeyDeletion)
                 && let Some(key) = key_of(call)
             {
-                let change = ExistenceChange {
-                    call: number,
-                    start_us: call.start_us,
-                    end_us: None,
-                    is_deferred: true,
-                };
-                deletions
-                    .entry((&call.region, key))
-                    .or_default()
-                    .push(change);
+                let change = ExistenceChange { call: number, start_us: call.start_us, end_us: None, is_deferred: true };
+                deletions.entry((&call.region, key)).or_default().push(change);
             }
         }
         // Add them to the grants and aliases that they may have deleted.
@@ -214,12 +180,7 @@ impl Inventory {
                         if regions_retiring_by_token.contains(region.as_str()) {
                             // This deletion is possible at any time. It stands for no particular call, so its call
                             // number is a placeholder.
-                            let at_any_time = ExistenceChange {
-                                call: 0,
-                                start_us: 0,
-                                end_us: None,
-                                is_deferred: true,
-                            };
+                            let at_any_time = ExistenceChange { call: 0, start_us: 0, end_us: None, is_deferred: true };
                             item.deletions.push(at_any_time);
                         }
                     }
@@ -299,11 +260,7 @@ pub(super) fn completed_listings(experiment: &Experiment) -> Vec<Listing> {
             Some(marker) => {
                 let next_page = (call.client, call.region.clone(), marker.to_owned());
                 match in_progress.remove(&next_page) {
-                    Some(listing)
-                        if listing.list == list && ended_before(calls, &listing, call) =>
-                    {
-                        listing
-                    }
+                    Some(listing) if listing.list == list && ended_before(calls, &listing, call) => listing,
                     _ => continue,
                 }
             }
@@ -312,21 +269,17 @@ pub(super) fn completed_listings(experiment: &Experiment) -> Vec<Listing> {
         listing.is_strong &= !super::model::is_weak(call);
         listing.is_filtered |= has_filter(&listing.list, call);
         let page_items = super::model::call_fields::array_field(response, items_field).iter();
-        listing
-            .items
-            .extend(page_items.filter_map(|item| match list {
-                List::Grants(_) => string_field(item, name_field).map(str::to_owned),
-                List::Keys(_) | List::Aliases(_) => name_in(item, name_field, call),
-            }));
+        listing.items.extend(page_items.filter_map(|item| match list {
+            List::Grants(_) => string_field(item, name_field).map(str::to_owned),
+            List::Keys(_) | List::Aliases(_) => name_in(item, name_field, call),
+        }));
         // The listing either waits for its next page or is complete.
         match string_field(response, "NextMarker").filter(|_| response["Truncated"] == true) {
             Some(next) => {
                 let next_page = (call.client, call.region.clone(), next.to_owned());
                 in_progress.insert(next_page, listing);
             }
-            None if is_complete_list(call, response) || listing.pages.len() > 1 => {
-                completed.push(listing)
-            }
+            None if is_complete_list(call, response) || listing.pages.len() > 1 => completed.push(listing),
             None => {}
         }
     }
@@ -346,9 +299,6 @@ fn has_filter(list: &List, call: &Call) -> bool {
 
 /// Returns whether the latest page of a listing ended before the call `next` started.
 fn ended_before(calls: &[Call], listing: &Listing, next: &Call) -> bool {
-    let last = listing
-        .pages
-        .last()
-        .expect("a listing has at least one page");
+    let last = listing.pages.last().expect("a listing has at least one page");
     calls[*last].end_us.is_some_and(|end| end < next.start_us)
 }

@@ -36,11 +36,7 @@ impl fmt::Display for Mismatch {
 impl Mismatch {
     /// Describes a call that observed an outdated value.
     pub(super) fn stale(observed: String, allowed: String) -> Self {
-        Self {
-            observed,
-            allowed,
-            is_stale: true,
-        }
+        Self { observed, allowed, is_stale: true }
     }
 
     /// Describes a call that was authorized against outdated permissions.
@@ -53,29 +49,14 @@ impl Mismatch {
     }
 
     /// Describes the call `offender` among an object's `entries`. Returns `None` if the call observed nothing.
-    pub(super) fn of(
-        model: &ObjectModel,
-        object: &Object,
-        entries: &[SearchEntry],
-        offender: usize,
-    ) -> Option<Self> {
-        let offender = entries
-            .iter()
-            .find(|entry| entry.call == offender && entry.end.is_some())?;
+    pub(super) fn of(model: &ObjectModel, object: &Object, entries: &[SearchEntry], offender: usize) -> Option<Self> {
+        let offender = entries.iter().find(|entry| entry.call == offender && entry.end.is_some())?;
         let mut others = truncate_at(entries, offender.end?);
         // A read that ends at the same time may be wrong too.
-        others.retain(|entry| {
-            entry.call != offender.call
-                && !(entry.end == offender.end && entry.effect.is_read_only())
-        });
+        others
+            .retain(|entry| entry.call != offender.call && !(entry.end == offender.end && entry.effect.is_read_only()));
         let spec = &model.objects[object].spec;
-        let mut trial = Trial {
-            model,
-            object,
-            spec,
-            others,
-            steps_left: STEPS_MAX,
-        };
+        let mut trial = Trial { model, object, spec, others, steps_left: STEPS_MAX };
         let observed = trial.required_by(&offender.effect)?;
         let at_any_time = SearchEntry {
             start: 0,
@@ -85,11 +66,7 @@ impl Mismatch {
             ..offender.clone()
         };
         let is_stale = trial.search_with(at_any_time) != SearchResult::NoOrder;
-        Some(Self {
-            observed,
-            allowed: trial.allowed(offender),
-            is_stale,
-        })
+        Some(Self { observed, allowed: trial.allowed(offender), is_stale })
     }
 }
 
@@ -117,10 +94,7 @@ impl Trial<'_> {
         let (mut names, mut is_complete) = (Vec::new(), true);
         for effect in self.possible_reads() {
             let name = self.required_by(&effect);
-            match self.search_with(SearchEntry {
-                effect,
-                ..offender.clone()
-            }) {
+            match self.search_with(SearchEntry { effect, ..offender.clone() }) {
                 SearchResult::NoOrder if self.steps_left > 0 => {}
                 SearchResult::OrderFound if names.len() < LISTED_MAX => names.extend(name),
                 _ => {
@@ -141,17 +115,13 @@ impl Trial<'_> {
     /// Returns a read of each value that the object can have had. A register's newest value comes first.
     fn possible_reads(&self) -> Vec<Effect> {
         if let Spec::Machine { names, .. } = self.spec {
-            return (0..names.len())
-                .map(|bit| Effect::observe(1 << bit))
-                .collect();
+            return (0..names.len()).map(|bit| Effect::observe(1 << bit)).collect();
         }
         let mut values = vec![EMPTY, self.spec.initial()];
         let mut increments = 0;
         for entry in &self.others {
             match entry.effect {
-                Effect::Access(_, Some(value)) | Effect::Access(Precondition::Is(value), None) => {
-                    values.push(value)
-                }
+                Effect::Access(_, Some(value)) | Effect::Access(Precondition::Is(value), None) => values.push(value),
                 Effect::Increment => increments += 1,
                 Effect::Access(..) | Effect::Transition(_) => {}
             }
@@ -162,9 +132,7 @@ impl Trial<'_> {
         }
         let mut seen = BTreeSet::new();
         let distinct = values.into_iter().rev().filter(|value| seen.insert(*value));
-        distinct
-            .map(|value| Effect::Access(Precondition::Is(value), None))
-            .collect()
+        distinct.map(|value| Effect::Access(Precondition::Is(value), None)).collect()
     }
 
     /// Names the values with which an operation is possible, or returns `None` if any value will do.
@@ -177,9 +145,7 @@ impl Trial<'_> {
             }
             (_, Effect::Access(Precondition::Is(value), _)) => Some(self.name(*value)),
             (_, Effect::Access(Precondition::Not(EMPTY), _)) => Some("a value".to_owned()),
-            (_, Effect::Access(Precondition::Not(value), _)) => {
-                Some(format!("not {}", self.name(*value)))
-            }
+            (_, Effect::Access(Precondition::Not(value), _)) => Some(format!("not {}", self.name(*value))),
             _ => None,
         }
     }
@@ -198,9 +164,7 @@ impl Trial<'_> {
             (_, Some(text)) if text.len() <= VALUE_BYTES_MAX => format!("{text:?}"),
             _ => match self.others.iter().rfind(is_write) {
                 Some(write) => format!("the value that call #{} wrote", write.call),
-                None if [value, UNOBSERVED].contains(&self.spec.initial()) => {
-                    "the initial value".to_owned()
-                }
+                None if [value, UNOBSERVED].contains(&self.spec.initial()) => "the initial value".to_owned(),
                 None => "a value that no call wrote".to_owned(),
             },
         }

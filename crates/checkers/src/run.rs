@@ -9,54 +9,26 @@ use super::{Checker, History, check_guarantees_of, coverage};
 use crate::experiment::{Call, CheckResult, CheckVerdict, Experiment, Outcome};
 
 /// The checkers of local and eventual reads that do not need to know which node served them.
-const WEAK_READ_CHECKERS: [&str; 4] = [
-    "linearizable-all",
-    "stale-reads",
-    "read-your-writes",
-    "monotonic-reads-anywhere",
-];
+const WEAK_READ_CHECKERS: [&str; 4] =
+    ["linearizable-all", "stale-reads", "read-your-writes", "monotonic-reads-anywhere"];
 
 /// Runs those of `checkers` that are guaranteed or are named in `expected`, and adds their results to those
 /// that the experiment collected while it ran. [`Experiment::conclusion`] then returns the run's result.
-pub fn run_checkers(
-    checkers: &[Checker],
-    experiment: &mut Experiment,
-    expected: BTreeMap<String, CheckVerdict>,
-) {
+pub fn run_checkers(checkers: &[Checker], experiment: &mut Experiment, expected: BTreeMap<String, CheckVerdict>) {
     let history = History::of(experiment);
     let mut results = check_guarantees_of(checkers, &history);
     // The inspector is the lab's own client, which lists what exists after the run. Its calls do not show that the
     // application did anything.
-    let inspector = experiment
-        .clients
-        .iter()
-        .position(|client| client == INSPECTOR_CLIENT);
-    let application_calls = experiment
-        .calls
-        .iter()
-        .filter(|call| Some(call.client) != inspector);
+    let inspector = experiment.clients.iter().position(|client| client == INSPECTOR_CLIENT);
+    let application_calls = experiment.calls.iter().filter(|call| Some(call.client) != inspector);
     // The run is inconclusive if none of the application's calls succeeded, or if it tried to use keys and only its
     // listings succeeded.
-    let mut succeeded = application_calls
-        .clone()
-        .filter(|call| matches!(call.outcome, Outcome::Done(_)))
-        .peekable();
-    let is_listing = |call: &Call| {
-        matches!(
-            call.kms_operation(),
-            Some(Operation::ListKeys | Operation::ListAliases)
-        )
-    };
+    let mut succeeded = application_calls.clone().filter(|call| matches!(call.outcome, Outcome::Done(_))).peekable();
+    let is_listing = |call: &Call| matches!(call.kms_operation(), Some(Operation::ListKeys | Operation::ListAliases));
     if succeeded.peek().is_none() {
-        results.push(CheckResult::unknown(
-            "calls",
-            "no call succeeded, so there is nothing to check",
-        ));
+        results.push(CheckResult::unknown("calls", "no call succeeded, so there is nothing to check"));
     } else if succeeded.all(is_listing) && !application_calls.clone().all(is_listing) {
-        results.push(CheckResult::unknown(
-            "calls",
-            "only listings succeeded, so no use of a key was checked",
-        ));
+        results.push(CheckResult::unknown("calls", "only listings succeeded, so no use of a key was checked"));
     }
     // Also run the checkers that the scenario names, and `left-behind` if there was an inspector, unless they already
     // have a result.

@@ -72,11 +72,7 @@ pub(super) fn search(spec: &Spec, entries: &[SearchEntry], steps_left: &mut u64)
 }
 
 /// Like [`search`], and also returns the latest time up to which it found an order of the completed operations.
-pub(super) fn search_with_progress(
-    spec: &Spec,
-    entries: &[SearchEntry],
-    steps_left: &mut u64,
-) -> (SearchResult, u64) {
+pub(super) fn search_with_progress(spec: &Spec, entries: &[SearchEntry], steps_left: &mut u64) -> (SearchResult, u64) {
     Search::new(spec, entries).run(steps_left)
 }
 
@@ -128,10 +124,7 @@ impl<'e> Search<'e> {
             }
         }
         let prerequisites_of = |entry: &SearchEntry| {
-            let positions = entry
-                .after
-                .iter()
-                .filter_map(|call| lane_positions.get(call));
+            let positions = entry.after.iter().filter_map(|call| lane_positions.get(call));
             positions.copied().collect()
         };
         let mut pending_groups: BTreeMap<&Effect, Vec<usize>> = BTreeMap::new();
@@ -143,11 +136,9 @@ impl<'e> Search<'e> {
         for indexes in pending_groups.values_mut() {
             indexes.sort_by_key(|index| entries[*index].start);
         }
-        let is_unconditional =
-            |effect: &Effect| matches!(effect, Effect::Access(Precondition::Any, _));
+        let is_unconditional = |effect: &Effect| matches!(effect, Effect::Access(Precondition::Any, _));
         let is_plain = |entry: &SearchEntry| {
-            is_unconditional(&entry.effect)
-                || matches!(entry.effect, Effect::Access(Precondition::Is(_), None))
+            is_unconditional(&entry.effect) || matches!(entry.effect, Effect::Access(Precondition::Is(_), None))
         };
         let mut search = Self {
             spec,
@@ -171,9 +162,7 @@ impl<'e> Search<'e> {
         for (lane, members) in self.lanes.iter().chain(&self.pending_groups).enumerate() {
             for (nth, entry) in (1..).zip(members.iter().map(|index| &self.entries[*index])) {
                 let (required, written) = match entry.effect {
-                    Effect::Access(_, Some(UNOBSERVED))
-                    | Effect::Transition(_)
-                    | Effect::Increment => return None,
+                    Effect::Access(_, Some(UNOBSERVED)) | Effect::Transition(_) | Effect::Increment => return None,
                     Effect::Access(required, written) => (required, written),
                 };
                 if let Some(value) = written {
@@ -240,10 +229,7 @@ impl<'e> Search<'e> {
     /// next.
     fn horizon(&self, position: &SearchPosition) -> u64 {
         let heads = (0..self.lanes.len()).filter_map(|lane| self.head(position, lane));
-        heads
-            .filter_map(|index| self.entries[index].end)
-            .min()
-            .unwrap_or(u64::MAX)
+        heads.filter_map(|index| self.entries[index].end).min().unwrap_or(u64::MAX)
     }
 
     /// Returns whether the entry with this index starts no later than `horizon`, and all of its prerequisites are in
@@ -297,8 +283,7 @@ impl<'e> Search<'e> {
             if entry.is_optional && may_block && state != Some(position.state) {
                 next.push(position.advance(lane, position.state));
             }
-            if let Some(state) = state.filter(|state| !must_keep_value || *state == position.state)
-            {
+            if let Some(state) = state.filter(|state| !must_keep_value || *state == position.state) {
                 next.push(position.advance(lane, state));
             }
         }
@@ -320,17 +305,15 @@ impl<'e> Search<'e> {
         let mut heads: Vec<(usize, &SearchEntry)> = heads.collect();
         heads.sort_by_key(|(_, entry)| entry.end);
         let mut effects = HashSet::new();
-        heads.retain(|(_, entry)| {
-            !self.is_ordered_by_time(entry) || effects.insert((&entry.effect, entry.is_optional))
-        });
+        heads
+            .retain(|(_, entry)| !self.is_ordered_by_time(entry) || effects.insert((&entry.effect, entry.is_optional)));
         heads.reverse();
         heads
     }
 
     /// Returns whether a read that is not in the order yet requires the register's value, and no write can restore it.
     fn must_keep_value(&self, position: &SearchPosition) -> bool {
-        let may_vanish =
-            matches!(self.spec, Spec::Register { vanishing, .. } if !vanishing.is_empty());
+        let may_vanish = matches!(self.spec, Spec::Register { vanishing, .. } if !vanishing.is_empty());
         let uses = self.values.get(&position.state);
         uses.is_some_and(|uses| position.lacks(&uses.reads) && !position.lacks(&uses.writes))
             && !(position.state == EMPTY && may_vanish)
@@ -338,11 +321,7 @@ impl<'e> Search<'e> {
 
     /// Returns the position after a write that cannot rule out any order: nothing needs the register's value any more,
     /// and all reads of the new value can follow at once.
-    fn after_harmless_write(
-        &self,
-        position: &SearchPosition,
-        horizon: u64,
-    ) -> Option<SearchPosition> {
+    fn after_harmless_write(&self, position: &SearchPosition, horizon: u64) -> Option<SearchPosition> {
         let is_needed = |uses: &ValueUses| position.lacks(&uses.reads);
         if !self.is_plain_register
             || position.state == UNOBSERVED
@@ -361,10 +340,7 @@ impl<'e> Search<'e> {
                 let remaining = self.lanes[*lane].iter().take(*last as usize);
                 remaining
                     .skip(position.progress[*lane] as usize)
-                    .all(|index| {
-                        self.entries[*index].effect == read
-                            && self.may_be_next(position, *index, horizon)
-                    })
+                    .all(|index| self.entries[*index].effect == read && self.may_be_next(position, *index, horizon))
             };
             let is_harmless = self.may_be_next(position, index, horizon)
                 && (lane < self.lanes.len() || is_needed(uses))
@@ -457,9 +433,7 @@ fn partition_into_lanes(entries: &[SearchEntry]) -> Vec<Vec<usize>> {
     let mut lanes: Vec<(Option<usize>, u64, Vec<usize>)> = Vec::new();
     for (session, called, end, index) in ended {
         let mut candidates = lanes.iter_mut();
-        match candidates
-            .find(|(lane_session, last_end, _)| *lane_session == session && *last_end < called)
-        {
+        match candidates.find(|(lane_session, last_end, _)| *lane_session == session && *last_end < called) {
             Some((_, last_end, members)) => {
                 *last_end = end;
                 members.push(index);

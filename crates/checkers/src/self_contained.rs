@@ -77,10 +77,6 @@ pub fn is_self_contained(experiment: &Experiment, violation: &Violation) -> bool
 /// Returns the numbers of the successful CreateKey calls, by key ID.
 fn key_creations(experiment: &Experiment) -> BTreeMap<String, usize> {
     let calls = experiment.calls.iter().enumerate();
-    let created = calls.filter(|(_, call)| {
-        call.is(Operation::CreateKey) && matches!(call.outcome, Outcome::Done(_))
-    });
-    created
-        .filter_map(|(number, call)| Some((key_of(call)?, number)))
-        .collect()
+    let created = calls.filter(|(_, call)| call.is(Operation::CreateKey) && matches!(call.outcome, Outcome::Done(_)));
+    created.filter_map(|(number, call)| Some((key_of(call)?, number))).collect()
 }

@@ -32,15 +32,10 @@ pub(super) fn minimal_counterexample(spec: &Spec, history: &[SearchEntry]) -> Co
     let mut steps_left = STEPS_MAX;
     let (truncated, violation_us) = truncate_at_first_violation(spec, history, &mut steps_left);
     let ends_at_violation = |entry: &&SearchEntry| entry.end.is_some() && entry.end == violation_us;
-    let mut offenders: BTreeSet<usize> = truncated
-        .iter()
-        .filter(ends_at_violation)
-        .map(|e| e.call)
-        .collect();
+    let mut offenders: BTreeSet<usize> = truncated.iter().filter(ends_at_violation).map(|e| e.call).collect();
     let mut has_order_without = |call: &usize| {
         let others = truncated.iter().filter(|entry| entry.call != *call);
-        search(spec, &others.cloned().collect::<Vec<_>>(), &mut steps_left)
-            == SearchResult::OrderFound
+        search(spec, &others.cloned().collect::<Vec<_>>(), &mut steps_left) == SearchResult::OrderFound
     };
     // If several calls end at that time, the offender is one without which the others have a valid order.
     let sole_offender = offenders.iter().copied().find(&mut has_order_without);
@@ -62,16 +57,10 @@ pub(super) fn minimal_counterexample(spec: &Spec, history: &[SearchEntry]) -> Co
     if shrinker.source_write.is_none() {
         // The offender observed a state that no write had yet begun to produce. Include the later write that produces
         // it, if there is one.
-        let later = history
-            .iter()
-            .filter(|entry| Some(entry.start) > violation_us);
+        let later = history.iter().filter(|entry| Some(entry.start) > violation_us);
         let with_later: Vec<SearchEntry> = truncated.iter().chain(later).cloned().collect();
         let later_source = find_source_write(spec, &with_later, &shrinker.offenders);
-        subset.extend(
-            with_later
-                .into_iter()
-                .filter(|entry| Some(entry.call) == later_source),
-        );
+        subset.extend(with_later.into_iter().filter(|entry| Some(entry.call) == later_source));
     }
     let mut verification_steps = STEPS_MAX;
     assert_ne!(
@@ -80,10 +69,7 @@ pub(super) fn minimal_counterexample(spec: &Spec, history: &[SearchEntry]) -> Co
         "the shrunk counterexample has a valid order"
     );
     subset.sort_by_key(|entry| entry.call);
-    Counterexample {
-        entries: subset,
-        offender: shrinker.offenders.last().copied(),
-    }
+    Counterexample { entries: subset, offender: shrinker.offenders.last().copied() }
 }
 
 /// Removes operations from a truncated history for as long as the rest remains a counterexample.
@@ -123,10 +109,7 @@ impl Shrinker<'_> {
                     .map(|(_, entry)| entry.clone())
                     .collect();
                 let smaller = fewer.len() < subset.len();
-                if smaller
-                    && self.is_counterexample(&fewer)
-                    && self.is_valid_without_offender(&fewer)
-                {
+                if smaller && self.is_counterexample(&fewer) && self.is_valid_without_offender(&fewer) {
                     *subset = fewer;
                 } else {
                     chunk_start += chunk_size;
@@ -141,10 +124,7 @@ impl Shrinker<'_> {
         let included: BTreeSet<usize> = subset.iter().map(|entry| entry.call).collect();
         let others = self.truncated.iter();
         let others = others.filter(|e| !e.effect.is_read_only() && !included.contains(&e.call));
-        let optional = others.map(|entry| SearchEntry {
-            is_optional: true,
-            ..entry.clone()
-        });
+        let optional = others.map(|entry| SearchEntry { is_optional: true, ..entry.clone() });
         let mut all: Vec<SearchEntry> = subset.iter().cloned().chain(optional).collect();
         // An omitted write cannot be a prerequisite of the counterexample.
         for entry in &mut all {
@@ -155,13 +135,10 @@ impl Shrinker<'_> {
 
     /// Returns whether a subset has a valid order without the sole offender, or true if there is no sole offender.
     fn is_valid_without_offender(&mut self, subset: &[SearchEntry]) -> bool {
-        let without_offender = subset
-            .iter()
-            .filter(|entry| !self.offenders.contains(&entry.call));
+        let without_offender = subset.iter().filter(|entry| !self.offenders.contains(&entry.call));
         let without_offender: Vec<SearchEntry> = without_offender.cloned().collect();
         !self.has_sole_offender
-            || search(self.spec, &without_offender, &mut self.steps_left)
-                == SearchResult::OrderFound
+            || search(self.spec, &without_offender, &mut self.steps_left) == SearchResult::OrderFound
     }
 }
 
@@ -197,32 +174,17 @@ pub(super) fn truncate_at(history: &[SearchEntry], moment: u64) -> Vec<SearchEnt
         let called = entry.session.map_or(entry.start, |(_, called)| called);
         called <= moment
     });
-    let truncated = begun.map(|entry| SearchEntry {
-        end: entry.end.filter(|end| *end <= moment),
-        ..entry.clone()
-    });
-    truncated
-        .filter(|entry| entry.end.is_some() || !entry.effect.is_read_only())
-        .collect()
+    let truncated = begun.map(|entry| SearchEntry { end: entry.end.filter(|end| *end <= moment), ..entry.clone() });
+    truncated.filter(|entry| entry.end.is_some() || !entry.effect.is_read_only()).collect()
 }
 
 /// Returns the latest write that can have produced the state that the offenders observed, and prefers an acknowledged
 /// write.
-fn find_source_write(
-    spec: &Spec,
-    truncated: &[SearchEntry],
-    offenders: &BTreeSet<usize>,
-) -> Option<usize> {
-    let writes = || {
-        truncated
-            .iter()
-            .filter(|entry| !entry.effect.is_read_only())
-    };
+fn find_source_write(spec: &Spec, truncated: &[SearchEntry], offenders: &BTreeSet<usize>) -> Option<usize> {
+    let writes = || truncated.iter().filter(|entry| !entry.effect.is_read_only());
     let states = reachable_states(spec, writes().map(|entry| &entry.effect));
     let was_observed = |state: ObjectState| {
-        let mut offenders = truncated
-            .iter()
-            .filter(|entry| offenders.contains(&entry.call));
+        let mut offenders = truncated.iter().filter(|entry| offenders.contains(&entry.call));
         offenders.any(|entry| match &entry.effect {
             // An unconditional write observes nothing, so it has no source.
             Effect::Access(Precondition::Any, _) => false,
@@ -230,36 +192,24 @@ fn find_source_write(
         })
     };
     let produces_observed = |write: &&SearchEntry| {
-        let mut produced = states
-            .iter()
-            .filter_map(|state| spec.step(*state, &write.effect));
-        !offenders.contains(&write.call)
-            && produced.any(|state| individual_states(spec, state).any(&was_observed))
+        let mut produced = states.iter().filter_map(|state| spec.step(*state, &write.effect));
+        !offenders.contains(&write.call) && produced.any(|state| individual_states(spec, state).any(&was_observed))
     };
-    let latest = writes()
-        .filter(produces_observed)
-        .max_by_key(|write| (write.end.is_some(), write.end, write.start));
+    let latest = writes().filter(produces_observed).max_by_key(|write| (write.end.is_some(), write.end, write.start));
     latest.map(|write| write.call)
 }
 
 /// Iterates over the individual states in a state machine's set of states. A register's state is returned unchanged.
-fn individual_states(
-    spec: &Spec,
-    state_set: ObjectState,
-) -> impl Iterator<Item = ObjectState> + use<> {
+fn individual_states(spec: &Spec, state_set: ObjectState) -> impl Iterator<Item = ObjectState> + use<> {
     let is_machine = matches!(spec, Spec::Machine { .. });
-    let machine_states = (0..ObjectState::BITS)
-        .map(|bit| 1 << bit)
-        .filter(move |state| is_machine && state_set & state != 0);
+    let machine_states =
+        (0..ObjectState::BITS).map(|bit| 1 << bit).filter(move |state| is_machine && state_set & state != 0);
     let register_state = (!is_machine).then_some(state_set);
     machine_states.chain(register_state)
 }
 
 /// Returns the states that these writes can produce, in any order and with any repetitions.
-fn reachable_states<'e>(
-    spec: &Spec,
-    writes: impl Iterator<Item = &'e Effect>,
-) -> BTreeSet<ObjectState> {
+fn reachable_states<'e>(spec: &Spec, writes: impl Iterator<Item = &'e Effect>) -> BTreeSet<ObjectState> {
     let writes: BTreeSet<&Effect> = writes.collect();
     let mut conditional = Vec::new();
     let mut frontier: Vec<ObjectState> = individual_states(spec, spec.initial()).collect();
@@ -276,9 +226,7 @@ fn reachable_states<'e>(
     let mut states = BTreeSet::new();
     while let Some(state) = frontier.pop() {
         if states.insert(state) {
-            let reached = conditional
-                .iter()
-                .filter_map(|effect| spec.step(state, effect));
+            let reached = conditional.iter().filter_map(|effect| spec.step(state, effect));
             frontier.extend(reached.flat_map(|state_set| individual_states(spec, state_set)));
         }
     }

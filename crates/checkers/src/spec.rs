@@ -93,20 +93,16 @@ impl Effect {
 
     /// Extends an operation on a state machine, so that it may also leave one of these states unchanged.
     pub(super) fn or_stay(self, states: u16) -> Self {
-        let Self::Transition(transitions) = self else {
-            unreachable!("only a state machine has sets of states")
-        };
-        Self::Transition(std::array::from_fn(|state| {
-            transitions[state] | states & (1 << state)
-        }))
+        let Self::Transition(transitions) = self else { unreachable!("only a state machine has sets of states") };
+        Self::Transition(std::array::from_fn(|state| transitions[state] | states & (1 << state)))
     }
 
     /// Returns a read that requires the same state as this operation.
     pub(super) fn without_change(&self) -> Self {
         match self {
-            Self::Transition(transitions) => Self::Transition(std::array::from_fn(|state| {
-                u16::from(transitions[state] != 0) << state
-            })),
+            Self::Transition(transitions) => {
+                Self::Transition(std::array::from_fn(|state| u16::from(transitions[state] != 0) << state))
+            }
             Self::Access(precondition, _) => Self::Access(*precondition, None),
             Self::Increment => Self::Access(Precondition::Any, None),
         }
@@ -128,11 +124,7 @@ impl Effect {
 impl Spec {
     /// Returns the specification of a state machine. `steps` are the changes that can happen without a call, as pairs
     /// of source and target state sets.
-    pub(super) fn machine(
-        names: &'static [&'static str],
-        initial: u16,
-        steps: &[(u16, u16)],
-    ) -> Self {
+    pub(super) fn machine(names: &'static [&'static str], initial: u16, steps: &[(u16, u16)]) -> Self {
         let mut spontaneous: Transitions = std::array::from_fn(|state| 1 << state);
         // Compute the transitive closure, which needs at most one round per state.
         for _ in 0..STATES_MAX {
@@ -144,19 +136,12 @@ impl Spec {
                 }
             }
         }
-        Self::Machine {
-            names,
-            initial,
-            spontaneous,
-        }
+        Self::Machine { names, initial, spontaneous }
     }
 
     /// Returns the specification of a register that changes only through calls.
     pub(super) fn register(initial: ObjectState) -> Self {
-        Self::Register {
-            initial,
-            vanishing: BTreeSet::new(),
-        }
+        Self::Register { initial, vanishing: BTreeSet::new() }
     }
 
     /// Returns the same specification for an object that may start in any state.
@@ -172,11 +157,7 @@ impl Spec {
     /// Returns the initial state.
     pub(super) fn initial(&self) -> ObjectState {
         match self {
-            Self::Machine {
-                initial,
-                spontaneous,
-                ..
-            } => with_spontaneous_changes(*initial, spontaneous),
+            Self::Machine { initial, spontaneous, .. } => with_spontaneous_changes(*initial, spontaneous),
             Self::Register { initial, .. } => *initial,
         }
     }
@@ -185,8 +166,7 @@ impl Spec {
     pub(super) fn step(&self, state: ObjectState, effect: &Effect) -> Option<ObjectState> {
         match (self, effect) {
             (Self::Machine { spontaneous, .. }, Effect::Transition(transitions)) => {
-                let set =
-                    u16::try_from(state).expect("a state machine's set of states fits in 16 bits");
+                let set = u16::try_from(state).expect("a state machine's set of states fits in 16 bits");
                 let reached = successors(set, transitions);
                 (reached != 0).then(|| with_spontaneous_changes(reached, spontaneous))
             }
@@ -198,9 +178,7 @@ impl Spec {
                     Precondition::Is(value) if state == *value || state == UNOBSERVED => *value,
                     Precondition::Is(EMPTY) if vanishing.contains(&state) => EMPTY,
                     Precondition::Not(value) if state != *value => state,
-                    Precondition::Not(value) if *value != EMPTY && vanishing.contains(value) => {
-                        EMPTY
-                    }
+                    Precondition::Not(value) if *value != EMPTY && vanishing.contains(value) => EMPTY,
                     Precondition::Is(_) | Precondition::Not(_) => return None,
                 };
                 Some(written.unwrap_or(observed))
@@ -215,8 +193,7 @@ impl Spec {
 /// Returns all states that can follow any state of a set.
 fn successors(set: u16, transitions: &Transitions) -> u16 {
     let from = transitions.iter().enumerate();
-    from.filter(|(state, _)| set & (1 << state) != 0)
-        .fold(0, |all, (_, to)| all | to)
+    from.filter(|(state, _)| set & (1 << state) != 0).fold(0, |all, (_, to)| all | to)
 }
 
 /// Extends a set by all states that are reachable from it without a call.

@@ -48,12 +48,11 @@ fn resumptions(entries: &[SearchEntry], stuck_us: u64) -> Option<[u64; 3]> {
 /// Returns the operations that can take effect from a time on. Those that began earlier may already have done so.
 fn suffix_from(entries: &[SearchEntry], from_us: u64) -> Vec<SearchEntry> {
     let is_relevant = |entry: &&SearchEntry| {
-        entry.start >= from_us
-            || !entry.effect.is_read_only() && entry.end.is_none_or(|end| end >= from_us)
+        entry.start >= from_us || !entry.effect.is_read_only() && entry.end.is_none_or(|end| end >= from_us)
     };
-    let suffix = entries.iter().filter(is_relevant).map(|entry| SearchEntry {
-        is_optional: entry.start < from_us,
-        ..entry.clone()
-    });
+    let suffix = entries
+        .iter()
+        .filter(is_relevant)
+        .map(|entry| SearchEntry { is_optional: entry.start < from_us, ..entry.clone() });
     suffix.collect()
 }

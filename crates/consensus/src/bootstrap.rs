@@ -79,11 +79,7 @@ impl Inner {
         PresenceResponse {
             start: self.bootstrap.record_start(request.node, request.start),
             is_admitted: !self.bootstrap.is_newcomer(),
-            voters: if self.is_unused_restore() {
-                BTreeSet::new()
-            } else {
-                self.voters()
-            },
+            voters: if self.is_unused_restore() { BTreeSet::new() } else { self.voters() },
             now: self.world.clock.now(),
         }
     }
@@ -122,12 +118,7 @@ impl Inner {
                     is_bootstrapping = !is_finished;
                     warnings.check_missing_peers(is_bootstrapping, &responses);
                 }
-                sleep(if is_bootstrapping {
-                    BOOTSTRAP_POLL_INTERVAL
-                } else {
-                    POLL_INTERVAL
-                })
-                .await;
+                sleep(if is_bootstrapping { BOOTSTRAP_POLL_INTERVAL } else { POLL_INTERVAL }).await;
             }
         };
         tokio::select! {
@@ -140,34 +131,20 @@ impl Inner {
     async fn poll_peers(&self, start_number: u64) -> PresenceResponses {
         let me = self.config.node;
         let is_newcomer = self.bootstrap.is_newcomer();
-        let request = PresenceRequest {
-            node: me,
-            start: (!is_newcomer).then_some(start_number),
-        };
+        let request = PresenceRequest { node: me, start: (!is_newcomer).then_some(start_number) };
         let mut others = self.members();
         others.extend(self.config.peers.keys());
         others.remove(&me);
         let poll = |node: NodeId| async move {
             let peer = self.directory.request_client(node);
-            (
-                node,
-                peer.call_with_slack(RpcKind::Presence, &request, POLL_TIMEOUT)
-                    .await,
-            )
+            (node, peer.call_with_slack(RpcKind::Presence, &request, POLL_TIMEOUT).await)
         };
-        join_all(others.into_iter().map(poll))
-            .await
-            .into_iter()
-            .collect()
+        join_all(others.into_iter().map(poll)).await.into_iter().collect()
     }
 
     /// Stops this node if another host has started it more recently, and returns whether that is the case.
     fn stop_if_superseded(&self, start_number: u64, responses: &PresenceResponses) -> bool {
-        let newest = responses
-            .values()
-            .flatten()
-            .filter_map(|response| response.start)
-            .max();
+        let newest = responses.values().flatten().filter_map(|response| response.start).max();
         let superseded = newest.is_some_and(|newest| newest > start_number);
         if superseded {
             let (region, me) = (&self.config.region, self.config.node);
@@ -183,12 +160,7 @@ impl Inner {
     /// Records that this node has seen every other initial member, and that none of them was part of a running group.
     async fn admit_for_bootstrap(&self) {
         let store = self.store.clone();
-        match self
-            .world
-            .blocking
-            .run(move || data_loss::mark_admitted(&store))
-            .await
-        {
+        match self.world.blocking.run(move || data_loss::mark_admitted(&store)).await {
             Ok(()) => self.bootstrap.admit(),
             Err(error) => {
                 tracing::warn!(%error, "cannot record that this node has taken part in bootstrapping its Region's Raft group")
@@ -268,11 +240,7 @@ struct Warnings {
 
 impl Warnings {
     fn new() -> Self {
-        Self {
-            started: Instant::now(),
-            last_missing_peers: Vec::new(),
-            is_clock_skewed: false,
-        }
+        Self { started: Instant::now(), last_missing_peers: Vec::new(), is_clock_skewed: false }
     }
 
     /// Logs which peers the bootstrap is waiting for, whenever that list changes.
@@ -280,9 +248,7 @@ impl Warnings {
         if !is_waiting || self.started.elapsed() < MISSING_PEERS_WARNING_DELAY {
             return;
         }
-        let errors = responses
-            .values()
-            .filter_map(|response| response.as_ref().err());
+        let errors = responses.values().filter_map(|response| response.as_ref().err());
         let missing: Vec<_> = errors.map(CallError::to_string).collect();
         if !missing.is_empty() && missing != self.last_missing_peers {
             tracing::warn!(
@@ -296,16 +262,9 @@ impl Warnings {
 
     /// Logs a warning when this host's clock starts to differ from the clocks of most peers.
     fn check_clock_skew(&mut self, now: UnixMillis, responses: &PresenceResponses) {
-        let threshold_ms =
-            u64::try_from(CLOCK_SKEW_WARNING_THRESHOLD.as_millis()).unwrap_or(u64::MAX);
-        let peer_times: Vec<_> = responses
-            .values()
-            .flatten()
-            .map(|response| response.now.0)
-            .collect();
-        let skewed = peer_times
-            .iter()
-            .filter(|other| now.0.abs_diff(**other) > threshold_ms);
+        let threshold_ms = u64::try_from(CLOCK_SKEW_WARNING_THRESHOLD.as_millis()).unwrap_or(u64::MAX);
+        let peer_times: Vec<_> = responses.values().flatten().map(|response| response.now.0).collect();
+        let skewed = peer_times.iter().filter(|other| now.0.abs_diff(**other) > threshold_ms);
         let is_skewed = 2 * skewed.count() > peer_times.len();
         if is_skewed && !self.is_clock_skewed {
             let mut sorted = peer_times;
@@ -330,14 +289,8 @@ mod tests {
     /// Catches a host that misses its own wrong clock, and a host that blames itself for a peer's wrong clock.
     #[test]
     fn only_the_host_with_the_wrong_clock_warns() {
-        let response = |ms| {
-            Ok(PresenceResponse {
-                start: None,
-                is_admitted: true,
-                voters: BTreeSet::new(),
-                now: UnixMillis(ms),
-            })
-        };
+        let response =
+            |ms| Ok(PresenceResponse { start: None, is_admitted: true, voters: BTreeSet::new(), now: UnixMillis(ms) });
         let minutes = |count: u64| count * 60_000;
         let [right, wrong] = [minutes(100), minutes(110)];
         for (own, others, is_skewed) in [

@@ -46,14 +46,12 @@ impl Group {
     /// Returns the jump of the system clock that the Region does not follow, if there is one.
     pub fn unconfirmed_clock_jump(&self) -> Option<Duration> {
         let now = self.inner.world.clock.now();
-        self.held_time(now)
-            .map(|region_time| Duration::from_millis(now.0 - region_time.0))
+        self.held_time(now).map(|region_time| Duration::from_millis(now.0 - region_time.0))
     }
 
     /// Returns whether the Region has been idle for so long that the caller should propose a command, of any kind, to
     /// keep the Region's clock current.
     pub fn needs_clock_entry(&self) -> bool {
-        self.guarded_time(self.inner.world.clock.now(), IDLE_MAX_MS)
-            .is_some()
+        self.guarded_time(self.inner.world.clock.now(), IDLE_MAX_MS).is_some()
     }
 }

@@ -102,11 +102,7 @@ impl Group {
     /// the node does not use TLS.
     pub async fn reload_certificates(&self) -> Option<TlsStatus> {
         let credentials = self.inner.directory.links.credentials()?;
-        Some(
-            credentials
-                .reload_and_report(self.inner.world.blocking)
-                .await,
-        )
+        Some(credentials.reload_and_report(self.inner.world.blocking).await)
     }
 
     /// Returns the latest state that this node has applied, which may be stale.
@@ -144,9 +140,7 @@ impl Group {
     pub async fn stopped(&self) -> StopReason {
         let mut stop = self.inner.shutdown.watch_stop();
         match stop.wait_for(Option::is_some).await {
-            Ok(reason) => reason
-                .clone()
-                .expect("`wait_for` returns only once the stop reason is set"),
+            Ok(reason) => reason.clone().expect("`wait_for` returns only once the stop reason is set"),
             Err(_) => StopReason("the node was dropped".to_owned()),
         }
     }
@@ -163,41 +157,24 @@ impl Group {
     }
 
     /// Returns at most `rows_max` entries of this node's event history, starting at the log index `from`.
-    pub async fn history(
-        &self,
-        from: LogIndex,
-        rows_max: usize,
-    ) -> Result<Vec<HistoryEntry>, StopReason> {
+    pub async fn history(&self, from: LogIndex, rows_max: usize) -> Result<Vec<HistoryEntry>, StopReason> {
         let store = self.inner.store.clone();
         let read = move || -> Result<Vec<HistoryEntry>, std::io::Error> {
-            let rows = store
-                .read_history(from, rows_max)
-                .map_err(std::io::Error::other)?;
+            let rows = store.read_history(from, rows_max).map_err(std::io::Error::other)?;
             rows.iter().map(HistoryEntry::from_row).collect()
         };
-        self.inner
-            .world
-            .blocking
-            .run(read)
-            .await
-            .map_err(|error| StopReason(error.to_string()))
+        self.inner.world.blocking.run(read).await.map_err(|error| StopReason(error.to_string()))
     }
 
     /// Returns the log index at which the event history begins, if it was trimmed for lack of disk space or at startup.
     pub fn history_trimmed_early(&self) -> Option<LogIndex> {
         let store = &self.inner.store;
-        store
-            .history_was_trimmed_early()
-            .then(|| store.history_begins())
+        store.history_was_trimmed_early().then(|| store.history_begins())
     }
 
     /// Returns the log index from which this node's history has no gap.
     pub fn history_begins(&self) -> LogIndex {
-        self.inner
-            .store
-            .history_ranges()
-            .last()
-            .map_or(0, |(from, _)| from)
+        self.inner.store.history_ranges().last().map_or(0, |(from, _)| from)
     }
 }
 

@@ -72,8 +72,7 @@ impl HistoryEntry {
     ) -> Result<Option<Self>, io::Error> {
         let (stored, origin) = match codec::format_of(&row.bytes) {
             Some(codec::WITH_ORIGIN) => {
-                let (stored, origin): (HistoryRow, HistoryOrigin) =
-                    codec::decode_as(codec::WITH_ORIGIN, &row.bytes)?;
+                let (stored, origin): (HistoryRow, HistoryOrigin) = codec::decode_as(codec::WITH_ORIGIN, &row.bytes)?;
                 (stored, Some(origin))
             }
             Some(codec::WITH_SOURCE_IDENTITY) => {
@@ -88,33 +87,16 @@ impl HistoryEntry {
         if received_by.is_some() && origin_node != received_by {
             return Ok(None);
         }
-        let events =
-            keyrum_state::codec::decode_events(&stored.events).map_err(io::Error::other)?;
-        let HistoryRow {
-            at,
-            caller,
-            command,
-            ..
-        } = stored;
-        Ok(Some(Self {
-            index: row.index,
-            at,
-            caller,
-            command,
-            events,
-            origin,
-        }))
+        let events = keyrum_state::codec::decode_events(&stored.events).map_err(io::Error::other)?;
+        let HistoryRow { at, caller, command, .. } = stored;
+        Ok(Some(Self { index: row.index, at, caller, command, events, origin }))
     }
 }
 
 /// Encodes the history row of an applied proposal. Below feature level 4 (`Feature::CallerDetails`), the row omits its
 /// origin, because some members may read only the first format.
 pub(crate) fn encode_history_row(context: EntryContext, events: &[Event]) -> Vec<u8> {
-    let EntryContext {
-        proposal,
-        at,
-        level,
-    } = context;
+    let EntryContext { proposal, at, level } = context;
     // Only a Region at feature level 13 accepts such a session, so every member can read the row.
     let source_identity = proposal.caller.as_ref().and_then(Caller::source_identity);
     let source_identity = source_identity.map(str::to_owned);
@@ -133,12 +115,7 @@ pub(crate) fn encode_history_row(context: EntryContext, events: &[Event]) -> Vec
     }
     // Session policies describe what the caller may do and not what it did, so the history omits them.
     details.session_policies.clear();
-    let origin = HistoryOrigin {
-        request: proposal.request,
-        account,
-        details,
-        source_identity,
-    };
+    let origin = HistoryOrigin { request: proposal.request, account, details, source_identity };
     match &origin.source_identity {
         Some(name) => codec::encode_as(codec::WITH_SOURCE_IDENTITY, &(row, &origin, name)),
         None => codec::encode_as(codec::WITH_ORIGIN, &(row, origin)),
@@ -170,11 +147,7 @@ mod tests {
         caller.details.request = [7; 16];
         caller.details.session_policies = vec!["{}".to_owned()];
         Proposal {
-            request: RequestId {
-                node: RECEIVER,
-                boot: 1,
-                sequence: 0,
-            },
+            request: RequestId { node: RECEIVER, boot: 1, sequence: 0 },
             caller: Some(caller),
             now: UnixMillis(1),
             command: Command::AdvanceClock(command::AdvanceClock { by_ms: 1 }),
@@ -191,11 +164,7 @@ mod tests {
         let row = |state: &State| LogRow {
             index: 5,
             bytes: encode_history_row(
-                EntryContext {
-                    proposal: proposal(&region),
-                    at: state.clock(),
-                    level: state.feature_level(),
-                },
+                EntryContext { proposal: proposal(&region), at: state.clock(), level: state.feature_level() },
                 &events,
             )
             .into(),
@@ -204,43 +173,24 @@ mod tests {
         let old = row(&state);
         assert_eq!(codec::format_of(&old.bytes), Some(1));
         let entry = HistoryEntry::from_row(&old).unwrap();
-        assert_eq!(
-            (entry.index, &entry.events, &entry.origin),
-            (5, &events, &None)
-        );
-        assert_eq!(
-            entry.caller.as_deref(),
-            Some("arn:aws:iam::111122223333:root")
-        );
-        assert_eq!(
-            HistoryEntry::from_row_if_received_by(&old, Some(RECEIVER)).unwrap(),
-            None
-        );
+        assert_eq!((entry.index, &entry.events, &entry.origin), (5, &events, &None));
+        assert_eq!(entry.caller.as_deref(), Some("arn:aws:iam::111122223333:root"));
+        assert_eq!(HistoryEntry::from_row_if_received_by(&old, Some(RECEIVER)).unwrap(), None);
 
         // At the higher level, a row records its origin, without the session policies.
         let raise = Proposal {
             caller: None,
-            command: Command::RaiseFeatureLevel(command::RaiseFeatureLevel {
-                level: Feature::CallerDetails.level(),
-            }),
+            command: Command::RaiseFeatureLevel(command::RaiseFeatureLevel { level: Feature::CallerDetails.level() }),
             ..proposal(&region)
         };
         keyrum_state::apply(&mut state, &raise).outcome.unwrap();
         let new = row(&state);
-        let entry = HistoryEntry::from_row_if_received_by(&new, Some(RECEIVER))
-            .unwrap()
-            .unwrap();
+        let entry = HistoryEntry::from_row_if_received_by(&new, Some(RECEIVER)).unwrap().unwrap();
         let origin = entry.origin.unwrap();
-        assert_eq!(
-            (origin.request.node, origin.details.request),
-            (RECEIVER, [7; 16])
-        );
+        assert_eq!((origin.request.node, origin.details.request), (RECEIVER, [7; 16]));
         assert_eq!(origin.account, "111122223333".parse().ok());
         assert!(origin.details.session_policies.is_empty());
-        assert_eq!(
-            HistoryEntry::from_row_if_received_by(&new, Some(OTHER_NODE)).unwrap(),
-            None
-        );
+        assert_eq!(HistoryEntry::from_row_if_received_by(&new, Some(OTHER_NODE)).unwrap(), None);
         assert_eq!(HistoryEntry::from_row(&new).unwrap().events, events);
     }
 }

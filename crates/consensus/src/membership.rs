@@ -97,20 +97,17 @@ impl From<MembershipResponse> for WireResponse {
 impl Group {
     /// Adds a learner, which receives the log but does not vote.
     pub async fn add_learner(&self, node: NodeId, addr: String) -> Result<(), MembershipError> {
-        self.change_membership(MembershipChange::AddLearner { node, addr })
-            .await
+        self.change_membership(MembershipChange::AddLearner { node, addr }).await
     }
 
     /// Promotes a learner to a voter once it has caught up, because a quorum may depend on it from then on.
     pub async fn promote(&self, node: NodeId) -> Result<(), MembershipError> {
-        self.change_membership(MembershipChange::Promote { node })
-            .await
+        self.change_membership(MembershipChange::Promote { node }).await
     }
 
     /// Removes a node from the group. Its ID must not be reused.
     pub async fn remove(&self, node: NodeId) -> Result<(), MembershipError> {
-        self.change_membership(MembershipChange::Remove { node })
-            .await
+        self.change_membership(MembershipChange::Remove { node }).await
     }
 
     /// Sends a change to the current leader, and retries until it has a result or times out.
@@ -120,9 +117,8 @@ impl Group {
         while Instant::now() < deadline {
             if let Some(reason) = self.inner.shutdown.reason() {
                 let node = self.node();
-                let reason = format!(
-                    "node {node} stopped during the membership change, which may still take effect: {reason}"
-                );
+                let reason =
+                    format!("node {node} stopped during the membership change, which may still take effect: {reason}");
                 return Err(MembershipError::Refused { reason });
             }
             let leader = *leaders.borrow_and_update();
@@ -132,16 +128,10 @@ impl Group {
                 };
                 if leader == self.inner.config.node {
                     let local = self.change_membership_as_leader(change.clone());
-                    return tokio::time::timeout_at(deadline, local)
-                        .await
-                        .unwrap_or(MembershipResponse::Retry);
+                    return tokio::time::timeout_at(deadline, local).await.unwrap_or(MembershipResponse::Retry);
                 }
                 let peer = self.inner.directory.request_client(leader);
-                let call = peer.call(
-                    RpcKind::ChangeMembership,
-                    &change,
-                    deadline - Instant::now(),
-                );
+                let call = peer.call(RpcKind::ChangeMembership, &change, deadline - Instant::now());
                 call.await.unwrap_or(MembershipResponse::Retry)
             };
             match until_new_leader(&mut leaders, attempt).await {
@@ -158,10 +148,7 @@ impl Group {
     }
 
     /// Executes a change if this node is the leader.
-    pub(crate) async fn change_membership_as_leader(
-        &self,
-        change: MembershipChange,
-    ) -> MembershipResponse {
+    pub(crate) async fn change_membership_as_leader(&self, change: MembershipChange) -> MembershipResponse {
         let raft = &self.inner.raft;
         // A removed leader keeps leading until its removal is committed, but leaves further changes to the next leader.
         if !self.inner.voters().contains(&self.node()) {
@@ -209,13 +196,10 @@ impl Group {
             Ok(_) => MembershipResponse::Done,
             // An earlier change, or this leader's first entry, must commit first.
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
-                ChangeMembershipError::InProgress(_)
-                | ChangeMembershipError::UncommittedLeaderLog(_),
+                ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
             ))) => MembershipResponse::Retry,
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => {
-                MembershipResponse::Failed(MembershipError::Refused {
-                    reason: error.to_string(),
-                })
+                MembershipResponse::Failed(MembershipError::Refused { reason: error.to_string() })
             }
             Err(error) => {
                 tracing::debug!(%error, "a membership change was not accepted");
@@ -230,15 +214,10 @@ pub(crate) async fn finish_changes(inner: Arc<Inner>, mut closing: watch::Receiv
     let finish = async {
         let mut metrics = inner.raft.server_metrics();
         while inner.wait_for_followers().await {
-            if inner.voter_sets().unfinished_change().is_some() && !planted::is(Bug::JointAbandoned)
-            {
+            if inner.voter_sets().unfinished_change().is_some() && !planted::is(Bug::JointAbandoned) {
                 // openraft applies a change to the last voter set, so an empty change leaves only that set.
                 let change = ChangeMembers::AddVoterIds(BTreeSet::new());
-                if let Err(error) = inner
-                    .raft
-                    .change_membership(change, RETAIN_REMOVED_VOTERS)
-                    .await
-                {
+                if let Err(error) = inner.raft.change_membership(change, RETAIN_REMOVED_VOTERS).await {
                     tracing::debug!(%error, "cannot finish the membership change yet");
                 }
                 tokio::time::sleep(RETRY_PAUSE).await;
@@ -257,10 +236,7 @@ pub(crate) async fn finish_changes(inner: Arc<Inner>, mut closing: watch::Receiv
 impl Inner {
     /// Commits a joint configuration before a promotion, for [`Bug::JointAbandoned`]. Returns a response if the change
     /// ends here.
-    async fn plant_joint_configuration(
-        &self,
-        change: &MembershipChange,
-    ) -> Option<MembershipResponse> {
+    async fn plant_joint_configuration(&self, change: &MembershipChange) -> Option<MembershipResponse> {
         let MembershipChange::Promote { node } = *change else {
             return None;
         };
@@ -269,10 +245,7 @@ impl Inner {
             response => return Some(response),
         }
         let current = self.metrics.borrow_watched().membership_config.clone();
-        let nodes = current
-            .membership()
-            .nodes()
-            .map(|(id, peer)| (*id, peer.clone()));
+        let nodes = current.membership().nodes().map(|(id, peer)| (*id, peer.clone()));
         let before = self.voters();
         let after = &before | &BTreeSet::from([node]);
         let joint = Membership::new(vec![before, after], BTreeMap::from_iter(nodes)).ok()?;
@@ -284,8 +257,7 @@ impl Inner {
     /// leader.
     async fn wait_for_catch_up(&self, node: NodeId) -> MembershipResponse {
         // The metrics may not show a node that was added a moment ago.
-        let membership_id =
-            |state: &RaftState<TypeConfig>| *state.membership_state.effective().log_id();
+        let membership_id = |state: &RaftState<TypeConfig>| *state.membership_state.effective().log_id();
         let Ok(current) = self.raft.with_raft_state(membership_id).await else {
             return MembershipResponse::Retry;
         };

@@ -16,8 +16,7 @@ use std::time::Duration;
 use keyrum_peers::{CallError, RpcKind};
 use keyrum_runtime::{Span, deadline_within, lock, span_time};
 use keyrum_state::{
-    Applied, AuthorizationTrace, Caller, Command, FEATURE_LEVEL_SUPPORTED, Outcome, Proposal,
-    Refusal, command,
+    Applied, AuthorizationTrace, Caller, Command, FEATURE_LEVEL_SUPPORTED, Outcome, Proposal, Refusal, command,
 };
 use keyrum_types::{LogIndex, NodeId, SealedMaterial, UnixMillis};
 use openraft::errors::{ClientWriteError, RaftError};
@@ -106,12 +105,7 @@ impl Group {
         let deadline = deadline_within(PROPOSE_TIMEOUT);
         let _pending = self.inner.proposer.begin();
         let span = Span::begin("propose");
-        let mut proposal = Proposal {
-            request: self.inner.next_request(),
-            caller,
-            now,
-            command,
-        };
+        let mut proposal = Proposal { request: self.inner.next_request(), caller, now, command };
         let mut sent = false;
         loop {
             let encoded = encode(&proposal);
@@ -121,9 +115,7 @@ impl Group {
                     // The proposal's time is far ahead of the Region's clock, so this attempt had no effect. Confirm
                     // the jump and retry. An earlier attempt with an unknown outcome remains unknown.
                     let accepted_by_operator = false;
-                    let confirmed =
-                        Box::pin(self.confirm_clock(proposal.now, deadline, accepted_by_operator))
-                            .await;
+                    let confirmed = Box::pin(self.confirm_clock(proposal.now, deadline, accepted_by_operator)).await;
                     proposal.now = confirmed.map_err(|error| unknown_if_sent(sent, error))?;
                 }
                 Err(Refusal::OutcomeUnknown) => return Err(ProposeError::OutcomeUnknown),
@@ -137,10 +129,7 @@ impl Group {
     pub async fn trace_denied_entry(&self, index: LogIndex) -> Option<AuthorizationTrace> {
         let mut applied = self.applied();
         let reached = applied.wait_for(|applied| *applied >= index);
-        tokio::time::timeout_at(deadline_within(APPLY_WAIT), reached)
-            .await
-            .ok()?
-            .ok()?;
+        tokio::time::timeout_at(deadline_within(APPLY_WAIT), reached).await.ok()?.ok()?;
         let denied = lock(&self.inner.shared.denials).take(index)?;
         Some(denied.trace())
     }
@@ -149,8 +138,7 @@ impl Group {
     pub async fn accept_clock(&self) -> Result<UnixMillis, ProposeError> {
         let now = self.inner.world.clock.now();
         let accepted_by_operator = true;
-        self.confirm_clock(now, deadline_within(PROPOSE_TIMEOUT), accepted_by_operator)
-            .await
+        self.confirm_clock(now, deadline_within(PROPOSE_TIMEOUT), accepted_by_operator).await
     }
 
     /// Confirms a jump of the Region's clock with the clocks of a majority. Returns the time that a command may carry,
@@ -203,9 +191,7 @@ impl Group {
             }),
         };
         let mut sent = false;
-        let submitted = self
-            .submit(encode(&proposal), deadline, &mut sent, &Span::default())
-            .await;
+        let submitted = self.submit(encode(&proposal), deadline, &mut sent, &Span::default()).await;
         let (_, applied) = match submitted {
             // Whether the clock was confirmed is unknown; the caller's command was not proposed.
             Err(ProposeError::OutcomeUnknown) => return Err(ProposeError::NoQuorum),
@@ -224,20 +210,14 @@ impl Group {
     /// Returns the clocks of the voters that respond.
     async fn query_clocks(&self) -> Vec<(NodeId, UnixMillis)> {
         let clock = self.inner.world.clock.now();
-        self.query_nodes(self.inner.voters(), RpcKind::Clock, &(), clock)
-            .await
+        self.query_nodes(self.inner.voters(), RpcKind::Clock, &(), clock).await
     }
 
     /// Fetches a version of the domain key from the other members. Returns the copy, wrapped for the Region, of each
     /// member that has it.
     pub async fn fetch_domain_key(&self, version: u32) -> Vec<SealedMaterial> {
-        let responses = self
-            .query_nodes(self.inner.members(), RpcKind::DomainKey, &version, None)
-            .await;
-        responses
-            .into_iter()
-            .filter_map(|(_, wrapped)| wrapped)
-            .collect()
+        let responses = self.query_nodes(self.inner.members(), RpcKind::DomainKey, &version, None).await;
+        responses.into_iter().filter_map(|(_, wrapped)| wrapped).collect()
     }
 
     /// Returns the members that have not applied the entry at `index`, or do not respond.
@@ -245,14 +225,9 @@ impl Group {
         let mut members = self.inner.members();
         // Any response other than `Behind` means "applied", so this placeholder counts this node as caught up.
         let own_response = DigestResponse::Forgotten;
-        let responses = self
-            .query_nodes(members.clone(), RpcKind::Digest, &index, own_response)
-            .await;
+        let responses = self.query_nodes(members.clone(), RpcKind::Digest, &index, own_response).await;
         let has_applied = |response: &DigestResponse| *response != DigestResponse::Behind;
-        for (node, _) in responses
-            .iter()
-            .filter(|(_, response)| has_applied(response))
-        {
+        for (node, _) in responses.iter().filter(|(_, response)| has_applied(response)) {
             members.remove(node);
         }
         members
@@ -272,10 +247,7 @@ impl Group {
                 return Some((node, own.clone()));
             }
             let peer = self.inner.directory.request_client(node);
-            let response = peer
-                .call_with_slack(kind, request, QUERY_TIMEOUT)
-                .await
-                .ok()?;
+            let response = peer.call_with_slack(kind, request, QUERY_TIMEOUT).await.ok()?;
             Some((node, response))
         };
         let responses = futures_util::future::join_all(nodes.into_iter().map(query)).await;
@@ -291,24 +263,14 @@ impl Group {
         }
         let members = self.inner.members();
         let count = members.len();
-        let responses = self
-            .query_nodes(
-                members,
-                RpcKind::SupportedFeatureLevel,
-                &(),
-                FEATURE_LEVEL_SUPPORTED,
-            )
-            .await;
+        let responses = self.query_nodes(members, RpcKind::SupportedFeatureLevel, &(), FEATURE_LEVEL_SUPPORTED).await;
         let common_level = responses.iter().map(|(_, level)| *level).min();
         // A member that does not respond may run an older binary, which would have to stop at the new level.
-        let Some(common_level) =
-            common_level.filter(|common_level| *common_level > level && responses.len() == count)
+        let Some(common_level) = common_level.filter(|common_level| *common_level > level && responses.len() == count)
         else {
             return false;
         };
-        let command = Command::RaiseFeatureLevel(command::RaiseFeatureLevel {
-            level: common_level,
-        });
+        let command = Command::RaiseFeatureLevel(command::RaiseFeatureLevel { level: common_level });
         let now = self.inner.world.clock.now();
         match self.propose(None, now, command).await {
             Ok(_) => common_level >= FEATURE_LEVEL_SUPPORTED,
@@ -345,8 +307,7 @@ impl Group {
                 continue;
             };
             // Pinned here, or the future would hold a copy at each level that takes it by value.
-            let attempt =
-                std::pin::pin!(self.submit_to(leader, &proposal, deadline, span, &mut traceparent));
+            let attempt = std::pin::pin!(self.submit_to(leader, &proposal, deadline, span, &mut traceparent));
             let Some(response) = until_new_leader(&mut leaders, attempt).await else {
                 // A new leader was elected, but the previous one may have appended the proposal.
                 *sent = true;
@@ -358,10 +319,7 @@ impl Group {
                 ProposeResponse::NotLeader => {}
                 ProposeResponse::Unknown => *sent = true,
                 ProposeResponse::MutationsStopped { reason } => {
-                    return Err(unknown_if_sent(
-                        *sent,
-                        ProposeError::MutationsStopped { reason },
-                    ));
+                    return Err(unknown_if_sent(*sent, ProposeError::MutationsStopped { reason }));
                 }
             }
             let retry_at = (Instant::now() + pause).min(deadline);
@@ -392,10 +350,7 @@ impl Group {
         self.inner.proposer.record_sent(1);
         let response = match &*traceparent {
             None => peer.call(RpcKind::Propose, proposal, limit).await,
-            Some(parent) => {
-                peer.call(RpcKind::Propose, &(proposal, parent), limit)
-                    .await
-            }
+            Some(parent) => peer.call(RpcKind::Propose, &(proposal, parent), limit).await,
         };
         self.inner.proposer.record_result(1, &response);
         match response {
@@ -412,11 +367,7 @@ impl Group {
 
 impl Inner {
     /// Appends a proposal to the log if this node is the leader, and waits until it is applied.
-    pub(crate) async fn propose_as_leader(
-        &self,
-        proposal: EncodedProposal,
-        span: &Span,
-    ) -> ProposeResponse {
+    pub(crate) async fn propose_as_leader(&self, proposal: EncodedProposal, span: &Span) -> ProposeResponse {
         if let Some(reason) = self.proposer.suspension() {
             return ProposeResponse::MutationsStopped { reason };
         }
@@ -433,13 +384,10 @@ impl Inner {
                 }
                 ProposeResponse::Applied {
                     index: response.log_id.index,
-                    applied: applied
-                        .expect("the state machine returns a result for every proposal entry"),
+                    applied: applied.expect("the state machine returns a result for every proposal entry"),
                 }
             }
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
-                ProposeResponse::NotLeader
-            }
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => ProposeResponse::NotLeader,
             Err(error) => {
                 tracing::debug!(%error, "it is unknown whether a proposed write was committed");
                 ProposeResponse::Unknown
@@ -454,9 +402,5 @@ pub(crate) fn encode(proposal: &Proposal) -> EncodedProposal {
 
 /// Returns the error for an abandoned proposal. If it was sent, it may still be applied, so its outcome is unknown.
 fn unknown_if_sent(sent: bool, otherwise: ProposeError) -> ProposeError {
-    if sent {
-        ProposeError::OutcomeUnknown
-    } else {
-        otherwise
-    }
+    if sent { ProposeError::OutcomeUnknown } else { otherwise }
 }

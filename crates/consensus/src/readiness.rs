@@ -90,10 +90,7 @@ impl Cause {
 
     /// Combines this cause with a reason for operators.
     pub(crate) fn because(self, reason: impl Into<String>) -> NotReady {
-        NotReady {
-            cause: self,
-            reason: reason.into(),
-        }
+        NotReady { cause: self, reason: reason.into() }
     }
 }
 
@@ -159,17 +156,12 @@ impl Group {
     pub fn not_ready(&self) -> Option<NotReady> {
         let (inner, monitor) = (&self.inner, &self.inner.readiness);
         if let Some(reason) = inner.shutdown.stop_reason() {
-            let cause = inner
-                .store
-                .failure()
-                .map_or(Cause::Stopped, |_| Cause::Disk);
+            let cause = inner.store.failure().map_or(Cause::Stopped, |_| Cause::Disk);
             return Some(cause.because(reason));
         }
         // The contact probe reports a missing quorum or lag. A full disk ranks between these two.
         let contact_failure = monitor.contact.borrow().clone().err();
-        let has_quorum = contact_failure
-            .as_ref()
-            .is_none_or(|why| why.cause != Cause::Quorum);
+        let has_quorum = contact_failure.as_ref().is_none_or(|why| why.cause != Cause::Quorum);
         // A hung disk also keeps a node from following a new leader. Only a leader reports a lost quorum first.
         if let Some(hung) = hung_disk_reason(inner).filter(|_| has_quorum || !self.is_leader()) {
             return Some(hung);
@@ -189,9 +181,7 @@ impl Group {
     pub fn report_not_ready(&self, cause: Cause, reason: Option<String>) {
         self.inner.readiness.reported.rcu(|reported| {
             let others = reported.iter().filter(|why| why.cause != cause).cloned();
-            others
-                .chain(reason.as_ref().map(|reason| cause.because(reason)))
-                .collect::<Vec<_>>()
+            others.chain(reason.as_ref().map(|reason| cause.because(reason))).collect::<Vec<_>>()
         });
     }
 
@@ -208,10 +198,7 @@ impl Group {
     /// Records the free space on this node's disk.
     pub fn report_free_space(&self, bytes: u64) {
         let is_full = bytes < FREE_BYTES_MIN;
-        self.inner
-            .readiness
-            .disk_full
-            .store(is_full, Ordering::Relaxed);
+        self.inner.readiness.disk_full.store(is_full, Ordering::Relaxed);
     }
 }
 

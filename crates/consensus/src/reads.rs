@@ -184,10 +184,7 @@ impl Group {
                 None => {}
             }
         }
-        Err(inner
-            .shutdown
-            .stop_reason()
-            .map_or(ReadError::NoQuorum, stopped))
+        Err(inner.shutdown.stop_reason().map_or(ReadError::NoQuorum, stopped))
     }
 }
 
@@ -201,10 +198,7 @@ async fn run_rounds(inner: Arc<Inner>, rounds: Arc<ReadRounds>, use_lease: bool)
             readers.append(&mut waiting.readers);
             // Drop the reads that have timed out, so that no round runs without a reader.
             readers.retain(|reader: &oneshot::Sender<LogIndex>| !reader.is_closed());
-            if readers.is_empty()
-                || inner.shutdown.stop_reason().is_some()
-                || inner.shutdown.is_closing()
-            {
+            if readers.is_empty() || inner.shutdown.stop_reason().is_some() || inner.shutdown.is_closing() {
                 waiting.running = false;
                 return;
             }
@@ -227,26 +221,16 @@ async fn run_rounds(inner: Arc<Inner>, rounds: Arc<ReadRounds>, use_lease: bool)
 }
 
 /// Gets a read index from the leader, which may be this node. Returns `None` if the attempt fails.
-async fn run_round(
-    inner: &Arc<Inner>,
-    leader: Option<NodeId>,
-    use_lease: bool,
-) -> Option<LogIndex> {
+async fn run_round(inner: &Arc<Inner>, leader: Option<NodeId>, use_lease: bool) -> Option<LogIndex> {
     let leader = leader?;
     if leader == inner.config.node {
         return inner.read_index_as_leader().await;
     }
     let peer = inner.directory.request_client(leader);
-    let request = if use_lease {
-        ReadRequest::LeaseIndex
-    } else {
-        ReadRequest::Index
-    };
+    let request = if use_lease { ReadRequest::LeaseIndex } else { ReadRequest::Index };
     match peer.call(RpcKind::ReadIndex, &request, ROUND_TIMEOUT).await {
         Ok(ReadResponse::Index(index)) => Some(index),
-        Ok(ReadResponse::Unavailable | ReadResponse::Follows(_) | ReadResponse::VoteHold(_)) => {
-            None
-        }
+        Ok(ReadResponse::Unavailable | ReadResponse::Follows(_) | ReadResponse::VoteHold(_)) => None,
         Err(error) => {
             tracing::debug!(%error, "cannot get a read index from the leader");
             None
@@ -326,8 +310,7 @@ impl Inner {
     pub(crate) fn holds_lease(&self) -> bool {
         let timing = self.config.timing;
         self.holds_lease_of(timing.lease())
-            || self.world.switches().is_off(Mechanism::LeaseMargin)
-                && self.holds_lease_of(timing.vote_hold())
+            || self.world.switches().is_off(Mechanism::LeaseMargin) && self.holds_lease_of(timing.vote_hold())
     }
 
     fn holds_lease_of(&self, period: Duration) -> bool {
@@ -404,8 +387,7 @@ impl Inner {
             let (peer, sender) = (self.directory.request_client(node), sender.clone());
             calls.push(async move {
                 let request = ReadRequest::Follows(term, me);
-                let response: Result<ReadResponse, _> =
-                    peer.call(RpcKind::ReadIndex, &request, ROUND_TIMEOUT).await;
+                let response: Result<ReadResponse, _> = peer.call(RpcKind::ReadIndex, &request, ROUND_TIMEOUT).await;
                 end_check();
                 let follows = match response {
                     Ok(response) => response == ReadResponse::Follows(true),
@@ -478,9 +460,7 @@ impl Inner {
         match request {
             // Respond from memory, without waiting for the disk or the state machine.
             ReadRequest::Follows(term, leader) => {
-                return ReadResponse::Follows(
-                    self.leadership.votes().current_vote() == Some((term, leader)),
-                );
+                return ReadResponse::Follows(self.leadership.votes().current_vote() == Some((term, leader)));
             }
             ReadRequest::LeaseIndex => {
                 if let Some(index) = self.index_by_lease() {

@@ -56,10 +56,7 @@ impl Group {
         self.ready().await.ok()?;
         let (view, store) = (self.inner.shared.view(), self.inner.store.clone());
         let index = view.index;
-        self.applied()
-            .wait_for(|applied| *applied >= index)
-            .await
-            .ok()?;
+        self.applied().wait_for(|applied| *applied >= index).await.ok()?;
         let read = move || store.read_history(0, usize::MAX);
         let mut history = self.inner.world.blocking.run(read).await.ok()?;
         history.retain(|row| row.index <= index);
@@ -100,48 +97,31 @@ impl Group {
         let leader = nodes.iter().find(|node| node.node() == point.leader)?;
         let at = leader.inner.store.log_range().last? + 1;
         for node in nodes {
-            node.inner.shared.live().rewind = Some(Rewind {
-                at,
-                state: point.state.clone(),
-                encoded: point.encoded.clone(),
-            });
+            node.inner.shared.live().rewind =
+                Some(Rewind { at, state: point.state.clone(), encoded: point.encoded.clone() });
         }
         // Any command would do, because its effect is replaced too.
         let entry = encode(&Proposal {
             request: leader.inner.next_request(),
             caller: None,
             now: point.state.clock(),
-            command: Command::RaiseFeatureLevel(command::RaiseFeatureLevel {
-                level: point.state.feature_level(),
-            }),
+            command: Command::RaiseFeatureLevel(command::RaiseFeatureLevel { level: point.state.feature_level() }),
         });
         let apply = async {
-            let response = leader
-                .inner
-                .propose_as_leader(entry, &Span::default())
-                .await;
+            let response = leader.inner.propose_as_leader(entry, &Span::default()).await;
             // Another index means that an election or an abandoned proposal came first. A node may then have applied
             // the entry at `at` before it knew of the rewind.
             if !matches!(response, ProposeResponse::Applied { index, .. } if index == at) {
                 return None;
             }
             for node in nodes {
-                node.applied()
-                    .wait_for(|applied| *applied >= at)
-                    .await
-                    .ok()?;
+                node.applied().wait_for(|applied| *applied >= at).await.ok()?;
             }
             Some(())
         };
         timeout(APPLY_TIMEOUT, apply).await.ok()??;
-        let stored = nodes
-            .iter()
-            .map(|node| async move { node.store_rewind(point, at).await.ok_or(()) });
-        timeout(STORE_TIMEOUT, try_join_all(stored))
-            .await
-            .ok()?
-            .ok()
-            .map(drop)
+        let stored = nodes.iter().map(|node| async move { node.store_rewind(point, at).await.ok_or(()) });
+        timeout(STORE_TIMEOUT, try_join_all(stored)).await.ok()?.ok().map(drop)
     }
 
     /// Makes this node's store and cached values match the state that replaced its own after the entry `at`.

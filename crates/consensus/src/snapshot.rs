@@ -56,14 +56,9 @@ pub(crate) enum SnapshotSource {
 impl SnapshotSource {
     /// Opens the latest snapshot file, and returns its header and reader. It may be newer than the snapshot that
     /// openraft requested.
-    pub(crate) async fn open(
-        &self,
-        blocking: Blocking,
-    ) -> Result<(SnapshotHeader, SnapshotReader), io::Error> {
+    pub(crate) async fn open(&self, blocking: Blocking) -> Result<(SnapshotHeader, SnapshotReader), io::Error> {
         let Self::Stored(store) = self else {
-            return Err(io::Error::other(
-                "a received snapshot can only be installed, not sent",
-            ));
+            return Err(io::Error::other("a received snapshot can only be installed, not sent"));
         };
         let latest = open_latest(store.clone(), blocking).await?;
         latest.ok_or_else(|| io::Error::other("the snapshot no longer exists"))
@@ -107,14 +102,8 @@ impl SnapshotBuilder {
         }
         let write = move || -> Result<(), io::Error> {
             // A cached encoding was verified when it was created.
-            let is_cached = encoded
-                .as_ref()
-                .is_some_and(|encoded| encoded.get().is_some());
-            let digest = if is_cached {
-                state.digest()
-            } else {
-                state.recompute_digest()
-            };
+            let is_cached = encoded.as_ref().is_some_and(|encoded| encoded.get().is_some());
+            let digest = if is_cached { state.digest() } else { state.recompute_digest() };
             if digest != state.digest() {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,
@@ -125,11 +114,7 @@ impl SnapshotBuilder {
                     ),
                 ));
             }
-            let header = codec::encode(&SnapshotHeader {
-                meta,
-                digest,
-                received,
-            });
+            let header = codec::encode(&SnapshotHeader { meta, digest, received });
             let fail = |error: StoreError| io::Error::other(error);
             let written = match &encoded {
                 None => store.write_snapshot(index, &header, &mut encode_state(&state)),
@@ -154,9 +139,6 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let received = false;
         self.write(received).await?;
-        Ok(Snapshot {
-            meta: self.meta.clone(),
-            snapshot: SnapshotSource::Stored(self.store.clone()),
-        })
+        Ok(Snapshot { meta: self.meta.clone(), snapshot: SnapshotSource::Stored(self.store.clone()) })
     }
 }

@@ -15,9 +15,7 @@ use std::sync::Arc;
 use futures_util::{Stream, StreamExt};
 use keyrum_peers::codec;
 use keyrum_runtime::{Blocking, lock, span_time};
-use keyrum_state::{
-    Applied, AuthorizationTrace, Command, Event, FEATURE_LEVEL_SUPPORTED, Proposal, State,
-};
+use keyrum_state::{Applied, AuthorizationTrace, Command, Event, FEATURE_LEVEL_SUPPORTED, Proposal, State};
 use keyrum_store::{LogRow, Store};
 use keyrum_types::{LogIndex, NodeId, Region, Switches};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
@@ -25,9 +23,7 @@ use openraft::{EntryPayload, Membership, OptionalSend};
 
 use crate::history::{EntryContext, encode_history_row};
 use crate::raft::types::{ApplyResult, LogId, Peer, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::snapshot::{
-    Snapshot, SnapshotBuilder, SnapshotHeader, SnapshotSource, open_latest, read_state,
-};
+use crate::snapshot::{Snapshot, SnapshotBuilder, SnapshotHeader, SnapshotSource, open_latest, read_state};
 use shared::{LiveState, SharedState};
 
 /// The most entries that are applied before readers and proposers are served. A batch takes about half a millisecond.
@@ -73,40 +69,17 @@ impl StateMachine {
             membership = header.meta.last_membership;
             if header.received {
                 // Record the gap in the history, in case the node stopped before `install_snapshot` recorded it.
-                store
-                    .skip_history(None, reader.index())
-                    .map_err(io::Error::other)?;
+                store.skip_history(None, reader.index()).map_err(io::Error::other)?;
             }
         }
-        let shared = SharedState::new(
-            LiveState {
-                state,
-                last_applied,
-                membership,
-                rewind: None,
-            },
-            node,
-        );
-        let machine = Self {
-            shared: shared.clone(),
-            store,
-            blocking,
-            switches,
-        };
+        let shared = SharedState::new(LiveState { state, last_applied, membership, rewind: None }, node);
+        let machine = Self { shared: shared.clone(), store, blocking, switches };
         Ok((machine, shared))
     }
 
     /// Applies a proposal. If it delivers a primary move that is denied here, keeps the check.
-    fn apply_traced(
-        &self,
-        state: &mut State,
-        proposal: &Proposal,
-        index: LogIndex,
-    ) -> io::Result<Applied> {
-        if !matches!(
-            proposal.command,
-            Command::Deliver(_) | Command::DeliverWithBacklog(_)
-        ) {
+    fn apply_traced(&self, state: &mut State, proposal: &Proposal, index: LogIndex) -> io::Result<Applied> {
+        if !matches!(proposal.command, Command::Deliver(_) | Command::DeliverWithBacklog(_)) {
             return apply_proposal(state, proposal, self.switches);
         }
         let mut trace = AuthorizationTrace::default();
@@ -118,10 +91,7 @@ impl StateMachine {
     }
 
     /// Applies a batch of entries under one lock. Returns the last applied index and the result of each entry.
-    fn apply_batch(
-        &self,
-        entries: Vec<DecodedEntry>,
-    ) -> Result<(LogIndex, Vec<AppliedEntry>), io::Error> {
+    fn apply_batch(&self, entries: Vec<DecodedEntry>) -> Result<(LogIndex, Vec<AppliedEntry>), io::Error> {
         let mut applied_entries = Vec::with_capacity(entries.len());
         let started = span_time();
         let mut has_messages = false;
@@ -129,12 +99,7 @@ impl StateMachine {
         let mut denials = lock(&self.shared.denials);
         denials.expire(live.index());
         lock(&self.shared.denied_moves).expire(live.index());
-        for DecodedEntry {
-            id,
-            payload,
-            responder,
-        } in entries
-        {
+        for DecodedEntry { id, payload, responder } in entries {
             let mut context = None;
             let result = match payload {
                 Payload::Blank => None,
@@ -216,11 +181,7 @@ impl DecodedEntry {
             }
             EntryPayload::Membership(membership) => Payload::Membership(membership),
         };
-        Ok(Self {
-            id: entry.log_id,
-            payload,
-            responder,
-        })
+        Ok(Self { id: entry.log_id, payload, responder })
     }
 }
 
@@ -241,19 +202,12 @@ impl AppliedEntry {
         if applied.repeated || events.is_empty() {
             return None;
         }
-        Some(LogRow {
-            index: self.index,
-            bytes: encode_history_row(context, events).into(),
-        })
+        Some(LogRow { index: self.index, bytes: encode_history_row(context, events).into() })
     }
 }
 
 /// Applies a proposal. Fails if the resulting feature level is higher than this binary supports.
-pub(crate) fn apply_proposal(
-    state: &mut State,
-    proposal: &Proposal,
-    switches: Switches,
-) -> Result<Applied, io::Error> {
+pub(crate) fn apply_proposal(state: &mut State, proposal: &Proposal, switches: Switches) -> Result<Applied, io::Error> {
     let applied = keyrum_state::apply_with_switches(state, proposal, switches);
     if state.feature_level() > FEATURE_LEVEL_SUPPORTED {
         return Err(io::Error::new(
@@ -296,20 +250,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             // Write the history first, so that a client that has its response can find the event. Replayed entries are
             // already stored.
             let last_stored = self.store.history_last();
-            let unstored = applied_entries
-                .iter_mut()
-                .filter(|entry| Some(entry.index) > last_stored);
-            let history: Vec<LogRow> = unstored
-                .filter_map(AppliedEntry::take_history_row)
-                .collect();
+            let unstored = applied_entries.iter_mut().filter(|entry| Some(entry.index) > last_stored);
+            let history: Vec<LogRow> = unstored.filter_map(AppliedEntry::take_history_row).collect();
             if !history.is_empty() {
                 self.store.put_history(history).map_err(io::Error::other)?;
             }
             self.shared.applied.send_replace(index);
-            for AppliedEntry {
-                responder, result, ..
-            } in applied_entries
-            {
+            for AppliedEntry { responder, result, .. } in applied_entries {
                 if let Some(responder) = responder {
                     responder.send(result);
                 }
@@ -326,21 +273,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 .as_ref()
                 .filter(|rewind| rewind.at == live.index())
                 .map(|rewind| rewind.encoded.clone()),
-            meta: SnapshotMeta {
-                last_log_id: live.last_applied,
-                last_membership: live.membership.clone(),
-            },
+            meta: SnapshotMeta { last_log_id: live.last_applied, last_membership: live.membership.clone() },
             shared: self.shared.clone(),
             store: self.store.clone(),
             blocking: self.blocking,
         }
     }
 
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMeta,
-        snapshot: SnapshotSource,
-    ) -> Result<(), io::Error> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotSource) -> Result<(), io::Error> {
         let state = match snapshot {
             SnapshotSource::Received(state) => *state,
             SnapshotSource::Stored(_) => {
@@ -362,10 +302,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         // The entries that the snapshot skips leave a gap in this node's history.
         let store = self.store.clone();
         let applied = self.shared.last_applied().map(|id| id.index);
-        let skipped = self
-            .blocking
-            .run(move || store.skip_history(applied, index))
-            .await;
+        let skipped = self.blocking.run(move || store.skip_history(applied, index)).await;
         skipped.map_err(io::Error::other)?;
         // Swap in the new state, and wake the tasks that wait for changes.
         let replaced = {
@@ -380,9 +317,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.shared.visible_index.send_replace(index);
         self.shared.applied.send_replace(index);
         self.shared.outbox.send_modify(|count| *count += 1);
-        self.shared
-            .snapshots_installed
-            .send_modify(|count| *count += 1);
+        self.shared.snapshots_installed.send_modify(|count| *count += 1);
         // Drop the old state outside the lock, because it may be large and readers would have to wait.
         drop(replaced);
         Ok(())
@@ -393,9 +328,6 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             return Ok(None);
         };
         let snapshot = SnapshotSource::Stored(self.store.clone());
-        Ok(Some(Snapshot {
-            meta: header.meta,
-            snapshot,
-        }))
+        Ok(Some(Snapshot { meta: header.meta, snapshot }))
     }
 }

@@ -90,20 +90,12 @@ impl Backend {
     }
 
     /// Responds to a `GET` of a view.
-    pub(crate) fn handle_get<'a>(
-        &'a self,
-        view: &'a str,
-        query: Query,
-    ) -> BoxFuture<'a, HookResponse> {
+    pub(crate) fn handle_get<'a>(&'a self, view: &'a str, query: Query) -> BoxFuture<'a, HookResponse> {
         Box::pin(async move { respond(self.view(view, &query).await) })
     }
 
     /// Responds to a `POST` of an action.
-    pub(crate) fn handle_post<'a>(
-        &'a self,
-        action: &'a str,
-        body: &'a [u8],
-    ) -> BoxFuture<'a, HookResponse> {
+    pub(crate) fn handle_post<'a>(&'a self, action: &'a str, body: &'a [u8]) -> BoxFuture<'a, HookResponse> {
         let (backend, action, body) = (self.clone(), action.to_owned(), body.to_vec());
         respond_detached(async move { respond(backend.execute(&action, &body).await) })
     }
@@ -123,11 +115,7 @@ impl Backend {
                 let admin = self.best_node(&region_parameter(query)?).await?;
                 Ok(json!(admin.keys(query).await?))
             }
-            "history" => Ok(json!(
-                self.controller
-                    .history_from_parameters(query.clone())
-                    .await?
-            )),
+            "history" => Ok(json!(self.controller.history_from_parameters(query.clone()).await?)),
             "past" => {
                 let (cluster, region) = (self.cluster.find().await?, region_parameter(query)?);
                 let key = required_parameter(query, "key_id")?;
@@ -138,9 +126,9 @@ impl Backend {
                 let proxy_page = |query| self.proxy_feed.page(query, self.world.clock.now()).ok();
                 node_queries::recent_calls(proxy_page, self.admin_clients().await?, query).await
             }
-            "people" => Ok(
-                json!({ "people": self.principals(optional_parameter(query, "region")?).await?.principal_arns() }),
-            ),
+            "people" => {
+                Ok(json!({ "people": self.principals(optional_parameter(query, "region")?).await?.principal_arns() }))
+            }
             "principal" => self.resolve_principal(query).await,
             "stand-ins" => Ok(self.mock_stores.clone()),
             _ => Err(not_found(view)),
@@ -152,32 +140,15 @@ impl Backend {
     async fn execute(&self, action: &str, body: &[u8]) -> JsonResult {
         match action {
             "nodes" if parse_body::<Value>(body)?["do"] == "heal" => self.heal(None).await,
-            "heal" => {
-                self.heal(Some(parse_body::<FaultNumber>(body)?.number))
-                    .await
-            }
-            "hold" => {
-                self.inject(FaultSpec::Hold {
-                    key: None,
-                    pending_rotations: false,
-                })
-                .await
-            }
+            "heal" => self.heal(Some(parse_body::<FaultNumber>(body)?.number)).await,
+            "hold" => self.inject(FaultSpec::Hold { key: None, pending_rotations: false }).await,
             "outage" => {
                 let (InRegion { region }, mode) = (parse_body(body)?, OutageMode::default());
-                self.inject(FaultSpec::Outage {
-                    region,
-                    mode,
-                    kms_only: None,
-                })
-                .await
+                self.inject(FaultSpec::Outage { region, mode, kms_only: None }).await
             }
             "lag" => {
                 let InRegion { region } = parse_body(body)?;
-                self.inject(FaultSpec::Lag {
-                    region: Some(region),
-                })
-                .await
+                self.inject(FaultSpec::Lag { region: Some(region) }).await
             }
             "throttle" => self.throttle(parse_body(body)?).await,
             "step" => Ok(json!(self.controller.step().await?)),
@@ -190,9 +161,7 @@ impl Backend {
             "explain" => {
                 let request: node_queries::ExplainRequest = parse_body(body)?;
                 let cluster = self.cluster.find().await?;
-                Ok(json!(
-                    explain(&cluster, &request.region, request.question).await?
-                ))
+                Ok(json!(explain(&cluster, &request.region, request.question).await?))
             }
             _ => Err(not_found(action)),
         }
@@ -226,12 +195,7 @@ impl Backend {
         let cluster = self.cluster.find().await?;
         let node = status::best_node(&cluster, region).await;
         let admin = node.and_then(|(node, _)| cluster.admin(&self.world, &node));
-        admin.ok_or_else(|| {
-            HttpError(
-                503,
-                format!("no node of {region} responds; restart one of its nodes first"),
-            )
-        })
+        admin.ok_or_else(|| HttpError(503, format!("no node of {region} responds; restart one of its nodes first")))
     }
 
     async fn admin_clients(&self) -> Result<Vec<AdminClient>, HttpError> {
@@ -241,14 +205,9 @@ impl Backend {
 
     /// Returns the `arn` of the user or role with a name, or else the `problem` to show at the field that has the name.
     async fn resolve_principal(&self, query: &Query) -> JsonResult {
-        let known = self
-            .principals(optional_parameter(query, "region")?)
-            .await?;
+        let known = self.principals(optional_parameter(query, "region")?).await?;
         let arns = known.principal_arns();
-        let name = query
-            .get("name")
-            .map_or("", String::as_str)
-            .parse::<PrincipalName>();
+        let name = query.get("name").map_or("", String::as_str).parse::<PrincipalName>();
         Ok(match name.and_then(|name| known.resolve(&name)) {
             Ok(name @ (PrincipalName::User(_) | PrincipalName::Role(_))) => {
                 json!({ "arn": arns.iter().find(|arn| name.matches(arn)) })
@@ -301,19 +260,8 @@ impl Backend {
         let targets = ends.map(OrLeader::Named).collect();
         let direction = Direction::Both;
         let spec = match fault.later_by_ms {
-            None => FaultSpec::Cut {
-                targets,
-                direction,
-                clients: false,
-                shape: None,
-            },
-            Some(by_ms) => FaultSpec::Delay {
-                targets,
-                direction,
-                clients: false,
-                by_ms,
-                jitter_ms: 0,
-            },
+            None => FaultSpec::Cut { targets, direction, clients: false, shape: None },
+            Some(by_ms) => FaultSpec::Delay { targets, direction, clients: false, by_ms, jitter_ms: 0 },
         };
         self.inject(spec).await
     }
@@ -352,20 +300,14 @@ impl Backend {
 /// Parses an optional query parameter.
 fn optional_parameter<T: FromStr>(query: &Query, name: &str) -> Result<Option<T>, HttpError> {
     let parse = |text: &String| {
-        let invalid = |_| {
-            HttpError(
-                400,
-                format!("the request parameter {name}={text} is invalid"),
-            )
-        };
+        let invalid = |_| HttpError(400, format!("the request parameter {name}={text} is invalid"));
         text.parse().map_err(invalid)
     };
     query.get(name).map(parse).transpose()
 }
 
 fn required_parameter<T: FromStr>(query: &Query, name: &str) -> Result<T, HttpError> {
-    optional_parameter(query, name)?
-        .ok_or_else(|| HttpError(400, format!("the request parameter {name} is missing")))
+    optional_parameter(query, name)?.ok_or_else(|| HttpError(400, format!("the request parameter {name} is missing")))
 }
 
 fn region_parameter(query: &Query) -> Result<Region, HttpError> {
@@ -373,8 +315,5 @@ fn region_parameter(query: &Query) -> Result<Region, HttpError> {
 }
 
 fn not_found(name: &str) -> HttpError {
-    HttpError(
-        404,
-        format!("the console has no view or action named {name}"),
-    )
+    HttpError(404, format!("the console has no view or action named {name}"))
 }

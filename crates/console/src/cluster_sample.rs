@@ -18,10 +18,7 @@ pub(crate) struct ClusterSample {
 
 impl ClusterSample {
     pub(crate) async fn of(cluster: &RunningCluster) -> Result<Self, ControlError> {
-        Ok(Self {
-            region_order: cluster.order.clone(),
-            reports: status::report(cluster).await?,
-        })
+        Ok(Self { region_order: cluster.order.clone(), reports: status::report(cluster).await? })
     }
 
     /// Returns the Regions with the whole status of each node.
@@ -52,9 +49,7 @@ impl ClusterSample {
             let reports = self.reports.iter();
             let reports = reports.filter(|report| report.region() == name.as_str());
             let mut region = json!({ "name": name });
-            region["nodes"] = reports
-                .map(|report| self.node_json(report, status(report)))
-                .collect();
+            region["nodes"] = reports.map(|report| self.node_json(report, status(report))).collect();
             region
         });
         regions.collect()

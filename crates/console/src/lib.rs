@@ -184,8 +184,7 @@ impl ConsoleHandler for Console {
     /// Starts the background tasks that sample the listener's request metrics, the cluster and its faults.
     fn watch(&self, calls: &Arc<RequestMetrics>) {
         let history = Arc::downgrade(&self.recent_history);
-        let sampler =
-            recent_history::sample_calls(self.world.clone(), Arc::downgrade(calls), history);
+        let sampler = recent_history::sample_calls(self.world.clone(), Arc::downgrade(calls), history);
         spawn(sampler);
         if self.is_sampling.swap(true, Ordering::Relaxed) {
             return;
@@ -193,20 +192,13 @@ impl ConsoleHandler for Console {
         for view in [PolledView::Cluster, PolledView::Faults] {
             let backend = Arc::downgrade(&self.backend);
             let history = Arc::downgrade(&self.recent_history);
-            spawn(recent_history::sample_view(
-                self.world.clone(),
-                view,
-                backend,
-                history,
-            ));
+            spawn(recent_history::sample_view(self.world.clone(), view, backend, history));
         }
     }
 
     fn feed(&self) -> RequestFeed {
         let records_always = true;
-        self.request_feed
-            .get_or_init(|| RequestFeed::new(records_always))
-            .clone()
+        self.request_feed.get_or_init(|| RequestFeed::new(records_always)).clone()
     }
 
     fn proxy_feed(&self) -> &RequestFeed {
@@ -217,14 +209,10 @@ impl ConsoleHandler for Console {
         Box::pin(self.respond(request))
     }
 
-    fn event_stream(
-        self: Arc<Self>,
-        request: &IncomingRequest,
-    ) -> BoxFuture<'_, Option<EventStream>> {
+    fn event_stream(self: Arc<Self>, request: &IncomingRequest) -> BoxFuture<'_, Option<EventStream>> {
         Box::pin(async move {
             let name = request.parts.uri.path().strip_prefix(CONSOLE_PATH)?;
-            let live_view =
-                LiveView::find_by_name(name).filter(|_| request.parts.method == Method::GET)?;
+            let live_view = LiveView::find_by_name(name).filter(|_| request.parts.method == Method::GET)?;
             // An ordinary request for the view checks access and the parameters first.
             match self.respond(request).await {
                 ConsoleOutcome::Response(response) if response.status().is_success() => {
@@ -267,10 +255,8 @@ impl Console {
     /// token. Views and actions also need the operator token, if the console has one.
     async fn respond(&self, request: &IncomingRequest) -> ConsoleOutcome {
         let parts = &request.parts;
-        let is_local = request.client.is_loopback()
-            || self
-                .own_address
-                .is_some_and(|address| request.client.is_from(address));
+        let is_local =
+            request.client.is_loopback() || self.own_address.is_some_and(|address| request.client.is_from(address));
         if !is_local && !self.shared {
             let message = "The console is available only from the machine that runs Keyrum. To allow other \
                  machines, start Keyrum with `--share-console` (in a container, set \
@@ -308,9 +294,7 @@ impl Console {
         }
         let result = match parts.method {
             Method::GET => self.view(name, query_parameters(parts)).await,
-            Method::POST if self.read_only && name != EXPLAIN_ROUTE => {
-                error_response(403, READ_ONLY_MESSAGE)
-            }
+            Method::POST if self.read_only && name != EXPLAIN_ROUTE => error_response(403, READ_ONLY_MESSAGE),
             Method::POST => {
                 let response = self.backend.handle_post(name, &request.body).await;
                 if name != EXPLAIN_ROUTE {
@@ -327,15 +311,9 @@ impl Console {
     async fn view(&self, name: &str, query: BTreeMap<String, String>) -> HookResponse {
         match (name, self.request_feed.get()) {
             ("minutes", _) => self.recent_history(&query),
-            ("operations", _) => HookResponse {
-                status: 200,
-                json: json!({ "operations": operations() }).to_string(),
-            },
+            ("operations", _) => HookResponse { status: 200, json: json!({ "operations": operations() }).to_string() },
             ("calls", Some(calls)) => match calls.page(query, self.world.clock.now()) {
-                Ok(page) => HookResponse {
-                    status: 200,
-                    json: json!(page).to_string(),
-                },
+                Ok(page) => HookResponse { status: 200, json: json!(page).to_string() },
                 Err(error) => error_response(400, &error),
             },
             _ => self.backend.handle_get(name, query).await,
@@ -354,15 +332,9 @@ impl Console {
                 if let (0, Some(startable_regions)) = (since, &self.startable_regions) {
                     timeline["startable_regions"] = json!(startable_regions());
                 }
-                HookResponse {
-                    status: 200,
-                    json: timeline.to_string(),
-                }
+                HookResponse { status: 200, json: timeline.to_string() }
             }
-            Err(_) => error_response(
-                400,
-                "The parameter `since` must be a Unix time in milliseconds.",
-            ),
+            Err(_) => error_response(400, "The parameter `since` must be a Unix time in milliseconds."),
         }
     }
 
@@ -376,9 +348,7 @@ impl Console {
         let body = match name {
             "" => {
                 let access_mode = if self.read_only { "look" } else { "act" };
-                INDEX_HTML
-                    .replace(TOKEN_PLACEHOLDER, &self.page_token)
-                    .replace(ACCESS_MODE_PLACEHOLDER, access_mode)
+                INDEX_HTML.replace(TOKEN_PLACEHOLDER, &self.page_token).replace(ACCESS_MODE_PLACEHOLDER, access_mode)
             }
             name => served_text(name, FILES.iter().find(|(known, _)| *known == name)?.1),
         };
@@ -388,21 +358,11 @@ impl Console {
             Some((_, "svg")) => "image/svg+xml",
             _ => "text/html; charset=utf-8",
         };
-        let mut response = build_response(
-            200,
-            HeaderValue::from_static(content_type),
-            body.into_bytes(),
-        );
+        let mut response = build_response(200, HeaderValue::from_static(content_type), body.into_bytes());
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_SECURITY_POLICY, CSP);
-        headers.insert(
-            header::X_CONTENT_TYPE_OPTIONS,
-            HeaderValue::from_static("nosniff"),
-        );
-        headers.insert(
-            header::REFERRER_POLICY,
-            HeaderValue::from_static("no-referrer"),
-        );
+        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
         for policy in ["cross-origin-opener-policy", "cross-origin-resource-policy"] {
             headers.insert(policy, HeaderValue::from_static("same-origin"));
         }
@@ -444,9 +404,8 @@ fn remove_spaces(script: &str) -> String {
 
 /// Removes indentation and comments, including JSDoc type annotations, from a frontend file.
 fn minify(text: &str) -> String {
-    static COMMENTS: LazyLock<Regex> = LazyLock::new(|| {
-        Regex::new(r"(?s)/\*\*.*?\*/ ?").expect("the pattern is a valid regular expression")
-    });
+    static COMMENTS: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r"(?s)/\*\*.*?\*/ ?").expect("the pattern is a valid regular expression"));
     let text = COMMENTS.replace_all(text, "");
     let lines = text.lines().map(str::trim);
     let lines = lines.filter(|line| !line.is_empty() && !line.starts_with("//"));
@@ -482,10 +441,7 @@ fn text_response(status: u16, message: &str) -> Response<Full<Bytes>> {
 }
 
 fn error_response(status: u16, message: &str) -> HookResponse {
-    HookResponse {
-        status,
-        json: json!({ "error": message }).to_string(),
-    }
+    HookResponse { status, json: json!({ "error": message }).to_string() }
 }
 
 #[cfg(test)]
@@ -496,14 +452,9 @@ mod tests {
     /// indentation.
     #[test]
     fn the_page_is_small() {
-        let files = FILES
-            .iter()
-            .map(|(name, text)| served_text(name, text).len());
+        let files = FILES.iter().map(|(name, text)| served_text(name, text).len());
         let total_bytes = files.sum::<usize>() + INDEX_HTML.len();
-        assert!(
-            total_bytes < 230_000,
-            "the minified frontend has {total_bytes} bytes, which exceeds its budget"
-        );
+        assert!(total_bytes < 230_000, "the minified frontend has {total_bytes} bytes, which exceeds its budget");
         let text = "/** @param {string} a */\nconst f = (/** @type {any} */ a) => {\n  // Why.\n  g('b://c'); };\n";
         assert_eq!(minify(text), "const f = (a) => {\ng('b://c'); };");
     }

@@ -36,12 +36,7 @@ const LIVE_VIEWS: [LiveView; 2] = [
         cursor_parameter: "since",
         poll_interval: Duration::from_millis(500),
     },
-    LiveView {
-        name: "calls",
-        cursor_member: "last",
-        cursor_parameter: "after",
-        poll_interval: Duration::from_secs(1),
-    },
+    LiveView { name: "calls", cursor_member: "last", cursor_parameter: "after", poll_interval: Duration::from_secs(1) },
 ];
 
 impl LiveView {
@@ -51,18 +46,8 @@ impl LiveView {
 
     /// Returns a stream of the view's updates. The stream ends when the view returns an error. The page then reconnects
     /// and receives that error.
-    pub(super) fn subscribe(
-        &'static self,
-        console: Arc<Console>,
-        query: BTreeMap<String, String>,
-    ) -> EventStream {
-        let subscription = Subscription {
-            view: self,
-            console,
-            query,
-            previous: Value::Null,
-            last_sent: None,
-        };
+    pub(super) fn subscribe(&'static self, console: Arc<Console>, query: BTreeMap<String, String>) -> EventStream {
+        let subscription = Subscription { view: self, console, query, previous: Value::Null, last_sent: None };
         stream::unfold(subscription, Subscription::next_update).boxed()
     }
 }
@@ -95,9 +80,7 @@ impl Subscription {
                 Value::String(text) => text,
                 number => number.to_string(),
             };
-            let is_heartbeat_due = self
-                .last_sent
-                .is_none_or(|sent_at| sent_at.elapsed() >= HEARTBEAT_INTERVAL);
+            let is_heartbeat_due = self.last_sent.is_none_or(|sent_at| sent_at.elapsed() >= HEARTBEAT_INTERVAL);
             if update != self.previous || is_heartbeat_due {
                 self.query.insert(view.cursor_parameter.to_owned(), cursor);
                 self.previous = update;

@@ -99,12 +99,7 @@ pub(super) enum PolledView {
 }
 
 /// Samples a view periodically, until the console is dropped.
-pub(super) async fn sample_view(
-    world: World,
-    view: PolledView,
-    backend: Weak<Backend>,
-    history: Weak<RecentHistory>,
-) {
+pub(super) async fn sample_view(world: World, view: PolledView, backend: Weak<Backend>, history: Weak<RecentHistory>) {
     let interval = match view {
         PolledView::Cluster => SAMPLE_INTERVAL,
         PolledView::Faults => FAULTS_SAMPLE_INTERVAL,
@@ -146,11 +141,7 @@ pub(super) async fn sample_view(
 }
 
 /// Samples a listener's request metrics every second, until the listener or the console is dropped.
-pub(super) async fn sample_calls(
-    world: World,
-    calls: Weak<RequestMetrics>,
-    history: Weak<RecentHistory>,
-) {
+pub(super) async fn sample_calls(world: World, calls: Weak<RequestMetrics>, history: Weak<RecentHistory>) {
     let mut previous = None;
     loop {
         world.sleep_aligned(SAMPLE_INTERVAL).await;
@@ -165,11 +156,7 @@ pub(super) async fn sample_calls(
             timeline.calls.push_back((now, delta));
         }
         let window_start = now.0.saturating_sub(RETENTION_MS);
-        while timeline
-            .calls
-            .front()
-            .is_some_and(|(at, _)| at.0 < window_start)
-        {
+        while timeline.calls.front().is_some_and(|(at, _)| at.0 < window_start) {
             timeline.calls.pop_front();
         }
         previous = Some(totals);

@@ -16,12 +16,10 @@ use keyrum_peers::faults::{ActiveNodeFault, NodeFaultRequest};
 use keyrum_peers::{OperatorConnector, TlsStatus};
 use keyrum_runtime::World;
 use keyrum_server::admin::bodies::{
-    AddMemberRequest, AdvanceClockRequest, AppliedResponse, ClockAdvanceResult, ErrorResponse,
-    FaultsResponse, MemberRequest, RegionsResponse, ResumeChannelRequest, ResumeChannelResponse,
+    AddMemberRequest, AdvanceClockRequest, AppliedResponse, ClockAdvanceResult, ErrorResponse, FaultsResponse,
+    MemberRequest, RegionsResponse, ResumeChannelRequest, ResumeChannelResponse,
 };
-use keyrum_server::admin::domain_key::{
-    ChangedVersion, DomainKeyAction, DomainKeyReport, KeyFilesCheck, WrappedKeys,
-};
+use keyrum_server::admin::domain_key::{ChangedVersion, DomainKeyAction, DomainKeyReport, KeyFilesCheck, WrappedKeys};
 use keyrum_server::admin::identities::{IdentityAction, IdentityChange, IdentityList};
 use keyrum_server::admin::keys::KeyPage;
 use keyrum_server::explain::Explanation;
@@ -110,29 +108,17 @@ pub enum AdminError {
 impl AdminClient {
     /// Creates a client for the node at `addr`, which authenticates with the token in `token_file`.
     pub fn new(world: &World, addr: String, token_file: PathBuf) -> Self {
-        Self {
-            world: world.clone(),
-            addr,
-            auth: AdminAuth::TokenFile(token_file),
-        }
+        Self { world: world.clone(), addr, auth: AdminAuth::TokenFile(token_file) }
     }
 
     /// Creates a client for the node at `addr`, which authenticates with `token`.
     pub fn with_token(world: &World, addr: String, token: String) -> Self {
-        Self {
-            world: world.clone(),
-            addr,
-            auth: AdminAuth::Token(token),
-        }
+        Self { world: world.clone(), addr, auth: AdminAuth::Token(token) }
     }
 
     /// Creates a client for the node at `addr`, which authenticates with the operator certificate.
     pub fn with_mutual_tls(world: &World, addr: String, mutual_tls: MutualTls) -> Self {
-        Self {
-            world: world.clone(),
-            addr,
-            auth: AdminAuth::Certificate(mutual_tls),
-        }
+        Self { world: world.clone(), addr, auth: AdminAuth::Certificate(mutual_tls) }
     }
 
     /// Creates a client from a node's addresses, as listed in `run.json`.
@@ -157,28 +143,23 @@ impl AdminClient {
 
     /// Adds a node to the Raft group as a learner.
     pub async fn add_learner(&self, id: NodeId, addr: String) -> Result<(), AdminError> {
-        self.execute("/members/add", AddMemberRequest { id, addr }, GROUP_TIMEOUT)
-            .await
+        self.execute("/members/add", AddMemberRequest { id, addr }, GROUP_TIMEOUT).await
     }
 
     /// Promotes a learner to a voter. Returns once the learner has caught up.
     pub async fn promote(&self, id: NodeId) -> Result<(), AdminError> {
-        self.execute("/members/promote", MemberRequest { id }, GROUP_TIMEOUT)
-            .await
+        self.execute("/members/promote", MemberRequest { id }, GROUP_TIMEOUT).await
     }
 
     /// Removes a node from the Raft group.
     pub async fn remove(&self, id: NodeId) -> Result<(), AdminError> {
-        self.execute("/members/remove", MemberRequest { id }, GROUP_TIMEOUT)
-            .await
+        self.execute("/members/remove", MemberRequest { id }, GROUP_TIMEOUT).await
     }
 
     /// Makes the node reload the list of other Regions, and returns their names.
     pub async fn refresh_regions(&self) -> Result<Vec<String>, AdminError> {
         let pending = self.request_json(Method::POST, "/regions", None, LOCAL_TIMEOUT);
-        pending
-            .await
-            .map(|response: RegionsResponse| response.regions)
+        pending.await.map(|response: RegionsResponse| response.regions)
     }
 
     /// Runs one step of resuming the channel between the node's Region and the Region `other`, which makes the two
@@ -187,76 +168,48 @@ impl AdminClient {
     /// Without `resend`, the step renumbers the messages for that Region and returns 0. With `resend`, it resends the
     /// records of the multi-Region keys that both Regions have, and returns the number of those keys.
     pub async fn resume_channel(&self, other: &Region, resend: bool) -> Result<usize, AdminError> {
-        let request = ResumeChannelRequest {
-            with: other.clone(),
-            resend,
-        };
-        let ResumeChannelResponse { keys } = self
-            .post("/regions/reunite", request, GROUP_TIMEOUT)
-            .await?;
+        let request = ResumeChannelRequest { with: other.clone(), resend };
+        let ResumeChannelResponse { keys } = self.post("/regions/reunite", request, GROUP_TIMEOUT).await?;
         Ok(keys)
     }
 
     /// Sends a request of a backup or a recovery procedure. The request determines the response's type.
-    pub async fn recovery<T: DeserializeOwned>(
-        &self,
-        request: &RecoveryRequest,
-    ) -> Result<T, AdminError> {
-        let timeout = if matches!(request, RecoveryRequest::PauseDeliveries(_)) {
-            LOCAL_TIMEOUT
-        } else {
-            GROUP_TIMEOUT
-        };
-        let body: Value = self
-            .post("/recovery", recovery_body(request), timeout)
-            .await?;
+    pub async fn recovery<T: DeserializeOwned>(&self, request: &RecoveryRequest) -> Result<T, AdminError> {
+        let timeout =
+            if matches!(request, RecoveryRequest::PauseDeliveries(_)) { LOCAL_TIMEOUT } else { GROUP_TIMEOUT };
+        let body: Value = self.post("/recovery", recovery_body(request), timeout).await?;
         self.decode_record(&body)
     }
 
     /// Returns secret files of the node's host.
-    pub async fn secret_files(
-        &self,
-        request: &SecretFilesRequest,
-    ) -> Result<WrappedFiles, AdminError> {
+    pub async fn secret_files(&self, request: &SecretFilesRequest) -> Result<WrappedFiles, AdminError> {
         self.post("/secret-files", request, READ_TIMEOUT).await
     }
 
     /// Sends this host's list of nodes to the node's host, and returns that host's list after the merge.
-    pub async fn exchange_gossip(
-        &self,
-        gossip: &MembershipGossip,
-    ) -> Result<MembershipGossip, AdminError> {
+    pub async fn exchange_gossip(&self, gossip: &MembershipGossip) -> Result<MembershipGossip, AdminError> {
         self.post("/nodes", gossip, LOCAL_TIMEOUT).await
     }
 
     /// Makes the node reload its certificate files, and returns the certificates that are in use.
     pub async fn reload_certificates(&self) -> Result<Option<TlsStatus>, AdminError> {
-        self.request_json(Method::POST, "/certificates", None, LOCAL_TIMEOUT)
-            .await
+        self.request_json(Method::POST, "/certificates", None, LOCAL_TIMEOUT).await
     }
 
     /// Makes the node's host execute one step of a certificate rotation.
-    pub async fn send_cert_request(
-        &self,
-        request: &CertRequest,
-    ) -> Result<CertResponse, AdminError> {
+    pub async fn send_cert_request(&self, request: &CertRequest) -> Result<CertResponse, AdminError> {
         self.post("/certificates", request, GROUP_TIMEOUT).await
     }
 
     /// Makes the node commit the records of when each key was last used, which it has so far kept only in memory.
     pub async fn commit_last_uses(&self) -> Result<(), AdminError> {
-        self.request_json::<IgnoredAny>(Method::POST, "/uses", None, LOCAL_TIMEOUT)
-            .await
-            .map(drop)
+        self.request_json::<IgnoredAny>(Method::POST, "/uses", None, LOCAL_TIMEOUT).await.map(drop)
     }
 
     /// Returns whether any process accepts TCP connections at the admin address.
     pub async fn is_listening(&self) -> bool {
         let connecting = self.world.network.connect(&self.addr);
-        matches!(
-            tokio::time::timeout(LOCAL_TIMEOUT, connecting).await,
-            Ok(Ok(_))
-        )
+        matches!(tokio::time::timeout(LOCAL_TIMEOUT, connecting).await, Ok(Ok(_)))
     }
 
     /// Returns whether the node's process exists, even if it is paused. A listener that rejects the node's token or
@@ -287,10 +240,7 @@ impl AdminClient {
     }
 
     /// Changes identities.
-    pub async fn change_identities(
-        &self,
-        action: &IdentityAction,
-    ) -> Result<IdentityChange, AdminError> {
+    pub async fn change_identities(&self, action: &IdentityAction) -> Result<IdentityChange, AdminError> {
         self.post("/identities", action, GROUP_TIMEOUT).await
     }
 
@@ -307,20 +257,13 @@ impl AdminClient {
 
     /// Returns the Region's secrets from the node's memory, wrapped for the public key `to`.
     pub async fn export_keys(&self, to: String) -> Result<WrappedKeys, AdminError> {
-        self.post(
-            "/domain-key",
-            DomainKeyAction::HandOut { to },
-            GROUP_TIMEOUT,
-        )
-        .await
+        self.post("/domain-key", DomainKeyAction::HandOut { to }, GROUP_TIMEOUT).await
     }
 
     /// Makes the node rewrite any key file that lacks its Region's keys. If the keys would still be lost when the node
     /// stops, returns the reason.
     pub async fn ensure_key_files(&self) -> Result<Option<DomainKeyProblem>, AdminError> {
-        let KeyFilesCheck { problem } = self
-            .post("/domain-key", DomainKeyAction::Keep, LOCAL_TIMEOUT)
-            .await?;
+        let KeyFilesCheck { problem } = self.post("/domain-key", DomainKeyAction::Keep, LOCAL_TIMEOUT).await?;
         Ok(problem)
     }
 
@@ -337,22 +280,15 @@ impl AdminClient {
 
     /// Makes the node inject the faults that it lacks from the rules in its data directory.
     pub async fn apply_fault_rules(&self) -> Result<(), AdminError> {
-        self.request_json::<IgnoredAny>(Method::POST, "/faults/rules", None, READ_TIMEOUT)
-            .await
-            .map(drop)
+        self.request_json::<IgnoredAny>(Method::POST, "/faults/rules", None, READ_TIMEOUT).await.map(drop)
     }
 
     /// Clears the fault with this number, or all faults for `None`. Returns the cleared faults.
-    pub async fn clear_faults(
-        &self,
-        number: Option<u64>,
-    ) -> Result<Vec<ActiveNodeFault>, AdminError> {
+    pub async fn clear_faults(&self, number: Option<u64>) -> Result<Vec<ActiveNodeFault>, AdminError> {
         let query = number.map_or_else(String::new, |number| format!("?number={number}"));
         let path = format!("/faults{query}");
         let pending = self.request_json(Method::DELETE, &path, None, LOCAL_TIMEOUT);
-        pending
-            .await
-            .map(|response: FaultsResponse| response.faults)
+        pending.await.map(|response: FaultsResponse| response.faults)
     }
 
     /// Returns the delivery progress of the Region's messages to other Regions.
@@ -361,10 +297,7 @@ impl AdminClient {
     }
 
     /// Returns the Region's next due dates and message counters, or `None` if the node's version cannot report them.
-    pub async fn clock_outlook(
-        &self,
-        query: &ClockOutlookQuery,
-    ) -> Result<Option<ClockOutlook>, AdminError> {
+    pub async fn clock_outlook(&self, query: &ClockOutlookQuery) -> Result<Option<ClockOutlook>, AdminError> {
         match self.post("/clock/outlook", query, READ_TIMEOUT).await {
             Err(AdminError::Rejected { message }) if message.contains("/clock/outlook") => Ok(None),
             outlook => outlook,
@@ -372,10 +305,7 @@ impl AdminClient {
     }
 
     /// Advances the Region's clock in one jump.
-    pub async fn advance_clock(
-        &self,
-        request: AdvanceClockRequest,
-    ) -> Result<ClockAdvanceResult, AdminError> {
+    pub async fn advance_clock(&self, request: AdvanceClockRequest) -> Result<ClockAdvanceResult, AdminError> {
         self.post("/clock/advance", request, GROUP_TIMEOUT).await
     }
 
@@ -403,10 +333,7 @@ impl AdminClient {
 
     /// Decodes the binary record that a response carries inside its JSON body.
     fn decode_record<T: DeserializeOwned>(&self, body: &Value) -> Result<T, AdminError> {
-        recovery_record(body).map_err(|cause| AdminError::UnexpectedResponse {
-            addr: self.addr.clone(),
-            cause,
-        })
+        recovery_record(body).map_err(|cause| AdminError::UnexpectedResponse { addr: self.addr.clone(), cause })
     }
 
     /// Returns a key's state after the log entry `at`.
@@ -431,11 +358,7 @@ impl AdminClient {
         self.post("/keys", query, GROUP_TIMEOUT).await
     }
 
-    async fn get<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        timeout: Duration,
-    ) -> Result<T, AdminError> {
+    async fn get<T: DeserializeOwned>(&self, path: &str, timeout: Duration) -> Result<T, AdminError> {
         self.request_json(Method::GET, path, None, timeout).await
     }
 
@@ -450,12 +373,7 @@ impl AdminClient {
     }
 
     /// Posts a request whose response has no content of interest.
-    async fn execute(
-        &self,
-        path: &str,
-        body: impl Serialize,
-        timeout: Duration,
-    ) -> Result<(), AdminError> {
+    async fn execute(&self, path: &str, body: impl Serialize, timeout: Duration) -> Result<(), AdminError> {
         let _: IgnoredAny = self.post(path, body, timeout).await?;
         Ok(())
     }
@@ -471,34 +389,23 @@ impl AdminClient {
         let response = tokio::time::timeout(timeout, self.send(method, path, body)).await;
         let timed_out = || self.no_response(format!("timed out after {} s", timeout.as_secs()));
         let (status, body) = response.map_err(|_| timed_out())??;
-        let unexpected = |cause: String| AdminError::UnexpectedResponse {
-            addr: self.addr.clone(),
-            cause,
-        };
+        let unexpected = |cause: String| AdminError::UnexpectedResponse { addr: self.addr.clone(), cause };
         if status != StatusCode::OK {
-            let ErrorResponse { error } = serde_json::from_slice(&body)
-                .map_err(|_| unexpected(format!("status {status}")))?;
+            let ErrorResponse { error } =
+                serde_json::from_slice(&body).map_err(|_| unexpected(format!("status {status}")))?;
             return Err(AdminError::Rejected { message: error });
         }
         serde_json::from_slice(&body).map_err(|error| unexpected(error.to_string()))
     }
 
     /// Connects, authenticates and sends one request. Returns the response's status and body.
-    async fn send(
-        &self,
-        method: Method,
-        path: &str,
-        body: Option<Value>,
-    ) -> Result<(StatusCode, Bytes), AdminError> {
+    async fn send(&self, method: Method, path: &str, body: Option<Value>) -> Result<(StatusCode, Bytes), AdminError> {
         let token = match &self.auth {
             AdminAuth::Certificate(_) => None,
             AdminAuth::Token(token) => Some(token.clone()),
             AdminAuth::TokenFile(file) => {
                 let read = std::fs::read_to_string(file);
-                Some(read.map_err(|cause| AdminError::TokenUnreadable {
-                    file: file.clone(),
-                    cause,
-                })?)
+                Some(read.map_err(|cause| AdminError::TokenUnreadable { file: file.clone(), cause })?)
             }
         };
         let body = body.map_or_else(Bytes::new, |body| body.to_string().into());
@@ -510,24 +417,18 @@ impl AdminClient {
         if let Some(token) = token {
             request = request.header(header::AUTHORIZATION, format!("Bearer {}", token.trim()));
         }
-        let request = request
-            .body(body)
-            .map_err(|error| self.no_response(error.to_string()))?;
+        let request = request.body(body).map_err(|error| self.no_response(error.to_string()))?;
         let network = &*self.world.network;
         let stream = match &self.auth {
             AdminAuth::TokenFile(_) | AdminAuth::Token(_) => network.connect(&self.addr).await,
-            AdminAuth::Certificate(MutualTls { operator, node }) => {
-                operator.connect(network, &self.addr, node).await
-            }
+            AdminAuth::Certificate(MutualTls { operator, node }) => operator.connect(network, &self.addr, node).await,
         };
         let stream = stream.map_err(|error| self.no_response(error.to_string()))?;
         let response_bytes_max = usize::MAX;
         let response = client::exchange(stream, request, response_bytes_max).await;
         let response = response.map_err(|error| {
             if OperatorConnector::is_revoked_in(&*error) {
-                AdminError::Revoked {
-                    addr: self.addr.clone(),
-                }
+                AdminError::Revoked { addr: self.addr.clone() }
             } else {
                 self.no_response(error.to_string())
             }
@@ -536,9 +437,6 @@ impl AdminClient {
     }
 
     fn no_response(&self, cause: String) -> AdminError {
-        AdminError::NoResponse {
-            addr: self.addr.clone(),
-            cause,
-        }
+        AdminError::NoResponse { addr: self.addr.clone(), cause }
     }
 }

@@ -69,10 +69,7 @@ impl ControlServer {
         } else {
             None
         };
-        Arc::new(Self {
-            is_for_standalone_nodes: cluster.supervisor.is_none(),
-            ..Self::new(cluster, disabled_reason)
-        })
+        Arc::new(Self { is_for_standalone_nodes: cluster.supervisor.is_none(), ..Self::new(cluster, disabled_reason) })
     }
 
     /// Returns whether the API executes requests.
@@ -81,12 +78,7 @@ impl ControlServer {
     }
 
     fn new(cluster: LocalCluster, disabled_reason: Option<&'static str>) -> Self {
-        Self {
-            cluster,
-            disabled_reason,
-            is_for_standalone_nodes: false,
-            injection_lock: tokio::sync::Mutex::new(()),
-        }
+        Self { cluster, disabled_reason, is_for_standalone_nodes: false, injection_lock: tokio::sync::Mutex::new(()) }
     }
 
     /// Fails if this server may not control the cluster.
@@ -114,12 +106,7 @@ impl ControlServer {
     }
 
     /// Routes a request to its operation. `path` is the part after `/_keyrum/`, including the query.
-    async fn execute(
-        &self,
-        method: &str,
-        path: &str,
-        body: &[u8],
-    ) -> Result<HookResponse, HttpError> {
+    async fn execute(&self, method: &str, path: &str, body: &[u8]) -> Result<HookResponse, HttpError> {
         self.check_access()?;
         let controller = Controller::Local(self.cluster.clone());
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
@@ -128,18 +115,13 @@ impl ControlServer {
         let ok = |()| report_response(&json!({ "status": "ok" }), None);
         let fault_number = path.strip_prefix("faults/").and_then(|n| n.parse().ok());
         Ok(match (method, path) {
-            ("GET", "openapi.json") => HookResponse {
-                status: 200,
-                json: OPENAPI.to_owned(),
-            },
+            ("GET", "openapi.json") => HookResponse { status: 200, json: OPENAPI.to_owned() },
             ("GET", "nodes") => report_response(&controller.status().await?, None),
             ("GET", "consistency") => {
                 let nodes = controller.status().await?.nodes;
                 report_response(&controller.consistency(&nodes).await?, None)
             }
-            ("POST", "nodes") => {
-                report_response(&controller.control_node(parse_body(body)?).await?, None)
-            }
+            ("POST", "nodes") => report_response(&controller.control_node(parse_body(body)?).await?, None),
             ("GET", "faults") => report_response(&controller.faults().await?, None),
             ("POST", "faults") => {
                 let request = FaultRequest::from_json(parse_body(body)?).map_err(invalid_body)?;
@@ -165,37 +147,24 @@ impl ControlServer {
                 let _one_at_a_time = self.injection_lock.lock().await;
                 report_response(&controller.step().await?, None)
             }
-            ("GET", "calls") => {
-                report_response(&controller.calls(parse_call_filter(query)?).await?, None)
+            ("GET", "calls") => report_response(&controller.calls(parse_call_filter(query)?).await?, None),
+            ("GET", "log") => {
+                report_response(&controller.history_from_parameters(form_pairs(query).collect::<Vec<_>>()).await?, None)
             }
-            ("GET", "log") => report_response(
-                &controller
-                    .history_from_parameters(form_pairs(query).collect::<Vec<_>>())
-                    .await?,
-                None,
-            ),
-            ("POST", "resolve") => {
-                report_response(&controller.resolve(&parse_body(body)?).await?, None)
-            }
+            ("POST", "resolve") => report_response(&controller.resolve(&parse_body(body)?).await?, None),
             ("POST", "failover/check") => {
                 let request = parse_body(if body.is_empty() { b"{}" } else { body })?;
                 report_response(&controller.check_failover(request).await?, None)
             }
             ("POST", "snapshots") => report_response(&controller.snapshot().await?, None),
-            ("POST", _)
-                if let Some(handle) =
-                    snapshot_path.and_then(|rest| rest.strip_suffix("/restore")) =>
-            {
+            ("POST", _) if let Some(handle) = snapshot_path.and_then(|rest| rest.strip_suffix("/restore")) => {
                 ok(controller.restore(handle).await?)
             }
-            ("DELETE", _) if let Some(handle) = snapshot_path => {
-                ok(controller.discard(handle).await?)
-            }
+            ("DELETE", _) if let Some(handle) = snapshot_path => ok(controller.discard(handle).await?),
             ("POST", "reset") => ok(controller.reset().await?),
             _ => {
-                let message = format!(
-                    "the control API has no such operation; the operations under /_keyrum/ are {PATHS}"
-                );
+                let message =
+                    format!("the control API has no such operation; the operations under /_keyrum/ are {PATHS}");
                 return Err(HttpError(404, message));
             }
         })
@@ -207,12 +176,7 @@ impl keyrum_endpoint::ControlApi for ControlServer {
         Some(&RUN_ID)
     }
 
-    fn handle(
-        self: Arc<Self>,
-        method: Method,
-        path: String,
-        body: Bytes,
-    ) -> BoxFuture<'static, HookResponse> {
+    fn handle(self: Arc<Self>, method: Method, path: String, body: Bytes) -> BoxFuture<'static, HookResponse> {
         respond_detached(async move {
             let executed = self.execute(method.as_str(), &path, &body).await;
             executed.unwrap_or_else(|error| respond(Err(error)))
@@ -227,19 +191,11 @@ pub fn parse_call_filter(query: &str) -> Result<CallFilter, HttpError> {
         match name.as_str() {
             "operation" => filter.operation = Some(value),
             "region" => {
-                let invalid = |_| {
-                    HttpError(
-                        400,
-                        format!("{value:?} is not a Region name, such as us-east-1"),
-                    )
-                };
+                let invalid = |_| HttpError(400, format!("{value:?} is not a Region name, such as us-east-1"));
                 filter.region = Some(value.parse().map_err(invalid)?);
             }
             _ => {
-                return Err(HttpError(
-                    400,
-                    format!("unknown query parameter {name:?}; use operation or region"),
-                ));
+                return Err(HttpError(400, format!("unknown query parameter {name:?}; use operation or region")));
             }
         }
     }
@@ -253,10 +209,7 @@ fn report_response(report: &impl Serialize, error: Option<String>) -> HookRespon
     if let Some(error) = error {
         body["error"] = error.into();
     }
-    HookResponse {
-        status,
-        ..respond(Ok(body))
-    }
+    HookResponse { status, ..respond(Ok(body)) }
 }
 
 #[cfg(test)]

@@ -34,11 +34,7 @@ impl FromStr for EndpointUrl {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let url = if text.contains(':') && !text.contains("://") {
-            format!("http://{text}")
-        } else {
-            text.to_owned()
-        };
+        let url = if text.contains(':') && !text.contains("://") { format!("http://{text}") } else { text.to_owned() };
         let uri: Uri = url.parse().unwrap_or_default();
         let is_plain = matches!(uri.path(), "" | "/") && !text.contains(['@', '?', '#']);
         let authority = uri.authority().filter(|_| is_plain);
@@ -51,7 +47,8 @@ impl FromStr for EndpointUrl {
             (Some("http"), Some(address)) if !address.starts_with(':') => Ok(Self { address }),
             (Some("https"), _) => {
                 Err("this command cannot connect over HTTPS; use http://HOST:PORT, or select the cluster's data \
-                     directory with --data".to_owned())
+                     directory with --data"
+                    .to_owned())
             }
             _ => Err("expected HOST:PORT or http://HOST:PORT, such as 127.0.0.1:4599".to_owned()),
         }
@@ -92,20 +89,13 @@ impl EndpointUrl {
             _ => "; the outcome is unknown",
         };
         let request = Request::builder().method(method).uri(path);
-        let request = request
-            .header(header::HOST, &self.address)
-            .header(header::ACCEPT, "application/json")
-            .body(body);
+        let request = request.header(header::HOST, &self.address).header(header::ACCEPT, "application/json").body(body);
         let request = request.map_err(|error| ControlError::Invalid(error.to_string()))?;
-        let message =
-            match timeout(limit, client::exchange(stream, request, RESPONSE_BYTES_MAX)).await {
-                Ok(Ok(response)) => return Ok(response),
-                Ok(Err(error)) => format!("{self} does not respond: {error}{outcome_note}"),
-                Err(_) => format!(
-                    "{self} did not respond within {} s{outcome_note}",
-                    limit.as_secs()
-                ),
-            };
+        let message = match timeout(limit, client::exchange(stream, request, RESPONSE_BYTES_MAX)).await {
+            Ok(Ok(response)) => return Ok(response),
+            Ok(Err(error)) => format!("{self} does not respond: {error}{outcome_note}"),
+            Err(_) => format!("{self} did not respond within {} s{outcome_note}", limit.as_secs()),
+        };
         Err(ControlError::Unavailable(message))
     }
 
@@ -154,10 +144,7 @@ mod tests {
         ] {
             assert_eq!(text.parse::<EndpointUrl>().unwrap().address, address);
         }
-        for text in
-            "a 4599 a:b https://a:1 http://a:99999 http://a:1/b http://u@a:1 http://:1 http://"
-                .split(' ')
-        {
+        for text in "a 4599 a:b https://a:1 http://a:99999 http://a:1/b http://u@a:1 http://:1 http://".split(' ') {
             assert!(text.parse::<EndpointUrl>().is_err(), "{text}");
         }
     }

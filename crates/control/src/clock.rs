@@ -35,10 +35,7 @@ pub async fn align(cluster: &RunningCluster, only: Option<&Region>) -> ClockRepo
     let mut offsets = BTreeMap::new();
     for (node, status) in admins.keys().zip(statuses) {
         let offset: &mut Option<u64> = offsets.entry(&node.region).or_default();
-        *offset = status
-            .ok()
-            .map(|status| status.clock_offset_ms)
-            .max(*offset);
+        *offset = status.ok().map(|status| status.clock_offset_ms).max(*offset);
     }
     // Move each selected Region up to the largest offset.
     let furthest = offsets.values().flatten().copied().max().unwrap_or(0);
@@ -64,9 +61,7 @@ pub async fn accept_jump(cluster: &RunningCluster, region: &Region) -> Result<St
     let (_, leader) = leaders.pop().ok_or_else(|| unreachable_message(region))?;
     let leader = leader?;
     let Some(jump_ms) = leader.status().await?.unconfirmed_clock_jump_ms else {
-        return Ok(format!(
-            "{region}: there is no clock jump to accept; nothing was changed"
-        ));
+        return Ok(format!("{region}: there is no clock jump to accept; nothing was changed"));
     };
     leader.recovery::<()>(&RecoveryRequest::AcceptClock).await?;
     Ok(format!(
@@ -84,11 +79,7 @@ pub async fn advance_regions(cluster: &RunningCluster, moves: Vec<(Region, u64)>
     let moves = moves.into_iter().map(|(region, by_ms)| async move {
         let node = status::best_node(cluster, &region).await;
         let admin = node.and_then(|(node, _)| cluster.admin(&World::real(), &node));
-        ClockMove {
-            admin: admin.ok_or_else(|| unreachable_message(&region)),
-            region,
-            by_ms,
-        }
+        ClockMove { admin: admin.ok_or_else(|| unreachable_message(&region)), region, by_ms }
     });
     advance_in_steps(join_all(moves).await, ROTATION_TIME_LIMIT).await
 }

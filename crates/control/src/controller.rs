@@ -33,9 +33,7 @@ use crate::propagation::{self, StepResponse};
 use crate::recovery::consistency;
 use crate::recovery::consistency::ConsistencyReport;
 use crate::status::{self, NodeReport};
-use crate::supervisor::protocol::{
-    ApiFaultRequest, HealReport, NO_SUCH_SNAPSHOT, Reply, Request, RequestHandler,
-};
+use crate::supervisor::protocol::{ApiFaultRequest, HealReport, NO_SUCH_SNAPSHOT, Reply, Request, RequestHandler};
 
 /// A cluster's data directory, and its supervisor if the supervisor runs in this process.
 #[derive(Clone)]
@@ -49,10 +47,7 @@ pub struct LocalCluster {
 impl LocalCluster {
     /// Creates a handle to the cluster in a data directory, without an in-process supervisor.
     pub fn at(directory: PathBuf) -> Self {
-        Self {
-            directory,
-            supervisor: None,
-        }
+        Self { directory, supervisor: None }
     }
 
     /// Finds the cluster's current nodes.
@@ -191,34 +186,26 @@ impl Controller {
 
     /// Compares the Regions with each other. `nodes` is a recent result of [`status`](Self::status). A remote cluster
     /// whose version lacks this operation reports no problems.
-    pub async fn consistency(
-        &self,
-        nodes: &[NodeReport],
-    ) -> Result<ConsistencyReport, ControlError> {
+    pub async fn consistency(&self, nodes: &[NodeReport]) -> Result<ConsistencyReport, ControlError> {
         // Every binary that supports this feature level also serves the `consistency` route.
         let has_consistency_route = |node: &NodeReport| {
-            node.status.as_ref().is_some_and(|status| {
-                status.supported_feature_level >= Some(Feature::IdentityMerge.level())
-            })
+            node.status
+                .as_ref()
+                .is_some_and(|status| status.supported_feature_level >= Some(Feature::IdentityMerge.level()))
         };
         match self {
-            Self::Local(local) => consistency::compare(&local.find().await?, nodes)
-                .await
-                .map_err(ControlError::conflict),
+            Self::Local(local) => {
+                consistency::compare(&local.find().await?, nodes).await.map_err(ControlError::conflict)
+            }
             Self::Remote(url) if nodes.iter().any(has_consistency_route) => {
                 url.call(Method::GET, "consistency", None).await
             }
-            Self::Remote(_) => Ok(ConsistencyReport {
-                problems: Vec::new(),
-            }),
+            Self::Remote(_) => Ok(ConsistencyReport { problems: Vec::new() }),
         }
     }
 
     /// Returns the uses of keys that break if a Region is lost.
-    pub async fn check_failover(
-        &self,
-        request: failover::Request,
-    ) -> Result<failover::Report, ControlError> {
+    pub async fn check_failover(&self, request: failover::Request) -> Result<failover::Report, ControlError> {
         match self {
             Self::Local(local) => failover::check(&local.find().await?, request).await,
             Self::Remote(url) => {
@@ -229,10 +216,7 @@ impl Controller {
     }
 
     /// Kills, restarts, pauses or resumes a node.
-    pub async fn control_node(
-        &self,
-        request: NodeRequest,
-    ) -> Result<NodeActionResponse, ControlError> {
+    pub async fn control_node(&self, request: NodeRequest) -> Result<NodeActionResponse, ControlError> {
         let cluster = match self {
             Self::Local(local) => local.find_using(vec![request.node.region()]).await?,
             Self::Remote(url) => {
@@ -249,10 +233,7 @@ impl Controller {
             NodeAction::Resume => Request::Resume { node },
         };
         let message = cluster.execute(request).await?;
-        Ok(NodeActionResponse {
-            message,
-            node: Some(target.to_string()),
-        })
+        Ok(NodeActionResponse { message, node: Some(target.to_string()) })
     }
 
     /// Returns the active faults.
@@ -265,11 +246,7 @@ impl Controller {
 
     /// Injects a fault.
     pub async fn inject(&self, mut request: FaultRequest) -> Result<InjectionResult, ControlError> {
-        if let faults::FaultSpec::Outage {
-            kms_only: kms_only @ None,
-            ..
-        } = &mut request.spec
-        {
+        if let faults::FaultSpec::Outage { kms_only: kms_only @ None, .. } = &mut request.spec {
             *kms_only = faults::outage_default::kms_only().map_err(faults::FaultError::Invalid)?;
         }
         match self {
@@ -277,10 +254,7 @@ impl Controller {
                 let cluster = local.find_using(request.spec.regions()).await?;
                 faults::inject(&FaultInjector::new(cluster)?, request).await
             }
-            Self::Remote(url) => {
-                url.call(Method::POST, "faults", Some(request.to_json()))
-                    .await
-            }
+            Self::Remote(url) => url.call(Method::POST, "faults", Some(request.to_json())).await,
         }
     }
 
@@ -299,10 +273,7 @@ impl Controller {
     pub async fn settle(&self) -> Result<(), ControlError> {
         match self {
             Self::Local(local) => propagation::settle(&local.injector().await?).await,
-            Self::Remote(url) => url
-                .call::<IgnoredAny>(Method::POST, "settle", None)
-                .await
-                .map(drop),
+            Self::Remote(url) => url.call::<IgnoredAny>(Method::POST, "settle", None).await.map(drop),
         }
     }
 
@@ -334,17 +305,14 @@ impl Controller {
                 let request = ApiFaultRequest::Calls(filter);
                 match local.request(Request::ApiFaults { request }).await? {
                     Reply::Calls(calls) => Ok(CallList { warning, ..calls }),
-                    other => Err(ControlError::Conflict(
-                        other.into_message().unwrap_or_else(|cause| cause),
-                    )),
+                    other => Err(ControlError::Conflict(other.into_message().unwrap_or_else(|cause| cause))),
                 }
             }
             Self::Remote(url) => {
                 let operation = filter.operation.map(|name| format!("operation={name}"));
                 let region = filter.region.map(|name| format!("region={name}"));
                 let query: Vec<_> = operation.into_iter().chain(region).collect();
-                url.call(Method::GET, &format!("calls?{}", query.join("&")), None)
-                    .await
+                url.call(Method::GET, &format!("calls?{}", query.join("&")), None).await
             }
         }
     }
@@ -365,10 +333,7 @@ impl Controller {
     ) -> Result<HistoryPage, ControlError> {
         match self {
             Self::Local(local) => history::page(&local.find().await?, query, progress).await,
-            Self::Remote(url) => {
-                url.call(Method::GET, &format!("log?{}", query.to_url_query()), None)
-                    .await
-            }
+            Self::Remote(url) => url.call(Method::GET, &format!("log?{}", query.to_url_query()), None).await,
         }
     }
 
@@ -377,8 +342,7 @@ impl Controller {
         &self,
         parameters: impl IntoIterator<Item = (String, String)>,
     ) -> Result<HistoryPage, ControlError> {
-        let is_logical =
-            |(name, value): &(String, String)| name == "key_id" && Stacks::is_logical_id(value);
+        let is_logical = |(name, value): &(String, String)| name == "key_id" && Stacks::is_logical_id(value);
         let (mut logical, others): (Vec<_>, Vec<_>) = parameters.into_iter().partition(is_logical);
         let mut query = HistoryQuery::from_pairs(others)?;
         if let Some((_, name)) = logical.pop() {
@@ -391,16 +355,13 @@ impl Controller {
 
     /// Deletes all keys and history, and clears all faults.
     pub async fn reset(&self) -> Result<(), ControlError> {
-        self.call_supervisor(Request::Reset, Method::POST, "reset")
-            .await
+        self.call_supervisor(Request::Reset, Method::POST, "reset").await
     }
 
     /// Saves the cluster's state in the memory of its supervisor.
     pub async fn snapshot(&self) -> Result<SnapshotResponse, ControlError> {
         match self {
-            Self::Local(local) => Ok(SnapshotResponse {
-                snapshot: local.execute(Request::Snapshot).await?,
-            }),
+            Self::Local(local) => Ok(SnapshotResponse { snapshot: local.execute(Request::Snapshot).await? }),
             Self::Remote(url) => url.call(Method::POST, "snapshots", None).await,
         }
     }
@@ -409,25 +370,18 @@ impl Controller {
     pub async fn restore(&self, handle: &str) -> Result<(), ControlError> {
         let snapshot = validate_handle(handle)?;
         let path = format!("snapshots/{snapshot}/restore");
-        self.call_supervisor(Request::Restore { snapshot }, Method::POST, &path)
-            .await
+        self.call_supervisor(Request::Restore { snapshot }, Method::POST, &path).await
     }
 
     /// Deletes a snapshot and frees its memory.
     pub async fn discard(&self, handle: &str) -> Result<(), ControlError> {
         let snapshot = validate_handle(handle)?;
         let path = format!("snapshots/{snapshot}");
-        self.call_supervisor(Request::Discard { snapshot }, Method::DELETE, &path)
-            .await
+        self.call_supervisor(Request::Discard { snapshot }, Method::DELETE, &path).await
     }
 
     /// Executes a supervisor request that has no result. A remote controller calls `method` and `path` instead.
-    async fn call_supervisor(
-        &self,
-        request: Request,
-        method: Method,
-        path: &str,
-    ) -> Result<(), ControlError> {
+    async fn call_supervisor(&self, request: Request, method: Method, path: &str) -> Result<(), ControlError> {
         match self {
             Self::Local(local) => local.execute(request).await.map(drop),
             Self::Remote(url) => url.call::<IgnoredAny>(method, path, None).await.map(drop),

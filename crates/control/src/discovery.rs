@@ -45,10 +45,7 @@ enum ConnectError {
     NoSupervisor,
     #[error("the cluster on {} does not respond ({cause}), because it exited without a graceful shutdown; start it \
              again with `keyrum cluster up` or `keyrum dev`", directory.display())]
-    SupervisorGone {
-        directory: PathBuf,
-        cause: std::io::Error,
-    },
+    SupervisorGone { directory: PathBuf, cause: std::io::Error },
     #[error(
         "{cause}. This machine needs the operator certificate to connect to the cluster's nodes. Unpack a bundle \
          from `keyrum cluster bundle`, or copy operator.pem and operator.key from the `certs` directory of another \
@@ -126,16 +123,8 @@ impl RunningCluster {
         {
             use_mutual_tls(&mut regions, &operator);
         }
-        let link = run
-            .control
-            .map_or(SupervisorLink::Unreachable, SupervisorLink::Socket);
-        Ok(Self {
-            regions,
-            order,
-            directory: directory.to_owned(),
-            supervisor: Some(link),
-            is_single_process,
-        })
+        let link = run.control.map_or(SupervisorLink::Unreachable, SupervisorLink::Socket);
+        Ok(Self { regions, order, directory: directory.to_owned(), supervisor: Some(link), is_single_process })
     }
 
     /// Makes this handle send its requests directly to a supervisor in this process.
@@ -168,11 +157,7 @@ impl RunningCluster {
         // Without a supervisor, neither the endpoint nor the nodes' process IDs are known.
         let no_endpoint = String::new();
         let addresses = ClusterAddresses::from_data_dir(data_dir, no_endpoint, "http", |_| None);
-        let order = addresses
-            .regions
-            .iter()
-            .map(|(name, _)| name.clone())
-            .collect();
+        let order = addresses.regions.iter().map(|(name, _)| name.clone()).collect();
         let mut regions: BTreeMap<_, _> = addresses.regions.into_iter().collect();
         if let Some(operator) = load_operator(data_dir)? {
             use_mutual_tls(&mut regions, &operator);
@@ -180,13 +165,7 @@ impl RunningCluster {
                 node.admin = node.admin.replacen("http://", "https://", 1);
             }
         }
-        Ok(Self {
-            regions,
-            order,
-            directory: data_dir.root().to_owned(),
-            supervisor: None,
-            is_single_process: false,
-        })
+        Ok(Self { regions, order, directory: data_dir.root().to_owned(), supervisor: None, is_single_process: false })
     }
 
     /// Returns the data directory.
@@ -217,10 +196,7 @@ impl RunningCluster {
             return Ok(());
         }
         let existing: Vec<_> = nodes.iter().map(|(name, _)| name.to_string()).collect();
-        Err(NoSuchTarget {
-            target: format!("node {node}"),
-            existing: existing.join(", "),
-        })
+        Err(NoSuchTarget { target: format!("node {node}"), existing: existing.join(", ") })
     }
 
     /// Fails unless the cluster has this Region.
@@ -228,10 +204,7 @@ impl RunningCluster {
         if self.regions.contains_key(region) {
             Ok(())
         } else {
-            Err(NoSuchTarget {
-                target: format!("Region {region}"),
-                existing: self.region_names(),
-            })
+            Err(NoSuchTarget { target: format!("Region {region}"), existing: self.region_names() })
         }
     }
 
@@ -245,9 +218,7 @@ impl RunningCluster {
     /// Returns a client for every node's admin API.
     pub fn admins(&self, world: &World) -> BTreeMap<NodeName, AdminClient> {
         let nodes = self.nodes().into_iter();
-        nodes
-            .map(|(name, node)| (name, AdminClient::for_node(world, node)))
-            .collect()
+        nodes.map(|(name, node)| (name, AdminClient::for_node(world, node))).collect()
     }
 
     async fn is_any_node_running(&self) -> bool {
@@ -268,11 +239,7 @@ impl RunningCluster {
 
     /// Returns the state that reports show for a running node.
     pub fn running_state(&self) -> ProcessState {
-        if self.is_single_process {
-            ProcessState::InOneProcess
-        } else {
-            ProcessState::Running
-        }
+        if self.is_single_process { ProcessState::InOneProcess } else { ProcessState::Running }
     }
 
     /// Returns whether the nodes run without a supervisor, on this host or on others.
@@ -295,9 +262,7 @@ impl RunningCluster {
     /// Sends a request to the supervisor.
     pub async fn request(&self, request: Request) -> Result<Reply, ControlError> {
         match self.supervisor.as_ref().ok_or(ConnectError::NoSupervisor)? {
-            SupervisorLink::Local(handler) => {
-                Ok(handler.clone().handle(request, CancelFlag::default()).await)
-            }
+            SupervisorLink::Local(handler) => Ok(handler.clone().handle(request, CancelFlag::default()).await),
             SupervisorLink::Socket(socket) => {
                 let reply = protocol::send(socket, &request).await;
                 reply.map_err(|cause| supervisor_gone_error(&self.directory, cause))
@@ -325,9 +290,7 @@ impl RunningCluster {
         if self.has_reachable_supervisor()
             && let Reply::Processes(all) = self.request(Request::Processes).await?
         {
-            let by_node = all
-                .into_iter()
-                .map(|process| (process.node.clone(), process));
+            let by_node = all.into_iter().map(|process| (process.node.clone(), process));
             return Ok(by_node.collect());
         }
         Ok(BTreeMap::new())
@@ -335,16 +298,10 @@ impl RunningCluster {
 }
 
 /// Makes admin clients authenticate to these nodes with the operator certificate.
-fn use_mutual_tls(
-    regions: &mut BTreeMap<Region, RegionAddresses>,
-    operator: &Arc<OperatorConnector>,
-) {
+fn use_mutual_tls(regions: &mut BTreeMap<Region, RegionAddresses>, operator: &Arc<OperatorConnector>) {
     for (region, addresses) in regions {
         for node in &mut addresses.nodes {
-            node.mutual_tls = Some(MutualTls {
-                operator: operator.clone(),
-                node: node.name(region),
-            });
+            node.mutual_tls = Some(MutualTls { operator: operator.clone(), node: node.name(region) });
         }
     }
 }
@@ -356,9 +313,7 @@ pub fn load_operator(data_dir: &DataDir) -> Result<Option<Arc<OperatorConnector>
     }
     // If files are missing, prefer the more specific error that this host has lost its nodes' certificates.
     if certs::is_authority_missing(&data_dir.certs()) || !certs::has_operator(&data_dir.certs()) {
-        data_dir
-            .check_certificates()
-            .map_err(ControlError::conflict)?;
+        data_dir.check_certificates().map_err(ControlError::conflict)?;
     }
     let read = OperatorConnector::read(&data_dir.certs(), &data_dir.record().cluster_id);
     let operator = read.map_err(|cause| ConnectError::NoOperator { cause })?;

@@ -18,32 +18,22 @@ pub async fn explain(
     region: &Region,
     mut question: Question,
 ) -> Result<Explanation, ControlError> {
-    if let Some(key) = question
-        .key
-        .as_mut()
-        .filter(|key| Stacks::is_logical_id(key))
-    {
+    if let Some(key) = question.key.as_mut().filter(|key| Stacks::is_logical_id(key)) {
         let stacks = cluster.stacks().await;
         if !stacks.is_empty() {
-            *key = Lookup::of_key(key, Some(region))
-                .find_in(&stacks)
-                .map_err(ControlError::Invalid)?
-                .arn;
+            *key = Lookup::of_key(key, Some(region)).find_in(&stacks).map_err(ControlError::Invalid)?.arn;
         }
     }
     let mut result = query(cluster, region, &question).await;
     if matches!(result, Err(ControlError::Invalid(_)))
         && let Some(known) = cluster.identities().await
-        && let Some(full_name) =
-            logical_ids::principal(&known, &question.principal).map_err(ControlError::Invalid)?
+        && let Some(full_name) = logical_ids::principal(&known, &question.principal).map_err(ControlError::Invalid)?
     {
         question.principal = full_name;
         result = query(cluster, region, &question).await;
     }
     let mut explanation = result?;
-    if let (Some(new_primary), Some(Value::Object(request))) =
-        (&explanation.pending_region, &explanation.request)
-    {
+    if let (Some(new_primary), Some(Value::Object(request))) = (&explanation.pending_region, &explanation.request) {
         // Use the names as the first Region has resolved them. An alias, for example, exists only there.
         let question = Question {
             principal: explanation.principal.clone(),
@@ -58,25 +48,15 @@ pub async fn explain(
     Ok(explanation)
 }
 
-async fn query(
-    cluster: &RunningCluster,
-    region: &Region,
-    question: &Question,
-) -> Result<Explanation, ControlError> {
+async fn query(cluster: &RunningCluster, region: &Region, question: &Question) -> Result<Explanation, ControlError> {
     history::check_region(cluster, region)?;
-    let best = status::best_node(cluster, region)
-        .await
-        .map(|(node, _)| node);
+    let best = status::best_node(cluster, region).await.map(|(node, _)| node);
     let responds = best.is_some();
     let node = best.or_else(|| cluster.nodes_of(region).pop());
     let no_response = || {
-        ControlError::Unavailable(format!(
-            "no node of {region} responds; check the nodes with `keyrum cluster status`"
-        ))
+        ControlError::Unavailable(format!("no node of {region} responds; check the nodes with `keyrum cluster status`"))
     };
-    let admin = node
-        .and_then(|node| cluster.admin(&World::real(), &node))
-        .ok_or_else(no_response)?;
+    let admin = node.and_then(|node| cluster.admin(&World::real(), &node)).ok_or_else(no_response)?;
     let explanation = async {
         // Without a response so far, a quick request finds the cause, such as an unreadable admin token.
         if !responds {

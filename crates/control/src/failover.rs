@@ -22,10 +22,7 @@ use crate::supervisor::protocol::{self, ApiFaultRequest, Reply};
 use crate::{ControlError, Failure, status};
 
 /// Returns what breaks if a Region is lost. Changes nothing, and starts no Region.
-pub(crate) async fn check(
-    running: &RunningCluster,
-    request: Request,
-) -> Result<Report, ControlError> {
+pub(crate) async fn check(running: &RunningCluster, request: Request) -> Result<Report, ControlError> {
     let world = World::real();
     let mut cluster = Cluster {
         regions: running.order.clone(),
@@ -34,58 +31,32 @@ pub(crate) async fn check(
         calls: recorded_calls(running).await,
         now: world.clock.now(),
     };
-    let states = join_all(
-        running
-            .order
-            .iter()
-            .map(|region| read_state(&world, running, region)),
-    )
-    .await;
+    let states = join_all(running.order.iter().map(|region| read_state(&world, running, region))).await;
     for (region, state) in running.order.iter().zip(states) {
-        let error = state
-            .as_ref()
-            .err()
-            .map(|error| format!("{error}; check its nodes with `keyrum cluster status`"));
+        let error = state.as_ref().err().map(|error| format!("{error}; check its nodes with `keyrum cluster status`"));
         if let Some(error) = injected_outage(running, region, cluster.now).or(error) {
-            cluster.unreachable.push(Unreachable {
-                region: region.clone(),
-                error,
-            });
+            cluster.unreachable.push(Unreachable { region: region.clone(), error });
         }
         cluster.states.extend(state.ok());
     }
-    let report = world
-        .blocking
-        .run(move || keyrum_failover::check(&cluster, &request))
-        .await;
+    let report = world.blocking.run(move || keyrum_failover::check(&cluster, &request)).await;
     report.map_err(|error| match error {
         CheckError::Invalid(message) => ControlError::Invalid(message),
         CheckError::NoKeys(message) => ControlError::NotFound(message),
     })
 }
 
-async fn read_state(
-    world: &World,
-    cluster: &RunningCluster,
-    region: &Region,
-) -> Result<State, Failure> {
-    let best = status::best_node(cluster, region)
-        .await
-        .map(|(node, _)| node);
+async fn read_state(world: &World, cluster: &RunningCluster, region: &Region) -> Result<State, Failure> {
+    let best = status::best_node(cluster, region).await.map(|(node, _)| node);
     let node = best.clone().or_else(|| cluster.nodes_of(region).pop());
-    let admin = node
-        .and_then(|node| cluster.admin(world, &node))
-        .ok_or("no node responds")?;
+    let admin = node.and_then(|node| cluster.admin(world, &node)).ok_or("no node responds")?;
     if best.is_none() {
         // A quick request finds the cause, such as an unreadable admin token.
         admin.status().await?;
     }
     let pinned: PinnedState = admin.recovery(&RecoveryRequest::Pin).await?;
     let mut decoder = StateDecoder::new();
-    while let Some(Chunk(chunk)) = admin
-        .recovery(&RecoveryRequest::Chunk(pinned.handle))
-        .await?
-    {
+    while let Some(Chunk(chunk)) = admin.recovery(&RecoveryRequest::Chunk(pinned.handle)).await? {
         decoder.push(&chunk)?;
     }
     Ok(decoder.finish()?)
@@ -93,59 +64,24 @@ async fn read_state(
 
 /// Describes a fault that keeps all clients from a Region, although its admin API still responds.
 fn injected_outage(cluster: &RunningCluster, region: &Region, now: UnixMillis) -> Option<String> {
-    let (nodes, rules) = (
-        cluster.nodes_of(region),
-        FaultRules::of(cluster.directory()).active(now),
-    );
-    let blocks = |fault: &Fault| {
-        matches!(
-            fault,
-            Fault::Outage { .. }
-                | Fault::Cut {
-                    with: FaultScope::Clients,
-                    ..
-                }
-        )
-    };
-    let rule = rules.iter().find(|rule| {
-        nodes
-            .iter()
-            .all(|node| rule.part_of(node).is_some_and(blocks))
-    })?;
-    Some(format!(
-        "fault {} blocks its clients; clear it with `keyrum fault heal`",
-        rule.number
-    ))
+    let (nodes, rules) = (cluster.nodes_of(region), FaultRules::of(cluster.directory()).active(now));
+    let blocks = |fault: &Fault| matches!(fault, Fault::Outage { .. } | Fault::Cut { with: FaultScope::Clients, .. });
+    let rule = rules.iter().find(|rule| nodes.iter().all(|node| rule.part_of(node).is_some_and(blocks)))?;
+    Some(format!("fault {} blocks its clients; clear it with `keyrum fault heal`", rule.number))
 }
 
 async fn recorded_calls(cluster: &RunningCluster) -> RecordedCalls {
     let mut recorded = RecordedCalls::default();
     let request = ApiFaultRequest::Calls(CallFilter::default());
-    let Ok(Reply::Calls(list)) = cluster
-        .request(protocol::Request::ApiFaults { request })
-        .await
-    else {
+    let Ok(Reply::Calls(list)) = cluster.request(protocol::Request::ApiFaults { request }).await else {
         recorded.gap = Some("No record of this cluster's calls is available, so all requests were derived from its policies and grants.".to_owned());
         return recorded;
     };
-    recorded.gap = (list.dropped > 0).then(|| {
-        format!(
-            "The record no longer has the oldest {} calls, so they were not repeated.",
-            list.dropped
-        )
-    });
-    for call in list
-        .calls
-        .into_iter()
-        .filter(|call| call.status == Some(200))
-    {
+    recorded.gap = (list.dropped > 0)
+        .then(|| format!("The record no longer has the oldest {} calls, so they were not repeated.", list.dropped));
+    for call in list.calls.into_iter().filter(|call| call.status == Some(200)) {
         if let Some(decision) = &call.decision {
-            recorded.add(
-                &call.operation,
-                call.key.as_deref(),
-                call.encryption_context.unwrap_or_default(),
-                decision,
-            );
+            recorded.add(&call.operation, call.key.as_deref(), call.encryption_context.unwrap_or_default(), decision);
         }
     }
     recorded

@@ -20,8 +20,7 @@ use serde_json::Value;
 
 pub use self::causal::{CausalLinks, DeliveryStatus, EntryRef, ReceivedLink, SentLink};
 pub use self::query::{
-    Cursor, HistoryQuery, LIMIT_MAX, TimeBound, parse_alias, parse_key, parse_operation,
-    parse_principal,
+    Cursor, HistoryQuery, LIMIT_MAX, TimeBound, parse_alias, parse_key, parse_operation, parse_principal,
 };
 use self::region::{HistorySource, RegionNodes};
 use crate::ControlError;
@@ -109,11 +108,7 @@ pub async fn page(
         check_region(cluster, region)?;
     }
     let mut query = query.clone();
-    let principal = query
-        .principal
-        .as_deref()
-        .map(str::parse::<PrincipalName>)
-        .transpose();
+    let principal = query.principal.as_deref().map(str::parse::<PrincipalName>).transpose();
     let mut warning = principal.as_ref().err().map(ToString::to_string);
     if let Ok(Some(name)) = &principal
         && (name.account().is_none() || query.cursor.is_none())
@@ -156,26 +151,13 @@ async fn search(
     // The cursor's `clocks` field holds the reference time, if the query has one.
     let cursor_at = |position: LogIndex| Cursor {
         positions: [(region.clone(), position)].into(),
-        clocks: reference_ms
-            .map(|ms| (region.clone(), ms))
-            .into_iter()
-            .collect(),
+        clocks: reference_ms.map(|ms| (region.clone(), ms)).into_iter().collect(),
     };
-    let entries = result.entries.into_iter().map(|logged| RegionEntry {
-        region: region.clone(),
-        logged,
-        links: None,
-    });
+    let entries = result.entries.into_iter().map(|logged| RegionEntry { region: region.clone(), logged, links: None });
     let (range_start, _) = request.range;
     Ok(HistoryPage {
         entries: entries.collect(),
-        next: result.unsearched.map(|(from, through)| {
-            cursor_at(if query.oldest_first {
-                from
-            } else {
-                through + 1
-            })
-        }),
+        next: result.unsearched.map(|(from, through)| cursor_at(if query.oldest_first { from } else { through + 1 })),
         // A lagging node must not move the cursor backwards for a client that is following the history.
         end: cursor_at(range_start.max(nodes.last_index() + 1)),
         regions: vec![nodes.coverage()],
@@ -194,13 +176,8 @@ pub async fn key_at_index(
     check_region(cluster, region)?;
     let nodes = RegionNodes::find(cluster, region).await?;
     // The first index of the source's last gapless range up to `at`. A source without such a range ranks last.
-    let gapless_start = |source: &&HistorySource| {
-        source
-            .available
-            .within(0, at)
-            .last()
-            .map_or(LogIndex::MAX, |(begins, _)| begins)
-    };
+    let gapless_start =
+        |source: &&HistorySource| source.available.within(0, at).last().map_or(LogIndex::MAX, |(begins, _)| begins);
     let best = nodes
         .sources
         .iter()

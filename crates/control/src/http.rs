@@ -20,25 +20,15 @@ pub fn respond(result: JsonResult) -> HookResponse {
         Ok(value) => (200, value),
         Err(HttpError(status, error)) => (status, json!({ "error": error })),
     };
-    HookResponse {
-        status,
-        json: format!("{body}\n"),
-    }
+    HookResponse { status, json: format!("{body}\n") }
 }
 
 /// Runs `work` in a separate task and returns its response, so that a client that disconnects cannot leave an operation
 /// half done.
-pub fn respond_detached(
-    work: impl Future<Output = HookResponse> + Send + 'static,
-) -> BoxFuture<'static, HookResponse> {
+pub fn respond_detached(work: impl Future<Output = HookResponse> + Send + 'static) -> BoxFuture<'static, HookResponse> {
     let task = keyrum_runtime::spawn(work);
     Box::pin(async move {
-        let aborted = |error| {
-            respond(Err(HttpError(
-                500,
-                format!("the request was aborted: {error}"),
-            )))
-        };
+        let aborted = |error| respond(Err(HttpError(500, format!("the request was aborted: {error}"))));
         task.await.unwrap_or_else(aborted)
     })
 }

@@ -22,15 +22,8 @@ pub enum KeyName<T> {
 
 impl<T> KeyName<T> {
     /// Parses a logical ID, or else calls `parse_real`.
-    pub fn parse(
-        text: &str,
-        parse_real: impl FnOnce(&str) -> Result<T, String>,
-    ) -> Result<Self, String> {
-        if Stacks::is_logical_id(text) {
-            Ok(Self::Logical(text.to_owned()))
-        } else {
-            parse_real(text).map(Self::Real)
-        }
+    pub fn parse(text: &str, parse_real: impl FnOnce(&str) -> Result<T, String>) -> Result<Self, String> {
+        if Stacks::is_logical_id(text) { Ok(Self::Logical(text.to_owned())) } else { parse_real(text).map(Self::Real) }
     }
 
     /// Returns the identifier. Fails for a logical ID that has not been resolved.
@@ -52,9 +45,7 @@ impl<T: TryFrom<String, Error = String>> FromStr for KeyName<T> {
 
 impl<'de, T: TryFrom<String, Error = String>> Deserialize<'de> for KeyName<T> {
     fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        String::deserialize(from)?
-            .parse()
-            .map_err(serde::de::Error::custom)
+        String::deserialize(from)?.parse().map_err(serde::de::Error::custom)
     }
 }
 
@@ -84,11 +75,7 @@ pub struct Resolved {
 impl Lookup {
     /// Returns the lookup of a key.
     pub fn of_key(name: &str, region: Option<&Region>) -> Self {
-        Self {
-            name: name.to_owned(),
-            region: region.cloned(),
-            is_key: true,
-        }
+        Self { name: name.to_owned(), region: region.cloned(), is_key: true }
     }
 
     /// Finds the resource in a running cluster.
@@ -99,32 +86,20 @@ impl Lookup {
                 self.name
             ))
         };
-        self.find_in(&cluster.identities().await.ok_or_else(no_quorum)?.stacks)
-            .map_err(ControlError::Invalid)
+        self.find_in(&cluster.identities().await.ok_or_else(no_quorum)?.stacks).map_err(ControlError::Invalid)
     }
 
     /// Finds the resource among those of `stacks`.
     pub fn find_in(&self, stacks: &Stacks) -> Result<Resolved, String> {
-        let find = if self.is_key {
-            Stacks::key
-        } else {
-            Stacks::resource
-        };
-        let found =
-            find(stacks, &self.name, self.region.as_ref()).map_err(|error| error.to_string())?;
+        let find = if self.is_key { Stacks::key } else { Stacks::resource };
+        let found = find(stacks, &self.name, self.region.as_ref()).map_err(|error| error.to_string())?;
         let found = found.ok_or_else(|| self.describe_unknown(stacks))?;
-        Ok(Resolved {
-            arn: found.arn.clone(),
-            key_id: found.key_id().map(|id| id.to_string()),
-        })
+        Ok(Resolved { arn: found.arn.clone(), key_id: found.key_id().map(|id| id.to_string()) })
     }
 
     fn describe_unknown(&self, stacks: &Stacks) -> String {
         let is_candidate = |resource: &&StackResource| !self.is_key || resource.key_id().is_some();
-        let names = stacks
-            .iter()
-            .filter(is_candidate)
-            .map(|resource| resource.logical_id.as_str());
+        let names = stacks.iter().filter(is_candidate).map(|resource| resource.logical_id.as_str());
         let (name, similar) = (&self.name, similar_names(&self.name, names).join(" or "));
         let problem = if self.is_key {
             format!("{name:?} is not a key identifier, or the logical ID of a template's key")

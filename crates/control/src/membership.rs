@@ -42,27 +42,15 @@ pub async fn leaders(
     is_selected: impl Fn(&Region) -> bool,
 ) -> Vec<(Region, Result<AdminClient, String>)> {
     let world = &World::real();
-    let leaders = cluster
-        .order
-        .iter()
-        .filter(|region| is_selected(region))
-        .map(|region| async move {
-            let nodes = cluster.nodes_of(region);
-            let admins = || {
-                nodes
-                    .iter()
-                    .filter_map(|node| cluster.admin(world, node))
-                    .collect()
-            };
-            let leaving = None;
-            let leader = GroupStatus::with_quorum(region, admins, leaving)
-                .await
-                .and_then(GroupStatus::into_leader);
-            // The errors are worded for a membership change, but this function changes nothing.
-            let leader =
-                leader.map_err(|error| error.to_string().replace("nothing was changed: ", ""));
-            (region.clone(), leader)
-        });
+    let leaders = cluster.order.iter().filter(|region| is_selected(region)).map(|region| async move {
+        let nodes = cluster.nodes_of(region);
+        let admins = || nodes.iter().filter_map(|node| cluster.admin(world, node)).collect();
+        let leaving = None;
+        let leader = GroupStatus::with_quorum(region, admins, leaving).await.and_then(GroupStatus::into_leader);
+        // The errors are worded for a membership change, but this function changes nothing.
+        let leader = leader.map_err(|error| error.to_string().replace("nothing was changed: ", ""));
+        (region.clone(), leader)
+    });
     join_all(leaders).await
 }
 
@@ -80,10 +68,7 @@ pub(crate) async fn describe_admission(
         match reasons.find(|not_ready| not_ready.cause == Cause::Joining) {
             None => return String::new(),
             Some(not_ready) if Instant::now() >= deadline => {
-                return format!(
-                    "\n{region} rejects requests for now, because {}",
-                    not_ready.reason
-                );
+                return format!("\n{region} rejects requests for now, because {}", not_ready.reason);
             }
             Some(_) => sleep(POLL_INTERVAL).await,
         }
@@ -102,14 +87,8 @@ impl GroupStatus {
     pub(crate) async fn query(region: &Region, nodes: Vec<AdminClient>) -> Self {
         let responses = join_all(nodes.iter().map(AdminClient::status)).await;
         let responding = nodes.into_iter().zip(responses);
-        let (admins, statuses) = responding
-            .filter_map(|(admin, status)| Some((admin, status.ok()?)))
-            .unzip();
-        Self {
-            region: region.clone(),
-            admins,
-            statuses,
-        }
+        let (admins, statuses) = responding.filter_map(|(admin, status)| Some((admin, status.ok()?))).unzip();
+        Self { region: region.clone(), admins, statuses }
     }
 
     /// Polls the nodes of a Region until a quorum follows a leader, and would still exist without the node `leaving`.
@@ -127,18 +106,9 @@ impl GroupStatus {
             };
             // The nodes report their election timeout. Allow four times as long, so that an election can fail and be
             // repeated.
-            let timeout = group
-                .statuses
-                .iter()
-                .filter_map(|status| status.election_timeout_ms)
-                .max();
-            let election =
-                Duration::from_millis(timeout.unwrap_or(0) * 4).clamp(MAJORITY_WAIT, ELECTION_WAIT);
-            let limit = if matches!(error, SupervisorError::NoLeader { .. }) {
-                election
-            } else {
-                MAJORITY_WAIT
-            };
+            let timeout = group.statuses.iter().filter_map(|status| status.election_timeout_ms).max();
+            let election = Duration::from_millis(timeout.unwrap_or(0) * 4).clamp(MAJORITY_WAIT, ELECTION_WAIT);
+            let limit = if matches!(error, SupervisorError::NoLeader { .. }) { election } else { MAJORITY_WAIT };
             if started.elapsed() > limit {
                 return Err(error);
             }
@@ -148,10 +118,7 @@ impl GroupStatus {
 
     fn into_leader(mut self) -> Result<AdminClient, SupervisorError> {
         let (_, leader) = self.leader_or_any_node()?;
-        let index = self
-            .statuses
-            .iter()
-            .position(|status| status.node == leader.node);
+        let index = self.statuses.iter().position(|status| status.node == leader.node);
         Ok(self.admins.swap_remove(index.unwrap_or(0)))
     }
 
@@ -213,9 +180,7 @@ impl GroupStatus {
             sleep(SUCCESSOR_POLL_INTERVAL).await;
             for admin in &self.admins {
                 let is_successor = |status: NodeStatus| {
-                    status.node != previous.node
-                        && status.term > previous.term
-                        && status.leads_quorum()
+                    status.node != previous.node && status.term > previous.term && status.leads_quorum()
                 };
                 if admin.status().await.is_ok_and(is_successor) {
                     return admin;
@@ -229,11 +194,8 @@ impl GroupStatus {
     /// partitioned.
     fn leader_or_any_node(&self) -> Result<(&AdminClient, &NodeStatus), SupervisorError> {
         let nodes = self.admins.iter().zip(&self.statuses);
-        let best =
-            nodes.max_by_key(|(_, status)| (status.role == Role::Leader, status.term, status.node));
-        best.ok_or_else(|| SupervisorError::NoNodeResponds {
-            region: self.region.clone(),
-        })
+        let best = nodes.max_by_key(|(_, status)| (status.role == Role::Leader, status.term, status.node));
+        best.ok_or_else(|| SupervisorError::NoNodeResponds { region: self.region.clone() })
     }
 }
 
@@ -253,56 +215,29 @@ pub fn has_left(node: &NodeStatus, group: &NodeStatus) -> bool {
 }
 
 /// Fails unless the responding nodes form a quorum that follows a leader, both with and without `leaving`.
-fn check_majority(
-    region: &Region,
-    statuses: &[NodeStatus],
-    leaving: Option<&NodeName>,
-) -> Result<(), SupervisorError> {
+fn check_majority(region: &Region, statuses: &[NodeStatus], leaving: Option<&NodeName>) -> Result<(), SupervisorError> {
     // Ignore new nodes that the group has not contacted yet, because they know no voters.
     let rank = |status: &&NodeStatus| (status.role == Role::Leader, status.term, status.node);
-    let Some(best_informed) = statuses
-        .iter()
-        .filter(|s| !s.voters.is_empty())
-        .max_by_key(rank)
-    else {
-        return Err(SupervisorError::NoNodeResponds {
-            region: region.clone(),
-        });
+    let Some(best_informed) = statuses.iter().filter(|s| !s.voters.is_empty()).max_by_key(rank) else {
+        return Err(SupervisorError::NoNodeResponds { region: region.clone() });
     };
     let responds = |id: NodeId| {
         let status = statuses.iter().find(|status| status.node == id);
         status.is_some_and(NodeStatus::can_acknowledge)
     };
     let voters = best_informed.voter_sets();
-    let down: Vec<NodeId> = voters
-        .all()
-        .into_iter()
-        .filter(|id| !responds(*id))
-        .collect();
+    let down: Vec<NodeId> = voters.all().into_iter().filter(|id| !responds(*id)).collect();
     if !voters.is_quorum(responds) {
-        return Err(SupervisorError::NoQuorum {
-            region: region.clone(),
-            voters,
-            down,
-        });
+        return Err(SupervisorError::NoQuorum { region: region.clone(), voters, down });
     }
     if best_informed.role != Role::Leader {
-        return Err(SupervisorError::NoLeader {
-            region: region.clone(),
-        });
+        return Err(SupervisorError::NoLeader { region: region.clone() });
     }
     // A majority of the voters that remain after the removal must respond as well.
     if let Some(node) = leaving {
         let down: Vec<NodeId> = down.into_iter().filter(|id| *id != node.id).collect();
-        if voters
-            .without(node.id)
-            .is_some_and(|rest| !rest.is_quorum(responds))
-        {
-            return Err(SupervisorError::WouldLoseQuorum {
-                region: region.clone(),
-                node: node.clone(),
-                down,
-            });
+        if voters.without(node.id).is_some_and(|rest| !rest.is_quorum(responds)) {
+            return Err(SupervisorError::WouldLoseQuorum { region: region.clone(), node: node.clone(), down });
         }
     }
     Ok(())
@@ -336,10 +271,7 @@ mod tests {
                 status(id, role, &[1, 2, 3])
             };
             let statuses: Vec<_> = up.iter().map(status).collect();
-            let leaving = leaving.map(|id| NodeName {
-                region: region.clone(),
-                id,
-            });
+            let leaving = leaving.map(|id| NodeName { region: region.clone(), id });
             let checked = check_majority(&region, &statuses, leaving.as_ref());
             checked.map_err(|error| error.to_string())
         };
@@ -367,23 +299,13 @@ mod tests {
             assert!(message.contains(expected), "{up:?}, {leaving:?}: {message}");
         }
         // Two of three voters are no quorum of a joint configuration that needs the third.
-        let mut statuses = [
-            status(1, "follower", &[1, 2, 3]),
-            status(2, "leader", &[1, 2, 3]),
-        ];
+        let mut statuses = [status(1, "follower", &[1, 2, 3]), status(2, "leader", &[1, 2, 3])];
         statuses[1].voter_sets = serde_json::from_value(json!([[1, 2, 3], [2, 3]])).unwrap();
-        let message = check_majority(&region, &statuses, None)
-            .unwrap_err()
-            .to_string();
+        let message = check_majority(&region, &statuses, None).unwrap_err().to_string();
         assert!(message.contains("us-east-1/3 first"), "{message}");
         // A new node that knows no voters does not count as responding.
         let new_node = status(4, "learner", &[]);
-        let message = check_majority(&region, &[new_node], None)
-            .unwrap_err()
-            .to_string();
-        assert!(
-            message.contains("no node of us-east-1 responds"),
-            "{message}"
-        );
+        let message = check_majority(&region, &[new_node], None).unwrap_err().to_string();
+        assert!(message.contains("no node of us-east-1 responds"), "{message}");
     }
 }

@@ -36,9 +36,7 @@ impl ProcessState {
     pub fn should_respond(&self) -> bool {
         match self {
             Self::Running | Self::InOneProcess | Self::Silent => true,
-            Self::Paused | Self::Killed | Self::Stopped | Self::Exited(_) | Self::Unknown(_) => {
-                false
-            }
+            Self::Paused | Self::Killed | Self::Stopped | Self::Exited(_) | Self::Unknown(_) => false,
         }
     }
 }
@@ -66,23 +64,10 @@ impl From<ProcessState> for String {
 
 impl From<String> for ProcessState {
     fn from(text: String) -> Self {
-        if let Some(status) = text
-            .strip_prefix("ended (")
-            .and_then(|rest| rest.strip_suffix(')'))
-        {
+        if let Some(status) = text.strip_prefix("ended (").and_then(|rest| rest.strip_suffix(')')) {
             return Self::Exited(status.to_owned());
         }
-        let plain = [
-            Self::Running,
-            Self::Paused,
-            Self::Killed,
-            Self::Stopped,
-            Self::InOneProcess,
-            Self::Silent,
-        ];
-        plain
-            .into_iter()
-            .find(|state| state.to_string() == text)
-            .unwrap_or(Self::Unknown(text))
+        let plain = [Self::Running, Self::Paused, Self::Killed, Self::Stopped, Self::InOneProcess, Self::Silent];
+        plain.into_iter().find(|state| state.to_string() == text).unwrap_or(Self::Unknown(text))
     }
 }

@@ -69,26 +69,14 @@ pub struct DeliveredMessage {
 
 #[derive(Debug, thiserror::Error)]
 enum PropagationError {
-    #[error(
-        "the cluster cannot settle while fault {number} ({what}) is active; clear that fault first"
-    )]
+    #[error("the cluster cannot settle while fault {number} ({what}) is active; clear that fault first")]
     Faulted { number: u64, what: String },
-    #[error(
-        "nothing was delivered: no hold is active, so messages do not wait for a step; inject `hold` first"
-    )]
+    #[error("nothing was delivered: no hold is active, so messages do not wait for a step; inject `hold` first")]
     NoHold,
-    #[error(
-        "{region} has no quorum ({cause}); restart its nodes or clear its faults with `keyrum fault heal`"
-    )]
+    #[error("{region} has no quorum ({cause}); restart its nodes or clear its faults with `keyrum fault heal`")]
     NoQuorum { region: Region, cause: String },
-    #[error(
-        "messages from {from} to {to} cannot be delivered while fault {number} is active; clear that fault first"
-    )]
-    Partitioned {
-        from: Region,
-        to: Region,
-        number: u64,
-    },
+    #[error("messages from {from} to {to} cannot be delivered while fault {number} is active; clear that fault first")]
+    Partitioned { from: Region, to: Region, number: u64 },
     #[error("nothing has propagated for {} s: {what}; check the Regions with `keyrum cluster status`", STALL_TIMEOUT.as_secs())]
     Stalled { what: String },
 }
@@ -109,23 +97,15 @@ pub async fn settle(injector: &FaultInjector) -> Result<(), ControlError> {
 
 /// Fails if one of these faults keeps writes from becoming visible.
 fn check_can_settle(faults: &[NodeFault]) -> Result<(), ControlError> {
-    let blocks = |(_, _, fault): &&NodeFault| {
-        matches!(
-            fault,
-            Fault::Hold { key: None, .. } | Fault::Lag | Fault::Outage { .. }
-        )
-    };
+    let blocks =
+        |(_, _, fault): &&NodeFault| matches!(fault, Fault::Hold { key: None, .. } | Fault::Lag | Fault::Outage { .. });
     if let Some((node, number, fault)) = faults.iter().find(blocks) {
         let description = match fault {
             Fault::Hold { .. } => "hold".to_owned(),
             Fault::Lag => format!("lag in {}", node.region),
             _ => format!("outage of {}", node.region),
         };
-        return Err(PropagationError::Faulted {
-            number: *number,
-            what: description,
-        }
-        .into());
+        return Err(PropagationError::Faulted { number: *number, what: description }.into());
     }
     Ok(())
 }
@@ -139,8 +119,7 @@ pub async fn settle_nodes(
 ) -> Result<Vec<NodeName>, ControlError> {
     check_can_settle(&faults)?;
     let regions = BTreeSet::from_iter(admins.keys().map(|node| node.region.clone()));
-    let mut watcher =
-        PropagationWatcher::from_nodes(admins, Vec::from_iter(regions), running, faults)?;
+    let mut watcher = PropagationWatcher::from_nodes(admins, Vec::from_iter(regions), running, faults)?;
     watcher.wait_until_quiet(WaitFor::Everything).await?;
     Ok(watcher.nodes)
 }
@@ -148,58 +127,34 @@ pub async fn settle_nodes(
 /// Waits until every message that is not held has been delivered. Unlike [`settle`], it does not fail merely because a
 /// `hold`, `lag` or `outage` fault is active.
 pub async fn deliver_all(injector: &FaultInjector) -> Result<(), ControlError> {
-    PropagationWatcher::new(injector)
-        .await?
-        .wait_until_quiet(WaitFor::Deliveries)
-        .await
+    PropagationWatcher::new(injector).await?.wait_until_quiet(WaitFor::Deliveries).await
 }
 
 /// Delivers the first held message, in the order of the Regions, and waits until its effects have been applied.
 pub async fn step(injector: &FaultInjector) -> Result<StepResponse, ControlError> {
     let mut watcher = PropagationWatcher::new(injector).await?;
-    if !watcher
-        .faults
-        .iter()
-        .any(|(_, _, fault)| matches!(fault, Fault::Hold { .. }))
-    {
+    if !watcher.faults.iter().any(|(_, _, fault)| matches!(fault, Fault::Hold { .. })) {
         return Err(PropagationError::NoHold.into());
     }
     watcher.wait_until_quiet(WaitFor::Deliveries).await?;
     // Prefer a channel that is not partitioned. If all are, the first one causes the error below.
     let pending: Vec<_> = watcher.pending().collect();
-    let reachable = pending
-        .iter()
-        .find(|(from, to, _)| watcher.check_not_partitioned(from, to).is_ok());
+    let reachable = pending.iter().find(|(from, to, _)| watcher.check_not_partitioned(from, to).is_ok());
     let Some(&(from, to, next)) = reachable.or(pending.first()) else {
-        return Ok(StepResponse {
-            delivered: None,
-            waiting: 0,
-        });
+        return Ok(StepResponse { delivered: None, waiting: 0 });
     };
     watcher.check_not_partitioned(from, to)?;
-    let delivered = DeliveredMessage {
-        from: from.clone(),
-        to: to.clone(),
-        message: next.kind.clone(),
-        key: next.key.clone(),
-    };
+    let delivered =
+        DeliveredMessage { from: from.clone(), to: to.clone(), message: next.kind.clone(), key: next.key.clone() };
     let mut number = Some(next.number);
     while let Some(released) = number {
         watcher.release = Some((delivered.from.clone(), delivered.to.clone(), released));
         watcher.wait_until_quiet(WaitFor::Deliveries).await?;
         // A concurrent request may have given the message a new number before it was released.
-        number = watcher
-            .number_of(&delivered)
-            .filter(|number| *number > released);
+        number = watcher.number_of(&delivered).filter(|number| *number > released);
     }
-    let channels = watcher
-        .readings
-        .values()
-        .flat_map(|region| region.channels.values());
-    Ok(StepResponse {
-        delivered: Some(delivered),
-        waiting: channels.map(|channel| channel.waiting).sum(),
-    })
+    let channels = watcher.readings.values().flat_map(|region| region.channels.values());
+    Ok(StepResponse { delivered: Some(delivered), waiting: channels.map(|channel| channel.waiting).sum() })
 }
 
 /// Polls the message counters of all Regions until they stop changing.
@@ -224,11 +179,7 @@ impl<'i> PropagationWatcher<'i> {
         for (node, listed) in running.into_iter().zip(listed) {
             match listed {
                 Ok(active) => {
-                    faults.extend(
-                        active
-                            .into_iter()
-                            .map(|active| (node.clone(), active.number, active.fault)),
-                    );
+                    faults.extend(active.into_iter().map(|active| (node.clone(), active.number, active.fault)));
                     nodes.push(node);
                 }
                 Err(error @ AdminError::Rejected { .. }) => {
@@ -250,20 +201,8 @@ impl<'i> PropagationWatcher<'i> {
         faults: Vec<NodeFault>,
     ) -> Result<Self, PropagationError> {
         // An isolated node cannot catch up, and would delay every round.
-        let is_isolation = |fault: &Fault| {
-            matches!(
-                fault,
-                Fault::Cut {
-                    with: FaultScope::Nodes,
-                    ..
-                }
-            )
-        };
-        nodes.retain(|node| {
-            !faults
-                .iter()
-                .any(|(other, _, fault)| other == node && is_isolation(fault))
-        });
+        let is_isolation = |fault: &Fault| matches!(fault, Fault::Cut { with: FaultScope::Nodes, .. });
+        nodes.retain(|node| !faults.iter().any(|(other, _, fault)| other == node && is_isolation(fault)));
         for region in BTreeSet::from_iter(admins.keys().map(|node| &node.region)) {
             let id_in_region = |node: &NodeName| (node.region == *region).then_some(node.id);
             let up: Vec<_> = nodes.iter().filter_map(id_in_region).collect();
@@ -271,20 +210,10 @@ impl<'i> PropagationWatcher<'i> {
             if !voters.is_quorum(|id| up.contains(&id)) {
                 let (up, all) = (up.len(), voters.all().len());
                 let cause = format!("{up} of its {all} nodes are running and connected");
-                return Err(PropagationError::NoQuorum {
-                    region: region.clone(),
-                    cause,
-                });
+                return Err(PropagationError::NoQuorum { region: region.clone(), cause });
             }
         }
-        Ok(Self {
-            admins,
-            order,
-            faults,
-            nodes,
-            release: None,
-            readings: BTreeMap::new(),
-        })
+        Ok(Self { admins, order, faults, nodes, release: None, readings: BTreeMap::new() })
     }
 
     /// Polls until two rounds of readings are equal, and nothing that `scope` covers is outstanding.
@@ -302,18 +231,12 @@ impl<'i> PropagationWatcher<'i> {
                 self.check_not_partitioned(from, to)?;
                 in_flight = Some(format!("messages from {from} to {to} are waiting"));
             }
-            let store_in_transition = self
-                .readings
-                .iter()
-                .find(|(_, region)| is_settling && region.stores_in_transition > 0);
-            let store_in_transition = store_in_transition
-                .map(|(region, _)| format!("a custom key store in {region} is changing its state"));
-            let rotating = self
-                .readings
-                .iter()
-                .find(|(_, region)| region.rotations_released > 0);
-            let rotating =
-                rotating.map(|(region, _)| format!("a key rotation in {region} is pending"));
+            let store_in_transition =
+                self.readings.iter().find(|(_, region)| is_settling && region.stores_in_transition > 0);
+            let store_in_transition =
+                store_in_transition.map(|(region, _)| format!("a custom key store in {region} is changing its state"));
+            let rotating = self.readings.iter().find(|(_, region)| region.rotations_released > 0);
+            let rotating = rotating.map(|(region, _)| format!("a key rotation in {region} is pending"));
             let Some(description) = in_flight.or(store_in_transition).or(rotating) else {
                 return Ok(());
             };
@@ -327,10 +250,7 @@ impl<'i> PropagationWatcher<'i> {
 
     /// Reads every Region's counters through all of its nodes, so that each node catches up. Nodes that fail are
     /// excluded from later rounds. With `end_delays`, the nodes also end their propagation delays.
-    async fn read_counters(
-        &mut self,
-        end_delays: bool,
-    ) -> Result<BTreeMap<Region, Propagation>, PropagationError> {
+    async fn read_counters(&mut self, end_delays: bool) -> Result<BTreeMap<Region, Propagation>, PropagationError> {
         let release = self.release.take();
         let reads = self.nodes.iter().map(|node| {
             // Tell each node how many of its Region's messages the other Regions had received in the previous round.
@@ -348,8 +268,7 @@ impl<'i> PropagationWatcher<'i> {
         });
         let responses = join_all(reads.collect::<Vec<_>>()).await;
         // Keep each Region's first successful reading. Fail only for a Region that has none.
-        let (mut regions, mut errors, mut failed_nodes) =
-            (BTreeMap::new(), BTreeMap::new(), Vec::new());
+        let (mut regions, mut errors, mut failed_nodes) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
         for (node, response) in self.nodes.iter().zip(responses) {
             match response {
                 Ok(progress) => drop(regions.entry(node.region.clone()).or_insert(progress)),
@@ -360,10 +279,7 @@ impl<'i> PropagationWatcher<'i> {
             }
         }
         self.nodes.retain(|node| !failed_nodes.contains(node));
-        match errors
-            .into_iter()
-            .find(|(region, _)| !regions.contains_key(region))
-        {
+        match errors.into_iter().find(|(region, _)| !regions.contains_key(region)) {
             Some((region, cause)) => Err(PropagationError::NoQuorum { region, cause }),
             None => Ok(regions),
         }
@@ -381,11 +297,7 @@ impl<'i> PropagationWatcher<'i> {
 
     /// Returns the number of a message, if it is the first one that waits in its channel.
     fn number_of(&self, message: &DeliveredMessage) -> Option<u64> {
-        let channel = self
-            .readings
-            .get(&message.from)?
-            .channels
-            .get(&message.to)?;
+        let channel = self.readings.get(&message.from)?.channels.get(&message.to)?;
         let next = channel.next.as_ref()?;
         (next.kind == message.message && next.key == message.key).then_some(next.number)
     }
@@ -399,33 +311,22 @@ impl<'i> PropagationWatcher<'i> {
                 _ => return false,
             };
             let blocks_other_region = match fault {
-                Fault::Outage { .. }
-                | Fault::Cut {
-                    with: FaultScope::OtherRegions,
-                    ..
-                } => true,
-                Fault::Cut {
-                    with: FaultScope::These(other_ends),
-                    ..
-                } => other_ends
-                    .iter()
-                    .any(|end| end.region == *other && end.node.is_none()),
+                Fault::Outage { .. } | Fault::Cut { with: FaultScope::OtherRegions, .. } => true,
+                Fault::Cut { with: FaultScope::These(other_ends), .. } => {
+                    other_ends.iter().any(|end| end.region == *other && end.node.is_none())
+                }
                 _ => false,
             };
             let has_fault = |peer: &NodeName| {
-                self.faults
-                    .iter()
-                    .any(|(faulty_node, _, active)| faulty_node == peer && active == fault)
+                self.faults.iter().any(|(faulty_node, _, active)| faulty_node == peer && active == fault)
             };
             let mut region_nodes = self.nodes.iter().filter(|peer| peer.region == node.region);
             blocks_other_region && region_nodes.all(has_fault)
         };
         match self.faults.iter().find(separates) {
-            Some((_, number, _)) => Err(PropagationError::Partitioned {
-                from: from.clone(),
-                to: to.clone(),
-                number: *number,
-            }),
+            Some((_, number, _)) => {
+                Err(PropagationError::Partitioned { from: from.clone(), to: to.clone(), number: *number })
+            }
             None => Ok(()),
         }
     }

@@ -27,11 +27,7 @@ pub trait Provision: Send + Sync {
 
     /// Creates what is missing. `home` has the admin APIs of the Region that manages the identities, and `services` has at
     /// least one node of each Region if they are needed.
-    fn install<'a>(
-        &'a self,
-        home: &'a [AdminClient],
-        services: &'a [Service],
-    ) -> BoxFuture<'a, Result<(), Failure>>;
+    fn install<'a>(&'a self, home: &'a [AdminClient], services: &'a [Service]) -> BoxFuture<'a, Result<(), Failure>>;
 }
 
 /// Waits until these nodes have applied all messages that their Regions have sent to each other. Returns whether that

@@ -45,8 +45,7 @@ pub struct RoleSession {
 impl SessionRequest {
     /// Requests the session from the endpoint at `url`.
     pub async fn send(&self, url: &str) -> Result<RoleSession, String> {
-        let failed =
-            |cause: &str| format!("cannot create a session of the role {}: {cause}", self.role);
+        let failed = |cause: &str| format!("cannot create a session of the role {}: {cause}", self.role);
         let endpoint: EndpointUrl = url.parse().map_err(|_| {
             failed(&format!("{url} is not a plain HTTP endpoint; call the STS action {CREATE_SESSION} with a client that supports TLS"))
         })?;
@@ -59,20 +58,22 @@ impl SessionRequest {
             ("DurationSeconds", seconds.as_ref()),
             ("SurviveReset", survives_reset.as_ref()),
         ];
-        let query = parameters
-            .into_iter()
-            .filter_map(|(name, value)| Some(format!("&{name}={}", percent_encode(value?))));
+        let query =
+            parameters.into_iter().filter_map(|(name, value)| Some(format!("&{name}={}", percent_encode(value?))));
         let path = format!("/?Action={CREATE_SESSION}{}", query.collect::<String>());
-        let response = endpoint
-            .send(Method::GET, &path, Bytes::new(), RESPONSE_TIMEOUT)
-            .await;
+        let response = endpoint.send(Method::GET, &path, Bytes::new(), RESPONSE_TIMEOUT).await;
         let response = response.map_err(|error| failed(&error.to_string()))?;
         let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         RoleSession::from_result(&body["AssumeRoleResponse"]["AssumeRoleResult"]).ok_or_else(|| {
             match (body["Error"]["Code"].as_str(), body["Error"]["Message"].as_str()) {
-                (Some("MissingAuthenticationToken"), _) => failed("the cluster requires declared credentials; call AssumeRole as a principal that the role trusts"),
+                (Some("MissingAuthenticationToken"), _) => failed(
+                    "the cluster requires declared credentials; call AssumeRole as a principal that the role trusts",
+                ),
                 (_, Some(message)) => failed(message),
-                _ => failed(&format!("{url} returned {} with an unexpected body; check that it is a Keyrum endpoint", response.status())),
+                _ => failed(&format!(
+                    "{url} returned {} with an unexpected body; check that it is a Keyrum endpoint",
+                    response.status()
+                )),
             }
         })
     }
@@ -87,11 +88,7 @@ impl RoleSession {
             access_key: text(&credentials["AccessKeyId"])?,
             secret: text(&credentials["SecretAccessKey"])?,
             token: text(&credentials["SessionToken"])?,
-            expires: iso_date(
-                Duration::try_from_secs_f64(credentials["Expiration"].as_f64()?)
-                    .ok()?
-                    .as_secs(),
-            ),
+            expires: iso_date(Duration::try_from_secs_f64(credentials["Expiration"].as_f64()?).ok()?.as_secs()),
         })
     }
 

@@ -81,12 +81,7 @@ pub async fn best_node(cluster: &RunningCluster, region: &Region) -> Option<(Nod
         let status = cluster.admin(world, &name)?.status().await.ok()?;
         // Rank leaders by term, because a partitioned leader does not know that it was replaced.
         let is_leader = status.role == Role::Leader;
-        let rank = (
-            status.stopped.is_none(),
-            is_leader,
-            status.term,
-            status.node,
-        );
+        let rank = (status.stopped.is_none(), is_leader, status.term, status.node);
         Some((rank, name, status.role))
     });
     let ranked = join_all(ranked).await.into_iter().flatten();
@@ -104,16 +99,12 @@ async fn report_node(
     process_info: Option<&ProcessInfo>,
 ) -> NodeReport {
     let is_running = process_info.is_none_or(ProcessInfo::is_running);
-    let process_state = process_info
-        .filter(|_| !is_running)
-        .map(|info| info.condition.clone());
+    let process_state = process_info.filter(|_| !is_running).map(|info| info.condition.clone());
     let mut process_state = process_state.unwrap_or(cluster.running_state());
     let mut pid = process_info.map_or(Some(addresses.pid), |info| info.pid);
     let mut problem = process_info.and_then(|process_info| process_info.last_error.clone());
     // The supervisor already has the status of a node that runs in its own process. Other running nodes are queried.
-    let mut status = process_info
-        .filter(|_| is_running)
-        .and_then(|info| info.status.clone());
+    let mut status = process_info.filter(|_| is_running).and_then(|info| info.status.clone());
     if is_running && status.is_none() {
         match AdminClient::for_node(world, addresses).status().await {
             Ok(reported) => status = Some(reported),
@@ -134,9 +125,8 @@ async fn report_node(
         && pid.is_some_and(|expected| expected != responding_pid)
     {
         status = None;
-        problem = Some(format!(
-            "another process (PID {responding_pid}) responds on this node's ports; stop that process"
-        ));
+        problem =
+            Some(format!("another process (PID {responding_pid}) responds on this node's ports; stop that process"));
     }
     if is_running && status.is_none() && !cluster.is_multi_host() && !addresses.data.is_dir() {
         problem = Some(format!(
@@ -145,9 +135,7 @@ async fn report_node(
         ));
     }
     let clock = status.as_ref().and_then(|status| status.machine_clock);
-    if let Some(warning) =
-        clock.and_then(|node_time| clock_skew_warning(node_time, world.clock.now()))
-    {
+    if let Some(warning) = clock.and_then(|node_time| clock_skew_warning(node_time, world.clock.now())) {
         problem = Some(warning);
     }
     NodeReport {
@@ -166,11 +154,7 @@ async fn report_node(
 /// Returns a warning if a node's clock differs from this host's clock by more than a minute.
 fn clock_skew_warning(node_time: UnixMillis, local_time: UnixMillis) -> Option<String> {
     let skew = Duration::from_secs(node_time.0.abs_diff(local_time.0) / 1000);
-    let side = if node_time.0 > local_time.0 {
-        "ahead of"
-    } else {
-        "behind"
-    };
+    let side = if node_time.0 > local_time.0 { "ahead of" } else { "behind" };
     (skew > CLOCK_SKEW_MAX).then(|| {
         format!(
             "the clock of the node's machine is {} {side} this machine's clock; correct the wrong clock, preferably \
@@ -192,10 +176,7 @@ mod tests {
             ("paused", ProcessState::Paused),
             ("killed", ProcessState::Killed),
             ("stopped", ProcessState::Stopped),
-            (
-                "ended (signal: 9 (SIGKILL))",
-                ProcessState::Exited("signal: 9 (SIGKILL)".to_owned()),
-            ),
+            ("ended (signal: 9 (SIGKILL))", ProcessState::Exited("signal: 9 (SIGKILL)".to_owned())),
             ("in one process", ProcessState::InOneProcess),
             ("silent", ProcessState::Silent),
             ("draining", ProcessState::Unknown("draining".to_owned())),
@@ -220,15 +201,7 @@ mod tests {
             clock_skew_warning(UnixMillis(node_time), now)
         };
         assert_eq!([warning(0), warning(60), warning(-60)], [None, None, None]);
-        assert!(
-            warning(600)
-                .unwrap()
-                .contains("10m ahead of this machine's clock")
-        );
-        assert!(
-            warning(-600)
-                .unwrap()
-                .contains("10m behind this machine's clock")
-        );
+        assert!(warning(600).unwrap().contains("10m ahead of this machine's clock"));
+        assert!(warning(-600).unwrap().contains("10m behind this machine's clock"));
     }
 }

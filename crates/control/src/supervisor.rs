@@ -129,12 +129,7 @@ pub struct Supervisor {
 impl Supervisor {
     /// Creates the supervisor for a data directory that the caller has locked. No node runs until
     /// [`start`](Self::start).
-    pub fn new(
-        world: &World,
-        data_dir: DataDir,
-        host: Arc<dyn NodeHost>,
-        settings: SupervisorSettings,
-    ) -> Arc<Self> {
+    pub fn new(world: &World, data_dir: DataDir, host: Arc<dyn NodeHost>, settings: SupervisorSettings) -> Arc<Self> {
         host.update_routes(&data_dir);
         FaultRules::of(data_dir.root()).discard();
         Arc::new(Self {
@@ -192,8 +187,7 @@ impl Supervisor {
     /// Updates `run.json`.
     fn write_run_file(&self) -> io::Result<ClusterAddresses> {
         let listeners = self.listeners.get();
-        let listeners =
-            listeners.ok_or_else(|| io::Error::other(crate::supervisor::protocol::BUSY))?;
+        let listeners = listeners.ok_or_else(|| io::Error::other(crate::supervisor::protocol::BUSY))?;
         let slots = self.slots();
         let pid = |name: &NodeName| {
             if self.host.is_in_process() {
@@ -204,15 +198,9 @@ impl Supervisor {
             }
         };
         let data_dir = self.data_dir();
-        let addresses = ClusterAddresses::from_data_dir(
-            &data_dir,
-            listeners.endpoint.clone(),
-            listeners.scheme,
-            pid,
-        );
+        let addresses = ClusterAddresses::from_data_dir(&data_dir, listeners.endpoint.clone(), listeners.scheme, pid);
         let socket = listeners.socket.as_deref();
-        let written =
-            addresses.write_run_file(&data_dir.run_file(), socket, self.settings.first_use);
+        let written = addresses.write_run_file(&data_dir.run_file(), socket, self.settings.first_use);
         written.inspect_err(|_| self.has_stale_addresses.store(true, Ordering::SeqCst))?;
         self.has_run_file.store(true, Ordering::SeqCst);
         Ok(addresses)
@@ -266,10 +254,7 @@ impl Supervisor {
     fn no_such_node(&self, node: &NodeName) -> SupervisorError {
         let names = self.node_names();
         let existing: Vec<_> = names.iter().map(NodeName::to_string).collect();
-        SupervisorError::NoSuchNode {
-            node: node.to_string(),
-            existing: existing.join(", "),
-        }
+        SupervisorError::NoSuchNode { node: node.to_string(), existing: existing.join(", ") }
     }
 
     /// Returns the state of a node's process, or `None` if the node has been removed.

@@ -25,9 +25,7 @@ use ring::digest::{SHA256, digest};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, TrustAnchor, UnixTime, alg_id};
 use webpki::aws_lc_rs::ECDSA_P384_SHA384;
-use webpki::{
-    EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter, anchor_from_trusted_cert,
-};
+use webpki::{EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter, anchor_from_trusted_cert};
 
 use crate::KeyOperationError;
 use enveloped_data::{KEY_ID_BYTES, encrypt_enveloped_data};
@@ -150,8 +148,7 @@ impl ExtendedKeyUsageValidator for AnyPurpose {
 impl Default for AttestationRoots {
     /// Trusts only the AWS Nitro Enclaves root.
     fn default() -> Self {
-        Self::from_pem(AWS_NITRO_ROOT_G1)
-            .expect("the built-in root certificate is valid, as a test checks")
+        Self::from_pem(AWS_NITRO_ROOT_G1).expect("the built-in root certificate is valid, as a test checks")
     }
 }
 
@@ -171,9 +168,7 @@ impl AttestationRoots {
             let anchor = anchor.map_err(|error| InvalidAttestationRoots::NotARoot {
                 number,
                 cause: match error {
-                    webpki::Error::BadDer | webpki::Error::TrailingData(_) => {
-                        "the certificate is corrupt".to_owned()
-                    }
+                    webpki::Error::BadDer | webpki::Error::TrailingData(_) => "the certificate is corrupt".to_owned(),
                     other => other.to_string(),
                 },
             })?;
@@ -186,32 +181,21 @@ impl AttestationRoots {
                 Err(InvalidAttestationRoots::UnsupportedCurve { number })
             }
         });
-        Ok(Self {
-            anchors: anchors.collect::<Result<_, _>>()?,
-            certificates,
-        })
+        Ok(Self { anchors: anchors.collect::<Result<_, _>>()?, certificates })
     }
 
     /// Verifies a document's certificate chain, signature, timestamp and public key. `now` is this machine's system
     /// time.
-    pub fn verify(
-        &self,
-        document: &[u8],
-        now: UnixMillis,
-    ) -> Result<VerifiedAttestation, AttestationError> {
+    pub fn verify(&self, document: &[u8], now: UnixMillis) -> Result<VerifiedAttestation, AttestationError> {
         let document = Document::parse(document)?;
         let payload = Payload::parse(document.payload)?;
 
         // Verify the chain from the signing certificate to a trusted root.
         let certificate = CertificateDer::from(payload.certificate);
-        let malformed = |_| AttestationError::Malformed {
-            what: "the document's signing certificate is invalid",
-        };
+        let malformed = |_| AttestationError::Malformed { what: "the document's signing certificate is invalid" };
         let signer = EndEntityCert::try_from(&certificate).map_err(malformed)?;
         let bundle = payload.bundle.iter().map(|&der| CertificateDer::from(der));
-        let intermediates: Vec<_> = bundle
-            .filter(|der| !self.certificates.contains(der))
-            .collect();
+        let intermediates: Vec<_> = bundle.filter(|der| !self.certificates.contains(der)).collect();
         let time = UnixTime::since_unix_epoch(Duration::from_millis(now.0));
         let (no_revocation_lists, no_extra_path_check) = (None, None);
         let path = signer.verify_for_usage(
@@ -232,8 +216,7 @@ impl AttestationRoots {
         // Verify the document's signature with the key of the signing certificate.
         let spki = signer.subject_public_key_info();
         let key = UnparsedPublicKey::new(&ECDSA_P384_SHA384_FIXED, spki.as_ref());
-        key.verify(&document.signed_data(), document.signature)
-            .map_err(|_| AttestationError::WrongSignature)?;
+        key.verify(&document.signed_data(), document.signature).map_err(|_| AttestationError::WrongSignature)?;
         if now.0.abs_diff(payload.timestamp) > TIMESTAMP_SKEW_MS_MAX {
             return Err(AttestationError::NotFresh);
         }
@@ -243,8 +226,7 @@ impl AttestationRoots {
         // aws-lc ignores bytes after the key, so check for trailing data separately.
         let has_no_trailing_data = SubjectPublicKeyInfoRef::from_der(spki).is_ok();
         let key = PublicEncryptingKey::from_der(spki).ok();
-        let key =
-            key.filter(|key| has_no_trailing_data && (2048..=4096).contains(&key.key_size_bits()));
+        let key = key.filter(|key| has_no_trailing_data && (2048..=4096).contains(&key.key_size_bits()));
         let key = key.and_then(|key| OaepPublicEncryptingKey::new(key).ok());
         // An encrypted response names its recipient by the hash of this key.
         let mut key_id = [0; KEY_ID_BYTES];
@@ -260,11 +242,7 @@ impl AttestationRoots {
 
 impl VerifiedAttestation {
     /// Encrypts a secret to the sender's public key, and returns the value for `CiphertextForRecipient`.
-    pub fn encrypt_for_recipient(
-        &self,
-        secret: &[u8],
-        entropy: &dyn Entropy,
-    ) -> Result<Vec<u8>, KeyOperationError> {
+    pub fn encrypt_for_recipient(&self, secret: &[u8], entropy: &dyn Entropy) -> Result<Vec<u8>, KeyOperationError> {
         encrypt_enveloped_data(secret, &self.key, self.key_id, entropy)
     }
 }

@@ -25,8 +25,7 @@ impl TokenKey {
         let bytes = URL_SAFE_NO_PAD.decode(token).ok()?;
         let (tag, payload) = bytes.split_at_checked(TAG_BYTES)?;
         let expected = self.tag(purpose, payload);
-        crate::ciphertext::constant_time_eq(tag, &expected.as_ref()[..TAG_BYTES])
-            .then(|| payload.to_vec())
+        crate::ciphertext::constant_time_eq(tag, &expected.as_ref()[..TAG_BYTES]).then(|| payload.to_vec())
     }
 
     fn tag(&self, purpose: &[&[u8]], payload: &[u8]) -> hmac::Tag {
@@ -63,17 +62,11 @@ mod tests {
         let key = TokenKey(prf_key(b"one"));
         let token = key.issue(&[b"ListKeys", b"account"], b"payload");
         let open = |purpose: &[&[u8]], token: &str| key.open(purpose, token);
-        assert_eq!(
-            open(&[b"ListKeys", b"account"], &token),
-            Some(b"payload".to_vec())
-        );
+        assert_eq!(open(&[b"ListKeys", b"account"], &token), Some(b"payload".to_vec()));
         assert_eq!(open(&[b"ListKeysa", b"ccount"], &token), None);
         assert_eq!(open(&[b"ListAliases", b"account"], &token), None);
         assert_eq!(open(&[b"ListKeys"], &token), None);
-        assert_eq!(
-            TokenKey(prf_key(b"two")).open(&[b"ListKeys", b"account"], &token),
-            None
-        );
+        assert_eq!(TokenKey(prf_key(b"two")).open(&[b"ListKeys", b"account"], &token), None);
         for bad in ["", "AAAA", "é", &token[1..], &token[..token.len() - 1]] {
             assert_eq!(open(&[b"ListKeys", b"account"], bad), None, "{bad}");
         }

@@ -156,8 +156,7 @@ pub fn parse_ciphertext(blob: &[u8]) -> Result<ParsedCiphertext<'_>, InvalidCiph
     if blob.len() < OVERHEAD_BYTES {
         return Err(InvalidCiphertext);
     }
-    let headers = [CiphertextOrigin::Encrypt, CiphertextOrigin::GenerateDataKey]
-        .map(CiphertextOrigin::header);
+    let headers = [CiphertextOrigin::Encrypt, CiphertextOrigin::GenerateDataKey].map(CiphertextOrigin::header);
     let has_known_header = headers.iter().any(|header| blob.starts_with(header));
     let length = u32::try_from(blob.len() - VERSION_AT).map_err(|_| InvalidCiphertext)?;
     if !has_known_header
@@ -168,17 +167,11 @@ pub fn parse_ciphertext(blob: &[u8]) -> Result<ParsedCiphertext<'_>, InvalidCiph
     {
         return Err(InvalidCiphertext);
     }
-    let name = blob[NAME_AT..CHECKSUM_AT]
-        .try_into()
-        .map_err(|_| InvalidCiphertext)?;
+    let name = blob[NAME_AT..CHECKSUM_AT].try_into().map_err(|_| InvalidCiphertext)?;
     let name = KeyName::from_bytes(name).ok_or(InvalidCiphertext)?;
     let mut material = [0; MATERIAL_ID_BYTES];
     material.copy_from_slice(&blob[MATERIAL_AT..MATERIAL_AT + MATERIAL_ID_BYTES]);
-    Ok(ParsedCiphertext {
-        blob,
-        name,
-        material: MaterialId(material),
-    })
+    Ok(ParsedCiphertext { blob, name, material: MaterialId(material) })
 }
 
 impl ParsedCiphertext<'_> {
@@ -271,9 +264,7 @@ impl DerivedKey {
                 .map(|_| ())
                 .map_err(|_| InvalidCiphertext),
             Self::Sm4(bytes) => {
-                let (text, tag) = text
-                    .split_last_chunk_mut::<TAG_BYTES>()
-                    .ok_or(InvalidCiphertext)?;
+                let (text, tag) = text.split_last_chunk_mut::<TAG_BYTES>().ok_or(InvalidCiphertext)?;
                 sm4_gcm(&bytes[..SM4_BYTES])
                     .decrypt_inout_detached(sm4_nonce(nonce), aad, text.into(), (&*tag).into())
                     .map_err(|_| InvalidCiphertext)
@@ -289,12 +280,7 @@ fn sm4_gcm(key: &[u8]) -> Sm4Gcm {
 
 /// Decrypts raw SM4-GCM, for tests against published vectors.
 #[cfg(test)]
-pub(crate) fn open_sm4(
-    key: &[u8],
-    nonce: &[u8],
-    aad: &[u8],
-    sealed: &[u8],
-) -> Result<Vec<u8>, InvalidCiphertext> {
+pub(crate) fn open_sm4(key: &[u8], nonce: &[u8], aad: &[u8], sealed: &[u8]) -> Result<Vec<u8>, InvalidCiphertext> {
     let mut bytes = Zeroizing::new([0; SM4_BYTES + COMMITMENT_BYTES]);
     bytes[..SM4_BYTES].copy_from_slice(key);
     let mut text = sealed.to_vec();
@@ -319,10 +305,7 @@ pub(crate) fn gcm_nonce(bytes: &[u8]) -> Nonce {
 
 /// Compares two byte strings in a time that does not depend on where they differ.
 pub(crate) fn constant_time_eq(left: &[u8], right: &[u8]) -> bool {
-    let difference = left
-        .iter()
-        .zip(right)
-        .fold(0, |bits, (l, r)| bits | (l ^ r));
+    let difference = left.iter().zip(right).fold(0, |bits, (l, r)| bits | (l ^ r));
     left.len() == right.len() && std::hint::black_box(difference) == 0
 }
 
@@ -335,11 +318,7 @@ pub(crate) fn checksum(header: &[u8]) -> [u8; 4] {
 pub(crate) fn associated_data(header: &[u8], context: &EncryptionContext) -> Vec<u8> {
     let texts = || context.iter().flat_map(|(key, value)| [key, value]);
     let total: usize = texts().map(|text| 4 + text.len()).sum();
-    let length = |n: usize| {
-        u32::try_from(n)
-            .expect("requests are shorter than 4 GiB")
-            .to_be_bytes()
-    };
+    let length = |n: usize| u32::try_from(n).expect("requests are shorter than 4 GiB").to_be_bytes();
     let mut aad = Vec::with_capacity(header.len() + 4 + total);
     aad.extend_from_slice(header);
     aad.extend_from_slice(&length(context.len()));
@@ -382,16 +361,8 @@ mod tests {
         }
 
         fn encrypt(&self, plaintext: &[u8], origin: CiphertextOrigin) -> Vec<u8> {
-            let Self {
-                entropy,
-                secret,
-                name,
-                material,
-                context,
-            } = self;
-            encrypt(
-                secret, *material, *name, context, plaintext, origin, entropy,
-            )
+            let Self { entropy, secret, name, material, context } = self;
+            encrypt(secret, *material, *name, context, plaintext, origin, entropy)
         }
     }
 
@@ -400,10 +371,7 @@ mod tests {
     #[test]
     fn blobs_round_trip() {
         let fixture = Fixture::new();
-        for (origin, third_byte) in [
-            (CiphertextOrigin::Encrypt, 2),
-            (CiphertextOrigin::GenerateDataKey, 3),
-        ] {
+        for (origin, third_byte) in [(CiphertextOrigin::Encrypt, 2), (CiphertextOrigin::GenerateDataKey, 3)] {
             for size in [1, 7, 32, 4096] {
                 let plaintext: Vec<u8> = (0..size).map(|at| at as u8).collect();
                 let blob = fixture.encrypt(&plaintext, origin);
@@ -411,10 +379,7 @@ mod tests {
                 assert_eq!(blob[..5], [1, 2, third_byte, 0, 0x78]);
                 assert_eq!(blob[5..37], fixture.material.0);
                 let parsed = parse_ciphertext(&blob).unwrap();
-                assert_eq!(
-                    (parsed.name(), parsed.material()),
-                    (fixture.name, fixture.material)
-                );
+                assert_eq!((parsed.name(), parsed.material()), (fixture.name, fixture.material));
                 let decrypted = parsed.decrypt(&fixture.secret, &fixture.context).unwrap();
                 assert_eq!(*decrypted, plaintext);
             }
@@ -443,15 +408,9 @@ mod tests {
                 changed[at] ^= 1 << bit;
                 assert!(open(&changed).is_err(), "byte {at}, bit {bit}");
             }
-            assert!(
-                open(&blob[..at]).is_err(),
-                "a blob truncated to {at} bytes was accepted"
-            );
+            assert!(open(&blob[..at]).is_err(), "a blob truncated to {at} bytes was accepted");
         }
-        assert!(
-            open(&[&blob[..], &[0]].concat()).is_err(),
-            "a blob with an extra byte was accepted"
-        );
+        assert!(open(&[&blob[..], &[0]].concat()).is_err(), "a blob with an extra byte was accepted");
         assert!(open(&[0x5a; 300]).is_err(), "arbitrary bytes were accepted");
     }
 
@@ -504,10 +463,7 @@ mod tests {
         let blob = fixture.encrypt(b"x", CiphertextOrigin::Encrypt);
         let parsed = parse_ciphertext(&blob).unwrap();
         let context_of = |pairs: &[(&str, &str)]| -> EncryptionContext {
-            pairs
-                .iter()
-                .map(|&(k, v)| (k.to_owned(), v.to_owned()))
-                .collect()
+            pairs.iter().map(|&(k, v)| (k.to_owned(), v.to_owned())).collect()
         };
         for other in [
             context_of(&[]),
@@ -517,10 +473,7 @@ mod tests {
             context_of(&[("ab", ""), ("purpose", "test")]),
             context_of(&[("a", "b"), ("purpose", "test"), ("c", "")]),
         ] {
-            assert!(
-                parsed.decrypt(&fixture.secret, &other).is_err(),
-                "{other:?}"
-            );
+            assert!(parsed.decrypt(&fixture.secret, &other).is_err(), "{other:?}");
         }
         let reordered = context_of(&[("purpose", "test"), ("a", "b")]);
         assert!(parsed.decrypt(&fixture.secret, &reordered).is_ok());
@@ -532,11 +485,6 @@ mod tests {
         let fixture = Fixture::new();
         let blob = fixture.encrypt(b"x", CiphertextOrigin::Encrypt);
         let other = MaterialSecret::generate(&fixture.entropy);
-        assert!(
-            parse_ciphertext(&blob)
-                .unwrap()
-                .decrypt(&other, &fixture.context)
-                .is_err()
-        );
+        assert!(parse_ciphertext(&blob).unwrap().decrypt(&other, &fixture.context).is_err());
     }
 }

@@ -44,12 +44,7 @@ impl ImportKeyPair {
         valid_until: UnixMillis,
         secret: MaterialSecret,
     ) -> Self {
-        Self {
-            valid_until,
-            algorithm,
-            spec,
-            secret,
-        }
+        Self { valid_until, algorithm, spec, secret }
     }
 
     /// Returns the public key as a SubjectPublicKeyInfo in DER.
@@ -67,12 +62,7 @@ impl ImportKeyPair {
     }
 
     /// Encrypts the pair into an import token that is valid only for the KMS key `name`.
-    pub fn to_token(
-        &self,
-        keyring: &DomainKeyring,
-        name: KeyName,
-        entropy: &dyn Entropy,
-    ) -> Vec<u8> {
+    pub fn to_token(&self, keyring: &DomainKeyring, name: KeyName, entropy: &dyn Entropy) -> Vec<u8> {
         let (version, domain_secret) = keyring.active_secret();
         let mut token = vec![0; SECRET_AT];
         token[0] = FORMAT;
@@ -80,9 +70,8 @@ impl ImportKeyPair {
         // The salt and the nonce are random.
         entropy.fill(&mut token[SALT_AT..]);
         let names = [self.algorithm.name(), self.spec.name()].map(str::as_bytes);
-        let lengths = names.map(|name| {
-            u8::try_from(name.len()).expect("algorithm and spec names are shorter than 256 bytes")
-        });
+        let lengths =
+            names.map(|name| u8::try_from(name.len()).expect("algorithm and spec names are shorter than 256 bytes"));
         let secret = self.secret.expose();
         // Reserve the final size before adding the secret, so that no reallocation leaves a copy in memory.
         let expiry_bytes = size_of::<u64>();
@@ -108,19 +97,13 @@ impl ImportKeyPair {
     /// `valid_until`.
     pub fn from_token(keyring: &DomainKeyring, name: KeyName, token: &[u8]) -> Option<Self> {
         let (header, sealed) = token.split_at_checked(SECRET_AT)?;
-        let version = header[VERSION_AT..SALT_AT]
-            .try_into()
-            .map(u32::from_be_bytes);
-        let domain_secret = keyring
-            .version(version.ok()?)
-            .filter(|_| header[0] == FORMAT)?;
+        let version = header[VERSION_AT..SALT_AT].try_into().map(u32::from_be_bytes);
+        let domain_secret = keyring.version(version.ok()?).filter(|_| header[0] == FORMAT)?;
         let key = token_key(&domain_secret, header);
         let nonce = gcm_nonce(&header[NONCE_AT..]);
         let aad = associated_data(header, name);
         let mut buffer = Zeroizing::new(sealed.to_vec());
-        let opened = aes_256_gcm(key.as_slice())
-            .open_in_place(nonce, Aad::from(aad), buffer.as_mut_slice())
-            .ok()?;
+        let opened = aes_256_gcm(key.as_slice()).open_in_place(nonce, Aad::from(aad), buffer.as_mut_slice()).ok()?;
         let (valid_until, rest) = opened.split_first_chunk::<8>()?;
         let (algorithm, rest) = take_name(rest)?;
         let (spec, secret) = take_name(rest)?;
@@ -160,10 +143,7 @@ mod tests {
     const OTHER_KEY: u8 = 2;
 
     fn name(byte: u8) -> KeyName {
-        KeyName {
-            account: "111122223333".parse().unwrap(),
-            key: KeyId::single_region([byte; 16]),
-        }
+        KeyName { account: "111122223333".parse().unwrap(), key: KeyId::single_region([byte; 16]) }
     }
 
     /// Catches a token that does not round-trip, or that decrypts for another KMS key, under another domain key or with
@@ -180,57 +160,34 @@ mod tests {
             secret.ok().unwrap(),
         );
         let token = pair.to_token(&keyring, name(OWN_KEY), &entropy);
-        assert!(
-            token.len() <= 6144,
-            "the token exceeds the API's limit: {}",
-            token.len()
-        );
+        assert!(token.len() <= 6144, "the token exceeds the API's limit: {}", token.len());
         assert_ne!(pair.to_token(&keyring, name(OWN_KEY), &entropy), token);
 
         // The decoded pair equals the original, and unwraps material that was wrapped for the original.
         let decoded = ImportKeyPair::from_token(&keyring, name(OWN_KEY), &token).unwrap();
         assert_eq!(decoded.valid_until, pair.valid_until);
-        assert_eq!(
-            (decoded.algorithm, decoded.spec),
-            (pair.algorithm, pair.spec)
-        );
+        assert_eq!((decoded.algorithm, decoded.spec), (pair.algorithm, pair.spec));
         let public = decoded.public_key_der().unwrap();
         assert_eq!(public, pair.public_key_der().unwrap());
         let usable = UsableKey::new(pair.spec.key_spec(), &pair.secret);
-        let wrapped = usable.ok().unwrap().encrypt(
-            EncryptionAlgorithm::RsaesOaepSha256,
-            b"material",
-            &entropy,
-        );
-        assert_eq!(
-            *decoded.unwrap_material(&wrapped.unwrap()).unwrap(),
-            b"material"
-        );
+        let wrapped = usable.ok().unwrap().encrypt(EncryptionAlgorithm::RsaesOaepSha256, b"material", &entropy);
+        assert_eq!(*decoded.unwrap_material(&wrapped.unwrap()).unwrap(), b"material");
         assert!(decoded.unwrap_material(b"something else").is_none());
 
         // The token is rejected for another KMS key, under another domain key, and after any modification.
-        let opens = |keyring: &DomainKeyring, key, token: &[u8]| {
-            ImportKeyPair::from_token(keyring, name(key), token).is_some()
-        };
+        let opens =
+            |keyring: &DomainKeyring, key, token: &[u8]| ImportKeyPair::from_token(keyring, name(key), token).is_some();
         assert!(!opens(&keyring, OTHER_KEY, &token));
         assert!(!opens(&DomainKeyring::generate(&entropy), OWN_KEY, &token));
         for at in 0..token.len() {
             let mut changed = token.clone();
             changed[at] ^= 1;
             assert!(!opens(&keyring, OWN_KEY, &changed), "byte {at}");
-            assert!(
-                !opens(&keyring, OWN_KEY, &token[..at]),
-                "a token truncated to {at} bytes was accepted"
-            );
+            assert!(!opens(&keyring, OWN_KEY, &token[..at]), "a token truncated to {at} bytes was accepted");
         }
         assert!(!opens(&keyring, OWN_KEY, &[&token[..], &[0]].concat()));
         // Key material that is encrypted under the same domain key is not a token.
-        let sealed = keyring.seal(
-            name(OWN_KEY),
-            pair.secret.id(name(OWN_KEY).key),
-            &pair.secret,
-            &entropy,
-        );
+        let sealed = keyring.seal(name(OWN_KEY), pair.secret.id(name(OWN_KEY).key), &pair.secret, &entropy);
         assert!(!opens(&keyring, OWN_KEY, &sealed.0));
     }
 }

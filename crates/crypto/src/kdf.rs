@@ -24,11 +24,7 @@ pub(crate) fn counter_mode(key: &hmac::Key, fixed_input: &[&[u8]], out: &mut [u8
 /// The fixed input is the one SP 800-108 recommends: label, a zero byte, context, and the output's
 /// length in bits. Labels contain no zero byte, and each label's context has a fixed shape, so no
 /// two purposes share an input.
-pub(crate) fn derive<const N: usize>(
-    key: &hmac::Key,
-    label: &str,
-    context: &[&[u8]],
-) -> Zeroizing<[u8; N]> {
+pub(crate) fn derive<const N: usize>(key: &hmac::Key, label: &str, context: &[&[u8]]) -> Zeroizing<[u8; N]> {
     let bits = u32::try_from(N * 8).expect("derived keys are shorter than 512 MiB");
     let bits = bits.to_be_bytes();
     // An array avoids an allocation. It has room for five context parts, and unused slots stay empty.
@@ -55,10 +51,7 @@ mod tests {
 
     fn unhex(text: &str) -> Vec<u8> {
         let digit = |b: u8| (b as char).to_digit(16).unwrap() as u8;
-        text.as_bytes()
-            .chunks(2)
-            .map(|pair| digit(pair[0]) << 4 | digit(pair[1]))
-            .collect()
+        text.as_bytes().chunks(2).map(|pair| digit(pair[0]) << 4 | digit(pair[1])).collect()
     }
 
     /// Catches a counter mode that differs from the standard's. Source: NIST CAVP, KDFCTR_gen,

@@ -93,11 +93,7 @@ impl DomainSecret {
         self.derive("keyrum tokens 1", &[])
     }
 
-    pub(crate) fn derive<const N: usize>(
-        &self,
-        label: &str,
-        context: &[&[u8]],
-    ) -> Zeroizing<[u8; N]> {
+    pub(crate) fn derive<const N: usize>(&self, label: &str, context: &[&[u8]]) -> Zeroizing<[u8; N]> {
         derive(&prf_key(self.expose()), label, context)
     }
 }
@@ -120,17 +116,13 @@ pub struct WrongDomainKey {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum UnsealError {
     /// The secret has a format that this version of Keyrum does not support.
-    #[error(
-        "the encrypted key material has format {format}; this version of Keyrum reads format 1"
-    )]
+    #[error("the encrypted key material has format {format}; this version of Keyrum reads format 1")]
     UnsupportedFormat {
         /// The secret's format number.
         format: u8,
     },
     /// The secret was sealed under a domain key version that this node does not have.
-    #[error(
-        "the key material is encrypted under version {version} of the domain key, which this node does not have"
-    )]
+    #[error("the key material is encrypted under version {version} of the domain key, which this node does not have")]
     MissingDomainKeyVersion {
         /// The version that the secret was sealed under.
         version: u32,
@@ -170,21 +162,15 @@ impl DomainKeyring {
         token_key: Zeroizing<[u8; DOMAIN_KEY_BYTES]>,
         versions: impl IntoIterator<Item = (u32, DomainSecret)>,
     ) -> Option<Self> {
-        let versions: BTreeMap<_, _> = versions
-            .into_iter()
-            .map(|(version, secret)| (version, Arc::new(secret)))
-            .collect();
+        let versions: BTreeMap<_, _> =
+            versions.into_iter().map(|(version, secret)| (version, Arc::new(secret))).collect();
         let (&active, _) = versions.first_key_value()?;
         if let Some(first) = versions.get(&FIRST_DOMAIN_KEY_VERSION)
             && (first.fingerprint() != fingerprint || first.derive_token_key() != token_key)
         {
             return None;
         }
-        Some(Self {
-            fingerprint,
-            tokens: token_key,
-            loaded: RwLock::new(LoadedVersions { versions, active }),
-        })
+        Some(Self { fingerprint, tokens: token_key, loaded: RwLock::new(LoadedVersions { versions, active }) })
     }
 
     /// Returns the fingerprint of the first version, which identifies this domain key across all rotations.
@@ -200,20 +186,14 @@ impl DomainKeyring {
     /// Fails unless this domain key has the fingerprint `expected`, which is stored with the sealed data.
     pub fn check(&self, expected: Fingerprint) -> Result<(), WrongDomainKey> {
         let found = self.fingerprint();
-        if found == expected {
-            Ok(())
-        } else {
-            Err(WrongDomainKey { expected, found })
-        }
+        if found == expected { Ok(()) } else { Err(WrongDomainKey { expected, found }) }
     }
 
     /// Returns the fingerprint of each version in memory.
     pub fn versions(&self) -> BTreeMap<u32, Fingerprint> {
         let loaded = self.loaded.read().unwrap_or_else(PoisonError::into_inner);
         let entries = loaded.versions.iter();
-        entries
-            .map(|(&version, s)| (version, s.fingerprint()))
-            .collect()
+        entries.map(|(&version, s)| (version, s.fingerprint())).collect()
     }
 
     /// Returns the secret of a version, if it is in memory.
@@ -256,10 +236,7 @@ impl DomainKeyring {
     pub(crate) fn active_secret(&self) -> (u32, Arc<DomainSecret>) {
         let loaded = self.loaded.read().unwrap_or_else(PoisonError::into_inner);
         let secret = loaded.versions.get(&loaded.active);
-        (
-            loaded.active,
-            Arc::clone(secret.expect("the active version is never removed")),
-        )
+        (loaded.active, Arc::clone(secret.expect("the active version is never removed")))
     }
 
     /// Returns the key that authenticates the Region's pagination and grant tokens. Rotation does not change it.
@@ -275,12 +252,7 @@ impl DomainKeyring {
         secret: &MaterialSecret,
         entropy: &dyn Entropy,
     ) -> SealedMaterial {
-        self.seal_as(
-            MATERIAL_LABEL,
-            &material_binding(name, material),
-            secret.expose(),
-            entropy,
-        )
+        self.seal_as(MATERIAL_LABEL, &material_binding(name, material), secret.expose(), entropy)
     }
 
     /// Seals an identity's secret, such as a secret access key. `name` identifies the secret, for example by its
@@ -288,24 +260,13 @@ impl DomainKeyring {
     ///
     /// The key derivation differs from that for key material, so the result cannot be substituted for material or for
     /// another identity's secret.
-    pub fn seal_identity(
-        &self,
-        name: &str,
-        secret: &[u8],
-        entropy: &dyn Entropy,
-    ) -> SealedMaterial {
+    pub fn seal_identity(&self, name: &str, secret: &[u8], entropy: &dyn Entropy) -> SealedMaterial {
         self.seal_as(IDENTITY_LABEL, name.as_bytes(), secret, entropy)
     }
 
     /// Seals a secret under the active version. `purpose` is the KDF label, and `name` is authenticated as associated
     /// data.
-    fn seal_as(
-        &self,
-        purpose: &'static str,
-        name: &[u8],
-        secret: &[u8],
-        entropy: &dyn Entropy,
-    ) -> SealedMaterial {
+    fn seal_as(&self, purpose: &'static str, name: &[u8], secret: &[u8], entropy: &dyn Entropy) -> SealedMaterial {
         let (version, domain_secret) = self.active_secret();
         let mut sealed = vec![0; SECRET_AT];
         sealed[0] = SEALING_FORMAT;
@@ -336,11 +297,7 @@ impl DomainKeyring {
     }
 
     /// Decrypts a secret that [`DomainKeyring::seal_identity`] sealed with the same name.
-    pub fn unseal_identity(
-        &self,
-        name: &str,
-        sealed: &SealedMaterial,
-    ) -> Result<Zeroizing<Vec<u8>>, UnsealError> {
+    pub fn unseal_identity(&self, name: &str, sealed: &SealedMaterial) -> Result<Zeroizing<Vec<u8>>, UnsealError> {
         self.unseal_as(IDENTITY_LABEL, name.as_bytes(), sealed)
     }
 
@@ -363,8 +320,7 @@ impl DomainKeyring {
         version.copy_from_slice(&sealed[VERSION_AT..SALT_AT]);
         let version = u32::from_be_bytes(version);
         let domain_secret = self.version(version);
-        let domain_secret =
-            domain_secret.ok_or(UnsealError::MissingDomainKeyVersion { version })?;
+        let domain_secret = domain_secret.ok_or(UnsealError::MissingDomainKeyVersion { version })?;
         let key: Zeroizing<[u8; 32]> = domain_secret.derive(purpose, &[&sealed[SALT_AT..NONCE_AT]]);
         let nonce = gcm_nonce(&sealed[NONCE_AT..SECRET_AT]);
         let aad = [&sealed[..SALT_AT], name].concat();
@@ -401,10 +357,7 @@ mod tests {
 
     fn name(byte: u8) -> KeyName {
         let account = "111122223333".parse().unwrap();
-        KeyName {
-            account,
-            key: KeyId::single_region([byte; 16]),
-        }
+        KeyName { account, key: KeyId::single_region([byte; 16]) }
     }
 
     /// Catches sealed material that does not round-trip, that unseals for another key, account, material ID or domain
@@ -421,20 +374,13 @@ mod tests {
         assert_eq!(opened.expose(), secret.expose());
         assert_ne!(keyring.seal(name(1), id, &secret, &entropy), sealed);
 
-        let other_account = KeyName {
-            account: "444455556666".parse().unwrap(),
-            ..name(1)
-        };
-        let unseal_error = |keyring: &DomainKeyring, name, id, sealed: &SealedMaterial| {
-            keyring.unseal(name, id, sealed).err()
-        };
+        let other_account = KeyName { account: "444455556666".parse().unwrap(), ..name(1) };
+        let unseal_error =
+            |keyring: &DomainKeyring, name, id, sealed: &SealedMaterial| keyring.unseal(name, id, sealed).err();
         let corrupt = Some(UnsealError::Corrupt);
         assert_eq!(unseal_error(&keyring, name(2), id, &sealed), corrupt);
         assert_eq!(unseal_error(&keyring, other_account, id, &sealed), corrupt);
-        assert_eq!(
-            unseal_error(&keyring, name(1), MaterialId([0; 32]), &sealed),
-            corrupt
-        );
+        assert_eq!(unseal_error(&keyring, name(1), MaterialId([0; 32]), &sealed), corrupt);
         let other_key = DomainKeyring::generate(&entropy);
         assert_eq!(unseal_error(&other_key, name(1), id, &sealed), corrupt);
     }
@@ -452,10 +398,7 @@ mod tests {
             Arc::make_mut(&mut changed.0)[at] ^= 4;
             assert!(keyring.unseal(name(1), id, &changed).is_err(), "byte {at}");
             let cut = SealedMaterial(sealed.0[..at].into());
-            assert!(
-                keyring.unseal(name(1), id, &cut).is_err(),
-                "material truncated to {at} bytes was accepted"
-            );
+            assert!(keyring.unseal(name(1), id, &cut).is_err(), "material truncated to {at} bytes was accepted");
         }
         let mut newer = sealed.clone();
         Arc::make_mut(&mut newer.0)[0] = 9;
@@ -464,10 +407,7 @@ mod tests {
         let mut rotated = sealed.clone();
         Arc::make_mut(&mut rotated.0)[VERSION_LOW_BYTE_AT] = 2;
         let error = keyring.unseal(name(1), id, &rotated).err();
-        assert_eq!(
-            error,
-            Some(UnsealError::MissingDomainKeyVersion { version: 2 })
-        );
+        assert_eq!(error, Some(UnsealError::MissingDomainKeyVersion { version: 2 }));
     }
 
     /// Catches a wrong domain key that goes unnoticed, and a fingerprint that has more than one valid text form.
@@ -480,10 +420,7 @@ mod tests {
         assert_eq!(fingerprint.to_string().parse(), Ok(fingerprint));
         let other = DomainKeyring::generate(&entropy);
         let error = other.check(fingerprint).unwrap_err();
-        assert_eq!(
-            (error.expected, error.found),
-            (fingerprint, other.fingerprint())
-        );
+        assert_eq!((error.expected, error.found), (fingerprint, other.fingerprint()));
         for bad in ["", "+000000000000001", "ABCDEF0123456789", "1"] {
             assert!(bad.parse::<Fingerprint>().is_err(), "{bad}");
         }
@@ -532,10 +469,7 @@ mod tests {
         let id = secret.id(name(1).key);
         let seal = |keyring: &DomainKeyring| keyring.seal(name(1), id, &secret, &entropy);
         let first = seal(&keyring);
-        assert!(
-            !keyring.activate(2),
-            "a version that is not in memory was activated"
-        );
+        assert!(!keyring.activate(2), "a version that is not in memory was activated");
         let second = Arc::new(DomainSecret::generate(&entropy));
         keyring.add(2, Arc::clone(&second));
         assert_eq!(seal(&keyring).domain_key_version(), Some(1));
@@ -555,20 +489,10 @@ mod tests {
         keyring.remove(2);
         keyring.remove(1);
         let error = keyring.unseal(name(1), id, &first).err();
-        assert_eq!(
-            error,
-            Some(UnsealError::MissingDomainKeyVersion { version: 1 })
-        );
-        assert!(
-            keyring.unseal(name(1), id, &sealed).is_ok(),
-            "the active version was removed"
-        );
+        assert_eq!(error, Some(UnsealError::MissingDomainKeyVersion { version: 1 }));
+        assert!(keyring.unseal(name(1), id, &sealed).is_ok(), "the active version was removed");
         assert_eq!(keyring.versions(), [(2, second.fingerprint())].into());
-        assert_eq!(
-            keyring.fingerprint(),
-            fingerprint,
-            "the rotation changed the fingerprint"
-        );
+        assert_eq!(keyring.fingerprint(), fingerprint, "the rotation changed the fingerprint");
         let text = token.issue(&[b"x"], b"payload");
         assert!(keyring.token_key().open(&[b"x"], &text).is_some());
     }
@@ -581,21 +505,13 @@ mod tests {
         let [first, second] = [1, 2].map(|_| DomainSecret::generate(&entropy));
         let (fingerprint, token_key) = (first.fingerprint(), first.derive_token_key());
         let copy = |secret: &DomainSecret| DomainSecret(secret.0.clone());
-        let from_parts =
-            |fingerprint, token_key: &Zeroizing<[u8; 32]>, versions: Vec<(u32, DomainSecret)>| {
-                DomainKeyring::from_parts(fingerprint, token_key.clone(), versions)
-            };
-        let both = from_parts(
-            fingerprint,
-            &token_key,
-            vec![(2, copy(&second)), (1, copy(&first))],
-        );
+        let from_parts = |fingerprint, token_key: &Zeroizing<[u8; 32]>, versions: Vec<(u32, DomainSecret)>| {
+            DomainKeyring::from_parts(fingerprint, token_key.clone(), versions)
+        };
+        let both = from_parts(fingerprint, &token_key, vec![(2, copy(&second)), (1, copy(&first))]);
         assert_eq!(both.unwrap().active_version(), 1);
         let remaining = from_parts(fingerprint, &token_key, vec![(2, copy(&second))]).unwrap();
-        assert_eq!(
-            (remaining.fingerprint(), remaining.active_version()),
-            (fingerprint, 2)
-        );
+        assert_eq!((remaining.fingerprint(), remaining.active_version()), (fingerprint, 2));
         assert!(from_parts(fingerprint, &token_key, Vec::new()).is_none());
         assert!(from_parts(fingerprint, &token_key, vec![(1, copy(&second))]).is_none());
         let other_token_key = second.derive_token_key();

@@ -35,8 +35,7 @@ mod tests;
 mod user_supplied;
 
 use keyrum_types::{
-    EncryptionAlgorithm, Entropy, KeyFamily, KeySpec, MacAlgorithm, MessageType, SigningAlgorithm,
-    WrappingAlgorithm,
+    EncryptionAlgorithm, Entropy, KeyFamily, KeySpec, MacAlgorithm, MessageType, SigningAlgorithm, WrappingAlgorithm,
 };
 use zeroize::Zeroizing;
 
@@ -65,9 +64,7 @@ pub enum KeyOperationError {
         message_type: MessageType,
     },
     /// A digest or mu has the wrong length for the algorithm.
-    #[error(
-        "with this MessageType, the message for {algorithm} must have {expected} bytes, not {found}"
-    )]
+    #[error("with this MessageType, the message for {algorithm} must have {expected} bytes, not {found}")]
     DigestLength {
         /// The requested algorithm.
         algorithm: SigningAlgorithm,
@@ -147,9 +144,7 @@ pub fn generate_material(
     let length = match spec.family() {
         KeyFamily::Symmetric | KeyFamily::Hmac => {
             let lengths = spec.secret_bytes(partition);
-            *lengths
-                .expect("symmetric and HMAC specs have a secret length")
-                .start()
+            *lengths.expect("symmetric and HMAC specs have a secret length").start()
         }
         KeyFamily::Rsa => return rsa::generate(spec, entropy),
         KeyFamily::MlDsa => ml_dsa::SEED_BYTES,
@@ -177,8 +172,7 @@ fn generate_scalar(
         entropy.fill(&mut scalar);
         scalar[0] &= top_mask;
         if in_range(&scalar) {
-            return MaterialSecret::from_slice(&scalar)
-                .expect("a scalar is within the length limit of material");
+            return MaterialSecret::from_slice(&scalar).expect("a scalar is within the length limit of material");
         }
     }
 }
@@ -190,16 +184,10 @@ impl UsableKey {
         let bytes = secret.expose();
         let inner = match spec.family() {
             KeyFamily::Symmetric => None,
-            KeyFamily::Hmac => {
-                hmac::HmacKey::new(spec, bytes).map(|key| ParsedKey::Hmac(key.into()))
-            }
+            KeyFamily::Hmac => hmac::HmacKey::new(spec, bytes).map(|key| ParsedKey::Hmac(key.into())),
             KeyFamily::Rsa => rsa::RsaKey::new(spec, bytes).map(|key| ParsedKey::Rsa(key.into())),
-            KeyFamily::MlDsa => {
-                ml_dsa::MlDsaKey::new(spec, bytes).map(|key| ParsedKey::MlDsa(key.into()))
-            }
-            KeyFamily::MlKem => {
-                ml_kem::MlKemKey::new(spec, bytes).map(|key| ParsedKey::MlKem(key.into()))
-            }
+            KeyFamily::MlDsa => ml_dsa::MlDsaKey::new(spec, bytes).map(|key| ParsedKey::MlDsa(key.into())),
+            KeyFamily::MlKem => ml_kem::MlKemKey::new(spec, bytes).map(|key| ParsedKey::MlKem(key.into())),
             KeyFamily::Sm2 => sm2::Sm2Key::new(bytes).map(|key| ParsedKey::Sm2(key.into())),
             KeyFamily::Ecc => match spec {
                 KeySpec::EccNistEdwards25519 => {
@@ -278,10 +266,7 @@ impl UsableKey {
             return Err(self.unsupported_algorithm());
         }
         if !algorithm.accepts(message_type) {
-            return Err(KeyOperationError::UnsupportedMessageType {
-                algorithm,
-                message_type,
-            });
+            return Err(KeyOperationError::UnsupportedMessageType { algorithm, message_type });
         }
         let expected = match message_type {
             MessageType::Raw => None,
@@ -289,11 +274,9 @@ impl UsableKey {
             MessageType::ExternalMu => Some(ml_dsa::MU_BYTES),
         };
         match expected {
-            Some(expected) if expected != message.len() => Err(KeyOperationError::DigestLength {
-                algorithm,
-                expected,
-                found: message.len(),
-            }),
+            Some(expected) if expected != message.len() => {
+                Err(KeyOperationError::DigestLength { algorithm, expected, found: message.len() })
+            }
             _ => Ok(()),
         }
     }
@@ -333,9 +316,7 @@ impl UsableKey {
     ) -> Result<bool, KeyOperationError> {
         self.check_message(algorithm, message_type, message)?;
         match &self.inner {
-            ParsedKey::Rsa(key) => key
-                .public()
-                .verify(algorithm, message_type, message, signature),
+            ParsedKey::Rsa(key) => key.public().verify(algorithm, message_type, message, signature),
             ParsedKey::Ecc(key) => Ok(key.public().verify(message_type, message, signature)),
             ParsedKey::Secp256k1(key) => {
                 let key = key.verifying();
@@ -356,21 +337,12 @@ impl UsableKey {
     }
 
     /// Returns the MAC of a message.
-    pub fn mac(
-        &self,
-        algorithm: MacAlgorithm,
-        message: &[u8],
-    ) -> Result<Vec<u8>, KeyOperationError> {
+    pub fn mac(&self, algorithm: MacAlgorithm, message: &[u8]) -> Result<Vec<u8>, KeyOperationError> {
         Ok(self.hmac_key(algorithm)?.mac(message))
     }
 
     /// Returns whether `mac` is the full-length MAC of the message. The comparison takes constant time.
-    pub fn verify_mac(
-        &self,
-        algorithm: MacAlgorithm,
-        message: &[u8],
-        mac: &[u8],
-    ) -> Result<bool, KeyOperationError> {
+    pub fn verify_mac(&self, algorithm: MacAlgorithm, message: &[u8], mac: &[u8]) -> Result<bool, KeyOperationError> {
         Ok(self.hmac_key(algorithm)?.verify(message, mac))
     }
 
@@ -455,9 +427,7 @@ impl UsableKey {
         match algorithm {
             Wrapping::RsaesPkcs1V15 => Err(self.unsupported_algorithm()),
             Wrapping::RsaesOaepSha1 => self.decrypt(EncryptionAlgorithm::RsaesOaepSha1, wrapped),
-            Wrapping::RsaesOaepSha256 => {
-                self.decrypt(EncryptionAlgorithm::RsaesOaepSha256, wrapped)
-            }
+            Wrapping::RsaesOaepSha256 => self.decrypt(EncryptionAlgorithm::RsaesOaepSha256, wrapped),
             Wrapping::RsaAesKeyWrapSha1 => key_wrap(EncryptionAlgorithm::RsaesOaepSha1),
             Wrapping::RsaAesKeyWrapSha256 => key_wrap(EncryptionAlgorithm::RsaesOaepSha256),
             Wrapping::Sm2Pke => self.decrypt(EncryptionAlgorithm::Sm2Pke, wrapped),

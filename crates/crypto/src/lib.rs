@@ -26,37 +26,32 @@ mod session_token;
 #[cfg(test)]
 mod testing;
 
-pub use attestation::{
-    AttestationError, AttestationRoots, InvalidAttestationRoots, Pcrs, VerifiedAttestation,
-};
+pub use attestation::{AttestationError, AttestationRoots, InvalidAttestationRoots, Pcrs, VerifiedAttestation};
 pub use authenticated_token::{TokenKey, hash_parts};
 pub use ciphertext::custom_key_store::{OuterLayer, TwoLayerBlobBuilder};
 pub use ciphertext::local_kms::LocalKmsBlob;
 pub use ciphertext::{
-    CiphertextOrigin, EncryptionContext, InvalidCiphertext, OVERHEAD_BYTES, ParsedCiphertext,
-    encrypt, parse_ciphertext,
+    CiphertextOrigin, EncryptionContext, InvalidCiphertext, OVERHEAD_BYTES, ParsedCiphertext, encrypt, parse_ciphertext,
 };
 pub use import_token::ImportKeyPair;
 pub use key_file::{
-    Archive, ArchiveKey, Backup, DomainKeyContents, DomainKeyFile, DomainKeyStore,
-    DomainKeyStoreError, FileLock, InvalidLock, InvalidShare, InvalidUnlock, KeyFileError,
-    KeyFileProtection, KeysNotPersisted, MemoryDomainKeyStore, PASSPHRASE_CHARS_MIN, Parcel,
-    ParcelCode, RestoredKeyFiles, SecretKind, Share, Unlock, UnlockFailure, create_domain_key,
-    create_region_key, load_region_key, missing_active_version, parse_region_public_key,
+    Archive, ArchiveKey, Backup, DomainKeyContents, DomainKeyFile, DomainKeyStore, DomainKeyStoreError, FileLock,
+    InvalidLock, InvalidShare, InvalidUnlock, KeyFileError, KeyFileProtection, KeysNotPersisted, MemoryDomainKeyStore,
+    PASSPHRASE_CHARS_MIN, Parcel, ParcelCode, RestoredKeyFiles, SecretKind, Share, Unlock, UnlockFailure,
+    create_domain_key, create_region_key, load_region_key, missing_active_version, parse_region_public_key,
     read_domain_key_fingerprint, read_region_public_key, unwrap_from_node, wrap_for_operator,
 };
 pub use keyring::{
-    DomainKeyring, DomainSecret, FIRST_DOMAIN_KEY_VERSION, Fingerprint, InvalidFingerprint,
-    UnsealError, WrongDomainKey,
+    DomainKeyring, DomainSecret, FIRST_DOMAIN_KEY_VERSION, Fingerprint, InvalidFingerprint, UnsealError, WrongDomainKey,
 };
 pub use keys::{
-    Encapsulated, InvalidMaterial, KeyOperationError, PeerKeyError, UnusableMaterial, UsableKey,
-    generate_material, import_material, parse_supplied_material, wrap_for_import,
+    Encapsulated, InvalidMaterial, KeyOperationError, PeerKeyError, UnusableMaterial, UsableKey, generate_material,
+    import_material, parse_supplied_material, wrap_for_import,
 };
 pub use material::{KeyName, MATERIAL_BYTES, MATERIAL_BYTES_MAX, MaterialSecret};
 pub use region_key::{
-    InvalidRegionPublicKey, RegionKey, RegionPublicKey, RegionRoute, SecretUnwrapper,
-    SecretWrapper, UnwrapError, WrapError, WrongRegionKey,
+    InvalidRegionPublicKey, RegionKey, RegionPublicKey, RegionRoute, SecretUnwrapper, SecretWrapper, UnwrapError,
+    WrapError, WrongRegionKey,
 };
 pub use session_token::{SESSION_KEY_BYTES, SessionTokenKey, session_key_version};
 
@@ -101,29 +96,19 @@ mod tests {
         let entropy = testing::CountingEntropy(1.into());
         let keyring = DomainKeyring::generate(&entropy);
         let key = keyrum_types::KeyId::multi_region([3; 16]);
-        let name = KeyName {
-            account: "111122223333".parse().unwrap(),
-            key,
-        };
+        let name = KeyName { account: "111122223333".parse().unwrap(), key };
         let secret = MaterialSecret::generate(&entropy);
         let material = secret.id(key);
         let context = EncryptionContext::from([("purpose".to_owned(), "test".to_owned())]);
-        let sealed = STANDARD
-            .decode(include_str!("../golden/sealed-1.b64").trim())
-            .unwrap();
-        let blob = STANDARD
-            .decode(include_str!("../golden/ciphertext-1.b64").trim())
-            .unwrap();
+        let sealed = STANDARD.decode(include_str!("../golden/sealed-1.b64").trim()).unwrap();
+        let blob = STANDARD.decode(include_str!("../golden/ciphertext-1.b64").trim()).unwrap();
 
         let sealed = keyrum_types::SealedMaterial(sealed.into());
         let opened = keyring.unseal(name, material, &sealed).ok().unwrap();
         assert_eq!(opened.expose(), secret.expose());
         let parsed = parse_ciphertext(&blob).unwrap();
         assert_eq!((parsed.name(), parsed.material()), (name, material));
-        assert_eq!(
-            **parsed.decrypt(&opened, &context).unwrap(),
-            *b"a plaintext"
-        );
+        assert_eq!(**parsed.decrypt(&opened, &context).unwrap(), *b"a plaintext");
     }
 
     /// Catches a key type that cannot be stored in a cache shared between threads.
@@ -139,18 +124,10 @@ mod tests {
     fn secrets_do_not_implement_debug_clone_or_serialize() {
         macro_rules! traits {
             ($type:ty) => {
-                [
-                    Probe::<$type>::IS_DEBUG,
-                    Probe::<$type>::IS_CLONE,
-                    Probe::<$type>::IS_SERIALIZE,
-                ]
+                [Probe::<$type>::IS_DEBUG, Probe::<$type>::IS_CLONE, Probe::<$type>::IS_SERIALIZE]
             };
         }
-        assert_eq!(
-            traits!(keyrum_types::MaterialId),
-            [true; 3],
-            "the probe missed a trait that the type implements"
-        );
+        assert_eq!(traits!(keyrum_types::MaterialId), [true; 3], "the probe missed a trait that the type implements");
         assert_eq!(traits!(MaterialSecret), [false; 3]);
         assert_eq!(traits!(DomainKeyring), [false; 3]);
         assert_eq!(traits!(DomainSecret), [false; 3]);

@@ -110,24 +110,15 @@ mod tests {
     fn material_ids_are_fixed_by_key_and_bytes() {
         let secret = |byte| MaterialSecret::from_bytes(Zeroizing::new([byte; 32]));
         let key = KeyId::multi_region([7; 16]);
-        assert_eq!(
-            secret(1).id(key).to_string(),
-            "90ecd40fa7a717eea2a9793617565946921fda1957dbda5fa0d091dee71bbf98"
-        );
+        assert_eq!(secret(1).id(key).to_string(), "90ecd40fa7a717eea2a9793617565946921fda1957dbda5fa0d091dee71bbf98");
         assert_ne!(secret(1).id(key), secret(2).id(key));
-        assert_ne!(
-            secret(1).id(key),
-            secret(1).id(KeyId::single_region([7; 16]))
-        );
+        assert_ne!(secret(1).id(key), secret(1).id(KeyId::single_region([7; 16])));
     }
 
     /// Catches a key name that changes when it is encoded and decoded.
     #[test]
     fn key_names_round_trip() {
-        let name = KeyName {
-            account: "000000000042".parse().unwrap(),
-            key: KeyId::single_region([9; 16]),
-        };
+        let name = KeyName { account: "000000000042".parse().unwrap(), key: KeyId::single_region([9; 16]) };
         assert_eq!(KeyName::from_bytes(&name.to_bytes()), Some(name));
     }
 }

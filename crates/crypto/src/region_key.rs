@@ -146,10 +146,7 @@ impl RegionKey {
     }
 
     pub(crate) fn copy(&self) -> Self {
-        Self {
-            secret: self.secret.clone(),
-            public: self.public,
-        }
+        Self { secret: self.secret.clone(), public: self.public }
     }
 
     /// Returns the public key.
@@ -160,48 +157,32 @@ impl RegionKey {
     /// Fails unless this key's public key is the one pinned in `cluster.json`.
     pub fn check(&self, pinned: RegionPublicKey) -> Result<(), WrongRegionKey> {
         let found = self.public();
-        if found == pinned {
-            Ok(())
-        } else {
-            Err(WrongRegionKey { pinned, found })
-        }
+        if found == pinned { Ok(()) } else { Err(WrongRegionKey { pinned, found }) }
     }
 
     /// Returns an unwrapper for the secrets that arrive at this Region over `route`.
     pub fn unwrapper<'k>(&'k self, route: RegionRoute<'k>) -> SecretUnwrapper<'k> {
-        SecretUnwrapper {
-            region_key: self,
-            route,
-            last_agreement: None,
-        }
+        SecretUnwrapper { region_key: self, route, last_agreement: None }
     }
 }
 
 impl RegionPublicKey {
     /// Performs a key agreement with this public key, and returns a wrapper for one batch of secrets. Nonces are
     /// random, so do not use one wrapper for more than 2^32 secrets.
-    pub fn wrapper(
-        &self,
-        route: RegionRoute<'_>,
-        entropy: &dyn Entropy,
-    ) -> Result<SecretWrapper, WrapError> {
+    pub fn wrapper(&self, route: RegionRoute<'_>, entropy: &dyn Entropy) -> Result<SecretWrapper, WrapError> {
         let failed = |_| WrapError(*self);
         let to = Deserializable::from_bytes(&self.0).map_err(failed)?;
-        let (encapsulated_key, context) =
-            hpke::setup_sender_with_rng::<Aead, Kdf, X25519HkdfSha256>(
-                &OpModeS::Base,
-                &to,
-                &route.info(),
-                &mut EntropyRng(entropy),
-            )
-            .map_err(failed)?;
+        let (encapsulated_key, context) = hpke::setup_sender_with_rng::<Aead, Kdf, X25519HkdfSha256>(
+            &OpModeS::Base,
+            &to,
+            &route.info(),
+            &mut EntropyRng(entropy),
+        )
+        .map_err(failed)?;
         let cipher = exported_cipher(|key| context.export(KEY_CONTEXT, key));
         let mut bytes = [0; REGION_KEY_BYTES];
         encapsulated_key.write_exact(&mut bytes);
-        Ok(SecretWrapper {
-            encapsulated_key: bytes,
-            cipher,
-        })
+        Ok(SecretWrapper { encapsulated_key: bytes, cipher })
     }
 }
 
@@ -235,34 +216,18 @@ impl SecretWrapper {
 
     /// Wraps an identity's secret, in the same layout as key material. `name` identifies the secret, and is required to
     /// unwrap it.
-    pub fn wrap_identity(
-        &self,
-        name: &str,
-        secret: &[u8],
-        entropy: &dyn Entropy,
-    ) -> SealedMaterial {
+    pub fn wrap_identity(&self, name: &str, secret: &[u8], entropy: &dyn Entropy) -> SealedMaterial {
         let associated = identity_aad(name);
         self.wrap_as(IDENTITY_FORMAT, &associated, secret, entropy)
     }
 
     /// Wraps a version of the Region's own domain key, for another node of the same Region.
-    pub fn wrap_domain_key(
-        &self,
-        version: u32,
-        secret: &DomainSecret,
-        entropy: &dyn Entropy,
-    ) -> SealedMaterial {
+    pub fn wrap_domain_key(&self, version: u32, secret: &DomainSecret, entropy: &dyn Entropy) -> SealedMaterial {
         let associated = domain_key_aad(version);
         self.wrap_as(DOMAIN_KEY_FORMAT, &associated, secret.expose(), entropy)
     }
 
-    fn wrap_as(
-        &self,
-        format: u8,
-        associated: &[u8],
-        secret: &[u8],
-        entropy: &dyn Entropy,
-    ) -> SealedMaterial {
+    fn wrap_as(&self, format: u8, associated: &[u8], secret: &[u8], entropy: &dyn Entropy) -> SealedMaterial {
         // Reserve the final size before adding the secret, so that no reallocation leaves a copy in memory.
         let mut wrapped = Vec::with_capacity(OVERHEAD_BYTES + secret.len());
         wrapped.push(format);
@@ -300,28 +265,16 @@ impl SecretUnwrapper<'_> {
         let opened = self.unwrap_as(MATERIAL_FORMAT, &material_aad(name, material), wrapped)?;
         let secret = MaterialSecret::from_slice(&opened).ok_or(UnwrapError::Corrupt)?;
         // The material ID is a hash of the bytes, so even the sender cannot substitute one version for another.
-        if secret.id(name.key) == material {
-            Ok(secret)
-        } else {
-            Err(UnwrapError::Corrupt)
-        }
+        if secret.id(name.key) == material { Ok(secret) } else { Err(UnwrapError::Corrupt) }
     }
 
     /// Decrypts a secret that [`SecretWrapper::wrap_identity`] wrapped for this Region with the same name.
-    pub fn unwrap_identity(
-        &mut self,
-        name: &str,
-        wrapped: &SealedMaterial,
-    ) -> Result<Zeroizing<Vec<u8>>, UnwrapError> {
+    pub fn unwrap_identity(&mut self, name: &str, wrapped: &SealedMaterial) -> Result<Zeroizing<Vec<u8>>, UnwrapError> {
         self.unwrap_as(IDENTITY_FORMAT, &identity_aad(name), wrapped)
     }
 
     /// Decrypts a secret that [`SecretWrapper::wrap_domain_key`] wrapped for this Region with the same version.
-    pub fn unwrap_domain_key(
-        &mut self,
-        version: u32,
-        wrapped: &SealedMaterial,
-    ) -> Result<DomainSecret, UnwrapError> {
+    pub fn unwrap_domain_key(&mut self, version: u32, wrapped: &SealedMaterial) -> Result<DomainSecret, UnwrapError> {
         let opened = self.unwrap_as(DOMAIN_KEY_FORMAT, &domain_key_aad(version), wrapped)?;
         let secret = <[u8; DOMAIN_KEY_BYTES]>::try_from(opened.as_slice());
         let secret = secret.map_err(|_| UnwrapError::Corrupt)?;
@@ -337,8 +290,7 @@ impl SecretUnwrapper<'_> {
         let wrapped = &wrapped.0;
         let valid_lengths = OVERHEAD_BYTES + 1..=OVERHEAD_BYTES + MATERIAL_BYTES_MAX;
         match wrapped.first() {
-            Some(&format)
-                if format == expected_format && valid_lengths.contains(&wrapped.len()) => {}
+            Some(&format) if format == expected_format && valid_lengths.contains(&wrapped.len()) => {}
             Some(&format) if format != expected_format => {
                 return Err(UnwrapError::UnsupportedFormat { format });
             }
@@ -358,13 +310,8 @@ impl SecretUnwrapper<'_> {
     }
 
     /// Returns the cipher for an encapsulated key, and reuses the previous key agreement if it had the same key.
-    fn agree(
-        &mut self,
-        encapsulated_key: [u8; REGION_KEY_BYTES],
-    ) -> Result<&LessSafeKey, UnwrapError> {
-        let cached = self
-            .last_agreement
-            .take_if(|(last, _)| *last == encapsulated_key);
+    fn agree(&mut self, encapsulated_key: [u8; REGION_KEY_BYTES]) -> Result<&LessSafeKey, UnwrapError> {
+        let cached = self.last_agreement.take_if(|(last, _)| *last == encapsulated_key);
         let agreement = match cached {
             Some(cached) => cached,
             None => {
@@ -377,10 +324,7 @@ impl SecretUnwrapper<'_> {
                     &self.route.info(),
                 )
                 .map_err(corrupt)?;
-                (
-                    encapsulated_key,
-                    exported_cipher(|key| context.export(KEY_CONTEXT, key)),
-                )
+                (encapsulated_key, exported_cipher(|key| context.export(KEY_CONTEXT, key)))
             }
         };
         let (_, cipher) = self.last_agreement.insert(agreement);

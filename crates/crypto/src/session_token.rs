@@ -85,10 +85,7 @@ impl SessionTokenKey {
         let nonce = gcm_nonce(&header[NONCE_AT..]);
         let aad = Aad::from(&header[..SALT_AT]);
         let mut opened = Zeroizing::new(sealed.to_vec());
-        let length = aes_256_gcm(key.as_slice())
-            .open_in_place(nonce, aad, opened.as_mut_slice())
-            .ok()?
-            .len();
+        let length = aes_256_gcm(key.as_slice()).open_in_place(nonce, aad, opened.as_mut_slice()).ok()?.len();
         opened.truncate(length);
         Some(opened)
     }

@@ -74,14 +74,8 @@ impl InitialContents {
             warn("the seed parameters have no effect, because there is no seed file");
         }
         let seeds = (!sources.is_empty()).then(|| SeedFile::read_all(sources, &defaults));
-        let seeds = seeds
-            .transpose()
-            .or_else(|error| ignore_error(error, options.ignore_invalid_seed))?;
-        let identities = deployment
-            .identities
-            .as_deref()
-            .map(IdentitiesFile::read)
-            .transpose()?;
+        let seeds = seeds.transpose().or_else(|error| ignore_error(error, options.ignore_invalid_seed))?;
+        let identities = deployment.identities.as_deref().map(IdentitiesFile::read).transpose()?;
         if options.update_stacks && seeds.as_ref().and_then(SeedFile::catalog).is_none() {
             warn("--update-stacks has no effect, because no seed file is a template");
         }
@@ -89,13 +83,7 @@ impl InitialContents {
         for warning in seeds.iter().flat_map(|seeds| seeds.warnings(is_declared)) {
             warn(&warning);
         }
-        Ok(Self {
-            identities,
-            seeds,
-            options,
-            waits_for_replicas: true,
-            summary: SummaryOutput::Stdout,
-        })
+        Ok(Self { identities, seeds, options, waits_for_replicas: true, summary: SummaryOutput::Stdout })
     }
 
     /// Reads like [`read`](Self::read), with the deployment's first Region as the default. The seeds may name any AWS
@@ -105,12 +93,7 @@ impl InitialContents {
         data: Option<PathBuf>,
         options: SeedOptions,
     ) -> Result<Self, Failure> {
-        let policy = FirstUsePolicy {
-            is_enabled: true,
-            configured_region: None,
-            data,
-            nodes: 1,
-        };
+        let policy = FirstUsePolicy { is_enabled: true, configured_region: None, data, nodes: 1 };
         Self::read(deployment, &deployment.regions[0], &policy, options)
     }
 
@@ -130,18 +113,13 @@ impl InitialContents {
             return Ok(());
         };
         let available = Vec::from_iter(available.iter().map(Region::as_str)).join(", ");
-        Err(format!(
-            "the seed files have a key in {missing}, but the cluster has only {available}; {remedy}"
-        )
-        .into())
+        Err(format!("the seed files have a key in {missing}, but the cluster has only {available}; {remedy}").into())
     }
 
     async fn install_seeds(&self, seeds: &SeedFile, services: &[Service]) -> Result<(), Failure> {
         let nodes = BTreeMap::from_iter(services.iter().map(|node| (node.region().clone(), node)));
         self.check(&Vec::from_iter(nodes.keys().cloned()))?;
-        let summary = seeds
-            .apply(&nodes, self.waits_for_replicas, self.options.update_stacks)
-            .await;
+        let summary = seeds.apply(&nodes, self.waits_for_replicas, self.options.update_stacks).await;
         let is_ignored = self.options.ignore_invalid_seed && seeds.can_be_incomplete();
         self.print(&summary.or_else(|error| ignore_error(error, is_ignored))?);
         Ok(())
@@ -158,9 +136,7 @@ impl InitialContents {
 
 impl Provision for InitialContents {
     fn stacks(&self) -> Vec<serde_json::Value> {
-        self.seeds()
-            .map(SeedFile::installed_stacks)
-            .unwrap_or_default()
+        self.seeds().map(SeedFile::installed_stacks).unwrap_or_default()
     }
 
     fn needs_services(&self) -> bool {
@@ -168,17 +144,10 @@ impl Provision for InitialContents {
     }
 
     fn check(&self, regions: &[Region]) -> Result<(), Failure> {
-        self.require_regions(
-            regions,
-            "remove the key from the seed files, and start again",
-        )
+        self.require_regions(regions, "remove the key from the seed files, and start again")
     }
 
-    fn install<'a>(
-        &'a self,
-        home: &'a [AdminClient],
-        services: &'a [Service],
-    ) -> BoxFuture<'a, Result<(), Failure>> {
+    fn install<'a>(&'a self, home: &'a [AdminClient], services: &'a [Service]) -> BoxFuture<'a, Result<(), Failure>> {
         Box::pin(async move {
             if let Some(identities) = &self.identities {
                 self.print(&identities.declare(home).await?);

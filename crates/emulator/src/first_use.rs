@@ -57,18 +57,13 @@ impl FirstUsePolicy {
     /// Returns the named Region if it may start, or the reason why it may not.
     pub fn admit(&self, name: &str) -> Result<Region, &'static str> {
         if !self.is_enabled {
-            return Err(
-                "is not listed in --regions (KEYRUM_REGIONS); add it there, or omit that setting so that \
-                        every AWS Region starts on first use",
-            );
+            return Err("is not listed in --regions (KEYRUM_REGIONS); add it there, or omit that setting so that \
+                        every AWS Region starts on first use");
         }
-        let configured = self
-            .configured_region
-            .clone()
-            .filter(|region_setting| region_setting.as_str() == name);
-        let region = configured.or_else(|| Region::from_aws_name(name)).ok_or(
-            "is not an AWS Region; correct the name, or list it in --regions (KEYRUM_REGIONS)",
-        )?;
+        let configured = self.configured_region.clone().filter(|region_setting| region_setting.as_str() == name);
+        let region = configured
+            .or_else(|| Region::from_aws_name(name))
+            .ok_or("is not an AWS Region; correct the name, or list it in --regions (KEYRUM_REGIONS)")?;
         if self.has_locked_keys() {
             return Err(
                 "does not start on first use, because this cluster's domain keys are locked; add it with `keyrum cluster add-region`, and lock its key with `keyrum domain-key lock`",
@@ -88,19 +83,11 @@ impl FirstUsePolicy {
 
     /// Returns whether a domain key of the cluster is locked. A new Region would hold secrets under an unlocked one.
     fn has_locked_keys(&self) -> bool {
-        let data_dir = self
-            .data
-            .as_deref()
-            .and_then(|data| DataDir::read(data).ok());
+        let data_dir = self.data.as_deref().and_then(|data| DataDir::read(data).ok());
         data_dir.is_some_and(|data_dir| {
-            let mut files = data_dir
-                .record()
-                .regions
-                .iter()
-                .map(|region| data_dir.domain_key_file(&region.name));
+            let mut files = data_dir.record().regions.iter().map(|region| data_dir.domain_key_file(&region.name));
             files.any(|file| {
-                DomainKeyFile::protection(&file)
-                    .is_ok_and(|protection| protection != KeyFileProtection::Unprotected)
+                DomainKeyFile::protection(&file).is_ok_and(|protection| protection != KeyFileProtection::Unprotected)
             })
         })
     }
@@ -124,11 +111,7 @@ pub struct FirstUseGate {
 
 impl FirstUseGate {
     /// Creates the gate. It holds all requests until [`open`](Self::open).
-    pub fn new(
-        supervisor: Arc<Supervisor>,
-        host: &InProcessHost,
-        policy: FirstUsePolicy,
-    ) -> Arc<Self> {
+    pub fn new(supervisor: Arc<Supervisor>, host: &InProcessHost, policy: FirstUsePolicy) -> Arc<Self> {
         let gate = Arc::new(Self {
             supervisor,
             routes: host.routes(),
@@ -139,8 +122,7 @@ impl FirstUseGate {
             start_lock: tokio::sync::Mutex::default(),
             reported: Mutex::default(),
         });
-        gate.supervisor
-            .set_region_gate(Arc::<Self>::downgrade(&gate));
+        gate.supervisor.set_region_gate(Arc::<Self>::downgrade(&gate));
         gate
     }
 
@@ -162,18 +144,14 @@ impl FirstUseGate {
         let mut has_started = self.has_started.subscribe();
         let _ = timeout(START_WAIT, has_started.wait_for(|started| *started)).await;
         let Some(name) = name else { return Ok(()) };
-        let is_running = self
-            .routes
-            .find_region(Some(&name))
-            .is_some_and(|region| !lock(&self.starting).contains(&region));
+        let is_running =
+            self.routes.find_region(Some(&name)).is_some_and(|region| !lock(&self.starting).contains(&region));
         if is_running {
             return Ok(());
         }
         match self.policy.admit(&name) {
             // Start the Region in a separate task, so that a client that disconnects does not interrupt it.
-            Ok(region) => spawn(self.start(region))
-                .await
-                .map_err(|error| error.to_string())?,
+            Ok(region) => spawn(self.start(region)).await.map_err(|error| error.to_string())?,
             Err(reason) => {
                 self.log_rejection(&name, reason);
                 Ok(())
@@ -187,9 +165,7 @@ impl FirstUseGate {
         let mut reported = lock(&self.reported);
         if reported.len() < REPORTS_MAX && reported.insert(name.clone()) {
             let name = escape_for_terminal(&name);
-            output::print_stderr(&format!(
-                "keyrum: rejected a request that names the Region {name}, which {reason}"
-            ));
+            output::print_stderr(&format!("keyrum: rejected a request that names the Region {name}, which {reason}"));
         }
     }
 
@@ -204,50 +180,33 @@ impl FirstUseGate {
             self.starts_in_progress.fetch_add(1, Ordering::SeqCst);
         }
         let started = Instant::now();
-        let added = if exists() {
-            Ok(())
-        } else {
-            self.add(&region).await
-        };
+        let added = if exists() { Ok(()) } else { self.add(&region).await };
         // A concurrent `cluster add-region` may have added it.
         let outcome = if exists() { Ok(()) } else { added };
         lock(&self.starting).remove(&region);
         self.starts_in_progress.fetch_sub(1, Ordering::SeqCst);
         let outcome = outcome.map_err(|cause| format!("cannot start the Region {region}: {cause}"));
         output::print_stderr(&match &outcome {
-            Ok(()) => format!(
-                "keyrum: started the Region {region} on first use ({} ms)",
-                started.elapsed().as_millis()
-            ),
+            Ok(()) => {
+                format!("keyrum: started the Region {region} on first use ({} ms)", started.elapsed().as_millis())
+            }
             Err(error) => format!("keyrum: {error}"),
         });
         outcome
     }
 
     async fn add(&self, region: &Region) -> Result<(), String> {
-        let request = Request::AddRegion {
-            region: region.to_string(),
-            nodes: self.policy.nodes,
-        };
-        let reply = self
-            .supervisor
-            .clone()
-            .handle(request, CancelFlag::default())
-            .await;
+        let request = Request::AddRegion { region: region.to_string(), nodes: self.policy.nodes };
+        let reply = self.supervisor.clone().handle(request, CancelFlag::default()).await;
         reply.into_message()?;
         Ok(())
     }
 }
 
 impl RegionGate for FirstUseGate {
-    fn prepare(
-        self: Arc<Self>,
-        region: Option<&str>,
-    ) -> Option<BoxFuture<'static, Result<(), String>>> {
+    fn prepare(self: Arc<Self>, region: Option<&str>) -> Option<BoxFuture<'static, Result<(), String>>> {
         // Check the route before the counter, because a start is counted before the endpoint routes to its Region.
-        if self.routes.find_region(region).is_some()
-            && self.starts_in_progress.load(Ordering::SeqCst) == 0
-        {
+        if self.routes.find_region(region).is_some() && self.starts_in_progress.load(Ordering::SeqCst) == 0 {
             return None;
         }
         Some(Box::pin(self.wait_for_region(region.map(str::to_owned))))

@@ -52,13 +52,8 @@ pub struct DevHooks {
 impl DevHooks {
     /// Runs the init scripts, once the upstream responds.
     pub async fn run_scripts(&self, endpoint: &str, region: &str) {
-        self.scripts_target
-            .get_or_init(|| (endpoint.to_owned(), region.to_owned()));
-        if let Some(upstream) = self
-            .upstream
-            .as_deref()
-            .filter(|_| !self.scripts.is_empty())
-        {
+        self.scripts_target.get_or_init(|| (endpoint.to_owned(), region.to_owned()));
+        if let Some(upstream) = self.upstream.as_deref().filter(|_| !self.scripts.is_empty()) {
             wait_for_upstream(upstream).await;
         }
         let data = self.supervisor.data_dir().root().to_owned();
@@ -91,16 +86,10 @@ impl DevHooks {
     async fn execute_action(self: Arc<Self>, body: &[u8]) -> (u16, Value) {
         let request: Value = serde_json::from_slice(body).unwrap_or_default();
         if request["action"] != "restart" {
-            return (
-                400,
-                json!({ "error": r#"the body must be {"action": "restart"}"# }),
-            );
+            return (400, json!({ "error": r#"the body must be {"action": "restart"}"# }));
         }
         // Restart in a separate task, so that a client that disconnects does not interrupt it.
-        match spawn(self.restart())
-            .await
-            .unwrap_or_else(|error| Err(error.to_string()))
-        {
+        match spawn(self.restart()).await.unwrap_or_else(|error| Err(error.to_string())) {
             Ok(()) => (200, json!({ "status": "OK" })),
             Err(error) => (503, json!({ "error": error })),
         }
@@ -142,30 +131,18 @@ impl Hooks for DevHooks {
         Box::pin(ready(respond(self.readiness())))
     }
 
-    fn localstack(
-        self: Arc<Self>,
-        route: LocalStackRoute,
-        body: Vec<u8>,
-    ) -> BoxFuture<'static, HookResponse> {
+    fn localstack(self: Arc<Self>, route: LocalStackRoute, body: Vec<u8>) -> BoxFuture<'static, HookResponse> {
         Box::pin(async move {
             let (completed, scripts) = self.scripts.progress();
             respond(match route {
                 LocalStackRoute::Health => {
                     let (status, _) = self.readiness();
-                    (
-                        status,
-                        localstack::health(status == 200, self.upstream.as_deref()).await,
-                    )
+                    (status, localstack::health(status == 200, self.upstream.as_deref()).await)
                 }
                 LocalStackRoute::Root => (self.readiness().0, localstack::info(self.started)),
                 LocalStackRoute::Info => (200, localstack::info(self.started)),
-                LocalStackRoute::Init => (
-                    200,
-                    json!({ "completed": { "READY": completed }, "scripts": scripts }),
-                ),
-                LocalStackRoute::InitReady => {
-                    (200, json!({ "completed": completed, "scripts": scripts }))
-                }
+                LocalStackRoute::Init => (200, json!({ "completed": { "READY": completed }, "scripts": scripts })),
+                LocalStackRoute::InitReady => (200, json!({ "completed": completed, "scripts": scripts })),
                 LocalStackRoute::Action => self.execute_action(&body).await,
             })
         })
@@ -183,9 +160,7 @@ async fn wait_for_upstream(upstream: &Upstream) {
             ));
         }
         if std::mem::take(&mut is_first) {
-            output::print_stderr(&format!(
-                "keyrum: waiting up to {UPSTREAM_WAIT:?} for {url} (--forward) to respond"
-            ));
+            output::print_stderr(&format!("keyrum: waiting up to {UPSTREAM_WAIT:?} for {url} (--forward) to respond"));
         }
         sleep(UPSTREAM_POLL_INTERVAL).await;
     }

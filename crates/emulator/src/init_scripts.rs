@@ -55,22 +55,16 @@ impl InitScripts {
         let mut paths = Vec::new();
         for dir in dirs {
             collect_scripts(dir, 0, &mut paths).map_err(|error| {
-                format!(
-                    "--init {}: {error}; pass a directory that contains scripts",
-                    dir.display()
-                )
+                format!("--init {}: {error}; pass a directory that contains scripts", dir.display())
             })?;
         }
         let scripts = paths.into_iter().map(|path| (path, ScriptState::Unknown));
-        Ok(Self {
-            scripts: Mutex::new(scripts.collect()),
-        })
+        Ok(Self { scripts: Mutex::new(scripts.collect()) })
     }
 
     /// Runs all scripts, with environment variables that point AWS clients and `keyrum` commands at this cluster.
     pub async fn run(&self, endpoint: &str, region: &str, data: &Path) {
-        let scripts: Vec<_> =
-            self.with_scripts(|scripts| scripts.iter().map(|(path, _)| path.clone()).collect());
+        let scripts: Vec<_> = self.with_scripts(|scripts| scripts.iter().map(|(path, _)| path.clone()).collect());
         let mut failures = Vec::new();
         for (index, script) in scripts.iter().enumerate() {
             self.with_scripts(|scripts| scripts[index].1 = ScriptState::Running);
@@ -88,14 +82,11 @@ impl InitScripts {
                 Some(_) => ScriptState::Error,
             };
             self.with_scripts(|scripts| scripts[index].1 = state);
-            failures
-                .extend(error_text.map(|error_text| format!("{}: {error_text}", script.display())));
+            failures.extend(error_text.map(|error_text| format!("{}: {error_text}", script.display())));
         }
         if !failures.is_empty() {
             let separator = "!".repeat(80);
-            let failures = failures
-                .iter()
-                .map(|failure| format!("keyrum: init script failed: {failure}\n"));
+            let failures = failures.iter().map(|failure| format!("keyrum: init script failed: {failure}\n"));
             output::print_stderr(&format!(
                 "{separator}\n{}keyrum: resources that a failed script creates may be missing; its output is above\n{separator}",
                 failures.collect::<String>()
@@ -105,11 +96,7 @@ impl InitScripts {
 
     /// Marks all scripts as not yet run.
     pub(crate) fn reset_states(&self) {
-        self.with_scripts(|scripts| {
-            scripts
-                .iter_mut()
-                .for_each(|script| script.1 = ScriptState::Unknown)
-        });
+        self.with_scripts(|scripts| scripts.iter_mut().for_each(|script| script.1 = ScriptState::Unknown));
     }
 
     /// Returns whether there are no scripts.
@@ -120,9 +107,7 @@ impl InitScripts {
     /// Returns the paths of the scripts that failed.
     pub(crate) fn failed(&self) -> Vec<String> {
         self.with_scripts(|scripts| {
-            let failed = scripts
-                .iter()
-                .filter(|(_, state)| *state == ScriptState::Error);
+            let failed = scripts.iter().filter(|(_, state)| *state == ScriptState::Error);
             failed.map(|(path, _)| path.display().to_string()).collect()
         })
     }
@@ -130,12 +115,9 @@ impl InitScripts {
     /// Returns whether all scripts have finished, and each script's name and state in LocalStack's JSON format.
     pub fn progress(&self) -> (bool, Value) {
         self.with_scripts(|scripts| {
-            let is_finished = |script_state: ScriptState| {
-                matches!(script_state, ScriptState::Successful | ScriptState::Error)
-            };
-            let done = scripts
-                .iter()
-                .all(|(_, script_state)| is_finished(*script_state));
+            let is_finished =
+                |script_state: ScriptState| matches!(script_state, ScriptState::Successful | ScriptState::Error);
+            let done = scripts.iter().all(|(_, script_state)| is_finished(*script_state));
             let reports = scripts.iter().map(|(path, script_state)| {
                 let name = path.file_name().unwrap_or_default().to_string_lossy();
                 let state = format!("{script_state:?}").to_uppercase();
@@ -162,25 +144,16 @@ fn collect_scripts(dir: &Path, depth: usize, paths: &mut Vec<PathBuf>) -> io::Re
     }
     entries.sort();
     let (dirs, files): (Vec<_>, Vec<_>) = entries.into_iter().partition(|path| path.is_dir());
-    let is_script = |path: &PathBuf| {
-        path.extension()
-            .is_some_and(|extension| extension == "sh" || extension == "py")
-    };
+    let is_script = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "sh" || extension == "py");
     paths.extend(files.into_iter().filter(is_script));
     if depth < DEPTH_MAX {
-        dirs.iter()
-            .try_for_each(|dir| collect_scripts(dir, depth + 1, paths))?;
+        dirs.iter().try_for_each(|dir| collect_scripts(dir, depth + 1, paths))?;
     }
     Ok(())
 }
 
 /// Runs one script, and returns its exit status.
-async fn run_script(
-    script: &Path,
-    endpoint: &str,
-    region: &str,
-    data: &Path,
-) -> io::Result<ExitStatus> {
+async fn run_script(script: &Path, endpoint: &str, region: &str, data: &Path) -> io::Result<ExitStatus> {
     let command = |program: &Path, script: Option<&Path>| {
         let mut command = Command::new(program);
         // Give the script its own process group, which `ProcessGroupGuard` can kill.
@@ -204,20 +177,10 @@ async fn run_script(
         }
         command
     };
-    let is_python = script
-        .extension()
-        .is_some_and(|extension| extension == "py");
-    let interpreters: &[&str] = if is_python {
-        &["python3"]
-    } else {
-        &["bash", "sh"]
-    };
+    let is_python = script.extension().is_some_and(|extension| extension == "py");
+    let interpreters: &[&str] = if is_python { &["python3"] } else { &["bash", "sh"] };
     // A Python script always runs with its interpreter. This placeholder error selects that path below.
-    let mut started = if is_python {
-        Err(ErrorKind::PermissionDenied.into())
-    } else {
-        command(script, None).spawn()
-    };
+    let mut started = if is_python { Err(ErrorKind::PermissionDenied.into()) } else { command(script, None).spawn() };
     // A script may lack the execute permission or a `#!` line. In that case, run it with an interpreter.
     let needs_interpreter = |error: &io::Error| {
         error.kind() == ErrorKind::PermissionDenied
@@ -257,19 +220,10 @@ mod tests {
         let path_of = |name: &str| dir.path().join(name);
         fs::create_dir_all(path_of("more")).unwrap();
         fs::create_dir_all(path_of("..data")).unwrap();
-        let log_command = |label: &str| {
-            format!(
-                "echo {label} $AWS_ENDPOINT_URL >> {}\n",
-                path_of("out").display()
-            )
-        };
+        let log_command = |label: &str| format!("echo {label} $AWS_ENDPOINT_URL >> {}\n", path_of("out").display());
         for (name, text, mode) in [
             ("1.sh", format!("#!/bin/sh\n{}", log_command("one")), 0o755),
-            (
-                "2.sh",
-                format!("#!/bin/sh\n{}exit 3\n", log_command("two")),
-                0o644,
-            ),
+            ("2.sh", format!("#!/bin/sh\n{}exit 3\n", log_command("two")), 0o644),
             ("3.sh", log_command("three"), 0o755),
             ("4.sh", "#!/no/such/program\n".to_owned(), 0o755),
             ("5.json", log_command("five"), 0o755),
@@ -281,24 +235,16 @@ mod tests {
         }
         let scripts = InitScripts::find(&[dir.path().to_owned()]).unwrap();
         assert!(!scripts.progress().0);
-        scripts
-            .run("http://127.0.0.1:1", "us-east-1", dir.path())
-            .await;
+        scripts.run("http://127.0.0.1:1", "us-east-1", dir.path()).await;
         let out = fs::read_to_string(path_of("out")).unwrap();
-        let lines =
-            ["one", "two", "three", "last"].map(|line| format!("{line} http://127.0.0.1:1\n"));
+        let lines = ["one", "two", "three", "last"].map(|line| format!("{line} http://127.0.0.1:1\n"));
         assert_eq!(out, lines.concat());
         let (done, reports) = scripts.progress();
         let reports = reports.as_array().unwrap().iter();
-        let states: Vec<_> = reports
-            .map(|script| script["state"].as_str().unwrap())
-            .collect();
+        let states: Vec<_> = reports.map(|script| script["state"].as_str().unwrap()).collect();
         let (good, bad) = ("SUCCESSFUL", "ERROR");
         assert_eq!((done, states), (true, vec![good, bad, good, bad, good]));
-        assert_eq!(
-            scripts.failed(),
-            ["2.sh", "4.sh"].map(|name| path_of(name).display().to_string())
-        );
+        assert_eq!(scripts.failed(), ["2.sh", "4.sh"].map(|name| path_of(name).display().to_string()));
 
         assert!(InitScripts::find(&[]).unwrap().progress().0);
         let error = InitScripts::find(&[path_of("absent")]).unwrap_err();

@@ -70,18 +70,11 @@ impl Variables<'_> {
 
     /// Parses a variable. An invalid value causes only a warning, because a name such as `REGION` may be meant for
     /// another program.
-    fn parse<T: FromStr>(
-        &self,
-        short_name: &str,
-        expected: &str,
-        warnings: &mut Vec<String>,
-    ) -> Option<T> {
+    fn parse<T: FromStr>(&self, short_name: &str, expected: &str, warnings: &mut Vec<String>) -> Option<T> {
         let (name, value) = self.get(short_name)?;
         let parsed = value.parse().ok();
         if parsed.is_none() {
-            warnings.push(format!(
-                "ignoring {name}={value:?}, which is not {expected}"
-            ));
+            warnings.push(format!("ignoring {name}={value:?}, which is not {expected}"));
         }
         parsed
     }
@@ -90,16 +83,11 @@ impl Variables<'_> {
 impl Settings {
     /// Fills in the settings from the environment variables. `has_port` is whether there is a local-kms port.
     pub fn with_variables(mut self, has_port: bool, environment: Environment<'_>) -> Self {
-        let variables = Variables {
-            environment,
-            has_short_names: has_port,
-        };
+        let variables = Variables { environment, has_short_names: has_port };
         let seed_path_variable = variables.get("SEED_PATH");
         // Without a port, the variables apply only together with a seed file in the format of local-kms.
         if !has_port && self.seed.is_none() {
-            let path = seed_path_variable
-                .as_ref()
-                .map(|(_, path)| PathBuf::from(path));
+            let path = seed_path_variable.as_ref().map(|(_, path)| PathBuf::from(path));
             self.seed = path.filter(|path| seed::is_local_kms(path));
         }
         let has_local_kms_seed = self.seed.as_deref().is_some_and(seed::is_local_kms);
@@ -107,18 +95,9 @@ impl Settings {
             return self;
         }
         // Keyrum's settings take precedence: `--regions` must allow the Region, and `--account` overrides the account.
-        let region = variables.parse(
-            "REGION",
-            "a Region name such as eu-west-2",
-            &mut self.warnings,
-        );
-        let region =
-            region.filter(|region| self.regions.is_empty() || self.regions.contains(region));
-        let account = variables.parse(
-            "ACCOUNT_ID",
-            "an account id of 12 digits",
-            &mut self.warnings,
-        );
+        let region = variables.parse("REGION", "a Region name such as eu-west-2", &mut self.warnings);
+        let region = region.filter(|region| self.regions.is_empty() || self.regions.contains(region));
+        let account = variables.parse("ACCOUNT_ID", "an account id of 12 digits", &mut self.warnings);
         let account = self.account.or(account);
         // With a seed file of local-kms, the `KMS_*` variables also set the cluster's first Region and default account.
         if has_local_kms_seed {
@@ -139,24 +118,14 @@ impl Settings {
             // The port must serve the Region and account in which the keys from `--seed-file` are created, so the
             // fallbacks here are Keyrum's defaults, not those of local-kms.
             if has_local_kms_seed {
-                self.seed_region = region
-                    .clone()
-                    .or(self.default_region.clone())
-                    .or_else(|| KEYRUM_DEFAULT_REGION.parse().ok());
+                self.seed_region =
+                    region.clone().or(self.default_region.clone()).or_else(|| KEYRUM_DEFAULT_REGION.parse().ok());
                 self.seed_account = account.or_else(|| NATIVE_DEFAULT_ACCOUNT.parse().ok());
                 (region, account) = (self.seed_region.clone(), self.seed_account);
             }
             let scope = RequestScope {
-                region: region.unwrap_or_else(|| {
-                    DEFAULT_REGION
-                        .parse()
-                        .expect("the default Region name is valid")
-                }),
-                account: account.unwrap_or_else(|| {
-                    DEFAULT_ACCOUNT
-                        .parse()
-                        .expect("the default account ID is valid")
-                }),
+                region: region.unwrap_or_else(|| DEFAULT_REGION.parse().expect("the default Region name is valid")),
+                account: account.unwrap_or_else(|| DEFAULT_ACCOUNT.parse().expect("the default account ID is valid")),
             };
             if self.seed.is_none() {
                 self.use_port_seed_file(&scope, seed_path_variable);
@@ -172,13 +141,9 @@ impl Settings {
         let path = Path::new(variable.as_ref().map_or(DEFAULT_SEED, |(_, path)| path));
         if path.is_file() {
             self.seed = Some(path.to_owned());
-            (self.seed_region, self.seed_account) =
-                (Some(scope.region.clone()), Some(scope.account));
+            (self.seed_region, self.seed_account) = (Some(scope.region.clone()), Some(scope.account));
         } else if variable.is_some() || path.exists() {
-            let warning = format!(
-                "no keys are seeded, because {} is not a file",
-                path.display()
-            );
+            let warning = format!("no keys are seeded, because {} is not a file", path.display());
             self.warnings.push(warning);
         }
     }
@@ -196,11 +161,7 @@ mod tests {
     const WITH_PORT: bool = true;
     const WITHOUT_PORT: bool = false;
 
-    fn settings(
-        keyrum_settings: &Settings,
-        has_port: bool,
-        variables: &[(&str, &str)],
-    ) -> Settings {
+    fn settings(keyrum_settings: &Settings, has_port: bool, variables: &[(&str, &str)]) -> Settings {
         let get = |name: &str| {
             let found = variables.iter().find(|(variable, _)| *variable == name);
             found.map(|(_, value)| (*value).to_owned())
@@ -219,11 +180,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("seed.yaml");
         let path = file.to_str().unwrap();
-        let variables = [
-            ("KMS_REGION", "ca-central-1"),
-            ("ACCOUNT_ID", "777788889999"),
-            ("KMS_SEED_PATH", path),
-        ];
+        let variables = [("KMS_REGION", "ca-central-1"), ("ACCOUNT_ID", "777788889999"), ("KMS_SEED_PATH", path)];
         let defaults = Settings::default();
         // The variables are ignored while the file is missing or has Keyrum's format (`keys`). They apply once it has
         // the format of local-kms (`Keys`).
@@ -246,10 +203,7 @@ mod tests {
         let defaults = Settings::default();
         let port_scope = scope(DEFAULT_REGION, DEFAULT_ACCOUNT);
         assert_eq!(settings(&defaults, WITH_PORT, &[]).port_scope, port_scope);
-        let variables = [
-            ("REGION", "ca-central-1"),
-            ("KMS_ACCOUNT_ID", "'777788889999'"),
-        ];
+        let variables = [("REGION", "ca-central-1"), ("KMS_ACCOUNT_ID", "'777788889999'")];
         let found = settings(&defaults, WITH_PORT, &variables);
         assert_eq!(found.port_scope, scope("ca-central-1", "777788889999"));
         assert_eq!((found.default_region, found.account), (None, None));
@@ -258,14 +212,8 @@ mod tests {
             account: "444455556666".parse().ok(),
             ..Settings::default()
         };
-        assert_eq!(
-            settings(&configured, WITH_PORT, &variables).port_scope,
-            scope("us-west-1", "444455556666")
-        );
+        assert_eq!(settings(&configured, WITH_PORT, &variables).port_scope, scope("us-west-1", "444455556666"));
         let invalid = settings(&defaults, WITH_PORT, &[("REGION", "local")]);
-        assert_eq!(
-            (invalid.port_scope, invalid.warnings.len()),
-            (port_scope, 1)
-        );
+        assert_eq!((invalid.port_scope, invalid.warnings.len()), (port_scope, 1));
     }
 }

@@ -48,10 +48,7 @@ pub(crate) async fn health(is_ready: bool, upstream: Option<&Upstream>) -> Value
         }
     }
     // An upstream serves IAM in place of Keyrum.
-    for name in SERVICES
-        .into_iter()
-        .filter(|name| upstream.is_none() || *name != "iam")
-    {
+    for name in SERVICES.into_iter().filter(|name| upstream.is_none() || *name != "iam") {
         document["services"][name] = if is_ready { "running" } else { "starting" }.into();
     }
     document
@@ -61,10 +58,7 @@ pub(crate) async fn health(is_ready: bool, upstream: Option<&Upstream>) -> Value
 fn services_of(health: &Value) -> Map<String, Value> {
     let running = |name: &str| (name.to_owned(), "running".into());
     let common = || COMMON_SERVICES.into_iter().map(running).collect();
-    health["services"]
-        .as_object()
-        .cloned()
-        .unwrap_or_else(common)
+    health["services"].as_object().cloned().unwrap_or_else(common)
 }
 
 /// Returns Keyrum's name, version and uptime.

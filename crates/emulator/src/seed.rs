@@ -13,9 +13,7 @@ use std::time::UNIX_EPOCH;
 
 use keyrum_service::{CUSTOM_MATERIAL_TAG, KeySeed, RegionalSettings, RotationSeed, check_seeds};
 use keyrum_state::KeyRef;
-use keyrum_types::{
-    AccountId, AliasName, KeyId, KeySpec, KeyUsage, Origin, Region, RotationDays, UnixMillis, text,
-};
+use keyrum_types::{AccountId, AliasName, KeyId, KeySpec, KeyUsage, Origin, Region, RotationDays, UnixMillis, text};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 
@@ -133,32 +131,14 @@ impl SeedFileError {
     pub fn as_warning(&self) -> String {
         match self {
             Self::Unreadable { file, cause } => {
-                format!(
-                    "ignoring the seed file {}, which cannot be read ({cause})",
-                    file.display()
-                )
+                format!("ignoring the seed file {}, which cannot be read ({cause})", file.display())
             }
-            Self::Invalid {
-                file,
-                line,
-                problem,
-            }
-            | Self::Conflict {
-                file,
-                line,
-                problem,
-            } => {
-                format!(
-                    "ignoring the seed file {}, {line}: {problem}",
-                    file.display()
-                )
+            Self::Invalid { file, line, problem } | Self::Conflict { file, line, problem } => {
+                format!("ignoring the seed file {}, {line}: {problem}", file.display())
             }
             Self::Stacks { .. } => self.to_string(),
             Self::CreationFailed { file, line, cause } => {
-                format!(
-                    "ignoring the rest of the seed file {}, {line}: {cause}",
-                    file.display()
-                )
+                format!("ignoring the rest of the seed file {}, {line}: {cause}", file.display())
             }
         }
     }
@@ -231,8 +211,7 @@ fn is_present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Err
 pub(crate) fn is_local_kms(file: &Path) -> bool {
     // Only regular files are inspected, because a pipe can be read only once.
     let bytes = file.is_file().then(|| std::fs::read(file).ok()).flatten();
-    let fields =
-        bytes.and_then(|bytes| parse_yaml::<TopLevelFields>(&text::decode(&bytes).ok()?).ok());
+    let fields = bytes.and_then(|bytes| parse_yaml::<TopLevelFields>(&text::decode(&bytes).ok()?).ok());
     fields.is_some_and(|fields| fields.is_local_kms())
 }
 
@@ -268,11 +247,7 @@ impl SeedFile {
         let mut warnings = self.skipped.clone();
         if let Some(catalog) = self.catalog() {
             warnings.extend_from_slice(&catalog.warnings);
-            for (arn, at) in catalog
-                .unknown_principals
-                .iter()
-                .filter(|(arn, _)| !is_declared(arn))
-            {
+            for (arn, at) in catalog.unknown_principals.iter().filter(|(arn, _)| !is_declared(arn)) {
                 let text = format!(
                     "no template defines the principal {arn}, so AWS would reject this policy unless it already exists; check its name and path"
                 );
@@ -281,17 +256,13 @@ impl SeedFile {
         }
         // Anchors and nested stacks can repeat a line.
         let mut seen = BTreeSet::new();
-        let warnings = warnings
-            .iter()
-            .map(|(at, text)| format!("the seed file {at}: {text}"));
+        let warnings = warnings.iter().map(|(at, text)| format!("the seed file {at}: {text}"));
         warnings.filter(|text| seen.insert(text.clone())).collect()
     }
 }
 
 /// Deserializes a field without a value as if it were absent.
-fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
-    deserializer: D,
-) -> Result<T, D::Error> {
+fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(deserializer: D) -> Result<T, D::Error> {
     Option::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
@@ -304,10 +275,7 @@ fn parse(
 ) -> Result<Vec<SeedFileKey>, LineError> {
     let is_blank = |line: &str| matches!(line.trim().split('#').next(), Some("" | "---"));
     if text.lines().all(is_blank) {
-        skipped.push(LineError(
-            1,
-            "the file is empty, so no keys are seeded".to_owned(),
-        ));
+        skipped.push(LineError(1, "the file is empty, so no keys are seeded".to_owned()));
         return Ok(Vec::new());
     }
     let fields: TopLevelFields = parse_yaml(text)?;
@@ -321,10 +289,7 @@ fn parse(
             ));
         }
     };
-    entries
-        .into_iter()
-        .map(|entry| validate_key(file, entry, defaults))
-        .collect()
+    entries.into_iter().map(|entry| validate_key(file, entry, defaults)).collect()
 }
 
 /// Returns the first key whose ID or alias an earlier key has in the same Region.
@@ -358,9 +323,7 @@ fn first_rejected(keys: &[SeedFileKey]) -> Option<(&SeedFileKey, String)> {
     if let Some(repeated) = first_repeated(keys) {
         return Some(repeated);
     }
-    let all = keys
-        .iter()
-        .flat_map(|key| key.seed.regions().map(move |region| (region, key)));
+    let all = keys.iter().flat_map(|key| key.seed.regions().map(move |region| (region, key)));
     let rejected = group_by_region(all).into_iter().filter_map(|group| {
         let checked = check_seeds(group.region, &group.seeds);
         checked.err().map(|error| group.rejected(error))
@@ -369,17 +332,8 @@ fn first_rejected(keys: &[SeedFileKey]) -> Option<(&SeedFileKey, String)> {
 }
 
 /// Validates one entry, and fills in its defaults.
-fn validate_key(
-    file: &Path,
-    entry: RawKey,
-    defaults: &SeedDefaults<'_>,
-) -> Result<SeedFileKey, LineError> {
-    let validator = KeyValidator {
-        line: entry.line,
-        id: &entry.id,
-        field_name: entry.field_name,
-        defaults,
-    };
+fn validate_key(file: &Path, entry: RawKey, defaults: &SeedDefaults<'_>) -> Result<SeedFileKey, LineError> {
+    let validator = KeyValidator { line: entry.line, id: &entry.id, field_name: entry.field_name, defaults };
     let region = match &entry.region {
         None => defaults.region.clone(),
         Some(text) => validator.region("region", text)?,
@@ -424,18 +378,7 @@ fn validate_key(
         file: file.to_owned(),
         is_from_template: false,
         line: entry.line,
-        seed: KeySeed {
-            key,
-            spec,
-            usage,
-            origin,
-            materials,
-            rotation,
-            settings,
-            replicas,
-            region,
-            is_assumed: false,
-        },
+        seed: KeySeed { key, spec, usage, origin, materials, rotation, settings, replicas, region, is_assumed: false },
     })
 }
 
@@ -450,10 +393,7 @@ struct KeyValidator<'a> {
 impl KeyValidator<'_> {
     fn field_error(&self, field: &'static str, problem: &str) -> LineError {
         let (id, field) = (self.id, (self.field_name)(field));
-        LineError(
-            self.line,
-            format!("key {id}: the field `{field}` {problem}"),
-        )
+        LineError(self.line, format!("key {id}: the field `{field}` {problem}"))
     }
 
     fn region(&self, field: &'static str, text: &str) -> Result<Region, LineError> {
@@ -467,15 +407,11 @@ impl KeyValidator<'_> {
             None => self.defaults.account,
             Some(text) => {
                 let account = text.parse();
-                account
-                    .map_err(|_| self.field_error("account", "must have 12 digits, in quotes"))?
+                account.map_err(|_| self.field_error("account", "must have 12 digits, in quotes"))?
             }
         };
         let id: KeyId = self.id.parse().map_err(|_| {
-            self.field_error(
-                "id",
-                "must be a lowercase UUID, or mrk- followed by 32 hexadecimal digits",
-            )
+            self.field_error("id", "must be a lowercase UUID, or mrk- followed by 32 hexadecimal digits")
         })?;
         Ok(KeyRef { account, id })
     }
@@ -506,20 +442,15 @@ impl KeyValidator<'_> {
             None => Ok(*spec.usages().first().expect("every spec has a usage")),
             Some(text) => KeyUsage::from_name(text)
                 .filter(|usage| spec.usages().contains(usage))
-                .ok_or_else(|| {
-                    self.field_error("usage", &format!("cannot be {text} for a {spec} key"))
-                }),
+                .ok_or_else(|| self.field_error("usage", &format!("cannot be {text} for a {spec} key"))),
         }
     }
 
     fn rotation(&self, days: Option<i64>, next: Option<String>) -> Result<RotationSeed, LineError> {
         let period = days.map_or(Ok(RotationDays::DEFAULT), RotationDays::new);
-        let period = period
-            .map_err(|error| self.field_error("rotation", &format!("is invalid: {error}")))?;
+        let period = period.map_err(|error| self.field_error("rotation", &format!("is invalid: {error}")))?;
         let date = |text: String| {
-            let problem = format!(
-                "contains the invalid date {text} (expected a date such as 2027-01-31T12:00:00Z)"
-            );
+            let problem = format!("contains the invalid date {text} (expected a date such as 2027-01-31T12:00:00Z)");
             parse_date(&text).ok_or_else(|| self.field_error("rotation", &problem))
         };
         let next = next.map(date).transpose()?;
@@ -552,27 +483,18 @@ impl KeyValidator<'_> {
                 return Err(self.field_error("replicas", "must not include the key's own Region"));
             }
             let replica = RegionalSettings {
-                description: replica
-                    .description
-                    .unwrap_or_else(|| settings.description.clone()),
+                description: replica.description.unwrap_or_else(|| settings.description.clone()),
                 policy: replica.policy.or_else(|| settings.policy.clone()),
                 tags: replica.tags.unwrap_or_else(|| settings.tags.clone()),
                 aliases: self.aliases(&replica.aliases)?,
             };
-            if replica
-                .tags
-                .iter()
-                .any(|(tag, _)| tag == CUSTOM_MATERIAL_TAG)
-            {
+            if replica.tags.iter().any(|(tag, _)| tag == CUSTOM_MATERIAL_TAG) {
                 let problem = format!(
                     "cannot have the tag {CUSTOM_MATERIAL_TAG}, because a replica has its primary key's material"
                 );
                 return Err(self.field_error("replicas", &problem));
             }
-            if replicas
-                .insert(self.region("replicas", &name)?, replica)
-                .is_some()
-            {
+            if replicas.insert(self.region("replicas", &name)?, replica).is_some() {
                 return Err(self.field_error("replicas", &format!("names {name} twice")));
             }
         }

@@ -16,18 +16,11 @@ use crate::request_headers::time_left;
 
 impl ChosenNode {
     /// Waits until the request has reached the node.
-    pub(crate) async fn cross_link_to_node(
-        &self,
-        request: &IncomingRequest,
-    ) -> Result<(), ApiError> {
+    pub(crate) async fn cross_link_to_node(&self, request: &IncomingRequest) -> Result<(), ApiError> {
         let Some(faults) = &self.client_faults else {
             return Ok(());
         };
-        let sent = timeout(
-            link_timeout(request)?,
-            faults.cross_client_link(Direction::In, request.body.len()),
-        )
-        .await;
+        let sent = timeout(link_timeout(request)?, faults.cross_client_link(Direction::In, request.body.len())).await;
         sent.map_err(|_| no_node_responded(&self.region))
     }
 
@@ -41,18 +34,8 @@ impl ChosenNode {
         let Some(faults) = &self.client_faults else {
             return Ok(());
         };
-        let sent = timeout(
-            link_timeout(request)?,
-            faults.cross_client_link(Direction::Out, length),
-        )
-        .await;
-        sent.map_err(|_| {
-            if is_write {
-                no_response_to_write(&self.region)
-            } else {
-                no_node_responded(&self.region)
-            }
-        })
+        let sent = timeout(link_timeout(request)?, faults.cross_client_link(Direction::Out, length)).await;
+        sent.map_err(|_| if is_write { no_response_to_write(&self.region) } else { no_node_responded(&self.region) })
     }
 }
 

@@ -35,10 +35,7 @@ pub trait ConsoleHandler: fmt::Debug + Send + Sync + 'static {
     fn handle<'a>(&'a self, request: &'a IncomingRequest) -> BoxFuture<'a, ConsoleOutcome>;
 
     /// Returns a stream of updates, if the request subscribes to them and is permitted.
-    fn event_stream(
-        self: Arc<Self>,
-        request: &IncomingRequest,
-    ) -> BoxFuture<'_, Option<EventStream>>;
+    fn event_stream(self: Arc<Self>, request: &IncomingRequest) -> BoxFuture<'_, Option<EventStream>>;
 }
 
 /// The console's decision about a request.
@@ -57,17 +54,13 @@ pub(crate) fn is_for_console(parts: &Parts) -> bool {
 /// Returns whether API faults apply to a request of the page. They apply only to the requests of its encryption form,
 /// which stands for an application. The rest of the console keeps showing and changing the cluster's real state.
 pub(crate) fn meets_api_faults(request: &ApiRequest<'_>) -> bool {
-    matches!(
-        request.action,
-        Some(ApiAction::Kms(Operation::Encrypt | Operation::Decrypt))
-    )
+    matches!(request.action, Some(ApiAction::Kms(Operation::Encrypt | Operation::Decrypt)))
 }
 
 /// Returns whether a request is one of the reads that keep the page current, which the request feed omits.
 pub(crate) fn is_page_read(operation: &OperationModel, parts: &Parts) -> bool {
     let mut prefixes = ["Describe", "GetKey", "List"].into_iter();
-    prefixes.any(|prefix| operation.name.starts_with(prefix))
-        && parts.headers.contains_key(CONSOLE_TOKEN_HEADER)
+    prefixes.any(|prefix| operation.name.starts_with(prefix)) && parts.headers.contains_key(CONSOLE_TOKEN_HEADER)
 }
 
 /// Rewrites the page's API request for a node, which has no console. Signatures cover the path `/`. The token's header

@@ -30,27 +30,16 @@ pub(crate) struct Monitors {
 /// Takes requests to the nodes. Choosing a node and failing over are the executor's own concerns.
 pub(crate) trait Executor: Send + Sync + 'static {
     /// Executes a request, and adds it to the monitors.
-    fn execute(
-        &self,
-        request: &ApiRequest<'_>,
-        monitors: &Monitors,
-    ) -> impl Future<Output = HttpResponse> + Send;
+    fn execute(&self, request: &ApiRequest<'_>, monitors: &Monitors) -> impl Future<Output = HttpResponse> + Send;
 
     /// Returns the Region that would serve a request, if the cluster has it.
     fn region(&self, request: &ApiRequest<'_>) -> impl Future<Output = Option<Region>> + Send;
 
     /// Returns the names of a request's keys and caller without executing it, or `None` if no node resolves them.
-    fn names(
-        &self,
-        request: &ApiRequest<'_>,
-    ) -> impl Future<Output = Option<KeyAndCallerNames>> + Send;
+    fn names(&self, request: &ApiRequest<'_>) -> impl Future<Output = Option<KeyAndCallerNames>> + Send;
 
     /// Returns the text of `/metrics`: the endpoint's `own` metrics and those of the nodes.
-    fn metrics(
-        &self,
-        request: &IncomingRequest,
-        own: &RequestMetrics,
-    ) -> impl Future<Output = String> + Send;
+    fn metrics(&self, request: &IncomingRequest, own: &RequestMetrics) -> impl Future<Output = String> + Send;
 
     /// Returns the readiness of a listener without hooks, or `None` if it has none to report.
     fn readiness(&self) -> impl Future<Output = Option<HookResponse>> + Send;
@@ -65,10 +54,7 @@ pub(crate) trait Executor: Send + Sync + 'static {
     fn prepare_console_request(_parts: &mut Parts) {}
 
     /// Completes LocalStack's reset after the control API has responded to it.
-    fn follow_localstack_reset(
-        &self,
-        response: HttpResponse,
-    ) -> impl Future<Output = HttpResponse> + Send {
+    fn follow_localstack_reset(&self, response: HttpResponse) -> impl Future<Output = HttpResponse> + Send {
         ready(response)
     }
 }

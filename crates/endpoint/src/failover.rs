@@ -32,11 +32,7 @@ impl Attempt {
         let timeouts = ProxyTimeouts::default();
         let longest = timeouts.total - timeouts.response_margin;
         let limit = time_left.map_or(longest, |time_left| time_left.min(longest));
-        Self {
-            deadline: (is_read && chosen.has_peers).then(|| Instant::now() + limit),
-            chosen,
-            is_first: true,
-        }
+        Self { deadline: (is_read && chosen.has_peers).then(|| Instant::now() + limit), chosen, is_first: true }
     }
 
     /// Returns the deadline of this attempt, if earlier attempts have used up some of the time.
@@ -62,18 +58,13 @@ impl Attempt {
                 () = async { sleep(CHECK_INTERVAL).await } => None,
             };
             // Look for another node while the work is still pending, and after a server error.
-            let has_final_result = result
-                .as_ref()
-                .is_some_and(|result| !matches!(result, Err(error) if error.status >= 500));
+            let has_final_result =
+                result.as_ref().is_some_and(|result| !matches!(result, Err(error) if error.status >= 500));
             if !has_final_result
                 && Instant::now() + CHECK_INTERVAL < deadline
                 && let Some(chosen) = regions.replacement(&self.chosen)
             {
-                return ControlFlow::Continue(Self {
-                    chosen,
-                    deadline: self.deadline,
-                    is_first: false,
-                });
+                return ControlFlow::Continue(Self { chosen, deadline: self.deadline, is_first: false });
             }
             if let Some(result) = result {
                 return ControlFlow::Break(result);

@@ -31,14 +31,7 @@ pub struct FrontEnd<B> {
 #[expect(private_bounds, reason = "only this crate has executors")]
 impl<B: Executor> FrontEnd<B> {
     pub(crate) fn for_executor(executor: B, hooks: Option<Arc<dyn Hooks>>) -> Self {
-        Self {
-            executor,
-            monitors: Monitors::default(),
-            hooks,
-            control: None,
-            console: None,
-            api_faults: None,
-        }
+        Self { executor, monitors: Monitors::default(), hooks, control: None, console: None, api_faults: None }
     }
 
     /// Serves the control API too.
@@ -74,11 +67,7 @@ impl<B: Executor> FrontEnd<B> {
 
     fn respond_to_liveness(&self) -> HttpResponse {
         let mut response = hook_response(health::liveness());
-        if let Some(id) = self
-            .control
-            .as_ref()
-            .and_then(|control| control.run_id()?.parse().ok())
-        {
+        if let Some(id) = self.control.as_ref().and_then(|control| control.run_id()?.parse().ok()) {
             response.headers_mut().insert(hooks::RUN_ID_HEADER, id);
         }
         response
@@ -97,10 +86,7 @@ impl<B: Executor> FrontEnd<B> {
     pub(crate) fn respond(&self, mut http: IncomingRequest) -> BoxFuture<'_, HttpResponse> {
         Box::pin(async move {
             let (executor, monitors) = (&self.executor, &self.monitors);
-            let console = self
-                .console
-                .as_ref()
-                .filter(|_| console::is_for_console(&http.parts));
+            let console = self.console.as_ref().filter(|_| console::is_for_console(&http.parts));
             let route = match console {
                 Some(console) => match console.handle(&http).await {
                     ConsoleOutcome::Response(response) => return response,
@@ -116,9 +102,7 @@ impl<B: Executor> FrontEnd<B> {
                 Ok(Route::Kms(operation)) => ApiRequest::kms(&http, operation),
                 Ok(Route::Query) => ApiRequest::query(&http),
                 Ok(Route::Metrics) => {
-                    return metrics::response(
-                        Box::pin(executor.metrics(&http, &monitors.metrics)).await,
-                    );
+                    return metrics::response(Box::pin(executor.metrics(&http, &monitors.metrics)).await);
                 }
                 Ok(Route::Liveness) => return self.respond_to_liveness(),
                 Ok(Route::Health) => return Box::pin(self.respond_to_health()).await,
@@ -129,9 +113,7 @@ impl<B: Executor> FrontEnd<B> {
                     return hooks::localstack(self.hooks.as_ref(), page, http).await;
                 }
                 Err(error) => {
-                    monitors
-                        .metrics
-                        .record(&RequestTimer::unknown(), Some(error.code));
+                    monitors.metrics.record(&RequestTimer::unknown(), Some(error.code));
                     return unsupported_services::unrouted_response(&http, &error);
                 }
             };
@@ -147,10 +129,7 @@ impl<B: Executor> FrontEnd<B> {
         })
     }
 
-    pub(crate) fn console_stream<'a>(
-        &'a self,
-        request: &'a IncomingRequest,
-    ) -> BoxFuture<'a, Option<EventStream>> {
+    pub(crate) fn console_stream<'a>(&'a self, request: &'a IncomingRequest) -> BoxFuture<'a, Option<EventStream>> {
         Box::pin(async move { self.console.clone()?.event_stream(request).await })
     }
 }

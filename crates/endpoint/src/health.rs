@@ -15,10 +15,7 @@ use crate::hooks::HookResponse;
 
 /// Returns the liveness response. It ignores quorum, disk and clock, because a restart repairs none of them.
 pub(crate) fn liveness() -> HookResponse {
-    HookResponse {
-        status: 200,
-        json: json!({ "status": "alive" }).to_string(),
-    }
+    HookResponse { status: 200, json: json!({ "status": "alive" }).to_string() }
 }
 
 /// Returns a Region's entry in the readiness response. `down` gives the reason for each node that has no status.
@@ -49,16 +46,8 @@ pub fn region_report(
 /// Returns the readiness response of a node's own port.
 pub(crate) fn node_readiness(status: &NodeStatus) -> HookResponse {
     let (leader, node_count) = (status.leader_with_quorum(), status.voters.len());
-    let report = region_report(
-        leader,
-        node_count,
-        std::slice::from_ref(status),
-        BTreeMap::new(),
-    );
-    readiness_response(
-        status.not_ready.is_none(),
-        &json!({ status.region.clone(): report }),
-    )
+    let report = region_report(leader, node_count, std::slice::from_ref(status), BTreeMap::new());
+    readiness_response(status.not_ready.is_none(), &json!({ status.region.clone(): report }))
 }
 
 /// Returns the readiness response of a whole cluster. `query` fetches one node's status code and body, or `None` if the
@@ -122,22 +111,16 @@ mod tests {
     /// Catches an endpoint that reports ready while a Region has no ready node, or that waits for nodes that are down.
     #[tokio::test(start_paused = true)]
     async fn a_region_needs_one_ready_node() {
-        let [first_region, second_region] =
-            ["us-east-1", "eu-west-1"].map(|name| name.parse::<Region>().unwrap());
+        let [first_region, second_region] = ["us-east-1", "eu-west-1"].map(|name| name.parse::<Region>().unwrap());
         // `nodes` has one array per Region. Each number is one node's status code, and 0 is a node that never responds.
         let check = async |nodes: [[u16; 2]; 2]| {
-            let regions = [first_region.clone(), second_region.clone()]
-                .into_iter()
-                .zip(nodes);
+            let regions = [first_region.clone(), second_region.clone()].into_iter().zip(nodes);
             let regions = regions.map(|(region, nodes)| (region, nodes.to_vec()));
             let readiness = cluster_readiness(regions, |status: u16| async move {
                 if status == 0 {
                     std::future::pending::<()>().await;
                 }
-                Some((
-                    status,
-                    br#"{"regions":{"us-east-1":"as it says"}}"#.to_vec(),
-                ))
+                Some((status, br#"{"regions":{"us-east-1":"as it says"}}"#.to_vec()))
             });
             readiness.await
         };

@@ -33,21 +33,14 @@ pub trait Hooks: Send + Sync + 'static {
     fn health(&self) -> BoxFuture<'_, HookResponse>;
 
     /// Responds to a LocalStack-compatible route. `body` is the request's body.
-    fn localstack(
-        self: Arc<Self>,
-        route: LocalStackRoute,
-        body: Vec<u8>,
-    ) -> BoxFuture<'static, HookResponse>;
+    fn localstack(self: Arc<Self>, route: LocalStackRoute, body: Vec<u8>) -> BoxFuture<'static, HookResponse>;
 }
 
 /// Delays requests until their Region runs, and may start it.
 pub trait RegionGate: Send + Sync + 'static {
     /// Returns the work that must finish before a request can use a Region, if there is any. A `region` of `None` means
     /// the first Region. If the work fails, the request fails with its error and may be retried.
-    fn prepare(
-        self: Arc<Self>,
-        region: Option<&str>,
-    ) -> Option<BoxFuture<'static, Result<(), String>>>;
+    fn prepare(self: Arc<Self>, region: Option<&str>) -> Option<BoxFuture<'static, Result<(), String>>>;
 }
 
 /// The header of the liveness response that identifies this run of the cluster.
@@ -61,21 +54,12 @@ pub trait ControlApi: Send + Sync + 'static {
     }
 
     /// Responds to one request. `path` is the part after `/_keyrum/`, with its query.
-    fn handle(
-        self: Arc<Self>,
-        method: Method,
-        path: String,
-        body: Bytes,
-    ) -> BoxFuture<'static, HookResponse>;
+    fn handle(self: Arc<Self>, method: Method, path: String, body: Bytes) -> BoxFuture<'static, HookResponse>;
 }
 
 /// Converts a hook's response to an HTTP response.
 pub fn hook_response(response: HookResponse) -> Response<Full<Bytes>> {
-    build_response(
-        response.status,
-        HeaderValue::from_static("application/json"),
-        response.json.into_bytes(),
-    )
+    build_response(response.status, HeaderValue::from_static("application/json"), response.json.into_bytes())
 }
 
 /// Returns the error for a control or LocalStack path that this listener does not serve.
@@ -105,11 +89,7 @@ pub(crate) async fn control(
         None => path,
     };
     let response = api.handle(request.parts.method, path, request.body).await;
-    hook_response(if is_localstack {
-        format_like_localstack(response)
-    } else {
-        response
-    })
+    hook_response(if is_localstack { format_like_localstack(response) } else { response })
 }
 
 /// Serves a LocalStack-compatible route, if the listener has hooks.
@@ -119,9 +99,9 @@ pub(crate) async fn localstack(
     request: IncomingRequest,
 ) -> Response<Full<Bytes>> {
     match (hooks, route) {
-        (Some(hooks), _) => hook_response(format_like_localstack(
-            hooks.clone().localstack(route, request.body.into()).await,
-        )),
+        (Some(hooks), _) => {
+            hook_response(format_like_localstack(hooks.clone().localstack(route, request.body.into()).await))
+        }
         (None, LocalStackRoute::Root) => error_response(&post_only()),
         (None, _) => error_response(&not_served_on_this_port()),
     }
@@ -135,29 +115,18 @@ fn format_like_localstack(response: HookResponse) -> HookResponse {
     let mut bytes = Vec::new();
     let written = document.serialize(&mut Serializer::with_formatter(&mut bytes, SpacedFormatter));
     written.expect("writing to memory cannot fail");
-    HookResponse {
-        json: String::from_utf8_lossy(&bytes).into_owned() + "\n",
-        ..response
-    }
+    HookResponse { json: String::from_utf8_lossy(&bytes).into_owned() + "\n", ..response }
 }
 
 /// Writes a space after each comma and colon.
 struct SpacedFormatter;
 
 impl Formatter for SpacedFormatter {
-    fn begin_array_value<W: ?Sized + io::Write>(
-        &mut self,
-        to: &mut W,
-        first: bool,
-    ) -> io::Result<()> {
+    fn begin_array_value<W: ?Sized + io::Write>(&mut self, to: &mut W, first: bool) -> io::Result<()> {
         to.write_all(if first { b"" } else { b", " })
     }
 
-    fn begin_object_key<W: ?Sized + io::Write>(
-        &mut self,
-        to: &mut W,
-        first: bool,
-    ) -> io::Result<()> {
+    fn begin_object_key<W: ?Sized + io::Write>(&mut self, to: &mut W, first: bool) -> io::Result<()> {
         self.begin_array_value(to, first)
     }
 

@@ -68,11 +68,7 @@ pub struct LocalNodes {
 
 impl Endpoint {
     /// Creates an endpoint for `regions`, whose nodes may change later.
-    pub fn new(
-        regions: LocalRegions,
-        settings: EndpointSettings,
-        hooks: Option<Arc<dyn Hooks>>,
-    ) -> Self {
+    pub fn new(regions: LocalRegions, settings: EndpointSettings, hooks: Option<Arc<dyn Hooks>>) -> Self {
         let nodes = LocalNodes {
             regions,
             settings,
@@ -129,11 +125,7 @@ impl LocalNodes {
         let Some(operation) = request.kms_operation() else {
             return Ok(KeyAndCallerNames::of_caller(&context.caller));
         };
-        let input = validate::check_with_tags(
-            operation,
-            &request.http.body,
-            chosen.node.has_custom_tags(),
-        )?;
+        let input = validate::check_with_tags(operation, &request.http.body, chosen.node.has_custom_tags())?;
         Ok(KeyAndCallerNames::resolve(&*chosen.node, &context, &input))
     }
 
@@ -147,11 +139,7 @@ impl LocalNodes {
 
     /// Chooses a node in the request's Region, after starting that Region if necessary. Fails if the request is signed
     /// for an unknown Region, or for another service. `any_node` means that the request does not need the leader.
-    async fn choose_node(
-        &self,
-        request: &ApiRequest<'_>,
-        any_node: bool,
-    ) -> Result<ChosenNode, ApiError> {
+    async fn choose_node(&self, request: &ApiRequest<'_>, any_node: bool) -> Result<ChosenNode, ApiError> {
         let (claim, service) = (request.checked_claim()?, request.service.name());
         let region = requested_region(request);
         if claim.is_none_or(|claim| claim.service() == service) {
@@ -181,9 +169,7 @@ impl LocalNodes {
             admission.await?;
         }
         let accepted = self.settings.credentials;
-        let signer = self
-            .verifier
-            .identify(request, claim, accepted, chosen.node.credentials());
+        let signer = self.verifier.identify(request, claim, accepted, chosen.node.credentials());
         let mut caller = match signer.await? {
             Some(signer) => signer,
             None if let (Some(upstream), Some(claim)) = (&self.upstream, claim)
@@ -199,11 +185,7 @@ impl LocalNodes {
                 match claim.and_then(SignatureClaim::unverified_token) {
                     Some(token) => {
                         add_request_details(&mut root, request, claim);
-                        chosen
-                            .node
-                            .credentials()
-                            .unverified_session(&root, token)
-                            .await?
+                        chosen.node.credentials().unverified_session(&root, token).await?
                     }
                     None => root,
                 }
@@ -212,16 +194,13 @@ impl LocalNodes {
         add_request_details(&mut caller, request, claim);
         if let Some(call) = ServiceCall::from_headers(headers) {
             caller = match accepted {
-                AcceptedCredentials::Any => call
-                    .apply_to(caller, &chosen.region)
-                    .map_err(ApiError::validation)?,
+                AcceptedCredentials::Any => call.apply_to(caller, &chosen.region).map_err(ApiError::validation)?,
                 AcceptedCredentials::Declared => return Err(service_call::not_allowed()),
             };
         }
         // An injected lag makes the node serve stale reads, unless the client chose the read mode itself.
         let is_lagging = chosen.node.is_lagging()
-            && (!headers.contains_key(CONSISTENCY_HEADER)
-                || headers.contains_key(CONSISTENCY_IS_DEFAULT_HEADER));
+            && (!headers.contains_key(CONSISTENCY_HEADER) || headers.contains_key(CONSISTENCY_IS_DEFAULT_HEADER));
         Ok(RequestContext {
             caller,
             mode: if is_lagging { ReadMode::Eventual } else { mode },
@@ -233,11 +212,7 @@ impl LocalNodes {
 }
 
 /// Gives a caller the ID, time and connection of its request.
-fn add_request_details(
-    caller: &mut Caller,
-    request: &IncomingRequest,
-    claim: Option<&SignatureClaim<'_>>,
-) {
+fn add_request_details(caller: &mut Caller, request: &IncomingRequest, claim: Option<&SignatureClaim<'_>>) {
     let access_key = claim.map(SignatureClaim::access_key);
     let client = RequestFacts::from_request(request, access_key);
     let details = &mut caller.details;
@@ -255,21 +230,14 @@ fn add_request_details(
 impl Executor for LocalNodes {
     async fn execute(&self, request: &ApiRequest<'_>, monitors: &Monitors) -> HttpResponse {
         // A proxy in another process requests the names of the key and caller, to match its API faults.
-        if request
-            .http
-            .parts
-            .headers
-            .contains_key(RESOLVE_NAMES_HEADER)
-        {
+        if request.http.parts.headers.contains_key(RESOLVE_NAMES_HEADER) {
             return match Box::pin(self.resolve_names(request)).await {
                 Ok(names) => json_response(names.to_json()),
                 Err(error) => error_response(&error),
             };
         }
         match (request.service, request.kms_operation()) {
-            (ApiService::Kms, Some(operation)) => {
-                self.respond_to_kms(operation, request, monitors).await
-            }
+            (ApiService::Kms, Some(operation)) => self.respond_to_kms(operation, request, monitors).await,
             (ApiService::Kms, None) => error_response(&ApiError::unknown_operation()),
             (ApiService::Sts, _) => Box::pin(self.respond_to_sts(request, &monitors.metrics)).await,
             (ApiService::Iam, _) => Box::pin(self.respond_to_iam(request, &monitors.metrics)).await,

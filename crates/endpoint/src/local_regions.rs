@@ -48,9 +48,7 @@ impl Node {
 
     /// Returns whether the node passes its readiness check, is reachable, and can write its audit trail.
     fn is_ready(&self) -> bool {
-        self.backend.is_ready()
-            && self.is_reachable()
-            && self.audit.as_deref().and_then(Auditor::error).is_none()
+        self.backend.is_ready() && self.is_reachable() && self.audit.as_deref().and_then(Auditor::error).is_none()
     }
 }
 
@@ -100,31 +98,20 @@ impl LocalRegions {
             audit: node.audit,
             client_faults: node.client_faults,
         };
-        let region =
-            |(region, nodes): (Region, Vec<_>)| (region, nodes.into_iter().map(node).collect());
+        let region = |(region, nodes): (Region, Vec<_>)| (region, nodes.into_iter().map(node).collect());
         self.set_nodes(regions.into_iter().map(region).collect());
     }
 
     #[cfg(test)]
     pub(crate) fn set_backends(&self, regions: Vec<(Region, Vec<Arc<dyn Backend>>)>) {
-        let node = |backend| Node {
-            backend,
-            audit: None,
-            client_faults: None,
-        };
-        let region =
-            |(region, nodes): (Region, Vec<_>)| (region, nodes.into_iter().map(node).collect());
+        let node = |backend| Node { backend, audit: None, client_faults: None };
+        let region = |(region, nodes): (Region, Vec<_>)| (region, nodes.into_iter().map(node).collect());
         self.set_nodes(regions.into_iter().map(region).collect());
     }
 
     fn set_nodes(&self, regions: Vec<(Region, Vec<Node>)>) {
-        let entry = |(region, nodes)| RegionNodes {
-            region,
-            nodes,
-            turn: AtomicUsize::new(0),
-        };
-        self.0
-            .store(Arc::new(regions.into_iter().map(entry).collect()));
+        let entry = |(region, nodes)| RegionNodes { region, nodes, turn: AtomicUsize::new(0) };
+        self.0.store(Arc::new(regions.into_iter().map(entry).collect()));
     }
 
     /// Returns the names of all Regions.
@@ -143,11 +130,7 @@ impl LocalRegions {
 
     /// Chooses a node in the Region called `name`, or in the first Region for an unsigned request. With `any_node`, the
     /// nodes take turns; otherwise the leader is preferred. Returns `None` if the cluster has no such Region.
-    pub(crate) fn choose(
-        &self,
-        name: Option<&str>,
-        any_node: bool,
-    ) -> Option<Result<ChosenNode, ApiError>> {
+    pub(crate) fn choose(&self, name: Option<&str>, any_node: bool) -> Option<Result<ChosenNode, ApiError>> {
         let entries = self.0.load();
         let entry = match name {
             Some(name) => entries.iter().find(|entry| entry.region.as_str() == name)?,
@@ -159,25 +142,18 @@ impl LocalRegions {
     /// Returns the node that should take over a read, if the current node is unreachable or a newer leader exists.
     pub(crate) fn replacement(&self, current: &ChosenNode) -> Option<ChosenNode> {
         let entries = self.0.load();
-        let entry = entries
-            .iter()
-            .find(|entry| entry.region == current.region)?;
+        let entry = entries.iter().find(|entry| entry.region == current.region)?;
         // A node's rank is its term and its node ID, compared in that order.
         let (term, id) = current.node.leader_rank();
         let is_current = |node: &Node| node.backend.leader_rank().1 == id;
-        let is_unreachable = !current.node.is_running()
-            || !entry
-                .nodes
-                .iter()
-                .any(|node| is_current(node) && node.is_live());
+        let is_unreachable =
+            !current.node.is_running() || !entry.nodes.iter().any(|node| is_current(node) && node.is_live());
         let node = if is_unreachable {
             entry.best(current.any_node)?
         } else if current.any_node {
             return None;
         } else {
-            let leader = entry
-                .leader(Node::is_ready)
-                .filter(|node| !is_current(node))?;
+            let leader = entry.leader(Node::is_ready).filter(|node| !is_current(node))?;
             // If the current node is a follower, any leader of its term or a later one is better.
             let rank_to_beat = (term, if current.node.is_leader() { id } else { 0 });
             (leader.backend.leader_rank() > rank_to_beat).then_some(leader)?
@@ -189,17 +165,12 @@ impl LocalRegions {
 impl RegionNodes {
     /// Returns the newest leader among the eligible nodes. A partitioned node does not know that it was deposed.
     fn leader(&self, eligible: impl Fn(&Node) -> bool) -> Option<&Node> {
-        let leaders = self
-            .nodes
-            .iter()
-            .filter(|node| node.backend.is_leader() && eligible(node));
-        leaders.reduce(|newest, other| {
-            if other.backend.leader_rank() > newest.backend.leader_rank() {
-                other
-            } else {
-                newest
-            }
-        })
+        let leaders = self.nodes.iter().filter(|node| node.backend.is_leader() && eligible(node));
+        leaders.reduce(
+            |newest, other| {
+                if other.backend.leader_rank() > newest.backend.leader_rank() { other } else { newest }
+            },
+        )
     }
 
     /// Returns an eligible node: the leader unless any node will do, otherwise the next in turn.
@@ -217,8 +188,7 @@ impl RegionNodes {
 
     /// Returns a ready node. Without one, it returns a live node, which can still serve stale reads.
     fn best(&self, any_node: bool) -> Option<&Node> {
-        self.pick(any_node, Node::is_ready)
-            .or_else(|| self.pick(any_node, Node::is_live))
+        self.pick(any_node, Node::is_ready).or_else(|| self.pick(any_node, Node::is_live))
     }
 
     fn to_chosen(&self, node: &Node, any_node: bool) -> ChosenNode {
@@ -226,11 +196,7 @@ impl RegionNodes {
             region: self.region.clone(),
             node: node.backend.clone(),
             audit: node.audit.clone(),
-            client_faults: node
-                .client_faults
-                .as_ref()
-                .filter(|faults| faults.affects_clients())
-                .cloned(),
+            client_faults: node.client_faults.as_ref().filter(|faults| faults.affects_clients()).cloned(),
             has_peers: self.nodes.len() > 1,
             any_node,
         }
@@ -243,12 +209,7 @@ impl RegionNodes {
         // If no node is live, use a stopped one, because its error states why it stopped.
         let node = self.best(any_node).or(self.nodes.first());
         node.map(|node| self.to_chosen(node, any_node))
-            .ok_or_else(|| {
-                ApiError::dependency_timeout(format!(
-                    "No node of the Region {} is running.",
-                    self.region
-                ))
-            })
+            .ok_or_else(|| ApiError::dependency_timeout(format!("No node of the Region {} is running.", self.region)))
     }
 }
 

@@ -15,8 +15,7 @@ use keyrum_server::protocol::model::OperationModel;
 pub(crate) const CONSISTENCY_HEADER: HeaderName = HeaderName::from_static("x-keyrum-consistency");
 
 /// Marks an `x-keyrum-consistency` header as the default of a proxy or a script, which the client did not choose.
-pub const CONSISTENCY_IS_DEFAULT_HEADER: HeaderName =
-    HeaderName::from_static("x-keyrum-consistency-is-default");
+pub const CONSISTENCY_IS_DEFAULT_HEADER: HeaderName = HeaderName::from_static("x-keyrum-consistency-is-default");
 
 /// The request header that gives the time for which the sender still waits for a response, in milliseconds.
 pub(crate) const TIME_LEFT_HEADER: HeaderName = HeaderName::from_static("x-keyrum-time-left-ms");
@@ -60,11 +59,7 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap, keep: impl Fn(&HeaderNa
 /// Starts the trace span of a KMS request.
 ///
 /// Source: the attributes follow OpenTelemetry's semantic conventions for RPC and for the AWS SDK.
-pub(crate) fn request_span(
-    name: &'static str,
-    operation: &OperationModel,
-    request: &IncomingRequest,
-) -> Span {
+pub(crate) fn request_span(name: &'static str, operation: &OperationModel, request: &IncomingRequest) -> Span {
     let caller = || {
         let header = request.parts.headers.get(TRACEPARENT)?;
         header.to_str().ok().map(str::to_owned)

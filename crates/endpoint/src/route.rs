@@ -6,9 +6,7 @@ use hyper::header::HeaderName;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, header};
 use keyrum_server::http::IncomingRequest;
-use keyrum_server::paths::{
-    LIVENESS_PATH, LOCALSTACK_HEALTH, LOCALSTACK_RESET, METRICS_PATH, READINESS_PATH,
-};
+use keyrum_server::paths::{LIVENESS_PATH, LOCALSTACK_HEALTH, LOCALSTACK_RESET, METRICS_PATH, READINESS_PATH};
 use keyrum_server::sigv4::SignatureClaim;
 use keyrum_server::{ApiError, ApiRequest, iam};
 use keyrum_types::Operation;
@@ -100,10 +98,7 @@ impl Route {
             // Some clients' endpoint URLs have a path.
             (_, &Method::POST) if has_kms_target(parts) || may_be_for_sts(parts) => {}
             _ => {
-                return Err(route_error(
-                    404,
-                    "This path does not exist. Send operations with POST /.",
-                ));
+                return Err(route_error(404, "This path does not exist. Send operations with POST /."));
             }
         }
         Self::from_api_request(parts)
@@ -113,9 +108,7 @@ impl Route {
     pub(crate) fn from_api_request(parts: &Parts) -> Result<Self, ApiError> {
         match kms_target(parts).and_then(Operation::from_name) {
             Some(operation) => Ok(Self::Kms(operation)),
-            None if !parts.headers.contains_key(TARGET_HEADER) && is_form(&parts.headers) => {
-                Ok(Self::Query)
-            }
+            None if !parts.headers.contains_key(TARGET_HEADER) && is_form(&parts.headers) => Ok(Self::Query),
             None => Err(ApiError::unknown_operation()),
         }
     }
@@ -126,22 +119,13 @@ pub fn classify(request: &IncomingRequest) -> Option<ApiRequest<'_>> {
     match Route::from_request(&request.parts).ok()? {
         Route::Kms(operation) => Some(ApiRequest::kms(request, operation)),
         Route::Query => Some(ApiRequest::query(request)),
-        Route::Health
-        | Route::Liveness
-        | Route::Metrics
-        | Route::Control(_)
-        | Route::LocalStack(_) => None,
+        Route::Health | Route::Liveness | Route::Metrics | Route::Control(_) | Route::LocalStack(_) => None,
     }
 }
 
 /// Returns the name of the operation in a KMS target header, even if KMS has no such operation.
 pub fn kms_target(parts: &Parts) -> Option<&str> {
-    parts
-        .headers
-        .get(TARGET_HEADER)?
-        .to_str()
-        .ok()?
-        .strip_prefix(TARGET_PREFIX)
+    parts.headers.get(TARGET_HEADER)?.to_str().ok()?.strip_prefix(TARGET_PREFIX)
 }
 
 /// Returns whether the target header is that of KMS.
@@ -174,15 +158,12 @@ pub(crate) fn post_only() -> ApiError {
 /// Returns whether the query string has an STS `Action`, and the request has no target header.
 fn has_action_in_query(parts: &Parts) -> bool {
     let query = parts.uri.query().unwrap_or_default();
-    query.split('&').any(|pair| pair.starts_with("Action="))
-        && !parts.headers.contains_key(TARGET_HEADER)
+    query.split('&').any(|pair| pair.starts_with("Action=")) && !parts.headers.contains_key(TARGET_HEADER)
 }
 
 /// Returns whether the body is a URL-encoded form, as in the AWS Query protocol.
 pub(crate) fn is_form(headers: &HeaderMap) -> bool {
-    let content_type = headers
-        .get(header::CONTENT_TYPE)
-        .and_then(|content_type| content_type.to_str().ok());
+    let content_type = headers.get(header::CONTENT_TYPE).and_then(|content_type| content_type.to_str().ok());
     content_type.is_some_and(|content_type| {
         let content_type = content_type.split(';').next().unwrap_or_default().trim();
         content_type.eq_ignore_ascii_case("application/x-www-form-urlencoded")
@@ -190,10 +171,7 @@ pub(crate) fn is_form(headers: &HeaderMap) -> bool {
 }
 
 fn route_error(status: u16, message: &'static str) -> ApiError {
-    ApiError {
-        status,
-        ..ApiError::client("UnknownOperationException", message)
-    }
+    ApiError { status, ..ApiError::client("UnknownOperationException", message) }
 }
 
 /// Returns whether a request is for a KMS or IAM operation that can write.
@@ -209,11 +187,7 @@ pub fn is_write(parts: &Parts, body: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    fn route(
-        method: &str,
-        uri: &str,
-        headers: &[(&str, &str)],
-    ) -> Result<&'static str, (u16, &'static str)> {
+    fn route(method: &str, uri: &str, headers: &[(&str, &str)]) -> Result<&'static str, (u16, &'static str)> {
         let mut request = hyper::Request::builder().method(method).uri(uri);
         for (name, value) in headers {
             request = request.header(*name, *value);
@@ -233,10 +207,7 @@ mod tests {
     /// Catches a request that gets the wrong route.
     #[test]
     fn requests_are_routed() {
-        let form = (
-            "content-type",
-            "application/x-www-form-urlencoded; charset=utf-8",
-        );
+        let form = ("content-type", "application/x-www-form-urlencoded; charset=utf-8");
         let encrypt = ("x-amz-target", "TrentService.Encrypt");
         let unknown = |status| Err((status, "UnknownOperationException"));
         assert_eq!(route("POST", "/", &[encrypt]), Ok("Encrypt"));
@@ -261,27 +232,13 @@ mod tests {
             assert_eq!(route("HEAD", &path, &[]), Ok("localstack"), "{path}");
             assert_eq!(route("PUT", &path, &[]), unknown(404), "{path}");
         }
-        for (method, path) in [
-            ("POST", LOCALSTACK_HEALTH),
-            ("GET", "/health"),
-            ("GET", "/"),
-        ] {
+        for (method, path) in [("POST", LOCALSTACK_HEALTH), ("GET", "/health"), ("GET", "/")] {
             assert_eq!(route(method, path, &[]), Ok("localstack"), "{path}");
         }
         assert_eq!(route("GET", "/_localstack/plugins", &[]), unknown(404));
         assert_eq!(route("POST", "/", &[]), unknown(400));
-        for target in [
-            "TrentService.encrypt",
-            "Encrypt",
-            "TrentService.",
-            "é",
-            "Other.Encrypt",
-        ] {
-            assert_eq!(
-                route("POST", "/", &[("x-amz-target", target)]),
-                unknown(400),
-                "{target}"
-            );
+        for target in ["TrentService.encrypt", "Encrypt", "TrentService.", "é", "Other.Encrypt"] {
+            assert_eq!(route("POST", "/", &[("x-amz-target", target)]), unknown(400), "{target}");
         }
         assert_eq!(route("GET", "/", &[encrypt]), unknown(405));
         assert_eq!(route("POST", "/x", &[encrypt]), Ok("Encrypt"));

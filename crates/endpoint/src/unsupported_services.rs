@@ -43,8 +43,7 @@ pub(crate) fn signed_service(parts: &Parts) -> Option<String> {
         }
     };
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
-    let is_valid =
-        (1..=SERVICE_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed);
+    let is_valid = (1..=SERVICE_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed);
     is_valid.then(|| name.into_owned())
 }
 
@@ -60,20 +59,16 @@ fn unsupported_message(name: &str) -> String {
 /// Query protocol as STS.
 pub(crate) fn clarify_invalid_action(parts: &Parts, error: ApiError) -> ApiError {
     match unsupported_service(parts) {
-        Some(name) if error.code == sts::INVALID_ACTION => ApiError {
-            message: unsupported_message(&name).into(),
-            ..error
-        },
+        Some(name) if error.code == sts::INVALID_ACTION => {
+            ApiError { message: unsupported_message(&name).into(), ..error }
+        }
         _ => error,
     }
 }
 
 /// Returns the response to a request that matches no route. That is `error`, unless the request was for another
 /// service.
-pub(crate) fn unrouted_response(
-    request: &IncomingRequest,
-    error: &ApiError,
-) -> Response<Full<Bytes>> {
+pub(crate) fn unrouted_response(request: &IncomingRequest, error: &ApiError) -> Response<Full<Bytes>> {
     let Some(name) = unsupported_service(&request.parts) else {
         return error_response(error);
     };
@@ -95,9 +90,7 @@ pub(crate) fn error_for(
 ) -> Response<Full<Bytes>> {
     match service {
         Some("route53" | "cloudfront") => sts::error_response(error, id, sts::Format::Xml),
-        _ if service != Some("s3") && is_form(&parts.headers) => {
-            sts::error_response(error, id, sts::Format::Xml)
-        }
+        _ if service != Some("s3") && is_form(&parts.headers) => sts::error_response(error, id, sts::Format::Xml),
         Some("s3") | None => {
             let (code, message) = (error.code, sts::escape(&error.message));
             let body = format!(

@@ -14,11 +14,7 @@ pub(crate) fn unknown_region() -> ApiError {
 }
 
 /// Returns the root user of the account that an unverified signature selects.
-pub(crate) fn root(
-    claim: Option<&SignatureClaim<'_>>,
-    default: AccountId,
-    region: &Region,
-) -> Caller {
+pub(crate) fn root(claim: Option<&SignatureClaim<'_>>, default: AccountId, region: &Region) -> Caller {
     let selected = claim.and_then(|claim| claim.access_key().parse().ok());
     Caller::root(region, selected.unwrap_or(default))
 }

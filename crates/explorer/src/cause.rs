@@ -60,67 +60,41 @@ pub(crate) enum Cause {
 impl Cause {
     /// Returns the cause of a run's failure, or `None` if the run passed. `baseline` counts the keys and grants that
     /// the command leaves behind without faults.
-    pub(crate) fn diagnose(
-        run: &CommandRun,
-        call: &PlannedCall,
-        fault: Fault,
-        baseline: Leftovers,
-    ) -> Option<Self> {
+    pub(crate) fn diagnose(run: &CommandRun, call: &PlannedCall, fault: Fault, baseline: Leftovers) -> Option<Self> {
         let operation = call.matcher.identity.operation;
         // Orphans count only if there are more of them than without faults.
-        let orphans = run
-            .orphans
-            .iter()
-            .filter(|_| run.orphans.len() > baseline.orphans);
+        let orphans = run.orphans.iter().filter(|_| run.orphans.len() > baseline.orphans);
         let leftovers = Leftovers::max_of(&[run]);
-        let has_extra_key = leftovers.keys_created > baseline.keys_created
-            && leftovers.keys_kept > baseline.keys_kept;
+        let has_extra_key = leftovers.keys_created > baseline.keys_created && leftovers.keys_kept > baseline.keys_kept;
         let orphan = orphans.max_by_key(|orphan| orphan.is_duplicate);
         // The first later call that repeats the faulted call, with its position.
         let retry = run.observations.faulted_call.and_then(|faulted| {
             let mut later = run.observations.calls.iter().enumerate().skip(faulted + 1);
             later.find(|(_, later)| run.observations.calls[faulted].is_retried_by(later))
         });
-        let last_error = run
-            .observations
-            .errors
-            .last()
-            .map(|(position, error)| (&run.observations.calls[*position].summary, error));
-        let error_in_other_region = last_error.filter(|(summary, _)| {
-            summary.region != call.matcher.identity.region && fault != Fault::SlowTransition
-        });
+        let last_error =
+            run.observations.errors.last().map(|(position, error)| (&run.observations.calls[*position].summary, error));
+        let error_in_other_region = last_error
+            .filter(|(summary, _)| summary.region != call.matcher.identity.region && fault != Fault::SlowTransition);
         // The first matching cause wins. A command that succeeded can still have left keys or grants behind.
         Some(match (orphan, fault, retry) {
             (Some(orphan), ..) if orphan.is_duplicate => Self::Duplicate(orphan.operation),
             (Some(orphan), ..) if run.succeeded() => Self::Orphan(orphan.operation),
-            _ if run.succeeded() && has_extra_key && !fault.is_outage() => {
-                Self::ExtraKey(operation)
-            }
+            _ if run.succeeded() && has_extra_key && !fault.is_outage() => Self::ExtraKey(operation),
             _ if run.succeeded() => return None,
-            _ if run.observations.has_unread_page && fault == Fault::ShortPage => {
-                Self::StoppedAtPage(operation)
+            _ if run.observations.has_unread_page && fault == Fault::ShortPage => Self::StoppedAtPage(operation),
+            (_, Fault::AliasMoved | Fault::KeyRotated | Fault::PrimaryMoved | Fault::ShortPage, _) => {
+                Self::Change(fault)
             }
-            (
-                _,
-                Fault::AliasMoved | Fault::KeyRotated | Fault::PrimaryMoved | Fault::ShortPage,
-                _,
-            ) => Self::Change(fault),
             _ if let Some((summary, error)) = error_in_other_region => {
                 Self::FailoverRejected(summary.operation, error.clone())
             }
             _ if run.status.is_none() && !fault.is_outage() => Self::Hang(operation),
             _ if fault.is_lasting() => Self::NoFailover(task(operation)),
-            (_, Fault::StaleRead, _) => {
-                Self::Stale(call.matcher.identity.depends_on.unwrap_or(operation))
-            }
+            (_, Fault::StaleRead, _) => Self::Stale(call.matcher.identity.depends_on.unwrap_or(operation)),
             (_, Fault::SlowTransition, _) => Self::Transition(operation),
             (_, _, None) => Self::NoRetry,
-            (_, _, Some((retry, _))) => match run
-                .observations
-                .errors
-                .iter()
-                .find(|(position, _)| *position == retry)
-            {
+            (_, _, Some((retry, _))) => match run.observations.errors.iter().find(|(position, _)| *position == retry) {
                 Some((_, error)) => Self::RetryRejected(operation, error.clone()),
                 None => Self::AfterRetry(operation),
             },
@@ -137,10 +111,9 @@ impl Cause {
 
     pub(crate) fn title(&self) -> String {
         match self {
-            Self::Duplicate(operation) => format!(
-                "a retry of {operation} leaves a duplicate {}",
-                created_resource(*operation)
-            ),
+            Self::Duplicate(operation) => {
+                format!("a retry of {operation} leaves a duplicate {}", created_resource(*operation))
+            }
             Self::Orphan(operation) => format!(
                 "a failed {operation} leaves a {} that the command does not know of",
                 created_resource(*operation)
@@ -163,13 +136,9 @@ impl Cause {
                 format!("after a failover, {operation} fails with {error}")
             }
             Self::NoFailover(task) => format!("{task} does not fail over to another Region"),
-            Self::Change(Fault::AliasMoved) => {
-                "the command expects an alias to keep its key".to_owned()
-            }
+            Self::Change(Fault::AliasMoved) => "the command expects an alias to keep its key".to_owned(),
             Self::Change(Fault::KeyRotated) => "the command fails after a key rotation".to_owned(),
-            Self::Change(Fault::PrimaryMoved) => {
-                "the command expects the primary Region to stay the same".to_owned()
-            }
+            Self::Change(Fault::PrimaryMoved) => "the command expects the primary Region to stay the same".to_owned(),
             Self::Change(_) => "the command fails on a list with several pages".to_owned(),
             Self::CheckFailed(operation) => format!("the check fails after a fault in {operation}"),
             Self::Violated(invariant) => format!("an invariant does not hold: {invariant}"),
@@ -181,9 +150,7 @@ impl Cause {
                 format!("the command stops at a truncated page of {operation}")
             }
             Self::NoTimeout => "the client waits for a response without a timeout".to_owned(),
-            Self::EndlessRetry => {
-                "the command does not give up on a call that keeps failing".to_owned()
-            }
+            Self::EndlessRetry => "the command does not give up on a call that keeps failing".to_owned(),
             Self::Hang(operation) => {
                 format!("the command hangs after a transient fault in {operation}")
             }
@@ -201,19 +168,13 @@ impl Cause {
             Fault::ErrorAfter => {
                 format!("{operation} was executed, but its response was status 500.")
             }
-            Fault::Reset => format!(
-                "{operation} was executed, but its connection was reset before the response."
-            ),
+            Fault::Reset => format!("{operation} was executed, but its connection was reset before the response."),
             Fault::StaleRead => {
                 let write = call.matcher.identity.depends_on.map_or("", ApiAction::name);
-                format!(
-                    "{operation} did not see the {write} before it, until the command had waited."
-                )
+                format!("{operation} did not see the {write} before it, until the command had waited.")
             }
             Fault::SlowTransition => {
-                format!(
-                    "The transient state after {operation} lasted until the command had met it and waited."
-                )
+                format!("The transient state after {operation} lasted until the command had met it and waited.")
             }
             Fault::ShortPage => format!("The first page of {operation} was empty and truncated."),
             Fault::AliasMoved => {
@@ -227,55 +188,34 @@ impl Cause {
             Fault::SessionExpired => {
                 format!("The command's role session expired before {operation}.")
             }
-            Fault::Burst => format!(
-                "{operation} was throttled for longer than an SDK retries, and then KMS recovered."
-            ),
-            Fault::Slow => format!(
-                "The response to {operation} took {} s.",
-                SLOW_DELAY.as_secs()
-            ),
+            Fault::Burst => {
+                format!("{operation} was throttled for longer than an SDK retries, and then KMS recovered.")
+            }
+            Fault::Slow => format!("The response to {operation} took {} s.", SLOW_DELAY.as_secs()),
             Fault::Silence => format!("{operation} got no response."),
-            Fault::OutageRefused => format!(
-                "{} reset every connection from {operation} on.",
-                call.matcher.identity.region
-            ),
-            Fault::Outage => format!(
-                "{} responded with status 503 from {operation} on.",
-                call.matcher.identity.region
-            ),
+            Fault::OutageRefused => {
+                format!("{} reset every connection from {operation} on.", call.matcher.identity.region)
+            }
+            Fault::Outage => format!("{} responded with status 503 from {operation} on.", call.matcher.identity.region),
         };
         // The faults declared before `StaleRead` are themselves errors. Such an error is already described above, so it
         // is not repeated.
-        let is_injected = |position: usize| {
-            run.observations.faulted_call == Some(position) && fault < Fault::StaleRead
-        };
-        let last_error = run
-            .observations
-            .errors
-            .last()
-            .filter(|(position, _)| !is_injected(*position));
+        let is_injected = |position: usize| run.observations.faulted_call == Some(position) && fault < Fault::StaleRead;
+        let last_error = run.observations.errors.last().filter(|(position, _)| !is_injected(*position));
         let last_error = last_error.map(|(position, error)| {
             let summary = &run.observations.calls[*position].summary;
-            format!(
-                " The last error was {error}, from {} in {}.",
-                summary.operation, summary.region
-            )
+            format!(" The last error was {error}, from {} in {}.", summary.operation, summary.region)
         });
         let exit_description = match run.status {
             Some(status) if status.success() => "The command reported success.".to_owned(),
             Some(_) if run.reports_success() => "The test that made the call passed.".to_owned(),
             Some(status) => format!("The command failed ({status})."),
-            None => format!(
-                "The command was still running after {:.0} s (--timeout).",
-                run.duration.as_secs_f64()
-            ),
+            None => format!("The command was still running after {:.0} s (--timeout).", run.duration.as_secs_f64()),
         };
-        let parent = call.parent.as_ref().map(|parent| {
-            format!(
-                "The fault {} at {} led to this call. ",
-                parent.fault, parent.call.id
-            )
-        });
+        let parent = call
+            .parent
+            .as_ref()
+            .map(|parent| format!("The fault {} at {} led to this call. ", parent.fault, parent.call.id));
         format!(
             "{}{fault_description}{} {exit_description} {}",
             parent.unwrap_or_default(),
@@ -287,9 +227,7 @@ impl Cause {
     /// Returns advice on how to fix the command.
     fn advice(&self, fault: Fault) -> &'static str {
         match self {
-            Self::Duplicate(operation) | Self::Orphan(operation)
-                if *operation == Operation::CreateGrant =>
-            {
+            Self::Duplicate(operation) | Self::Orphan(operation) if *operation == Operation::CreateGrant => {
                 "A grant that nobody tracks is never revoked. Give the grant a Name, which makes CreateGrant idempotent."
             }
             Self::Duplicate(_) | Self::Orphan(_) => {
@@ -300,9 +238,7 @@ impl Cause {
                 "It left more keys than without faults. A failed or stale lookup does not prove that a key is missing, so \
                  retry the lookup before you create a key, or keep the ID of the key that you created."
             }
-            Self::NoRetry => {
-                "It never repeated the call. Enable the SDK's retries, or retry with backoff."
-            }
+            Self::NoRetry => "It never repeated the call. Enable the SDK's retries, or retry with backoff.",
             Self::RetryRejected(operation, _)
                 if !operation.is_write() || !matches!(fault, Fault::ErrorAfter | Fault::Reset) =>
             {
@@ -315,9 +251,7 @@ impl Cause {
             Self::AfterRetry(operation) if !operation.is_write() => {
                 "Check that the command uses the result of the retry, and forgets the first error."
             }
-            Self::AfterRetry(_) => {
-                "Check for code that assumes that each call is executed exactly once."
-            }
+            Self::AfterRetry(_) => "Check for code that assumes that each call is executed exactly once.",
             Self::Stale(write) if *write == Operation::CreateGrant => {
                 "AWS KMS is eventually consistent. Pass the grant token until the grant has propagated, or retry with backoff."
             }
@@ -429,16 +363,9 @@ mod tests {
     /// Catches advice about connections or ARNs for a failover that reached a replica and was denied.
     #[test]
     fn the_advice_fits_the_error_after_a_failover() {
-        for (error, expected) in [
-            ("AccessDeniedException", "replica's policy"),
-            ("NotFoundException", "its alias"),
-        ] {
-            let cause =
-                Cause::FailoverRejected(ApiAction::Kms(Operation::Decrypt), error.to_owned());
-            assert!(
-                cause.advice(Fault::OutageRefused).contains(expected),
-                "{error}"
-            );
+        for (error, expected) in [("AccessDeniedException", "replica's policy"), ("NotFoundException", "its alias")] {
+            let cause = Cause::FailoverRejected(ApiAction::Kms(Operation::Decrypt), error.to_owned());
+            assert!(cause.advice(Fault::OutageRefused).contains(expected), "{error}");
         }
     }
 }

@@ -69,55 +69,33 @@ impl DevCluster {
         for name in settings.filter(|name| name.to_string_lossy().starts_with("KEYRUM_")) {
             command.env_remove(name);
         }
-        command.args([
-            "dev",
-            "--ephemeral",
-            "--port",
-            "0",
-            "--until-stdin-closes",
-            "--ready-file",
-        ]);
+        command.args(["dev", "--ephemeral", "--port", "0", "--until-stdin-closes", "--ready-file"]);
         command.arg(&ready_file).args(arguments);
-        command
-            .stdin(Stdio::piped())
-            .stdout(output.try_clone()?)
-            .stderr(output.try_clone()?);
+        command.stdin(Stdio::piped()).stdout(output.try_clone()?).stderr(output.try_clone()?);
         let mut child = command.process_group(0).spawn()?;
         while !ready_file.exists() {
             if child.try_wait()?.is_some() {
                 let mut text = String::new();
                 output.rewind()?;
                 output.read_to_string(&mut text)?;
-                return Err(format!(
-                    "the explorer's cluster did not start: {}",
-                    last_message(&text)
-                )
-                .into());
+                return Err(format!("the explorer's cluster did not start: {}", last_message(&text)).into());
             }
             sleep(POLL_INTERVAL).await;
         }
         let ready: Value = serde_json::from_slice(&std::fs::read(&ready_file)?)?;
         let url = ready["endpoint"].as_str().unwrap_or_default().parse();
-        let url = url.map_err(
-            |_| "the explorer cannot record calls over HTTPS; omit --tls-cert and --tls-key",
-        )?;
+        let url = url.map_err(|_| "the explorer cannot record calls over HTTPS; omit --tls-cert and --tls-key")?;
         // A node's directory is DATA/REGION/node-ID.
         let mut regions = ready["regions"].as_object().into_iter().flatten();
         let node = regions.find_map(|(_, region)| region["nodes"][0]["data"].as_str());
         let data_dir = node.and_then(|node| Path::new(node).ancestors().nth(2));
-        let data_dir = data_dir
-            .ok_or("the cluster's ready file names no node")?
-            .to_owned();
+        let data_dir = data_dir.ok_or("the cluster's ready file names no node")?.to_owned();
         Ok(Self {
             child,
             address: ClusterAddress { url, data_dir },
             ready,
-            has_seed_files: arguments
-                .iter()
-                .any(|argument| argument.to_string_lossy().starts_with("--seed")),
-            has_fixed_regions: arguments
-                .iter()
-                .any(|argument| argument.to_string_lossy().starts_with("--regions")),
+            has_seed_files: arguments.iter().any(|argument| argument.to_string_lossy().starts_with("--seed")),
+            has_fixed_regions: arguments.iter().any(|argument| argument.to_string_lossy().starts_with("--regions")),
         })
     }
 
@@ -132,10 +110,7 @@ impl DevCluster {
         let region = |name: &Region| format!("\"{name}\":{}", self.ready["regions"][name.as_str()]);
         let regions: Vec<String> = self.address.regions()?.iter().map(region).collect();
         let path = self.address.data_dir.join("explore.json");
-        let stacks = self
-            .ready
-            .get("stacks")
-            .map(|stacks| format!(",\"stacks\":{stacks}"));
+        let stacks = self.ready.get("stacks").map(|stacks| format!(",\"stacks\":{stacks}"));
         let text = format!(
             "{{\"endpoint\":\"{endpoint}\",\"seeded\":{},\"regions\":{{{}}}{}}}\n",
             self.has_seed_files,

@@ -23,29 +23,15 @@ pub(crate) struct GuardedCommand {
 
 impl GuardedCommand {
     /// Starts a prepared command, and captures its output. If `echo_output` is set, the output is also printed.
-    pub(crate) fn start(
-        mut command: Command,
-        recorder: &Recorder,
-        echo_output: bool,
-    ) -> io::Result<Self> {
+    pub(crate) fn start(mut command: Command, recorder: &Recorder, echo_output: bool) -> io::Result<Self> {
         let mut guard = Command::new("/bin/sh");
         guard.args(["-c", GUARD_SCRIPT]).process_group(0);
-        let guard = guard
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()?;
+        let guard = guard.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
         let group = guard.id().and_then(|pid| i32::try_from(pid).ok());
-        command
-            .process_group(group.unwrap_or(0))
-            .stdin(Stdio::null());
+        command.process_group(group.unwrap_or(0)).stdin(Stdio::null());
         let mut child = program::spawn(&mut command)?;
         let output = OutputCapture::start(&mut child, recorder, echo_output);
-        Ok(Self {
-            child,
-            guard,
-            output,
-        })
+        Ok(Self { child, guard, output })
     }
 
     pub(crate) async fn wait(&mut self) -> io::Result<ExitStatus> {

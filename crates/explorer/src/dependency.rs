@@ -22,9 +22,7 @@ pub(crate) struct CallSummary {
 impl CallSummary {
     /// Returns whether this call's result depends on an earlier write.
     pub(crate) fn depends_on(&self, write: &Self) -> bool {
-        let (ApiAction::Kms(operation), ApiAction::Kms(written)) =
-            (self.operation, write.operation)
-        else {
+        let (ApiAction::Kms(operation), ApiAction::Kms(written)) = (self.operation, write.operation) else {
             return false;
         };
         if self.region != write.region || self.has_grant_token {
@@ -54,8 +52,7 @@ impl CallSummary {
             GetKeyRotationStatus => change == Change::RotationStatus,
             _ if operation.is_cryptographic() => {
                 let changes_permissions = matches!(change, Change::Grants | Change::Policy);
-                change == Change::State
-                    || changes_permissions && self.access_key != write.access_key
+                change == Change::State || changes_permissions && self.access_key != write.access_key
             }
             _ => false,
         }

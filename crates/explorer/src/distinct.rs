@@ -129,11 +129,7 @@ mod tests {
     fn calls_that_would_share_an_id_get_a_suffix() {
         let key = |name: &str| json!({ "KeyId": name });
         let context = |name: &str| json!({ "EncryptionContext": { "for": name } });
-        for pair in [
-            ["alias/s3", "alias/ec2"].map(key),
-            ["mrk-1", "mrk-2"].map(key),
-            ["s3", "ec2"].map(context),
-        ] {
+        for pair in [["alias/s3", "alias/ec2"].map(key), ["mrk-1", "mrk-2"].map(key), ["s3", "ec2"].map(context)] {
             let (released, split) = (ids(&pair[..1]).remove(0), ids(&pair));
             let pattern: CallPattern = released.parse().unwrap();
             assert!(!released.rsplit('/').next().unwrap().contains('-'));

@@ -44,16 +44,8 @@ pub(crate) struct Explorer<'o> {
 
 impl<'o> Explorer<'o> {
     pub(crate) fn new(options: &'o ExploreOptions, accepted: Vec<AcceptRule>) -> Self {
-        let result = Exploration {
-            command: options.command_line(),
-            ..Exploration::default()
-        };
-        Self {
-            options,
-            accepted,
-            causes: Vec::new(),
-            result,
-        }
+        let result = Exploration { command: options.command_line(), ..Exploration::default() };
+        Self { options, accepted, causes: Vec::new(), result }
     }
 
     /// Runs the baseline, and then every case. The outcomes accumulate until [`Self::finish`] returns them.
@@ -62,29 +54,17 @@ impl<'o> Explorer<'o> {
             return Ok(());
         };
         let options = self.options;
-        let mut planner = Planner::new(
-            [&first.observations.calls, &second.observations.calls],
-            options,
-        );
+        let mut planner = Planner::new([&first.observations.calls, &second.observations.calls], options);
         let calls = planner.baseline_calls();
         let cases: usize = calls.iter().map(|call| call.faults.len()).sum();
         if cases == 0 {
-            let operations = first
-                .observations
-                .calls
-                .iter()
-                .map(|call| &call.summary.operation);
+            let operations = first.observations.calls.iter().map(|call| &call.summary.operation);
             self.result.baseline = Baseline::NoCalls;
             self.result.reasons.push(format!(
                 "There is no case to explore: no selected fault applies to a selected call. The command called {}.",
                 list(operations.collect::<BTreeSet<_>>())
             ));
-            selectors::report(
-                &mut self.result,
-                options,
-                &self.accepted,
-                &planner.candidates,
-            );
+            selectors::report(&mut self.result, options, &self.accepted, &planner.candidates);
             return Ok(());
         }
         let runner = CaseRunner {
@@ -113,23 +93,14 @@ impl<'o> Explorer<'o> {
             let is_optional = *fault == Fault::OutageRefused || call.id.contains('.');
             (is_optional, !fault.is_outage(), *fault, call.id.clone())
         });
-        let calls = parents
-            .iter()
-            .flat_map(|(case, run)| planner.calls_after(case, run));
+        let calls = parents.iter().flat_map(|(case, run)| planner.calls_after(case, run));
         let calls: Vec<_> = calls.collect();
         if !calls.is_empty() {
             let calls = count(calls.len(), "call", "calls");
-            output::print_stderr(&format!(
-                "keyrum: exploring {calls} that the command made only under a fault"
-            ));
+            output::print_stderr(&format!("keyrum: exploring {calls} that the command made only under a fault"));
         }
         self.run_cases(sessions, &runner, &calls).await?;
-        selectors::report(
-            &mut self.result,
-            options,
-            &self.accepted,
-            &planner.candidates,
-        );
+        selectors::report(&mut self.result, options, &self.accepted, &planner.candidates);
         Ok(())
     }
 
@@ -145,15 +116,7 @@ impl<'o> Explorer<'o> {
         self.add_rows(calls);
         let mut cases = Vec::new();
         for (row, call) in rows.filter(|(_, call)| !call.is_self_managed) {
-            let case = |&fault| {
-                (
-                    row,
-                    PlannedCase {
-                        call: call.clone(),
-                        fault,
-                    },
-                )
-            };
+            let case = |&fault| (row, PlannedCase { call: call.clone(), fault });
             cases.extend(call.faults.iter().map(case));
         }
         // The lasting faults take longest, so they run last in case the time budget runs out. With several jobs and no
@@ -169,9 +132,7 @@ impl<'o> Explorer<'o> {
         let show_running = || match &running.borrow()[..] {
             [] => {}
             [only] => progress.working_on(String::clone(only)),
-            [oldest, others @ ..] => {
-                progress.working_on(format!("{oldest}, and {} more", others.len()))
-            }
+            [oldest, others @ ..] => progress.working_on(format!("{oldest}, and {} more", others.len())),
         };
         let jobs = sessions.iter_mut().map(|session| async move {
             let (mut parents, next) = (Vec::new(), || queue.borrow_mut().next());
@@ -185,13 +146,10 @@ impl<'o> Explorer<'o> {
                 explorer.borrow_mut().record(row, &case, &outcome, progress);
                 progress.step();
                 if outcome.is_service_down {
-                    return Err(Failure::from(
-                        "the service did not recover; restart it, and --exclude the call",
-                    ));
+                    return Err(Failure::from("the service did not recover; restart it, and --exclude the call"));
                 }
                 // A finding in this case must not hide the findings of the calls that it leads to.
-                let had_effect =
-                    !matches!(outcome.verdict, Verdict::NotReached | Verdict::NoEffect);
+                let had_effect = !matches!(outcome.verdict, Verdict::NotReached | Verdict::NoEffect);
                 if outcome.run.succeeded() && had_effect && case.fault.can_be_parent() {
                     parents.push((case, outcome.run.observations.calls));
                 }
@@ -204,10 +162,7 @@ impl<'o> Explorer<'o> {
 
     /// Runs the set-up command, and then the command twice without faults. Returns `None` if there is nothing to
     /// explore.
-    async fn run_baselines(
-        &mut self,
-        sessions: &mut [ExploreSession],
-    ) -> Result<Option<[CommandRun; 2]>, Failure> {
+    async fn run_baselines(&mut self, sessions: &mut [ExploreSession]) -> Result<Option<[CommandRun; 2]>, Failure> {
         let options = self.options;
         for session in &mut *sessions {
             let mut setup = None;
@@ -225,16 +180,11 @@ impl<'o> Explorer<'o> {
             }
         }
         output::print_stderr("keyrum: running the command twice without faults");
-        let settings = RunSettings {
-            timeout: options.timeout,
-            check: options.check.as_deref(),
-            ..RunSettings::default()
-        };
+        let settings =
+            RunSettings { timeout: options.timeout, check: options.check.as_deref(), ..RunSettings::default() };
         let has_failed = |run: &CommandRun| !run.succeeded() || run.failed_check.is_some();
         // The last job's set-up has run most recently, in case the jobs overwrite each other's files.
-        let first = sessions[sessions.len() - 1]
-            .run(&options.command, settings)
-            .await?;
+        let first = sessions[sessions.len() - 1].run(&options.command, settings).await?;
         if has_failed(&first) {
             return Ok(self.fail_baseline(&first, "The command fails without any fault"));
         }
@@ -248,9 +198,7 @@ impl<'o> Explorer<'o> {
             return Ok(None);
         }
         // All jobs make the second run at once, which shows whether the command can run in parallel.
-        let runs = sessions
-            .iter_mut()
-            .map(|session| session.run(&options.command, settings));
+        let runs = sessions.iter_mut().map(|session| session.run(&options.command, settings));
         let mut runs = try_join_all(runs).await?;
         if let Some(failed) = runs.iter().find(|run| has_failed(run)) {
             let problem = match runs.len() {
@@ -283,14 +231,10 @@ impl<'o> Explorer<'o> {
     fn fail_baseline(&mut self, run: &CommandRun, problem: &str) -> Option<[CommandRun; 2]> {
         let (exit, output) = match (run.status, &run.failed_check) {
             (None, _) => ("it exceeded --timeout".to_owned(), &run.output),
-            (Some(status), Some(output)) if status.success() => {
-                ("the --check command failed".to_owned(), output)
-            }
+            (Some(status), Some(output)) if status.success() => ("the --check command failed".to_owned(), output),
             (Some(status), _) => (status.to_string(), &run.output),
         };
-        self.result
-            .reasons
-            .push(format!("{problem} ({exit}), so nothing was explored."));
+        self.result.reasons.push(format!("{problem} ({exit}), so nothing was explored."));
         self.result.baseline_output = last_lines(output, 4 * LINES_SHOWN);
         None
     }
@@ -299,11 +243,7 @@ impl<'o> Explorer<'o> {
     fn add_rows(&mut self, calls: &[Arc<PlannedCall>]) {
         let row = |call: &Arc<PlannedCall>| {
             let case = |fault: &Fault| Case {
-                verdict: if call.is_self_managed {
-                    Verdict::Skipped
-                } else {
-                    Verdict::NotRun
-                },
+                verdict: if call.is_self_managed { Verdict::Skipped } else { Verdict::NotRun },
                 accepted: false,
                 finding: None,
                 findings: Vec::new(),
@@ -314,18 +254,12 @@ impl<'o> Explorer<'o> {
                 id: call.id.clone(),
                 detail: call.detail.clone(),
                 times: call.times,
-                cases: call
-                    .faults
-                    .iter()
-                    .map(|fault| (*fault, case(fault)))
-                    .collect(),
+                cases: call.faults.iter().map(|fault| (*fault, case(fault))).collect(),
             }
         };
         self.result.calls.extend(calls.iter().map(row));
         let merged = calls.iter().filter(|call| call.merged > 0);
-        let merged: Vec<_> = merged
-            .map(|call| format!("{} ({} more)", call.id, call.merged))
-            .collect();
+        let merged: Vec<_> = merged.map(|call| format!("{} ({} more)", call.id, call.merged)).collect();
         if !merged.is_empty() {
             self.result.notes.push(format!(
                 "Similar calls were merged into {}. To explore them too, raise --repeats.",
@@ -335,24 +269,11 @@ impl<'o> Explorer<'o> {
     }
 
     /// Records the outcome of a case in row `row` of the matrix, and announces a new finding.
-    fn record(
-        &mut self,
-        row: usize,
-        case: &PlannedCase,
-        outcome: &CaseOutcome,
-        progress: &Progress,
-    ) {
+    fn record(&mut self, row: usize, case: &PlannedCase, outcome: &CaseOutcome, progress: &Progress) {
         let (call, fault, run) = (&case.call, case.fault, &outcome.run);
         let observations = &run.observations;
-        if let Some(error) = observations
-            .injection_error
-            .as_ref()
-            .or(observations.inapplicable.as_ref())
-        {
-            let note = format!(
-                "The fault {fault} could not be injected at {}: {error}.",
-                call.id
-            );
+        if let Some(error) = observations.injection_error.as_ref().or(observations.inapplicable.as_ref()) {
+            let note = format!("The fault {fault} could not be injected at {}: {error}.", call.id);
             self.result.notes.push(note);
         }
         let findings_before = self.result.findings.len();
@@ -372,25 +293,14 @@ impl<'o> Explorer<'o> {
         }
         for finding in &self.result.findings[findings_before..] {
             progress.clear();
-            output::print_stderr(&format!(
-                "keyrum: finding {}: {}",
-                finding.number, finding.title
-            ));
+            output::print_stderr(&format!("keyrum: finding {}: {}", finding.number, finding.title));
         }
     }
 
     /// Adds a case to the finding with the same cause, or to a new finding. Returns the finding's number.
-    fn add_to_finding(
-        &mut self,
-        cause: Cause,
-        run: &CommandRun,
-        call: &PlannedCall,
-        fault: Fault,
-    ) -> usize {
+    fn add_to_finding(&mut self, cause: Cause, run: &CommandRun, call: &PlannedCall, fault: Fault) -> usize {
         let check_output = match cause {
-            Cause::CheckFailed(_) => {
-                last_lines(run.failed_check.as_deref().unwrap_or_default(), LINES_SHOWN)
-            }
+            Cause::CheckFailed(_) => last_lines(run.failed_check.as_deref().unwrap_or_default(), LINES_SHOWN),
             _ => Vec::new(),
         };
         // A check that prints the same lines has found the same harm, whichever call failed.
@@ -410,16 +320,10 @@ impl<'o> Explorer<'o> {
             calls: recent_calls(&run.observations),
             output: last_lines(&run.output, if run.succeeded() { 0 } else { LINES_SHOWN }),
         };
-        match self
-            .causes
-            .get_mut(index)
-            .zip(self.result.findings.get_mut(index))
-        {
+        match self.causes.get_mut(index).zip(self.result.findings.get_mut(index)) {
             // The simplest fault explains a finding, in whichever order the jobs finish. Advice about connection errors
             // would mislead if a 503 fails the command too.
-            Some(((known_cause, known_fault), known))
-                if *known_cause == cause && fault < *known_fault =>
-            {
+            Some(((known_cause, known_fault), known)) if *known_cause == cause && fault < *known_fault => {
                 finding.cases.append(&mut known.cases);
                 (*known_fault, *known) = (fault, finding);
             }
@@ -444,33 +348,22 @@ impl<'o> Explorer<'o> {
         let result = &mut self.result;
         result.reasons.extend(stop_reason.map(str::to_owned));
         for verdict in [Verdict::Flaky, Verdict::Unclear, Verdict::NotReached] {
-            let cases = result
-                .cases()
-                .filter(|(_, _, case)| case.verdict == verdict && !case.accepted);
+            let cases = result.cases().filter(|(_, _, case)| case.verdict == verdict && !case.accepted);
             let cases = cases.count();
             if cases > 0 {
-                result.reasons.push(format!(
-                    "In {}, {}.",
-                    count(cases, "case", "cases"),
-                    verdict.description()
-                ));
+                result.reasons.push(format!("In {}, {}.", count(cases, "case", "cases"), verdict.description()));
             }
         }
         overheads.sort();
         result.runs = overheads.len();
-        result.overhead_ms = overheads
-            .get(overheads.len() / 2)
-            .map_or(0, |median| millis(*median));
+        result.overhead_ms = overheads.get(overheads.len() / 2).map_or(0, |median| millis(*median));
         result.took_ms = millis(elapsed);
         self.result
     }
 }
 
 fn replay_command(options: &ExploreOptions, call: &PlannedCall, fault: Fault) -> String {
-    let parent = call
-        .parent
-        .as_ref()
-        .map(|parent| (parent.call.id.as_str(), parent.fault));
+    let parent = call.parent.as_ref().map(|parent| (parent.call.id.as_str(), parent.fault));
     options.replay_command(&call.id, fault, parent)
 }
 

@@ -45,10 +45,7 @@ pub(crate) fn own_line(output: &[OutputLine]) -> Option<String> {
 
 /// Returns the `FILE:LINE` that a line of a stack trace names.
 fn source_location(line: &str) -> Option<String> {
-    if let Some((file, rest)) = line
-        .strip_prefix("File \"")
-        .and_then(|rest| rest.split_once("\", line "))
-    {
+    if let Some((file, rest)) = line.strip_prefix("File \"").and_then(|rest| rest.split_once("\", line ")) {
         let number = rest.split(',').next()?;
         return (!file.starts_with('<')).then(|| format!("{file}:{number}"));
     }
@@ -68,15 +65,8 @@ pub(crate) fn recent_calls(observations: &RunObservations) -> Vec<String> {
     let calls = calls.map(|(position, call)| {
         let error = observations.errors.iter().find(|(at, _)| *at == position);
         let outcome = error.map_or(String::new(), |(_, error)| format!(": {error}"));
-        let mark = if position == faulted {
-            " (the fault)"
-        } else {
-            ""
-        };
-        format!(
-            "{} in {}{outcome}{mark}",
-            call.summary.operation, call.summary.region
-        )
+        let mark = if position == faulted { " (the fault)" } else { "" };
+        format!("{} in {}{outcome}{mark}", call.summary.operation, call.summary.region)
     });
     let calls: Vec<String> = calls.collect();
     let groups = calls.chunk_by(String::eq).map(|equal| match equal.len() {
@@ -95,31 +85,14 @@ pub(crate) fn recent_calls(observations: &RunObservations) -> Vec<String> {
 pub(crate) fn last_lines(output: &[OutputLine], lines_max: usize) -> Vec<String> {
     let lines = output.iter().map(|printed| printed.line.as_str());
     let lines: Vec<&str> = lines.filter(|line| !line.trim().is_empty()).collect();
-    let last_with = |word: &&str| {
-        lines
-            .iter()
-            .rposition(|line| line.to_lowercase().contains(word))
-    };
-    let error = ["exception", "error", "panicked"]
-        .iter()
-        .find_map(last_with);
+    let last_with = |word: &&str| lines.iter().rposition(|line| line.to_lowercase().contains(word));
+    let error = ["exception", "error", "panicked"].iter().find_map(last_with);
     // Centre the excerpt on the error line, as far as the output allows.
-    let end = error.map_or(lines.len(), |error_index| {
-        lines
-            .len()
-            .min((error_index + lines_max / 2).max(lines_max))
-    });
+    let end = error.map_or(lines.len(), |error_index| lines.len().min((error_index + lines_max / 2).max(lines_max)));
     let shortened = |line: &&str| {
         let (characters, half): (Vec<char>, _) = (line.chars().collect(), LINE_CHARACTERS_MAX / 2);
         if characters.len() > LINE_CHARACTERS_MAX {
-            [
-                &characters[..half],
-                &['…'],
-                &characters[characters.len() - half..],
-            ]
-            .concat()
-            .into_iter()
-            .collect()
+            [&characters[..half], &['…'], &characters[characters.len() - half..]].concat().into_iter().collect()
         } else {
             (*line).to_owned()
         }
@@ -129,12 +102,7 @@ pub(crate) fn last_lines(output: &[OutputLine], lines_max: usize) -> Vec<String>
     let excerpt = match error_heading(&lines).filter(|heading| *heading < start) {
         Some(heading) => {
             let (message, rest) = (lines_max / 2, end + 1 - lines_max.div_ceil(2));
-            [
-                &lines[heading..heading + message],
-                &["..."],
-                &lines[rest..end],
-            ]
-            .concat()
+            [&lines[heading..heading + message], &["..."], &lines[rest..end]].concat()
         }
         None => lines[start..end].to_vec(),
     };
@@ -153,15 +121,12 @@ fn error_heading(lines: &[&str]) -> Option<usize> {
         let class = name.rsplit('.').next().unwrap_or_default();
         let mut following = lines[index + 1..].iter().take(MESSAGE_LINES_MAX);
         class.starts_with(char::is_uppercase)
-            && [":", " ["]
-                .iter()
-                .any(|next| line[name.len()..].starts_with(next))
+            && [":", " ["].iter().any(|next| line[name.len()..].starts_with(next))
             && (line.ends_with("] {") || following.any(|line| line.trim_start().starts_with("at ")))
     };
     let is_pytest_error = |index: usize| lines[index].starts_with("E   ");
-    let is_heading = |index: &usize| {
-        has_stack(index) || *index > 0 && is_pytest_error(*index) && !is_pytest_error(index - 1)
-    };
+    let is_heading =
+        |index: &usize| has_stack(index) || *index > 0 && is_pytest_error(*index) && !is_pytest_error(index - 1);
     let indent = |index: &usize| lines[*index].len() - lines[*index].trim_start().len();
     (0..lines.len()).rev().filter(is_heading).min_by_key(indent)
 }
@@ -183,16 +148,9 @@ mod tests {
             "Error: order 17\n    at save (a.js:1:1) {\n  [cause]: TypeError: no\n      at send (b.js:1:1)",
         ] {
             let text = format!("Warning: old\n    at main (a.js:1:1)\n{heading}\n{properties}");
-            let line = |line: &str| OutputLine {
-                at_us: 0,
-                error: true,
-                line: line.to_owned(),
-            };
+            let line = |line: &str| OutputLine { at_us: 0, error: true, line: line.to_owned() };
             let excerpt = last_lines(&Vec::from_iter(text.lines().map(line)), 6);
-            assert!(
-                excerpt.len() == 6 && excerpt[0].contains("order 17"),
-                "{excerpt:#?}"
-            );
+            assert!(excerpt.len() == 6 && excerpt[0].contains("order 17"), "{excerpt:#?}");
         }
     }
 
@@ -200,14 +158,8 @@ mod tests {
     #[test]
     fn frames_name_their_file_and_line() {
         for (line, expected) in [
-            (
-                "File \"/my app/a.py\", line 3, in <module>",
-                Some("/my app/a.py:3"),
-            ),
-            (
-                "at async save (file:///app/a.mjs:12:5)",
-                Some("/app/a.mjs:12"),
-            ),
+            ("File \"/my app/a.py\", line 3, in <module>", Some("/my app/a.py:3")),
+            ("at async save (file:///app/a.mjs:12:5)", Some("/app/a.mjs:12")),
             ("test_a.py:7: in test_it", Some("test_a.py:7")),
             ("File \"<frozen runpy>\", line 88, in _run_code", None),
             ("connect ECONNREFUSED 127.0.0.1:4599", None),

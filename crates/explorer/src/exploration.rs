@@ -74,32 +74,20 @@ impl Verdict {
             Self::Failed => "the command failed",
             Self::Hung => "the command exceeded the timeout",
             Self::Duplicate => "the command left a duplicate key or grant",
-            Self::Harm => {
-                "the check or an invariant failed, or the command ignored a failure or did not recover"
-            }
-            Self::FailedSafely => {
-                "the command failed under a fault that it need not survive, and no harm was seen"
-            }
-            Self::Skipped => {
-                "the command counts this call or injects its own fault, which another fault would disturb"
-            }
+            Self::Harm => "the check or an invariant failed, or the command ignored a failure or did not recover",
+            Self::FailedSafely => "the command failed under a fault that it need not survive, and no harm was seen",
+            Self::Skipped => "the command counts this call or injects its own fault, which another fault would disturb",
             Self::NoFailover => {
                 "the command failed or hung in a lasting outage, which is a finding only with --must-fail-over"
             }
-            Self::Flaky => {
-                "the command failed in one run, but not in the run that should confirm it"
-            }
+            Self::Flaky => "the command failed in one run, but not in the run that should confirm it",
             Self::Unclear => {
                 "a test failed after its code had caught the KMS error, so it has detected harm or merely expects \
                  success; state what must hold with an invariant (keyrum_invariant, cluster.invariant) or --check, and \
                  put an assertion that only expects success into a may_fail or mayFail block"
             }
-            Self::NotReached => {
-                "the command did not make this call again, so the fault was never injected"
-            }
-            Self::NoEffect => {
-                "the command never met the effect of the fault, so nothing was tested"
-            }
+            Self::NotReached => "the command did not make this call again, so the fault was never injected",
+            Self::NoEffect => "the command never met the effect of the fault, so nothing was tested",
             Self::NotRun => "the time budget ran out, or the run was interrupted",
         }
     }
@@ -107,11 +95,7 @@ impl Verdict {
     /// Returns the status of a case that has this verdict and is not listed in the `--accept` file.
     pub(crate) fn status(self) -> Status {
         match self {
-            Self::Passed
-            | Self::FailedSafely
-            | Self::NoFailover
-            | Self::NoEffect
-            | Self::Skipped => Status::Passed,
+            Self::Passed | Self::FailedSafely | Self::NoFailover | Self::NoEffect | Self::Skipped => Status::Passed,
             Self::Flaky | Self::Unclear | Self::NotReached | Self::NotRun => Status::Inconclusive,
             Self::Failed | Self::Hung | Self::Duplicate | Self::Harm => Status::Failed,
         }
@@ -138,11 +122,7 @@ pub(crate) struct Case {
 impl Case {
     /// Returns the status of the case. An accepted case counts as passed.
     pub(crate) fn status(&self) -> Status {
-        if self.accepted {
-            Status::Passed
-        } else {
-            self.verdict.status()
-        }
+        if self.accepted { Status::Passed } else { self.verdict.status() }
     }
 
     /// Returns the text of the case's cell in the matrix.
@@ -195,10 +175,7 @@ impl Finding {
     /// Returns the lines that show what happened in the first case: the output, the failed line and the calls.
     pub(crate) fn evidence(&self) -> Vec<String> {
         let output = self.output.iter().map(|line| format!("| {line}"));
-        let check = self
-            .check_output
-            .iter()
-            .map(|line| format!("Check:  {line}"));
+        let check = self.check_output.iter().map(|line| format!("Check:  {line}"));
         let location = self.location.iter().map(|place| format!("Code:   {place}"));
         let headings = ["Calls:"].into_iter().chain(std::iter::repeat(""));
         let calls = headings.zip(&self.calls);
@@ -261,11 +238,7 @@ impl Exploration {
     /// Returns every case with its call and fault.
     pub(crate) fn cases(&self) -> impl Iterator<Item = (&ExploredCall, Fault, &Case)> {
         let calls = self.calls.iter();
-        calls.flat_map(|call| {
-            call.cases
-                .iter()
-                .map(move |(fault, case)| (call, *fault, case))
-        })
+        calls.flat_map(|call| call.cases.iter().map(move |(fault, case)| (call, *fault, case)))
     }
 
     /// Returns the faults that have a case, which are the columns of the matrix.
@@ -300,11 +273,7 @@ impl Exploration {
             count(self.findings.len(), "finding", "findings"),
             count(self.cases().count(), "case", "cases"),
             count(self.calls.len(), "distinct call", "distinct calls"),
-            if counts.is_empty() {
-                String::new()
-            } else {
-                format!(": {}", list(tally))
-            },
+            if counts.is_empty() { String::new() } else { format!(": {}", list(tally)) },
         )
     }
 

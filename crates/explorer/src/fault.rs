@@ -60,10 +60,7 @@ impl Fault {
     /// Returns whether the fault can outlast a correct client's retries or its timeout, so that the command may fail.
     pub fn is_lasting(self) -> bool {
         self.is_outage()
-            || matches!(
-                self,
-                Self::KeyDisabled | Self::SessionExpired | Self::Burst | Self::Slow | Self::Silence
-            )
+            || matches!(self, Self::KeyDisabled | Self::SessionExpired | Self::Burst | Self::Slow | Self::Silence)
     }
 
     /// Returns whether the calls that appear under this fault are explored too. A silence would make each of their
@@ -102,9 +99,7 @@ impl Fault {
             Self::ErrorBefore => "The call fails once with status 500, and is not executed",
             Self::ErrorAfter => "The write is executed, but the response is status 500",
             Self::Reset => "The call is executed, but its connection is reset before the response",
-            Self::StaleRead => {
-                "The call does not see the write that it depends on, until the command has waited"
-            }
+            Self::StaleRead => "The call does not see the write that it depends on, until the command has waited",
             Self::SlowTransition => {
                 "The transient state that the call starts lasts until the command has seen it and waited"
             }
@@ -113,12 +108,8 @@ impl Fault {
             Self::KeyRotated => "The key is rotated after the call",
             Self::PrimaryMoved => "An operator makes a replica the primary key before the call",
             Self::KeyDisabled => "An operator disables the key before the call",
-            Self::SessionExpired => {
-                "The role session that the command has assumed expires before the call"
-            }
-            Self::Burst => {
-                "The call is throttled until the SDK has run out of retries, and then KMS recovers"
-            }
+            Self::SessionExpired => "The role session that the command has assumed expires before the call",
+            Self::Burst => "The call is throttled until the SDK has run out of retries, and then KMS recovers",
             Self::Slow => "The call is executed, but its response takes 3 seconds",
             Self::Outage => "The Region responds with status 503 from this call on",
             Self::OutageRefused => {
@@ -140,11 +131,6 @@ impl FromStr for Fault {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let found = Self::ALL.into_iter().find(|fault| fault.name() == text);
-        found.ok_or_else(|| {
-            format!(
-                "there is no fault {text:?}; the faults are {}",
-                list(Self::ALL)
-            )
-        })
+        found.ok_or_else(|| format!("there is no fault {text:?}; the faults are {}", list(Self::ALL)))
     }
 }

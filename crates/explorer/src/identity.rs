@@ -108,23 +108,11 @@ pub(crate) struct RunTracker {
 
 impl RunTracker {
     /// Describes a request. The secrets in `input` must already be redacted.
-    pub(crate) fn observe(
-        &self,
-        region: &str,
-        operation: ApiAction,
-        access_key: &str,
-        input: &Value,
-    ) -> ObservedCall {
-        let key_name = KEY_MEMBERS
-            .iter()
-            .find_map(|member| input[member].as_str())
-            .map(resource);
+    pub(crate) fn observe(&self, region: &str, operation: ApiAction, access_key: &str, input: &Value) -> ObservedCall {
+        let key_name = KEY_MEMBERS.iter().find_map(|member| input[member].as_str()).map(resource);
         let by_alias = key_name.filter(|name| name.starts_with("alias/"));
         let key = match by_alias {
-            Some(alias) => self
-                .aliases
-                .get(&(region.to_owned(), alias.to_owned()))
-                .cloned(),
+            Some(alias) => self.aliases.get(&(region.to_owned(), alias.to_owned())).cloned(),
             None => key_name.map(str::to_owned),
         };
         let summary = CallSummary {
@@ -140,11 +128,7 @@ impl RunTracker {
         for (member, value) in input.as_object().into_iter().flatten() {
             // An entry with an empty value records that the member is present.
             parameters.insert((member.clone(), String::new()));
-            match value
-                .as_str()
-                .map(resource)
-                .filter(|_| KEY_MEMBERS.contains(&member.as_str()))
-            {
+            match value.as_str().map(resource).filter(|_| KEY_MEMBERS.contains(&member.as_str())) {
                 Some(alias) if alias.starts_with("alias/") => {
                     parameters.insert((member.clone(), alias.to_owned()));
                 }
@@ -156,9 +140,7 @@ impl RunTracker {
                 }
                 Some(id) => {
                     let creation = self.created.get(id).into_iter().flatten();
-                    parameters.extend(
-                        creation.map(|(name, text)| (format!("{member}.{name}"), text.clone())),
-                    );
+                    parameters.extend(creation.map(|(name, text)| (format!("{member}.{name}"), text.clone())));
                 }
                 None => collect_parameters(member, value, &mut parameters),
             }
@@ -176,25 +158,14 @@ impl RunTracker {
     }
 
     /// Records a successful call. `position` is `None` for a set-up call, whose write counts as propagated.
-    pub(crate) fn record_success(
-        &mut self,
-        position: Option<usize>,
-        observed: &ObservedCall,
-        response: &Value,
-    ) {
+    pub(crate) fn record_success(&mut self, position: Option<usize>, observed: &ObservedCall, response: &Value) {
         let mut summary = observed.summary.clone();
-        let returned_key = response["KeyMetadata"]["KeyId"]
-            .as_str()
-            .or(response["KeyId"].as_str());
-        summary.key = returned_key
-            .map(|key| resource(key).to_owned())
-            .or(summary.key);
+        let returned_key = response["KeyMetadata"]["KeyId"].as_str().or(response["KeyId"].as_str());
+        summary.key = returned_key.map(|key| resource(key).to_owned()).or(summary.key);
         if let (Some(alias), Some(key)) = (&summary.alias, &summary.key) {
-            self.aliases
-                .insert((summary.region.clone(), alias.clone()), key.clone());
+            self.aliases.insert((summary.region.clone(), alias.clone()), key.clone());
         }
-        if let (ApiAction::Kms(Operation::CreateKey), Some(key)) = (summary.operation, &summary.key)
-        {
+        if let (ApiAction::Kms(Operation::CreateKey), Some(key)) = (summary.operation, &summary.key) {
             let mut parameters = observed.parameters.clone();
             // This marker distinguishes a key that the run created without parameters from a key that already existed.
             parameters.insert(("new".to_owned(), String::new()));
@@ -235,9 +206,7 @@ fn collect_parameters(member: &str, value: &Value, parameters: &mut Parameters) 
         Value::Bool(flag) => {
             parameters.insert((member.to_owned(), flag.to_string()));
         }
-        Value::Array(items) => items
-            .iter()
-            .for_each(|item| collect_parameters(member, item, parameters)),
+        Value::Array(items) => items.iter().for_each(|item| collect_parameters(member, item, parameters)),
         Value::Object(members) => {
             for (name, value) in members {
                 parameters.insert((member.to_owned(), name.clone()));
@@ -273,30 +242,16 @@ impl CallIdentity {
     /// Returns a short description that distinguishes the call from other calls of the same operation. `details` are
     /// the values that distinguish it from calls with the same identity.
     pub(crate) fn detail(&self, details: &Parameters) -> String {
-        const SHOWN: [&str; 6] = [
-            "RoleName",
-            "AliasName",
-            "KeyId",
-            "Description",
-            "KeyId.Description",
-            "ReplicaRegion",
-        ];
+        const SHOWN: [&str; 6] =
+            ["RoleName", "AliasName", "KeyId", "Description", "KeyId.Description", "ReplicaRegion"];
         const CHARACTERS_MAX: usize = 32;
         let parameters = self.parameters.iter();
-        let shown = parameters
-            .filter(|(member, value)| SHOWN.contains(&member.as_str()) && value.len() > 1);
+        let shown = parameters.filter(|(member, value)| SHOWN.contains(&member.as_str()) && value.len() > 1);
         let shown = shown.filter(|(member, _)| details.iter().all(|(other, _)| other != member));
-        let shown = shown.chain(details).map(|(_, value)| {
-            value
-                .chars()
-                .filter(|c| !c.is_control())
-                .take(CHARACTERS_MAX)
-                .collect()
-        });
-        let dependency = self
-            .depends_on
-            .iter()
-            .map(|operation| format!("after {operation}"));
+        let shown = shown
+            .chain(details)
+            .map(|(_, value)| value.chars().filter(|c| !c.is_control()).take(CHARACTERS_MAX).collect());
+        let dependency = self.depends_on.iter().map(|operation| format!("after {operation}"));
         shown.chain(dependency).collect::<Vec<String>>().join(", ")
     }
 }
@@ -325,20 +280,12 @@ impl StableValues {
         let details = &of_run(first) & &of_run(second);
         let (first, second) = (all_parameters(first), all_parameters(second));
         let common = first.intersection(&second);
-        Self {
-            masked: common
-                .map(|(member, value)| mask_variable_words(member, value))
-                .collect(),
-            details,
-        }
+        Self { masked: common.map(|(member, value)| mask_variable_words(member, value)).collect(), details }
     }
 
     /// Returns the shape of a call.
     pub(crate) fn shape(&self, observed: &ObservedCall) -> CallShape {
-        let identity = CallIdentity {
-            depends_on: None,
-            ..self.identify(observed)
-        };
+        let identity = CallIdentity { depends_on: None, ..self.identify(observed) };
         (identity, self.variant(observed))
     }
 
@@ -351,8 +298,7 @@ impl StableValues {
     /// Returns the identity of an observed call, in which unstable parameter values are blank.
     pub(crate) fn identify(&self, observed: &ObservedCall) -> CallIdentity {
         let stable = |(member, value): &(String, String)| {
-            let value = Some(mask_variable_words(member, value))
-                .filter(|value| self.masked.contains(value));
+            let value = Some(mask_variable_words(member, value)).filter(|value| self.masked.contains(value));
             (member.clone(), value.unwrap_or_default())
         };
         CallIdentity {
@@ -368,28 +314,14 @@ impl StableValues {
 /// because elsewhere they usually identify the items of a loop.
 fn details(call: &ObservedCall) -> impl Iterator<Item = (String, String)> {
     let parameters = call.parameters.iter().map(|(member, value)| {
-        let is_hex =
-            |word: &str| word.len() >= 4 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let words = value
-            .split(|c: char| !c.is_alphanumeric())
-            .filter(|word| !is_hex(word));
-        let words: String = words
-            .flat_map(str::chars)
-            .filter(|c| !c.is_ascii_digit())
-            .collect();
-        if value.starts_with("alias/") {
-            (member.clone(), value.clone())
-        } else {
-            (member.clone(), words)
-        }
+        let is_hex = |word: &str| word.len() >= 4 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let words = value.split(|c: char| !c.is_alphanumeric()).filter(|word| !is_hex(word));
+        let words: String = words.flat_map(str::chars).filter(|c| !c.is_ascii_digit()).collect();
+        if value.starts_with("alias/") { (member.clone(), value.clone()) } else { (member.clone(), words) }
     });
-    let client = [
-        ("access key".to_owned(), call.summary.access_key.clone()),
-        ("user agent".to_owned(), call.agent.clone()),
-    ];
-    parameters
-        .chain(call.fixed_keys.iter().cloned())
-        .chain(client)
+    let client =
+        [("access key".to_owned(), call.summary.access_key.clone()), ("user agent".to_owned(), call.agent.clone())];
+    parameters.chain(call.fixed_keys.iter().cloned()).chain(client)
 }
 
 fn all_parameters(calls: &[ObservedCall]) -> BTreeSet<&(String, String)> {
@@ -407,13 +339,8 @@ fn mask_variable_words(member: &str, value: &str) -> String {
         let word = part.trim_end_matches(is_separator);
         let is_hex = word.len() >= 4 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
         // The API's own constants, such as AES_256, begin with a capital.
-        let has_digit =
-            word.contains(|c: char| c.is_ascii_digit()) && !word.starts_with(char::is_uppercase);
-        if is_hex || has_digit {
-            format!("*{}", &part[word.len()..])
-        } else {
-            part.to_owned()
-        }
+        let has_digit = word.contains(|c: char| c.is_ascii_digit()) && !word.starts_with(char::is_uppercase);
+        if is_hex || has_digit { format!("*{}", &part[word.len()..]) } else { part.to_owned() }
     };
     value.split_inclusive(is_separator).map(word).collect()
 }
@@ -431,8 +358,7 @@ mod tests {
             let key = format!("{name}{random}");
             let arn = format!("arn:aws:kms:us-east-1:000000000000:key/{key}");
             let mut call = |operation, input: Value, response: Value| {
-                let observed =
-                    tracker.observe("us-east-1", ApiAction::Kms(operation), "test", &input);
+                let observed = tracker.observe("us-east-1", ApiAction::Kms(operation), "test", &input);
                 tracker.record_success(Some(calls.len()), &observed, &response);
                 calls.push(observed);
             };
@@ -444,11 +370,7 @@ mod tests {
             );
             for item in 0..3 {
                 let context = json!({ "item": format!("item-{item}") });
-                call(
-                    Operation::Encrypt,
-                    json!({ "KeyId": arn, "EncryptionContext": context }),
-                    json!({}),
-                );
+                call(Operation::Encrypt, json!({ "KeyId": arn, "EncryptionContext": context }), json!({}));
             }
             call(Operation::DescribeKey, json!({ "KeyId": key }), json!({}));
             call(Operation::DisableKey, json!({ "KeyId": key }), json!({}));
@@ -461,27 +383,16 @@ mod tests {
     /// and two different calls that count as one.
     #[test]
     fn random_values_and_order_do_not_matter() {
-        let (first, second) = (
-            run("xkqz", ["orders", "users"]),
-            run("pwmv", ["users", "orders"]),
-        );
+        let (first, second) = (run("xkqz", ["orders", "users"]), run("pwmv", ["users", "orders"]));
         let stable = StableValues::from_baselines(&first, &second);
         let ids = |calls: &[ObservedCall]| -> BTreeSet<String> {
-            calls
-                .iter()
-                .map(|call| stable.identify(call).id())
-                .collect()
+            calls.iter().map(|call| stable.identify(call).id()).collect()
         };
         // Each of the two keys has five distinct calls, because its three Encrypt calls count as one.
         assert_eq!(ids(&first).len(), 10);
         assert_eq!(ids(&first), ids(&second));
         assert_eq!(ids(&first), ids(&run("gghj", ["users", "orders"])));
         let describe_after_disable = &first[6];
-        assert_eq!(
-            stable
-                .identify(describe_after_disable)
-                .detail(&Parameters::new()),
-            "orders, after DisableKey"
-        );
+        assert_eq!(stable.identify(describe_after_disable).detail(&Parameters::new()), "orders, after DisableKey");
     }
 }

@@ -132,8 +132,7 @@ impl Interceptor {
         let input = self.recorder.redact(&body);
         let mut observed = self.observe(operation, request, &input);
         let data = body["Plaintext"].as_str().or(body["Message"].as_str());
-        observed.exchange.data_hash =
-            data.map(|data| digest(&SHA256, data.as_bytes()).as_ref().to_vec());
+        observed.exchange.data_hash = data.map(|data| digest(&SHA256, data.as_bytes()).as_ref().to_vec());
         let is_setup = observed.agent.contains(SETUP_AGENT) || *self.effects.has_ended.borrow();
         let (mut position, mut action, mut ends_transient) = (None, Action::Forward, false);
         let first_fault = {
@@ -156,8 +155,7 @@ impl Interceptor {
         let mut call = ApiCall {
             interceptor: self,
             request,
-            is_exempt_from_lag: first_fault == Some(Fault::StaleRead)
-                && action != Action::Inject(Fault::StaleRead),
+            is_exempt_from_lag: first_fault == Some(Fault::StaleRead) && action != Action::Inject(Fault::StaleRead),
             input,
             observed,
             position,
@@ -178,14 +176,10 @@ impl Interceptor {
         }
         let (status, body) = (response.status(), json_body(&response).await);
         let sts_error = error_of(&response);
-        let error = body["__type"]
-            .as_str()
-            .or(sts_error.as_deref())
-            .unwrap_or(status.as_str());
+        let error = body["__type"].as_str().or(sts_error.as_deref()).unwrap_or(status.as_str());
         let error = (!status.is_success()).then(|| error.to_owned());
         let mut observations = lock(&self.observations);
-        observations.keys_created +=
-            usize::from(operation == Operation::CreateKey && error.is_none());
+        observations.keys_created += usize::from(operation == Operation::CreateKey && error.is_none());
         if let Some(position) = position {
             observations.end_call(position, error, self.started_at.elapsed());
         }
@@ -193,30 +187,18 @@ impl Interceptor {
     }
 
     /// Describes a request and its client.
-    fn observe(
-        &self,
-        operation: ApiAction,
-        request: &ApiRequest<'_>,
-        input: &Value,
-    ) -> ObservedCall {
+    fn observe(&self, operation: ApiAction, request: &ApiRequest<'_>, input: &Value) -> ObservedCall {
         let (access_key, region) = match request.claim() {
             Some(claim) => (claim.access_key(), claim.region()),
             None => ("", self.first_region.as_str()),
         };
         let request = request.http;
-        let mut observed = lock(&self.observations)
-            .tracker
-            .observe(region, operation, access_key, input);
+        let mut observed = lock(&self.observations).tracker.observe(region, operation, access_key, input);
         observed.agent = user_agent(request);
         let invocation = request.parts.headers.get("amz-sdk-invocation-id");
         let invocation = invocation.and_then(|id| id.to_str().ok());
         // The request IDs of one connection share their first half. The AWS CLI starts a process for each call.
-        let connection = request
-            .id
-            .bytes()
-            .first_chunk()
-            .copied()
-            .map(u64::from_be_bytes);
+        let connection = request.id.bytes().first_chunk().copied().map(u64::from_be_bytes);
         let keeps_connection = invocation.is_some() && !observed.agent.contains("aws-cli/");
         observed.exchange.connection = connection.filter(|_| keeps_connection);
         observed.exchange.invocation = invocation.map(str::to_owned);
@@ -235,27 +217,19 @@ impl Interceptor {
         }
         let mut parts = call.request.http.parts.clone();
         // The recording endpoint in front of this handler removes the decision from the response.
-        parts
-            .headers
-            .entry(&ASKS_DECISION_HEADER)
-            .or_insert(Detail::Full.header_value());
+        parts.headers.entry(&ASKS_DECISION_HEADER).or_insert(Detail::Full.header_value());
         // A request that chooses its read mode does not lag.
         if call.is_exempt_from_lag {
             let header = parts.headers.entry("x-keyrum-consistency");
             header.or_insert(HeaderValue::from_static("linearizable"));
         }
-        let response = self
-            .forward(Request::from_parts(parts, call.request.http.body.clone()))
-            .await;
+        let response = self.forward(Request::from_parts(parts, call.request.http.body.clone())).await;
         let (succeeded, body) = (response.status().is_success(), json_body(&response).await);
         let ends_transient = {
             let mut observations = lock(&self.observations);
             if succeeded {
-                observations
-                    .tracker
-                    .record_success(call.position, &call.observed, &body);
-                observations.keys_discarded +=
-                    usize::from(operation == Operation::ScheduleKeyDeletion);
+                observations.tracker.record_success(call.position, &call.observed, &body);
+                observations.keys_discarded += usize::from(operation == Operation::ScheduleKeyDeletion);
             }
             if let Some(position) = call.position {
                 let exchange = &mut observations.calls[position].exchange;
@@ -277,9 +251,7 @@ impl Interceptor {
     /// Returns the response to a call that gets a fault.
     async fn execute_with_fault(&self, call: &ApiCall<'_>, fault: Fault) -> HttpResponse {
         let is_sts = call.request.service == ApiService::Sts;
-        let error = |of_kms: &str, of_sts: &str| {
-            ApiFaultEffect::Error(if is_sts { of_sts } else { of_kms }.to_owned())
-        };
+        let error = |of_kms: &str, of_sts: &str| ApiFaultEffect::Error(if is_sts { of_sts } else { of_kms }.to_owned());
         let internal_error = error("KMSInternalException", "InternalFailure");
         // The error that the client receives, and the response that it replaces if the call was executed.
         let (effect, replaced) = match fault {
@@ -308,13 +280,8 @@ impl Interceptor {
             }
             Fault::StaleRead => return self.execute(call).await,
             Fault::SlowTransition => {
-                let pending_rotations =
-                    call.observed.summary.operation == Operation::RotateKeyOnDemand;
-                self.inject(FaultSpec::Hold {
-                    key: None,
-                    pending_rotations,
-                })
-                .await;
+                let pending_rotations = call.observed.summary.operation == Operation::RotateKeyOnDemand;
+                self.inject(FaultSpec::Hold { key: None, pending_rotations }).await;
                 return self.execute(call).await;
             }
             Fault::ShortPage => {
@@ -325,17 +292,8 @@ impl Interceptor {
             }
         };
         // The response to a rejected write can be lost too, but then the write's outcome is known.
-        let took_effect = replaced
-            .as_ref()
-            .is_some_and(|response| response.status().is_success());
-        match (
-            effect.injected_error(
-                FAULT_NUMBER,
-                call.observed.summary.operation.name(),
-                took_effect,
-            ),
-            replaced,
-        ) {
+        let took_effect = replaced.as_ref().is_some_and(|response| response.status().is_success());
+        match (effect.injected_error(FAULT_NUMBER, call.observed.summary.operation.name(), took_effect), replaced) {
             (Some(injected), replaced) => injected.respond(call.request, replaced),
             (None, Some(response)) => response,
             (None, None) => self.execute(call).await,
@@ -348,9 +306,7 @@ impl Interceptor {
         let complete = json_body(&short).await;
         let decision = short.headers_mut().remove(&DECISION_HEADER);
         short = json_response(&page::shorten(&complete));
-        short
-            .headers_mut()
-            .extend(decision.map(|value| (DECISION_HEADER.clone(), value)));
+        short.headers_mut().extend(decision.map(|value| (DECISION_HEADER.clone(), value)));
         *lock(&self.effects.complete_page) = Some(complete);
         lock(&self.observations).has_unread_page = true;
         short
@@ -368,22 +324,12 @@ impl Interceptor {
                 (Some(response), body)
             }
         };
-        let names = [
-            &body["KeyId"],
-            &body["KeyMetadata"]["Arn"],
-            &call.input["KeyId"],
-        ];
-        let key = names
-            .into_iter()
-            .find_map(Value::as_str)
-            .unwrap_or_default();
+        let names = [&body["KeyId"], &body["KeyMetadata"]["Arn"], &call.input["KeyId"]];
+        let key = names.into_iter().find_map(Value::as_str).unwrap_or_default();
         // The account is the fifth part of an ARN.
         let account = key.split(':').nth(4);
         let account = account.or(self.accounts.get(&summary.access_key).map(String::as_str));
-        let alias = summary
-            .alias
-            .as_deref()
-            .filter(|_| fault == Fault::AliasMoved);
+        let alias = summary.alias.as_deref().filter(|_| fault == Fault::AliasMoved);
         let operator = Operator {
             world: self.world.clone(),
             cluster: self.cluster.clone(),
@@ -397,8 +343,7 @@ impl Interceptor {
         if fault == Fault::KeyDisabled {
             *lock(&self.effects.disabled_key) = Some(operator);
         }
-        let is_change_first =
-            fault == Fault::KeyDisabled || properties(summary.operation).work == Work::Reverses;
+        let is_change_first = fault == Fault::KeyDisabled || properties(summary.operation).work == Work::Reverses;
         match response.filter(|_| !is_change_first) {
             Some(response) => response,
             None => self.execute(call).await,
@@ -408,12 +353,7 @@ impl Interceptor {
     /// Waits until the command has ended.
     async fn command_end(&self) {
         // This cannot fail, because the interceptor owns the sender.
-        let _ = self
-            .effects
-            .has_ended
-            .subscribe()
-            .wait_for(|has_ended| *has_ended)
-            .await;
+        let _ = self.effects.has_ended.subscribe().wait_for(|has_ended| *has_ended).await;
     }
 
     /// Stops injecting faults, and releases the calls that wait.
@@ -433,10 +373,7 @@ impl Interceptor {
 
     /// Returns the fault that partitions a call's Region from the other Regions, or `None` if there is only one Region.
     fn region_partition_fault(&self, observed: &ObservedCall) -> Option<FaultSpec> {
-        self.cluster
-            .regions()
-            .ok()
-            .filter(|regions| regions.len() > 1)?;
+        self.cluster.regions().ok().filter(|regions| regions.len() > 1)?;
         serde_json::from_value(json!({ "fault": "cut", "targets": [observed.summary.region] })).ok()
     }
 
@@ -446,12 +383,7 @@ impl Interceptor {
         if cluster_fault.is_some() {
             return;
         }
-        match self
-            .cluster
-            .controller()
-            .inject(FaultRequest { spec, for_ms: None })
-            .await
-        {
+        match self.cluster.controller().inject(FaultRequest { spec, for_ms: None }).await {
             Ok(fault) => *cluster_fault = fault.number,
             Err(error) => lock(&self.observations).injection_error = Some(error.to_string()),
         }
@@ -471,9 +403,7 @@ impl Interceptor {
     /// Delivers all pending replication messages between the Regions.
     async fn deliver_messages(&self) {
         let delivered = async {
-            let cluster = LocalCluster::at(self.cluster.data_dir.clone())
-                .find()
-                .await?;
+            let cluster = LocalCluster::at(self.cluster.data_dir.clone()).find().await?;
             propagation::deliver_all(&FaultInjector::new(cluster)?).await
         };
         // Delivery fails during a partition, whether the explorer or the command injected it.
@@ -509,15 +439,11 @@ impl Interceptor {
                 lock(&self.observations).has_own_fault = method == "POST"
             }
             ("POST", "/_keyrum/explore/setup") => {
-                return self.record(&request, |run, SetupRequest { active }| {
-                    run.is_setup = active
-                });
+                return self.record(&request, |run, SetupRequest { active }| run.is_setup = active);
             }
             ("POST", "/_keyrum/explore/test") => {
                 let now = self.started_at.elapsed();
-                return self.record(&request, |run, event| {
-                    run.tests.record(event, run.calls.len(), now)
-                });
+                return self.record(&request, |run, event| run.tests.record(event, run.calls.len(), now));
             }
             ("POST", "/_keyrum/explore/failure") => {
                 return self.record(&request, |run, failure| run.tests.record_failure(failure));
@@ -531,10 +457,7 @@ impl Interceptor {
                 let (reset_sender, reset_finished) = oneshot::channel();
                 *self.effects.cluster_fault.lock().await = None;
                 if self.resets.send(reset_sender).is_err() || reset_finished.await.is_err() {
-                    return hook_response(respond(Err(HttpError(
-                        503,
-                        "the run is over".to_owned(),
-                    ))));
+                    return hook_response(respond(Err(HttpError(503, "the run is over".to_owned()))));
                 }
                 lock(&self.observations).reset();
                 self.effects.log.clear();
@@ -556,28 +479,19 @@ impl Interceptor {
             }
             _ => {}
         }
-        self.forward(Request::from_parts(request.parts, request.body))
-            .await
+        self.forward(Request::from_parts(request.parts, request.body)).await
     }
 
     /// Forwards a request to the cluster. If that fails, the client's connection is reset.
     async fn forward(&self, mut request: Request<Bytes>) -> HttpResponse {
         let forwarded = async {
-            let target = request
-                .uri()
-                .path_and_query()
-                .map_or("/", |target| target.as_str())
-                .parse()?;
+            let target = request.uri().path_and_query().map_or("/", |target| target.as_str()).parse()?;
             if let Some(host) = request.uri().authority().map(|host| host.as_str().parse()) {
                 request.headers_mut().entry(header::HOST).or_insert(host?);
             }
             (*request.uri_mut(), *request.version_mut()) = (target, hyper::Version::HTTP_11);
             request.headers_mut().remove(header::TRANSFER_ENCODING);
-            let stream = self
-                .world
-                .network
-                .connect(self.cluster.url.address())
-                .await?;
+            let stream = self.world.network.connect(self.cluster.url.address()).await?;
             exchange(stream, request, usize::MAX).await
         };
         match forwarded.await {
@@ -604,9 +518,7 @@ fn json_response(body: &Value) -> HttpResponse {
 fn user_agent(request: &IncomingRequest) -> String {
     let headers = ["user-agent", "x-amz-user-agent"].map(|name| request.parts.headers.get(name));
     let texts = headers.into_iter().flatten();
-    let texts: Vec<_> = texts
-        .map(|text| String::from_utf8_lossy(text.as_bytes()))
-        .collect();
+    let texts: Vec<_> = texts.map(|text| String::from_utf8_lossy(text.as_bytes())).collect();
     let words = texts.iter().flat_map(|text| text.split(' '));
     let words: Vec<&str> = words.filter(|word| !word.starts_with("m/")).collect();
     words.join(" ")

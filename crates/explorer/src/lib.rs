@@ -61,21 +61,10 @@ pub use pattern::{CRYPTOGRAPHIC, CallPattern};
 
 /// Explores a command, prints the result and writes the requested reports. If `interrupted` completes first, reports
 /// the partial result.
-pub async fn explore(
-    options: &ExploreOptions,
-    interrupted: impl Future<Output = ()>,
-) -> Result<ExitCode, Failure> {
+pub async fn explore(options: &ExploreOptions, interrupted: impl Future<Output = ()>) -> Result<ExitCode, Failure> {
     let started_at = Instant::now();
-    let accepted = options
-        .accept
-        .as_deref()
-        .map(AcceptRule::read)
-        .transpose()?;
-    let files = [
-        ("--output", &options.report),
-        ("--junit", &options.junit),
-        ("--json-file", &options.json),
-    ];
+    let accepted = options.accept.as_deref().map(AcceptRule::read).transpose()?;
+    let files = [("--output", &options.report), ("--junit", &options.junit), ("--json-file", &options.json)];
     check_writable(&files)?;
     let mut interrupted = std::pin::pin!(interrupted);
     let (world, arguments) = (World::real(), options.dev_arguments());
@@ -92,8 +81,7 @@ pub async fn explore(
     };
     let explored = async {
         let sessions = (1..).zip(&clusters);
-        let sessions =
-            sessions.map(|(job, cluster)| ExploreSession::open(&world, cluster, options, job));
+        let sessions = sessions.map(|(job, cluster)| ExploreSession::open(&world, cluster, options, job));
         let mut sessions = try_join_all(sessions).await?;
         let mut explorer = Explorer::new(options, accepted.unwrap_or_default());
         // `overheads` has one entry per completed run. An error before the first run is fatal, and a later error leaves
@@ -109,10 +97,7 @@ pub async fn explore(
         };
         let result = explorer.finish(
             stop_reason.as_deref(),
-            sessions
-                .into_iter()
-                .flat_map(|session| session.overheads)
-                .collect(),
+            sessions.into_iter().flat_map(|session| session.overheads).collect(),
             started_at.elapsed(),
         );
         Ok::<_, Failure>((result, is_interrupted))
@@ -121,22 +106,14 @@ pub async fn explore(
     join_all(clusters.into_iter().map(DevCluster::stop)).await;
     let (result, is_interrupted) = explored?;
     print_and_write(&result, options)?;
-    Ok(ExitCode::from(if is_interrupted {
-        INTERRUPTED
-    } else {
-        result.status().exit_code()
-    }))
+    Ok(ExitCode::from(if is_interrupted { INTERRUPTED } else { result.status().exit_code() }))
 }
 
 /// Prints the result, and writes the requested report files.
 fn print_and_write(result: &Exploration, options: &ExploreOptions) -> Result<(), Failure> {
     output::report_line(&result.to_string(), &result.json())?;
     if let Some(file) = &options.report {
-        write_output(
-            "--output",
-            file,
-            exploration::html::report(result).as_bytes(),
-        )?;
+        write_output("--output", file, exploration::html::report(result).as_bytes())?;
     }
     if let Some(file) = &options.junit {
         write_output("--junit", file, result.junit().as_bytes())?;

@@ -114,11 +114,7 @@ impl RunObservations {
             waited: None,
             is_over: false,
         };
-        Self {
-            tracker,
-            faults: parent.into_iter().chain(case).map(state).collect(),
-            ..Self::default()
-        }
+        Self { tracker, faults: parent.into_iter().chain(case).map(state).collect(), ..Self::default() }
     }
 
     /// Returns the run's first fault. Only that one can be a stale read or a slow transition.
@@ -128,9 +124,7 @@ impl RunObservations {
 
     /// Returns whether a call since the last reset got a fault.
     pub(crate) fn has_fault_since_reset(&self) -> bool {
-        self.faults
-            .iter()
-            .any(|state| state.position >= Some(self.test_start))
+        self.faults.iter().any(|state| state.position >= Some(self.test_start))
     }
 
     /// Counts the pause before a call. Returns whether the stale read or the transient state ends before this call.
@@ -140,15 +134,12 @@ impl RunObservations {
         let Some(state) = self.faults.first_mut().filter(|state| !state.is_over) else {
             return false;
         };
-        let (Fault::StaleRead | Fault::SlowTransition, Some(position)) =
-            (state.case.fault, state.position)
-        else {
+        let (Fault::StaleRead | Fault::SlowTransition, Some(position)) = (state.case.fault, state.position) else {
             return false;
         };
         state.waited = state.waited.map(|waited| waited + pause);
         // The lag would hide this write too.
-        let is_new_write =
-            call.summary.operation.is_write() && !self.calls[position].is_retried_by(call);
+        let is_new_write = call.summary.operation.is_write() && !self.calls[position].is_retried_by(call);
         state.is_over = state.waited >= Some(TRANSIENT_WAIT)
             || self.calls.len() > position + TRANSIENT_CALLS_MAX
             || state.is_lagging && is_new_write;
@@ -159,10 +150,7 @@ impl RunObservations {
     pub(crate) fn decide(&mut self, mut call: ObservedCall) -> Action {
         call.exchange.test = self.test_start;
         call.exchange.is_self_managed = self.has_own_fault;
-        call.exchange.overlaps = self
-            .calls
-            .last()
-            .is_some_and(|last| !last.exchange.has_ended);
+        call.exchange.overlaps = self.calls.last().is_some_and(|last| !last.exchange.has_ended);
         self.calls.push(call);
         let mut action = Action::Forward;
         for state in &mut self.faults {
@@ -206,20 +194,15 @@ impl RunObservations {
         let store = &body["CustomKeyStores"][0]["ConnectionState"];
         let state = body["KeyMetadata"]["KeyState"].as_str().or(store.as_str());
         // During a rotation, a call that uses or reports the current material meets the old one.
-        let is_rotation = held.position.is_some_and(|start| {
-            self.calls[start].summary.operation == Operation::RotateKeyOnDemand
-        });
+        let is_rotation =
+            held.position.is_some_and(|start| self.calls[start].summary.operation == Operation::RotateKeyOnDemand);
         let shows_material = body.get("CiphertextBlob").is_some()
             || body.get("PrivateKeyCiphertextBlob").is_some()
-            || body["KeyMetadata"].get("CurrentKeyMaterialId").is_some()
-                && operation == Operation::DescribeKey;
+            || body["KeyMetadata"].get("CurrentKeyMaterialId").is_some() && operation == Operation::DescribeKey;
         // An error counts too, because KMS rejects many calls during a transition. So does a call that reports on key
         // rotations.
         let is_transient = body.get("__type").is_some()
-            || matches!(
-                state,
-                Some("Creating" | "Updating" | "CONNECTING" | "DISCONNECTING")
-            )
+            || matches!(state, Some("Creating" | "Updating" | "CONNECTING" | "DISCONNECTING"))
             || body.get("OnDemandRotationStartDate").is_some()
             || operation == Operation::ListKeyRotations
             || is_rotation && shows_material;
@@ -317,12 +300,7 @@ impl FaultState {
 
     /// Returns whether the fault that began at `first` also affects `call`. If `call` is an SDK's retry of a call that
     /// got the fault, `retried_since` is the time since its first attempt.
-    fn lasts(
-        &self,
-        first: &ObservedCall,
-        call: &ObservedCall,
-        retried_since: Option<Duration>,
-    ) -> bool {
+    fn lasts(&self, first: &ObservedCall, call: &ObservedCall, retried_since: Option<Duration>) -> bool {
         let is_same_region = call.summary.region == first.summary.region;
         match (self.case.fault, retried_since) {
             (Fault::Outage | Fault::OutageRefused, _) => is_same_region,
@@ -365,30 +343,18 @@ mod tests {
             let mut faulted = Vec::new();
             for (position, (operation, invocation, at_ms)) in calls.iter().enumerate() {
                 let input = json!({ "KeyId": "k" });
-                let mut call = observations.tracker.observe(
-                    "us-east-1",
-                    ApiAction::Kms(*operation),
-                    "test",
-                    &input,
-                );
+                let mut call = observations.tracker.observe("us-east-1", ApiAction::Kms(*operation), "test", &input);
                 call.exchange.at = Duration::from_millis(*at_ms);
                 call.exchange.invocation = Some((*invocation).to_owned());
-                observations
-                    .tracker
-                    .record_success(Some(position), &call, &json!({}));
+                observations.tracker.record_success(Some(position), &call, &json!({}));
                 observations.ends_transient(&call);
                 faulted.push(observations.decide(call) == Action::Inject(fault));
             }
             (observations.calls, faulted)
         };
         let (baseline, _) = run(None, &calls[..2]);
-        let options = ExploreOptions {
-            repeats: 1,
-            ..ExploreOptions::default()
-        };
-        let call = Planner::new([&baseline, &baseline], &options)
-            .baseline_calls()
-            .remove(1);
+        let options = ExploreOptions { repeats: 1, ..ExploreOptions::default() };
+        let call = Planner::new([&baseline, &baseline], &options).baseline_calls().remove(1);
         run(Some(&PlannedCase { call, fault }), calls).1
     }
 
@@ -413,9 +379,6 @@ mod tests {
             (Operation::Encrypt, "c", 905),
             (Operation::Encrypt, "d", 1200),
         ];
-        assert_eq!(
-            faulted(Fault::StaleRead, &calls),
-            [false, true, true, false]
-        );
+        assert_eq!(faulted(Fault::StaleRead, &calls), [false, true, true, false]);
     }
 }

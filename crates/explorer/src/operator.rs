@@ -28,9 +28,7 @@ impl Operator {
         let described = self.call_on_key("DescribeKey").await?;
         let key = &described["KeyMetadata"];
         let family = &key["MultiRegionConfiguration"];
-        let primary = family["PrimaryKey"]["Region"]
-            .as_str()
-            .unwrap_or(&self.region);
+        let primary = family["PrimaryKey"]["Region"].as_str().unwrap_or(&self.region);
         match fault {
             Fault::AliasMoved => self.move_alias(key).await?,
             Fault::KeyRotated => {
@@ -57,23 +55,16 @@ impl Operator {
         let policy = self.call(&self.region, "GetKeyPolicy", &input).await?;
         let input = json!({ "KeySpec": key["KeySpec"], "KeyUsage": key["KeyUsage"], "Policy": policy["Policy"] });
         let created = self.call(&self.region, "CreateKey", &input).await?;
-        let input =
-            json!({ "AliasName": self.key, "TargetKeyId": created["KeyMetadata"]["KeyId"] });
+        let input = json!({ "AliasName": self.key, "TargetKeyId": created["KeyMetadata"]["KeyId"] });
         self.call(&self.region, "UpdateAlias", &input).await
     }
 
     /// Calls an operation whose only parameter is the key.
     pub(crate) async fn call_on_key(&self, operation: &str) -> Result<Value, ClientError> {
-        self.call(&self.region, operation, &json!({ "KeyId": self.key }))
-            .await
+        self.call(&self.region, operation, &json!({ "KeyId": self.key })).await
     }
 
-    async fn call(
-        &self,
-        region: &str,
-        operation: &str,
-        input: &Value,
-    ) -> Result<Value, ClientError> {
+    async fn call(&self, region: &str, operation: &str, input: &Value) -> Result<Value, ClientError> {
         let address = self.cluster.url.address();
         // The cluster does not verify the signature of an undeclared access key.
         let authorization = format!(
@@ -94,11 +85,7 @@ impl Operator {
         if response.status().is_success() {
             Ok(body)
         } else {
-            Err(format!(
-                "{operation} failed with {}",
-                body["__type"].as_str().unwrap_or("an error")
-            )
-            .into())
+            Err(format!("{operation} failed with {}", body["__type"].as_str().unwrap_or("an error")).into())
         }
     }
 }

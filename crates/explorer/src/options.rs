@@ -48,15 +48,8 @@ impl ExploreOptions {
     pub(crate) fn dev_arguments(&self) -> Vec<OsString> {
         let mut arguments = [&self.cluster_flags[..], &self.dev_args].concat();
         // The cluster needs the upstream too, for the requests that concern both, such as AssumeRole.
-        arguments.extend(
-            self.forward
-                .iter()
-                .map(|url| format!("--forward={url}").into()),
-        );
-        if !arguments
-            .iter()
-            .any(|argument| argument.to_string_lossy().starts_with("--nodes"))
-        {
+        arguments.extend(self.forward.iter().map(|url| format!("--forward={url}").into()));
+        if !arguments.iter().any(|argument| argument.to_string_lossy().starts_with("--nodes")) {
             arguments.push("--nodes=1".into());
         }
         // The cluster sees every request as local, so it would show the console to other machines.
@@ -76,75 +69,39 @@ impl ExploreOptions {
     /// Returns whether the flags select a fault.
     pub(crate) fn selects(&self, fault: Fault) -> bool {
         // A service could cache the new key material, which the restore before the next run removes.
-        let outlives_run =
-            self.has_service() && matches!(fault, Fault::AliasMoved | Fault::KeyRotated);
-        self.faults.contains(&fault)
-            || self.faults.is_empty() && !self.skip_faults.contains(&fault) && !outlives_run
+        let outlives_run = self.has_service() && matches!(fault, Fault::AliasMoved | Fault::KeyRotated);
+        self.faults.contains(&fault) || self.faults.is_empty() && !self.skip_faults.contains(&fault) && !outlives_run
     }
 
     /// Returns the user's command, quoted for a shell.
     pub(crate) fn command_line(&self) -> String {
-        let words: Vec<String> = self
-            .command
-            .iter()
-            .map(|word| shell_quote(&word.to_string_lossy()))
-            .collect();
+        let words: Vec<String> = self.command.iter().map(|word| shell_quote(&word.to_string_lossy())).collect();
         words.join(" ")
     }
 
     /// Returns the command that runs only one case, and the case `parent` that leads to its call.
-    pub(crate) fn replay_command(
-        &self,
-        call: &str,
-        fault: Fault,
-        parent: Option<(&str, Fault)>,
-    ) -> String {
-        let mut flags: Vec<String> = self
-            .cluster_flags
-            .iter()
-            .map(|flag| flag.to_string_lossy().into_owned())
-            .collect();
-        flags.extend(
-            self.dev_args
-                .iter()
-                .map(|argument| format!("--dev-arg={}", argument.to_string_lossy())),
-        );
+    pub(crate) fn replay_command(&self, call: &str, fault: Fault, parent: Option<(&str, Fault)>) -> String {
+        let mut flags: Vec<String> =
+            self.cluster_flags.iter().map(|flag| flag.to_string_lossy().into_owned()).collect();
+        flags.extend(self.dev_args.iter().map(|argument| format!("--dev-arg={}", argument.to_string_lossy())));
         flags.extend(self.forward.iter().map(|url| format!("--forward={url}")));
         flags.extend(self.setup.iter().map(|setup| format!("--setup={setup}")));
         flags.extend(self.check.iter().map(|check| format!("--check={check}")));
-        if let Some(SessionRequest {
-            role, source_arn, ..
-        }) = &self.role
-        {
+        if let Some(SessionRequest { role, source_arn, .. }) = &self.role {
             flags.push(format!("--role={role}"));
-            flags.extend(
-                source_arn
-                    .iter()
-                    .map(|arn| format!("--role-source-arn={arn}")),
-            );
+            flags.extend(source_arn.iter().map(|arn| format!("--role-source-arn={arn}")));
         }
         flags.extend(self.bind.map(|bind| format!("--bind={bind}")));
         flags.extend(self.port.map(|port| format!("--port={port}")));
         if let Some((call, fault)) = parent {
             flags.extend([format!("--call={call}"), format!("--fault={fault}")]);
         }
-        flags.extend(
-            self.timeout
-                .map(|limit| format!("--timeout={}ms", limit.as_millis())),
-        );
+        flags.extend(self.timeout.map(|limit| format!("--timeout={}ms", limit.as_millis())));
         flags.extend((self.repeats > 1).then(|| format!("--repeats={}", self.repeats)));
         if fault.is_lasting() || parent.is_some() {
-            flags.extend(
-                self.must_fail_over
-                    .iter()
-                    .map(|pattern| format!("--must-fail-over={pattern}")),
-            );
+            flags.extend(self.must_fail_over.iter().map(|pattern| format!("--must-fail-over={pattern}")));
         }
         let flags: String = flags.iter().map(|flag| shell_quote(flag) + " ").collect();
-        format!(
-            "keyrum lab explore {flags}--call {} --fault {fault} -- {}",
-            shell_quote(call),
-            self.command_line()
-        )
+        format!("keyrum lab explore {flags}--call {} --fault {fault} -- {}", shell_quote(call), self.command_line())
     }
 }

@@ -14,10 +14,7 @@ const SAMPLE_LIMIT_MAX: u64 = 10;
 /// Returns whether a response is the first page of a list that the command should read completely, and has items.
 pub(crate) fn can_shorten(input: &Value, response: &Value) -> bool {
     let has_items = |member: &Value| member[0].is_object();
-    let mut members = response
-        .as_object()
-        .into_iter()
-        .flat_map(|members| members.values());
+    let mut members = response.as_object().into_iter().flat_map(|members| members.values());
     response["Truncated"].is_boolean()
         && members.any(has_items)
         && input["Limit"].as_u64().is_none_or(|limit| limit > SAMPLE_LIMIT_MAX)

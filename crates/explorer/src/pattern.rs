@@ -26,18 +26,14 @@ impl FromStr for CallPattern {
     fn from_str(text: &str) -> Result<Self, String> {
         let operation = match text.split('/').collect::<Vec<_>>()[..] {
             [operation] | [_, operation] | [_, operation, _] => operation,
-            _ => return Err(
-                "expected an operation such as Decrypt, or a call such as us-east-1/Decrypt/3fa1"
-                    .to_owned(),
-            ),
+            _ => {
+                return Err(
+                    "expected an operation such as Decrypt, or a call such as us-east-1/Decrypt/3fa1".to_owned()
+                );
+            }
         };
-        let is_explored = |action: ApiAction| {
-            action.name() == operation && properties(action).work != Work::Unexplored
-        };
-        if !operation.contains('*')
-            && operation != CRYPTOGRAPHIC
-            && !ApiAction::all().any(is_explored)
-        {
+        let is_explored = |action: ApiAction| action.name() == operation && properties(action).work != Work::Unexplored;
+        if !operation.contains('*') && operation != CRYPTOGRAPHIC && !ApiAction::all().any(is_explored) {
             operation_named(operation).map_err(|error| error.to_string())?;
         }
         Ok(Self(text.to_owned()))
@@ -68,8 +64,7 @@ impl CallPattern {
         let mut parts = self.0.split('/').zip(id.split('/').skip(skipped));
         parts.all(|(pattern, part)| {
             glob(pattern, part)
-                || pattern == CRYPTOGRAPHIC
-                    && Operation::from_name(part).is_some_and(Operation::is_cryptographic)
+                || pattern == CRYPTOGRAPHIC && Operation::from_name(part).is_some_and(Operation::is_cryptographic)
         })
     }
 }
@@ -85,9 +80,7 @@ fn glob(pattern: &str, text: &str) -> bool {
         return pattern == text;
     };
     let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let inner = text
-        .strip_prefix(first)
-        .and_then(|text| text.strip_suffix(last));
+    let inner = text.strip_prefix(first).and_then(|text| text.strip_suffix(last));
     // The literal parts between the stars must occur in order.
     let text_after_part = |text, part| Some(str::split_once(text, part)?.1);
     inner.is_some_and(|inner| middle.split('*').try_fold(inner, text_after_part).is_some())
@@ -106,29 +99,19 @@ impl AcceptRule {
     /// Reads an `--accept` file. Each line has the form `PATTERN FAULT`, and `#` starts a comment.
     pub(crate) fn read(file: &Path) -> Result<Vec<Self>, Failure> {
         let read = std::fs::read(file).and_then(|bytes| Ok(text::decode(&bytes)?));
-        let parsed = read
-            .map_err(|error| error.to_string())
-            .and_then(|text| Self::parse(&text));
-        Ok(parsed.map_err(|cause| {
-            format!("--accept {}: {cause}; nothing was started", file.display())
-        })?)
+        let parsed = read.map_err(|error| error.to_string()).and_then(|text| Self::parse(&text));
+        Ok(parsed.map_err(|cause| format!("--accept {}: {cause}; nothing was started", file.display()))?)
     }
 
     fn parse(text: &str) -> Result<Vec<Self>, String> {
         let mut rules = Vec::new();
         // Decoding has turned CRLF into LF. A CR alone ends a line too, or a comment would hide the rest of the file.
         for (line, text) in (1..).zip(text.split(['\n', '\r'])) {
-            let words = text
-                .split('#')
-                .next()
-                .unwrap_or_default()
-                .split_whitespace();
+            let words = text.split('#').next().unwrap_or_default().split_whitespace();
             let entry = match words.collect::<Vec<_>>()[..] {
                 [] => continue,
                 [call, "*"] => call.parse().map(|call| (call, None)),
-                [call, fault] => call
-                    .parse()
-                    .and_then(|call| Ok((call, Some(fault.parse()?)))),
+                [call, fault] => call.parse().and_then(|call| Ok((call, Some(fault.parse()?)))),
                 _ => Err("expected a call and a fault, such as `CreateKey error-after`".to_owned()),
             };
             let (call, fault) = entry.map_err(|cause| format!("line {line}: {cause}"))?;
@@ -154,29 +137,11 @@ mod tests {
     /// Catches a pattern that selects the wrong call, and a mistyped pattern that silently selects nothing.
     #[test]
     fn patterns_select_calls() {
-        let matches = |pattern: &str| {
-            pattern
-                .parse::<CallPattern>()
-                .unwrap()
-                .matches("us-east-1/GenerateDataKey/3fa1")
-        };
-        for pattern in [
-            "*",
-            "GenerateDataKey",
-            "Gen*Data*",
-            "us-*/*",
-            "*/*/3fa1",
-            "cryptographic",
-        ] {
+        let matches = |pattern: &str| pattern.parse::<CallPattern>().unwrap().matches("us-east-1/GenerateDataKey/3fa1");
+        for pattern in ["*", "GenerateDataKey", "Gen*Data*", "us-*/*", "*/*/3fa1", "cryptographic"] {
             assert!(matches(pattern), "{pattern}");
         }
-        for pattern in [
-            "GenerateDataKeyPair",
-            "Key*",
-            "eu-*/*",
-            "*/*/3fa",
-            "G*Key*Data*",
-        ] {
+        for pattern in ["GenerateDataKeyPair", "Key*", "eu-*/*", "*/*/3fa", "G*Key*Data*"] {
             assert!(!matches(pattern), "{pattern}");
         }
         for invalid in ["decrypt", "", "us-east-1", "a/Decrypt/b/c"] {
@@ -192,15 +157,7 @@ mod tests {
         assert!(accepts("r/CreateKey/0", Fault::Reset) && accepts("r/Decrypt/0", Fault::Outage));
         assert!(!accepts("r/CreateKey/0", Fault::Throttle));
         assert_eq!(AcceptRule::parse("# why\rDecrypt *\r").unwrap().len(), 1);
-        assert!(
-            AcceptRule::parse("\nCreateKey")
-                .unwrap_err()
-                .starts_with("line 2: ")
-        );
-        assert!(
-            AcceptRule::parse("CreateKey slower")
-                .unwrap_err()
-                .contains("slow-transition")
-        );
+        assert!(AcceptRule::parse("\nCreateKey").unwrap_err().starts_with("line 2: "));
+        assert!(AcceptRule::parse("CreateKey slower").unwrap_err().contains("slow-transition"));
     }
 }

@@ -129,10 +129,7 @@ impl<'r> Planner<'r> {
                     2 if self.options.check.is_some()
                         || properties(call.matcher.identity.operation).is_cryptographic() =>
                     {
-                        (
-                            ".2".to_owned(),
-                            &[Fault::KeyDisabled, Fault::Burst, Fault::Outage],
-                        )
+                        (".2".to_owned(), &[Fault::KeyDisabled, Fault::Burst, Fault::Outage])
                     }
                     _ => continue,
                 };
@@ -149,11 +146,7 @@ impl<'r> Planner<'r> {
 
     /// Returns the selected calls that are new in a run of the case `parent`. Calls that failed are no way out of the
     /// parent's fault, and are left out.
-    pub(crate) fn calls_after(
-        &mut self,
-        parent: &PlannedCase,
-        run: &[ObservedCall],
-    ) -> Vec<Arc<PlannedCall>> {
+    pub(crate) fn calls_after(&mut self, parent: &PlannedCase, run: &[ObservedCall]) -> Vec<Arc<PlannedCall>> {
         const FAULTS: [Fault; 7] = [
             Fault::Throttle,
             Fault::ErrorBefore,
@@ -164,18 +157,12 @@ impl<'r> Planner<'r> {
             Fault::Silence,
         ];
         let mut planned = Vec::new();
-        let succeeded = run
-            .iter()
-            .enumerate()
-            .filter(|(_, call)| call.exchange.succeeded);
+        let succeeded = run.iter().enumerate().filter(|(_, call)| call.exchange.succeeded);
         for (position, call) in succeeded {
             if !self.known.insert(self.stable_values.shape(call)) {
                 continue;
             }
-            let (identity, variant) = (
-                self.stable_values.identify(call),
-                self.stable_values.variant(call),
-            );
+            let (identity, variant) = (self.stable_values.identify(call), self.stable_values.variant(call));
             let mut id = identity.id();
             if !self.ids.insert(id.clone()) {
                 id = format!("{id}-{}", short_hash("", &variant, 3));
@@ -183,11 +170,7 @@ impl<'r> Planner<'r> {
             let call = DistinctCall {
                 id,
                 detail: format!("under {} {}", parent.call.id, parent.fault),
-                matcher: CallMatcher {
-                    identity,
-                    variant: Some(variant),
-                    stable_values: self.stable_values.clone(),
-                },
+                matcher: CallMatcher { identity, variant: Some(variant), stable_values: self.stable_values.clone() },
                 run,
                 positions: vec![position],
                 omitted_variants: 0,
@@ -201,13 +184,7 @@ impl<'r> Planner<'r> {
 
     /// Plans the occurrence of a call with this index, with at most the faults in `only`. Returns `None` if the options
     /// leave it without a case.
-    fn plan(
-        &mut self,
-        call: &DistinctCall<'_>,
-        index: usize,
-        suffix: &str,
-        only: &[Fault],
-    ) -> Option<PlannedCall> {
+    fn plan(&mut self, call: &DistinctCall<'_>, index: usize, suffix: &str, only: &[Fault]) -> Option<PlannedCall> {
         let (options, id) = (self.options, format!("{}{suffix}", call.id));
         self.candidates.insert(id.clone());
         let is_selected = options.calls.is_empty() || any_matches(&options.calls, &id);
@@ -230,23 +207,14 @@ impl<'r> Planner<'r> {
                     | Fault::Burst
                     | Fault::Slow
                     | Fault::Outage => true,
-                    Fault::OutageRefused => {
-                        options.check.is_some() || any_matches(&options.must_fail_over, &id)
-                    }
+                    Fault::OutageRefused => options.check.is_some() || any_matches(&options.must_fail_over, &id),
                     Fault::ErrorAfter => observed.summary.operation.is_write(),
                     Fault::StaleRead => hidden_write.is_some(),
-                    Fault::SlowTransition => {
-                        properties(observed.summary.operation).starts_transition
-                    }
+                    Fault::SlowTransition => properties(observed.summary.operation).starts_transition,
                     Fault::SessionExpired => uses_own_session(run, position),
                     Fault::ShortPage => observed.exchange.has_items,
-                    Fault::Silence => {
-                        !observed.exchange.is_self_managed && self.is_first_of_client(run, position)
-                    }
-                    Fault::AliasMoved
-                    | Fault::KeyRotated
-                    | Fault::PrimaryMoved
-                    | Fault::KeyDisabled => {
+                    Fault::Silence => !observed.exchange.is_self_managed && self.is_first_of_client(run, position),
+                    Fault::AliasMoved | Fault::KeyRotated | Fault::PrimaryMoved | Fault::KeyDisabled => {
                         observed.exchange.succeeded && self.can_change(*fault, run, position)
                     }
                 }
@@ -269,17 +237,13 @@ impl<'r> Planner<'r> {
     }
 
     fn is_excluded(&self, call: &ObservedCall) -> bool {
-        any_matches(
-            &self.options.exclude,
-            &self.stable_values.identify(call).id(),
-        )
+        any_matches(&self.options.exclude, &self.stable_values.identify(call).id())
     }
 
     /// Returns whether no earlier call of this call's client gets a silence.
     fn is_first_of_client(&mut self, run: &[ObservedCall], position: usize) -> bool {
         let call = &run[position];
-        let client =
-            [&call.summary.region, &call.summary.access_key, &call.agent].map(String::clone);
+        let client = [&call.summary.region, &call.summary.access_key, &call.agent].map(String::clone);
         let connections = self.silenced.entry(client).or_default();
         // Connections can be compared only within one run.
         let is_comparable = std::ptr::eq(run, self.baselines[0]);
@@ -324,17 +288,12 @@ impl<'r> Planner<'r> {
 
 /// Returns whether a call uses a session that the command may have assumed itself, and could therefore renew.
 fn uses_own_session(run: &[ObservedCall], position: usize) -> bool {
-    let has_assumed = run[..position]
-        .iter()
-        .any(|call| properties(call.summary.operation).work == Work::AssumesRole);
+    let has_assumed = run[..position].iter().any(|call| properties(call.summary.operation).work == Work::AssumesRole);
     has_assumed && run[position].summary.access_key.starts_with("ASIA")
 }
 
 /// Returns the connection of a call, if it identifies a client. A client with concurrent calls has several.
 fn connection(run: &[ObservedCall], position: usize) -> Option<u64> {
     let is_sequential = || !run.iter().any(|call| call.exchange.overlaps);
-    run[position]
-        .exchange
-        .connection
-        .filter(|_| is_sequential())
+    run[position].exchange.connection.filter(|_| is_sequential())
 }

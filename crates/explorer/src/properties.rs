@@ -68,10 +68,7 @@ pub(crate) fn properties(action: ApiAction) -> Properties {
         concerns_rotation: false,
         is_essential_write: false,
     };
-    let writes = |change| Properties {
-        is_essential_write: true,
-        ..does(Work::Writes(change))
-    };
+    let writes = |change| Properties { is_essential_write: true, ..does(Work::Writes(change)) };
     match action {
         Kms(Encrypt) => does(Work::Encrypts),
         Kms(
@@ -81,9 +78,7 @@ pub(crate) fn properties(action: ApiAction) -> Properties {
             | GenerateDataKeyWithoutPlaintext,
         ) => does(Work::Encrypts).new_result(),
         Kms(Decrypt | ReEncrypt | Verify | VerifyMac) => does(Work::Reverses),
-        Kms(Decapsulate | DeriveSharedSecret | Encapsulate | GenerateMac | Sign) => {
-            does(Work::UsesKey)
-        }
+        Kms(Decapsulate | DeriveSharedSecret | Encapsulate | GenerateMac | Sign) => does(Work::UsesKey),
         Kms(GenerateRandom) => does(Work::GeneratesRandom).new_result(),
         Kms(GetPublicKey) => does(Work::ExportsKey),
         Kms(DescribeKey) => does(Work::DescribesKey),
@@ -118,23 +113,12 @@ pub(crate) fn properties(action: ApiAction) -> Properties {
         Kms(UntagResource) => writes(Change::Tags),
         Kms(ReplicateKey) => writes(Change::Family).transition().on_primary(),
         Kms(UpdatePrimaryRegion) => writes(Change::Family).transition(),
-        Kms(EnableKeyRotation | DisableKeyRotation) => {
-            writes(Change::RotationStatus).on_primary().rotation()
-        }
-        Kms(RotateKeyOnDemand) => writes(Change::Background)
-            .transition()
-            .on_primary()
-            .rotation(),
-        Kms(ConnectCustomKeyStore | DisconnectCustomKeyStore) => {
-            writes(Change::Background).transition()
-        }
-        Kms(CreateCustomKeyStore | DeleteCustomKeyStore | UpdateCustomKeyStore) => {
-            writes(Change::Background)
-        }
+        Kms(EnableKeyRotation | DisableKeyRotation) => writes(Change::RotationStatus).on_primary().rotation(),
+        Kms(RotateKeyOnDemand) => writes(Change::Background).transition().on_primary().rotation(),
+        Kms(ConnectCustomKeyStore | DisconnectCustomKeyStore) => writes(Change::Background).transition(),
+        Kms(CreateCustomKeyStore | DeleteCustomKeyStore | UpdateCustomKeyStore) => writes(Change::Background),
         Sts(AssumeRole | AssumeRoleWithWebIdentity) => does(Work::AssumesRole),
-        Sts(GetCallerIdentity | GetSessionToken | KeyrumCreateSession) | Iam(_) => {
-            does(Work::Unexplored)
-        }
+        Sts(GetCallerIdentity | GetSessionToken | KeyrumCreateSession) | Iam(_) => does(Work::Unexplored),
     }
 }
 

@@ -52,22 +52,15 @@ pub(crate) struct CaseOutcome {
 
 impl CaseRunner<'_> {
     /// Runs a case, and confirms a failure.
-    pub(crate) async fn run(
-        &self,
-        session: &mut ExploreSession,
-        case: &PlannedCase,
-    ) -> Result<CaseOutcome, Failure> {
-        let mut outcome = self
-            .run_until_reached(session, case, self.echo_output)
-            .await?;
+    pub(crate) async fn run(&self, session: &mut ExploreSession, case: &PlannedCase) -> Result<CaseOutcome, Failure> {
+        let mut outcome = self.run_until_reached(session, case, self.echo_output).await?;
         // A request that stayed open until the timeout needs no confirmation.
         let is_certain = outcome.is_service_down || outcome.causes.contains(&Cause::NoTimeout);
         if outcome.verdict.status() == Status::Failed && !outcome.accepted && !is_certain {
             let echo_output = false;
             let second = self.run_until_reached(session, case, echo_output).await?;
             // The harm of the first run can keep a service from making the call again.
-            let is_still_harmed =
-                self.rules.options.has_service() && second.run.failed_check.is_some();
+            let is_still_harmed = self.rules.options.has_service() && second.run.failed_check.is_some();
             if second.verdict.status() != Status::Failed && !is_still_harmed {
                 outcome.verdict = Verdict::Flaky;
             }
@@ -110,30 +103,16 @@ impl CaseRunner<'_> {
                 _ => {}
             }
             let is_listed = |rule: &AcceptRule| rule.matches(&case.call.id, case.fault);
-            let accepted =
-                verdict.status() != Status::Passed && self.accepted.iter().any(is_listed);
-            return Ok(CaseOutcome {
-                verdict,
-                causes,
-                accepted,
-                is_service_down,
-                run,
-            });
+            let accepted = verdict.status() != Status::Passed && self.accepted.iter().any(is_listed);
+            return Ok(CaseOutcome { verdict, causes, accepted, is_service_down, run });
         }
     }
 
     /// Runs the command without faults until it succeeds, and returns whether it did so within the timeout.
     async fn recovers(&self, session: &mut ExploreSession) -> Result<bool, Failure> {
         let (started_at, timeout) = (Instant::now(), self.timeout(Fault::Burst));
-        let settings = RunSettings {
-            timeout: Some(timeout),
-            ..RunSettings::default()
-        };
-        while !session
-            .run(&self.rules.options.command, settings)
-            .await?
-            .succeeded()
-        {
+        let settings = RunSettings { timeout: Some(timeout), ..RunSettings::default() };
+        while !session.run(&self.rules.options.command, settings).await?.succeeded() {
             if started_at.elapsed() > timeout {
                 return Ok(false);
             }
@@ -147,9 +126,6 @@ impl CaseRunner<'_> {
             Fault::Silence => SILENCE_TIMEOUT_BASE,
             _ => TIMEOUT_BASE,
         };
-        self.rules
-            .options
-            .timeout
-            .unwrap_or(base + self.usual_duration * TIMEOUT_FACTOR)
+        self.rules.options.timeout.unwrap_or(base + self.usual_duration * TIMEOUT_FACTOR)
     }
 }

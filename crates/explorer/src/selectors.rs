@@ -15,8 +15,7 @@ pub(crate) fn report(
     accepted: &[AcceptRule],
     candidates: &BTreeSet<String>,
 ) {
-    const NO_CALL: &str =
-        "matches no call; compare it with the IDs in the matrix of an exploration without it";
+    const NO_CALL: &str = "matches no call; compare it with the IDs in the matrix of an exploration without it";
     // Each selector, whether it matched, and what to report otherwise.
     let mut selectors: Vec<(String, bool, &str)> = Vec::new();
     for (flag, patterns) in [("--call", &options.calls), ("--exclude", &options.exclude)] {
@@ -26,40 +25,25 @@ pub(crate) fn report(
         }
     }
     for fault in &options.faults {
-        let problem =
-            "applies to no selected call; `keyrum lab explore --help` describes the faults";
-        selectors.push((
-            format!("--fault={fault}"),
-            result.faults().contains(fault),
-            problem,
-        ));
+        let problem = "applies to no selected call; `keyrum lab explore --help` describes the faults";
+        selectors.push((format!("--fault={fault}"), result.faults().contains(fault), problem));
     }
     for pattern in &options.must_fail_over {
         let selector = format!("--must-fail-over={pattern}");
         // The default pattern cannot be misspelled, and suits commands without a cryptographic operation too.
-        if pattern.to_string() != CRYPTOGRAPHIC && !candidates.iter().any(|id| pattern.matches(id))
-        {
+        if pattern.to_string() != CRYPTOGRAPHIC && !candidates.iter().any(|id| pattern.matches(id)) {
             result.reasons.push(format!("{selector} {NO_CALL}."));
             result.selectors.insert(selector, false);
             continue;
         }
-        let is_matched = result
-            .cases()
-            .any(|(call, fault, _)| fault.is_lasting() && pattern.matches(&call.id));
-        let problem =
-            "matches no case with a lasting fault, so no failover was tested; select such a case";
+        let is_matched = result.cases().any(|(call, fault, _)| fault.is_lasting() && pattern.matches(&call.id));
+        let problem = "matches no case with a lasting fault, so no failover was tested; select such a case";
         selectors.push((selector, is_matched, problem));
     }
     for rule in accepted {
-        let is_matched = result
-            .cases()
-            .any(|(call, fault, case)| case.accepted && rule.matches(&call.id, fault));
+        let is_matched = result.cases().any(|(call, fault, case)| case.accepted && rule.matches(&call.id, fault));
         let problem = "matches no finding; remove it, unless its case was not selected";
-        selectors.push((
-            format!("--accept line {} ({})", rule.line, rule.text()),
-            is_matched,
-            problem,
-        ));
+        selectors.push((format!("--accept line {} ({})", rule.line, rule.text()), is_matched, problem));
     }
     for (selector, is_matched, problem) in selectors {
         if !is_matched {

@@ -98,16 +98,11 @@ pub(crate) struct Leftovers {
 impl Leftovers {
     /// Returns the maximum of each count over these runs.
     pub(crate) fn max_of(runs: &[&CommandRun]) -> Self {
-        let max =
-            |count: fn(&CommandRun) -> usize| runs.iter().map(|run| count(run)).max().unwrap_or(0);
+        let max = |count: fn(&CommandRun) -> usize| runs.iter().map(|run| count(run)).max().unwrap_or(0);
         Self {
             orphans: max(|run| run.orphans.len()),
             keys_created: max(|run| run.observations.keys_created),
-            keys_kept: max(|run| {
-                run.observations
-                    .keys_created
-                    .saturating_sub(run.observations.keys_discarded)
-            }),
+            keys_kept: max(|run| run.observations.keys_created.saturating_sub(run.observations.keys_discarded)),
         }
     }
 }
@@ -197,24 +192,17 @@ impl ExploreSession {
         job: usize,
     ) -> Result<Self, Failure> {
         // With enforcement, IAM requests must go through the cluster.
-        let enforces_iam =
-            options.dev_arguments().contains(&"--enforce-iam".into()) || localstack_enforces_iam();
-        let upstream =
-            |url| Arc::new(Upstream::new(url, world.network.clone()).enforcing_iam(enforces_iam));
-        let current = Arc::new(CurrentRun {
-            handler: Mutex::default(),
-            upstream: options.forward.clone().map(upstream),
-        });
-        let server_options = Options {
-            forwarder: current.upstream.clone().map(|upstream| upstream as _),
-            ..Options::default()
-        };
+        let enforces_iam = options.dev_arguments().contains(&"--enforce-iam".into()) || localstack_enforces_iam();
+        let upstream = |url| Arc::new(Upstream::new(url, world.network.clone()).enforcing_iam(enforces_iam));
+        let current =
+            Arc::new(CurrentRun { handler: Mutex::default(), upstream: options.forward.clone().map(upstream) });
+        let server_options =
+            Options { forwarder: current.upstream.clone().map(|upstream| upstream as _), ..Options::default() };
         let bind = options.bind.unwrap_or(Ipv4Addr::LOCALHOST.into());
         let address = SocketAddr::new(bind, options.port.unwrap_or(0)).to_string();
         let server = Server::start(world, &address, current.clone(), server_options).await;
-        let server = server.map_err(|error| {
-            format!("cannot listen on {address}: {error}; choose another --port or --bind")
-        })?;
+        let server =
+            server.map_err(|error| format!("cannot listen on {address}: {error}; choose another --port or --bind"))?;
         let mut address: SocketAddr = server.local_addr().to_string().parse()?;
         match bind {
             IpAddr::V4(Ipv4Addr::UNSPECIFIED) => address.set_ip(Ipv4Addr::LOCALHOST.into()),
@@ -233,11 +221,8 @@ impl ExploreSession {
             world: world.clone(),
             cluster: cluster.address.clone(),
             ready_file: cluster.write_ready_file(&environment.endpoint)?,
-            accounts: initial_state::accounts_by_access_key(
-                &cluster.address.data_dir,
-                environment.regions[0].as_str(),
-            )
-            .await?,
+            accounts: initial_state::accounts_by_access_key(&cluster.address.data_dir, environment.regions[0].as_str())
+                .await?,
             environment,
             current,
             _server: server,
@@ -252,9 +237,7 @@ impl ExploreSession {
     pub(crate) async fn save(&mut self, setup: Option<CommandRun>) -> Result<(), Failure> {
         let controller = self.cluster.controller();
         controller.settle().await?;
-        let (mut tracker, history) = setup
-            .map(|run| (run.observations.tracker, run.history))
-            .unwrap_or_default();
+        let (mut tracker, history) = setup.map(|run| (run.observations.tracker, run.history)).unwrap_or_default();
         tracker.forget_creations();
         self.initial_state = InitialState {
             snapshot: Some(controller.snapshot().await?.snapshot),
@@ -270,18 +253,13 @@ impl ExploreSession {
     pub(crate) async fn act_as(&mut self, role: &SessionRequest) -> Result<(), Failure> {
         let session = role.send(&self.cluster.url.to_string()).await?;
         let account = session.arn.split(':').nth(4).unwrap_or_default();
-        self.accounts
-            .insert(session.access_key.clone(), account.to_owned());
+        self.accounts.insert(session.access_key.clone(), account.to_owned());
         self.environment.session = Some(session);
         Ok(())
     }
 
     /// Restores the saved state, and runs a command and its check.
-    pub(crate) async fn run(
-        &mut self,
-        command: &[OsString],
-        settings: RunSettings<'_>,
-    ) -> Result<CommandRun, Failure> {
+    pub(crate) async fn run(&mut self, command: &[OsString], settings: RunSettings<'_>) -> Result<CommandRun, Failure> {
         let started_at = Instant::now();
         if self.initial_state.snapshot.is_some() {
             self.restore().await?;
@@ -291,16 +269,8 @@ impl ExploreSession {
         let (resets, mut reset_requests) = mpsc::unbounded_channel();
         let interceptor = self.install_interceptor(&recorder, resets, settings.case);
 
-        let mut running =
-            self.start(command, &self.environment, &recorder, settings.echo_output)?;
-        let status = self
-            .wait(
-                &mut running,
-                &interceptor,
-                &mut reset_requests,
-                settings.timeout,
-            )
-            .await?;
+        let mut running = self.start(command, &self.environment, &recorder, settings.echo_output)?;
+        let status = self.wait(&mut running, &interceptor, &mut reset_requests, settings.timeout).await?;
         let duration = interceptor.started_at.elapsed();
         let observations = lock(&interceptor.observations).clone();
         let output = running.finish().await?;
@@ -308,41 +278,21 @@ impl ExploreSession {
         // The check's calls are not recorded.
         *lock(&self.current.handler) = Some(interceptor.clone());
         self.record_possible_orphans(&recorder).await?;
-        self.overheads
-            .push(started_at.elapsed().saturating_sub(duration));
+        self.overheads.push(started_at.elapsed().saturating_sub(duration));
         let mut failed_check = None;
         if let Some(check) = settings.check {
             interceptor.heal().await;
             lock(&interceptor.observations).timeout_start = interceptor.started_at.elapsed();
             // The check must see all harm, whatever the command's role may see.
-            let environment = ClientEnvironment {
-                session: None,
-                ..self.environment.clone()
-            };
-            let mut running =
-                self.start(&shell(check), &environment, &recorder, settings.echo_output)?;
-            let status = self
-                .wait(
-                    &mut running,
-                    &interceptor,
-                    &mut reset_requests,
-                    settings.timeout,
-                )
-                .await?;
+            let environment = ClientEnvironment { session: None, ..self.environment.clone() };
+            let mut running = self.start(&shell(check), &environment, &recorder, settings.echo_output)?;
+            let status = self.wait(&mut running, &interceptor, &mut reset_requests, settings.timeout).await?;
             let has_passed = status.is_some_and(|status| status.success());
             failed_check = Some(running.finish().await?).filter(|_| !has_passed);
         }
         *lock(&self.current.handler) = None;
         let (orphans, history) = self.find_orphans(&recorder);
-        Ok(CommandRun {
-            status,
-            duration,
-            output,
-            failed_check,
-            observations,
-            orphans,
-            history,
-        })
+        Ok(CommandRun { status, duration, output, failed_check, observations, orphans, history })
     }
 
     /// Installs a new run's handler behind the endpoint, and returns its interceptor.
@@ -361,19 +311,12 @@ impl ExploreSession {
             accounts: self.accounts.clone(),
             started_at: Instant::now(),
             resets,
-            observations: Mutex::new(RunObservations::new(
-                self.initial_state.tracker.clone(),
-                case,
-            )),
+            observations: Mutex::new(RunObservations::new(self.initial_state.tracker.clone(), case)),
             effects: Effects::default(),
         });
-        let endpoint = RecordingEndpoint::new(
-            interceptor.clone(),
-            recorder.clone(),
-            first_region,
-            self.accounts.clone(),
-        )
-        .with_default_account(self.default_account);
+        let endpoint =
+            RecordingEndpoint::new(interceptor.clone(), recorder.clone(), first_region, self.accounts.clone())
+                .with_default_account(self.default_account);
         *lock(&self.current.handler) = Some(Arc::new(endpoint));
         interceptor
     }
@@ -404,8 +347,7 @@ impl ExploreSession {
                 return pending().await;
             };
             // A fault can postpone the deadline.
-            let deadline =
-                || interceptor.started_at + lock(&interceptor.observations).timeout_start + timeout;
+            let deadline = || interceptor.started_at + lock(&interceptor.observations).timeout_start + timeout;
             while Instant::now() < deadline() {
                 sleep_until(deadline()).await;
             }
@@ -437,21 +379,9 @@ impl ExploreSession {
     /// Lists the keys and grants that calls with an unknown outcome may have created, and records these reads in the
     /// history.
     async fn record_possible_orphans(&self, recorder: &Recorder) -> Result<(), Failure> {
-        let cluster_map = ClusterMap::new(
-            self.cluster
-                .regions()?
-                .iter()
-                .map(ToString::to_string)
-                .collect(),
-        );
+        let cluster_map = ClusterMap::new(self.cluster.regions()?.iter().map(ToString::to_string).collect());
         processes::update_cluster_map(&cluster_map, &self.cluster.data_dir);
-        left_behind::inspect(
-            &self.world,
-            &Rc::new(cluster_map),
-            recorder,
-            &self.initial_state.keys,
-        )
-        .await;
+        left_behind::inspect(&self.world, &Rc::new(cluster_map), recorder, &self.initial_state.keys).await;
         Ok(())
     }
 
@@ -459,10 +389,7 @@ impl ExploreSession {
     fn find_orphans(&self, recorder: &Recorder) -> (Vec<Orphan>, Vec<Call>) {
         let (clients, calls) = recorder.take();
         // Client numbers are per run, so give the set-up calls a number that this run does not use.
-        let setup_calls = self.initial_state.history.iter().map(|call| Call {
-            client: clients.len(),
-            ..call.clone()
-        });
+        let setup_calls = self.initial_state.history.iter().map(|call| Call { client: clients.len(), ..call.clone() });
         let experiment = Experiment {
             calls: setup_calls.chain(calls).collect(),
             clients,
@@ -470,17 +397,13 @@ impl ExploreSession {
             ..Experiment::default()
         };
         // A finding consists of the creating call, its retry if there is one, and the call that found the orphan.
-        let findings = history_checks::left_behind(&experiment)
-            .findings
-            .into_iter();
-        let orphans = findings
-            .filter(|finding| finding.calls.len() > 1)
-            .filter_map(|finding| {
-                Some(Orphan {
-                    operation: ApiAction::Kms(experiment.calls[finding.calls[0]].kms_operation()?),
-                    is_duplicate: finding.calls.len() > 2,
-                })
-            });
+        let findings = history_checks::left_behind(&experiment).findings.into_iter();
+        let orphans = findings.filter(|finding| finding.calls.len() > 1).filter_map(|finding| {
+            Some(Orphan {
+                operation: ApiAction::Kms(experiment.calls[finding.calls[0]].kms_operation()?),
+                is_duplicate: finding.calls.len() > 2,
+            })
+        });
         (orphans.collect(), experiment.calls)
     }
 }

@@ -56,9 +56,7 @@ impl ReportedTest {
     pub(crate) fn has_continued_after(&self, call_at: Duration) -> bool {
         let into_test = call_at.saturating_sub(self.started_at);
         self.failures.iter().any(|failure| match failure {
-            TestFailure::ChildFailed { started_ms } => {
-                into_test < Duration::from_millis(*started_ms)
-            }
+            TestFailure::ChildFailed { started_ms } => into_test < Duration::from_millis(*started_ms),
             other => *other == TestFailure::LaterError,
         })
     }
@@ -111,16 +109,11 @@ impl TestReports {
 
     /// Returns the test that made the call at this position.
     pub(crate) fn test_of(&self, position: usize) -> Option<&ReportedTest> {
-        self.ended
-            .iter()
-            .find(|test| test.calls.contains(&position))
+        self.ended.iter().find(|test| test.calls.contains(&position))
     }
 
     fn all_failures(&self) -> impl Iterator<Item = &TestFailure> {
-        self.ended
-            .iter()
-            .flat_map(|test| &test.failures)
-            .chain(&self.failures)
+        self.ended.iter().flat_map(|test| &test.failures).chain(&self.failures)
     }
 
     /// Returns the invariants that do not hold.
@@ -137,12 +130,8 @@ impl TestReports {
         let is_unchecked = |test: &ReportedTest| {
             let same_name = usual.ended.iter().filter(|other| other.name == test.name);
             Some(test.invariants) < same_name.map(|other| other.invariants).min()
-                || test.failures.contains(&TestFailure::ErrorStatus)
-                    && test.invariants == 0
-                    && !has_check
+                || test.failures.contains(&TestFailure::ErrorStatus) && test.invariants == 0 && !has_check
         };
-        self.all_failures()
-            .any(|failure| *failure == TestFailure::Unclear)
-            || self.ended.iter().any(is_unchecked)
+        self.all_failures().any(|failure| *failure == TestFailure::Unclear) || self.ended.iter().any(is_unchecked)
     }
 }

@@ -46,8 +46,7 @@ impl VerdictRules<'_> {
     /// Returns the verdict on a run, and its causes if the run is a finding. The first cause determines the verdict.
     pub(crate) fn verdict(&self, run: &CommandRun, case: &PlannedCase) -> (Verdict, Vec<Cause>) {
         let (observations, fault) = (&run.observations, case.fault);
-        let (Some(faulted), None) = (observations.faulted_call, &observations.injection_error)
-        else {
+        let (Some(faulted), None) = (observations.faulted_call, &observations.injection_error) else {
             return (Verdict::NotReached, Vec::new());
         };
         if observations.inapplicable.is_some() {
@@ -56,10 +55,7 @@ impl VerdictRules<'_> {
         // A second fault does not make the harm of the first one a new finding.
         let first_case = case.call.parent.as_ref().unwrap_or(case);
         let operation = || first_case.call.matcher.identity.operation;
-        let failed_check = run
-            .failed_check
-            .as_ref()
-            .map(|_| Cause::CheckFailed(operation()));
+        let failed_check = run.failed_check.as_ref().map(|_| Cause::CheckFailed(operation()));
         let violations = observations.tests.violations().map(Cause::Violated);
         let endless_wait = self.endless_wait(run, fault, faulted);
         let endless_wait = endless_wait.filter(|_| run.status.is_none());
@@ -69,19 +65,13 @@ impl VerdictRules<'_> {
             !is_explained && self.is_finding(cause, run, case)
         });
         let harm = |cause| (Verdict::Harm, cause);
-        let mut found: Vec<_> = failed_check
-            .into_iter()
-            .chain(violations)
-            .map(harm)
-            .collect();
+        let mut found: Vec<_> = failed_check.into_iter().chain(violations).map(harm).collect();
         found.extend(endless_wait.map(|cause| (Verdict::Hung, cause)));
         found.extend(failure.map(|cause| (cause.verdict(run), cause)));
         found.extend(self.visible_harm(run, case, faulted).map(harm));
         let verdict = match (found.first(), fault) {
             (Some((verdict, _)), _) => *verdict,
-            _ if !observations.errors.is_empty() && self.is_unclear(run, case, faulted) => {
-                Verdict::Unclear
-            }
+            _ if !observations.errors.is_empty() && self.is_unclear(run, case, faulted) => Verdict::Unclear,
             _ if !run.succeeded() && is_in_outage(case) => Verdict::NoFailover,
             _ if !run.succeeded() => Verdict::FailedSafely,
             (None, Fault::SlowTransition) if !observations.saw_transient_state => Verdict::NoEffect,
@@ -98,8 +88,7 @@ impl VerdictRules<'_> {
             // Without a test package, a check is the only way to declare that a failed assertion is acceptable.
             None => !run.succeeded() && !has_check && has_failed_assertion(run),
         };
-        tests.is_unclear(self.usual_tests, has_check)
-            || has_continued && self.is_ignored(run, &case.call, faulted)
+        tests.is_unclear(self.usual_tests, has_check) || has_continued && self.is_ignored(run, &case.call, faulted)
     }
 
     /// Returns why a command that exceeded the timeout would have waited forever, if its calls show that.
@@ -111,8 +100,7 @@ impl VerdictRules<'_> {
             Fault::KeyDisabled | Fault::SessionExpired => Some(Cause::EndlessRetry),
             // Waiting for the end of an outage can be intended, so it counts only where the user asks about harm.
             Fault::Outage | Fault::OutageRefused if self.options.check.is_some() => {
-                (calls.iter().filter(is_repetition).count() >= ENDLESS_ATTEMPTS)
-                    .then_some(Cause::EndlessRetry)
+                (calls.iter().filter(is_repetition).count() >= ENDLESS_ATTEMPTS).then_some(Cause::EndlessRetry)
             }
             _ => None,
         }
@@ -149,14 +137,12 @@ impl VerdictRules<'_> {
             return Some(Cause::StoppedAtPage(operation));
         }
         let is_ignored = run.reports_success() && self.is_ignored(run, call, faulted);
-        let has_not_recovered = case.fault == Fault::Burst
-            && calls[faulted..].iter().all(|call| !call.exchange.succeeded);
+        let has_not_recovered =
+            case.fault == Fault::Burst && calls[faulted..].iter().all(|call| !call.exchange.succeeded);
         // The rest of a loop is missing, although the burst has healed.
         let has_stopped = has_not_recovered && call.times > call.nth + 1;
-        let stayed_down =
-            has_not_recovered && !run.succeeded() && run.tail() >= self.usual_tail + STAYED_DOWN;
-        let kept_running = call.span >= KEPT_RUNNING
-            && run.tail() >= self.usual_tail + KEPT_RUNNING.max(call.span / 2);
+        let stayed_down = has_not_recovered && !run.succeeded() && run.tail() >= self.usual_tail + STAYED_DOWN;
+        let kept_running = call.span >= KEPT_RUNNING && run.tail() >= self.usual_tail + KEPT_RUNNING.max(call.span / 2);
         if stayed_down || has_stopped && (is_ignored || kept_running) {
             Some(Cause::NoRecovery)
         } else {
@@ -167,10 +153,7 @@ impl VerdictRules<'_> {
     /// Returns whether the command needed the faulted call, and neither that call nor a substitute succeeded.
     fn is_ignored(&self, run: &CommandRun, call: &PlannedCall, faulted: usize) -> bool {
         let (calls, stable_values) = (&run.observations.calls, &call.matcher.stable_values);
-        let (own, own_shape) = (
-            &calls[faulted].summary,
-            stable_values.shape(&calls[faulted]),
-        );
+        let (own, own_shape) = (&calls[faulted].summary, stable_values.shape(&calls[faulted]));
         let is_key_use = |operation| properties(operation).uses_key();
         let is_substitute = |(position, other): (usize, &ObservedCall)| {
             let operation = other.summary.operation;
@@ -181,9 +164,7 @@ impl VerdictRules<'_> {
                 && (is_new || other.exchange.data_hash == calls[faulted].exchange.data_hash);
             // A lookup in an error handler does not do the work of a cryptographic operation or of a write.
             let can_do_work = match own.operation {
-                own if is_key_use(own) => {
-                    is_key_use(operation) || properties(operation).work == Work::ExportsKey
-                }
+                own if is_key_use(own) => is_key_use(operation) || properties(operation).work == Work::ExportsKey,
                 own if own.is_write() => operation.is_write() || is_key_use(operation),
                 _ => true,
             };
@@ -199,21 +180,12 @@ impl VerdictRules<'_> {
             let test = run.observations.tests.test_of(position);
             let end = test.map_or(calls.len(), |test| test.calls.end);
             let (failed, mut later) = (&calls[position], calls[position..end].iter());
-            !later.any(|other| other.exchange.succeeded && other.repeats(failed))
-                && has_own_shape(failed)
+            !later.any(|other| other.exchange.succeeded && other.repeats(failed)) && has_own_shape(failed)
         };
-        let successes = calls
-            .iter()
-            .filter(|other| other.exchange.succeeded && has_own_shape(other));
-        let usual_successes = self
-            .usual_calls
-            .get(&own_shape)
-            .copied()
-            .unwrap_or(0)
-            .max(1);
+        let successes = calls.iter().filter(|other| other.exchange.succeeded && has_own_shape(other));
+        let usual_successes = self.usual_calls.get(&own_shape).copied().unwrap_or(0).max(1);
         if !call.succeeded
-            || !(faulted..calls.len())
-                .any(|position| !calls[position].exchange.succeeded && is_lost(position))
+            || !(faulted..calls.len()).any(|position| !calls[position].exchange.succeeded && is_lost(position))
             || successes.count() >= usual_successes
             || calls.iter().enumerate().any(is_substitute)
         {
@@ -222,21 +194,14 @@ impl VerdictRules<'_> {
         match own.operation {
             operation if is_key_use(operation) => true,
             // The other calls of error handling, such as a cleanup, are often only an attempt.
-            _ if call
-                .parent
-                .as_ref()
-                .is_some_and(|parent| parent.fault != Fault::ShortPage) =>
-            {
-                false
-            }
+            _ if call.parent.as_ref().is_some_and(|parent| parent.fault != Fault::ShortPage) => false,
             operation if properties(operation).work == Work::GeneratesRandom => false,
             operation if properties(operation).is_essential_write => true,
             // A lookup or a label is optional if the command reports the failure, or does its work without it.
             _ => {
                 let mut later = calls[faulted..].iter();
                 !mentions_failure(run)
-                    && !later
-                        .any(|call| call.exchange.succeeded && is_key_use(call.summary.operation))
+                    && !later.any(|call| call.exchange.succeeded && is_key_use(call.summary.operation))
             }
         }
     }
@@ -249,12 +214,7 @@ fn is_in_outage(case: &PlannedCase) -> bool {
 
 /// Returns whether the command printed a failed assertion that does not name the KMS error.
 fn has_failed_assertion(run: &CommandRun) -> bool {
-    const MESSAGES: [&str; 4] = [
-        "AssertionError",
-        "AssertionFailedError",
-        "assertion failed",
-        "assertion `",
-    ];
+    const MESSAGES: [&str; 4] = ["AssertionError", "AssertionFailedError", "assertion failed", "assertion `"];
     let errors = &run.observations.errors;
     run.output.iter().any(|printed| {
         MESSAGES.iter().any(|text| printed.line.contains(text))
@@ -264,18 +224,8 @@ fn has_failed_assertion(run: &CommandRun) -> bool {
 
 /// Returns whether the command printed a warning or an error.
 fn mentions_failure(run: &CommandRun) -> bool {
-    const WORDS: [&str; 10] = [
-        "warn",
-        "error",
-        "exception",
-        "fail",
-        "unavailable",
-        "unknown",
-        "cannot",
-        "could not",
-        "unable",
-        "skip",
-    ];
+    const WORDS: [&str; 10] =
+        ["warn", "error", "exception", "fail", "unavailable", "unknown", "cannot", "could not", "unable", "skip"];
     let mut lines = run.output.iter().map(|printed| printed.line.to_lowercase());
     lines.any(|line| WORDS.iter().any(|word| line.contains(word)))
 }

@@ -62,11 +62,11 @@ impl Comparison<'_> {
     /// Returns the principal's uses of `operations`, which must be the same for all keys of one type.
     pub(crate) fn uses(&self, operations: Operations, cache: &mut Cache) -> Rc<[Use]> {
         let evaluate = || {
-            Rc::from_iter(self.classes(operations).into_iter().flat_map(|class| {
-                self.evaluate(class)
+            Rc::from_iter(
+                self.classes(operations)
                     .into_iter()
-                    .chain(self.unevaluated_uses(class))
-            }))
+                    .flat_map(|class| self.evaluate(class).into_iter().chain(self.unevaluated_uses(class))),
+            )
         };
         // The signature of the lost side has its aliases only if its own rules test them.
         if self.calls.is_some() || self.tests(|origin| origin == Origin::Alias) {
@@ -76,8 +76,7 @@ impl Comparison<'_> {
             *cache = Cache::default();
         }
         let mut signature = Vec::with_capacity(32);
-        self.sides()
-            .for_each(|side| side.write_signature(&mut signature));
+        self.sides().for_each(|side| side.write_signature(&mut signature));
         let uses = cache.results.entry(signature).or_insert_with(|| {
             let uses = evaluate();
             cache.size += uses.len() + 1;
@@ -88,34 +87,24 @@ impl Comparison<'_> {
 
     fn tests(&self, is_wanted: impl Fn(Origin) -> bool) -> bool {
         let rules = self.sides().flat_map(|side| &side.rules);
-        rules
-            .flat_map(|(rule, _)| rule.condition_keys())
-            .any(|key| is_wanted(origin(key)))
+        rules.flat_map(|(rule, _)| rule.condition_keys()).any(|key| is_wanted(origin(key)))
     }
 
     /// Splits operations into sets that no rule and no recorded call tells apart.
     fn classes(&self, operations: Operations) -> Vec<Operations> {
         let alone = |operation| Operations::from_iter([operation]);
-        if self.calls.is_some()
-            || self.tests(|origin| matches!(origin, Origin::Parameter | Origin::Attestation))
-        {
+        if self.calls.is_some() || self.tests(|origin| matches!(origin, Origin::Parameter | Origin::Attestation)) {
             return operations.iter().map(alone).collect();
         }
         let covered = self
             .sides()
             .flat_map(|side| &side.rules)
             .map(|(rule, _)| rule.operations)
-            .chain(
-                self.lost
-                    .unevaluated(operations)
-                    .map(|policy| policy.operations),
-            );
+            .chain(self.lost.unevaluated(operations).map(|policy| policy.operations));
         let mut classes = vec![operations];
         // GetPublicKey has its own key state rule.
         for covered in covered.chain([alone(GrantOperation::GetPublicKey)]) {
-            let halves = classes
-                .iter()
-                .flat_map(|&class| [class & covered, class - covered]);
+            let halves = classes.iter().flat_map(|&class| [class & covered, class - covered]);
             classes = halves.filter(|class| !class.is_empty()).collect();
         }
         classes.sort_by_key(|class| class.first());
@@ -127,18 +116,12 @@ impl Comparison<'_> {
         if !lost.may_allow(operations) {
             return Vec::new();
         }
-        let Probes {
-            portable,
-            local,
-            mut doubt,
-        } = probes(lost, &self.survivors, operation);
+        let Probes { portable, local, mut doubt } = probes(lost, &self.survivors, operation);
         if lost.actor.standing == Standing::Unresolved || lost.actor.unknown_boundary.is_some() {
             doubt = Some(Doubt::Principal);
         }
-        let mut keys = self
-            .sides()
-            .flat_map(|side| side.rules_for(operation))
-            .flat_map(|(rule, _)| rule.condition_keys());
+        let mut keys =
+            self.sides().flat_map(|side| side.rules_for(operation)).flat_map(|(rule, _)| rule.condition_keys());
         let is_for_any_name = !keys.any(|key| origin(key) == Origin::Alias);
         let recorded = self.recorded(operation, portable.first());
         let mut uses = Vec::new();
@@ -152,27 +135,15 @@ impl Comparison<'_> {
                 continue;
             };
             let decide = |side| match self.decide(side, operation, &located) {
-                Decision::Allowed
-                    if self.assumes_policy(side, operation, probe, index < recorded.len()) =>
-                {
+                Decision::Allowed if self.assumes_policy(side, operation, probe, index < recorded.len()) => {
                     Decision::Undecided(Doubt::Principal)
                 }
                 decision => decision,
             };
             let decisions = self.survivors.iter().map(decide).collect();
-            uses.push(Use {
-                operations,
-                probe: probe.clone(),
-                is_for_any_name,
-                doubt: None,
-                decisions,
-            });
+            uses.push(Use { operations, probe: probe.clone(), is_for_any_name, doubt: None, decisions });
         }
-        if !uses.is_empty()
-            && self
-                .calls
-                .is_some_and(|calls| calls.with_session_policy.has(operation))
-        {
+        if !uses.is_empty() && self.calls.is_some_and(|calls| calls.with_session_policy.has(operation)) {
             doubt = Some(Doubt::SessionPolicy);
         }
         uses.extend(doubt.map(|doubt| self.missed_use(operations, doubt)));
@@ -189,22 +160,11 @@ impl Comparison<'_> {
 
     /// Returns the recorded calls. The record lacks parameters such as the algorithm, so they take those of `simplest`.
     fn recorded(&self, operation: GrantOperation, simplest: Option<&Probe>) -> Vec<Probe> {
-        let calls = self
-            .calls
-            .into_iter()
-            .flat_map(|calls| &calls.requests)
-            .filter(|(_, used)| used.has(operation));
-        Vec::from_iter(calls.map(|(call, _)| {
-            Probe {
-                alias: call
-                    .alias
-                    .clone()
-                    .filter(|alias| self.lost.member.aliases.contains(alias)),
-                conditions: simplest
-                    .map(|probe| probe.conditions.clone())
-                    .unwrap_or_default(),
-                ..call.clone()
-            }
+        let calls = self.calls.into_iter().flat_map(|calls| &calls.requests).filter(|(_, used)| used.has(operation));
+        Vec::from_iter(calls.map(|(call, _)| Probe {
+            alias: call.alias.clone().filter(|alias| self.lost.member.aliases.contains(alias)),
+            conditions: simplest.map(|probe| probe.conditions.clone()).unwrap_or_default(),
+            ..call.clone()
         }))
     }
 
@@ -217,41 +177,25 @@ impl Comparison<'_> {
             }
         };
         let decisions = self.survivors.iter().map(decide).collect();
-        Use {
-            operations,
-            probe: Probe::default(),
-            is_for_any_name: true,
-            doubt: Some(doubt),
-            decisions,
-        }
+        Use { operations, probe: Probe::default(), is_for_any_name: true, doubt: Some(doubt), decisions }
     }
 
     /// Decides a request in a surviving Region. `located` has that request from every location.
     fn decide(&self, side: &Side<'_>, operation: GrantOperation, located: &[Probe]) -> Decision {
-        let allowed = located
-            .iter()
-            .filter(|probe| side.allows(operation, &side.receive(probe, &self.lost)))
-            .count();
+        let allowed = located.iter().filter(|probe| side.allows(operation, &side.receive(probe, &self.lost))).count();
         match location_key(side, operation) {
             _ if self.lacks_identity(side) => Decision::Denied,
             _ if allowed == 0 => located
                 .iter()
                 .find_map(|probe| self.other_resource(side, operation, probe))
                 .map_or(Decision::Denied, Decision::Undecided),
-            Some(key) if allowed < located.len() => {
-                Decision::Undecided(Doubt::Location(key.to_owned()))
-            }
+            Some(key) if allowed < located.len() => Decision::Undecided(Doubt::Location(key.to_owned())),
             _ => Decision::Allowed,
         }
     }
 
     /// Returns a doubt if `side` would allow a denied request for a resource of its own, such as another bucket.
-    fn other_resource(
-        &self,
-        side: &Side<'_>,
-        operation: GrantOperation,
-        probe: &Probe,
-    ) -> Option<Doubt> {
+    fn other_resource(&self, side: &Side<'_>, operation: GrantOperation, probe: &Probe) -> Option<Doubt> {
         let (lost, account) = (&self.lost, side.member.key.account.to_string());
         side.rules_for(operation).find_map(|(rule, _)| {
             let (mut renamed, mut doubt) = (side.receive(probe, lost), None);
@@ -261,29 +205,18 @@ impl Comparison<'_> {
                     doubt = Some(Doubt::Resource(test.key.clone()));
                 }
             }
-            doubt.filter(|_| {
-                side.allows(operation, &renamed)
-                    && !lost.allows(operation, &lost.receive(&renamed, side))
-            })
+            doubt.filter(|_| side.allows(operation, &renamed) && !lost.allows(operation, &lost.receive(&renamed, side)))
         })
     }
 
     /// Returns whether the principal exists in the lost Region, but not on `side`.
     pub(crate) fn lacks_identity(&self, side: &Side<'_>) -> bool {
         let lost = &self.lost.actor;
-        lost.id == side.actor.id
-            && lost.standing == Standing::Known
-            && side.actor.standing != Standing::Known
+        lost.id == side.actor.id && lost.standing == Standing::Known && side.actor.standing != Standing::Known
     }
 
     /// Returns whether a real use of an undeclared role is allowed only because such a role may do everything.
-    fn assumes_policy(
-        &self,
-        side: &Side<'_>,
-        operation: GrantOperation,
-        probe: &Probe,
-        is_recorded: bool,
-    ) -> bool {
+    fn assumes_policy(&self, side: &Side<'_>, operation: GrantOperation, probe: &Probe, is_recorded: bool) -> bool {
         let is_named = |side: &Side<'_>| {
             let strongest = side.strongest(Layer::Key, operation, &side.receive(probe, &self.lost));
             strongest.is_some_and(|(_, named)| named > PrincipalMatch::Account)
@@ -305,12 +238,9 @@ impl Comparison<'_> {
             return false;
         }
         let (lost, region) = (&self.lost, side.member.region());
-        let [before, after] = [
-            rules_in(lost, operation, region),
-            rules_in(side, operation, region),
-        ];
-        let needs_unknown_policy = side.actor.unknown_boundary.is_some()
-            || side.actor.caller.account != side.member.key.account;
+        let [before, after] = [rules_in(lost, operation, region), rules_in(side, operation, region)];
+        let needs_unknown_policy =
+            side.actor.unknown_boundary.is_some() || side.actor.caller.account != side.member.key.account;
         !(*doubt == Doubt::Principal && needs_unknown_policy)
             && (lost.actor.id == side.actor.id || side.actor.is_service())
             && location_key(side, operation).is_none()
@@ -321,16 +251,12 @@ impl Comparison<'_> {
 }
 
 fn allows_every_request(side: &Side<'_>, operation: GrantOperation) -> bool {
-    let mut keys = side
-        .rules_for(operation)
-        .flat_map(|(rule, _)| rule.condition_keys());
+    let mut keys = side.rules_for(operation).flat_map(|(rule, _)| rule.condition_keys());
     !keys.any(|key| is_variable(side, key)) && side.allows(operation, &Probe::default())
 }
 
 fn location_key<'a>(side: &'a Side<'_>, operation: GrantOperation) -> Option<&'a str> {
-    let mut keys = side
-        .rules_for(operation)
-        .flat_map(|(rule, _)| rule.condition_keys());
+    let mut keys = side.rules_for(operation).flat_map(|(rule, _)| rule.condition_keys());
     keys.find(|key| origin(key) == Origin::Location)
 }
 

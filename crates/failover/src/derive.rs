@@ -14,8 +14,7 @@ use crate::probe::{Field, Probe, translate};
 use crate::rule::{Rule, Test};
 use crate::side::Side;
 use crate::values::{
-    OTHER, OTHER_ACCOUNT, OTHER_SPELLINGS, Origin, context_field, may_overlap_partly, origin,
-    parameter_values, samples,
+    OTHER, OTHER_ACCOUNT, OTHER_SPELLINGS, Origin, context_field, may_overlap_partly, origin, parameter_values, samples,
 };
 
 /// The most combinations that are tried for one principal, key and operation.
@@ -67,18 +66,9 @@ struct Derivation<'a> {
 /// Returns the probes for one operation.
 pub(crate) fn probes(lost: &Side<'_>, survivors: &[Side<'_>], operation: GrantOperation) -> Probes {
     let sides = || [lost].into_iter().chain(survivors);
-    let tests = sides()
-        .flat_map(|side| side.rules_for(operation))
-        .flat_map(|(rule, _)| &rule.tests);
-    let mut accounts = vec![
-        lost.member.key.account.to_string(),
-        OTHER_ACCOUNT.to_owned(),
-    ];
-    accounts.extend(
-        tests
-            .filter(|test| test.key == "aws:sourceaccount")
-            .flat_map(|test| test.values.clone()),
-    );
+    let tests = sides().flat_map(|side| side.rules_for(operation)).flat_map(|(rule, _)| &rule.tests);
+    let mut accounts = vec![lost.member.key.account.to_string(), OTHER_ACCOUNT.to_owned()];
+    accounts.extend(tests.filter(|test| test.key == "aws:sourceaccount").flat_map(|test| test.values.clone()));
     let mut derivation = Derivation {
         lost,
         operation,
@@ -89,8 +79,7 @@ pub(crate) fn probes(lost: &Side<'_>, survivors: &[Side<'_>], operation: GrantOp
         doubt: None,
     };
     for side in sides() {
-        side.rules_for(operation)
-            .for_each(|(rule, _)| derivation.add_rule(side, rule));
+        side.rules_for(operation).for_each(|(rule, _)| derivation.add_rule(side, rule));
     }
     derivation.finish()
 }
@@ -100,12 +89,8 @@ pub(crate) fn is_variable(side: &Side<'_>, key: &str) -> bool {
     match origin(key) {
         Origin::Fixed => key == "aws:userid" && side.actor.kind == PrincipalKind::AssumedRole,
         Origin::PrincipalTag => side.actor.may_tag_sessions,
-        Origin::Organization if side.actor.is_service() && key.starts_with("aws:principal") => {
-            false
-        }
-        Origin::Organization => side
-            .value_of(&key.replace("paths", "id"), &Probe::default())
-            .is_none(),
+        Origin::Organization if side.actor.is_service() && key.starts_with("aws:principal") => false,
+        Origin::Organization => side.value_of(&key.replace("paths", "id"), &Probe::default()).is_none(),
         Origin::Context | Origin::ContextKeys => side.member.key.spec == KeySpec::SymmetricDefault,
         _ => true,
     }
@@ -117,19 +102,12 @@ impl Derivation<'_> {
             self.doubt = Some(Doubt::Values(key.clone()));
         }
         let mut witness = Probe::default();
-        for test in rule
-            .tests
-            .iter()
-            .filter(|test| is_variable(side, &test.key))
-        {
+        for test in rule.tests.iter().filter(|test| is_variable(side, &test.key)) {
             let Some(field) = self.field_of(test) else {
                 continue;
             };
             let values = self.values_of(side, test, &field);
-            if let Some(value) = values
-                .first()
-                .filter(|_| !test.is("not") && !matches!(field, Field::Local(_)))
-            {
+            if let Some(value) = values.first().filter(|_| !test.is("not") && !matches!(field, Field::Local(_))) {
                 witness.set(&field, value);
             }
             self.open(field).extend(values.into_iter().map(Some));
@@ -147,26 +125,17 @@ impl Derivation<'_> {
             Origin::Location => return Some(Field::Local(test.key.clone())),
             Origin::Client | Origin::Organization | Origin::PrincipalTag => return Some(portable),
             Origin::Attestation => {
-                return matches!(
-                    self.operation,
-                    Decrypt | DeriveSharedSecret | GenerateDataKey | GenerateDataKeyPair
-                )
-                .then_some(portable);
+                return matches!(self.operation, Decrypt | DeriveSharedSecret | GenerateDataKey | GenerateDataKeyPair)
+                    .then_some(portable);
             }
             kind @ (Origin::SourceArn | Origin::SourceAccount) => {
                 if !self.lost.actor.is_service() {
                     self.open(Field::Via);
                 }
                 self.open(Field::SourceArn);
-                return Some(if kind == Origin::SourceArn {
-                    Field::SourceArn
-                } else {
-                    portable
-                });
+                return Some(if kind == Origin::SourceArn { Field::SourceArn } else { portable });
             }
-            Origin::Alias => self
-                .open(Field::Alias)
-                .extend(member.aliases.iter().cloned().map(Some)),
+            Origin::Alias => self.open(Field::Alias).extend(member.aliases.iter().cloned().map(Some)),
             Origin::ContextKeys => {
                 let names = self.values_of(self.lost, test, &portable);
                 for name in names.into_iter().chain([OTHER.to_owned()]) {
@@ -175,10 +144,7 @@ impl Derivation<'_> {
             }
             Origin::Parameter => {
                 for value in parameter_values(&test.key, self.operation, member.key.spec) {
-                    self.choices
-                        .entry(portable.clone())
-                        .or_default()
-                        .insert(Some(value));
+                    self.choices.entry(portable.clone()).or_default().insert(Some(value));
                 }
             }
             // Only `aws:userid` gets here. It ends with the session's name.
@@ -192,39 +158,24 @@ impl Derivation<'_> {
     fn open(&mut self, field: Field) -> &mut BTreeSet<Option<String>> {
         let other = match &field {
             Field::Alias => None,
-            Field::SourceArn => Some(format!(
-                "arn:{}:s3:::{OTHER}",
-                self.lost.member.region().partition()
-            )),
+            Field::SourceArn => Some(format!("arn:{}:s3:::{OTHER}", self.lost.member.region().partition())),
             Field::Portable(key) if key == "aws:sourceaccount" => Some(OTHER_ACCOUNT.to_owned()),
-            Field::Portable(key)
-                if matches!(
-                    key.as_str(),
-                    "aws:securetransport" | "aws:multifactorauthpresent"
-                ) =>
-            {
+            Field::Portable(key) if matches!(key.as_str(), "aws:securetransport" | "aws:multifactorauthpresent") => {
                 Some("true".to_owned())
             }
             _ => Some(OTHER.to_owned()),
         };
-        self.choices
-            .entry(field)
-            .or_insert_with(|| [None, other].into())
+        self.choices.entry(field).or_insert_with(|| [None, other].into())
     }
 
     /// Returns the values that a request to the lost Region needs in order to exercise a test of `side`.
     fn values_of(&mut self, side: &Side<'_>, test: &Test, field: &Field) -> Vec<String> {
         let (region, mut values) = (self.lost.member.region(), Vec::new());
         // Without a value, the authorizer supplies `false` where a request can have it.
-        if matches!(
-            test.key.as_str(),
-            "aws:securetransport" | "aws:viaawsservice"
-        ) {
+        if matches!(test.key.as_str(), "aws:securetransport" | "aws:viaawsservice") {
             return values;
         }
-        let mut is_exact = !["numeric", "date", "ipaddress"]
-            .iter()
-            .any(|word| test.is(word));
+        let mut is_exact = !["numeric", "date", "ipaddress"].iter().any(|word| test.is(word));
         for written in &test.values {
             let mut value = substitute(side, written);
             if *field == Field::Via {
@@ -234,10 +185,8 @@ impl Derivation<'_> {
             if test.has_wildcards() && value.contains(['*', '?']) {
                 let patterns = self.patterns.entry(field.clone()).or_default();
                 if !patterns.contains(&at_home) {
-                    is_exact &= !value.contains('?')
-                        && !patterns
-                            .iter()
-                            .any(|other| may_overlap_partly(&at_home, other));
+                    is_exact &=
+                        !value.contains('?') && !patterns.iter().any(|other| may_overlap_partly(&at_home, other));
                     patterns.insert(at_home.clone());
                 }
             }
@@ -261,62 +210,31 @@ impl Derivation<'_> {
             let Some(values) = self.choices.get_mut(field) else {
                 continue;
             };
-            let matched = |value: &str| {
-                Vec::from_iter(
-                    patterns
-                        .iter()
-                        .map(|pattern| matches_wildcards(pattern, value)),
-                )
-            };
+            let matched =
+                |value: &str| Vec::from_iter(patterns.iter().map(|pattern| matches_wildcards(pattern, value)));
             for value in values.clone().into_iter().flatten() {
-                let spellings = OTHER_SPELLINGS
-                    .iter()
-                    .map(|spelling| value.replace(OTHER, spelling));
-                values.extend(
-                    spellings
-                        .filter(|other| matched(other) != matched(&value))
-                        .map(Some),
-                );
+                let spellings = OTHER_SPELLINGS.iter().map(|spelling| value.replace(OTHER, spelling));
+                values.extend(spellings.filter(|other| matched(other) != matched(&value)).map(Some));
             }
         }
     }
 
     fn finish(mut self) -> Probes {
         self.add_spellings();
-        let count = self
-            .choices
-            .values()
-            .map(BTreeSet::len)
-            .fold(1, usize::saturating_mul);
-        let (local, portable): (Choices, Choices) = self
-            .choices
-            .into_iter()
-            .partition(|(field, _)| matches!(field, Field::Local(_)));
+        let count = self.choices.values().map(BTreeSet::len).fold(1, usize::saturating_mul);
+        let (local, portable): (Choices, Choices) =
+            self.choices.into_iter().partition(|(field, _)| matches!(field, Field::Local(_)));
         let (mut portable, local) = if count <= COMBINATIONS_MAX {
-            (
-                combine(vec![Probe::default()], &portable),
-                combine(vec![Probe::default()], &local),
-            )
+            (combine(vec![Probe::default()], &portable), combine(vec![Probe::default()], &local))
         } else {
             self.doubt = Some(Doubt::Combinations);
-            let required = Choices::from_iter(
-                portable
-                    .into_iter()
-                    .filter(|(_, values)| !values.contains(&None)),
-            );
+            let required = Choices::from_iter(portable.into_iter().filter(|(_, values)| !values.contains(&None)));
             // Without all locations, no denial is certain.
             let witnesses = self.witnesses.into_iter().filter(|_| local.is_empty());
-            (
-                combine(witnesses.collect(), &required),
-                vec![Probe::default()],
-            )
+            (combine(witnesses.collect(), &required), vec![Probe::default()])
         };
         portable.retain(Probe::is_possible);
-        Probes {
-            portable,
-            local,
-            doubt: self.doubt,
-        }
+        Probes { portable, local, doubt: self.doubt }
     }
 }
 
@@ -336,16 +254,13 @@ fn combine(mut probes: Vec<Probe>, choices: &Choices) -> Vec<Probe> {
 
 /// Replaces each policy variable with its value for a side, or else with its default.
 fn substitute(side: &Side<'_>, text: &str) -> String {
-    let Some((before, (variable, after))) = text
-        .split_once("${")
-        .and_then(|(before, rest)| Some((before, rest.split_once('}')?)))
+    let Some((before, (variable, after))) =
+        text.split_once("${").and_then(|(before, rest)| Some((before, rest.split_once('}')?)))
     else {
         return text.to_owned();
     };
     let (key, default) = variable.split_once(',').unwrap_or((variable, OTHER));
     let value = side.value_of(&key.trim().to_ascii_lowercase(), &Probe::default());
-    let value = value
-        .as_deref()
-        .unwrap_or(default.trim().trim_matches('\''));
+    let value = value.as_deref().unwrap_or(default.trim().trim_matches('\''));
     format!("{before}{value}{}", substitute(side, after))
 }

@@ -58,15 +58,10 @@ pub(crate) struct Findings(BTreeMap<Diagnosis, Affected>);
 
 impl Findings {
     /// Records a failure with the value that its fix needs, and returns the index of its finding.
-    pub(crate) fn add(
-        &mut self,
-        diagnosis: Diagnosis,
-        value: Option<String>,
-        failure: &Failure<'_>,
-    ) -> usize {
+    pub(crate) fn add(&mut self, diagnosis: Diagnosis, value: Option<String>, failure: &Failure<'_>) -> usize {
         let affected = self.affected_by(diagnosis);
-        let is_new = affected.keys.insert(failure.key_arn.to_owned())
-            | affected.principals.insert(failure.principal.clone());
+        let is_new =
+            affected.keys.insert(failure.key_arn.to_owned()) | affected.principals.insert(failure.principal.clone());
         if is_new && affected.examples.len() < EXAMPLES_MAX {
             affected.examples.extend(failure.example.clone());
         }
@@ -84,18 +79,13 @@ impl Findings {
 
     fn affected_by(&mut self, diagnosis: Diagnosis) -> &mut Affected {
         let index = self.0.len();
-        self.0.entry(diagnosis).or_insert_with(|| Affected {
-            index,
-            ..Affected::default()
-        })
+        self.0.entry(diagnosis).or_insert_with(|| Affected { index, ..Affected::default() })
     }
 
     pub(crate) fn finish(self) -> Vec<Finding> {
         let mut all = Vec::from_iter(self.0);
         all.sort_by_key(|(_, affected)| affected.index);
-        all.into_iter()
-            .map(|(diagnosis, affected)| finding(diagnosis, affected))
-            .collect()
+        all.into_iter().map(|(diagnosis, affected)| finding(diagnosis, affected)).collect()
     }
 }
 
@@ -106,20 +96,12 @@ fn finding(diagnosis: Diagnosis, affected: Affected) -> Finding {
         }
         _ => (Status::Broken, "cannot"),
     };
-    let operations = Vec::from_iter(
-        affected
-            .operations
-            .iter()
-            .map(|operation| operation.to_string()),
-    );
+    let operations = Vec::from_iter(affected.operations.iter().map(|operation| operation.to_string()));
     let mut principals = Vec::from_iter(affected.principals);
     principals.sort_by_key(|name| name.ends_with(":root"));
     let actions = actions(&operations);
     let problem = diagnosis.problem.unwrap_or_else(|| {
-        let region = diagnosis
-            .region
-            .as_ref()
-            .map_or("another Region", Region::as_str);
+        let region = diagnosis.region.as_ref().map_or("another Region", Region::as_str);
         let others = (actions.len() > 1).then(|| format!(" (also {})", actions[1..].join(", ")));
         format!(
             "{} {verb} {} in {region}{}",
@@ -141,10 +123,7 @@ fn finding(diagnosis: Diagnosis, affected: Affected) -> Finding {
         fix: match diagnosis.fix {
             Fix::Text(text) => text,
             Fix::AddTo(element) => format!("Add {values} to {element}."),
-            Fix::AllowIn(policy) => format!(
-                "Allow kms:{} on {values} in {policy}.",
-                actions.join(", kms:")
-            ),
+            Fix::AllowIn(policy) => format!("Allow kms:{} on {values} in {policy}.", actions.join(", kms:")),
         },
         place: diagnosis.place,
         source: None,
@@ -179,9 +158,7 @@ impl Report {
     /// [`conclude`](Self::conclude) afterwards.
     pub fn add_skipped_resource(&mut self, description: &str, source: &Source) {
         let fix = "Confirm that it treats all Regions alike.";
-        self.add_gap(description, fix, source, |key| {
-            !matches!(key.status, Status::Broken | Status::Unused)
-        });
+        self.add_gap(description, fix, source, |key| !matches!(key.status, Status::Broken | Status::Unused));
     }
 
     /// Records that the loader invented a replica's primary key. Call [`conclude`](Self::conclude) afterwards.
@@ -191,13 +168,7 @@ impl Report {
         self.add_gap(reason, fix, source, |key| key.key_id == key_id);
     }
 
-    fn add_gap(
-        &mut self,
-        reason: &str,
-        fix: &str,
-        source: &Source,
-        affects: impl Fn(&KeyResult) -> bool,
-    ) {
+    fn add_gap(&mut self, reason: &str, fix: &str, source: &Source, affects: impl Fn(&KeyResult) -> bool) {
         let diagnosis = Diagnosis {
             cause: Cause::UnknownPolicy,
             region: None,
@@ -208,21 +179,14 @@ impl Report {
         };
         for outage in &mut self.outages {
             let mut affected = Affected::default();
-            for key in outage
-                .keys
-                .iter_mut()
-                .filter(|key| !key.is_accepted && affects(key))
-            {
+            for key in outage.keys.iter_mut().filter(|key| !key.is_accepted && affects(key)) {
                 key.findings.push(outage.findings.len());
                 key.survivors.clear();
                 affected.keys.insert(key.arn.clone());
             }
             if !affected.keys.is_empty() {
                 let source = Some(source.clone());
-                outage.findings.push(Finding {
-                    source,
-                    ..finding(diagnosis.clone(), affected)
-                });
+                outage.findings.push(Finding { source, ..finding(diagnosis.clone(), affected) });
             }
         }
     }

@@ -38,9 +38,7 @@ use keyrum_types::{Region, UnixMillis};
 
 pub use probe::Probe;
 pub use recorded::RecordedCalls;
-pub use report::{
-    Cause, Example, Finding, KeyResult, Outage, Place, Report, Source, Status, Unreachable,
-};
+pub use report::{Cause, Example, Finding, KeyResult, Outage, Place, Report, Source, Status, Unreachable};
 pub use selection::{CheckError, Request};
 
 use key_check::OutageCheck;
@@ -65,15 +63,10 @@ pub struct Cluster {
 pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError> {
     let lost_regions = request.lost_regions(&cluster.regions)?;
     let ids = rule::Interner::default();
-    let sites = Vec::from_iter(
-        cluster
-            .states
-            .iter()
-            .map(|state| Site::new(state, cluster.now, &ids)),
-    );
+    let sites = Vec::from_iter(cluster.states.iter().map(|state| Site::new(state, cluster.now, &ids)));
     let site_of = |region: &Region| sites.iter().find(|site| site.region() == region);
-    let selection = Selection::resolve(request, &sites, &cluster.calls)
-        .map_err(|error| error.mentioning(&cluster.unreachable))?;
+    let selection =
+        Selection::resolve(request, &sites, &cluster.calls).map_err(|error| error.mentioning(&cluster.unreachable))?;
     let (mut outages, mut notes, mut missed) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
     for lost in lost_regions {
         let Some(site) = site_of(lost) else {
@@ -81,17 +74,9 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
             outages.push(findings::unreadable_outage(lost));
             continue;
         };
-        let is_target = |region: &&Region| {
-            *region != lost && request.to.as_ref().is_none_or(|to| to == *region)
-        };
-        let is_down = |region: &&Region| {
-            cluster
-                .unreachable
-                .iter()
-                .any(|down| down.region == **region)
-        };
-        let (down, up): (Vec<_>, Vec<_>) =
-            cluster.regions.iter().filter(is_target).partition(is_down);
+        let is_target = |region: &&Region| *region != lost && request.to.as_ref().is_none_or(|to| to == *region);
+        let is_down = |region: &&Region| cluster.unreachable.iter().any(|down| down.region == **region);
+        let (down, up): (Vec<_>, Vec<_>) = cluster.regions.iter().filter(is_target).partition(is_down);
         missed.extend(down.iter().copied());
         let outage = OutageCheck {
             lost: site,
@@ -110,13 +95,7 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
     let mut report = Report {
         result: Status::Ok,
         regions: cluster.regions.clone(),
-        unreachable: Vec::from_iter(
-            cluster
-                .unreachable
-                .iter()
-                .filter(|down| missed.contains(&down.region))
-                .cloned(),
-        ),
+        unreachable: Vec::from_iter(cluster.unreachable.iter().filter(|down| missed.contains(&down.region)).cloned()),
         outages,
         notes: notes.into_iter().collect(),
         text: String::new(),

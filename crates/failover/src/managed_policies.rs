@@ -25,23 +25,12 @@ impl UnevaluatedPolicy {
     pub(crate) fn find(arn: &str) -> Option<Self> {
         static SUMMARIES: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| {
             let lines = include_str!("managed_policies.txt").lines();
-            lines
-                .map(|line| line.split_once(' ').unwrap_or((line, "")))
-                .collect()
+            lines.map(|line| line.split_once(' ').unwrap_or((line, ""))).collect()
         });
         let name = arn.rsplit('/').next()?;
         let summary = SUMMARIES.get(name);
-        let may_have =
-            |word: &str| summary.is_none_or(|words| words.split(' ').any(|other| other == word));
-        let operations = Operations::from_iter(
-            Operations::all()
-                .iter()
-                .filter(|operation| may_have(operation.name())),
-        );
-        (!operations.is_empty()).then(|| Self {
-            name: name.to_owned(),
-            operations,
-            is_regional: may_have("regional"),
-        })
+        let may_have = |word: &str| summary.is_none_or(|words| words.split(' ').any(|other| other == word));
+        let operations = Operations::from_iter(Operations::all().iter().filter(|operation| may_have(operation.name())));
+        (!operations.is_empty()).then(|| Self { name: name.to_owned(), operations, is_regional: may_have("regional") })
     }
 }

@@ -43,23 +43,15 @@ impl Probe {
             Field::Via => self.via_service.replace(value),
             Field::SourceArn => self.source_arn.replace(value),
             Field::Context(name) => self.encryption_context.insert(name.clone(), value),
-            Field::Portable(name) | Field::Local(name) => {
-                self.conditions.insert(name.clone(), value)
-            }
+            Field::Portable(name) | Field::Local(name) => self.conditions.insert(name.clone(), value),
         };
     }
 
     /// Returns whether some request has these values. A source account can be chosen only for an ARN without one.
     pub(crate) fn is_possible(&self) -> bool {
-        let account = self
-            .source_arn
-            .as_deref()
-            .and_then(|arn| arn.split(':').nth(4));
+        let account = self.source_arn.as_deref().and_then(|arn| arn.split(':').nth(4));
         (account == Some("") || !self.conditions.contains_key(SOURCE_ACCOUNT))
-            && self
-                .encryption_context
-                .values()
-                .all(|value| !value.is_empty())
+            && self.encryption_context.values().all(|value| !value.is_empty())
     }
 
     /// Returns the request after a failover. An AWS service then acts for a resource of the new Region, and writes that
@@ -67,10 +59,7 @@ impl Probe {
     pub(crate) fn moved(&self, from: &Region, to: &Region, is_service: bool) -> Self {
         let mut moved = self.clone();
         if is_service || self.via_service.is_some() {
-            let values = moved
-                .encryption_context
-                .values_mut()
-                .chain(&mut moved.source_arn);
+            let values = moved.encryption_context.values_mut().chain(&mut moved.source_arn);
             for arn in values.filter(|value| value.starts_with("arn:")) {
                 *arn = translate(arn, from, to);
             }
@@ -82,11 +71,7 @@ impl Probe {
 /// Replaces the Region in an ARN, or in the name of a service.
 pub(crate) fn translate(text: &str, from: &Region, to: &Region) -> String {
     let mark = if text.starts_with("arn:") { ':' } else { '.' };
-    text.replacen(
-        &format!("{mark}{from}{mark}"),
-        &format!("{mark}{to}{mark}"),
-        1,
-    )
+    text.replacen(&format!("{mark}{from}{mark}"), &format!("{mark}{to}{mark}"), 1)
 }
 
 impl RequestConditions for Probe {

@@ -37,40 +37,23 @@ impl RecordedCalls {
         decision: &CallDecision,
     ) {
         // The record lacks the destination's encryption context.
-        let action = if operation == "ReEncrypt" {
-            "ReEncryptFrom"
-        } else {
-            operation
-        };
-        let operation =
-            GrantOperation::from_name(action).filter(|action| Operations::all().has(*action));
+        let action = if operation == "ReEncrypt" { "ReEncryptFrom" } else { operation };
+        let operation = GrantOperation::from_name(action).filter(|action| Operations::all().has(*action));
         let (Some(operation), Some(key_arn)) = (operation, &decision.key_arn) else {
             return;
         };
         let probe = Probe {
             alias: key.and_then(|key| Some(key[key.find("alias/")?..].to_owned())),
-            via_service: (decision.via_service.as_deref())
-                .and_then(|name| Some(name.split_once('.')?.0.to_owned())),
+            via_service: (decision.via_service.as_deref()).and_then(|name| Some(name.split_once('.')?.0.to_owned())),
             source_arn: decision.source_arn.clone(),
             encryption_context: context,
             conditions: BTreeMap::new(),
         };
-        let caller = decision
-            .undeclared_role
-            .as_ref()
-            .unwrap_or(&decision.principal);
+        let caller = decision.undeclared_role.as_ref().unwrap_or(&decision.principal);
         if decision.undeclared_role.is_some() || !caller.contains('/') {
-            self.others
-                .entry(key_arn.clone())
-                .or_default()
-                .insert(caller.clone());
+            self.others.entry(key_arn.clone()).or_default().insert(caller.clone());
         }
-        let calls = self
-            .by_key
-            .entry(key_arn.clone())
-            .or_default()
-            .entry(short_name(caller))
-            .or_default();
+        let calls = self.by_key.entry(key_arn.clone()).or_default().entry(short_name(caller)).or_default();
         let operations = Operations::from_iter([operation]);
         *calls.requests.entry(probe).or_default() |= operations;
         if decision.has_session_policy {

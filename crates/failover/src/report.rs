@@ -162,11 +162,7 @@ pub struct Place {
 
 impl Place {
     pub(crate) fn of(arn: &str) -> Self {
-        Self {
-            arn: arn.to_owned(),
-            policy: None,
-            statement: None,
-        }
+        Self { arn: arn.to_owned(), policy: None, statement: None }
     }
 }
 

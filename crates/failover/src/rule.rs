@@ -21,8 +21,7 @@ impl Operations {
     /// Returns the cryptographic actions, and GetPublicKey.
     pub(crate) fn all() -> Self {
         use GrantOperation::{CreateGrant, DescribeKey, RetireGrant};
-        Self::from_iter(GrantOperation::ALL.iter().copied())
-            - Self::from_iter([CreateGrant, DescribeKey, RetireGrant])
+        Self::from_iter(GrantOperation::ALL.iter().copied()) - Self::from_iter([CreateGrant, DescribeKey, RetireGrant])
     }
 
     pub(crate) fn has(self, operation: GrantOperation) -> bool {
@@ -34,10 +33,7 @@ impl Operations {
     }
 
     pub(crate) fn iter(self) -> impl Iterator<Item = GrantOperation> {
-        GrantOperation::ALL
-            .iter()
-            .copied()
-            .filter(move |operation| self.has(*operation))
+        GrantOperation::ALL.iter().copied().filter(move |operation| self.has(*operation))
     }
 
     /// Returns the first action of a set that is not empty.
@@ -48,11 +44,7 @@ impl Operations {
 
 impl FromIterator<GrantOperation> for Operations {
     fn from_iter<I: IntoIterator<Item = GrantOperation>>(operations: I) -> Self {
-        Self(
-            operations
-                .into_iter()
-                .fold(0, |bits, operation| bits | (1 << operation as u32)),
-        )
+        Self(operations.into_iter().fold(0, |bits, operation| bits | (1 << operation as u32)))
     }
 }
 
@@ -110,12 +102,7 @@ pub(crate) struct Test {
 
 impl Test {
     fn new(operator: &str, name: &str, values: Vec<String>) -> Self {
-        Self {
-            operator: operator.to_owned(),
-            name: name.to_owned(),
-            key: name.to_ascii_lowercase(),
-            values,
-        }
+        Self { operator: operator.to_owned(), name: name.to_owned(), key: name.to_ascii_lowercase(), values }
     }
 
     /// Returns whether the operator's name contains a lowercase word, such as `not`.
@@ -165,8 +152,7 @@ impl Rule {
         ids: &Interner,
     ) -> Vec<Rc<Self>> {
         static ACTIONS: LazyLock<Vec<(GrantOperation, String)>> = LazyLock::new(|| {
-            let with_action =
-                |operation| (operation, format!("kms:{operation}").to_ascii_lowercase());
+            let with_action = |operation| (operation, format!("kms:{operation}").to_ascii_lowercase());
             Operations::all().iter().map(with_action).collect()
         });
         let parsed = policy.parsed(match layer {
@@ -176,21 +162,13 @@ impl Rule {
         });
         let document: Value = serde_json::from_str(policy.text()).unwrap_or_default();
         let mut rules = Vec::new();
-        for (index, statement) in parsed
-            .iter()
-            .flat_map(|policy| policy.statements())
-            .enumerate()
-        {
-            let covered = ACTIONS
-                .iter()
-                .filter(|(_, action)| statement.covers_action(action));
+        for (index, statement) in parsed.iter().flat_map(|policy| policy.statements()).enumerate() {
+            let covered = ACTIONS.iter().filter(|(_, action)| statement.covers_action(action));
             let operations = Operations::from_iter(covered.map(|(operation, _)| *operation));
             if operations.is_empty() {
                 continue;
             }
-            let json = items(&document["Statement"])
-                .get(index)
-                .unwrap_or(&Value::Null);
+            let json = items(&document["Statement"]).get(index).unwrap_or(&Value::Null);
             let (conditions, is_deny) = (json["Condition"].to_string(), statement.is_deny());
             let resources = format!("{}{}", json["Resource"], json["NotResource"]);
             let sid = json["Sid"].as_str().filter(|sid| !sid.is_empty());
@@ -206,18 +184,10 @@ impl Rule {
                     .iter()
                     .map(|arn| arn.as_str()?.rsplit_once(":key/")?.1.parse().ok())
                     .collect(),
-                variables: variables_in(&conditions)
-                    .chain(variables_in(&resources))
-                    .collect(),
+                variables: variables_in(&conditions).chain(variables_in(&resources)).collect(),
                 has_variable_resource: resources.contains("${"),
-                meaning: ids.id(format!(
-                    "{layer:?} {is_deny} {operations:?} {} {conditions}",
-                    document["Version"]
-                )),
-                place: Place {
-                    statement: Some(index + 1),
-                    ..place.clone()
-                },
+                meaning: ids.id(format!("{layer:?} {is_deny} {operations:?} {} {conditions}", document["Version"])),
+                place: Place { statement: Some(index + 1), ..place.clone() },
                 title: format!("statement {}{sid} of {title}", index + 1),
             }));
         }
@@ -226,30 +196,14 @@ impl Rule {
 
     pub(crate) fn of_grant(grant: &Arc<Grant>, key_arn: &str, ids: &Interner) -> Option<Rc<Self>> {
         let constraints = &grant.terms.constraints;
-        let operations =
-            Operations::from_iter(grant.terms.operations.iter().copied()) & Operations::all();
-        let equals =
-            |name: &str, value: &String| Test::new("StringEquals", name, vec![value.clone()]);
-        let pairs = constraints
-            .context_equals
-            .iter()
-            .chain(&constraints.context_subset)
-            .flatten();
-        let mut tests = Vec::from_iter(
-            pairs.map(|(name, value)| equals(&format!("kms:EncryptionContext:{name}"), value)),
-        );
-        tests.extend(
-            constraints
-                .source_arn
-                .iter()
-                .map(|arn| equals("aws:SourceArn", arn)),
-        );
+        let operations = Operations::from_iter(grant.terms.operations.iter().copied()) & Operations::all();
+        let equals = |name: &str, value: &String| Test::new("StringEquals", name, vec![value.clone()]);
+        let pairs = constraints.context_equals.iter().chain(&constraints.context_subset).flatten();
+        let mut tests =
+            Vec::from_iter(pairs.map(|(name, value)| equals(&format!("kms:EncryptionContext:{name}"), value)));
+        tests.extend(constraints.source_arn.iter().map(|arn| equals("aws:SourceArn", arn)));
         tests.extend(constraints.context_equals.iter().map(|context| {
-            Test::new(
-                "ForAllValues:StringEquals",
-                "kms:EncryptionContextKeys",
-                context.keys().cloned().collect(),
-            )
+            Test::new("ForAllValues:StringEquals", "kms:EncryptionContextKeys", context.keys().cloned().collect())
         }));
         let rule = Self {
             body: Body::Grant(grant.clone()),
@@ -280,29 +234,19 @@ impl Rule {
 
     pub(crate) fn may_cover(&self, id: KeyId, key_arn: &str) -> bool {
         self.key_ids.as_ref().is_none_or(|ids| ids.contains(&id))
-            && self
-                .statement()
-                .is_none_or(|statement| statement.may_cover_resource(key_arn))
+            && self.statement().is_none_or(|statement| statement.may_cover_resource(key_arn))
     }
 
     /// Returns the lowercase condition keys on which the rule depends.
     pub(crate) fn condition_keys(&self) -> impl Iterator<Item = &str> {
-        self.tests
-            .iter()
-            .map(|test| &test.key)
-            .chain(&self.variables)
-            .map(String::as_str)
+        self.tests.iter().map(|test| &test.key).chain(&self.variables).map(String::as_str)
     }
 }
 
 fn tests_of(statement: &Value) -> Vec<Test> {
     // The authorizer's parser accepts a few documents that `serde_json` rejects. An unknown key makes them unchecked.
     if statement.is_null() {
-        return vec![Test::new(
-            "NumericEquals",
-            "an unreadable condition",
-            Vec::new(),
-        )];
+        return vec![Test::new("NumericEquals", "an unreadable condition", Vec::new())];
     }
     let operators = statement["Condition"].as_object().into_iter().flatten();
     let tests = operators.flat_map(|(operator, keys)| {
@@ -313,24 +257,16 @@ fn tests_of(statement: &Value) -> Vec<Test> {
 }
 
 fn items(value: &Value) -> &[Value] {
-    value
-        .as_array()
-        .map_or(std::slice::from_ref(value), Vec::as_slice)
+    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 
 fn texts(value: &Value) -> Vec<String> {
-    let text = |item: &Value| {
-        item.as_str()
-            .map_or_else(|| item.to_string(), str::to_owned)
-    };
+    let text = |item: &Value| item.as_str().map_or_else(|| item.to_string(), str::to_owned);
     items(value).iter().map(text).collect()
 }
 
 /// Returns the lowercase names of the policy variables in a text.
 pub(crate) fn variables_in(text: &str) -> impl Iterator<Item = String> {
-    let names = text
-        .split("${")
-        .skip(1)
-        .filter_map(|rest| rest.split(['}', ',']).next());
+    let names = text.split("${").skip(1).filter_map(|rest| rest.split(['}', ',']).next());
     names.map(|name| name.trim().to_ascii_lowercase())
 }

@@ -54,10 +54,7 @@ impl CheckError {
     pub(crate) fn mentioning(self, unreachable: &[Unreachable]) -> Self {
         match unreachable {
             [] => self,
-            _ => Self::Invalid(format!(
-                "{self} (unreachable: {})",
-                list(unreachable.iter().map(|down| &down.region))
-            )),
+            _ => Self::Invalid(format!("{self} (unreachable: {})", list(unreachable.iter().map(|down| &down.region)))),
         }
     }
 }
@@ -67,30 +64,17 @@ fn invalid(error: impl ToString) -> CheckError {
 }
 
 impl Request {
-    pub(crate) fn lost_regions<'r>(
-        &self,
-        regions: &'r [Region],
-    ) -> Result<Vec<&'r Region>, CheckError> {
-        if let Some(unknown) = self
-            .lose
-            .iter()
-            .chain(&self.to)
-            .find(|region| !regions.contains(region))
-        {
+    pub(crate) fn lost_regions<'r>(&self, regions: &'r [Region]) -> Result<Vec<&'r Region>, CheckError> {
+        if let Some(unknown) = self.lose.iter().chain(&self.to).find(|region| !regions.contains(region)) {
             let known = Vec::from_iter(regions.iter().map(Region::as_str)).join(", ");
-            return Err(invalid(format!(
-                "the deployment has no Region {unknown}; choose from {known}"
-            )));
+            return Err(invalid(format!("the deployment has no Region {unknown}; choose from {known}")));
         }
         let is_lost = |region: &&Region| {
-            self.to.as_ref() != Some(*region)
-                && self.lose.as_ref().is_none_or(|lose| lose == *region)
+            self.to.as_ref() != Some(*region) && self.lose.as_ref().is_none_or(|lose| lose == *region)
         };
         let lost = Vec::from_iter(regions.iter().filter(is_lost));
         if lost.is_empty() {
-            return Err(invalid(
-                "a Region cannot fail over to itself; choose another Region for --to",
-            ));
+            return Err(invalid("a Region cannot fail over to itself; choose another Region for --to"));
         }
         Ok(lost)
     }
@@ -103,10 +87,14 @@ impl Request {
             None if self.keys.is_empty() => Err(CheckError::NoKeys(format!(
                 "there are no keys to check in {regions}; create keys first, or name a template that has some with --seed-file"
             ))),
-            None => Err(invalid(format!("none of the selected keys is in {regions}; select other keys or another Region"))),
+            None => {
+                Err(invalid(format!("none of the selected keys is in {regions}; select other keys or another Region")))
+            }
             Some(_) if self.principals.is_empty() && self.operations.is_empty() => Ok(()),
             Some(_) => keys.find(|key| key.status != Status::Unused).map(drop).ok_or_else(|| {
-                invalid(format!("the selected principals and operations match no use of a key in {regions}; select others"))
+                invalid(format!(
+                    "the selected principals and operations match no use of a key in {regions}; select others"
+                ))
             }),
         }
     }
@@ -128,11 +116,7 @@ pub(crate) struct Selection {
 }
 
 impl Selection {
-    pub(crate) fn resolve(
-        request: &Request,
-        sites: &[Site<'_>],
-        calls: &RecordedCalls,
-    ) -> Result<Self, CheckError> {
+    pub(crate) fn resolve(request: &Request, sites: &[Site<'_>], calls: &RecordedCalls) -> Result<Self, CheckError> {
         let known = std::cell::LazyCell::new(|| known_principals(sites, calls));
         let principals = |selector: &str| select_principals(selector, &known, sites);
         let keys = |selector: &str| select_keys(selector, sites);
@@ -150,24 +134,16 @@ impl Selection {
         let mut standby = BTreeMap::new();
         for (role, other) in &request.standby {
             if standby.insert(one(role)?, one(other)?).is_some() {
-                return Err(invalid(format!(
-                    "{role} has two standby roles; check one at a time, with --to"
-                )));
+                return Err(invalid(format!("{role} has two standby roles; check one at a time, with --to")));
             }
         }
         let operations = Operations::from_iter(select_all(&request.operations, select_operations)?);
         Ok(Self {
             keys: select_all(&request.keys, keys)?,
             principals: select_all(&request.principals, principals)?,
-            operations: if operations.is_empty() {
-                Operations::all()
-            } else {
-                operations
-            },
+            operations: if operations.is_empty() { Operations::all() } else { operations },
             accepted_keys: select_all(&request.accept_keys, keys)?,
-            accepted_aliases: select_all(&request.accept_aliases, |selector| {
-                select_aliases(selector, sites)
-            })?,
+            accepted_aliases: select_all(&request.accept_aliases, |selector| select_aliases(selector, sites))?,
             accepted_principals: select_all(&request.accept_principals, principals)?,
             standby,
             has_direction: request.lose.is_some(),
@@ -195,21 +171,11 @@ impl Selection {
     /// Returns the principals that can make a principal's requests in a surviving Region, the expected one first.
     ///
     /// A standby role replaces its role. If a standby Region is lost instead, the work returns to the original role.
-    pub(crate) fn successors<'a>(
-        &'a self,
-        name: &'a String,
-        has_primary: bool,
-    ) -> impl Iterator<Item = &'a String> {
+    pub(crate) fn successors<'a>(&'a self, name: &'a String, has_primary: bool) -> impl Iterator<Item = &'a String> {
         let standby = self.standby.get(name);
         let stays = standby.is_none() || has_primary && !self.has_direction;
-        let originals = self
-            .standby
-            .iter()
-            .filter(move |(_, standby)| stays && *standby == name);
-        originals
-            .map(|(role, _)| role)
-            .chain(stays.then_some(name))
-            .chain(standby)
+        let originals = self.standby.iter().filter(move |(_, standby)| stays && *standby == name);
+        originals.map(|(role, _)| role).chain(stays.then_some(name)).chain(standby)
     }
 }
 
@@ -230,10 +196,9 @@ fn select_operations(selector: &str) -> Result<Vec<keyrum_types::GrantOperation>
         "reencrypt" => "reencrypt*",
         pattern => pattern,
     };
-    let found =
-        Vec::from_iter(Operations::all().iter().filter(|operation| {
-            matches_wildcards(pattern, &operation.name().to_ascii_lowercase())
-        }));
+    let found = Vec::from_iter(
+        Operations::all().iter().filter(|operation| matches_wildcards(pattern, &operation.name().to_ascii_lowercase())),
+    );
     if found.is_empty() {
         return Err(invalid(format!(
             "{selector:?} matches no cryptographic operation; use a name such as Decrypt or Sign"
@@ -246,23 +211,14 @@ fn select_keys(selector: &str, sites: &[Site<'_>]) -> Result<Vec<KeyRef>, CheckE
     let (mut found, mut all_aliases) = (Vec::new(), BTreeSet::new());
     for site in sites {
         let (state, region) = (site.state, site.region());
-        let by_logical_id = state
-            .stacks()
-            .key(selector, None)
-            .map_err(invalid)?
-            .and_then(|resource| resource.key_id());
+        let by_logical_id = state.stacks().key(selector, None).map_err(invalid)?.and_then(|resource| resource.key_id());
         for key in state.all_keys() {
             let mut names = vec![key.id.to_string(), key_arn(region, key.account, key.id)];
             for (alias, _) in state.aliases_of(key.reference(), None) {
-                names.extend([
-                    alias.as_str().to_owned(),
-                    alias_arn(region, key.account, alias),
-                ]);
+                names.extend([alias.as_str().to_owned(), alias_arn(region, key.account, alias)]);
                 all_aliases.insert(alias.as_str());
             }
-            if by_logical_id == Some(key.id)
-                || names.iter().any(|name| matches_wildcards(selector, name))
-            {
+            if by_logical_id == Some(key.id) || names.iter().any(|name| matches_wildcards(selector, name)) {
                 found.push(key.reference());
             }
         }
@@ -279,17 +235,13 @@ fn select_keys(selector: &str, sites: &[Site<'_>]) -> Result<Vec<KeyRef>, CheckE
 }
 
 fn select_aliases(selector: &str, sites: &[Site<'_>]) -> Result<Vec<String>, CheckError> {
-    let aliases = sites.iter().flat_map(|site| {
-        site.state
-            .all_keys()
-            .flat_map(|key| site.state.aliases_of(key.reference(), None))
-    });
+    let aliases = sites
+        .iter()
+        .flat_map(|site| site.state.all_keys().flat_map(|key| site.state.aliases_of(key.reference(), None)));
     let names = aliases.map(|(name, _)| name.as_str().to_owned());
     let found = Vec::from_iter(names.filter(|name| matches_wildcards(selector, name)));
     if found.is_empty() {
-        return Err(invalid(format!(
-            "{selector:?} matches no alias; use alias/NAME"
-        )));
+        return Err(invalid(format!("{selector:?} matches no alias; use alias/NAME")));
     }
     Ok(found)
 }
@@ -306,43 +258,26 @@ fn known_principals(sites: &[Site<'_>], calls: &RecordedCalls) -> Vec<String> {
     known.into_iter().collect()
 }
 
-fn select_principals(
-    selector: &str,
-    known: &[String],
-    sites: &[Site<'_>],
-) -> Result<Vec<String>, CheckError> {
+fn select_principals(selector: &str, known: &[String], sites: &[Site<'_>]) -> Result<Vec<String>, CheckError> {
     let mut name = selector.parse::<PrincipalName>().ok();
     if let Some(site) = sites.first() {
-        name = name
-            .map(|name| site.state.stacks().expand(name, known))
-            .transpose()
-            .map_err(invalid)?;
+        name = name.map(|name| site.state.stacks().expand(name, known)).transpose().map_err(invalid)?;
     }
     let is_selected = |principal: &&String| {
-        let short = principal
-            .parse::<PrincipalName>()
-            .map_or_else(|_| (*principal).clone(), |name| name.to_string());
-        let forms = [
-            Some(principal.as_str()),
-            Some(&short),
-            short.rsplit(':').next(),
-            short.split('/').nth(1),
-        ];
+        let short = principal.parse::<PrincipalName>().map_or_else(|_| (*principal).clone(), |name| name.to_string());
+        let forms = [Some(principal.as_str()), Some(&short), short.rsplit(':').next(), short.split('/').nth(1)];
         name.as_ref().is_some_and(|name| name.matches(principal))
-            || forms
-                .into_iter()
-                .flatten()
-                .any(|form| matches_wildcards(selector, form))
+            || forms.into_iter().flatten().any(|form| matches_wildcards(selector, form))
     };
     let found = Vec::from_iter(known.iter().filter(is_selected).cloned());
     if found.is_empty() {
         let hint = match name.map(|name| name.resolve(known)) {
-            Some(Err(PrincipalError::Unknown(_, similar))) if !similar.is_empty() => format!("did you mean {}?", similar.join(" or ")),
+            Some(Err(PrincipalError::Unknown(_, similar))) if !similar.is_empty() => {
+                format!("did you mean {}?", similar.join(" or "))
+            }
             _ => "use role/NAME, user/NAME, an ARN, an account ID, a service principal or a logical ID".to_owned(),
         };
-        return Err(invalid(format!(
-            "{selector:?} matches no principal; {hint}"
-        )));
+        return Err(invalid(format!("{selector:?} matches no principal; {hint}")));
     }
     Ok(found)
 }

@@ -59,12 +59,7 @@ pub(crate) struct Actor {
 
 impl<'s> Site<'s> {
     pub(crate) fn new(state: &'s State, now: UnixMillis, ids: &'s Interner) -> Self {
-        Self {
-            state,
-            ids,
-            now,
-            actors: RefCell::default(),
-        }
+        Self { state, ids, now, actors: RefCell::default() }
     }
 
     pub(crate) fn region(&self) -> &'s Region {
@@ -79,25 +74,16 @@ impl<'s> Site<'s> {
             return actor.clone();
         }
         let actor = Rc::new(self.new_actor(name, account));
-        self.actors
-            .borrow_mut()
-            .insert(name.to_owned(), actor.clone());
+        self.actors.borrow_mut().insert(name.to_owned(), actor.clone());
         actor
     }
 
     fn new_actor(&self, name: &str, account: AccountId) -> Actor {
-        let parsed = name
-            .parse()
-            .unwrap_or_else(|_| PrincipalName::Bare(name.to_owned()));
+        let parsed = name.parse().unwrap_or_else(|_| PrincipalName::Bare(name.to_owned()));
         let account = PrincipalName::split_account(name).map_or(account, |(account, _)| account);
-        let by_name = || Caller {
-            arn: name.to_owned(),
-            ..Caller::root(self.region(), account)
-        };
+        let by_name = || Caller { arn: name.to_owned(), ..Caller::root(self.region(), account) };
         let caller = self.caller(name, &parsed, account);
-        let mut caller = caller
-            .filter(|caller| self.state.resolve_caller(caller).is_some())
-            .unwrap_or_else(by_name);
+        let mut caller = caller.filter(|caller| self.state.resolve_caller(caller).is_some()).unwrap_or_else(by_name);
         caller.details.at = Some(self.now);
         let resolved = self.state.resolve_caller(&caller);
         let requester = resolved.as_ref().map(|resolved| resolved.requester());
@@ -112,9 +98,7 @@ impl<'s> Site<'s> {
             },
             kind: requester.map_or(PrincipalKind::FederatedUser, |requester| requester.kind),
             role_arn: requester.and_then(|requester| requester.role_arn.map(str::to_owned)),
-            unique_id: requester
-                .map_or("", |requester| requester.unique_id)
-                .to_owned(),
+            unique_id: requester.map_or("", |requester| requester.unique_id).to_owned(),
             caller: caller.clone(),
             rules: Vec::new(),
             unevaluated: Vec::new(),
@@ -127,130 +111,67 @@ impl<'s> Site<'s> {
     }
 
     fn caller(&self, arn: &str, name: &PrincipalName, account: AccountId) -> Option<Caller> {
-        let callers = HypotheticalCallers {
-            state: self.state,
-            now: self.now,
-        };
+        let callers = HypotheticalCallers { state: self.state, now: self.now };
         let (role, session, role_arn) = match name {
             PrincipalName::Bare(_) => return None,
             PrincipalName::Account(_) | PrincipalName::Root(_) => {
                 return callers.caller_for_identity(&IdentityName::Account(account), SESSION);
             }
             PrincipalName::User(user) => {
-                return callers
-                    .caller_for_identity(&IdentityName::User(account, user.name.clone()), SESSION);
+                return callers.caller_for_identity(&IdentityName::User(account, user.name.clone()), SESSION);
             }
             PrincipalName::Role(role) => (role, SESSION, arn.to_owned()),
             PrincipalName::Session(role, session) => {
-                let role_arn = format!(
-                    "arn:{}:iam::{account}:role/{}",
-                    self.region().partition(),
-                    role.name
-                );
+                let role_arn = format!("arn:{}:iam::{account}:role/{}", self.region().partition(), role.name);
                 (role, session.as_str(), role_arn)
             }
         };
-        let declared =
-            callers.caller_for_identity(&IdentityName::Role(account, role.name.clone()), session);
+        let declared = callers.caller_for_identity(&IdentityName::Role(account, role.name.clone()), session);
         declared.or_else(|| callers.undeclared_caller(account, &role_arn, session))
     }
 
     fn add_policies(&self, actor: &mut Actor) {
-        let (state, partition, account) =
-            (self.state, self.region().partition(), actor.caller.account);
-        let identity = state
-            .identity(&actor.caller.identity_name())
-            .map(|record| &record.identity);
+        let (state, partition, account) = (self.state, self.region().partition(), actor.caller.account);
+        let identity = state.identity(&actor.caller.identity_name()).map(|record| &record.identity);
         let (owner, inline, boundary, iam) = match identity {
-            Some(Identity::User(user)) => (
-                user.arn(partition),
-                &user.policies,
-                &user.boundary,
-                &user.iam,
-            ),
+            Some(Identity::User(user)) => (user.arn(partition), &user.policies, &user.boundary, &user.iam),
             Some(Identity::Role(role)) => {
-                let mut trust = role
-                    .trust
-                    .parsed(keyrum_authz::PolicyKind::Trust)
-                    .into_iter()
-                    .flat_map(|trust| trust.statements());
-                actor.may_tag_sessions =
-                    trust.any(|statement| statement.covers_action("sts:tagsession"));
-                (
-                    role.arn(partition),
-                    &role.policies,
-                    &role.boundary,
-                    &role.iam,
-                )
+                let mut trust =
+                    role.trust.parsed(keyrum_authz::PolicyKind::Trust).into_iter().flat_map(|trust| trust.statements());
+                actor.may_tag_sessions = trust.any(|statement| statement.covers_action("sts:tagsession"));
+                (role.arn(partition), &role.policies, &role.boundary, &role.iam)
             }
             _ => return,
         };
         for policy in state.policies_of(inline, iam) {
             if state.is_unevaluated_policy(policy.name) {
-                actor
-                    .unevaluated
-                    .extend(UnevaluatedPolicy::find(policy.name));
+                actor.unevaluated.extend(UnevaluatedPolicy::find(policy.name));
             }
             let (place, title) = if policy.name.starts_with("arn:") {
                 (Place::of(policy.name), resource(policy.name))
             } else {
-                let group = policy
-                    .group
-                    .map(|group| format!("arn:{partition}:iam::{account}:group/{group}"));
+                let group = policy.group.map(|group| format!("arn:{partition}:iam::{account}:group/{group}"));
                 let owner = group.as_ref().unwrap_or(&owner);
-                let place = Place {
-                    policy: Some(policy.name.to_owned()),
-                    ..Place::of(owner)
-                };
-                (
-                    place,
-                    format!("the policy {} of {}", policy.name, resource(owner)),
-                )
+                let place = Place { policy: Some(policy.name.to_owned()), ..Place::of(owner) };
+                (place, format!("the policy {} of {}", policy.name, resource(owner)))
             };
             if let Some(document) = policy.document {
-                actor.rules.extend(Rule::of_policy(
-                    document,
-                    Layer::Identity,
-                    &place,
-                    &title,
-                    self.ids,
-                ));
+                actor.rules.extend(Rule::of_policy(document, Layer::Identity, &place, &title, self.ids));
             }
         }
         self.add_boundary(actor, &owner, boundary.as_ref(), iam);
     }
 
-    fn add_boundary(
-        &self,
-        actor: &mut Actor,
-        owner: &str,
-        inline: Option<&StoredPolicy>,
-        iam: &IamSettings,
-    ) {
+    fn add_boundary(&self, actor: &mut Actor, owner: &str, inline: Option<&StoredPolicy>, iam: &IamSettings) {
         let state = self.state;
         if let Some(Some(document)) = state.boundary_of(inline, iam) {
             let (place, title) = match &iam.boundary_arn {
-                Some(arn) => (
-                    Place::of(arn),
-                    format!("the permissions boundary {}", resource(arn)),
-                ),
-                None => (
-                    Place::of(owner),
-                    format!("the permissions boundary of {}", resource(owner)),
-                ),
+                Some(arn) => (Place::of(arn), format!("the permissions boundary {}", resource(arn))),
+                None => (Place::of(owner), format!("the permissions boundary of {}", resource(owner))),
             };
-            actor.rules.extend(Rule::of_policy(
-                document,
-                Layer::Boundary,
-                &place,
-                &title,
-                self.ids,
-            ));
+            actor.rules.extend(Rule::of_policy(document, Layer::Boundary, &place, &title, self.ids));
             actor.has_boundary = true;
-            actor.unknown_boundary = iam
-                .boundary_arn
-                .clone()
-                .filter(|arn| state.is_unevaluated_policy(arn));
+            actor.unknown_boundary = iam.boundary_arn.clone().filter(|arn| state.is_unevaluated_policy(arn));
         }
     }
 }
@@ -276,8 +197,7 @@ impl Actor {
 
     /// Returns whether a permission for the principal's account is useless without an identity policy.
     pub(crate) fn needs_identity_policy(&self) -> bool {
-        !matches!(self.kind, PrincipalKind::Root | PrincipalKind::Service)
-            && self.standing != Standing::Undeclared
+        !matches!(self.kind, PrincipalKind::Root | PrincipalKind::Service) && self.standing != Standing::Undeclared
     }
 
     /// Returns the shortest name that selects the principal among those of `account`.

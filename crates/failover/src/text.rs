@@ -17,58 +17,34 @@ impl Report {
     /// Sets the statuses, the summaries and the text from the findings.
     pub fn conclude(&mut self) {
         self.outages.iter_mut().for_each(Outage::conclude);
-        let statuses = self
-            .outages
-            .iter()
-            .flat_map(|outage| &outage.findings)
-            .map(|finding| finding.status);
-        self.result = statuses
-            .chain(self.unreachable.iter().map(|_| Status::Unchecked))
-            .min()
-            .unwrap_or(Status::Ok);
-        let unreachable = self
-            .unreachable
-            .iter()
-            .map(|down| format!("{} is unreachable: {}", down.region, down.error));
+        let statuses = self.outages.iter().flat_map(|outage| &outage.findings).map(|finding| finding.status);
+        self.result = statuses.chain(self.unreachable.iter().map(|_| Status::Unchecked)).min().unwrap_or(Status::Ok);
+        let unreachable = self.unreachable.iter().map(|down| format!("{} is unreachable: {}", down.region, down.error));
         let mut paragraphs = vec![Vec::from_iter(unreachable)];
         for outage in &self.outages {
             paragraphs.extend([vec![outage.summary.clone()], outage.lines()]);
         }
         paragraphs.push(self.notes.clone());
         let join = |lines: &Vec<String>| {
-            String::from_iter(
-                lines
-                    .iter()
-                    .map(|line| escape_for_terminal(line).replace('\n', " ") + "\n"),
-            )
+            String::from_iter(lines.iter().map(|line| escape_for_terminal(line).replace('\n', " ") + "\n"))
         };
-        self.text = Vec::from_iter(
-            paragraphs
-                .iter()
-                .filter(|lines| !lines.is_empty())
-                .map(join),
-        )
-        .join("\n");
+        self.text = Vec::from_iter(paragraphs.iter().filter(|lines| !lines.is_empty()).map(join)).join("\n");
     }
 }
 
 impl Outage {
     fn conclude(&mut self) {
         for key in &mut self.keys {
-            key.findings
-                .sort_by_key(|index| (self.findings[*index].cause, *index));
+            key.findings.sort_by_key(|index| (self.findings[*index].cause, *index));
             if let Some(worst) = key.findings.first().map(|index| &self.findings[*index]) {
                 (key.status, key.summary) = (worst.status, worst.problem.clone());
             }
         }
-        self.keys
-            .sort_by(|one, other| (one.status, &one.name).cmp(&(other.status, &other.name)));
+        self.keys.sort_by(|one, other| (one.status, &one.name).cmp(&(other.status, &other.name)));
         let number = |status| self.keys.iter().filter(|key| key.status == status).count();
         let total = count(self.keys.len(), "key");
         let mut result = match (number(Status::Broken), number(Status::Ok)) {
-            _ if self.keys.is_empty() && self.findings.is_empty() => {
-                "no key is affected".to_owned()
-            }
+            _ if self.keys.is_empty() && self.findings.is_empty() => "no key is affected".to_owned(),
             _ if self.keys.is_empty() => "the result is unknown".to_owned(),
             (0, 0) => "no key is known to survive".to_owned(),
             (0, 1) => format!("1 of {total} survives"),
@@ -76,14 +52,9 @@ impl Outage {
             (1, _) => format!("1 of {total} breaks"),
             (broken, _) => format!("{broken} of {total} break"),
         };
-        let others = [
-            (Status::Unchecked, "unchecked"),
-            (Status::Accepted, "accepted"),
-            (Status::Unused, "not in use"),
-        ];
+        let others = [(Status::Unchecked, "unchecked"), (Status::Accepted, "accepted"), (Status::Unused, "not in use")];
         let others = others.into_iter().filter(|(status, _)| number(*status) > 0);
-        let others =
-            Vec::from_iter(others.map(|(status, word)| format!("{} {word}", number(status))));
+        let others = Vec::from_iter(others.map(|(status, word)| format!("{} {word}", number(status))));
         if !others.is_empty() {
             result += &format!(" ({})", others.join(", "));
         }
@@ -95,77 +66,36 @@ impl Outage {
         let names = BTreeMap::from_iter(self.keys.iter().map(|key| (&key.arn, key.name.as_str())));
         let (mut rows, mut shown) = (Vec::new(), BTreeSet::new());
         for key in &self.keys {
-            for finding in key
-                .findings
-                .iter()
-                .filter(|index| shown.insert(**index))
-                .map(|index| &self.findings[*index])
+            for finding in key.findings.iter().filter(|index| shown.insert(**index)).map(|index| &self.findings[*index])
             {
                 let mut lines = finding.lines();
-                let mut others = Vec::from_iter(
-                    finding
-                        .keys
-                        .iter()
-                        .filter(|arn| **arn != key.arn)
-                        .filter_map(|arn| names.get(arn)),
-                );
+                let mut others =
+                    Vec::from_iter(finding.keys.iter().filter(|arn| **arn != key.arn).filter_map(|arn| names.get(arn)));
                 others.sort();
-                lines.extend(
-                    (!others.is_empty()).then(|| format!("This also affects {}.", list(others))),
-                );
-                rows.extend(
-                    [key.name.as_str()]
-                        .into_iter()
-                        .chain(std::iter::repeat(""))
-                        .zip(lines),
-                );
+                lines.extend((!others.is_empty()).then(|| format!("This also affects {}.", list(others))));
+                rows.extend([key.name.as_str()].into_iter().chain(std::iter::repeat("")).zip(lines));
             }
         }
         let mut quiet = self.keys.iter().filter(|key| key.findings.is_empty());
-        rows.extend(
-            quiet
-                .by_ref()
-                .take(QUIET_KEYS_MAX)
-                .map(|key| (key.name.as_str(), key.summary.clone())),
-        );
+        rows.extend(quiet.by_ref().take(QUIET_KEYS_MAX).map(|key| (key.name.as_str(), key.summary.clone())));
         match quiet.count() {
             0 => {}
-            more => rows.push((
-                "...",
-                format!(
-                    "{} without findings, which --json lists",
-                    count(more, "more key")
-                ),
-            )),
+            more => rows.push(("...", format!("{} without findings, which --json lists", count(more, "more key")))),
         }
         let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
-        rows.iter()
-            .map(|(name, text)| format!("{name:width$}  {text}"))
-            .collect()
+        rows.iter().map(|(name, text)| format!("{name:width$}  {text}")).collect()
     }
 }
 
 impl Finding {
     fn lines(&self) -> Vec<String> {
-        let prefix = if self.status == Status::Unchecked {
-            "unchecked: "
-        } else {
-            ""
-        };
+        let prefix = if self.status == Status::Unchecked { "unchecked: " } else { "" };
         let mut lines = vec![format!("{prefix}{}", self.problem)];
         // The other causes affect every request.
-        let example = self
-            .examples
-            .first()
-            .filter(|_| self.cause > crate::report::Cause::IdentityMissing);
+        let example = self.examples.first().filter(|_| self.cause > crate::report::Cause::IdentityMissing);
         lines.extend(example.and_then(|example| describe(&example.probe)));
         lines.push(match &self.source {
-            Some(source) => format!(
-                "{} ({}, line {}).",
-                self.reason.trim_end_matches('.'),
-                source.file,
-                source.line
-            ),
+            Some(source) => format!("{} ({}, line {}).", self.reason.trim_end_matches('.'), source.file, source.line),
             None => self.reason.clone(),
         });
         lines.push(self.fix.clone());
@@ -175,17 +105,9 @@ impl Finding {
 
 fn describe(probe: &Probe) -> Option<String> {
     let mut parts = Vec::from_iter(probe.alias.iter().map(|alias| format!("by {alias}")));
-    parts.extend(
-        probe
-            .via_service
-            .iter()
-            .map(|service| format!("through {service}")),
-    );
+    parts.extend(probe.via_service.iter().map(|service| format!("through {service}")));
     parts.extend(probe.source_arn.iter().map(|arn| format!("for {arn}")));
-    for (prefix, pairs) in [
-        ("with the encryption context", &probe.encryption_context),
-        ("with", &probe.conditions),
-    ] {
+    for (prefix, pairs) in [("with the encryption context", &probe.encryption_context), ("with", &probe.conditions)] {
         let pairs = Vec::from_iter(pairs.iter().map(|(name, value)| format!("{name}={value}")));
         parts.extend((!pairs.is_empty()).then(|| format!("{prefix} {}", pairs.join(","))));
     }
@@ -198,15 +120,9 @@ pub(crate) fn actions(operations: &[String]) -> Vec<String> {
     for operation in operations {
         let is_complete = |(prefix, size): &(&str, usize)| {
             operation.starts_with(prefix)
-                && operations
-                    .iter()
-                    .filter(|other| other.starts_with(prefix))
-                    .count()
-                    == *size
+                && operations.iter().filter(|other| other.starts_with(prefix)).count() == *size
         };
-        let group = [("GenerateDataKey", 4), ("ReEncrypt", 2)]
-            .into_iter()
-            .find(is_complete);
+        let group = [("GenerateDataKey", 4), ("ReEncrypt", 2)].into_iter().find(is_complete);
         let action = group.map_or_else(|| operation.clone(), |(prefix, _)| format!("{prefix}*"));
         if !actions.contains(&action) {
             actions.push(action);
@@ -234,10 +150,5 @@ pub(crate) fn count(number: usize, noun: &str) -> String {
 
 pub(crate) fn capitalize(text: &str) -> String {
     let mut characters = text.chars();
-    characters
-        .next()
-        .into_iter()
-        .flat_map(char::to_uppercase)
-        .chain(characters)
-        .collect()
+    characters.next().into_iter().flat_map(char::to_uppercase).chain(characters).collect()
 }

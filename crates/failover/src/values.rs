@@ -42,8 +42,9 @@ pub(crate) enum Origin {
 pub(crate) fn origin(key: &str) -> Origin {
     match key {
         "kms:requestalias" => Origin::Alias,
-        "kms:viaservice" | "aws:viaawsservice" | "aws:calledvia" | "aws:calledviafirst"
-        | "aws:calledvialast" => Origin::Via,
+        "kms:viaservice" | "aws:viaawsservice" | "aws:calledvia" | "aws:calledviafirst" | "aws:calledvialast" => {
+            Origin::Via
+        }
         "aws:sourcearn" => Origin::SourceArn,
         "aws:sourceaccount" => Origin::SourceAccount,
         "kms:encryptioncontextkeys" => Origin::ContextKeys,
@@ -89,9 +90,7 @@ pub(crate) fn origin(key: &str) -> Origin {
 pub(crate) fn resource_field(test: &Test) -> Option<Field> {
     match origin(&test.key) {
         Origin::SourceArn => Some(Field::SourceArn),
-        Origin::Context if test.key.contains(":aws:") || test.key.ends_with("arn") => {
-            Some(context_field(test))
-        }
+        Origin::Context if test.key.contains(":aws:") || test.key.ends_with("arn") => Some(context_field(test)),
         _ => None,
     }
 }
@@ -114,9 +113,7 @@ pub(crate) fn parameter_values(key: &str, operation: GrantOperation, spec: KeySp
         ("kms:signingalgorithm", Sign | Verify) => names(spec.signing_algorithms()),
         ("kms:messagetype", Sign | Verify) => {
             let is_accepted = |kind: &&MessageType| {
-                spec.signing_algorithms()
-                    .iter()
-                    .any(|algorithm| algorithm.accepts_in_partition(**kind, "aws"))
+                spec.signing_algorithms().iter().any(|algorithm| algorithm.accepts_in_partition(**kind, "aws"))
             };
             names(&Vec::from_iter(MessageType::ALL.iter().filter(is_accepted)))
         }
@@ -138,10 +135,7 @@ pub(crate) fn instance(pattern: &str, region: &Region, account: &str) -> String 
             parts.resize(6, "*");
         }
         for (index, value) in [(1, region.partition()), (3, region.as_str()), (4, account)] {
-            if let Some(part) = parts
-                .get_mut(index)
-                .filter(|part| matches_wildcards(part, value))
-            {
+            if let Some(part) = parts.get_mut(index).filter(|part| matches_wildcards(part, value)) {
                 *part = value;
             }
         }
@@ -150,33 +144,19 @@ pub(crate) fn instance(pattern: &str, region: &Region, account: &str) -> String 
 }
 
 /// Returns request values at and around one value of a condition. The first one matches it.
-pub(crate) fn samples(
-    test: &Test,
-    value: &str,
-    region: &Region,
-    accounts: &[String],
-) -> Vec<String> {
+pub(crate) fn samples(test: &Test, value: &str, region: &Region, accounts: &[String]) -> Vec<String> {
     if test.is("null") {
         Vec::new()
     } else if test.is("bool") {
-        vec![
-            value.to_ascii_lowercase(),
-            "true".to_owned(),
-            "false".to_owned(),
-        ]
+        vec![value.to_ascii_lowercase(), "true".to_owned(), "false".to_owned()]
     } else if test.is("ipaddress") {
         value.split('/').take(1).map(str::to_owned).collect()
     } else if let (true, Ok(number)) = (test.is("numeric"), value.parse::<i64>()) {
-        [0, -1, 1]
-            .map(|step| number.saturating_add(step).to_string())
-            .into()
+        [0, -1, 1].map(|step| number.saturating_add(step).to_string()).into()
     } else if test.is("ignorecase") {
         vec![value.to_owned(), value.to_uppercase(), value.to_lowercase()]
     } else if test.has_wildcards() {
-        accounts
-            .iter()
-            .map(|account| instance(value, region, account))
-            .collect()
+        accounts.iter().map(|account| instance(value, region, account)).collect()
     } else {
         vec![value.to_owned()]
     }
@@ -186,13 +166,9 @@ pub(crate) fn samples(
 pub(crate) fn may_overlap_partly(one: &str, other: &str) -> bool {
     fn ends(pattern: &str) -> (&str, &str) {
         let mut literals = pattern.split(['*', '?']);
-        (
-            literals.next().unwrap_or_default(),
-            literals.next_back().unwrap_or_default(),
-        )
+        (literals.next().unwrap_or_default(), literals.next_back().unwrap_or_default())
     }
-    let includes =
-        |outer: &str, inner: &str| !outer.contains('?') && matches_wildcards(outer, inner);
+    let includes = |outer: &str, inner: &str| !outer.contains('?') && matches_wildcards(outer, inner);
     let ((start, end), (other_start, other_end)) = (ends(one), ends(other));
     (start.starts_with(other_start) || other_start.starts_with(start))
         && (end.ends_with(other_end) || other_end.ends_with(end))

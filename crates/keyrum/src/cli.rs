@@ -33,8 +33,8 @@ mod xks;
 pub(crate) use self::role::{CreateSession, RoleArgs};
 pub(crate) use bundle::{CreateBundle, UnpackBundle};
 pub(crate) use cluster::{
-    AddNode, AddRegion, BackUpCluster, Certs, Cluster, ClusterSelector, NodeTarget, RemoveNode,
-    RemoveRegion, RestoreCluster, Status, Up,
+    AddNode, AddRegion, BackUpCluster, Certs, Cluster, ClusterSelector, NodeTarget, RemoveNode, RemoveRegion,
+    RestoreCluster, Status, Up,
 };
 pub(crate) use console::Console;
 pub(crate) use dev::Dev;
@@ -571,35 +571,18 @@ mod tests {
     /// Catches a default that differs from what docs/guides/clients.md and `--help` promise.
     #[test]
     fn dev_needs_no_flags() {
-        let Ok(CliCommand::Dev(dev)) = parse("keyrum dev") else {
-            panic!()
-        };
+        let Ok(CliCommand::Dev(dev)) = parse("keyrum dev") else { panic!() };
         assert_eq!(dev.deployment.regions, []);
         assert_eq!((dev.nodes, dev.ports()), (None, vec![4599]));
         assert_eq!(dev.data(), PathBuf::from(".keyrum"));
         assert!(!dev.is_ephemeral());
-        let Ok(CliCommand::Dev(dev)) = parse("keyrum dev --ephemeral --port 0") else {
-            panic!()
-        };
+        let Ok(CliCommand::Dev(dev)) = parse("keyrum dev --ephemeral --port 0") else { panic!() };
         assert!(dev.is_ephemeral());
-        assert_eq!(
-            dev.deployment
-                .propagation_delay
-                .or(dev.deployment.hold_transient),
-            None
-        );
+        assert_eq!(dev.deployment.propagation_delay.or(dev.deployment.hold_transient), None);
         let delays = "--propagation-delay 5m --hold-transient 1500ms";
-        let Ok(CliCommand::Dev(dev)) = parse(&format!("keyrum dev {delays}")) else {
-            panic!()
-        };
-        let delays = [
-            dev.deployment.propagation_delay,
-            dev.deployment.hold_transient,
-        ];
-        assert_eq!(
-            delays.map(|delay| delay.unwrap().as_millis()),
-            [300_000, 1_500]
-        );
+        let Ok(CliCommand::Dev(dev)) = parse(&format!("keyrum dev {delays}")) else { panic!() };
+        let delays = [dev.deployment.propagation_delay, dev.deployment.hold_transient];
+        assert_eq!(delays.map(|delay| delay.unwrap().as_millis()), [300_000, 1_500]);
         assert!(parse("keyrum dev --propagation-delay 301s").is_err());
         assert!(parse("keyrum dev --hold-transient 2").is_err());
         assert!(parse("keyrum dev --ephemeral --data x").is_err());
@@ -610,13 +593,8 @@ mod tests {
     /// despite `--data`.
     #[test]
     fn dev_with_a_command_defaults_to_a_private_cluster() {
-        for (flags, port, ephemeral) in [
-            ("", 0, true),
-            ("--port 4599 ", 4599, true),
-            ("--data x ", 0, false),
-        ] {
-            let Ok(CliCommand::Dev(dev)) = parse(&format!("keyrum dev {flags}-- pytest --port 1"))
-            else {
+        for (flags, port, ephemeral) in [("", 0, true), ("--port 4599 ", 4599, true), ("--data x ", 0, false)] {
+            let Ok(CliCommand::Dev(dev)) = parse(&format!("keyrum dev {flags}-- pytest --port 1")) else {
                 panic!("{flags}")
             };
             assert_eq!((dev.ports(), dev.is_ephemeral()), (vec![port], ephemeral));
@@ -628,24 +606,14 @@ mod tests {
     /// Catches a common duration format that is rejected or misread.
     #[test]
     fn common_duration_formats_are_parsed() {
-        for (text, ms) in [
-            ("8d", 691_200_000),
-            ("90s", 90_000),
-            ("500ms", 500),
-            ("1h30m", 5_400_000),
-        ] {
-            let Ok(CliCommand::Clock(Clock::Advance(advance))) =
-                parse(&format!("keyrum clock advance {text}"))
-            else {
+        for (text, ms) in [("8d", 691_200_000), ("90s", 90_000), ("500ms", 500), ("1h30m", 5_400_000)] {
+            let Ok(CliCommand::Clock(Clock::Advance(advance))) = parse(&format!("keyrum clock advance {text}")) else {
                 panic!("{text}")
             };
             assert_eq!(advance.by.as_millis(), ms, "{text}");
         }
         for bad in ["8", "-8d", "0s", "10us", "soon"] {
-            assert!(
-                parse(&format!("keyrum clock advance {bad}")).is_err(),
-                "{bad}"
-            );
+            assert!(parse(&format!("keyrum clock advance {bad}")).is_err(), "{bad}");
         }
     }
 

@@ -8,8 +8,7 @@ use keyrum_emulator::seed::{SeedDefaults, SeedFile};
 use keyrum_node::topology::Topology;
 use keyrum_operator::identities::IdentitiesFile;
 
-const TOPOLOGY: &str =
-    "# caf\u{e9}\ncredentials = \"any\"\n[[region]]\nname = \"us-east-1\"\nnodes = [{ id = 1 }]\n";
+const TOPOLOGY: &str = "# caf\u{e9}\ncredentials = \"any\"\n[[region]]\nname = \"us-east-1\"\nnodes = [{ id = 1 }]\n";
 const IDENTITIES: &str = "# caf\u{e9}\n[[account]]\nid = \"111122223333\"\n";
 const SEEDS: &str = "# caf\u{e9}\nkeys:\n  - id: bc436485-5092-42b8-92a3-0aa8b93536dc\n";
 
@@ -23,12 +22,7 @@ fn user_files_load_in_common_encodings() {
     let seed_context = SeedDefaults {
         region: &regions[0],
         regions: &regions,
-        policy: &FirstUsePolicy {
-            data: None,
-            is_enabled: false,
-            configured_region: None,
-            nodes: 1,
-        },
+        policy: &FirstUsePolicy { data: None, is_enabled: false, configured_region: None, nodes: 1 },
         account: "000000000000".parse().unwrap(),
         parameters: &[],
     };
@@ -46,19 +40,11 @@ fn user_files_load_in_common_encodings() {
         Ok(_) => Ok(()),
         Err(error) => Err(error.to_string()),
     };
-    for (load, text) in [
-        (topology, TOPOLOGY),
-        (identities, IDENTITIES),
-        (seeds, SEEDS),
-    ] {
+    for (load, text) in [(topology, TOPOLOGY), (identities, IDENTITIES), (seeds, SEEDS)] {
         // Plain UTF-8 loads, and so do UTF-8 and UTF-16 with a byte order mark and CRLF line endings.
         let with_bom = format!("\u{feff}{}", text.replace('\n', "\r\n"));
         let utf16 = with_bom.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        for saved in [
-            text.as_bytes().to_vec(),
-            with_bom.clone().into_bytes(),
-            utf16,
-        ] {
+        for saved in [text.as_bytes().to_vec(), with_bom.clone().into_bytes(), utf16] {
             fs::write(&file, saved).unwrap();
             assert_eq!(load(), Ok(()), "{text}");
         }
@@ -67,9 +53,6 @@ fn user_files_load_in_common_encodings() {
         let windows_1252 = windows_1252.map(|byte| if byte == b'?' { 0xe9 } else { byte });
         fs::write(&file, windows_1252.collect::<Vec<u8>>()).unwrap();
         let message = load().unwrap_err();
-        assert!(
-            message.contains("line 1: ") && message.contains("Windows-1252"),
-            "{message}"
-        );
+        assert!(message.contains("line 1: ") && message.contains("Windows-1252"), "{message}");
     }
 }

@@ -49,10 +49,7 @@ const FIELDS: [(&str, &str); 7] = [
 
 /// The top-level tables and keys of the kinds in TOML.
 const TOML_NAMES: [(&str, &str); 3] = [
-    (
-        "title script topology workload fault random expect sweep minutes",
-        "a scenario file",
-    ),
+    ("title script topology workload fault random expect sweep minutes", "a scenario file"),
     ("region link", "a topology file"),
     ("account", "an identities file"),
 ];
@@ -62,15 +59,11 @@ pub(crate) fn of_file(file: &Path) -> Option<&'static str> {
     if is_cluster_data(file) {
         return Some("part of a cluster's data");
     }
-    if SCRIPT_EXTENSIONS
-        .iter()
-        .any(|known| file.extension() == Some(known.as_ref()))
-    {
+    if SCRIPT_EXTENSIONS.iter().any(|known| file.extension() == Some(known.as_ref())) {
         return Some("a script");
     }
     let mut bytes = Vec::new();
-    let read =
-        File::open(file).and_then(|file| file.take(SEARCHED_BYTES_MAX).read_to_end(&mut bytes));
+    let read = File::open(file).and_then(|file| file.take(SEARCHED_BYTES_MAX).read_to_end(&mut bytes));
     // A container that ran as another user may have left its ready file, which only that user can read.
     read.ok()?;
     of_text(&text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned()))
@@ -88,19 +81,13 @@ pub(crate) fn is_cluster_data(file: &Path) -> bool {
         "key-stores",
     ];
     let file = file.canonicalize().unwrap_or_default();
-    file.ancestors()
-        .zip(file.ancestors().skip(1))
-        .any(|(entry, root)| {
-            root.join(NAMES[0]).is_file()
-                && DataDir::read(root).is_ok_and(|data| {
-                    let regions = data
-                        .record()
-                        .regions
-                        .iter()
-                        .map(|region| region.name.as_str());
-                    regions.chain(NAMES).any(|name| entry.ends_with(name))
-                })
-        })
+    file.ancestors().zip(file.ancestors().skip(1)).any(|(entry, root)| {
+        root.join(NAMES[0]).is_file()
+            && DataDir::read(root).is_ok_and(|data| {
+                let regions = data.record().regions.iter().map(|region| region.name.as_str());
+                regions.chain(NAMES).any(|name| entry.ends_with(name))
+            })
+    })
 }
 
 fn of_text(text: &str) -> Option<&'static str> {
@@ -113,14 +100,9 @@ fn of_text(text: &str) -> Option<&'static str> {
         return None;
     }
     if let Ok(fields) = serde_json::from_str::<Map<String, Value>>(text) {
-        return FIELDS
-            .iter()
-            .find(|(name, _)| fields.contains_key(*name))
-            .map(|(_, kind)| *kind);
+        return FIELDS.iter().find(|(name, _)| fields.contains_key(*name)).map(|(_, kind)| *kind);
     }
-    let lines = text
-        .lines()
-        .map(|line| line.split('#').next().unwrap_or_default().trim());
+    let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
     lines.into_iter().find_map(of_line)
 }
 
@@ -128,25 +110,17 @@ fn of_line(line: &str) -> Option<&'static str> {
     if line.starts_with("-----BEGIN ") {
         return Some("a certificate or private key");
     }
-    let field = line
-        .split_once(':')
-        .map(|(name, _)| name.trim_matches(['{', ' ', '"', '\'']));
+    let field = line.split_once(':').map(|(name, _)| name.trim_matches(['{', ' ', '"', '\'']));
     if let Some((_, kind)) = FIELDS.iter().find(|(name, _)| field == Some(name)) {
         return Some(kind);
     }
-    let name = line
-        .split_once(['=', ']'])
-        .and_then(|(path, _)| path.trim_matches(['[', ' ', '"']).split('.').next());
-    if let Some((_, kind)) = TOML_NAMES
-        .iter()
-        .find(|(names, _)| names.split(' ').any(|known| name == Some(known)))
-    {
+    let name = line.split_once(['=', ']']).and_then(|(path, _)| path.trim_matches(['[', ' ', '"']).split('.').next());
+    if let Some((_, kind)) = TOML_NAMES.iter().find(|(names, _)| names.split(' ').any(|known| name == Some(known))) {
         return Some(kind);
     }
     let (pattern, fault) = line.split_once(char::is_whitespace)?;
     let is_fault = fault.trim() == "*" || fault.trim().parse::<Fault>().is_ok();
-    (is_fault && pattern.parse::<keyrum_explorer::CallPattern>().is_ok())
-        .then_some("a list of accepted findings")
+    (is_fault && pattern.parse::<keyrum_explorer::CallPattern>().is_ok()).then_some("a list of accepted findings")
 }
 
 #[cfg(test)]

@@ -66,12 +66,7 @@ fn main() -> ExitCode {
 /// a few hostile ones, would soon exhaust a shell's default limit.
 fn raise_open_file_limit() {
     let limit = getrlimit(Resource::Nofile);
-    let raise = |current| {
-        setrlimit(
-            Resource::Nofile,
-            rustix::process::Rlimit { current, ..limit },
-        )
-    };
+    let raise = |current| setrlimit(Resource::Nofile, rustix::process::Rlimit { current, ..limit });
     // macOS starts with a soft limit of 256 and reports an unlimited hard limit, but rejects values above 10,240.
     // Source: macOS's setrlimit(2), OPEN_MAX.
     if let Err(error) = raise(limit.maximum).or_else(|_| raise(Some(10_240))) {
@@ -95,13 +90,8 @@ fn disable_core_dumps() {
     // Source: core(5) and the kernel's fs/coredump.c.
     let current = if cfg!(target_os = "linux") { 1 } else { 0 };
     let limit = getrlimit(Resource::Core);
-    let current = limit
-        .maximum
-        .map_or(current, |maximum| maximum.min(current));
-    let lowered = rustix::process::Rlimit {
-        current: Some(current),
-        ..limit
-    };
+    let current = limit.maximum.map_or(current, |maximum| maximum.min(current));
+    let lowered = rustix::process::Rlimit { current: Some(current), ..limit };
     if let Err(error) = setrlimit(Resource::Core, lowered) {
         tracing::warn!(%error, "cannot disable core dumps; a crash may write secrets to a core file");
     }
@@ -137,11 +127,8 @@ fn run_command(command: CliCommand) -> Result<ExitCode, Failure> {
         CliCommand::Dev(_) | CliCommand::Node(_) => Some(background_threads(&runtime)?),
         _ => None,
     };
-    let tasks = background
-        .as_ref()
-        .map_or_else(Tasks::single_pool, |background| {
-            Tasks::separate_pools(&runtime, background)
-        });
+    let tasks =
+        background.as_ref().map_or_else(Tasks::single_pool, |background| Tasks::separate_pools(&runtime, background));
     // The exporter sends spans from a thread outside any runtime, so it needs explicit runtime handles.
     let export_runtime = background.as_ref().unwrap_or(&runtime);
     let mut world = World::real();
@@ -152,9 +139,7 @@ fn run_command(command: CliCommand) -> Result<ExitCode, Failure> {
             let id = args.node.map(|id| format!("/{id}")).unwrap_or_default();
             TraceExporter::start(&world, &format!("{}{id}", args.region))
         }
-        CliCommand::Endpoint(_) | CliCommand::Cluster(cli::Cluster::Up(_)) => {
-            TraceExporter::start(&world, "endpoint")
-        }
+        CliCommand::Endpoint(_) | CliCommand::Cluster(cli::Cluster::Up(_)) => TraceExporter::start(&world, "endpoint"),
         _ => None,
     };
     let code = runtime.block_on(dispatch(command, tasks));
@@ -183,15 +168,9 @@ async fn dispatch(command: CliCommand, tasks: Tasks) -> Result<ExitCode, Failure
         CliCommand::Clock(command) => commands::clock::run(command).await,
         CliCommand::Identity(command) => commands::identities::run(command).await,
         CliCommand::Policy(cli::Policy::Explain(args)) => commands::policy::explain(args).await,
-        CliCommand::DomainKey(cli::DomainKey::Versions(command)) => {
-            commands::maintenance::key_versions(command).await
-        }
-        CliCommand::DomainKey(cli::DomainKey::Files(command)) => {
-            commands::maintenance::key_files(command).await
-        }
-        CliCommand::Failover(cli::Failover::Check(args)) => {
-            commands::failover::run(*args, tasks).await
-        }
+        CliCommand::DomainKey(cli::DomainKey::Versions(command)) => commands::maintenance::key_versions(command).await,
+        CliCommand::DomainKey(cli::DomainKey::Files(command)) => commands::maintenance::key_files(command).await,
+        CliCommand::Failover(cli::Failover::Check(args)) => commands::failover::run(*args, tasks).await,
         CliCommand::Fault(command) => commands::fault::run(command).await,
         CliCommand::Test(command) => commands::test_control::run(command).await,
         CliCommand::XksProxy(args) => commands::xks::run(args).await,

@@ -10,20 +10,13 @@ use keyrum_control::discovery::run_file::RunFile;
 use keyrum_node::output;
 use keyrum_types::{Region, similar_names};
 
-use crate::cli::{
-    CliCommand, Clock, Cluster, ClusterSelector, DomainKey, Fault, Identity, KeyVersions, Lab, Test,
-};
+use crate::cli::{CliCommand, Clock, Cluster, ClusterSelector, DomainKey, Fault, Identity, KeyVersions, Lab, Test};
 use crate::{Failure, selection};
 
 /// Warns about mistyped Regions in the arguments of a command that creates them.
 pub(crate) fn warn_about_regions(command: &CliCommand) {
     let regions: Vec<&Region> = match command {
-        CliCommand::Dev(args) => args
-            .deployment
-            .regions
-            .iter()
-            .chain(&args.default_region)
-            .collect(),
+        CliCommand::Dev(args) => args.deployment.regions.iter().chain(&args.default_region).collect(),
         CliCommand::Lab(Lab::Explore(args)) => args.deployment.regions.iter().collect(),
         CliCommand::Lab(Lab::Sim(args)) => args.deployment.regions.iter().collect(),
         CliCommand::Lab(Lab::Run(args)) => args.deployment.regions.iter().collect(),
@@ -43,9 +36,7 @@ pub(crate) fn warn_about_unknown<'a>(regions: impl IntoIterator<Item = &'a Regio
             let similar = similar_names(name, known.iter().map(Region::as_str)).join(" or ");
             let hint = (!similar.is_empty()).then(|| format!("; did you mean {similar}?"));
             let hint = hint.unwrap_or_default();
-            output::print_stderr(&format!(
-                "keyrum: warning: {name} is not an AWS Region{hint}"
-            ));
+            output::print_stderr(&format!("keyrum: warning: {name} is not an AWS Region{hint}"));
         }
     }
 }
@@ -62,18 +53,16 @@ pub(crate) async fn print_target(command: &CliCommand) {
         CliCommand::Cluster(Cluster::Stop(selector)) => describe_running_cluster(selector).await,
         CliCommand::Cluster(Cluster::Kill(args)) => describe_control_target(&args.cluster).await,
         CliCommand::Cluster(Cluster::Remove(args)) => describe_running_cluster(&args.cluster).await,
-        CliCommand::Cluster(Cluster::RemoveRegion(args)) => {
-            describe_running_cluster(&args.cluster).await
+        CliCommand::Cluster(Cluster::RemoveRegion(args)) => describe_running_cluster(&args.cluster).await,
+        CliCommand::Cluster(Cluster::ForceQuorum(args)) => {
+            selection::data_dir(&args.cluster).await.map(|data| describe_data_dir(&data))
         }
-        CliCommand::Cluster(Cluster::ForceQuorum(args)) => selection::data_dir(&args.cluster)
-            .await
-            .map(|data| describe_data_dir(&data)),
         CliCommand::Fault(Fault::Inject(args)) if args.fault.is_destructive() => {
             describe_control_target(&args.cluster).await
         }
-        CliCommand::Identity(
-            Identity::Delete { cluster, .. } | Identity::DeleteAccessKey { cluster, .. },
-        ) => describe_running_cluster(cluster).await,
+        CliCommand::Identity(Identity::Delete { cluster, .. } | Identity::DeleteAccessKey { cluster, .. }) => {
+            describe_running_cluster(cluster).await
+        }
         CliCommand::DomainKey(DomainKey::Versions(KeyVersions::Destroy { selector, .. })) => {
             describe_running_cluster(&selector.cluster).await
         }
@@ -95,17 +84,11 @@ async fn describe_control_target(target: &ClusterSelector) -> Result<String, Fai
 
 /// Describes the cluster of a command that needs the data directory of a running cluster.
 async fn describe_running_cluster(selector: &ClusterSelector) -> Result<String, Failure> {
-    Ok(describe_data_dir(
-        &selection::running_data_dir(selector).await?,
-    ))
+    Ok(describe_data_dir(&selection::running_data_dir(selector).await?))
 }
 
 fn describe_data_dir(directory: &Path) -> String {
     let endpoint = RunFile::find(directory).map(|run| format!(" at {}", run.endpoint));
     let directory = std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned());
-    format!(
-        "the cluster{} with the data directory {}",
-        endpoint.unwrap_or_default(),
-        directory.display()
-    )
+    format!("the cluster{} with the data directory {}", endpoint.unwrap_or_default(), directory.display())
 }

@@ -14,9 +14,7 @@ use std::path::{Path, PathBuf};
 use keyrum_control::ControlError;
 use keyrum_control::api_client::EndpointUrl;
 use keyrum_control::controller::{ClusterReport, Controller, LocalCluster};
-use keyrum_control::discovery::client_environment::{
-    DATA_VARIABLE, ENDPOINT_VARIABLE, EXPLORE_VARIABLE,
-};
+use keyrum_control::discovery::client_environment::{DATA_VARIABLE, ENDPOINT_VARIABLE, EXPLORE_VARIABLE};
 use keyrum_control::discovery::confirm::{Listener, listener};
 use keyrum_control::discovery::run_file::RunFile;
 use keyrum_control::discovery::{RunningCluster, ephemeral};
@@ -59,9 +57,8 @@ pub(crate) fn select(selector: &cli::ClusterSelector) -> Result<Selection, Failu
 
 /// Returns the selection that applies if no setting names a data directory.
 pub(crate) fn select_without_directory() -> Selection {
-    non_empty_variable(ENDPOINT_VARIABLE).map_or(Selection::Default, |url| {
-        Selection::EndpointVariable(url.to_string_lossy().into_owned())
-    })
+    non_empty_variable(ENDPOINT_VARIABLE)
+        .map_or(Selection::Default, |url| Selection::EndpointVariable(url.to_string_lossy().into_owned()))
 }
 
 /// Returns the value of an environment variable, unless it is empty.
@@ -109,16 +106,9 @@ pub(crate) async fn data_dir(selector: &cli::ClusterSelector) -> Result<PathBuf,
 async fn query_data_dir(url: &str) -> Result<PathBuf, Failure> {
     let report = Controller::Remote(url.parse()?).status().await?;
     // A node's directory is REGION/node-ID in the data directory.
-    let directory = report
-        .nodes
-        .first()
-        .and_then(|node| node.data.ancestors().nth(2));
+    let directory = report.nodes.first().and_then(|node| node.data.ancestors().nth(2));
     let user = rustix::process::geteuid().as_raw();
-    let directory = directory.filter(|directory| {
-        directory
-            .metadata()
-            .is_ok_and(|metadata| metadata.uid() == user)
-    });
+    let directory = directory.filter(|directory| directory.metadata().is_ok_and(|metadata| metadata.uid() == user));
     match directory {
         Some(directory) if responds_at(directory, url).await => Ok(directory.to_owned()),
         _ => Err(format!("{url} belongs to another machine, container or user").into()),
@@ -126,9 +116,7 @@ async fn query_data_dir(url: &str) -> Result<PathBuf, Failure> {
 }
 
 /// Returns the data directory of the selected cluster, after updating its list of nodes from the cluster's other hosts.
-pub(crate) async fn refreshed_data_dir(
-    selector: &cli::ClusterSelector,
-) -> Result<PathBuf, Failure> {
+pub(crate) async fn refreshed_data_dir(selector: &cli::ClusterSelector) -> Result<PathBuf, Failure> {
     let directory = data_dir(selector).await?;
     gossip::refresh(&directory).await?;
     Ok(directory)
@@ -143,9 +131,7 @@ pub(crate) async fn running_data_dir(selector: &cli::ClusterSelector) -> Result<
         return Ok(directory);
     }
     if RunningCluster::find(&directory).await.is_err() {
-        return Ok(ephemeral::find(cli::DEFAULT_PORT)
-            .await?
-            .unwrap_or(directory));
+        return Ok(ephemeral::find(cli::DEFAULT_PORT).await?.unwrap_or(directory));
     }
     // Jobs that share a working directory all see the cluster in the default directory.
     let Ok(run) = RunFile::find(&directory) else {
@@ -162,9 +148,7 @@ pub(crate) async fn running_data_dir(selector: &cli::ClusterSelector) -> Result<
 }
 
 /// Finds the selected cluster, which must be running.
-pub(crate) async fn running_cluster(
-    selector: &cli::ClusterSelector,
-) -> Result<RunningCluster, Failure> {
+pub(crate) async fn running_cluster(selector: &cli::ClusterSelector) -> Result<RunningCluster, Failure> {
     Ok(RunningCluster::find(&running_data_dir(selector).await?).await?)
 }
 
@@ -196,26 +180,19 @@ pub(crate) async fn logical_key(
         let resolved = controller(selector).await?.resolve(lookup).await?;
         Ok::<_, Failure>(resolved.require_key_id()?)
     };
-    found
-        .await
-        .map_err(|cause| DistinctFailure::Usage(format!("{flag} {}: {cause}", lookup.name)))
+    found.await.map_err(|cause| DistinctFailure::Usage(format!("{flag} {}: {cause}", lookup.name)))
 }
 
 /// Returns the controller of the selected cluster and its status, for a command that changes nothing. If no setting
 /// names a cluster and none is found, tries the default port, where a container or another directory's cluster may
 /// listen.
-pub(crate) async fn inspect(
-    selector: &cli::ClusterSelector,
-) -> Result<(Controller, ClusterReport), Failure> {
+pub(crate) async fn inspect(selector: &cli::ClusterSelector) -> Result<(Controller, ClusterReport), Failure> {
     let controller = controller(selector).await?;
     let error = match controller.status().await {
         Ok(report) => return Ok((controller, report)),
         Err(error) => error,
     };
-    if matches!(
-        (&error, select(selector)?),
-        (ControlError::NotRunning(_), Selection::Default)
-    ) {
+    if matches!((&error, select(selector)?), (ControlError::NotRunning(_), Selection::Default)) {
         let controller = Controller::Remote(format!("127.0.0.1:{}", cli::DEFAULT_PORT).parse()?);
         if let Ok(report) = controller.status().await {
             return Ok((controller, report));
@@ -253,21 +230,14 @@ fn other_cluster_error(directory: &Path, run: &RunFile) -> Failure {
 }
 
 fn parse_endpoint_variable(url: &str) -> Result<EndpointUrl, String> {
-    url.parse().map_err(|cause| {
-        format!("nothing was changed: {ENDPOINT_VARIABLE} cannot be used: {cause}")
-    })
+    url.parse().map_err(|cause| format!("nothing was changed: {ENDPOINT_VARIABLE} cannot be used: {cause}"))
 }
 
 /// Returns the data directory of the running cluster that listens at `url`. Only the default directory and the
 /// ephemeral directories are searched.
 async fn data_dir_for_endpoint(url: &str) -> Option<PathBuf> {
-    let temporary = ephemeral::running()
-        .into_iter()
-        .map(|(directory, _)| directory);
-    for directory in [PathBuf::from(cli::DEFAULT_DATA_DIR)]
-        .into_iter()
-        .chain(temporary)
-    {
+    let temporary = ephemeral::running().into_iter().map(|(directory, _)| directory);
+    for directory in [PathBuf::from(cli::DEFAULT_DATA_DIR)].into_iter().chain(temporary) {
         if responds_at(&directory, url).await {
             return Some(directory);
         }

@@ -22,10 +22,7 @@ use tokio::time::timeout;
 
 /// The variables that set the collector's URL, in order of precedence: the one for traces only, then the one for all
 /// signals.
-const ENDPOINT_VARIABLES: [&str; 2] = [
-    "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT",
-    "OTEL_EXPORTER_OTLP_ENDPOINT",
-];
+const ENDPOINT_VARIABLES: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"];
 
 /// How long the collector may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -45,15 +42,12 @@ impl TraceExporter {
     pub(crate) fn start(world: &World, instance: &str) -> Option<Self> {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let endpoint = ENDPOINT_VARIABLES.iter().find_map(|name| variable(name))?;
-        let is_set_to =
-            |name, value| variable(name).is_some_and(|set| set.eq_ignore_ascii_case(value));
+        let is_set_to = |name, value| variable(name).is_some_and(|set| set.eq_ignore_ascii_case(value));
         if is_set_to("OTEL_SDK_DISABLED", "true") || is_set_to("OTEL_TRACES_EXPORTER", "none") {
             return None;
         }
         let disable = |reason: &str| {
-            output::print_stderr(&format!(
-                "keyrum: trace export is disabled: {reason}. Requests are not affected"
-            ));
+            output::print_stderr(&format!("keyrum: trace export is disabled: {reason}. Requests are not affected"));
             None
         };
         if !endpoint.starts_with("http://") {
@@ -62,10 +56,7 @@ impl TraceExporter {
                  collector, such as http://127.0.0.1:4318"
             ));
         }
-        let client = Client {
-            world: world.clone(),
-            has_warned: Arc::default(),
-        };
+        let client = Client { world: world.clone(), has_warned: Arc::default() };
         let exporter = SpanExporter::builder().with_http().with_http_client(client);
         let exporter = match exporter.build() {
             Ok(exporter) => exporter,
@@ -80,10 +71,8 @@ impl TraceExporter {
         {
             resource = resource.with_service_name("keyrum");
         }
-        let provider = SdkTracerProvider::builder()
-            .with_resource(resource.build())
-            .with_batch_exporter(exporter)
-            .build();
+        let provider =
+            SdkTracerProvider::builder().with_resource(resource.build()).with_batch_exporter(exporter).build();
         global::set_tracer_provider(provider.clone());
         enable_spans();
         Some(Self(provider))
@@ -115,16 +104,9 @@ impl Client {
     /// Sends one request to the collector over a new connection, and returns the response.
     async fn exchange(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let (mut parts, body) = request.into_parts();
-        let authority = parts
-            .uri
-            .authority()
-            .ok_or("the collector's URL has no host")?;
+        let authority = parts.uri.authority().ok_or("the collector's URL has no host")?;
         let host = authority.as_str().to_owned();
-        let addr = format!(
-            "{}:{}",
-            authority.host(),
-            authority.port_u16().unwrap_or(80)
-        );
+        let addr = format!("{}:{}", authority.host(), authority.port_u16().unwrap_or(80));
         let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
         parts.uri = path.parse::<Uri>()?;
         parts.headers.insert(header::HOST, host.parse()?);

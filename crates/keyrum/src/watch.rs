@@ -53,10 +53,7 @@ impl Drop for AlternateScreen {
 
 /// Prints a status, which `render` formats as text or as JSON. With `watch`, repeats that until an interrupt, or until
 /// the output is closed.
-pub(crate) async fn show(
-    watch: bool,
-    mut render: impl AsyncFnMut() -> Result<String, Failure>,
-) -> Result<(), Failure> {
+pub(crate) async fn show(watch: bool, mut render: impl AsyncFnMut() -> Result<String, Failure>) -> Result<(), Failure> {
     if !watch {
         let rendered = render().await?;
         return Ok(output::report_line(&rendered, &rendered)?);

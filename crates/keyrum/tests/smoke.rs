@@ -1,10 +1,6 @@
 //! A smoke test that starts and stops the real binary. The workspace's `tests/` directory has the full end-to-end
 //! tests.
-#![allow(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "this test uses real processes and sockets"
-)]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this test uses real processes and sockets")]
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -14,10 +10,7 @@ use serde_json::{Value, json};
 
 /// Sends an unsigned KMS request, asserts that it succeeds, and returns the response body.
 fn call(cluster: &Cluster, operation: &str, input: &Value) -> Value {
-    let (address, body) = (
-        cluster.endpoint().trim_start_matches("http://"),
-        input.to_string(),
-    );
+    let (address, body) = (cluster.endpoint().trim_start_matches("http://"), input.to_string());
     let mut stream = TcpStream::connect(address).unwrap();
     let request = format!(
         "POST / HTTP/1.1\r\nHost: {address}\r\nX-Amz-Target: TrentService.{operation}\r\nConnection: close\r\n\

@@ -99,11 +99,7 @@ impl Comparison {
     }
 
     fn skips(&self) -> u64 {
-        self.without
-            .without
-            .get(&self.mechanism)
-            .copied()
-            .unwrap_or(0)
+        self.without.without.get(&self.mechanism).copied().unwrap_or(0)
     }
 
     /// Returns what the two runs show.
@@ -120,16 +116,16 @@ impl Comparison {
                 format!("Confirmed: without {name}, {}.", self.profile().failure)
             }
             Outcome::Prevented => format!("The scenario passes with {name}, and fails without it."),
-            Outcome::FailsAnyway => format!(
-                "The scenario fails even with {name}, so it does not show what {name} prevents."
-            ),
+            Outcome::FailsAnyway => {
+                format!("The scenario fails even with {name}, so it does not show what {name} prevents.")
+            }
             Outcome::Inconclusive => "A run was inconclusive, so the comparison is too.".to_owned(),
-            Outcome::NothingBroke => format!(
-                "Nothing broke without {name}, although {skips}. Other seeds or faults may need it."
-            ),
-            Outcome::NotExercised => format!(
-                "The scenario never exercised {name}. Its built-in scenario shows what does."
-            ),
+            Outcome::NothingBroke => {
+                format!("Nothing broke without {name}, although {skips}. Other seeds or faults may need it.")
+            }
+            Outcome::NotExercised => {
+                format!("The scenario never exercised {name}. Its built-in scenario shows what does.")
+            }
         }
     }
 
@@ -137,21 +133,10 @@ impl Comparison {
     pub(crate) fn caveats(&self) -> Vec<String> {
         let mut caveats = Vec::new();
         if !self.with.without.is_empty() {
-            caveats.push(format!(
-                "Both runs also lack {}.",
-                list(self.with.without.keys())
-            ));
+            caveats.push(format!("Both runs also lack {}.", list(self.with.without.keys())));
         }
-        let is_unconfirmed =
-            !self.is_built_in && self.seeds.is_empty() && self.outcome() == Outcome::Prevented;
-        if is_unconfirmed
-            && self
-                .without
-                .conclusion()
-                .reasons
-                .iter()
-                .all(|reason| reason.check == "script")
-        {
+        let is_unconfirmed = !self.is_built_in && self.seeds.is_empty() && self.outcome() == Outcome::Prevented;
+        if is_unconfirmed && self.without.conclusion().reasons.iter().all(|reason| reason.check == "script") {
             caveats.push("Only an expectation of the script failed, which a mere change of timing can also cause. Confirm it with --seeds.".to_owned());
         }
         caveats
@@ -159,22 +144,14 @@ impl Comparison {
 
     /// Returns the first skip of the mechanism. Until then, the two runs send the same messages.
     pub(crate) fn divergence(&self) -> Option<&NodeEvent> {
-        let mut events = self
-            .without
-            .space_time
-            .iter()
-            .flat_map(|recorded| &recorded.events);
+        let mut events = self.without.space_time.iter().flat_map(|recorded| &recorded.events);
         events.find(|event| event.change == Change::Skip(self.mechanism))
     }
 
     /// Says when and how the runs begin to differ.
     pub(crate) fn describe_divergence(&self) -> Option<String> {
         let NodeEvent { at_ms, node, .. } = self.divergence()?;
-        Some(format!(
-            "at {:.3} s, {node} {}",
-            *at_ms as f64 / 1e3,
-            self.profile().skip
-        ))
+        Some(format!("at {:.3} s, {node} {}", *at_ms as f64 / 1e3, self.profile().skip))
     }
 
     /// Returns the figures of both runs for the mechanism's cost, if they measured it.
@@ -183,18 +160,13 @@ impl Comparison {
         let metric = METRICS.iter().find(|metric| metric.name == name)?;
         let measure = |(_, run)| Measurements::of(run).0.get(metric.name).copied();
         let format = |value: Option<f64>| {
-            value.map_or("none".to_owned(), |value| {
-                format!("{} {}", format_rounded(value), metric.unit)
-            })
+            value.map_or("none".to_owned(), |value| format!("{} {}", format_rounded(value), metric.unit))
         };
         match self.runs().map(measure) {
             [None, None] => None,
-            [with, without] => Some(format!(
-                "Measured {}: {} with, {} without.",
-                metric.label,
-                format(with),
-                format(without)
-            )),
+            [with, without] => {
+                Some(format!("Measured {}: {} with, {} without.", metric.label, format(with), format(without)))
+            }
         }
     }
 
@@ -209,8 +181,7 @@ impl Comparison {
             (first, outcome) => format!("{} {} (first: seed {first})", same.len(), outcome.words()),
         };
         let counts = seeds.chunk_by(|a, b| a.1 == b.1).map(describe);
-        (!seeds.is_empty())
-            .then(|| format!("{}: {}", count(seeds.len(), "seed", "seeds"), list(counts)))
+        (!seeds.is_empty()).then(|| format!("{}: {}", count(seeds.len(), "seed", "seeds"), list(counts)))
     }
 
     /// Returns the comparison as JSON.
@@ -219,10 +190,7 @@ impl Comparison {
             let conclusion = run.conclusion();
             json!({ "status": conclusion.status, "findings": conclusion.reasons, "measurements": Measurements::of(run), "unchecked": run.unchecked })
         });
-        let seeds = self
-            .seeds
-            .iter()
-            .map(|(seed, outcome)| json!({ "seed": seed, "outcome": outcome }));
+        let seeds = self.seeds.iter().map(|(seed, outcome)| json!({ "seed": seed, "outcome": outcome }));
         json!({
             "mechanism": self.mechanism,
             "outcome": self.outcome(),
@@ -241,28 +209,20 @@ impl Comparison {
 /// Returns the violations that explain why a run failed: the first of each check, and only one about any call. A
 /// checker's explanation comes before a script's mismatch. The final reads only repeat what the script has shown.
 pub(crate) fn main_violations(run: &Experiment) -> Vec<&Violation> {
-    let failed = run
-        .check_results
-        .iter()
-        .filter(|result| run.status_of(result) == Status::Failed);
+    let failed = run.check_results.iter().filter(|result| run.status_of(result) == Status::Failed);
     let mut all: Vec<&Violation> = failed.flat_map(|result| &result.findings).collect();
     let is_final_read = |violation: &Violation| {
         let offender = violation.offender.and_then(|number| run.calls.get(number));
         offender.is_some_and(|call| call.start_us > run.load_until_us)
     };
-    if all
-        .iter()
-        .any(|violation| violation.offender.is_some() && !is_final_read(violation))
-    {
+    if all.iter().any(|violation| violation.offender.is_some() && !is_final_read(violation)) {
         all.retain(|violation| !is_final_read(violation));
     }
     all.sort_by_key(|violation| violation.finding.check == "script");
     let (mut checks, mut offenders) = (BTreeSet::new(), BTreeSet::new());
     all.retain(|violation| {
         checks.insert(violation.finding.check.clone())
-            && violation
-                .offender
-                .is_none_or(|offender| offenders.insert(offender))
+            && violation.offender.is_none_or(|offender| offenders.insert(offender))
     });
     all
 }
@@ -271,17 +231,9 @@ pub(crate) fn main_violations(run: &Experiment) -> Vec<&Violation> {
 pub(crate) fn main_reasons(run: &Experiment) -> Vec<Finding> {
     let (conclusion, violations) = (run.conclusion(), main_violations(run));
     if conclusion.status == Status::Failed && !violations.is_empty() && run.expected.is_empty() {
-        Vec::from_iter(
-            violations
-                .into_iter()
-                .map(|violation| violation.finding.clone()),
-        )
+        Vec::from_iter(violations.into_iter().map(|violation| violation.finding.clone()))
     } else {
-        conclusion
-            .reasons
-            .into_iter()
-            .take(REASONS_SHOWN_MAX)
-            .collect()
+        conclusion.reasons.into_iter().take(REASONS_SHOWN_MAX).collect()
     }
 }
 
@@ -302,12 +254,7 @@ impl fmt::Display for Comparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}: {}", self.mechanism, self.profile().rule)?;
         writeln!(f, "background: {}", self.profile().cost)?;
-        writeln!(
-            f,
-            "scenario: {}, seed {}",
-            keyrum_types::escape_for_terminal(&self.title),
-            self.seed
-        )?;
+        writeln!(f, "scenario: {}, seed {}", keyrum_types::escape_for_terminal(&self.title), self.seed)?;
         for (word, run) in self.runs() {
             writeln!(f, "  {word} it: {}", run.conclusion().status)?;
             for reason in main_reasons(run) {
@@ -324,11 +271,8 @@ impl fmt::Display for Comparison {
             writeln!(f, "  {seeds}")?;
         }
         writeln!(f, "{}", self.headline())?;
-        self.caveats()
-            .iter()
-            .try_for_each(|caveat| writeln!(f, "{caveat}"))?;
-        self.measured_cost()
-            .map_or(Ok(()), |cost| writeln!(f, "Cost: {cost}"))
+        self.caveats().iter().try_for_each(|caveat| writeln!(f, "{caveat}"))?;
+        self.measured_cost().map_or(Ok(()), |cost| writeln!(f, "Cost: {cost}"))
     }
 }
 
@@ -340,15 +284,9 @@ mod tests {
     #[test]
     fn only_a_pass_against_a_failure_counts_as_prevented() {
         let statuses = [Status::Passed, Status::Inconclusive, Status::Failed];
-        for (with, without) in statuses
-            .into_iter()
-            .flat_map(|with| statuses.map(|without| (with, without)))
-        {
+        for (with, without) in statuses.into_iter().flat_map(|with| statuses.map(|without| (with, without))) {
             let is_prevented = |skips| Outcome::of(with, without, skips).status() == Status::Passed;
-            assert_eq!(
-                is_prevented(1),
-                (with, without) == (Status::Passed, Status::Failed)
-            );
+            assert_eq!(is_prevented(1), (with, without) == (Status::Passed, Status::Failed));
             assert_eq!(is_prevented(0), is_prevented(1));
         }
     }
@@ -356,10 +294,7 @@ mod tests {
     /// Catches a cost that is never measured, because its metric was renamed.
     #[test]
     fn cost_metrics_exist() {
-        for name in Mechanism::ALL
-            .into_iter()
-            .filter_map(|mechanism| profile(mechanism).cost_metric)
-        {
+        for name in Mechanism::ALL.into_iter().filter_map(|mechanism| profile(mechanism).cost_metric) {
             assert!(METRICS.iter().any(|metric| metric.name == name), "{name}");
         }
     }

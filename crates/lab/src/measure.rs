@@ -45,35 +45,23 @@ impl Measurements {
     /// Measures an experiment.
     pub fn of(experiment: &Experiment) -> Self {
         let calls = measured_calls(experiment);
-        let reads: Vec<LogicalCall<'_>> = calls
-            .iter()
-            .copied()
-            .filter(|call| !call.is_write)
-            .collect();
+        let reads: Vec<LogicalCall<'_>> = calls.iter().copied().filter(|call| !call.is_write).collect();
         let served_reads = latencies(&reads).len();
         let stale_ages = stale_read_ages(experiment).filter(|_| served_reads > 0);
         let elections = elections(experiment);
-        let failovers: Vec<u64> = failovers(experiment, &elections)
-            .into_values()
-            .map(|(_, us)| us)
-            .collect();
+        let failovers: Vec<u64> = failovers(experiment, &elections).into_values().map(|(_, us)| us).collect();
         let lengths = |periods: Vec<Period>| Vec::from_iter(periods.iter().map(Period::length_us));
         let convergences = lengths(periods_violating(experiment, is_settled));
         let no_primary_durations = lengths(periods_violating(experiment, has_primary));
-        let [creating, updating] = ["Creating", "Updating"].map(|state| {
-            lengths(periods_violating(experiment, |members| {
-                !has_state(members, state)
-            }))
-        });
+        let [creating, updating] = ["Creating", "Updating"]
+            .map(|state| lengths(periods_violating(experiment, |members| !has_state(members, state))));
         let regions = BTreeSet::from_iter(calls.iter().map(|call| call.region));
-        let outages = regions
-            .into_iter()
-            .flat_map(|region| [true, false].map(|is_write| outages(&calls, region, is_write)));
+        let outages =
+            regions.into_iter().flat_map(|region| [true, false].map(|is_write| outages(&calls, region, is_write)));
         let longest_outage_us = outages.flat_map(lengths).max().unwrap_or(0);
         let longest_outage_ms = (!calls.is_empty()).then_some(longest_outage_us as f64 / 1e3);
-        let stale_reads_percent = stale_ages
-            .as_ref()
-            .map(|stale_ages| (100.0 * stale_ages.len() as f64 / served_reads as f64).min(100.0));
+        let stale_reads_percent =
+            stale_ages.as_ref().map(|stale_ages| (100.0 * stale_ages.len() as f64 / served_reads as f64).min(100.0));
         let stale_ages = stale_ages.unwrap_or_default();
         let max_ms = |values: Vec<u64>| percentile_ms(values, 100);
         // The values are in the order of `METRICS`.
@@ -103,11 +91,7 @@ impl Measurements {
             percentile_ms(no_primary_durations, 99),
         ];
         let metric_values = METRICS.iter().zip(values);
-        Self(
-            metric_values
-                .filter_map(|(metric, value)| Some((metric.name.to_owned(), value?)))
-                .collect(),
-        )
+        Self(metric_values.filter_map(|(metric, value)| Some((metric.name.to_owned(), value?))).collect())
     }
 }
 
@@ -115,11 +99,7 @@ impl fmt::Display for Measurements {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let measured = METRICS.iter().filter_map(|metric| {
             let value = format_rounded(*self.0.get(metric.name)?);
-            Some(
-                format!("{} {value} {}", metric.label, metric.unit)
-                    .trim_end()
-                    .to_owned(),
-            )
+            Some(format!("{} {value} {}", metric.label, metric.unit).trim_end().to_owned())
         });
         writeln!(f, "  measured: {}", crate::formatting::list(measured))
     }
@@ -184,29 +164,17 @@ impl Period {
 /// Returns the calls that are measured, with retries merged into their first attempt.
 fn measured_calls(experiment: &Experiment) -> Vec<LogicalCall<'_>> {
     // The measurement starts with the first success or the first fault, whichever is earlier.
-    let success_times = experiment
-        .calls
-        .iter()
-        .filter(|call| call.outcome.response().is_some())
-        .filter_map(|call| call.end_us);
-    let from_us = success_times
-        .chain(experiment.faults.iter().map(|fault| fault.from_us))
-        .min();
+    let success_times =
+        experiment.calls.iter().filter(|call| call.outcome.response().is_some()).filter_map(|call| call.end_us);
+    let from_us = success_times.chain(experiment.faults.iter().map(|fault| fault.from_us)).min();
     let is_measured = |call: &&Call| !experiment.unmeasured.contains(&call.client);
     // If every client is marked as unmeasured, measure all of them instead of nothing.
     let has_measured = experiment.calls.iter().any(|call| is_measured(&call));
     let mut calls: Vec<LogicalCall<'_>> = Vec::new();
     // The index in `calls` of each client's latest call.
     let mut latest_by_client = BTreeMap::new();
-    for attempt in experiment
-        .calls
-        .iter()
-        .filter(|call| is_measured(call) || !has_measured)
-    {
-        let (start_us, end_us) = (
-            attempt.start_us,
-            attempt.end_us.unwrap_or(experiment.ended_us),
-        );
+    for attempt in experiment.calls.iter().filter(|call| is_measured(call) || !has_measured) {
+        let (start_us, end_us) = (attempt.start_us, attempt.end_us.unwrap_or(experiment.ended_us));
         let mut call = LogicalCall {
             region: &attempt.region,
             is_write: is_write(&attempt.operation),
@@ -223,8 +191,7 @@ fn measured_calls(experiment: &Experiment) -> Vec<LogicalCall<'_>> {
                 if let Some(previous) = previous.map(|index: usize| &mut calls[index])
                     && start_us < experiment.load_until_us
                 {
-                    previous.weight_us +=
-                        start_us.saturating_sub(previous.end_us).min(PAUSE_US_MAX);
+                    previous.weight_us += start_us.saturating_sub(previous.end_us).min(PAUSE_US_MAX);
                 }
                 calls.push(call);
                 calls.len() - 1
@@ -238,28 +205,21 @@ fn measured_calls(experiment: &Experiment) -> Vec<LogicalCall<'_>> {
     // Drop the calls outside the measured period. A script begins only once the cluster is ready, so its first calls
     // count too.
     let is_scripted = !experiment.script.is_empty();
-    calls.retain(|call| {
-        (is_scripted || Some(call.end_us) > from_us) && call.start_us < experiment.load_until_us
-    });
+    calls.retain(|call| (is_scripted || Some(call.end_us) > from_us) && call.start_us < experiment.load_until_us);
     calls
 }
 
 /// Returns the percentage of the clients' time that was spent on calls that were served within `DEADLINE_US`.
 fn availability(calls: &[LogicalCall<'_>]) -> Option<f64> {
     let total: u64 = calls.iter().map(|call| call.weight_us).sum();
-    let in_time = calls
-        .iter()
-        .filter(|call| call.is_served && call.end_us <= call.start_us + DEADLINE_US);
-    (total > 0)
-        .then(|| 100.0 * in_time.map(|call| call.weight_us).sum::<u64>() as f64 / total as f64)
+    let in_time = calls.iter().filter(|call| call.is_served && call.end_us <= call.start_us + DEADLINE_US);
+    (total > 0).then(|| 100.0 * in_time.map(|call| call.weight_us).sum::<u64>() as f64 / total as f64)
 }
 
 /// Returns the latencies of the served calls, in microseconds.
 fn latencies(calls: &[LogicalCall<'_>]) -> Vec<u64> {
     let served = calls.iter().filter(|call| call.is_served);
-    served
-        .map(|call| call.end_us.saturating_sub(call.start_us))
-        .collect()
+    served.map(|call| call.end_us.saturating_sub(call.start_us)).collect()
 }
 
 /// Returns the periods in which a Region served none of its clients' writes, or none of their reads.
@@ -267,14 +227,9 @@ fn outages(calls: &[LogicalCall<'_>], region: &str, is_write: bool) -> Vec<Perio
     let all_calls = calls;
     // Nothing is known about a period in which no client calls the Region.
     let is_idle_after = |end_us: u64| {
-        !all_calls.iter().any(|call| {
-            call.region == region && call.end_us > end_us && call.start_us <= end_us + IDLE_US
-        })
+        !all_calls.iter().any(|call| call.region == region && call.end_us > end_us && call.start_us <= end_us + IDLE_US)
     };
-    let mut calls: Vec<_> = calls
-        .iter()
-        .filter(|call| call.region == region && call.is_write == is_write)
-        .collect();
+    let mut calls: Vec<_> = calls.iter().filter(|call| call.region == region && call.is_write == is_write).collect();
     calls.sort_by_key(|call| call.end_us);
     // For each call, the earliest start of any call that ends at the same time or later. Some client has been waiting
     // since then.
@@ -291,10 +246,7 @@ fn outages(calls: &[LogicalCall<'_>], region: &str, is_write: bool) -> Vec<Perio
         if !ends_period {
             continue;
         }
-        let period = Period {
-            from_us: waiting_since[period_start_index].max(previous_end_us),
-            until_us: call.end_us,
-        };
+        let period = Period { from_us: waiting_since[period_start_index].max(previous_end_us), until_us: call.end_us };
         let has_failure = index > period_start_index || !call.is_served;
         if has_failure || period.length_us() >= STALL_US {
             periods.push(period);
@@ -307,18 +259,13 @@ fn outages(calls: &[LogicalCall<'_>], region: &str, is_write: bool) -> Vec<Perio
 /// Returns the elections, as the new leader's first observation of itself. Each Region's first election is omitted.
 pub(crate) fn elections(experiment: &Experiment) -> Vec<&LeaderObservation> {
     let mut highest_by_region = BTreeMap::new();
-    let leaders = experiment
-        .leaders
-        .iter()
-        .filter(|observation| observation.leader == Some(observation.node));
+    let leaders = experiment.leaders.iter().filter(|observation| observation.leader == Some(observation.node));
     // Keep an observation only if it exceeds the Region's highest term and node so far. The first one merely
     // initializes that value.
     leaders
         .filter(|observation| {
             let term_and_node = (observation.term, observation.node);
-            let highest = highest_by_region
-                .entry(observation.region.as_str())
-                .or_insert(term_and_node);
+            let highest = highest_by_region.entry(observation.region.as_str()).or_insert(term_and_node);
             let is_new_leader = *highest < term_and_node;
             *highest = term_and_node.max(*highest);
             is_new_leader
@@ -328,27 +275,16 @@ pub(crate) fn elections(experiment: &Experiment) -> Vec<&LeaderObservation> {
 
 /// Returns the Region and the failover time in microseconds of each fault that caused an election, by fault index. An
 /// election is attributed to the latest fault that was active in its Region, and only a fault's first election counts.
-fn failovers<'e>(
-    experiment: &Experiment,
-    elections: &[&'e LeaderObservation],
-) -> BTreeMap<usize, (&'e str, u64)> {
+fn failovers<'e>(experiment: &Experiment, elections: &[&'e LeaderObservation]) -> BTreeMap<usize, (&'e str, u64)> {
     let mut failovers_by_fault = BTreeMap::new();
     for LeaderObservation { region, at_us, .. } in elections {
         let cause = experiment.faults.iter().rposition(|fault| {
-            let is_active = fault.from_us <= *at_us
-                && fault
-                    .until_us
-                    .is_none_or(|until_us| *at_us <= until_us + FAILOVER_GRACE_US);
-            is_active
-                && fault
-                    .region
-                    .as_ref()
-                    .is_none_or(|fault_region| fault_region == region)
+            let is_active =
+                fault.from_us <= *at_us && fault.until_us.is_none_or(|until_us| *at_us <= until_us + FAILOVER_GRACE_US);
+            is_active && fault.region.as_ref().is_none_or(|fault_region| fault_region == region)
         });
         if let Some(cause) = cause {
-            failovers_by_fault
-                .entry(cause)
-                .or_insert((region.as_str(), at_us - experiment.faults[cause].from_us));
+            failovers_by_fault.entry(cause).or_insert((region.as_str(), at_us - experiment.faults[cause].from_us));
         }
     }
     failovers_by_fault
@@ -365,16 +301,11 @@ fn is_settled(members: &[&MemberObservation]) -> bool {
 }
 
 fn has_state(members: &[&MemberObservation], state: &str) -> bool {
-    members
-        .iter()
-        .any(|member| member.state.as_deref() == Some(state))
+    members.iter().any(|member| member.state.as_deref() == Some(state))
 }
 
 /// Returns each period in which a condition on a multi-Region key's primary and replicas did not hold.
-fn periods_violating(
-    experiment: &Experiment,
-    condition: impl Fn(&[&MemberObservation]) -> bool,
-) -> Vec<Period> {
+fn periods_violating(experiment: &Experiment, condition: impl Fn(&[&MemberObservation]) -> bool) -> Vec<Period> {
     let mut members_by_key: BTreeMap<&str, Vec<&MemberObservation>> = BTreeMap::new();
     let mut violated_since: BTreeMap<&str, u64> = BTreeMap::new();
     let mut periods = Vec::new();
@@ -384,22 +315,14 @@ fn periods_violating(
         members.retain(|member| member.region != observation.region);
         members.extend(observation.state.is_some().then_some(observation));
         if !condition(members) {
-            violated_since
-                .entry(&observation.key)
-                .or_insert(observation.at_us);
+            violated_since.entry(&observation.key).or_insert(observation.at_us);
         } else if let Some(from_us) = violated_since.remove(observation.key.as_str()) {
-            periods.push(Period {
-                from_us,
-                until_us: observation.at_us,
-            });
+            periods.push(Period { from_us, until_us: observation.at_us });
         }
     }
     // No state exists between the observations of one instant.
     periods.retain(|period| period.from_us < period.until_us);
-    periods.extend(violated_since.into_values().map(|from_us| Period {
-        from_us,
-        until_us: experiment.ended_us,
-    }));
+    periods.extend(violated_since.into_values().map(|from_us| Period { from_us, until_us: experiment.ended_us }));
     periods
 }
 
@@ -435,11 +358,7 @@ mod tests {
             caller: None,
             reads: None,
             input: Value::Null,
-            outcome: if succeeded {
-                Outcome::Done(Value::Null)
-            } else {
-                Outcome::Unknown(String::new())
-            },
+            outcome: if succeeded { Outcome::Done(Value::Null) } else { Outcome::Unknown(String::new()) },
             role: None,
             is_retry: false,
             decision: None,
@@ -451,14 +370,13 @@ mod tests {
             term,
             leader: Some(node),
         };
-        let member =
-            |(at_ms, region, state, primary): (u64, &str, &'static str, bool)| MemberObservation {
-                at_us: at_ms * 1_000,
-                key: "mrk-1".to_owned(),
-                region: region.to_owned(),
-                state: Some(state.into()),
-                primary,
-            };
+        let member = |(at_ms, region, state, primary): (u64, &str, &'static str, bool)| MemberObservation {
+            at_us: at_ms * 1_000,
+            key: "mrk-1".to_owned(),
+            region: region.to_owned(),
+            state: Some(state.into()),
+            primary,
+        };
         let mut experiment = Experiment {
             // Start (ms), end (ms), operation, whether it succeeded.
             calls: [
@@ -472,9 +390,7 @@ mod tests {
             .into(),
             load_until_us: 2_000_000,
             // Time (ms), node, term.
-            leaders: [(700, 1, 1), (1_600, 2, 2), (1_650, 2, 2), (1_900, 3, 3)]
-                .map(leader)
-                .into(),
+            leaders: [(700, 1, 1), (1_600, 2, 2), (1_650, 2, 2), (1_900, 3, 3)].map(leader).into(),
             faults: vec![FaultWindow {
                 kind: "crash".into(),
                 description: String::new(),
@@ -507,21 +423,13 @@ mod tests {
             panic!("expected exactly one impact, for the one fault in the one Region")
         };
         assert_eq!(
-            (
-                impact.calls,
-                impact.failed,
-                impact.write_outage_ms,
-                impact.failover_ms
-            ),
+            (impact.calls, impact.failed, impact.write_outage_ms, impact.failover_ms),
             (1, 1, Some(900.0), Some(500.0))
         );
 
         // A failed attempt does not count as a failure if its retry succeeds.
         experiment.calls[3].is_retry = true;
         let measured = Measurements::of(&experiment).0;
-        assert_eq!(
-            (measured["availability_percent"], measured["max_ms"]),
-            (100.0, 900.0)
-        );
+        assert_eq!((measured["availability_percent"], measured["max_ms"]), (100.0, 900.0));
     }
 }

@@ -47,10 +47,7 @@ pub fn profile(mechanism: Mechanism) -> &'static Profile {
 pub fn describe_skips(skips: u64) -> String {
     match skips {
         0 => "it was never exercised".to_owned(),
-        _ => format!(
-            "it would have acted {}",
-            count(skips as usize, "time", "times")
-        ),
+        _ => format!("it would have acted {}", count(skips as usize, "time", "times")),
     }
 }
 

@@ -17,10 +17,7 @@ thread_local! {
 
 /// Returns [`REGIONS`] as Regions.
 pub fn default_regions() -> Vec<Region> {
-    REGIONS
-        .into_iter()
-        .filter_map(Region::from_aws_name)
-        .collect()
+    REGIONS.into_iter().filter_map(Region::from_aws_name).collect()
 }
 
 /// Makes this thread's run use a deployment's Regions and account.
@@ -30,10 +27,7 @@ pub fn adopt(deployment: &Deployment) {
 
 /// Fails if the Regions are in several AWS partitions, between which neither keys nor ARNs can pass.
 pub fn require_one_partition(regions: &[Region]) -> Result<(), String> {
-    match regions
-        .iter()
-        .find(|region| region.partition() != regions[0].partition())
-    {
+    match regions.iter().find(|region| region.partition() != regions[0].partition()) {
         Some(other) => Err(format!(
             "the workload needs Regions of one AWS partition, unlike {} and {other}; choose others with --regions, or use a script",
             regions[0]

@@ -10,10 +10,7 @@ use serde::de::{self, Deserializer, Visitor};
 
 /// Returns the first of `nodes` with a higher ID than `node`, wrapping around to the first node.
 pub(crate) fn next_node(nodes: &[NodeId], node: NodeId) -> NodeId {
-    *nodes
-        .iter()
-        .find(|other| **other > node)
-        .unwrap_or(&nodes[0])
+    *nodes.iter().find(|other| **other > node).unwrap_or(&nodes[0])
 }
 
 /// The value of a `node` setting in a scenario file, before its Region is merged with the `region` setting.
@@ -47,7 +44,9 @@ impl<'de> Deserialize<'de> for NodeSetting {
             type Value = NodeSetting;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("\"leader\", \"follower\" or a node number, optionally with a Region, such as \"us-east-1/leader\"")
+                f.write_str(
+                    "\"leader\", \"follower\" or a node number, optionally with a Region, such as \"us-east-1/leader\"",
+                )
             }
 
             fn visit_str<E: de::Error>(self, text: &str) -> Result<NodeSetting, E> {
@@ -56,18 +55,14 @@ impl<'de> Deserialize<'de> for NodeSetting {
                     None => (None, text),
                 };
                 let choice = (node != "random").then(|| node.parse()).transpose();
-                let choice =
-                    choice.map_err(|_| E::invalid_value(de::Unexpected::Str(text), &self))?;
+                let choice = choice.map_err(|_| E::invalid_value(de::Unexpected::Str(text), &self))?;
                 Ok(NodeSetting { region, choice })
             }
 
             fn visit_i64<E: de::Error>(self, number: i64) -> Result<NodeSetting, E> {
                 let id = NodeId::try_from(number);
                 let id = id.map_err(|_| E::invalid_value(de::Unexpected::Signed(number), &self))?;
-                Ok(NodeSetting {
-                    region: None,
-                    choice: Some(NodeChoice::Number(id)),
-                })
+                Ok(NodeSetting { region: None, choice: Some(NodeChoice::Number(id)) })
             }
         }
         deserializer.deserialize_any(NodeSettingVisitor)

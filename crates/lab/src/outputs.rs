@@ -50,29 +50,17 @@ impl Outputs {
 
 /// Checks that the files of these flags can be written, and would not replace each other.
 pub fn check_writable(files: &[(&str, &Option<PathBuf>)]) -> Result<(), Failure> {
-    let resolved = |file: &Path| {
-        file.canonicalize()
-            .or_else(|_| std::path::absolute(file))
-            .ok()
-    };
+    let resolved = |file: &Path| file.canonicalize().or_else(|_| std::path::absolute(file)).ok();
     let mut used_paths = Vec::new();
     for (flag, file) in files {
         let Some(file) = file else { continue };
         // Several flags may share a pipe or a terminal, so only regular and new files are compared.
         let path = resolved(file).filter(|path| path.is_file() || !path.exists());
-        if let Some((other, _)) = used_paths
-            .iter()
-            .find(|(_, other)| path.is_some() && *other == path)
-        {
-            return Err(format!(
-                "{flag} {}: {other} is the same file; nothing was started",
-                file.display()
-            )
-            .into());
+        if let Some((other, _)) = used_paths.iter().find(|(_, other)| path.is_some() && *other == path) {
+            return Err(format!("{flag} {}: {other} is the same file; nothing was started", file.display()).into());
         }
         used_paths.push((flag, path));
-        check_path(file)
-            .map_err(|cause| format!("{flag} {}: {cause}; nothing was started", file.display()))?;
+        check_path(file).map_err(|cause| format!("{flag} {}: {cause}; nothing was started", file.display()))?;
     }
     Ok(())
 }
@@ -99,11 +87,7 @@ fn check_path(file: &Path) -> Result<(), String> {
 /// names the option in error messages.
 pub fn write_output(flag: &str, file: &Path, bytes: &[u8]) -> Result<(), Failure> {
     let is_special_file = fs::metadata(file).is_ok_and(|metadata| !metadata.is_file());
-    let written = if is_special_file {
-        fs::write(file, bytes)
-    } else {
-        files::replace(file, bytes)
-    };
+    let written = if is_special_file { fs::write(file, bytes) } else { files::replace(file, bytes) };
     written.map_err(|error| format!("{flag} {}: {error}", file.display()))?;
     Ok(())
 }
@@ -117,24 +101,11 @@ mod tests {
     #[test]
     fn an_unwritable_path_is_rejected_before_the_run() {
         let dir = tempfile::tempdir().unwrap();
-        let outputs_at = |name: &str| Outputs {
-            history: None,
-            report: Some(dir.path().join(name)),
-            measure: false,
-        };
+        let outputs_at = |name: &str| Outputs { history: None, report: Some(dir.path().join(name)), measure: false };
         assert!(outputs_at("a.html").check().is_ok());
         let message = outputs_at("none/a.html").check().unwrap_err().to_string();
-        assert!(
-            message.starts_with("--output ") && message.ends_with("nothing was started"),
-            "{message}"
-        );
-        assert!(
-            outputs_at("")
-                .check()
-                .unwrap_err()
-                .to_string()
-                .contains("a directory")
-        );
+        assert!(message.starts_with("--output ") && message.ends_with("nothing was started"), "{message}");
+        assert!(outputs_at("").check().unwrap_err().to_string().contains("a directory"));
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
         let numbered = outputs_at("a.b.html").for_seed(7).report.unwrap();
         assert_eq!(numbered, dir.path().join("a.b-7.html"));

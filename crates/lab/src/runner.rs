@@ -91,21 +91,9 @@ pub async fn run(
     check_deployment: fn(&Deployment) -> Result<(), Failure>,
 ) -> Result<ExitCode, Failure> {
     args.outputs.check()?;
-    let power_loss = args
-        .power_loss
-        .as_deref()
-        .map(power_loss_library)
-        .transpose()?;
-    let scenario = Scenario::load_with(
-        &args.file,
-        process_mode(power_loss.as_deref()),
-        &args.overrides,
-    )?;
-    if scenario
-        .random
-        .as_ref()
-        .is_some_and(|random| !random.events(&scenario.topology).is_empty())
-    {
+    let power_loss = args.power_loss.as_deref().map(power_loss_library).transpose()?;
+    let scenario = Scenario::load_with(&args.file, process_mode(power_loss.as_deref()), &args.overrides)?;
+    if scenario.random.as_ref().is_some_and(|random| !random.events(&scenario.topology).is_empty()) {
         output::print_stderr(
             "`events = \"all\"` selects no events when the scenario runs on real processes; use \
              `keyrum lab sim` for event-triggered faults",
@@ -122,28 +110,12 @@ pub async fn run(
     check_deployment(&scenario.topology.deployment())?;
     let mut signals = Signals::catch()?;
     let Some(count) = args.seeds else {
-        return match run_seed(
-            args,
-            &scenario,
-            power_loss.as_deref(),
-            packets,
-            &mut signals,
-        )
-        .await?
-        {
+        return match run_seed(args, &scenario, power_loss.as_deref(), packets, &mut signals).await? {
             None => Ok(ExitCode::from(INTERRUPTED)),
             Some(status) => Ok(ExitCode::from(status.exit_code())),
         };
     };
-    run_seeds(
-        args,
-        count,
-        &scenario,
-        power_loss.as_deref(),
-        packets.as_ref(),
-        &mut signals,
-    )
-    .await
+    run_seeds(args, count, &scenario, power_loss.as_deref(), packets.as_ref(), &mut signals).await
 }
 
 /// Runs a scenario with `count` seeds in turn, and summarizes their statuses. Returns the exit code of the worst.
@@ -158,12 +130,7 @@ async fn run_seeds(
     let mut tally = SeedTally::default();
     for nth in 0..count.get() {
         let seed = args.seed.wrapping_add(nth);
-        let args = RunOptions {
-            seed,
-            seeds: None,
-            outputs: args.outputs.for_seed(seed),
-            ..args.clone()
-        };
+        let args = RunOptions { seed, seeds: None, outputs: args.outputs.for_seed(seed), ..args.clone() };
         let result = run_seed(&args, scenario, power_loss, packets.cloned(), signals);
         match result.await? {
             None => {
@@ -174,10 +141,7 @@ async fn run_seeds(
                 tally.add(seed, Some(status));
                 let text = match status {
                     Status::Passed => format!("seed {seed} passed\n\n"),
-                    _ => format!(
-                        "seed {seed} {status}; replay: {}\n\n",
-                        replay_command(&args)
-                    ),
+                    _ => format!("seed {seed} {status}; replay: {}\n\n", replay_command(&args)),
                 };
                 if !output::is_json() {
                     output::report_line(&text, "")?;
@@ -246,12 +210,8 @@ async fn run_seed(
     // `left-behind` applies, because that checker is meant for programs.
     let mut expected = scenario.expected();
     if args.command.is_empty() {
-        experiment
-            .check_results
-            .extend(scenario.check_faults_are_reachable());
-        experiment
-            .gaps
-            .extend(history_checks::untested_settings(scenario, &experiment));
+        experiment.check_results.extend(scenario.check_faults_are_reachable());
+        experiment.gaps.extend(history_checks::untested_settings(scenario, &experiment));
     } else {
         expected.retain(|checker, _| checker == LEFT_BEHIND)
     }
@@ -265,9 +225,7 @@ async fn run_seed(
 
 /// Returns the execution mode of a run on real processes, with or without the power-loss library.
 fn process_mode(power_loss: Option<&Path>) -> ExecutionMode {
-    ExecutionMode::Processes {
-        power_loss: power_loss.is_some(),
-    }
+    ExecutionMode::Processes { power_loss: power_loss.is_some() }
 }
 
 /// Validates the `--power-loss` library, and returns its canonical path for the dynamic loader to preload.
@@ -279,19 +237,11 @@ fn power_loss_library(requested: &Path) -> Result<PathBuf, Failure> {
     if !cfg!(all(target_os = "linux", target_env = "gnu")) {
         return Err(error_message("this option requires Linux with glibc").into());
     }
-    let build_hint =
-        "build target/debug/libkeyrum_powerloss.so with `cargo build --package keyrum-powerloss`";
-    let path = requested
-        .canonicalize()
-        .map_err(|error| error_message(&format!("{error}; {build_hint}")))?;
-    let has_expected_name = path
-        .file_name()
-        .is_some_and(|name| name == "libkeyrum_powerloss.so");
+    let build_hint = "build target/debug/libkeyrum_powerloss.so with `cargo build --package keyrum-powerloss`";
+    let path = requested.canonicalize().map_err(|error| error_message(&format!("{error}; {build_hint}")))?;
+    let has_expected_name = path.file_name().is_some_and(|name| name == "libkeyrum_powerloss.so");
     if !has_expected_name || !path.is_file() {
-        return Err(error_message(&format!(
-            "this file is not the power-loss library; {build_hint}"
-        ))
-        .into());
+        return Err(error_message(&format!("this file is not the power-loss library; {build_hint}")).into());
     }
     // The dynamic loader ignores a preloaded library that it cannot find, and it splits paths at spaces and colons.
     if path.to_str().is_none_or(|path| path.contains([' ', ':'])) {

@@ -41,8 +41,7 @@ impl SeededRng {
 
     /// Returns an index below `length`, which must be at least 1.
     pub fn index(&mut self, length: usize) -> usize {
-        usize::try_from(self.below(length as u64))
-            .expect("the value is below `length`, so it fits in a usize")
+        usize::try_from(self.below(length as u64)).expect("the value is below `length`, so it fits in a usize")
     }
 
     /// Returns a random element of a slice, which must not be empty.

@@ -71,9 +71,7 @@ impl Swarm {
         }
         let names = list(workloads.iter().map(|kind| kind.name()));
         swarm.choices.insert("workloads".to_owned(), names);
-        swarm
-            .text
-            .extend(schedule.faults.iter().map(ToString::to_string));
+        swarm.text.extend(schedule.faults.iter().map(ToString::to_string));
         swarm
     }
 
@@ -92,10 +90,7 @@ fn draw_cluster(rng: &mut SeededRng) -> Cluster {
         64..92 => (rng.pick(&[2, 3, 3]), 1),
         _ => (rng.pick(&[2, 2, 3]), rng.pick(&[2, 3, 3])),
     };
-    Cluster {
-        regions: &REGIONS[..regions],
-        nodes,
-    }
+    Cluster { regions: &REGIONS[..regions], nodes }
 }
 
 /// Draws one workload that calls many operations, and up to two others.
@@ -119,16 +114,8 @@ fn draw_workloads(rng: &mut SeededRng, cluster: Cluster) -> Vec<WorkloadKind> {
 }
 
 /// Returns a `[[workload]]` table with random settings.
-fn workload_table(
-    rng: &mut SeededRng,
-    kind: WorkloadKind,
-    cluster: Cluster,
-    pause_ms: u64,
-) -> String {
-    let mut table = format!(
-        "\n[[workload]]\nkind = \"{}\"\npause = \"{pause_ms}ms\"\n",
-        kind.name()
-    );
+fn workload_table(rng: &mut SeededRng, kind: WorkloadKind, cluster: Cluster, pause_ms: u64) -> String {
+    let mut table = format!("\n[[workload]]\nkind = \"{}\"\npause = \"{pause_ms}ms\"\n", kind.name());
     if kind == WorkloadKind::KeyStores {
         return table + "clients = 1\n";
     }

@@ -82,23 +82,15 @@ const STATISTICS: [Statistic; 5] = [
 
 /// The blocks of numeric columns in a CSV file, as ranges of [`METRICS`] and [`STATISTICS`]. `replay` follows the first
 /// block. Programs read columns by position, so a new metric or statistic needs a new block at the end.
-const CSV_BLOCKS: [(Range<usize>, Range<usize>); 3] =
-    [(0..17, 0..3), (17..23, 0..3), (0..23, 3..5)];
-const _: () = assert!(
-    METRICS.len() == 23 && STATISTICS.len() == 5,
-    "extend CSV_BLOCKS"
-);
+const CSV_BLOCKS: [(Range<usize>, Range<usize>); 3] = [(0..17, 0..3), (17..23, 0..3), (0..23, 3..5)];
+const _: () = assert!(METRICS.len() == 23 && STATISTICS.len() == 5, "extend CSV_BLOCKS");
 
 /// Returns the fields of a CSV row that follow the settings and the counts.
 fn csv_results(replay: &str, field: impl Fn(&Metric, &Statistic) -> String) -> Vec<String> {
     let mut fields = Vec::new();
     for (index, (metrics, statistics)) in CSV_BLOCKS.into_iter().enumerate() {
         for metric in &METRICS[metrics] {
-            fields.extend(
-                STATISTICS[statistics.clone()]
-                    .iter()
-                    .map(|statistic| field(metric, statistic)),
-            );
+            fields.extend(STATISTICS[statistics.clone()].iter().map(|statistic| field(metric, statistic)));
         }
         fields.extend((index == 0).then(|| replay.to_owned()));
     }
@@ -148,17 +140,8 @@ impl Cell {
     /// Returns the numbers of passed, inconclusive and failed runs, each with its label. An aborted run counts as
     /// failed.
     fn counts(&self) -> [(&'static str, usize); 3] {
-        let SeedTally {
-            passed,
-            inconclusive,
-            failed,
-            aborted,
-        } = &self.tally;
-        [
-            ("passed", *passed),
-            ("inconclusive", inconclusive.len()),
-            ("failed", failed.len() + aborted.len()),
-        ]
+        let SeedTally { passed, inconclusive, failed, aborted } = &self.tally;
+        [("passed", *passed), ("inconclusive", inconclusive.len()), ("failed", failed.len() + aborted.len())]
     }
 }
 
@@ -194,25 +177,15 @@ impl Sweep {
             let mut extended = Vec::new();
             for cell in &cells {
                 for value in &axis.values {
-                    let setting = Override {
-                        name: axis.name.clone(),
-                        value: value.clone(),
-                    };
-                    if cell
-                        .settings
-                        .iter()
-                        .any(|other| other.path() == setting.path())
-                    {
+                    let setting = Override { name: axis.name.clone(), value: value.clone() };
+                    if cell.settings.iter().any(|other| other.path() == setting.path()) {
                         return Err(format!(
                             "the setting {} varies twice; list all of its values in one --vary",
                             axis.name
                         ));
                     }
                     if fixed.iter().any(|other| other.path() == setting.path()) {
-                        return Err(format!(
-                            "the setting {} is in both --set and --vary; keep one",
-                            axis.name
-                        ));
+                        return Err(format!("the setting {} is in both --set and --vary; keep one", axis.name));
                     }
                     let mut cell = cell.clone();
                     cell.settings.push(setting);
@@ -239,9 +212,7 @@ impl Sweep {
 
     /// Returns the metrics that any run measured.
     pub fn metrics(&self) -> impl Iterator<Item = &'static Metric> {
-        METRICS
-            .iter()
-            .filter(|metric| self.cells.iter().any(|cell| cell.spread(metric).is_some()))
+        METRICS.iter().filter(|metric| self.cells.iter().any(|cell| cell.spread(metric).is_some()))
     }
 
     /// Returns a one-line summary of the result.
@@ -255,11 +226,7 @@ impl Sweep {
         let [passed, inconclusive, failed] = totals;
         format!(
             "{}{} in {}: {passed} passed, {inconclusive} inconclusive, {failed} failed",
-            if self.interrupted {
-                "Interrupted after "
-            } else {
-                ""
-            },
+            if self.interrupted { "Interrupted after " } else { "" },
             count(passed + inconclusive + failed, "run", "runs"),
             count(self.cells.len(), "cell", "cells")
         )
@@ -270,16 +237,13 @@ impl Sweep {
     pub fn csv(&self) -> String {
         let names = self.axes.iter().map(|axis| axis.name.clone());
         let statuses = Cell::default().counts().map(|(word, _)| word.to_owned());
-        let metrics = csv_results("replay", |metric, (part, _)| {
-            format!("{}_{part}", metric.name)
-        });
+        let metrics = csv_results("replay", |metric, (part, _)| format!("{}_{part}", metric.name));
         let mut text = csv_row(names.chain(statuses).chain(metrics));
         for cell in &self.cells {
             let settings = cell.settings.iter().map(|setting| setting.value.clone());
             let statuses = cell.counts().map(|(_, runs)| runs.to_string());
             let metrics = csv_results(&cell.replay, |metric, (_, value)| {
-                cell.spread(metric)
-                    .map_or(String::new(), |spread| format!("{:.3}", value(spread)))
+                cell.spread(metric).map_or(String::new(), |spread| format!("{:.3}", value(spread)))
             });
             text += &csv_row(settings.chain(statuses).chain(metrics));
         }
@@ -289,15 +253,10 @@ impl Sweep {
     /// Returns the cells as JSON.
     pub fn json(&self) -> Value {
         let cell_json = |cell: &Cell| {
-            let settings = cell
-                .settings
-                .iter()
-                .map(|setting| (&setting.name, setting.value.as_str()));
+            let settings = cell.settings.iter().map(|setting| (&setting.name, setting.value.as_str()));
             let spreads = METRICS.iter().filter_map(|metric| {
                 let spread = cell.spread(metric)?;
-                let statistics = STATISTICS
-                    .into_iter()
-                    .map(|(name, value)| (name, value(spread)));
+                let statistics = STATISTICS.into_iter().map(|(name, value)| (name, value(spread)));
                 Some((metric.name, Value::from_iter(statistics)))
             });
             json!({
@@ -317,11 +276,7 @@ impl Sweep {
 
 fn csv_row(fields: impl Iterator<Item = String>) -> String {
     let quoted = fields.map(|field| {
-        if field.contains([',', '"', '\n', '\r']) {
-            format!("\"{}\"", field.replace('"', "\"\""))
-        } else {
-            field
-        }
+        if field.contains([',', '"', '\n', '\r']) { format!("\"{}\"", field.replace('"', "\"\"")) } else { field }
     });
     quoted.collect::<Vec<_>>().join(",") + "\n"
 }
@@ -335,45 +290,28 @@ impl fmt::Display for Sweep {
         // The header has two rows: the columns' names, and the metrics' units.
         let mut rows: Vec<Vec<String>> = vec![
             names.chain(labels).chain(["verdicts".to_owned()]).collect(),
-            self.axes
-                .iter()
-                .map(|_| String::new())
-                .chain(units)
-                .chain([String::new()])
-                .collect(),
+            self.axes.iter().map(|_| String::new()).chain(units).chain([String::new()]).collect(),
         ];
         for cell in &self.cells {
             let settings = cell.settings.iter().map(|setting| setting.value.clone());
-            let medians = metrics.iter().map(|metric| {
-                cell.spread(metric)
-                    .map_or("-".to_owned(), |spread| format_rounded(spread.median))
-            });
+            let medians = metrics
+                .iter()
+                .map(|metric| cell.spread(metric).map_or("-".to_owned(), |spread| format_rounded(spread.median)));
             rows.push(settings.chain(medians).chain([cell.verdicts()]).collect());
         }
         // Pad each column to its widest entry, and align the numbers on the right.
-        let width = |column: usize| {
-            rows.iter()
-                .map(|row| row[column].chars().count())
-                .max()
-                .unwrap_or(0)
-        };
+        let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
         let numeric = self.axes.len()..self.axes.len() + metrics.len();
         for row in &rows {
-            let padded = row.iter().enumerate().map(|(column, text)| {
-                match (numeric.contains(&column), width(column)) {
+            let padded =
+                row.iter().enumerate().map(|(column, text)| match (numeric.contains(&column), width(column)) {
                     (true, width) => format!("{text:>width$}"),
                     (false, width) => format!("{text:<width$}"),
-                }
-            });
+                });
             writeln!(f, "{}", padded.collect::<Vec<_>>().join("  ").trim_end())?;
         }
-        writeln!(
-            f,
-            "{}. The values are medians over the seeds.",
-            self.summary()
-        )?;
-        for (status, reason, replay) in self.cells.iter().filter_map(|cell| cell.worst_run.as_ref())
-        {
+        writeln!(f, "{}. The values are medians over the seeds.", self.summary())?;
+        for (status, reason, replay) in self.cells.iter().filter_map(|cell| cell.worst_run.as_ref()) {
             writeln!(f, "{status}: {reason}; replay: {replay}")?;
         }
         Ok(())

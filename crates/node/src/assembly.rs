@@ -69,10 +69,7 @@ pub fn attestation_roots(file: Option<&Path>) -> Result<AttestationRoots, NodeEr
     let Some(file) = file else {
         return Ok(AttestationRoots::default());
     };
-    let invalid = |cause: String| NodeError::AttestationRoot {
-        file: file.to_owned(),
-        cause,
-    };
+    let invalid = |cause: String| NodeError::AttestationRoot { file: file.to_owned(), cause };
     let pem = std::fs::read(file).map_err(|error| invalid(error.to_string()))?;
     AttestationRoots::from_pem(&pem).map_err(|error| invalid(error.to_string()))
 }
@@ -175,8 +172,7 @@ impl RunningNode {
     ) -> StartFuture<'a> {
         Box::pin(async move {
             let storage = Storage::for_node(world, data_dir, topology, name);
-            let mut blueprint =
-                read_blueprint::read(storage, world, data_dir, topology, name, unlock)?;
+            let mut blueprint = read_blueprint::read(storage, world, data_dir, topology, name, unlock)?;
             blueprint.peers_world = world.clone();
             blueprint.ports.clear();
             Self::assemble(blueprint).await
@@ -279,16 +275,7 @@ impl RunningNode {
         let admin = listen(&world, &name, admin_address, admin, admin_options).await;
         let admin = or_shut_down(&group, admin).await?;
         let tasks = spawn_background_tasks(&world, admission, &service, &storage, group);
-        Ok(Self {
-            name,
-            service,
-            storage,
-            audit,
-            tls,
-            api,
-            admin,
-            tasks,
-        })
+        Ok(Self { name, service, storage, audit, tls, api, admin, tasks })
     }
 
     /// Returns a handle that reads the node's metrics.
@@ -360,10 +347,7 @@ impl RunningNode {
         if let Some(audit) = &self.audit {
             audit.stop().await;
         }
-        DrainedNode {
-            service: self.service,
-            admin: self.admin,
-        }
+        DrainedNode { service: self.service, admin: self.admin }
     }
 }
 
@@ -394,15 +378,12 @@ fn spawn_background_tasks(
     let clock_service = service.clone();
     let clock = tasks.spawn_background(async move { clock_service.scheduler().run_clock().await });
     let domain_key_service = service.clone();
-    let domain_key = tasks
-        .spawn_background(async move { domain_key_service.domain_key().run_domain_key().await });
+    let domain_key = tasks.spawn_background(async move { domain_key_service.domain_key().run_domain_key().await });
     // Couriers deliver this Region's messages to the other Regions.
     let courier_service = service.clone();
-    let courier =
-        tasks.spawn_background(async move { courier_service.replication().run_couriers().await });
+    let courier = tasks.spawn_background(async move { courier_service.replication().run_couriers().await });
     let key_store_service = service.clone();
-    let key_stores = tasks
-        .spawn_background(async move { key_store_service.key_stores().run_key_stores().await });
+    let key_stores = tasks.spawn_background(async move { key_store_service.key_stores().run_key_stores().await });
     let space = tasks.spawn_background(storage.clone().watch_space(world.clone(), group));
     vec![admission, clock, courier, domain_key, key_stores, space]
 }
@@ -445,12 +426,7 @@ pub fn endpoint_settings(topology: &Topology, read_mode: ReadMode) -> EndpointSe
 
 /// Returns the options for a listener of the KMS API.
 pub fn api_options(topology: &Topology, tls: Option<Tls>) -> Options {
-    Options {
-        limits: limits(),
-        tls,
-        origins: topology.allow_origins.clone(),
-        ..Options::default()
-    }
+    Options { limits: limits(), tls, origins: topology.allow_origins.clone(), ..Options::default() }
 }
 
 /// Returns the resource limits for clients, including how long they may delay a shutdown.
@@ -460,20 +436,13 @@ pub fn api_options(topology: &Topology, tls: Option<Tls>) -> Options {
 pub fn limits() -> Limits {
     let defaults = Limits::default();
     let half = keyrum_runtime::descriptors::limit() / 2;
-    Limits {
-        shutdown_timeout: STOP_WAIT,
-        connections_max: defaults.connections_max.min(half),
-        ..defaults
-    }
+    Limits { shutdown_timeout: STOP_WAIT, connections_max: defaults.connections_max.min(half), ..defaults }
 }
 
 /// Returns the resource limits for the admin API, which must accept a whole identity file in one request.
 fn admin_limits() -> Limits {
     let defaults = limits();
-    Limits {
-        body_bytes_max: defaults.body_budget_bytes,
-        ..defaults
-    }
+    Limits { body_bytes_max: defaults.body_budget_bytes, ..defaults }
 }
 
 /// Returns the configuration of a node's store.

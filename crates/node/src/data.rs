@@ -149,14 +149,8 @@ impl DataDir {
             }
             None => (new_record(topology, entropy), true),
         };
-        let mut data_dir = Self {
-            root,
-            record,
-            is_new,
-            initial_contents,
-            ports: PortAllocator::default(),
-            _lock: Some(lock),
-        };
+        let mut data_dir =
+            Self { root, record, is_new, initial_contents, ports: PortAllocator::default(), _lock: Some(lock) };
         // Create the files that the nodes need, and clean up if that fails.
         let prepared = data_dir
             .create_domain_keys(&added_regions, entropy)
@@ -171,48 +165,29 @@ impl DataDir {
     }
 
     /// Assigns the nodes' ports, finishes any interrupted reset, and creates the missing files.
-    fn prepare_for_start(
-        &mut self,
-        topology: &Topology,
-        entropy: &dyn Entropy,
-    ) -> Result<(), DataError> {
+    fn prepare_for_start(&mut self, topology: &Topology, entropy: &dyn Entropy) -> Result<(), DataError> {
         self.assign_ports(topology, entropy)?;
         // A first start that ended before it wrote `cluster.json` has left certificates for a cluster ID that is lost.
         if self.is_new || !self.record.has_started() {
             certs::remove_if_of_other_cluster(&self.certs(), &self.record.cluster_id)?;
         }
-        if self.record.resetting {
-            self.finish_reset(entropy)
-        } else {
-            self.initialize(entropy)
-        }
+        if self.record.resetting { self.finish_reset(entropy) } else { self.initialize(entropy) }
     }
 
     /// Returns whether a cluster has been created in a directory, even if its record is damaged.
     pub fn has_record(root: &Path) -> bool {
-        [RECORD_FILE, SPARE_RECORD_FILE]
-            .iter()
-            .any(|name| root.join(name).exists())
+        [RECORD_FILE, SPARE_RECORD_FILE].iter().any(|name| root.join(name).exists())
     }
 
     /// Cleans up after a start that failed before any node ran. Does nothing unless the directory was absent or empty
     /// before. Errors are ignored, because leftover files are harmless.
     pub fn discard(&self) {
-        if self.initial_contents == InitialContents::NotEmpty
-            || find_node_data(&self.root).is_some()
-        {
+        if self.initial_contents == InitialContents::NotEmpty || find_node_data(&self.root).is_some() {
             return;
         }
         let regions = self.record.regions.iter().map(|r| r.name.as_str());
         // Delete `cluster.json` first: without it, the remaining files are ignored.
-        let names = [
-            "cluster.json",
-            SPARE_RECORD_FILE,
-            "topology.toml",
-            "certs",
-            "key-stores",
-        ]
-        .into_iter();
+        let names = ["cluster.json", SPARE_RECORD_FILE, "topology.toml", "certs", "key-stores"].into_iter();
         for name in names.chain(regions).chain(["lock"]) {
             let _ = files::remove_all(&self.root.join(name));
         }
@@ -226,11 +201,7 @@ impl DataDir {
     /// between, the directory still counts as new, or as being reset.
     fn initialize(&mut self, entropy: &dyn Entropy) -> Result<(), DataError> {
         // After the cluster has been created, this host needs no files for the nodes that other hosts run.
-        let own_nodes = if self.is_new {
-            self.nodes()
-        } else {
-            self.own_nodes()
-        };
+        let own_nodes = if self.is_new { self.nodes() } else { self.own_nodes() };
         self.ensure_certs_of(&own_nodes)?;
         let names = self.record.regions.iter().map(|region| region.name.clone());
         for (position, name) in names.collect::<Vec<_>>().iter().enumerate() {
@@ -263,15 +234,9 @@ impl DataDir {
     }
 
     /// Creates the missing files of recorded nodes, and saves the record, so that a failed addition can be resumed.
-    pub fn prepare_nodes(
-        &self,
-        nodes: &[NodeName],
-        entropy: &dyn Entropy,
-    ) -> Result<(), DataError> {
+    pub fn prepare_nodes(&self, nodes: &[NodeName], entropy: &dyn Entropy) -> Result<(), DataError> {
         self.ensure_certs()?;
-        nodes
-            .iter()
-            .try_for_each(|node| self.prepare_node(node, entropy))?;
+        nodes.iter().try_for_each(|node| self.prepare_node(node, entropy))?;
         self.ensure_record_saved().map(drop)
     }
 
@@ -293,11 +258,7 @@ impl DataDir {
         }
         if !data_dir.is_own(node) {
             data_dir.check_certificates()?;
-            let own_nodes: Vec<_> = data_dir
-                .own_nodes()
-                .iter()
-                .map(NodeName::to_string)
-                .collect();
+            let own_nodes: Vec<_> = data_dir.own_nodes().iter().map(NodeName::to_string).collect();
             return Err(DataError::NodeOnOtherHost {
                 own: own_nodes.join(", "),
                 dir: data_dir.root,
@@ -308,11 +269,7 @@ impl DataDir {
     }
 
     fn no_such_node(&self, node: &NodeName) -> DataError {
-        DataError::NoSuchNode {
-            existing: self.record.describe_current(),
-            dir: self.root.clone(),
-            node: node.clone(),
-        }
+        DataError::NoSuchNode { existing: self.record.describe_current(), dir: self.root.clone(), node: node.clone() }
     }
 
     /// Reads a directory without locking it.
@@ -340,10 +297,8 @@ impl DataDir {
         let node_dir = self.node_dir(node);
         files::create_private_dir(&node_dir).map_err(io_at(&node_dir))?;
         // On several hosts, a Region cannot bootstrap without one of its nodes.
-        let is_founder = !self.record.is_multi_host()
-            && self
-                .region(&node.region)
-                .is_some_and(|region| !region.bootstrapped);
+        let is_founder =
+            !self.record.is_multi_host() && self.region(&node.region).is_some_and(|region| !region.bootstrapped);
         if is_founder && !self.has_store(node) && !self.has_lost_data(node) {
             // The file needs no sync, because losing it cannot admit a node.
             let marker = self.founder_marker_file(node);
@@ -362,11 +317,7 @@ impl DataDir {
     /// Records that every Region has been bootstrapped, and which nodes have data.
     pub fn record_bootstrapped(&mut self) -> Result<(), DataError> {
         // `nodes` lists the nodes in the same order in which the loop below visits them.
-        let has_store: Vec<bool> = self
-            .nodes()
-            .iter()
-            .map(|node| self.has_store(node))
-            .collect();
+        let has_store: Vec<bool> = self.nodes().iter().map(|node| self.has_store(node)).collect();
         let mut has_store = has_store.into_iter();
         for region in &mut self.record.regions {
             region.bootstrapped = true;
@@ -452,42 +403,24 @@ impl DataDir {
         };
         let of_region = |region: &RegionRecord| self.domain_key_file(&region.name);
         let nodes = self.nodes().into_iter().flat_map(of_node);
-        nodes
-            .chain(self.record.regions.iter().map(of_region))
-            .collect()
+        nodes.chain(self.record.regions.iter().map(of_region)).collect()
     }
 
     /// Fails unless a node with this name can be added: its Region must exist, and its ID must never have been used.
     pub fn check_unused(&self, node: &NodeName) -> Result<(), DataError> {
-        let region = self
-            .region(&node.region)
-            .ok_or_else(|| DataError::NoSuchRegion {
-                region: node.region.clone(),
-            })?;
-        let used =
-            |id: NodeId| region.nodes.iter().any(|n| n.id == id) || region.removed.contains(&id);
+        let region =
+            self.region(&node.region).ok_or_else(|| DataError::NoSuchRegion { region: node.region.clone() })?;
+        let used = |id: NodeId| region.nodes.iter().any(|n| n.id == id) || region.removed.contains(&id);
         if used(node.id) {
-            let next = (1..)
-                .find(|&id| !used(id))
-                .expect("a Region has used only a finite number of IDs");
-            let next = NodeName {
-                region: node.region.clone(),
-                id: next,
-            };
-            return Err(DataError::IdUsed {
-                node: node.clone(),
-                next,
-            });
+            let next = (1..).find(|&id| !used(id)).expect("a Region has used only a finite number of IDs");
+            let next = NodeName { region: node.region.clone(), id: next };
+            return Err(DataError::IdUsed { node: node.clone(), next });
         }
         Ok(())
     }
 
     /// Adds a node to `cluster.json`, and assigns it free ports.
-    pub fn add_node(
-        &mut self,
-        node: &NodeName,
-        entropy: &dyn Entropy,
-    ) -> Result<NodeRecord, DataError> {
+    pub fn add_node(&mut self, node: &NodeName, entropy: &dyn Entropy) -> Result<NodeRecord, DataError> {
         self.check_unused(node)?;
         let mut record = NodeRecord::without_ports(node.id);
         record.address = self.record.next_address(&node.region);
@@ -497,10 +430,7 @@ impl DataDir {
             *port = self.ports.allocate(ip, entropy)?;
         }
         self.commit(|data_dir| {
-            data_dir
-                .region_mut(&node.region)?
-                .nodes
-                .push(record.clone());
+            data_dir.region_mut(&node.region)?.nodes.push(record.clone());
             Ok(())
         })?;
         Ok(record)
@@ -535,22 +465,13 @@ impl DataDir {
     }
 
     fn region_mut(&mut self, name: &Region) -> Result<&mut RegionRecord, DataError> {
-        let region = self
-            .record
-            .regions
-            .iter_mut()
-            .find(|region| region.name == *name);
-        region.ok_or_else(|| DataError::NoSuchRegion {
-            region: name.clone(),
-        })
+        let region = self.record.regions.iter_mut().find(|region| region.name == *name);
+        region.ok_or_else(|| DataError::NoSuchRegion { region: name.clone() })
     }
 
     /// Changes the record and saves it. If that fails, the record in memory stays as it was, so that the operation can
     /// be repeated.
-    fn commit(
-        &mut self,
-        change: impl FnOnce(&mut Self) -> Result<(), DataError>,
-    ) -> Result<(), DataError> {
+    fn commit(&mut self, change: impl FnOnce(&mut Self) -> Result<(), DataError>) -> Result<(), DataError> {
         let before = self.record.clone();
         let saved = change(self).and_then(|()| self.save());
         saved.inspect_err(|_| self.record = before)
@@ -585,27 +506,20 @@ fn read_record_checked(root: &Path) -> Result<Option<ClusterRecord>, DataError> 
     restore_record_from_spare(root)?;
     let record = read_record(root)?;
     match find_node_data(root).filter(|_| record.is_none()) {
-        Some(data) => Err(DataError::RecordMissing {
-            dir: root.to_owned(),
-            data,
-        }),
+        Some(data) => Err(DataError::RecordMissing { dir: root.to_owned(), data }),
         None => Ok(record),
     }
 }
 
 /// Returns the directory of the first node that has or had data. This does not depend on `cluster.json`.
 fn find_node_data(root: &Path) -> Option<PathBuf> {
-    let nodes = directory_entries(root)
-        .into_iter()
-        .flat_map(|region| directory_entries(&region));
+    let nodes = directory_entries(root).into_iter().flat_map(|region| directory_entries(&region));
     nodes.into_iter().find(|node| has_data(node))
 }
 
 /// Returns whether any node of a Region has or had data. This does not depend on `cluster.json`.
 fn region_has_data(root: &Path, region: &Region) -> bool {
-    directory_entries(&root.join(region.as_str()))
-        .iter()
-        .any(|node| has_data(node))
+    directory_entries(&root.join(region.as_str())).iter().any(|node| has_data(node))
 }
 
 /// Returns the sorted paths of a directory's entries, or an empty list if the directory cannot be read.
@@ -640,13 +554,8 @@ fn lock(root: &Path) -> Result<File, DataError> {
 /// Locks the directory, and waits up to `limit` for another process to release it.
 fn lock_within(root: &Path, limit: Duration) -> Result<File, DataError> {
     let path = root.join("lock");
-    let file = OpenOptions::new()
-        .create(true)
-        .truncate(false)
-        .write(true)
-        .mode(0o600)
-        .open(&path)
-        .map_err(io_at(&path))?;
+    let file =
+        OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(&path).map_err(io_at(&path))?;
     let mut locked = Err(TryLockError::WouldBlock);
     ports::wait_for_killed(limit, || {
         locked = file.try_lock();
@@ -654,10 +563,7 @@ fn lock_within(root: &Path, limit: Duration) -> Result<File, DataError> {
     });
     match locked {
         Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(DataError::InUse {
-            dir: root.to_owned(),
-            pid: running_process_id(root),
-        }),
+        Err(TryLockError::WouldBlock) => Err(DataError::InUse { dir: root.to_owned(), pid: running_process_id(root) }),
         Err(TryLockError::Error(cause)) => Err(io_at(&path)(cause)),
     }
 }

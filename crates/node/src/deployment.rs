@@ -104,38 +104,23 @@ impl Deployment {
 
     /// Returns the flags that describe this deployment, each as one argument.
     pub fn flags(&self) -> Vec<OsString> {
-        fn each<T: Into<OsString>>(
-            flag: &str,
-            values: impl IntoIterator<Item = T>,
-        ) -> Vec<OsString> {
+        fn each<T: Into<OsString>>(flag: &str, values: impl IntoIterator<Item = T>) -> Vec<OsString> {
             let join = |value: T| OsString::from_iter([flag.into(), value.into()]);
             values.into_iter().map(join).collect()
         }
         let regions = Vec::from_iter(self.regions.iter().map(Region::as_str)).join(",");
         [
             each("--regions=", (!regions.is_empty()).then_some(regions)),
-            each(
-                "--seed-file=",
-                self.seed_files.iter().map(SeedSource::to_argument),
-            ),
+            each("--seed-file=", self.seed_files.iter().map(SeedSource::to_argument)),
             each("--seed-parameter=", self.parameter_texts()),
             each("--identities=", &self.identities),
             each("--enforce-iam", self.enforce_iam.then_some("")),
             each("--account=", self.account.map(|id| id.to_string())),
-            each(
-                "--propagation-delay=",
-                self.propagation_delay.map(duration_text),
-            ),
-            each(
-                "--propagation-affects-writes",
-                self.propagation_affects_writes.then_some(""),
-            ),
+            each("--propagation-delay=", self.propagation_delay.map(duration_text)),
+            each("--propagation-affects-writes", self.propagation_affects_writes.then_some("")),
             each("--hold-transient=", self.hold_transient.map(duration_text)),
             each("--attestation-root=", &self.attestation_root),
-            each(
-                "--request-quotas=",
-                self.request_quotas.map(|factor| factor.to_string()),
-            ),
+            each("--request-quotas=", self.request_quotas.map(|factor| factor.to_string())),
         ]
         .concat()
     }
@@ -151,30 +136,17 @@ impl Deployment {
             ("identities", path(&self.identities)),
             ("enforce_iam", json!(self.enforce_iam)),
             ("account", json!(self.account.map(|id| id.to_string()))),
-            (
-                "propagation_delay",
-                json!(self.propagation_delay.map(duration_text)),
-            ),
-            (
-                "propagation_affects_writes",
-                json!(self.propagation_affects_writes),
-            ),
-            (
-                "hold_transient",
-                json!(self.hold_transient.map(duration_text)),
-            ),
+            ("propagation_delay", json!(self.propagation_delay.map(duration_text))),
+            ("propagation_affects_writes", json!(self.propagation_affects_writes)),
+            ("hold_transient", json!(self.hold_transient.map(duration_text))),
             ("attestation_root", path(&self.attestation_root)),
             ("request_quotas", json!(self.request_quotas.is_some())),
             ("request_quota_factor", json!(self.request_quotas)),
         ];
         let absent = [Value::Null, json!(false), json!([])];
-        let given = settings
-            .into_iter()
-            .filter(|(_, value)| !absent.contains(value));
+        let given = settings.into_iter().filter(|(_, value)| !absent.contains(value));
         // These JSON values are valid TOML too.
-        given
-            .map(|(name, value)| (name, value.to_string()))
-            .collect()
+        given.map(|(name, value)| (name, value.to_string())).collect()
     }
 
     /// Returns the [`settings`](Self::settings) as lines of a TOML table.
@@ -195,18 +167,14 @@ fn duration_text(duration: Duration) -> String {
 
 /// Returns the account of a deployment that names none.
 pub fn default_account() -> AccountId {
-    "000000000000"
-        .parse()
-        .expect("twelve zeros are a valid account ID")
+    "000000000000".parse().expect("twelve zeros are a valid account ID")
 }
 
 /// Parses a duration from 0 to 5 minutes, such as `30s`.
 pub fn short_wait(text: &str) -> Result<Duration, String> {
     let wait = humantime::parse_duration(text).map_err(|error| error.to_string())?;
     if wait > SHORT_DURATION_MAX {
-        return Err(format!(
-            "the duration {text} is too long: the maximum is 5m"
-        ));
+        return Err(format!("the duration {text} is too long: the maximum is 5m"));
     }
     Ok(wait)
 }
@@ -227,7 +195,5 @@ fn parse_seed_parameter(text: &str) -> Result<SeedParameter, &'static str> {
 pub fn seed_parameters<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<SeedParameter>, D::Error> {
     let texts = Vec::<String>::deserialize(from)?;
     let parameters = texts.iter().map(|text| parse_seed_parameter(text));
-    parameters
-        .collect::<Result<_, _>>()
-        .map_err(de::Error::custom)
+    parameters.collect::<Result<_, _>>().map_err(de::Error::custom)
 }

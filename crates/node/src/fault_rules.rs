@@ -39,9 +39,7 @@ pub struct FaultRule {
 impl FaultRule {
     /// Returns the fault that a node applies, if the rule covers that node.
     pub fn part_of(&self, node: &NodeName) -> Option<&Fault> {
-        let covers = |target: &NodeOrRegion| {
-            target.region == node.region && target.node.is_none_or(|id| id == node.id)
-        };
+        let covers = |target: &NodeOrRegion| target.region == node.region && target.node.is_none_or(|id| id == node.id);
         let mut parts = self.parts.iter();
         let (_, fault) = parts.find(|(target, _)| target.as_ref().is_none_or(covers))?;
         Some(fault)
@@ -62,9 +60,7 @@ pub struct FaultRules {
 impl FaultRules {
     /// Returns the rules of the data directory `root`.
     pub fn of(root: &Path) -> Self {
-        Self {
-            dir: root.join("faults"),
-        }
+        Self { dir: root.join("faults") }
     }
 
     /// Returns the rules that have not expired, ordered by number.
@@ -86,12 +82,9 @@ impl FaultRules {
 
     /// Deletes one rule, or all rules for `None`, together with the captured states.
     pub fn clear(&self, number: Option<u64>) -> io::Result<()> {
-        let number_of = |path: &Path| -> Option<u64> {
-            path.file_name()?.to_str()?.split('.').next()?.parse().ok()
-        };
-        let is_selected = |path: &PathBuf| {
-            number_of(path).is_some_and(|found| number.is_none_or(|number| number == found))
-        };
+        let number_of = |path: &Path| -> Option<u64> { path.file_name()?.to_str()?.split('.').next()?.parse().ok() };
+        let is_selected =
+            |path: &PathBuf| number_of(path).is_some_and(|found| number.is_none_or(|number| number == found));
         let mut selected = self.files().filter(is_selected);
         selected.try_for_each(|path| remove_file(&path))
     }

@@ -11,8 +11,7 @@ use std::sync::Arc;
 use keyrum_runtime::World;
 use keyrum_service::{HsmClusterConfig, KeyStoreBackends, XksProxyConfig};
 use keyrum_xks::{
-    Hsm, MOCK_CLUSTER_ID, MOCK_PROXY_HOST, MOCK_PROXY_PATH, MockKeyStore, MockProxyListener,
-    TrustAnchor,
+    Hsm, MOCK_CLUSTER_ID, MOCK_PROXY_HOST, MOCK_PROXY_PATH, MockKeyStore, MockProxyListener, TrustAnchor,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -65,9 +64,7 @@ impl std::str::FromStr for ProxyAddress {
         if is_name || text.parse::<SocketAddr>().is_ok() {
             Ok(Self(text.to_owned()))
         } else {
-            Err(
-                "expected a host name or IP address with a port, such as localhost:8443 or [::1]:8443",
-            )
+            Err("expected a host name or IP address with a port, such as localhost:8443 or [::1]:8443")
         }
     }
 }
@@ -139,9 +136,7 @@ impl MockKeyStores {
     /// start at once, because each would otherwise create its own files.
     pub fn prepare_files(world: &World, data_dir: &Path) -> io::Result<()> {
         let mocks = Self::open(world, data_dir)?;
-        mocks
-            .iter()
-            .try_for_each(|mock| mock.clear_faults(None).map(drop))
+        mocks.iter().try_for_each(|mock| mock.clear_faults(None).map(drop))
     }
 
     /// Opens the mock proxy, the mock HSM and the unrelated mock HSM, and creates their missing files.
@@ -198,10 +193,7 @@ fn unrelated_cluster_dir(data_dir: &Path) -> PathBuf {
 
 /// Returns the cluster id and the directory of each mock HSM in a data directory.
 pub fn mock_hsms(data_dir: &Path) -> [(&'static str, PathBuf); 2] {
-    [
-        (MOCK_CLUSTER_ID, cluster_dir(data_dir)),
-        (UNRELATED_CLUSTER, unrelated_cluster_dir(data_dir)),
-    ]
+    [(MOCK_CLUSTER_ID, cluster_dir(data_dir)), (UNRELATED_CLUSTER, unrelated_cluster_dir(data_dir))]
 }
 
 /// Returns the files that hold the passwords and lockouts of the mock HSMs' users. Resetting a cluster deletes them.
@@ -217,28 +209,28 @@ impl KeyStoresPlan {
         // Load the configured proxies.
         let ca_certificates = match &self.xks_authority {
             Some(file) => std::fs::read(file).map_err(|error| {
-                format!("cannot read the CA certificate for external key store proxies {}: {error}; specify a PEM file \
-                     with --xks-authority, or as xks_authority in the topology file", file.display())
+                format!(
+                    "cannot read the CA certificate for external key store proxies {}: {error}; specify a PEM file \
+                     with --xks-authority, or as xks_authority in the topology file",
+                    file.display()
+                )
             })?,
             None if self.xks_hosts.is_empty() => Vec::new(),
             None => {
-                return Err("--xks-host requires --xks-authority, the PEM file of the CA that signed the proxy's certificate".to_owned());
+                return Err(
+                    "--xks-host requires --xks-authority, the PEM file of the CA that signed the proxy's certificate"
+                        .to_owned(),
+                );
             }
         };
         let ca_certificates: Arc<[u8]> = ca_certificates.into();
         let backend = |(host, address): (&String, &ProxyAddress)| {
             let (address, ca_certificates) = (address.0.clone(), ca_certificates.clone());
-            let backend = XksProxyConfig {
-                address,
-                ca_certificates,
-                mock: None,
-            };
+            let backend = XksProxyConfig { address, ca_certificates, mock: None };
             (host.to_ascii_lowercase(), backend)
         };
-        let mut backends = KeyStoreBackends {
-            proxies: self.xks_hosts.iter().map(backend).collect(),
-            ..KeyStoreBackends::default()
-        };
+        let mut backends =
+            KeyStoreBackends { proxies: self.xks_hosts.iter().map(backend).collect(), ..KeyStoreBackends::default() };
         self.load_hsm_clusters(&mut backends)?;
         // Add the mocks, unless a configured proxy or cluster has the same name.
         if let Some(running) = &self.mocks.0 {
@@ -259,28 +251,21 @@ impl KeyStoresPlan {
 
     /// Adds the configured HSM clusters to `backends`.
     fn load_hsm_clusters(&self, backends: &mut KeyStoreBackends) -> Result<(), String> {
-        if let Some(id) = self
-            .hsm_trust_anchors
-            .keys()
-            .find(|id| !self.hsm_clusters.contains_key(*id))
-        {
+        if let Some(id) = self.hsm_trust_anchors.keys().find(|id| !self.hsm_clusters.contains_key(*id)) {
             return Err(format!(
                 "--hsm-trust-anchor refers to the cluster {id}, which is not configured: specify its token with \
                  --hsm-cluster {id}=LABEL"
             ));
         }
         if !self.hsm_clusters.is_empty() {
-            let library = self.hsm_library.as_ref().ok_or(
-                "--hsm-cluster requires --hsm-library, the PKCS#11 library that provides the cluster's token",
-            )?;
+            let library = self
+                .hsm_library
+                .as_ref()
+                .ok_or("--hsm-cluster requires --hsm-library, the PKCS#11 library that provides the cluster's token")?;
             // The PKCS#11 library is loaded in a child process, which runs this same executable.
             let program = std::env::current_exe().map_err(|error| error.to_string())?;
             for (id, token) in &self.hsm_clusters {
-                let hsm = Hsm::Module {
-                    program: program.clone(),
-                    library: library.clone(),
-                    token: token.clone(),
-                };
+                let hsm = Hsm::Module { program: program.clone(), library: library.clone(), token: token.clone() };
                 let trust_anchor = self.hsm_trust_anchors.get(id);
                 let trust_anchor = trust_anchor.map(|file| read_anchor(file)).transpose()?;
                 let backend = HsmClusterConfig { hsm, trust_anchor };
@@ -304,16 +289,12 @@ fn read_anchor(file: &Path) -> Result<TrustAnchor, String> {
 }
 
 /// Parses a flag value of the form `NAME=VALUE`, in which the name is a host name or a cluster ID.
-pub fn parse_name_value<T: std::str::FromStr<Err: fmt::Display>>(
-    text: &str,
-) -> Result<(String, T), String> {
+pub fn parse_name_value<T: std::str::FromStr<Err: fmt::Display>>(text: &str) -> Result<(String, T), String> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     if name.is_empty() {
         return Err("expected NAME=VALUE, but the name before = is missing".to_owned());
     }
-    let value = value
-        .parse()
-        .map_err(|error| format!("{value:?}: {error}"))?;
+    let value = value.parse().map_err(|error| format!("{value:?}: {error}"))?;
     Ok((name.to_owned(), value))
 }
 
@@ -325,33 +306,14 @@ mod tests {
     /// created.
     #[test]
     fn incomplete_settings_are_rejected_at_startup() {
-        let (host, address) =
-            parse_name_value::<ProxyAddress>("xks.example.com=127.0.0.1:8443").unwrap();
-        let mut plan = KeyStoresPlan {
-            xks_hosts: [(host, address)].into(),
-            ..KeyStoresPlan::default()
-        };
-        assert!(
-            plan.load_backends()
-                .err()
-                .unwrap()
-                .contains("--xks-authority")
-        );
+        let (host, address) = parse_name_value::<ProxyAddress>("xks.example.com=127.0.0.1:8443").unwrap();
+        let mut plan = KeyStoresPlan { xks_hosts: [(host, address)].into(), ..KeyStoresPlan::default() };
+        assert!(plan.load_backends().err().unwrap().contains("--xks-authority"));
         plan.xks_hosts.clear();
         plan.hsm_clusters = [parse_name_value("cluster-abcdefghijk=label").unwrap()].into();
-        assert!(
-            plan.load_backends()
-                .err()
-                .unwrap()
-                .contains("--hsm-library")
-        );
+        assert!(plan.load_backends().err().unwrap().contains("--hsm-library"));
         plan.hsm_trust_anchors = [parse_name_value("cluster-other234567=ca.pem").unwrap()].into();
-        assert!(
-            plan.load_backends()
-                .err()
-                .unwrap()
-                .contains("cluster-other234567=LABEL")
-        );
+        assert!(plan.load_backends().err().unwrap().contains("cluster-other234567=LABEL"));
         for text in ["xks.example.com", "=127.0.0.1:1"] {
             assert!(parse_name_value::<ProxyAddress>(text).is_err(), "{text}");
         }

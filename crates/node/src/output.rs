@@ -66,9 +66,7 @@ pub fn print_styled(prefix: &str, text: &str) {
 
 /// Prints a line to standard error, and ignores all errors.
 pub fn print_stderr(line: &str) {
-    let _ = io::stderr()
-        .lock()
-        .write_all(format!("{}\n", escape_for_terminal(line)).as_bytes());
+    let _ = io::stderr().lock().write_all(format!("{}\n", escape_for_terminal(line)).as_bytes());
 }
 
 /// Prints a message to standard output, or collects it for [`report_messages`]. A closed pipe, as with `head`, is not
@@ -93,10 +91,7 @@ pub fn columns<const N: usize>(rows: &[[String; N]]) -> String {
     let widths: Vec<usize> = (0..N).map(|column| width(column).unwrap_or(0)).collect();
     let mut text = String::new();
     for row in rows {
-        let cells = row
-            .iter()
-            .zip(&widths)
-            .map(|(cell, &width)| format!("{cell:width$}"));
+        let cells = row.iter().zip(&widths).map(|(cell, &width)| format!("{cell:width$}"));
         text.push_str(cells.collect::<Vec<_>>().join("  ").trim_end());
         text.push('\n');
     }
@@ -113,10 +108,7 @@ pub struct IgnoreBrokenPipe<W> {
 impl<W: Write> IgnoreBrokenPipe<W> {
     /// Wraps a writer.
     pub fn new(inner: W) -> Self {
-        Self {
-            inner,
-            closed: false,
-        }
+        Self { inner, closed: false }
     }
 
     /// Returns whether the reader has closed the pipe.
@@ -133,12 +125,8 @@ impl<W: Write> IgnoreBrokenPipe<W> {
             }
             // The caller retries.
             Err(error) if error.kind() == io::ErrorKind::Interrupted => Err(error),
-            result => result.map_err(|error| {
-                io::Error::new(
-                    error.kind(),
-                    format!("cannot write to standard output: {error}"),
-                )
-            }),
+            result => result
+                .map_err(|error| io::Error::new(error.kind(), format!("cannot write to standard output: {error}"))),
         }
     }
 }

@@ -13,21 +13,12 @@ const REPLACEMENTS: [(&str, &str); 12] = [
     ("expected u16", "expected a number without quotes"),
     ("expected u32", "expected a number without quotes"),
     ("expected u64", "expected a number without quotes"),
-    (
-        "expected sequence start",
-        "a list is expected here, such as [alias/app]",
-    ),
-    (
-        "expected mapping start",
-        "fields are expected here, such as {hex: ...}",
-    ),
+    ("expected sequence start", "a list is expected here, such as [alias/app]"),
+    ("expected mapping start", "fields are expected here, such as {hex: ...}"),
     ("expected string scalar", "a string is expected here"),
     ("invalid i64", "a whole number is expected here"),
     ("unexpected end of input", "the file is empty or truncated"),
-    (
-        "carriage return must be followed by newline",
-        "lines end in CR only: save the file with LF or CRLF line endings",
-    ),
+    ("carriage return must be followed by newline", "lines end in CR only: save the file with LF or CRLF line endings"),
 ];
 
 /// Returns a parser's message about `line` of `text` in plain language. Removes the position, because callers report it

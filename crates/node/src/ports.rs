@@ -63,8 +63,7 @@ impl PortAllocator {
 
     /// Reserves the block that starts at `first`, and returns whether that succeeded.
     fn reserve_block(&mut self, first: u16) -> bool {
-        listen(loopback(first))
-            .is_ok_and(|guard| self.reserved_blocks.insert(first, guard).is_none())
+        listen(loopback(first)).is_ok_and(|guard| self.reserved_blocks.insert(first, guard).is_none())
     }
 
     /// Returns a port that is free both at `address` and at 127.0.0.1.
@@ -102,9 +101,7 @@ impl PortAllocator {
 pub fn wait_for_previous_ports(ports: &[SocketAddr]) {
     let blocks = ports.iter().filter_map(|address| block_of(address.port()));
     let needed: BTreeSet<_> = ports.iter().copied().chain(blocks.map(loopback)).collect();
-    wait_for_killed(KILLED_PROCESS_WAIT, || {
-        needed.iter().all(|address| is_free(*address))
-    });
+    wait_for_killed(KILLED_PROCESS_WAIT, || needed.iter().all(|address| is_free(*address)));
 }
 
 /// Polls `is_free` until a recently killed process has released a resource. Gives up after `limit`, because the process
@@ -115,19 +112,14 @@ pub fn wait_for_killed(limit: Duration, mut is_free: impl FnMut() -> bool) {
         if is_free() {
             return;
         }
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "runs during startup, outside any async task"
-        )]
+        #[expect(clippy::disallowed_methods, reason = "runs during startup, outside any async task")]
         std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// Returns the first port of the block that contains `port`, or `None` if the port is outside all blocks.
 fn block_of(port: u16) -> Option<u16> {
-    (FIRST_PORT..FIRST_PORT + BLOCKS * BLOCK_PORTS)
-        .contains(&port)
-        .then(|| port - (port - FIRST_PORT) % BLOCK_PORTS)
+    (FIRST_PORT..FIRST_PORT + BLOCKS * BLOCK_PORTS).contains(&port).then(|| port - (port - FIRST_PORT) % BLOCK_PORTS)
 }
 
 fn loopback(port: u16) -> SocketAddr {
@@ -146,18 +138,11 @@ pub fn is_local_ip(ip: IpAddr) -> bool {
 
 /// Returns the wildcard address: `::`, which covers IPv6 and IPv4, or `0.0.0.0` if the host has no IPv6.
 pub fn wildcard_address() -> IpAddr {
-    if is_free((Ipv6Addr::UNSPECIFIED, 0).into()) {
-        Ipv6Addr::UNSPECIFIED.into()
-    } else {
-        Ipv4Addr::UNSPECIFIED.into()
-    }
+    if is_free((Ipv6Addr::UNSPECIFIED, 0).into()) { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() }
 }
 
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "only reserves or probes a port, and never accepts a connection"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "only reserves or probes a port, and never accepts a connection")]
     TcpListener::bind(address)
 }
 
@@ -181,9 +166,7 @@ mod tests {
     fn two_clusters_share_no_port() {
         let (mut ours, mut theirs) = (PortAllocator::default(), PortAllocator::default());
         // Both allocators start at the same block, and each needs more ports than one block has.
-        let mut allocated: Vec<_> = (0..120)
-            .map(|_| ours.allocate(LOCAL, &StartBlock(100)).unwrap())
-            .collect();
+        let mut allocated: Vec<_> = (0..120).map(|_| ours.allocate(LOCAL, &StartBlock(100)).unwrap()).collect();
         allocated.extend((0..120).map(|_| theirs.allocate(LOCAL, &StartBlock(100)).unwrap()));
         let total = allocated.len();
         allocated.sort_unstable();
@@ -196,18 +179,12 @@ mod tests {
     #[test]
     fn previous_ports_are_reused_without_conflicts() {
         let mut first_run = PortAllocator::default();
-        let previous: Vec<_> = (0..3)
-            .map(|_| first_run.allocate(LOCAL, &StartBlock(110)).unwrap())
-            .collect();
+        let previous: Vec<_> = (0..3).map(|_| first_run.allocate(LOCAL, &StartBlock(110)).unwrap()).collect();
         drop(first_run);
 
         // After a restart, the cluster gets its previous ports back, and a new port is none of them.
         let mut second_run = PortAllocator::default();
-        assert!(
-            previous
-                .iter()
-                .all(|port| second_run.try_reuse(loopback(*port)))
-        );
+        assert!(previous.iter().all(|port| second_run.try_reuse(loopback(*port))));
         let new_port = second_run.allocate(LOCAL, &StartBlock(110)).unwrap();
         assert!(!previous.contains(&new_port), "{new_port} of {previous:?}");
         // Another cluster cannot use the block until it is released.
@@ -219,10 +196,7 @@ mod tests {
 
     /// Catches a cluster that gets new ports because its killed processes still hold the previous ones.
     #[test]
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "a sleeping thread simulates a process that is slow to exit"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "a sleeping thread simulates a process that is slow to exit")]
     fn ports_of_dying_processes_are_waited_for() {
         let mut first_run = PortAllocator::default();
         let previous = loopback(first_run.allocate(LOCAL, &StartBlock(115)).unwrap());
@@ -247,13 +221,7 @@ mod tests {
         let mut ports = PortAllocator::default();
         ports.exclude_configured(first);
         assert!(ports.try_reuse(loopback(free)));
-        assert!(
-            is_free(loopback(first)),
-            "the allocator holds a port that was configured for a node"
-        );
-        assert_ne!(
-            block_of(ports.allocate(LOCAL, &StartBlock(120)).unwrap()),
-            Some(first)
-        );
+        assert!(is_free(loopback(first)), "the allocator holds a port that was configured for a node");
+        assert_ne!(block_of(ports.allocate(LOCAL, &StartBlock(120)).unwrap()), Some(first));
     }
 }

@@ -30,12 +30,7 @@ pub struct Progress {
 impl Progress {
     /// Creates a counter for `total` items. `label` follows the numbers, as in `3 of 10 keys of seed.yaml`.
     pub fn new(total: usize, label: String) -> Self {
-        Self {
-            label,
-            total,
-            done: AtomicUsize::new(0),
-            current: Mutex::default(),
-        }
+        Self { label, total, done: AtomicUsize::new(0), current: Mutex::default() }
     }
 
     /// Counts one more item as completed.
@@ -91,12 +86,7 @@ impl Progress {
             } else {
                 output::print_stderr(&self.line())
             }
-            next = Instant::now()
-                + if is_terminal {
-                    TERMINAL_INTERVAL
-                } else {
-                    NON_TERMINAL_INTERVAL
-                };
+            next = Instant::now() + if is_terminal { TERMINAL_INTERVAL } else { NON_TERMINAL_INTERVAL };
         }
     }
 }

@@ -236,9 +236,7 @@ impl AuditPlan {
             required: self.required,
             sync: self.sync,
             rotation: Rotation {
-                file_bytes_max: self
-                    .file_mib
-                    .map_or(defaults.file_bytes_max, |mib| u64::from(mib.get()) << 20),
+                file_bytes_max: self.file_mib.map_or(defaults.file_bytes_max, |mib| u64::from(mib.get()) << 20),
                 files_max: self.files.map_or(defaults.files_max, u64::from),
             },
         }
@@ -298,10 +296,7 @@ impl Topology {
 
     /// Reads a topology file without checking it.
     pub fn read_text(file: &Path) -> Result<String, TopologyError> {
-        let bytes = std::fs::read(file).map_err(|cause| TopologyError::Unreadable {
-            file: file.to_owned(),
-            cause,
-        })?;
+        let bytes = std::fs::read(file).map_err(|cause| TopologyError::Unreadable { file: file.to_owned(), cause })?;
         text::decode(&bytes).map_err(|error| TopologyError::Invalid {
             file: file.to_owned(),
             line: Some(error.line),
@@ -319,13 +314,10 @@ impl Topology {
             let offset = error.span().map_or(0, |span| span.start);
             let location = ErrorLocation::Offset(offset);
             let line = location.line(text).unwrap_or(1);
-            let problem =
-                parse_errors::simplify_message(&error.message().replace('\n', ", "), text, line);
+            let problem = parse_errors::simplify_message(&error.message().replace('\n', ", "), text, line);
             invalid(location, problem)
         })?;
-        topology
-            .check()
-            .map_err(|(location, problem)| invalid(location, problem))?;
+        topology.check().map_err(|(location, problem)| invalid(location, problem))?;
         Ok(topology)
     }
 
@@ -344,15 +336,7 @@ impl Topology {
                 .map(|&id| {
                     Spanned::new(
                         0..0,
-                        NodePlan {
-                            id,
-                            address: localhost(),
-                            bind: None,
-                            api: 0,
-                            peer: 0,
-                            admin: 0,
-                            reads: None,
-                        },
+                        NodePlan { id, address: localhost(), bind: None, api: 0, peer: 0, admin: 0, reads: None },
                     )
                 })
                 .collect(),
@@ -392,9 +376,7 @@ impl Topology {
             node_round_trip_ms: 0,
             links: Vec::new(),
         };
-        topology
-            .check()
-            .map_err(|(_, problem)| TopologyError::Flags(problem))?;
+        topology.check().map_err(|(_, problem)| TopologyError::Flags(problem))?;
         Ok(topology)
     }
 
@@ -452,20 +434,13 @@ impl Topology {
     /// Fails if a default read mode is weaker than `weakest_reads`, or if there is no delay to apply to writes.
     fn check_reads(&self) -> Result<(), (ErrorLocation, String)> {
         if self.propagation_affects_writes && self.propagation_delay.is_zero() {
-            let message = "propagation_affects_writes has no effect without a propagation delay: set one, or remove this";
-            return Err((
-                ErrorLocation::Field("propagation_affects_writes"),
-                message.to_owned(),
-            ));
+            let message =
+                "propagation_affects_writes has no effect without a propagation delay: set one, or remove this";
+            return Err((ErrorLocation::Field("propagation_affects_writes"), message.to_owned()));
         }
         let weakest = self.weakest_reads;
         let nodes = self.regions.iter().flat_map(|region| &region.nodes);
-        let mut nodes = nodes.map(|node| {
-            (
-                node.get_ref().reads,
-                ErrorLocation::Offset(node.span().start),
-            )
-        });
+        let mut nodes = nodes.map(|node| (node.get_ref().reads, ErrorLocation::Offset(node.span().start)));
         // `ReadMode` is ordered from strongest to weakest, so a greater mode is weaker.
         let weaker_node = nodes.find(|(reads, _)| reads.is_some_and(|reads| reads > weakest));
         let delayed = self.reads.is_none() && self.propagation_delay > Duration::ZERO;
@@ -474,16 +449,8 @@ impl Topology {
             Some((Some(reads), location)) => (reads, location, ""),
             _ if self.reads() <= weakest => return Ok(()),
             _ => {
-                let qualifier = if delayed {
-                    " with a propagation delay"
-                } else {
-                    ""
-                };
-                (
-                    self.reads(),
-                    ErrorLocation::Field("weakest_reads"),
-                    qualifier,
-                )
+                let qualifier = if delayed { " with a propagation delay" } else { "" };
+                (self.reads(), ErrorLocation::Field("weakest_reads"), qualifier)
             }
         };
         let [reads, weakest] = [reads, weakest].map(|reads| format!("{reads:?}").to_lowercase());
@@ -499,10 +466,7 @@ impl Topology {
     /// Checks the constraints that the types cannot express. An error has the problem's location and description.
     fn check(&self) -> Result<(), (ErrorLocation, String)> {
         if self.regions.is_empty() {
-            return Err((
-                ErrorLocation::Field("region"),
-                "a cluster must have at least one Region".to_owned(),
-            ));
+            return Err((ErrorLocation::Field("region"), "a cluster must have at least one Region".to_owned()));
         }
         let factor = self.request_quota_factor;
         if !factor.is_finite() || factor <= 0.0 {
@@ -512,10 +476,7 @@ impl Topology {
             ));
         }
         if self.snapshot_entries == 0 {
-            return Err((
-                ErrorLocation::Field("snapshot_entries"),
-                "snapshot_entries must be at least 1".to_owned(),
-            ));
+            return Err((ErrorLocation::Field("snapshot_entries"), "snapshot_entries must be at least 1".to_owned()));
         }
         if self.credentials == Credentials::Declared && self.identities.is_none() {
             return Err((
@@ -526,11 +487,7 @@ impl Topology {
             ));
         }
         if self.tls_cert.is_some() != self.tls_key.is_some() {
-            let present = if self.tls_cert.is_some() {
-                "tls_cert"
-            } else {
-                "tls_key"
-            };
+            let present = if self.tls_cert.is_some() { "tls_cert" } else { "tls_key" };
             return Err((
                 ErrorLocation::Field(present),
                 "tls_cert and tls_key must be set together: set both or neither".to_owned(),
@@ -556,10 +513,7 @@ impl Topology {
         // The ports in use, each with its host. `None` stands for this host, where the endpoint listens.
         let mut ports = BTreeSet::from([(None, self.port)]);
         for region in &self.regions {
-            let (name, location) = (
-                region.name.get_ref(),
-                ErrorLocation::Offset(region.name.span().start),
-            );
+            let (name, location) = (region.name.get_ref(), ErrorLocation::Offset(region.name.span().start));
             if !regions.insert(name) {
                 return Err((location, format!("the Region {name} is listed twice")));
             }
@@ -573,17 +527,11 @@ impl Topology {
                     return Err((location, "a node id must be at least 1".to_owned()));
                 }
                 if !ids.insert(plan.id) {
-                    return Err((
-                        location,
-                        format!("the node {name}/{} is listed twice", plan.id),
-                    ));
+                    return Err((location, format!("the node {name}/{} is listed twice", plan.id)));
                 }
                 for port in [plan.api, plan.peer, plan.admin] {
                     if port != 0 && !ports.insert((plan.host(), port)) {
-                        return Err((
-                            location,
-                            format!("port {port} is used twice; give each listener its own port"),
-                        ));
+                        return Err((location, format!("port {port} is used twice; give each listener its own port")));
                     }
                 }
             }
@@ -671,9 +619,7 @@ where
     D: Deserializer<'de>,
     T: std::str::FromStr<Err: fmt::Display>,
 {
-    String::deserialize(from)?
-        .parse()
-        .map_err(de::Error::custom)
+    String::deserialize(from)?.parse().map_err(de::Error::custom)
 }
 
 /// Deserializes like `from_text`, and keeps the value's position in the file for error messages.

@@ -19,9 +19,7 @@ use keyrum_control::supervisor;
 use keyrum_control::supervisor::protocol;
 use keyrum_control::supervisor::protocol::Request;
 use keyrum_crypto::ArchiveKey;
-use keyrum_node::data::{
-    BackupFile, CancelFlag, ClusterImage, DataDir, DataError, RestoreLayout, TOPOLOGY,
-};
+use keyrum_node::data::{BackupFile, CancelFlag, ClusterImage, DataDir, DataError, RestoreLayout, TOPOLOGY};
 use keyrum_node::output;
 use keyrum_node::topology::Topology;
 use keyrum_runtime::World;
@@ -67,8 +65,7 @@ async fn run_read_only<T: Send + 'static>(
     activity: &str,
     work: impl FnOnce() -> Result<T, DataError> + Send + 'static,
 ) -> Result<T, Failure> {
-    let unless_stopped =
-        |stop: &CancelFlag| work().map(|result| (!stop.load(Ordering::Relaxed)).then_some(result));
+    let unless_stopped = |stop: &CancelFlag| work().map(|result| (!stop.load(Ordering::Relaxed)).then_some(result));
     let result = run_interruptibly(signals, activity, unless_stopped).await?;
     Ok(result.ok_or("interrupted; nothing was changed")?)
 }
@@ -79,12 +76,7 @@ fn print_line(message: &str) -> Result<(), Failure> {
 
 /// Backs up a running or stopped cluster to `to`. With `may_be_partial`, an incomplete backup lists what it lacks
 /// instead of failing.
-pub async fn copy(
-    directory: &Path,
-    to: &Path,
-    format: BackupFormat,
-    may_be_partial: bool,
-) -> Result<(), Failure> {
+pub async fn copy(directory: &Path, to: &Path, format: BackupFormat, may_be_partial: bool) -> Result<(), Failure> {
     let (world, mut signals) = (World::real(), Signals::catch()?);
     let to = std::path::absolute(to)?;
     let is_directory = matches!(format, BackupFormat::Directory);
@@ -105,9 +97,7 @@ pub async fn copy(
         BackupFormat::Directory | BackupFormat::File => None,
         BackupFormat::Encrypted(file) => {
             let (subject, no_hint) = ("the backup", "");
-            let passphrase =
-                unlock::new_passphrase(&world, file.as_deref(), (subject, no_hint), &mut signals)
-                    .await?;
+            let passphrase = unlock::new_passphrase(&world, file.as_deref(), (subject, no_hint), &mut signals).await?;
             Some(
                 ArchiveKey::new(&passphrase, &*world.entropy)
                     .map_err(|error| format!("nothing was copied: {error}"))?,
@@ -127,10 +117,7 @@ pub async fn copy(
         None => read_stopped(directory, may_be_partial, &mut signals).await?,
     };
     if image.states.is_empty() {
-        return Err(
-            "nothing was copied: no node responds, and this data directory has no usable data"
-                .into(),
-        );
+        return Err("nothing was copied: no node responds, and this data directory has no usable data".into());
     }
     // Prepare the final message now, because writing the backup consumes the image.
     let gaps = image.gaps();
@@ -138,9 +125,7 @@ pub async fn copy(
     // A backup to a directory is written by restoring the image there.
     let write = move |stop: &CancelFlag| {
         if is_directory {
-            image
-                .restore(&to, &to, RestoreLayout::Copy, &*world.entropy, stop)
-                .map(drop)
+            image.restore(&to, &to, RestoreLayout::Copy, &*world.entropy, stop).map(drop)
         } else {
             image.write_file(&to, key, stop)
         }
@@ -150,12 +135,7 @@ pub async fn copy(
 }
 
 /// Returns the message that describes the backup of `image` at `to`, and how to use it.
-fn describe_backup(
-    image: &ClusterImage,
-    to: &Path,
-    is_directory: bool,
-    is_encrypted: bool,
-) -> String {
+fn describe_backup(image: &ClusterImage, to: &Path, is_directory: bool, is_encrypted: bool) -> String {
     let (path, contents, gaps) = (to.display(), image.describe(), image.gaps());
     let mut text = if gaps.is_empty() {
         format!(
@@ -172,14 +152,12 @@ fn describe_backup(
             " To start the copy as an independent cluster, run {}",
             supervisor::start_command(to, image.has_topology())
         ),
-        (false, true) => format!(
-            " It is encrypted. To restore it, run `keyrum cluster restore {}{partial_flag}`",
-            to.display()
-        ),
-        (false, false) => format!(
-            " It is not encrypted. To restore it, run `keyrum cluster restore {}{partial_flag}`",
-            to.display()
-        ),
+        (false, true) => {
+            format!(" It is encrypted. To restore it, run `keyrum cluster restore {}{partial_flag}`", to.display())
+        }
+        (false, false) => {
+            format!(" It is not encrypted. To restore it, run `keyrum cluster restore {}{partial_flag}`", to.display())
+        }
     };
     if image.record.is_multi_host() && !image.has_authority() {
         text += "\nThe copy lacks the certificate authority (CA), because no node that responds is on the host where the cluster \
@@ -190,17 +168,11 @@ fn describe_backup(
 
 /// Returns the lines that follow the description of a partial backup.
 fn list_gaps(gaps: &[String]) -> String {
-    gaps.iter()
-        .map(|gap| format!("\nThe backup is partial: {}", escape_for_terminal(gap)))
-        .collect()
+    gaps.iter().map(|gap| format!("\nThe backup is partial: {}", escape_for_terminal(gap))).collect()
 }
 
 /// Reads and verifies an image from the data directory of a cluster in which no node responds.
-async fn read_stopped(
-    directory: &Path,
-    may_be_partial: bool,
-    signals: &mut Signals,
-) -> Result<ClusterImage, Failure> {
+async fn read_stopped(directory: &Path, may_be_partial: bool, signals: &mut Signals) -> Result<ClusterImage, Failure> {
     let mut image = read_directory(directory, may_be_partial, signals).await?;
     let path = directory.to_owned();
     let verify = move || {
@@ -215,22 +187,13 @@ async fn read_stopped(
 }
 
 /// Fetches an image from the running nodes, or returns `None` if no node responds.
-async fn read_running(
-    data_dir: &DataDir,
-    may_be_partial: bool,
-) -> Result<Option<ClusterImage>, Failure> {
+async fn read_running(data_dir: &DataDir, may_be_partial: bool) -> Result<Option<ClusterImage>, Failure> {
     let cluster = match RunningCluster::supervised(data_dir.root()) {
         Ok(cluster) => cluster,
         Err(_) => RunningCluster::standalone(data_dir)?,
     };
     let nodes = backup::responding_nodes(&cluster).await;
-    if nodes.is_empty() {
-        Ok(None)
-    } else {
-        backup::read(&cluster, data_dir, &nodes, may_be_partial)
-            .await
-            .map(Some)
-    }
+    if nodes.is_empty() { Ok(None) } else { backup::read(&cluster, data_dir, &nodes, may_be_partial).await.map(Some) }
 }
 
 /// Reads an image from the nodes' files. Fails if the data directory is in use.
@@ -251,18 +214,14 @@ async fn read_directory(
 }
 
 /// Requests that the supervisor of `keyrum cluster up` pause its nodes and copy their files.
-async fn copy_paused(
-    directory: &Path,
-    socket: &Path,
-    to: PathBuf,
-    signals: &mut Signals,
-) -> Result<(), Failure> {
-    let reply =
-        protocol::send_interruptibly(socket, &Request::Copy { to }, async || signals.next().await)
-            .await;
+async fn copy_paused(directory: &Path, socket: &Path, to: PathBuf, signals: &mut Signals) -> Result<(), Failure> {
+    let reply = protocol::send_interruptibly(socket, &Request::Copy { to }, async || signals.next().await).await;
     let reply = reply.map_err(|cause| match cause.kind() {
-        ErrorKind::Interrupted => "interrupted before the outcome of the copy was known; check whether the target directory \
-                                   exists before you run the command again".into(),
+        ErrorKind::Interrupted => {
+            "interrupted before the outcome of the copy was known; check whether the target directory \
+                                   exists before you run the command again"
+                .into()
+        }
         _ => Failure::from(supervisor_gone_error(directory, cause)),
     })?;
     print_line(&reply.into_message()?)
@@ -274,16 +233,9 @@ async fn copy_stopped(directory: &Path, to: &Path, signals: &mut Signals) -> Res
     let copy = move |stop: &CancelFlag| {
         let (data_dir, _node_locks) = DataDir::lock_stopped(&directory)?;
         let copying = data_dir.begin_copy(&to, &*World::real().entropy, stop.clone())?;
-        let warnings = copying
-            .copy_files()
-            .and_then(|()| copying.finish())
-            .inspect_err(|_| copying.abort())?;
+        let warnings = copying.copy_files().and_then(|()| copying.finish()).inspect_err(|_| copying.abort())?;
         // The cluster is stopped, so no node was paused for the copy.
-        Ok(supervisor::describe_copy(
-            &copying,
-            Duration::ZERO,
-            &warnings,
-        ))
+        Ok(supervisor::describe_copy(&copying, Duration::ZERO, &warnings))
     };
     print_line(&run_interruptibly(signals, "copying the nodes' files", copy).await?)
 }
@@ -313,16 +265,12 @@ pub async fn restore(
         && !keyrum_node::data::is_empty_directory(to)
     {
         let to = to.display();
-        return Err(format!("nothing was changed: {to} exists and is not empty; move it away, or pass a new directory with --data").into());
+        return Err(format!(
+            "nothing was changed: {to} exists and is not empty; move it away, or pass a new directory with --data"
+        )
+        .into());
     }
-    let image = read_backup(
-        &world,
-        backup,
-        passphrase_file,
-        may_be_partial,
-        &mut signals,
-    )
-    .await?;
+    let image = read_backup(&world, backup, passphrase_file, may_be_partial, &mut signals).await?;
     let (image, path) = (Arc::new(image), backup.to_owned());
     let (shared_image, shared_path) = (image.clone(), path.clone());
     let verify = move || shared_image.verify(&shared_path);
@@ -346,22 +294,17 @@ pub async fn restore(
                 format!("\n{region}: the domain key is locked, so its versions were compared but nothing was decrypted")
             });
             let locked: String = locked.collect();
-            print_line(&format!(
-                "{name} is intact, and contains {contents}{locked}{gaps}"
-            ))
+            print_line(&format!("{name} is intact, and contains {contents}{locked}{gaps}"))
         }
         RestoreAction::Authority(directory) => restore_authority(&image, backup, &directory),
         RestoreAction::Cluster(to, topology) => {
             let write = move |stop: &CancelFlag| {
                 let layout = topology
                     .as_deref()
-                    .map_or(RestoreLayout::Original, |(topology, text)| {
-                        RestoreLayout::Topology(topology, text)
-                    });
+                    .map_or(RestoreLayout::Original, |(topology, text)| RestoreLayout::Topology(topology, text));
                 image.restore(&path, &to, layout, &*world.entropy, stop)
             };
-            let data_dir =
-                run_interruptibly(&mut signals, "writing the data directory", write).await?;
+            let data_dir = run_interruptibly(&mut signals, "writing the data directory", write).await?;
             print_line(&format!(
                 "restored {contents} as a new cluster in {}. {}{gaps}",
                 data_dir.root().display(),
@@ -383,19 +326,13 @@ async fn read_backup(
         return read_directory(backup, may_be_partial, signals).await;
     }
     let path = backup.to_owned();
-    let file = run_read_only(signals, "reading the backup", move || {
-        BackupFile::read(&path)
-    })
-    .await?;
+    let file = run_read_only(signals, "reading the backup", move || BackupFile::read(&path)).await?;
     let passphrase = if file.is_encrypted() {
         unlock::read_passphrase(world, passphrase_file, "the backup", signals).await?
     } else {
         String::new().into()
     };
-    run_read_only(signals, "decrypting the backup", move || {
-        file.open(&passphrase)
-    })
-    .await
+    run_read_only(signals, "decrypting the backup", move || file.open(&passphrase)).await
 }
 
 /// Returns the gaps that an image records, followed by the other `problems` that its verification found.
@@ -412,9 +349,7 @@ fn all_gaps(image: &ClusterImage, problems: Vec<String>) -> Vec<String> {
 /// Restores only the CA, into the data directory of the original cluster.
 fn restore_authority(image: &ClusterImage, backup: &Path, directory: &Path) -> Result<(), Failure> {
     let nodes = image.restore_authority(backup, &DataDir::read(directory)?)?;
-    nodes
-        .iter()
-        .try_for_each(|node| print_line(&format!("{node}: issued a new certificate")))?;
+    nodes.iter().try_for_each(|node| print_line(&format!("{node}: issued a new certificate")))?;
     print_line(
         "this host now has the cluster's certificate authority (CA), and can create bundles and rotate certificates",
     )

@@ -94,10 +94,7 @@ enum CertsError {
         "some nodes did not get a new certificate: {}. They keep using their current certificates. When they are \
          reachable, run `keyrum cluster certs rotate {}`", unresponsive.join(", "), remaining.join(" ")
     )]
-    Skipped {
-        unresponsive: Vec<String>,
-        remaining: Vec<String>,
-    },
+    Skipped { unresponsive: Vec<String>, remaining: Vec<String> },
     #[error(
         "{node} runs an older version of Keyrum that does not support this request. Upgrade that node first. The \
          cluster keeps using its current certificates"
@@ -108,21 +105,12 @@ enum CertsError {
          nodes: {}. The cluster keeps using its current certificates; run the same command again to finish",
         SWITCH_TIMEOUT.as_secs(), join_names(done), join_names(remaining)
     )]
-    SwitchTimedOut {
-        node: NodeName,
-        reason: String,
-        done: Vec<NodeName>,
-        remaining: Vec<NodeName>,
-    },
+    SwitchTimedOut { node: NodeName, reason: String, done: Vec<NodeName>, remaining: Vec<NodeName> },
     #[error(
         "{node} has not confirmed the change of certificate authority (CA) after {} s: {reason}. {state}. The cluster \
          stays available; run the same command again to finish", SWITCH_TIMEOUT.as_secs()
     )]
-    CaChangeUnconfirmed {
-        node: NodeName,
-        reason: String,
-        state: &'static str,
-    },
+    CaChangeUnconfirmed { node: NodeName, reason: String, state: &'static str },
 }
 
 /// Joins node names with commas, or returns "none".
@@ -157,11 +145,7 @@ pub async fn rotate(options: &RotationOptions) -> Result<(), Failure> {
     for node in &options.nodes {
         requested.push(match node {
             OrLeader::Named(node) => node.clone(),
-            leader => {
-                leader
-                    .resolve(&RunningCluster::find(cluster_certs.data_dir.root()).await?)
-                    .await?
-            }
+            leader => leader.resolve(&RunningCluster::find(cluster_certs.data_dir.root()).await?).await?,
         });
     }
     if let Some(unknown) = requested.iter().find(|node| !all_nodes.contains(node)) {
@@ -179,14 +163,9 @@ pub async fn rotate(options: &RotationOptions) -> Result<(), Failure> {
             return Ok(());
         }
     }
-    let rotation = CertRotation::begin(
-        &cluster_certs.data_dir.certs(),
-        &cluster_certs.data_dir.record().cluster_id,
-    )?;
+    let rotation = CertRotation::begin(&cluster_certs.data_dir.certs(), &cluster_certs.data_dir.record().cluster_id)?;
     if options.authority {
-        return cluster_certs
-            .replace_authority(&rotation, options.days)
-            .await;
+        return cluster_certs.replace_authority(&rotation, options.days).await;
     }
     if certs::is_replacing_authority(&cluster_certs.data_dir.certs()) {
         return Err(CertsError::CaReplacementUnfinished.into());
@@ -218,11 +197,7 @@ enum TlsProbe {
 impl ClusterCerts {
     fn open(directory: &Path) -> Result<Self, Failure> {
         let data_dir = DataDir::read(directory)?;
-        Ok(Self {
-            world: World::real(),
-            cluster: RunningCluster::standalone(&data_dir)?,
-            data_dir,
-        })
+        Ok(Self { world: World::real(), cluster: RunningCluster::standalone(&data_dir)?, data_dir })
     }
 
     fn admin(&self, node: &NodeName) -> AdminClient {
@@ -275,11 +250,7 @@ impl ClusterCerts {
 
     /// Waits until a node's credentials satisfy `is_done`, or the node has no process. After a timeout, returns the
     /// reason why it is not done.
-    async fn wait_for(
-        &self,
-        node: &NodeName,
-        is_done: impl Fn(&TlsStatus) -> bool,
-    ) -> Result<TlsProbe, String> {
+    async fn wait_for(&self, node: &NodeName, is_done: impl Fn(&TlsStatus) -> bool) -> Result<TlsProbe, String> {
         let deadline = Instant::now() + SWITCH_TIMEOUT;
         loop {
             let reason = match self.probe(node).await {
@@ -288,10 +259,7 @@ impl ClusterCerts {
                 }
                 TlsProbe::Stopped(condition) => return Ok(TlsProbe::Stopped(condition)),
                 TlsProbe::Running(credentials) => credentials.problem.unwrap_or_else(|| {
-                    format!(
-                        "{} connections still use the previous certificate",
-                        credentials.outdated_connections
-                    )
+                    format!("{} connections still use the previous certificate", credentials.outdated_connections)
                 }),
                 TlsProbe::Unresponsive(condition) => format!("the node is {condition}"),
             };
@@ -312,8 +280,7 @@ impl ClusterCerts {
         // Probing makes all nodes load their new files now, instead of at their next periodic check.
         join_all(nodes.iter().map(|node| self.probe(node))).await;
         let certs_dir = self.data_dir.certs();
-        let read_certificate =
-            async |node: &NodeName| Ok(certs::node_certificate(&certs_dir, &node.region, node.id)?);
+        let read_certificate = async |node: &NodeName| Ok(certs::node_certificate(&certs_dir, &node.region, node.id)?);
         self.renew_each(nodes, read_certificate).await
     }
 
@@ -332,9 +299,7 @@ impl ClusterCerts {
                     remaining.push(node.to_string());
                     continue;
                 }
-                TlsProbe::Unresponsive(_) => {
-                    self.process_state(node).await == Some(ProcessState::Paused)
-                }
+                TlsProbe::Unresponsive(_) => self.process_state(node).await == Some(ProcessState::Paused),
                 _ => false,
             };
             let certificate = renew(node).await?;
@@ -346,14 +311,11 @@ impl ClusterCerts {
                 continue;
             }
             let is_done = |credentials: &TlsStatus| {
-                credentials.presented.fingerprint == certificate.fingerprint
-                    && credentials.outdated_connections == 0
+                credentials.presented.fingerprint == certificate.fingerprint && credentials.outdated_connections == 0
             };
             let line = match self.wait_for(node, is_done).await {
                 Ok(TlsProbe::Stopped(condition)) => {
-                    format!(
-                        "{condition}; it will load its new certificate {short_fingerprint} when it starts"
-                    )
+                    format!("{condition}; it will load its new certificate {short_fingerprint} when it starts")
                 }
                 Ok(_) => {
                     format!("switched all connections to its new certificate {short_fingerprint}")
@@ -370,24 +332,12 @@ impl ClusterCerts {
             };
             output::print(&format!("{node}: {line}\n"))?;
         }
-        if unresponsive.is_empty() {
-            Ok(())
-        } else {
-            Err(CertsError::Skipped {
-                unresponsive,
-                remaining,
-            }
-            .into())
-        }
+        if unresponsive.is_empty() { Ok(()) } else { Err(CertsError::Skipped { unresponsive, remaining }.into()) }
     }
 
     /// Replaces the CA in three steps: trust both CAs, reissue all certificates, and remove the old CA. Every running
     /// node confirms a step before the next one begins.
-    async fn replace_authority(
-        &mut self,
-        rotation: &CertRotation,
-        days: Option<u64>,
-    ) -> Result<(), Failure> {
+    async fn replace_authority(&mut self, rotation: &CertRotation, days: Option<u64>) -> Result<(), Failure> {
         let nodes = self.data_dir.nodes();
         let mut unresponsive = Vec::new();
         for node in &nodes {
@@ -409,11 +359,8 @@ impl ClusterCerts {
         self.distribute_trust(rotation).await?;
         let trusts = |credentials: &TlsStatus| credentials.trusted.contains(&next_ca);
         let state_after_step_1 = "Nodes are configured to trust both the old and the new CA";
-        self.wait_for_all(&nodes, trusts, state_after_step_1)
-            .await?;
-        output::print(&format!(
-            "every node now also trusts the new certificate authority (CA) {short_fingerprint}\n"
-        ))?;
+        self.wait_for_all(&nodes, trusts, state_after_step_1).await?;
+        output::print(&format!("every node now also trusts the new certificate authority (CA) {short_fingerprint}\n"))?;
 
         // Step 2: the new CA issues all node certificates, and the operator certificates that `keyrum` commands use.
         let renew = async |node: &NodeName| self.renew(rotation, node, days).await;
@@ -424,16 +371,12 @@ impl ClusterCerts {
         rotation.trust_next_only()?;
         self.distribute_trust(rotation).await?;
         let only_next_ca = std::slice::from_ref(&next_ca);
-        let trusts_only = |credentials: &TlsStatus| {
-            credentials.trusted == only_next_ca && credentials.outdated_connections == 0
-        };
+        let trusts_only =
+            |credentials: &TlsStatus| credentials.trusted == only_next_ca && credentials.outdated_connections == 0;
         let state_after_step_2 = "Every node has a certificate from the new CA";
-        self.wait_for_all(&nodes, trusts_only, state_after_step_2)
-            .await?;
+        self.wait_for_all(&nodes, trusts_only, state_after_step_2).await?;
         rotation.promote_next_authority()?;
-        output::print(&format!(
-            "every node now trusts only the new certificate authority (CA) {short_fingerprint}\n"
-        ))?;
+        output::print(&format!("every node now trusts only the new certificate authority (CA) {short_fingerprint}\n"))?;
         Ok(())
     }
 
@@ -447,11 +390,7 @@ impl ClusterCerts {
     ) -> Result<(), Failure> {
         for node in nodes {
             let confirmed = self.wait_for(node, &is_done).await;
-            confirmed.map_err(|reason| CertsError::CaChangeUnconfirmed {
-                node: node.clone(),
-                reason,
-                state,
-            })?;
+            confirmed.map_err(|reason| CertsError::CaChangeUnconfirmed { node: node.clone(), reason, state })?;
         }
         Ok(())
     }

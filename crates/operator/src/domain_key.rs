@@ -35,38 +35,25 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 enum DomainKeyError {
     #[error("the running cluster has no Region {region}; it has {available}")]
     NoSuchRegion { region: Region, available: String },
-    #[error(
-        "nothing was changed: each Region ({available}) has its own domain key; choose one with --region"
-    )]
+    #[error("nothing was changed: each Region ({available}) has its own domain key; choose one with --region")]
     RegionRequired { available: String },
     #[error(
         "no node of {region} responds, so nothing was changed in that Region; check the nodes with `keyrum cluster \
          status`"
     )]
     NoNodeResponds { region: Region },
-    #[error(
-        "{region}: {cause}. Nothing was changed; check the state of each version with `keyrum domain-key status`"
-    )]
+    #[error("{region}: {cause}. Nothing was changed; check the state of each version with `keyrum domain-key status`")]
     Rejected { region: Region, cause: String },
     #[error(
         "{region}: version {version} of the domain key cannot be destroyed before {at} on the Region's clock, \
          because callers may hold import tokens that only this version can decrypt. Nothing was changed; try again \
          after that time"
     )]
-    TooEarly {
-        region: Region,
-        version: u32,
-        at: String,
-    },
+    TooEarly { region: Region, version: u32, at: String },
     #[error("{region}: version {version} of the domain key {progress}. The command stopped waiting after {} s. No data \
              is lost, and the operation continues in the background; follow it \
              with `keyrum domain-key status`", waited.as_secs())]
-    TimedOut {
-        region: Region,
-        version: u32,
-        progress: String,
-        waited: Duration,
-    },
+    TimedOut { region: Region, version: u32, progress: String, waited: Duration },
 }
 
 /// A client for one Region's domain key, which sends each request to the first node that responds.
@@ -85,19 +72,14 @@ impl RegionClient<'_> {
                 return Ok(admin);
             }
         }
-        Err(DomainKeyError::NoNodeResponds {
-            region: self.region.clone(),
-        })
+        Err(DomainKeyError::NoNodeResponds { region: self.region.clone() })
     }
 
     fn rejection(&self, error: &AdminError) -> DomainKeyError {
         let message = error.to_string();
         // Remove this sentence, because `DomainKeyError::Rejected` adds it again.
         let cause = message.strip_suffix(". Nothing was changed");
-        DomainKeyError::Rejected {
-            region: self.region.clone(),
-            cause: cause.unwrap_or(&message).to_owned(),
-        }
+        DomainKeyError::Rejected { region: self.region.clone(), cause: cause.unwrap_or(&message).to_owned() }
     }
 
     /// Executes an action, and returns the number of the affected version.
@@ -113,20 +95,14 @@ impl RegionClient<'_> {
     }
 
     /// Waits until every node that responds has dropped `version`. Returns the nodes that do not respond.
-    async fn wait_until_removed(
-        &self,
-        version: u32,
-        timeout: Duration,
-    ) -> Result<Vec<NodeId>, DomainKeyError> {
+    async fn wait_until_removed(&self, version: u32, timeout: Duration) -> Result<Vec<NodeId>, DomainKeyError> {
         let deadline = Instant::now() + timeout;
         loop {
             let (mut unresponsive, mut nodes_with_version) = (Vec::new(), Vec::new());
             for node in &self.addresses.nodes {
                 match self.node_status(node).await {
                     Some(status) => {
-                        let in_memory = status
-                            .version(version)
-                            .is_some_and(|version_status| version_status.in_memory);
+                        let in_memory = status.version(version).is_some_and(|version_status| version_status.in_memory);
                         nodes_with_version.extend(in_memory.then_some(node.id));
                     }
                     None => unresponsive.push(node.id),
@@ -141,11 +117,7 @@ impl RegionClient<'_> {
                     version,
                     progress: format!(
                         "is destroyed, but is still in the key files of nodes {}",
-                        nodes_with_version
-                            .iter()
-                            .map(ToString::to_string)
-                            .collect::<Vec<_>>()
-                            .join(", ")
+                        nodes_with_version.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
                     ),
                     waited: timeout,
                 });
@@ -172,9 +144,7 @@ impl RegionClient<'_> {
         for node in &self.addresses.nodes {
             let status = self.node_status(node).await;
             let version_status = status.as_ref().and_then(|status| status.version(version));
-            if version_status.is_some_and(|version_status| {
-                version_status.in_memory || version_status.is_in_file()
-            }) {
+            if version_status.is_some_and(|version_status| version_status.in_memory || version_status.is_in_file()) {
                 output::print_stderr(&format!(
                     "{region}: resuming the unfinished rotation to version {version} of the domain key"
                 ));
@@ -226,9 +196,7 @@ impl RegionClient<'_> {
             }
             if progress != last_progress {
                 let region = self.region;
-                output::print_stderr(&format!(
-                    "{region}: domain key version {version} {progress}"
-                ));
+                output::print_stderr(&format!("{region}: domain key version {version} {progress}"));
                 last_progress = progress;
             }
             sleep(POLL_INTERVAL).await;
@@ -249,11 +217,7 @@ fn describe_progress(status: &DomainKeyReport, version: u32) -> String {
     let Some(version_status) = status.version(version) else {
         return "is unknown to the node".to_owned();
     };
-    let nodes: Vec<_> = version_status
-        .waits_for
-        .iter()
-        .map(ToString::to_string)
-        .collect();
+    let nodes: Vec<_> = version_status.waits_for.iter().map(ToString::to_string).collect();
     let nodes = nodes.join(", ");
     match version_status.stage.as_str() {
         "announced" | "withdrawn" if nodes.is_empty() => {
@@ -307,23 +271,15 @@ pub enum Operation {
 
 /// Executes an operation in one Region of a running cluster, or in all Regions if `region` is `None`. Abandoning and
 /// destroying a version require a single Region.
-pub async fn run(
-    running: RunningCluster,
-    region: Option<&Region>,
-    operation: Operation,
-) -> Result<(), Failure> {
+pub async fn run(running: RunningCluster, region: Option<&Region>, operation: Operation) -> Result<(), Failure> {
     let world = World::real();
     let regions = select_regions(&running, region)?;
-    let client = |(region, nodes)| RegionClient {
-        world: world.clone(),
-        region,
-        addresses: nodes,
-    };
+    let client = |(region, nodes)| RegionClient { world: world.clone(), region, addresses: nodes };
     let only_client = || match &regions[..] {
         [one] => Ok(client(*one)),
-        multiple => Err(DomainKeyError::RegionRequired {
-            available: join_names(multiple.iter().map(|(region, _)| *region)),
-        }),
+        multiple => {
+            Err(DomainKeyError::RegionRequired { available: join_names(multiple.iter().map(|(region, _)| *region)) })
+        }
     };
     match &operation {
         Operation::Status => {
@@ -346,8 +302,7 @@ pub async fn run(
             // A Region whose rotation fails does not hold up the other Regions.
             let mut failures = Vec::new();
             let multiple = regions.len() > 1;
-            let mut progress =
-                multiple.then(|| RotationProgress::load(running.directory(), world.clock.now()));
+            let mut progress = multiple.then(|| RotationProgress::load(running.directory(), world.clock.now()));
             for (region, nodes) in regions {
                 let rotated = rotate(&client((region, nodes)), *wait, progress.as_mut()).await;
                 failures.extend(rotated.err());
@@ -359,9 +314,7 @@ pub async fn run(
         }
         Operation::Abandon { version } => {
             let client = only_client()?;
-            client
-                .change(DomainKeyAction::Abandon { version: *version })
-                .await?;
+            client.change(DomainKeyAction::Abandon { version: *version }).await?;
             let region = client.region;
             output::print(&format!(
                 "{region}: abandoned version {version} of the domain key; nothing was encrypted under it\n"
@@ -382,17 +335,10 @@ async fn destroy(client: &RegionClient<'_>, version: u32, wait: Duration) -> Res
     if let Some(at) = version_status.and_then(|version_status| version_status.destroyable_at_ms)
         && at > status.region_clock_ms
     {
-        return Err(DomainKeyError::TooEarly {
-            region: client.region.clone(),
-            version,
-            at: format_time(at),
-        }
-        .into());
+        return Err(DomainKeyError::TooEarly { region: client.region.clone(), version, at: format_time(at) }.into());
     }
     // If an earlier run has already requested the destruction, only wait for it to finish.
-    let is_requested = |version_status: &VersionReport| {
-        matches!(&*version_status.stage, "withdrawn" | "destroyed")
-    };
+    let is_requested = |version_status: &VersionReport| matches!(&*version_status.stage, "withdrawn" | "destroyed");
     if !status.version(version).is_some_and(is_requested) {
         client.change(DomainKeyAction::Destroy { version }).await?;
     }
@@ -428,10 +374,7 @@ async fn rotate(
     mut progress: Option<&mut RotationProgress>,
 ) -> Result<(), Failure> {
     let region = client.region;
-    if let Some(version) = progress
-        .as_ref()
-        .and_then(|recorded| recorded.version(region))
-    {
+    if let Some(version) = progress.as_ref().and_then(|recorded| recorded.version(region)) {
         let status = client.status().await?;
         if status.active_version >= version && status.secrets_to_reencrypt() == 0 {
             return Ok(output::print(&format!(
@@ -447,14 +390,11 @@ async fn rotate(
     if let Some(recorded) = &mut progress {
         recorded.record(region, version);
     }
-    let is_done = |status: &DomainKeyReport| {
-        status.active_version >= version && status.secrets_to_reencrypt() == 0
-    };
+    let is_done = |status: &DomainKeyReport| status.active_version >= version && status.secrets_to_reencrypt() == 0;
     let status = client.wait_for_status(version, wait, is_done).await?;
     let version_status = status.version(version);
-    let (count, fingerprint) = version_status.map_or((0, ""), |version_status| {
-        (version_status.secret_count, &version_status.fingerprint[..])
-    });
+    let (count, fingerprint) =
+        version_status.map_or((0, ""), |version_status| (version_status.secret_count, &version_status.fingerprint[..]));
     let mut text = format!(
         "{region}: version {version} of the domain key ({fingerprint}) is active, and all {count} secrets are encrypted \
          under it\n"
@@ -470,8 +410,7 @@ async fn rotate(
             format_time(at)
         );
     }
-    text +=
-        "  back up the domain key now, because earlier backups do not contain the new version\n";
+    text += "  back up the domain key now, because earlier backups do not contain the new version\n";
     Ok(output::print(&text)?)
 }
 
@@ -486,10 +425,7 @@ fn select_regions<'r>(
     };
     let matching: Vec<_> = all.filter(|(name, _)| *name == region).collect();
     if matching.is_empty() {
-        Err(DomainKeyError::NoSuchRegion {
-            region: region.clone(),
-            available: join_names(running.regions.keys()),
-        })
+        Err(DomainKeyError::NoSuchRegion { region: region.clone(), available: join_names(running.regions.keys()) })
     } else {
         Ok(matching)
     }
@@ -500,36 +436,22 @@ fn join_names<'r>(regions: impl Iterator<Item = &'r Region>) -> String {
 }
 
 fn table(region: &Region, status: &DomainKeyReport) -> String {
-    let mut text = format!(
-        "{region}  domain key {}  Region clock {}\n",
-        status.fingerprint,
-        format_time(status.region_clock_ms)
-    );
+    let mut text =
+        format!("{region}  domain key {}  Region clock {}\n", status.fingerprint, format_time(status.region_clock_ms));
     if let Some(error) = &status.problem {
         text += &format!("  {error}\n");
     }
     for version_status in &status.versions {
-        let pending_nodes: Vec<_> = version_status
-            .waits_for
-            .iter()
-            .map(ToString::to_string)
-            .collect();
+        let pending_nodes: Vec<_> = version_status.waits_for.iter().map(ToString::to_string).collect();
         let mut line = format!(
             "  version {:<3} {}  {:<9}  {} secrets",
-            version_status.version,
-            version_status.fingerprint,
-            version_status.stage,
-            version_status.secret_count
+            version_status.version, version_status.fingerprint, version_status.stage, version_status.secret_count
         );
         if !pending_nodes.is_empty() {
             line += &format!("  waiting for nodes {}", pending_nodes.join(", "));
         }
         // Warn if the domain key file lacks a version that has not been destroyed.
-        line += match (
-            &*version_status.stage,
-            version_status.in_memory,
-            version_status.is_in_file(),
-        ) {
+        line += match (&*version_status.stage, version_status.in_memory, version_status.is_in_file()) {
             ("destroyed", ..) | (_, _, true) => "",
             (_, true, false) => {
                 "  this version is in the memory of running nodes but NOT in the domain key file; a node that \

@@ -37,13 +37,8 @@ pub fn warn_if_file_exposed(path: &Path) {
 pub fn warn_about_exposed_files(data_dir: &DataDir, topology: &Topology) {
     let mut warnings = Vec::new();
     collect_warnings(data_dir.root(), &mut warnings);
-    warnings
-        .iter()
-        .for_each(|warning| output::print_stderr(warning));
-    topology
-        .tls_key
-        .iter()
-        .for_each(|key| warn_if_file_exposed(key));
+    warnings.iter().for_each(|warning| output::print_stderr(warning));
+    topology.tls_key.iter().for_each(|key| warn_if_file_exposed(key));
 }
 
 /// Appends the warnings for `path` and everything below it. No file should be world-writable, and keys, tokens and
@@ -56,14 +51,8 @@ fn collect_warnings(path: &Path, warnings: &mut Vec<String>) {
     // The directory `store` holds a node's Raft log, which reveals policies and tags. It gets one warning as a whole.
     let is_store = name == "store";
     if !metadata.is_dir() {
-        let is_secret = path
-            .extension()
-            .is_some_and(|extension| extension == "key" || extension == "token");
-        let forbidden = if is_secret {
-            OTHERS_READ | OTHERS_WRITE
-        } else {
-            OTHERS_WRITE
-        };
+        let is_secret = path.extension().is_some_and(|extension| extension == "key" || extension == "token");
+        let forbidden = if is_secret { OTHERS_READ | OTHERS_WRITE } else { OTHERS_WRITE };
         if metadata.is_file() {
             warnings.extend(permission_warning(path, &metadata, forbidden));
         }
@@ -81,19 +70,14 @@ fn collect_warnings(path: &Path, warnings: &mut Vec<String>) {
         let entries = fs::read_dir(path).into_iter().flatten().flatten();
         let mut paths: Vec<_> = entries.map(|entry| entry.path()).collect();
         paths.sort();
-        paths
-            .iter()
-            .for_each(|path| collect_warnings(path, warnings));
+        paths.iter().for_each(|path| collect_warnings(path, warnings));
     }
 }
 
 /// Returns a warning if other users have any of the `forbidden` permissions.
 fn permission_warning(path: &Path, metadata: &Metadata, forbidden: u32) -> Option<String> {
     let mode = metadata.permissions().mode() & 0o7777;
-    let access = match (
-        mode & forbidden & OTHERS_READ,
-        mode & forbidden & OTHERS_WRITE,
-    ) {
+    let access = match (mode & forbidden & OTHERS_READ, mode & forbidden & OTHERS_WRITE) {
         (0, 0) => return None,
         (_, 0) => "read",
         (0, _) => "change",
@@ -131,24 +115,13 @@ mod tests {
             assert_eq!(warnings.len(), expected.len(), "{warnings:?}");
             for (warning, (path, access)) in warnings.iter().zip(expected) {
                 let path = root.join(path).display().to_string();
-                assert!(
-                    warning.contains(&format!("can {access} {path} (")),
-                    "{warning}"
-                );
-                assert!(
-                    warning.contains(&format!("`chmod o-rwx {path}`")),
-                    "{warning}"
-                );
+                assert!(warning.contains(&format!("can {access} {path} (")), "{warning}");
+                assert!(warning.contains(&format!("`chmod o-rwx {path}`")), "{warning}");
             }
         };
         let node = root.join("us-east-1/node-1");
         // These are the modes that a typical umask produces. The node's directory is private, which protects its store.
-        for path in [
-            &root,
-            &root.join("certs"),
-            &root.join("us-east-1"),
-            &node.join("store"),
-        ] {
+        for path in [&root, &root.join("certs"), &root.join("us-east-1"), &node.join("store")] {
             set_mode(path, 0o755);
         }
         set_mode(&node, 0o700);
@@ -156,12 +129,7 @@ mod tests {
         set_mode(&public, 0o644);
         assert_warnings(&[]);
         // These are the modes that Kubernetes sets with fsGroup.
-        for (path, mode) in [
-            (&key, 0o660),
-            (&public, 0o660),
-            (&node, 0o2770),
-            (&root, 0o2775),
-        ] {
+        for (path, mode) in [(&key, 0o660), (&public, 0o660), (&node, 0o2770), (&root, 0o2775)] {
             set_mode(path, mode);
         }
         assert_warnings(&[]);

@@ -91,10 +91,8 @@ pub enum IdentitiesError {
 impl IdentitiesFile {
     /// Reads and validates an identities file. Prints a warning if every user of the machine can read or modify it.
     pub fn read(file: &Path) -> Result<Self, IdentitiesError> {
-        let bytes = std::fs::read(file).map_err(|cause| IdentitiesError::Unreadable {
-            file: file.to_owned(),
-            cause,
-        })?;
+        let bytes =
+            std::fs::read(file).map_err(|cause| IdentitiesError::Unreadable { file: file.to_owned(), cause })?;
         exposure::warn_if_file_exposed(file);
         let text = text::decode(&bytes).map_err(|error| IdentitiesError::Malformed {
             file: file.to_owned(),
@@ -125,14 +123,8 @@ impl IdentitiesFile {
                 ));
             }
         }
-        let users_and_roles = plan
-            .iter()
-            .map(|account| account.users.len() + account.roles.len());
-        Ok(Self {
-            file: file.to_owned(),
-            count: plan.len() + users_and_roles.sum::<usize>(),
-            contents,
-        })
+        let users_and_roles = plan.iter().map(|account| account.users.len() + account.roles.len());
+        Ok(Self { file: file.to_owned(), count: plan.len() + users_and_roles.sum::<usize>(), contents })
     }
 
     /// Returns whether the file has the user or role with this ARN, or the role of this session.
@@ -151,17 +143,10 @@ impl IdentitiesFile {
 
     /// Has `node` apply the file, and shows the progress. With `replace`, existing identities that differ from the file
     /// are overwritten.
-    pub async fn apply(
-        &self,
-        node: &AdminClient,
-        replace: bool,
-    ) -> Result<IdentityChange, AdminError> {
+    pub async fn apply(&self, node: &AdminClient, replace: bool) -> Result<IdentityChange, AdminError> {
         let label = format!("identities in {} processed", self.file.display());
         let progress = Progress::new(self.count, label);
-        let request = IdentityAction::Apply {
-            identities: self.contents.clone(),
-            replace,
-        };
+        let request = IdentityAction::Apply { identities: self.contents.clone(), replace };
         let watch = async {
             loop {
                 sleep(POLL_INTERVAL).await;
@@ -191,9 +176,7 @@ impl IdentitiesFile {
                     continue;
                 }
             };
-            if let Ok(IdentityList {
-                home: home_region, ..
-            }) = node.identities().await
+            if let Ok(IdentityList { home: home_region, .. }) = node.identities().await
                 && home_region != region
             {
                 return Ok(format!(
@@ -204,16 +187,11 @@ impl IdentitiesFile {
             }
             let replace = false;
             let applied = self.apply(node, replace).await;
-            let applied = applied.map_err(|error| IdentitiesError::ApplyFailed {
-                file: self.file.clone(),
-                cause: error.to_string(),
-            })?;
+            let applied = applied
+                .map_err(|error| IdentitiesError::ApplyFailed { file: self.file.clone(), cause: error.to_string() })?;
             return Ok(startup_summary(&self.file, &applied));
         }
-        Err(IdentitiesError::ApplyFailed {
-            file: self.file.clone(),
-            cause: failure,
-        })
+        Err(IdentitiesError::ApplyFailed { file: self.file.clone(), cause: failure })
     }
 }
 
@@ -224,23 +202,17 @@ fn parse(file: &Path, text: &str) -> Result<IdentitiesForm, IdentitiesError> {
         IdentitiesError::Malformed {
             file: file.to_owned(),
             line,
-            problem: parse_errors::simplify_message(
-                &parse_errors::redact_string_value(error.message()),
-                text,
-                line,
-            ),
+            problem: parse_errors::simplify_message(&parse_errors::redact_string_value(error.message()), text, line),
         }
     })
 }
 
 /// Returns the summary that is printed after the file has been applied at startup.
 fn startup_summary(file: &Path, change: &IdentityChange) -> String {
-    let (created, existing) = change.applied.as_ref().map_or((0, 0), |applied| {
-        (
-            applied.created.len(),
-            applied.unchanged + applied.differing.len(),
-        )
-    });
+    let (created, existing) = change
+        .applied
+        .as_ref()
+        .map_or((0, 0), |applied| (applied.created.len(), applied.unchanged + applied.differing.len()));
     format!(
         "keyrum: identities in {}: {created} created, {existing} already existed\n{}",
         file.display(),
@@ -268,10 +240,7 @@ pub fn change_notes(change: &IdentityChange) -> String {
         );
     }
     for key in &applied.access_keys {
-        text += &format!(
-            "  access key {} has the secret {} (shown only once)\n",
-            key.id, key.secret
-        );
+        text += &format!("  access key {} has the secret {} (shown only once)\n", key.id, key.secret);
     }
     text + &describe_replication(change)
 }
@@ -285,7 +254,8 @@ fn describe_replication(change: &IdentityChange) -> String {
     match (applied_in, pending_in) {
         ([], _) => {
             "  the replication status of the change is unknown; each Region receives the change once that Region is \
-             reachable\n".to_owned()
+             reachable\n"
+                .to_owned()
         }
         (_, []) => format!("  replicated to every Region: {}\n", applied_in.join(", ")),
         _ => format!(
@@ -305,10 +275,7 @@ pub async fn fetch_identities(running: &RunningCluster) -> Result<IdentityList, 
 
 /// Returns the home Region and all identities. The identities come from a node of the home Region if one responds, and
 /// otherwise from another Region.
-async fn find_home_region(
-    world: &World,
-    running: &RunningCluster,
-) -> Result<(Region, IdentityList), Failure> {
+async fn find_home_region(world: &World, running: &RunningCluster) -> Result<(Region, IdentityList), Failure> {
     // The latest response from outside the home Region: the home Region, the identities and the responding Region.
     let mut fallback = None;
     let mut last_error = None;
@@ -374,17 +341,9 @@ mod tests {
         let users = plan.iter().map(|account| account.users.len());
         assert_eq!(users.sum::<usize>(), 2);
         let text = std::fs::read_to_string(config_dir.join("identities.toml")).unwrap();
-        for field in [
-            "alias",
-            "access_keys",
-            "active",
-            "path",
-            "tags",
-            "policies",
-            "boundary",
-            "trust",
-            "max_session_seconds",
-        ] {
+        for field in
+            ["alias", "access_keys", "active", "path", "tags", "policies", "boundary", "trust", "max_session_seconds"]
+        {
             assert!(text.contains(field), "{field}");
         }
     }
@@ -394,30 +353,17 @@ mod tests {
     fn errors_name_the_line_and_no_secret() {
         let error_for = |text: &str| {
             let parsed = parse(Path::new("x.toml"), text);
-            parsed
-                .err()
-                .expect("the invalid file must be rejected")
-                .to_string()
+            parsed.err().expect("the invalid file must be rejected").to_string()
         };
         let head = "[[account]]\nid = \"111122223333\"\n";
-        let text = error_for(&format!(
-            "{head}access_keys = [{{ id = \"A\", secrets = \"hidden\" }}]\n"
-        ));
+        let text = error_for(&format!("{head}access_keys = [{{ id = \"A\", secrets = \"hidden\" }}]\n"));
         assert!(text.contains("line 3: unknown field `secrets`"), "{text}");
         assert!(!text.contains("hidden"), "{text}");
-        let text = error_for(&format!(
-            "{head}access_keys = [{{ id = \"A\", secret = hidden }}]\n"
-        ));
-        assert!(
-            text.contains("line 3") && !text.contains("hidden"),
-            "{text}"
-        );
+        let text = error_for(&format!("{head}access_keys = [{{ id = \"A\", secret = hidden }}]\n"));
+        assert!(text.contains("line 3") && !text.contains("hidden"), "{text}");
         for keys in ["\"hidden\"", "[\"AKIA:hidden\"]"] {
             let text = error_for(&format!("{head}access_keys = {keys}\n"));
-            assert!(
-                text.contains("line 3: invalid type: text, expected"),
-                "{text}"
-            );
+            assert!(text.contains("line 3: invalid type: text, expected"), "{text}");
         }
         let text = error_for(&format!("{head}[[account.role]]\nname = \"r\"\n"));
         assert!(text.contains("missing field `trust`"), "{text}");

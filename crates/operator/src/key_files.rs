@@ -17,9 +17,8 @@ use keyrum_control::discovery::RunningCluster;
 use keyrum_control::discovery::run_file::RunFile;
 use keyrum_control::signals::Signals;
 use keyrum_crypto::{
-    Backup, DomainKeyFile, DomainKeyring, FileLock, Fingerprint, KeyFileError, KeyFileProtection,
-    RegionKey, RestoredKeyFiles, Share, Unlock, read_domain_key_fingerprint,
-    read_region_public_key,
+    Backup, DomainKeyFile, DomainKeyring, FileLock, Fingerprint, KeyFileError, KeyFileProtection, RegionKey,
+    RestoredKeyFiles, Share, Unlock, read_domain_key_fingerprint, read_region_public_key,
 };
 use keyrum_node::assembly::DOMAIN_KEY_FINGERPRINT;
 use keyrum_node::data::{DataDir, io_at};
@@ -71,17 +70,14 @@ fn select_regions(data_dir: &DataDir, requested: Option<&Region>) -> Result<Vec<
     let all: Vec<_> = all.map(|region| region.name.clone()).collect();
     match requested {
         // A host of a multi-host cluster may have the key files of only some Regions.
-        None if data_dir.record().is_multi_host() => Ok(all
-            .into_iter()
-            .filter(|region| data_dir.domain_key_file(region).exists())
-            .collect()),
+        None if data_dir.record().is_multi_host() => {
+            Ok(all.into_iter().filter(|region| data_dir.domain_key_file(region).exists()).collect())
+        }
         None => Ok(all),
         Some(region) if all.contains(region) => Ok(vec![region.clone()]),
-        Some(region) => Err(KeyFilesError::NoSuchRegion {
-            region: region.clone(),
-            data_dir: data_dir.root().to_owned(),
+        Some(region) => {
+            Err(KeyFilesError::NoSuchRegion { region: region.clone(), data_dir: data_dir.root().to_owned() }.into())
         }
-        .into()),
     }
 }
 
@@ -156,10 +152,8 @@ pub async fn lock(target: KeyFilesTarget, options: LockOptions) -> Result<(), Fa
     if !locked_regions.is_empty() && !failures.is_empty() {
         let locked_regions = join_names(&locked_regions);
         failures.push(
-            format!(
-                "{locked_regions}: the domain key was locked successfully, so keep its passphrase or shares"
-            )
-            .into(),
+            format!("{locked_regions}: the domain key was locked successfully, so keep its passphrase or shares")
+                .into(),
         );
     }
     if RunFile::find(data_dir.root()).is_ok() {
@@ -192,9 +186,7 @@ fn lock_region(
         // Locking replaces the file, which changes its inode. If that has happened, the new shares are needed even
         // though a later step failed. Delete them only if the file is unchanged.
         if original_inode.is_some() && inode() == original_inode {
-            share_files
-                .iter()
-                .for_each(|path| drop(std::fs::remove_file(path)));
+            share_files.iter().for_each(|path| drop(std::fs::remove_file(path)));
         }
     })?;
     Ok(pending_lock.requirement)
@@ -221,32 +213,17 @@ fn generate_lock(
     let entropy = &*world.entropy;
     let (lock, shares, requirement) = match (options.shares, passphrase) {
         (Some(ShareCounts { needed, total }), _) => {
-            let (lock, shares) =
-                FileLock::with_shares(needed, total, region, fingerprint, entropy)?;
-            (
-                lock,
-                shares,
-                format!("unlocking it requires {needed} of {total} shares"),
-            )
+            let (lock, shares) = FileLock::with_shares(needed, total, region, fingerprint, entropy)?;
+            (lock, shares, format!("unlocking it requires {needed} of {total} shares"))
         }
         (None, passphrase) => {
             let passphrase = passphrase.unwrap_or_default();
             let lock = FileLock::with_passphrase(passphrase, region, fingerprint, entropy)
                 .map_err(|error| format!("nothing was changed: {error}"))?;
-            (
-                lock,
-                Vec::new(),
-                "unlocking it requires the passphrase".to_owned(),
-            )
+            (lock, Vec::new(), "unlocking it requires the passphrase".to_owned())
         }
     };
-    Ok(PendingLock {
-        lock,
-        shares,
-        region: region.clone(),
-        shares_dir: options.out.clone(),
-        requirement,
-    })
+    Ok(PendingLock { lock, shares, region: region.clone(), shares_dir: options.out.clone(), requirement })
 }
 
 impl PendingLock {
@@ -270,28 +247,17 @@ impl PendingLock {
             let file = out.join(format!("{prefix}{}-share-{number}.txt", self.region));
             let written = write_secret_file(&file, share.line().as_bytes());
             if let Err(cause) = written {
-                share_files
-                    .iter()
-                    .for_each(|path| drop(std::fs::remove_file(path)));
+                share_files.iter().for_each(|path| drop(std::fs::remove_file(path)));
                 return Err(match cause.kind() {
-                    ErrorKind::AlreadyExists => KeyFilesError::ShareExists {
-                        file,
-                        region: self.region.clone(),
-                    },
+                    ErrorKind::AlreadyExists => KeyFilesError::ShareExists { file, region: self.region.clone() },
                     _ => KeyFilesError::ShareWriteFailed { file, cause },
                 }
                 .into());
             }
             share_files.push(file);
         }
-        let remove_all = |_: &_| {
-            share_files
-                .iter()
-                .for_each(|path| drop(std::fs::remove_file(path)))
-        };
-        files::sync_dir(out)
-            .inspect_err(remove_all)
-            .map_err(io_at(out))?;
+        let remove_all = |_: &_| share_files.iter().for_each(|path| drop(std::fs::remove_file(path)));
+        files::sync_dir(out).inspect_err(remove_all).map_err(io_at(out))?;
         Ok(share_files)
     }
 }
@@ -299,11 +265,7 @@ impl PendingLock {
 /// Creates a file that only its owner can read, writes one line, and syncs it. Fails if the file exists.
 fn write_secret_file(path: &Path, line: &[u8]) -> std::io::Result<()> {
     let mut options = std::fs::OpenOptions::new();
-    let mut file = options
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)?;
+    let mut file = options.write(true).create_new(true).mode(0o600).open(path)?;
     // A partial file would make a rerun fail, because a share is never overwritten.
     file.write_all(line)
         .and_then(|()| file.write_all(b"\n"))
@@ -333,10 +295,7 @@ pub async fn unlock(target: KeyFilesTarget) -> Result<(), Failure> {
             KeyFileProtection::Unprotected => "is not locked",
             _ => "is now unencrypted; anyone who can read the data directory can read it",
         };
-        output::print(&format!(
-            "{region}: the domain key{} {outcome}\n",
-            host_qualifier(&data_dir)
-        ))?;
+        output::print(&format!("{region}: the domain key{} {outcome}\n", host_qualifier(&data_dir)))?;
     }
     print_other_hosts(&data_dir, target.region.as_ref())?;
     crate::combine_failures(failures)
@@ -371,15 +330,9 @@ pub async fn back_up(
     } else {
         Some(generate_backup_lock(&world, &options, region, fingerprint, &mut signals).await?)
     };
-    let share_files = pending_lock
-        .as_ref()
-        .map(|pending_lock| pending_lock.write_shares("backup-"))
-        .transpose()?;
+    let share_files = pending_lock.as_ref().map(|pending_lock| pending_lock.write_shares("backup-")).transpose()?;
     let (lock, requirement) = match pending_lock {
-        None => (
-            None,
-            "the backup is unencrypted, so anyone who can read it has the keys".to_owned(),
-        ),
+        None => (None, "the backup is unencrypted, so anyone who can read it has the keys".to_owned()),
         Some(pending_lock) => (Some(pending_lock.lock), pending_lock.requirement),
     };
     let is_new_file = to.symlink_metadata().is_err();
@@ -430,10 +383,7 @@ async fn read_from_files(
 ) -> Result<Backup, Failure> {
     let opened = open_domain_key(world, data_dir, region, source).await;
     let (file, _) = opened.map_err(|error| match RunFile::find(data_dir.root()) {
-        Ok(_) => format!(
-            "{error}. Use --running to back up the keys from the memory of the running nodes"
-        )
-        .into(),
+        Ok(_) => format!("{error}. Use --running to back up the keys from the memory of the running nodes").into(),
         Err(_) => error,
     })?;
     // This host's files do not show a rotation that happened while its nodes were down.
@@ -442,32 +392,18 @@ async fn read_from_files(
     let missing_version = active.filter(|active| !versions.contains_key(active));
     if let Some(version) = missing_version.or(keyrum_crypto::missing_active_version(file.path())?) {
         let (region, file) = (region.clone(), file.path().to_owned());
-        return Err(KeyFilesError::VersionMissingFromFile {
-            region,
-            file,
-            version,
-        }
-        .into());
+        return Err(KeyFilesError::VersionMissingFromFile { region, file, version }.into());
     }
     Ok(file.backup(region, &data_dir.region_key_file(region))?)
 }
 
 /// Fetches the in-memory keys from a running node that has the active domain key version.
-async fn fetch_from_running_nodes(
-    world: &World,
-    data_dir: &DataDir,
-    region: &Region,
-) -> Result<Backup, Failure> {
+async fn fetch_from_running_nodes(world: &World, data_dir: &DataDir, region: &Region) -> Result<Backup, Failure> {
     let running = RunningCluster::find(data_dir.root()).await?;
     // The nodes wrap the keys for this temporary key pair, so only this process can read them.
     let key = RegionKey::generate(&*world.entropy);
     let (mut candidates, mut last_error) = (Vec::new(), None);
-    for node in running
-        .regions
-        .get(region)
-        .iter()
-        .flat_map(|region_nodes| &region_nodes.nodes)
-    {
+    for node in running.regions.get(region).iter().flat_map(|region_nodes| &region_nodes.nodes) {
         let admin = AdminClient::for_node(world, node);
         if admin.status().await.is_err() {
             continue;
@@ -484,11 +420,7 @@ async fn fetch_from_running_nodes(
     }
     let region = region.clone();
     // A lagging node may report an older version as active, so use the highest one.
-    let Some(version) = candidates
-        .iter()
-        .map(|(active_version, _)| *active_version)
-        .max()
-    else {
+    let Some(version) = candidates.iter().map(|(active_version, _)| *active_version).max() else {
         return Err(match last_error {
             Some(error) => error.into(),
             None => KeyFilesError::NoNodeResponds { region }.into(),
@@ -525,35 +457,22 @@ pub async fn restore(target: KeyFilesTarget, from: PathBuf) -> Result<(), Failur
     let region = backup.region().clone();
     if let Some(requested) = target.region.filter(|requested| *requested != region) {
         let found = region;
-        return Err(KeyFilesError::WrongRegion {
-            from,
-            found,
-            requested,
-        }
-        .into());
+        return Err(KeyFilesError::WrongRegion { from, found, requested }.into());
     }
     // Fail if the cluster does not have the backup's Region.
     select_regions(&data_dir, Some(&region))?;
     check_backup_matches_cluster(&data_dir, &backup, &from)?;
 
     // The existing files must hold the backup's keys, but may be locked with another passphrase or other shares.
-    let (domain_key, region_key) = (
-        data_dir.domain_key_file(&region),
-        data_dir.region_key_file(&region),
-    );
-    check_same_key(
-        &domain_key,
-        read_domain_key_fingerprint,
-        backup.fingerprint(),
-    )?;
+    let (domain_key, region_key) = (data_dir.domain_key_file(&region), data_dir.region_key_file(&region));
+    check_same_key(&domain_key, read_domain_key_fingerprint, backup.fingerprint())?;
     check_same_key(&region_key, read_region_public_key, backup.public_key())?;
     // If the existing domain key file is locked, the restore needs the key of that lock to update the file.
     let mut existing_unlock = Unlock::default();
     match DomainKeyFile::protection(&domain_key) {
         Ok(KeyFileProtection::Unprotected) | Err(KeyFileError::Missing { .. }) => {}
         Ok(protection) => {
-            let open =
-                |unlock: &Unlock| DomainKeyFile::open(&domain_key, unlock, world.entropy.clone());
+            let open = |unlock: &Unlock| DomainKeyFile::open(&domain_key, unlock, world.entropy.clone());
             let subject = format!("the existing domain key of {region}");
             let (file, _) = source.open(&subject, protection, open).await?;
             file.export_lock_key(&mut existing_unlock);
@@ -563,12 +482,7 @@ pub async fn restore(target: KeyFilesTarget, from: PathBuf) -> Result<(), Failur
     let region_dir = data_dir.root().join(region.as_str());
     files::create_private_dir(&region_dir).map_err(io_at(&region_dir))?;
     let restored = backup
-        .restore(
-            &domain_key,
-            &region_key,
-            &existing_unlock,
-            world.entropy.clone(),
-        )
+        .restore(&domain_key, &region_key, &existing_unlock, world.entropy.clone())
         .map_err(existing_file_error)?;
     output::print(&describe_restore(&region, &backup, &restored))?;
     if RunFile::find(data_dir.root()).is_ok() {
@@ -587,19 +501,11 @@ pub async fn restore(target: KeyFilesTarget, from: PathBuf) -> Result<(), Failur
 
 /// Fails unless the backup belongs to the cluster in `data_dir`. Its Region key must match the public key that was
 /// pinned when the Region was created, and the data of each stopped node must be encrypted under its domain key.
-fn check_backup_matches_cluster(
-    data_dir: &DataDir,
-    backup: &Backup,
-    from: &Path,
-) -> Result<(), Failure> {
+fn check_backup_matches_cluster(data_dir: &DataDir, backup: &Backup, from: &Path) -> Result<(), Failure> {
     let region = backup.region();
     let pinned = data_dir.pinned_keys(region)?;
     if pinned.get(region) != Some(&backup.public_key()) {
-        return Err(KeyFilesError::WrongCluster {
-            from: from.to_owned(),
-            region: region.clone(),
-        }
-        .into());
+        return Err(KeyFilesError::WrongCluster { from: from.to_owned(), region: region.clone() }.into());
     }
     let nodes = data_dir.nodes().into_iter();
     for node in nodes.filter(|node| node.region == *region) {
@@ -642,10 +548,7 @@ fn check_same_key<T: PartialEq>(
     match read_id(file) {
         Ok(found) if found == expected => Ok(()),
         Err(KeyFileError::Missing { .. }) => Ok(()),
-        Ok(_) => Err(KeyFilesError::ForeignKeyFile {
-            file: file.to_owned(),
-        }
-        .into()),
+        Ok(_) => Err(KeyFilesError::ForeignKeyFile { file: file.to_owned() }.into()),
         Err(error) => Err(existing_file_error(error)),
     }
 }
@@ -676,8 +579,7 @@ fn describe_restore(region: &Region, backup: &Backup, restored: &RestoredKeyFile
             describe_versions(&backup_versions)
         ),
         (false, true) => {
-            "the domain key file already contains every version in the backup, and was not changed"
-                .to_owned()
+            "the domain key file already contains every version in the backup, and was not changed".to_owned()
         }
         (false, false) => format!(
             "kept the existing domain key file, and added {} from the backup",

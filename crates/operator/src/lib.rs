@@ -21,9 +21,5 @@ use keyrum_control::Failure;
 /// Combines the failures of a command that continued after errors in some Regions. Returns `Ok` if there were none.
 fn combine_failures(failures: Vec<Failure>) -> Result<(), Failure> {
     let messages: Vec<_> = failures.iter().map(ToString::to_string).collect();
-    if messages.is_empty() {
-        Ok(())
-    } else {
-        Err(messages.join("\nkeyrum: ").into())
-    }
+    if messages.is_empty() { Ok(()) } else { Err(messages.join("\nkeyrum: ").into()) }
 }

@@ -76,17 +76,14 @@ pub async fn run(removal: &Removal) -> Result<(), Failure> {
     // From here on, an error leaves the removal unfinished.
     let removed = async {
         for region in &drains_to_cancel {
-            reconciler
-                .commit_step(region, RecoveryStep::CancelDrain)
-                .await?;
+            reconciler.commit_step(region, RecoveryStep::CancelDrain).await?;
         }
         remove(reconciler, &removal.regions, &first_region).await?;
         removal.deregister(&cluster).await
     };
     let removed: Result<(), Failure> = removed.await;
-    Ok(removed.map_err(|cause| {
-        format!("the removal is unfinished: {cause}. Run the same command again to finish it")
-    })?)
+    Ok(removed
+        .map_err(|cause| format!("the removal is unfinished: {cause}. Run the same command again to finish it"))?)
 }
 
 /// Drains and fences the Regions, reconciles the keys and moves the identities. `first_region` is the cluster's first
@@ -102,10 +99,7 @@ pub async fn remove(
         reconciler.report(format_args!("{region}: fenced {}", join_names(regions)))?;
     }
     let outcome = reconciler.reconcile().await?;
-    reconciler.report(format_args!(
-        "multi-Region keys reconciled: {}",
-        outcome.repaired.len()
-    ))?;
+    reconciler.report(format_args!("multi-Region keys reconciled: {}", outcome.repaired.len()))?;
     check_finished(&outcome)?;
     if let Some(home) = reconciler.identity_home(first_region).await? {
         // The remaining Regions may have received different changes from a lost home.
@@ -119,22 +113,13 @@ pub async fn remove(
 }
 
 /// Makes the running Regions among those to remove reject writes, and waits for their messages.
-async fn drain(
-    reconciler: &mut Reconciler,
-    regions: &BTreeSet<Region>,
-    first_region: &Region,
-) -> Result<(), Failure> {
+async fn drain(reconciler: &mut Reconciler, regions: &BTreeSet<Region>, first_region: &Region) -> Result<(), Failure> {
     let views = reconciler.views().await?;
     for region in regions.iter().filter(|region| views.contains_key(region)) {
         // When a Region commits its own removal, it starts to reject writes.
-        let step = RecoveryStep::RemoveRegion {
-            region: region.clone(),
-            first: first_region.clone(),
-        };
+        let step = RecoveryStep::RemoveRegion { region: region.clone(), first: first_region.clone() };
         reconciler.commit_step(region, step).await?;
-        reconciler.report(format_args!(
-            "{region}: rejects writes; waiting for its messages to arrive"
-        ))?;
+        reconciler.report(format_args!("{region}: rejects writes; waiting for its messages to arrive"))?;
         // After an interruption, another Region may already have fenced this one. In that case it has been drained
         // before.
         if !is_fenced(&views, region) {
@@ -142,33 +127,21 @@ async fn drain(
         }
         reconciler.report(format_args!("{region}: has delivered its messages"))?;
     }
-    reconciler
-        .regions
-        .retain(|region, _| !regions.contains(region));
+    reconciler.regions.retain(|region, _| !regions.contains(region));
     Ok(())
 }
 
 /// Returns whether another Region has fenced `region`.
 fn is_fenced(views: &BTreeMap<Region, RegionView>, region: &Region) -> bool {
-    views
-        .iter()
-        .any(|(other, view)| other != region && view.removed.contains(region))
+    views.iter().any(|(other, view)| other != region && view.removed.contains(region))
 }
 
 /// Checks that every Region that the participants exchange messages with either participates or is removed already.
-fn check_peers_known(
-    cluster: &RunningCluster,
-    views: &BTreeMap<Region, RegionView>,
-) -> Result<(), Failure> {
-    let recorded_as_removed = DataDir::read(cluster.directory())?
-        .record()
-        .removed_regions
-        .clone();
+fn check_peers_known(cluster: &RunningCluster, views: &BTreeMap<Region, RegionView>) -> Result<(), Failure> {
+    let recorded_as_removed = DataDir::read(cluster.directory())?.record().removed_regions.clone();
     for view in views.values() {
         let is_known = |peer: &&Region| {
-            cluster.regions.contains_key(peer)
-                || recorded_as_removed.contains(peer)
-                || view.removed.contains(peer)
+            cluster.regions.contains_key(peer) || recorded_as_removed.contains(peer) || view.removed.contains(peer)
         };
         if let Some(peer) = view.channels.keys().find(|peer| !is_known(peer)) {
             return Err(nothing_changed_error(format_args!(
@@ -180,11 +153,7 @@ fn check_peers_known(
 }
 
 fn join_names(regions: &BTreeSet<Region>) -> String {
-    regions
-        .iter()
-        .map(Region::as_str)
-        .collect::<Vec<_>>()
-        .join(", ")
+    regions.iter().map(Region::as_str).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns whether `error`, from the search for a running cluster, proves that the cluster is stopped. One host cannot
@@ -212,59 +181,36 @@ impl Removal {
     /// Validates the Region names, and returns the cluster's first Region after the removal.
     fn check_names(&self, data_dir: &DataDir) -> Result<Region, Failure> {
         let record = data_dir.record();
-        let is_known = |region: &Region| {
-            data_dir.region(region).is_some() || record.removed_regions.contains(region)
-        };
+        let is_known = |region: &Region| data_dir.region(region).is_some() || record.removed_regions.contains(region);
         if let Some(region) = self.regions.iter().find(|region| !is_known(region)) {
             return Err(nothing_changed_error(format_args!(
                 "there is no Region {region}; the cluster has {}",
                 record.describe_current()
             )));
         }
-        let remains =
-            |region: &Region| data_dir.region(region).is_some() && !self.regions.contains(region);
+        let remains = |region: &Region| data_dir.region(region).is_some() && !self.regions.contains(region);
         if let Some(region) = self.promote.as_ref().filter(|region| !remains(region)) {
-            return Err(nothing_changed_error(format_args!(
-                "--promote {region} is not one of the remaining Regions"
-            )));
+            return Err(nothing_changed_error(format_args!("--promote {region} is not one of the remaining Regions")));
         }
-        let first_region = record
-            .regions
-            .iter()
-            .map(|region| &region.name)
-            .find(|region| remains(region));
-        first_region
-            .cloned()
-            .ok_or_else(|| nothing_changed_error("a cluster needs at least one Region"))
+        let first_region = record.regions.iter().map(|region| &region.name).find(|region| remains(region));
+        first_region.cloned().ok_or_else(|| nothing_changed_error("a cluster needs at least one Region"))
     }
 
     /// Finds the leaders of the participating Regions, and checks that the removal can finish. Also returns the
     /// remaining Regions whose own unfinished removal must be canceled first.
-    async fn prepare(
-        &self,
-        cluster: &RunningCluster,
-    ) -> Result<(Reconciler, Vec<Region>), Failure> {
-        let mut reconciler = Reconciler {
-            removed: self.regions.clone(),
-            preferred: self.promote.clone(),
-            ..Reconciler::default()
-        };
+    async fn prepare(&self, cluster: &RunningCluster) -> Result<(Reconciler, Vec<Region>), Failure> {
+        let mut reconciler =
+            Reconciler { removed: self.regions.clone(), preferred: self.promote.clone(), ..Reconciler::default() };
         // Unless the nodes are standalone, a supervisor process runs them. Have it validate the removal without
         // performing it.
         if !cluster.is_standalone() {
             for region in self.regions.iter().cloned() {
-                cluster
-                    .execute(Request::RemoveRegion {
-                        region,
-                        check: true,
-                    })
-                    .await?;
+                cluster.execute(Request::RemoveRegion { region, check: true }).await?;
             }
         }
         // With --lost, no node of the Regions to remove may respond.
         let mut running = responding_nodes(cluster).await.into_keys();
-        if let Some(node) = running.find(|node| self.is_lost && self.regions.contains(&node.region))
-        {
+        if let Some(node) = running.find(|node| self.is_lost && self.regions.contains(&node.region)) {
             return Err(nothing_changed_error(format_args!(
                 "{node} responds, so its Region is not lost. Omit --lost to drain the Region, or stop all of its nodes first"
             )));
@@ -273,11 +219,8 @@ impl Removal {
         let (views, mut drains_to_cancel) = (reconciler.views().await?, Vec::new());
         // A Region that has lost writes must be reconciled first, because a Region to be removed may hold the only copy
         // of the lost key material and revocations.
-        if let Some(region) = reconciler
-            .regions_awaiting_reconciliation()
-            .await?
-            .iter()
-            .find(|region| !is_fenced(&views, region))
+        if let Some(region) =
+            reconciler.regions_awaiting_reconciliation().await?.iter().find(|region| !is_fenced(&views, region))
         {
             return Err(nothing_changed_error(format_args!(
                 "{region} has lost writes that another Region has seen; run `keyrum cluster reconcile {region}` first"
@@ -302,17 +245,12 @@ impl Removal {
 
     /// Returns the leader of each participating Region. All Regions except the lost ones participate, and each needs a
     /// leader.
-    async fn find_participants(
-        &self,
-        cluster: &RunningCluster,
-    ) -> Result<BTreeMap<Region, AdminClient>, Failure> {
+    async fn find_participants(&self, cluster: &RunningCluster) -> Result<BTreeMap<Region, AdminClient>, Failure> {
         let mut participants = BTreeMap::new();
         let participates = |region: &Region| !self.is_lost || !self.regions.contains(region);
         for (region, leader) in leaders(cluster, participates).await {
-            let advice =
-                "If that Region is permanently lost, stop its nodes, and remove it with --lost";
-            let leader =
-                leader.map_err(|cause| nothing_changed_error(format_args!("{cause}. {advice}")))?;
+            let advice = "If that Region is permanently lost, stop its nodes, and remove it with --lost";
+            let leader = leader.map_err(|cause| nothing_changed_error(format_args!("{cause}. {advice}")))?;
             // The feature level selects a Region's state machine rules. Identities can be merged only from this level
             // on.
             if leader.status().await?.feature_level < Some(Feature::IdentityMerge.level()) {
@@ -336,18 +274,9 @@ impl Removal {
                 "there is no terminal to ask for confirmation; pass --yes to remove the Region",
             ));
         }
-        output::print_stderr(&format!(
-            "To remove {} permanently, type yes:",
-            join_names(&self.regions)
-        ));
-        let reply = World::real()
-            .blocking
-            .run(|| io::stdin().lines().next())
-            .await;
-        if reply
-            .transpose()?
-            .is_some_and(|reply| reply.trim() == "yes")
-        {
+        output::print_stderr(&format!("To remove {} permanently, type yes:", join_names(&self.regions)));
+        let reply = World::real().blocking.run(|| io::stdin().lines().next()).await;
+        if reply.transpose()?.is_some_and(|reply| reply.trim() == "yes") {
             Ok(())
         } else {
             Err(nothing_changed_error("the removal was not confirmed"))
@@ -361,14 +290,7 @@ impl Removal {
             if cluster.is_standalone() {
                 drop(DataDir::record_region_removed(root, &region)?)
             } else {
-                drop(
-                    cluster
-                        .execute(Request::RemoveRegion {
-                            region,
-                            check: false,
-                        })
-                        .await?,
-                )
+                drop(cluster.execute(Request::RemoveRegion { region, check: false }).await?)
             }
         }
         output::print(&format!(

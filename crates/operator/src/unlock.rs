@@ -10,9 +10,7 @@ use std::io::{self, IsTerminal, Read};
 use std::path::{Path, PathBuf};
 
 use keyrum_control::signals::Signals;
-use keyrum_crypto::{
-    DomainKeyFile, InvalidUnlock, KeyFileError, KeyFileProtection, PASSPHRASE_CHARS_MIN, Unlock,
-};
+use keyrum_crypto::{DomainKeyFile, InvalidUnlock, KeyFileError, KeyFileProtection, PASSPHRASE_CHARS_MIN, Unlock};
 use keyrum_node::data::DataDir;
 use keyrum_node::output;
 use keyrum_runtime::World;
@@ -32,10 +30,7 @@ enum UnlockError {
         "{subject} is locked: {requirement}. Nothing was changed; pass a file with the passphrase or shares to --unlock (- for \
          standard input), or run the command in a terminal to be prompted"
     )]
-    NotProvided {
-        subject: String,
-        requirement: String,
-    },
+    NotProvided { subject: String, requirement: String },
     #[error("{}: {cause}. Nothing was changed", file.display())]
     Unreadable { file: PathBuf, cause: io::Error },
     #[error("--unlock {}: {cause}. Nothing was changed", file.display())]
@@ -91,17 +86,8 @@ pub(crate) struct UnlockSource<'s> {
 }
 
 impl<'s> UnlockSource<'s> {
-    pub(crate) fn new(
-        world: &'s World,
-        unlock_file: Option<&'s Path>,
-        signals: &'s mut Signals,
-    ) -> Self {
-        Self {
-            world,
-            unlock_file,
-            signals,
-            last_input: None,
-        }
+    pub(crate) fn new(world: &'s World, unlock_file: Option<&'s Path>, signals: &'s mut Signals) -> Self {
+        Self { world, unlock_file, signals, last_input: None }
     }
 
     /// Calls `open` with the secret that a file requires. `subject` names the file in prompts and errors, and
@@ -118,10 +104,8 @@ impl<'s> UnlockSource<'s> {
         if let Some(file) = self.unlock_file {
             if self.last_input.is_none() {
                 let text = read_secret_file(file)?;
-                let unlock = Unlock::parse(&text).map_err(|cause| UnlockError::Invalid {
-                    file: file.to_owned(),
-                    cause,
-                })?;
+                let unlock =
+                    Unlock::parse(&text).map_err(|cause| UnlockError::Invalid { file: file.to_owned(), cause })?;
                 self.last_input = Some(unlock);
             }
             return Ok(open(self.last_input.get_or_insert_default())?);
@@ -135,11 +119,7 @@ impl<'s> UnlockSource<'s> {
             }
         };
         if !io::stdin().is_terminal() {
-            return Err(UnlockError::NotProvided {
-                subject: subject.to_owned(),
-                requirement,
-            }
-            .into());
+            return Err(UnlockError::NotProvided { subject: subject.to_owned(), requirement }.into());
         }
         if let Some(last_input) = &self.last_input
             && let Ok(opened) = open(last_input)
@@ -148,12 +128,9 @@ impl<'s> UnlockSource<'s> {
         }
         let (lines, instruction) = match protection {
             KeyFileProtection::Shares { needed, .. } => (needed, "Enter one share per line"),
-            KeyFileProtection::Passphrase | KeyFileProtection::Unprotected => {
-                (1, "Enter the passphrase")
-            }
+            KeyFileProtection::Passphrase | KeyFileProtection::Unprotected => (1, "Enter the passphrase"),
         };
-        let prompt =
-            format!("{subject} is locked: {requirement}. {instruction} (input is hidden):");
+        let prompt = format!("{subject} is locked: {requirement}. {instruction} (input is hidden):");
         let text = prompt_hidden(self.world, &prompt, lines, self.signals).await?;
         let unlock = Unlock::parse(text.as_bytes()).map_err(UnlockError::InvalidTypedInput)?;
         Ok(open(self.last_input.insert(unlock))?)
@@ -186,9 +163,7 @@ pub(crate) async fn new_passphrase(
     let first = prompt_hidden(world, &prompt, 1, signals).await?;
     let again = prompt_hidden(world, "Repeat the passphrase:", 1, signals).await?;
     if *first != *again {
-        return Err(
-            "nothing was changed: the passphrases do not match; run the command again".into(),
-        );
+        return Err("nothing was changed: the passphrases do not match; run the command again".into());
     }
     Ok(first)
 }
@@ -199,9 +174,7 @@ fn read_passphrase_file(file: &Path) -> Result<Zeroizing<String>, Failure> {
         let file = file.to_owned();
         UnlockError::Unreadable { file, cause }
     })?);
-    Ok(Zeroizing::new(
-        text.trim_end_matches(['\n', '\r']).to_owned(),
-    ))
+    Ok(Zeroizing::new(text.trim_end_matches(['\n', '\r']).to_owned()))
 }
 
 /// Reads the existing passphrase of `subject` from `file`, or else prompts for it.
@@ -227,14 +200,11 @@ pub async fn read_bundle_code(
     prompt: &str,
     signals: &mut Signals,
 ) -> Result<Zeroizing<String>, Failure> {
-    let line = if io::stdin().is_terminal() {
-        prompt_hidden(world, prompt, 1, signals).await?
-    } else {
-        read_line()?
-    };
+    let line = if io::stdin().is_terminal() { prompt_hidden(world, prompt, 1, signals).await? } else { read_line()? };
     if line.trim().is_empty() {
         Err("nothing was changed: no code was entered; type the bundle's code at the prompt, or pass it on \
-                 standard input".into())
+                 standard input"
+            .into())
     } else {
         Ok(line)
     }
@@ -251,8 +221,7 @@ pub fn read_supervisor_keys() -> Result<Unlock, Failure> {
             None => return Err(UnlockError::NoKeysFromSupervisor.into()),
             Some("") if text.is_empty() => return Ok(Unlock::default()),
             Some("") => {
-                return Ok(Unlock::parse(text.as_bytes())
-                    .map_err(|_| UnlockError::NoKeysFromSupervisor)?);
+                return Ok(Unlock::parse(text.as_bytes()).map_err(|_| UnlockError::NoKeysFromSupervisor)?);
             }
             Some(_) => text.push_str(&line),
         }
@@ -299,9 +268,7 @@ async fn prompt_hidden(
             }
             text.push_str(&line);
             if number < line_count {
-                output::print_stderr(&format!(
-                    "Received share {number} of {line_count}. Enter the next share:"
-                ));
+                output::print_stderr(&format!("Received share {number} of {line_count}. Enter the next share:"));
             }
         }
         let length = text.trim_end_matches(['\n', '\r']).len();
@@ -327,8 +294,7 @@ fn read_line() -> io::Result<Zeroizing<String>> {
             Err(error) => return Err(error.into()),
         }
     }
-    let text =
-        std::str::from_utf8(&line).map_err(|_| io::Error::other("the input is not valid UTF-8"))?;
+    let text = std::str::from_utf8(&line).map_err(|_| io::Error::other("the input is not valid UTF-8"))?;
     Ok(Zeroizing::new(text.to_owned()))
 }
 

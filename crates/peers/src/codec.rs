@@ -21,9 +21,7 @@ pub enum CodecError {
     #[error("the record or peer message is empty")]
     Empty,
     /// The record has an unexpected format version, probably because a newer version of Keyrum wrote it.
-    #[error(
-        "the record has format version {found}, but this binary supports {FORMAT}; use a newer keyrum"
-    )]
+    #[error("the record has format version {found}, but this binary supports {FORMAT}; use a newer keyrum")]
     Format {
         /// The format version in the record.
         found: u8,
@@ -79,10 +77,7 @@ pub fn decode_as<T: DeserializeOwned>(format: u8, bytes: &[u8]) -> Result<T, Cod
     }
     let (value, rest) = record::decode_prefix(body).map_err(CodecError::Corrupt)?;
     if !rest.is_empty() {
-        return Err(CodecError::Corrupt(format!(
-            "{} unexpected bytes at the end",
-            rest.len()
-        )));
+        return Err(CodecError::Corrupt(format!("{} unexpected bytes at the end", rest.len())));
     }
     Ok(value)
 }

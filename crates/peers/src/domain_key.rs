@@ -57,19 +57,12 @@ pub struct DomainKeyChecker {
 
 impl DomainKeyChecker {
     pub(crate) fn new(own: DomainKeyIdentity) -> Self {
-        Self {
-            own,
-            has_data: Arc::default(),
-            mismatch: Arc::new(watch::Sender::new(None)),
-        }
+        Self { own, has_data: Arc::default(), mismatch: Arc::new(watch::Sender::new(None)) }
     }
 
     /// Returns the description of this node's key for a handshake.
     pub(crate) fn claim(&self) -> DomainKeyClaim {
-        DomainKeyClaim {
-            fingerprint: self.own.fingerprint,
-            has_data: self.has_data.load(Ordering::Relaxed),
-        }
+        DomainKeyClaim { fingerprint: self.own.fingerprint, has_data: self.has_data.load(Ordering::Relaxed) }
     }
 
     /// Records that this node has data that a quorum committed.
@@ -78,11 +71,7 @@ impl DomainKeyChecker {
     }
 
     /// Fails and records the mismatch unless the peer has this node's domain key.
-    pub(crate) fn compare(
-        &self,
-        peer: NodeId,
-        theirs: Option<DomainKeyClaim>,
-    ) -> Result<(), DomainKeyMismatch> {
+    pub(crate) fn compare(&self, peer: NodeId, theirs: Option<DomainKeyClaim>) -> Result<(), DomainKeyMismatch> {
         if theirs.is_some_and(|theirs| theirs.fingerprint == self.own.fingerprint) {
             return Ok(());
         }
@@ -90,10 +79,7 @@ impl DomainKeyChecker {
             file: self.own.file.clone(),
             ours: self.own.fingerprint.to_string(),
             peer,
-            theirs: theirs.map_or_else(
-                || "none".to_owned(),
-                |theirs| theirs.fingerprint.to_string(),
-            ),
+            theirs: theirs.map_or_else(|| "none".to_owned(), |theirs| theirs.fingerprint.to_string()),
             has_data: theirs.is_some_and(|theirs| theirs.has_data),
         };
         self.mismatch.send_if_modified(|known| {

@@ -47,8 +47,8 @@ use condition::{Condition, EffectCounters, RemoteEnd};
 pub(crate) use gate::Gate;
 use gate::GatedStream;
 pub use kinds::{
-    ActiveNodeFault, DELAY_MAX, Direction, Effects, Fault, FaultScope, HeldKey, InjectFaultError,
-    InvalidNodeOrRegion, NodeFaultRequest, NodeOrRegion,
+    ActiveNodeFault, DELAY_MAX, Direction, Effects, Fault, FaultScope, HeldKey, InjectFaultError, InvalidNodeOrRegion,
+    NodeFaultRequest, NodeOrRegion,
 };
 pub use partition_shape::PartitionShape;
 
@@ -138,10 +138,7 @@ impl Faults {
     }
 
     fn has(&self, is_wanted: impl Fn(&Fault) -> bool) -> bool {
-        lock(&self.table)
-            .entries
-            .iter()
-            .any(|entry| is_wanted(&entry.fault))
+        lock(&self.table).entries.iter().any(|entry| is_wanted(&entry.fault))
     }
 
     /// Returns the number of outages of STS and IAM since the node started, including an active one.
@@ -160,11 +157,7 @@ impl Faults {
         request: NodeFaultRequest,
         capture: Option<Capture>,
     ) -> Result<u64, InjectFaultError> {
-        let NodeFaultRequest {
-            number,
-            fault,
-            for_ms,
-        } = request;
+        let NodeFaultRequest { number, fault, for_ms } = request;
         fault.check()?;
         let now = Instant::now();
         let mut table = lock(&self.table);
@@ -294,8 +287,7 @@ impl Faults {
     }
 
     fn conditions_in(&self, table: &FaultTable, remote: &RemoteEnd) -> [Condition; 2] {
-        if matches!(remote, RemoteEnd::Peer(peer) if table.exempt_region.as_ref() == Some(&peer.region))
-        {
+        if matches!(remote, RemoteEnd::Peer(peer) if table.exempt_region.as_ref() == Some(&peer.region)) {
             return Default::default();
         }
         [Direction::In, Direction::Out].map(|traffic_direction| {
@@ -316,9 +308,7 @@ impl Faults {
         traffic_direction: Direction,
     ) {
         // An outage is a partition from all other Regions, in both directions.
-        if matches!(entry.fault, Fault::Outage { .. })
-            && self.is_in_scope(&FaultScope::OtherRegions, remote)
-        {
+        if matches!(entry.fault, Fault::Outage { .. }) && self.is_in_scope(&FaultScope::OtherRegions, remote) {
             return condition.cut.push(entry.counts.clone());
         }
         let Some((with, direction)) = entry.fault.links() else {
@@ -331,16 +321,12 @@ impl Faults {
         let counts = entry.counts.clone();
         match &entry.fault {
             Fault::Cut { .. } => condition.cut.push(counts),
-            Fault::Delay {
-                by_ms, jitter_ms, ..
-            } => {
+            Fault::Delay { by_ms, jitter_ms, .. } => {
                 condition.delay += Duration::from_millis(*by_ms);
                 condition.jitter += Duration::from_millis(*jitter_ms);
                 condition.delayed_by.push(counts);
             }
-            Fault::Bandwidth {
-                bits_per_second, ..
-            } => {
+            Fault::Bandwidth { bits_per_second, .. } => {
                 let mut limits = lock(&entry.limits);
                 let limit = limits
                     .entry((remote.clone(), traffic_direction))
@@ -370,9 +356,9 @@ impl Faults {
             (_, RemoteEnd::Clients) => false,
             (FaultScope::Nodes, RemoteEnd::Peer(_)) => true,
             (FaultScope::OtherRegions, RemoteEnd::Peer(peer)) => peer.region != self.region,
-            (FaultScope::These(targets), RemoteEnd::Peer(peer)) => targets.iter().any(|target| {
-                target.region == peer.region && target.node.is_none_or(|node| node == peer.id)
-            }),
+            (FaultScope::These(targets), RemoteEnd::Peer(peer)) => targets
+                .iter()
+                .any(|target| target.region == peer.region && target.node.is_none_or(|node| node == peer.id)),
         }
     }
 
@@ -403,15 +389,11 @@ impl Faults {
     /// Waits while an empty segment passes through each of `conditions`, or until no fault affects `remote`.
     async fn wait_for_transit(&self, remote: &RemoteEnd, conditions: &[Condition]) {
         let payload_bytes = 0;
-        let delays = conditions
-            .iter()
-            .map(|condition| condition.draw_delay(payload_bytes, &*self.entropy));
+        let delays = conditions.iter().map(|condition| condition.draw_delay(payload_bytes, &*self.entropy));
         let delay: Duration = delays.sum();
         let mut changed = self.changed.subscribe();
         let cleared = async {
-            while !self.conditions(remote).iter().all(Condition::is_clear)
-                && changed.changed().await.is_ok()
-            {}
+            while !self.conditions(remote).iter().all(Condition::is_clear) && changed.changed().await.is_ok() {}
         };
         if !delay.is_zero() {
             let _ = timeout(delay, cleared).await;
@@ -428,8 +410,7 @@ impl Faults {
         let remote = RemoteEnd::Peer(target.clone());
         self.wait_until_unblocked(&remote).await;
         // Simulate the round trip of the TCP handshake first, so that the peer does not see an abandoned attempt.
-        self.wait_for_transit(&remote, &self.conditions(&remote))
-            .await;
+        self.wait_for_transit(&remote, &self.conditions(&remote)).await;
         let stream = network.connect(addr).await?;
         Ok(self.wrap(stream, Some(remote)).0)
     }
@@ -446,10 +427,7 @@ impl Faults {
         // A partitioned peer could not really have connected, so its handshake hangs without a response.
         let waited = timeout(HANDSHAKE_HOLD_TIMEOUT, self.wait_until_unblocked(&remote)).await;
         waited.map_err(|_| {
-            io::Error::new(
-                io::ErrorKind::NetworkUnreachable,
-                "blocked by an injected network partition",
-            )
+            io::Error::new(io::ErrorKind::NetworkUnreachable, "blocked by an injected network partition")
         })?;
         // The peer measures the round trip with its handshake, which has arrived without a delay.
         let [inbound, _] = self.conditions(&remote);
@@ -459,11 +437,7 @@ impl Faults {
     }
 
     /// Wraps a connection in a gate, and registers the gate to be woken when the faults change.
-    fn wrap(
-        self: &Arc<Self>,
-        stream: BoxStream,
-        remote: Option<RemoteEnd>,
-    ) -> (BoxStream, Arc<Gate>) {
+    fn wrap(self: &Arc<Self>, stream: BoxStream, remote: Option<RemoteEnd>) -> (BoxStream, Arc<Gate>) {
         let gate = Gate::new(self.clone(), stream, remote);
         let mut table = lock(&self.table);
         // Remove closed connections only when the list has doubled, so that the cost per connection stays constant.
@@ -478,10 +452,7 @@ impl Faults {
 
     /// Wraps the network on which the node listens for clients, so that client faults affect the accepted connections.
     pub fn for_clients(self: &Arc<Self>, network: Arc<dyn Network>) -> Arc<dyn Network> {
-        Arc::new(ClientNetwork {
-            network,
-            faults: self.clone(),
-        })
+        Arc::new(ClientNetwork { network, faults: self.clone() })
     }
 }
 
@@ -491,9 +462,7 @@ fn disk_fault(fault: &Fault) -> Option<DiskFault> {
         Fault::SyncFails { after } => DiskFault::SyncFails { after },
         Fault::DiskFull { after } => DiskFault::Full { after },
         Fault::ReadFails { after } => DiskFault::ReadFails { after },
-        Fault::SlowDisk { by_ms } => DiskFault::Slow {
-            by: Duration::from_millis(by_ms),
-        },
+        Fault::SlowDisk { by_ms } => DiskFault::Slow { by: Duration::from_millis(by_ms) },
         Fault::Cut { .. }
         | Fault::Delay { .. }
         | Fault::Lose { .. }

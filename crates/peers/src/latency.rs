@@ -62,11 +62,7 @@ impl SimulatedLinks {
         let Some(link) = self.links.get(to) else {
             return stream;
         };
-        let delay = |from| OneWayDelay {
-            link: *link,
-            entropy: self.entropy.clone(),
-            last_arrival: from,
-        };
+        let delay = |from| OneWayDelay { link: *link, entropy: self.entropy.clone(), last_arrival: from };
         // The real TCP handshake is already complete, so wait for its simulated round trip here.
         let payload_bytes = 0;
         let syn_arrival = delay(Instant::now()).arrival(Instant::now(), payload_bytes);
@@ -77,16 +73,8 @@ impl SimulatedLinks {
         let (caller_end, relay_end) = duplex(READ_BYTES);
         let (relay_read, relay_write) = split(relay_end);
         let (socket_read, socket_write) = split(stream);
-        spawn(forward_delayed(
-            relay_read,
-            socket_write,
-            delay(syn_ack_arrival),
-        ));
-        spawn(forward_delayed(
-            socket_read,
-            relay_write,
-            delay(syn_ack_arrival),
-        ));
+        spawn(forward_delayed(relay_read, socket_write, delay(syn_ack_arrival)));
+        spawn(forward_delayed(socket_read, relay_write, delay(syn_ack_arrival)));
         Box::new(caller_end)
     }
 }
@@ -109,11 +97,7 @@ impl OneWayDelay {
 }
 
 /// Draws the one-way delay for `bytes`, and returns it with the number of lost segments.
-pub(crate) fn transit_time(
-    link: &SimulatedLink,
-    bytes: usize,
-    entropy: &dyn Entropy,
-) -> (Duration, u64) {
+pub(crate) fn transit_time(link: &SimulatedLink, bytes: usize, entropy: &dyn Entropy) -> (Duration, u64) {
     let mut transit = link.round_trip / 2;
     if !link.jitter.is_zero() {
         transit += random_duration(link.jitter / 2, entropy);
@@ -149,11 +133,7 @@ fn retransmissions(link: &SimulatedLink, entropy: &dyn Entropy) -> (Duration, u6
 }
 
 /// Copies bytes in one direction, each at its arrival time, and then forwards the end of the stream.
-async fn forward_delayed(
-    mut from: impl AsyncRead + Unpin,
-    mut to: impl AsyncWrite + Unpin,
-    mut delay: OneWayDelay,
-) {
+async fn forward_delayed(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, mut delay: OneWayDelay) {
     let mut in_flight: VecDeque<(Instant, Vec<u8>)> = VecDeque::new();
     let mut bytes_in_flight = 0;
     let mut buffer = vec![0; READ_BYTES];
@@ -196,19 +176,14 @@ mod tests {
             // Any sequence without a pattern will do. This is Knuth's MMIX linear congruential generator.
             let mut state = self.0.lock().unwrap();
             for byte in bytes {
-                *state = state
-                    .wrapping_mul(6_364_136_223_846_793_005)
-                    .wrapping_add(1_442_695_040_888_963_407);
+                *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
                 *byte = (*state >> 56) as u8;
             }
         }
     }
 
-    const LINK: SimulatedLink = SimulatedLink {
-        round_trip: Duration::from_millis(100),
-        jitter: Duration::ZERO,
-        loss: 0.0,
-    };
+    const LINK: SimulatedLink =
+        SimulatedLink { round_trip: Duration::from_millis(100), jitter: Duration::ZERO, loss: 0.0 };
 
     async fn connected(link: SimulatedLink) -> (BoxStream, BoxStream) {
         let to: Region = "eu-west-1".parse().unwrap();
@@ -217,10 +192,7 @@ mod tests {
         let (local, remote) = duplex(1 << 20);
         let before = Instant::now();
         let local = links.wrap(&to, Box::new(local)).await;
-        assert!(
-            before.elapsed() >= link.round_trip,
-            "connecting took less than one round trip"
-        );
+        assert!(before.elapsed() >= link.round_trip, "connecting took less than one round trip");
         (local, Box::new(remote))
     }
 
@@ -339,19 +311,12 @@ mod tests {
         }
         assert!(waited > 0);
         // If every segment is lost, the wait starts at the round-trip time, and doubles with each retransmission.
-        let far = SimulatedLink {
-            round_trip: Duration::from_millis(300),
-            loss: 1.0,
-            ..LINK
-        };
+        let far = SimulatedLink { round_trip: Duration::from_millis(300), loss: 1.0, ..LINK };
         let entropy = TestEntropy(std::sync::Mutex::new(7));
         let total_delay_ms = 300 * ((1 << RETRANSMISSIONS_MAX) - 1);
         assert_eq!(
             retransmissions(&far, &entropy),
-            (
-                Duration::from_millis(total_delay_ms),
-                u64::from(RETRANSMISSIONS_MAX)
-            )
+            (Duration::from_millis(total_delay_ms), u64::from(RETRANSMISSIONS_MAX))
         );
     }
 }

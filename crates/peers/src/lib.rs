@@ -26,6 +26,4 @@ pub use rpc::adaptive_timeout::AdaptiveTimeout;
 pub use rpc::client::{CallError, PeerClient};
 pub use rpc::kind::RpcKind;
 pub use rpc::server::{RpcHandler, serve};
-pub use tls_credentials::{
-    TlsCredentials, TlsCredentialsError, TlsStatus, watch as watch_credentials,
-};
+pub use tls_credentials::{TlsCredentials, TlsCredentialsError, TlsStatus, watch as watch_credentials};

@@ -133,11 +133,7 @@ impl Links {
     }
 
     /// Adds simulated latency and packet loss to the connections that this node opens to each Region.
-    pub fn with_simulated_latency(
-        mut self,
-        links: BTreeMap<Region, SimulatedLink>,
-        entropy: Arc<dyn Entropy>,
-    ) -> Self {
+    pub fn with_simulated_latency(mut self, links: BTreeMap<Region, SimulatedLink>, entropy: Arc<dyn Entropy>) -> Self {
         self.simulated_links = Some(Arc::new(SimulatedLinks::new(links, entropy)));
         self
     }
@@ -176,12 +172,7 @@ impl Links {
     }
 
     /// Runs the client side of the handshakes on a new connection, and verifies that `target` responded.
-    async fn connect(
-        &self,
-        stream: BoxStream,
-        target: &NodeName,
-        purpose: Purpose,
-    ) -> io::Result<Dialed> {
+    async fn connect(&self, stream: BoxStream, target: &NodeName, purpose: Purpose) -> io::Result<Dialed> {
         let stream = match &self.simulated_links {
             Some(simulated_links) => simulated_links.wrap(&target.region, stream).await,
             None => stream,
@@ -201,9 +192,7 @@ impl Links {
         let response = receive_handshake(&mut stream).await?;
         let responder = self.check_handshake(&response)?;
         if responder != *target {
-            return Err(rejected(format!(
-                "expected node {target} at this address, but node {responder} responded"
-            )));
+            return Err(rejected(format!("expected node {target} at this address, but node {responder} responded")));
         }
         self.check_domain_key(&response)?;
         let round_trip = sent_at.elapsed();
@@ -231,8 +220,8 @@ impl Links {
                     let stream = loaded_credentials.acceptor.accept(stream).await?;
                     let chain = stream.get_ref().1.peer_certificates();
                     let peer_certificate = chain.and_then(|chain| chain.first()).cloned();
-                    let peer_certificate = peer_certificate
-                        .ok_or_else(|| rejected("the peer presented no certificate".into()))?;
+                    let peer_certificate =
+                        peer_certificate.ok_or_else(|| rejected("the peer presented no certificate".into()))?;
                     let stream = TrackedStream::new(stream, loaded_credentials);
                     (Box::new(stream) as BoxStream, Some(peer_certificate))
                 }
@@ -248,16 +237,10 @@ impl Links {
                         .is_ok_and(|name| cert.verify_is_valid_for_subject_name(&name).is_ok())
                 });
                 if !valid {
-                    return Err(rejected(format!(
-                        "the peer's certificate is not valid for {name}"
-                    )));
+                    return Err(rejected(format!("the peer's certificate is not valid for {name}")));
                 }
             }
-            if self
-                .credentials
-                .as_ref()
-                .is_some_and(|own| own.removed().contains(&peer))
-            {
+            if self.credentials.as_ref().is_some_and(|own| own.removed().contains(&peer)) {
                 return Err(rejected(format!("{peer} was removed from the cluster")));
             }
             if let Some((faults, gate)) = &gate {
@@ -281,11 +264,7 @@ impl Links {
                  cluster {}, Region {}",
                 handshake.cluster_id,
                 handshake.region,
-                if is_courier {
-                    "a cross-Region"
-                } else {
-                    "a same-Region"
-                },
+                if is_courier { "a cross-Region" } else { "a same-Region" },
                 self.cluster_id,
                 self.region
             )));
@@ -300,8 +279,7 @@ impl Links {
         if handshake.purpose == Purpose::Courier {
             return Ok(());
         }
-        let compare =
-            |checker: &DomainKeyChecker| checker.compare(handshake.node, handshake.domain_key);
+        let compare = |checker: &DomainKeyChecker| checker.compare(handshake.node, handshake.domain_key);
         let compared = self.domain_key.as_ref().map_or(Ok(()), compare);
         compared.map_err(|mismatch| io::Error::new(io::ErrorKind::ConnectionRefused, mismatch))
     }
@@ -327,9 +305,7 @@ async fn receive_handshake(stream: &mut BoxStream) -> io::Result<Handshake> {
     stream.read_exact(&mut length).await?;
     let length = u32::from_be_bytes(length) as usize;
     if length > HANDSHAKE_BYTES_MAX {
-        return Err(rejected(format!(
-            "the handshake message has an invalid length of {length} bytes"
-        )));
+        return Err(rejected(format!("the handshake message has an invalid length of {length} bytes")));
     }
     let mut body = vec![0; length];
     stream.read_exact(&mut body).await?;
@@ -370,18 +346,12 @@ mod tests {
         purpose: Purpose,
     ) -> (io::Result<()>, io::Result<NodeName>) {
         let (near, far) = tokio::io::duplex(1 << 16);
-        let (connected, accepted) = tokio::join!(
-            client.connect(Box::new(near), &target, purpose),
-            server.accept(Box::new(far)),
-        );
+        let (connected, accepted) =
+            tokio::join!(client.connect(Box::new(near), &target, purpose), server.accept(Box::new(far)),);
         (connected.map(drop), accepted.map(|(_, peer, _)| peer))
     }
 
-    async fn handshake(
-        client: &Links,
-        server: &Links,
-        target: NodeId,
-    ) -> (io::Result<()>, io::Result<NodeName>) {
+    async fn handshake(client: &Links, server: &Links, target: NodeId) -> (io::Result<()>, io::Result<NodeName>) {
         handshake_for(client, server, name(target), Purpose::Requests).await
     }
 
@@ -394,34 +364,19 @@ mod tests {
         let server = links(dir.path(), "c", 2);
         certs::ensure(dir.path(), "c", &[(other.clone(), 1)]).unwrap();
         let foreign = Links::mutual_tls(dir.path(), "c", &other, 1, World::real().clock).unwrap();
-        let (connected, accepted) =
-            handshake_for(&foreign, &server, name(2), Purpose::Courier).await;
+        let (connected, accepted) = handshake_for(&foreign, &server, name(2), Purpose::Courier).await;
         connected.unwrap();
-        let courier = NodeName {
-            region: other.clone(),
-            id: 1,
-        };
+        let courier = NodeName { region: other.clone(), id: 1 };
         assert_eq!(accepted.unwrap(), courier);
 
         // A node of another Region is rejected for every other purpose.
-        for purpose in [
-            Purpose::Replication,
-            Purpose::Heartbeat,
-            Purpose::Snapshot,
-            Purpose::Requests,
-        ] {
+        for purpose in [Purpose::Replication, Purpose::Heartbeat, Purpose::Snapshot, Purpose::Requests] {
             let (_, accepted) = handshake_for(&foreign, &server, name(2), purpose).await;
             let rejection = accepted.unwrap_err().to_string();
-            assert!(
-                rejection.contains("Region eu-west-1, and requested"),
-                "{rejection}"
-            );
+            assert!(rejection.contains("Region eu-west-1, and requested"), "{rejection}");
         }
         // It is also rejected if it claims a Region that its certificate does not name.
-        for (claimed, purpose) in [
-            ("us-east-1", Purpose::Requests),
-            ("us-west-2", Purpose::Courier),
-        ] {
+        for (claimed, purpose) in [("us-east-1", Purpose::Requests), ("us-west-2", Purpose::Courier)] {
             let mut impostor = foreign.clone();
             impostor.region = claimed.parse().unwrap();
             let (_, accepted) = handshake_for(&impostor, &server, name(2), purpose).await;
@@ -448,43 +403,29 @@ mod tests {
     /// operator certificate or no certificate.
     #[tokio::test]
     async fn peers_without_a_matching_certificate_are_rejected() {
-        let (cluster_dir, other_ca_dir) =
-            (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (cluster_dir, other_ca_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let server = links(cluster_dir.path(), "c", 2);
 
         let from_other_ca = links(other_ca_dir.path(), "c", 1);
         let (connected, accepted) = handshake(&from_other_ca, &server, 2).await;
-        assert!(
-            connected.is_err() && accepted.is_err(),
-            "a certificate from another CA was accepted"
-        );
+        assert!(connected.is_err() && accepted.is_err(), "a certificate from another CA was accepted");
 
         let mut wrong_cluster_id = links(cluster_dir.path(), "c", 1);
         wrong_cluster_id.cluster_id = "d".into();
         let (_, accepted) = handshake(&wrong_cluster_id, &server, 2).await;
-        assert!(
-            accepted.is_err(),
-            "a peer with another cluster ID was accepted"
-        );
+        assert!(accepted.is_err(), "a peer with another cluster ID was accepted");
 
         // Node 3 claims to be node 1.
         let mut impostor = links(cluster_dir.path(), "c", 3);
         impostor.node = 1;
         let (_, accepted) = handshake(&impostor, &server, 2).await;
-        assert!(
-            accepted
-                .unwrap_err()
-                .to_string()
-                .contains("not valid for node-1")
-        );
+        assert!(accepted.unwrap_err().to_string().contains("not valid for node-1"));
 
         // Node 1 presents the operator certificate.
         certs::ensure_operator(cluster_dir.path(), "c").unwrap();
         let (cert, key) = certs::paths::operator_paths(cluster_dir.path());
         for (from, extension) in [(cert, "pem"), (key, "key")] {
-            let to = cluster_dir
-                .path()
-                .join(format!("us-east-1-node-1.{extension}"));
+            let to = cluster_dir.path().join(format!("us-east-1-node-1.{extension}"));
             std::fs::copy(from, to).unwrap();
         }
         let operator = links(cluster_dir.path(), "c", 1);
@@ -494,10 +435,7 @@ mod tests {
 
         let plain = Links::simulated("c", &region(), 1);
         let (connected, accepted) = handshake(&plain, &server, 2).await;
-        assert!(
-            connected.is_err() && accepted.is_err(),
-            "a peer without a certificate was accepted"
-        );
+        assert!(connected.is_err() && accepted.is_err(), "a peer without a certificate was accepted");
     }
 
     /// Catches nodes with different domain keys that can connect, and a rejected node that does not learn why.

@@ -14,8 +14,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig,
-    SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
@@ -36,16 +35,8 @@ impl OperatorConnector {
     /// Loads the operator certificate from a cluster's certificate directory.
     pub fn read(dir: &Path, cluster_id: &str) -> Result<Self, TlsCredentialsError> {
         let (cert, key) = operator_paths(dir);
-        let files = CredentialFiles {
-            cert,
-            key,
-            authority: authority_path(dir),
-            name: operator_name(cluster_id),
-        };
-        Ok(Self {
-            cluster_id: cluster_id.into(),
-            connector: files.read()?.connector,
-        })
+        let files = CredentialFiles { cert, key, authority: authority_path(dir), name: operator_name(cluster_id) };
+        Ok(Self { cluster_id: cluster_id.into(), connector: files.read()?.connector })
     }
 
     /// Returns the nodes that the operator certificate in `dir` names as those of its host.
@@ -59,21 +50,14 @@ impl OperatorConnector {
         let revoked = rustls::Error::AlertReceived(rustls::AlertDescription::CertificateRevoked);
         let mut causes = std::iter::successors(Some(error), |error| error.source());
         causes.any(|cause| {
-            let inner = cause
-                .downcast_ref::<io::Error>()
-                .and_then(io::Error::get_ref);
+            let inner = cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
             inner.and_then(|inner| inner.downcast_ref::<rustls::Error>()) == Some(&revoked)
         })
     }
 
     /// Connects to a node's admin API at `HOST:PORT`, and verifies the node's certificate before any request is sent.
     /// If the node rejects the operator certificate, the error appears only on the first read.
-    pub async fn connect(
-        &self,
-        network: &dyn Network,
-        addr: &str,
-        node: &NodeName,
-    ) -> io::Result<BoxStream> {
+    pub async fn connect(&self, network: &dyn Network, addr: &str, node: &NodeName) -> io::Result<BoxStream> {
         let name = server_name(&self.cluster_id, &node.region, node.id);
         let name = ServerName::try_from(name).map_err(io::Error::other)?;
         let stream = network.connect(addr).await?;
@@ -95,8 +79,7 @@ pub(crate) fn server_config(
         roots.add(authority.clone()).map_err(io::Error::other)?;
     }
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier =
-        WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
     let verifier = Arc::new(OperatorVerifier {
         ca_verifier: verifier.map_err(io::Error::other)?,
         name: ServerName::try_from(operator_dns_name.to_owned()).map_err(io::Error::other)?,
@@ -129,9 +112,7 @@ impl ClientCertVerifier for OperatorVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let verified = self
-            .ca_verifier
-            .verify_client_cert(presented, intermediates, now)?;
+        let verified = self.ca_verifier.verify_client_cert(presented, intermediates, now)?;
         let is_operator = webpki::EndEntityCert::try_from(presented)
             .is_ok_and(|cert| cert.verify_is_valid_for_subject_name(&self.name).is_ok());
         if !is_operator {
@@ -149,8 +130,7 @@ impl ClientCertVerifier for OperatorVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.ca_verifier
-            .verify_tls12_signature(message, cert, signature)
+        self.ca_verifier.verify_tls12_signature(message, cert, signature)
     }
 
     fn verify_tls13_signature(
@@ -159,8 +139,7 @@ impl ClientCertVerifier for OperatorVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.ca_verifier
-            .verify_tls13_signature(message, cert, signature)
+        self.ca_verifier.verify_tls13_signature(message, cert, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -199,18 +178,9 @@ mod tests {
     async fn gets_response(cert_dir: &Path, client: &OperatorConnector, target: &NodeName) -> bool {
         let world = World::real();
         let server_node = node(1);
-        let credentials = TlsCredentials::read(
-            cert_dir,
-            CLUSTER,
-            &server_node.region,
-            server_node.id,
-            world.clock.clone(),
-        )
-        .unwrap();
-        credentials.revoke(RemovedNodes {
-            nodes: [3, 4].map(node).into(),
-            ..RemovedNodes::default()
-        });
+        let credentials =
+            TlsCredentials::read(cert_dir, CLUSTER, &server_node.region, server_node.id, world.clock.clone()).unwrap();
+        credentials.revoke(RemovedNodes { nodes: [3, 4].map(node).into(), ..RemovedNodes::default() });
         let mut listener = world.network.listen("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
         let serve = async {
@@ -233,27 +203,15 @@ mod tests {
     #[tokio::test]
     async fn a_host_without_nodes_is_no_operator() {
         let (ca_host, other_host) = (new_cert_dir(), tempfile::tempdir().unwrap());
-        std::fs::copy(
-            authority_path(ca_host.path()),
-            authority_path(other_host.path()),
-        )
-        .unwrap();
+        std::fs::copy(authority_path(ca_host.path()), authority_path(other_host.path())).unwrap();
         // Nodes 3 and 4 were removed, so only the first certificate still names a current node.
         for (hosted, is_operator) in [([2, 3], true), ([3, 4], false)] {
-            for (file, text) in
-                certs::issue_operator(ca_host.path(), CLUSTER, &hosted.map(node)).unwrap()
-            {
+            for (file, text) in certs::issue_operator(ca_host.path(), CLUSTER, &hosted.map(node)).unwrap() {
                 std::fs::write(other_host.path().join(file), text).unwrap();
             }
-            assert_eq!(
-                OperatorConnector::hosted_nodes(other_host.path()),
-                hosted.map(node)
-            );
+            assert_eq!(OperatorConnector::hosted_nodes(other_host.path()), hosted.map(node));
             let operator = OperatorConnector::read(other_host.path(), CLUSTER).unwrap();
-            assert_eq!(
-                gets_response(ca_host.path(), &operator, &node(1)).await,
-                is_operator
-            );
+            assert_eq!(gets_response(ca_host.path(), &operator, &node(1)).await, is_operator);
         }
     }
 
@@ -273,16 +231,8 @@ mod tests {
 
         // Connect with node 2's certificate instead of an operator certificate.
         let (cert, key) = certs::paths::node_paths(own_cluster.path(), &node(2).region, 2);
-        let as_node = CredentialFiles {
-            cert,
-            key,
-            authority: authority_path(own_cluster.path()),
-            name: String::new(),
-        };
-        let as_node = OperatorConnector {
-            cluster_id: CLUSTER.into(),
-            connector: as_node.read().unwrap().connector,
-        };
+        let as_node = CredentialFiles { cert, key, authority: authority_path(own_cluster.path()), name: String::new() };
+        let as_node = OperatorConnector { cluster_id: CLUSTER.into(), connector: as_node.read().unwrap().connector };
         assert!(
             !gets_response(own_cluster.path(), &as_node, &node(1)).await,
             "a node certificate was accepted as an operator certificate"

@@ -136,12 +136,8 @@ impl TlsCredentials {
         clock: Arc<dyn Clock>,
     ) -> Result<Self, TlsCredentialsError> {
         let (cert, key) = node_paths(dir, region, node);
-        let files = CredentialFiles {
-            cert,
-            key,
-            authority: authority_path(dir),
-            name: server_name(cluster_id, region, node),
-        };
+        let files =
+            CredentialFiles { cert, key, authority: authority_path(dir), name: server_name(cluster_id, region, node) };
         let stamps = files.stamps();
         let loaded = files.read_with_time(time_provider(&clock))?;
         let problem = loaded.check(&files.name, clock.now()).err();
@@ -156,11 +152,7 @@ impl TlsCredentials {
             current: ArcSwap::from_pointee(loaded),
             removed: ArcSwap::default(),
             changes: watch::Sender::new(0),
-            reload: Mutex::new(ReloadState {
-                stamps,
-                problem,
-                previous: Vec::new(),
-            }),
+            reload: Mutex::new(ReloadState { stamps, problem, previous: Vec::new() }),
         })
     }
 
@@ -173,12 +165,7 @@ impl TlsCredentials {
     /// and accepts only operators of this cluster.
     pub fn for_operators(&self) -> io::Result<Arc<ServerConfig>> {
         let loaded = self.current();
-        operator::server_config(
-            &loaded.acceptor,
-            &loaded.content.authorities,
-            &self.operator_name,
-            self.removed(),
-        )
+        operator::server_config(&loaded.acceptor, &loaded.content.authorities, &self.operator_name, self.removed())
     }
 
     /// Rejects new connections from these nodes, and from the operators of hosts that have no other node.
@@ -226,12 +213,8 @@ impl TlsCredentials {
                 }
                 tracing::info!(certificate = %self.files.cert.display(),
                     fingerprint = loaded.certificate.fingerprint, "new TLS credentials are in use");
-                state
-                    .previous
-                    .retain(|previous| previous.strong_count() > 0);
-                state
-                    .previous
-                    .push(Arc::downgrade(&self.current.swap(Arc::new(loaded))));
+                state.previous.retain(|previous| previous.strong_count() > 0);
+                state.previous.push(Arc::downgrade(&self.current.swap(Arc::new(loaded))));
                 // Notify after the swap, so that a connection that is renewed gets the new credentials.
                 self.changes.send_modify(|count| *count += 1);
             }
@@ -270,11 +253,7 @@ impl TlsCredentials {
 const ADVICE: &str = "run `keyrum cluster certs rotate` to issue a new one (no restart is needed)";
 
 /// Reloads the credentials whenever their files change, until the node closes.
-pub async fn watch(
-    credentials: Arc<TlsCredentials>,
-    world: World,
-    mut closing: watch::Receiver<bool>,
-) {
+pub async fn watch(credentials: Arc<TlsCredentials>, world: World, mut closing: watch::Receiver<bool>) {
     loop {
         tokio::select! {
             _ = closing.wait_for(|closing| *closing) => return,
@@ -289,13 +268,7 @@ pub async fn watch(
 
 /// Returns whether a certificate matches its key, and peers that trust only the CAs in `authority` would accept it for
 /// `name`.
-pub(crate) fn is_valid_node_cert(
-    cert: &Path,
-    key: &Path,
-    authority: &Path,
-    name: &str,
-    now: UnixMillis,
-) -> bool {
+pub(crate) fn is_valid_node_cert(cert: &Path, key: &Path, authority: &Path, name: &str, now: UnixMillis) -> bool {
     let files = CredentialFiles {
         cert: cert.to_owned(),
         key: key.to_owned(),
@@ -307,12 +280,7 @@ pub(crate) fn is_valid_node_cert(
 }
 
 /// Returns whether a certificate matches its key, and the CAs in `authority` accept it as a TLS client certificate.
-pub(crate) fn is_valid_operator_cert(
-    cert: &Path,
-    key: &Path,
-    authority: &Path,
-    now: UnixMillis,
-) -> bool {
+pub(crate) fn is_valid_operator_cert(cert: &Path, key: &Path, authority: &Path, now: UnixMillis) -> bool {
     let files = CredentialFiles {
         cert: cert.to_owned(),
         key: key.to_owned(),
@@ -337,10 +305,7 @@ impl CredentialFiles {
     }
 
     /// Loads the files into TLS configurations that check the validity of peers' certificates against `time`.
-    fn read_with_time(
-        &self,
-        time: Arc<dyn TimeProvider>,
-    ) -> Result<LoadedCredentials, TlsCredentialsError> {
+    fn read_with_time(&self, time: Arc<dyn TimeProvider>) -> Result<LoadedCredentials, TlsCredentialsError> {
         let file_error = |path: &Path| {
             let path = path.to_owned();
             move |reason: String| TlsCredentialsError::File { path, reason }
@@ -392,16 +357,10 @@ impl CredentialFiles {
 
     /// Returns the private key that matches the certificate. After an interrupted renewal, that key is in the
     /// `.next.key` file.
-    fn matching_key(
-        &self,
-        chain: &[CertificateDer<'static>],
-    ) -> Result<PrivateKeyDer<'static>, TlsCredentialsError> {
+    fn matching_key(&self, chain: &[CertificateDer<'static>]) -> Result<PrivateKeyDer<'static>, TlsCredentialsError> {
         let provider = rustls::crypto::ring::default_provider();
         let read_matching = |path: &Path| {
-            let unusable = |reason: String| TlsCredentialsError::File {
-                path: path.to_owned(),
-                reason,
-            };
+            let unusable = |reason: String| TlsCredentialsError::File { path: path.to_owned(), reason };
             let text = pem_text(path).map_err(|error| unusable(error.to_string()))?;
             let key = PrivateKeyDer::from_pem_slice(text.as_bytes());
             let key = key.map_err(|error| unusable(error.to_string()))?;
@@ -414,19 +373,14 @@ impl CredentialFiles {
                 }),
             }
         };
-        read_matching(&self.key)
-            .or_else(|error| read_matching(&next_path(&self.key)).map_err(|_| error))
+        read_matching(&self.key).or_else(|error| read_matching(&next_path(&self.key)).map_err(|_| error))
     }
 }
 
 impl LoadedCredentials {
     /// Fails unless peers that trust the same CAs would accept this certificate for `name`, as both server and client.
     fn check(&self, name: &str, now: UnixMillis) -> Result<(), String> {
-        let (cert, intermediates) = self
-            .content
-            .chain
-            .split_first()
-            .ok_or("the certificate chain is empty")?;
+        let (cert, intermediates) = self.content.chain.split_first().ok_or("the certificate chain is empty")?;
         let authorities = &self.content.authorities;
         let checked = check_server(cert, intermediates, authorities, name, now)
             .and_then(|()| check_client(cert, intermediates, authorities, now));
@@ -455,8 +409,7 @@ pub(crate) fn check_server(
 ) -> Result<(), String> {
     use rustls::client::danger::ServerCertVerifier as _;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier =
-        WebPkiServerVerifier::builder_with_provider(roots(authorities)?, provider).build();
+    let verifier = WebPkiServerVerifier::builder_with_provider(roots(authorities)?, provider).build();
     let verifier = verifier.map_err(|error| error.to_string())?;
     let server = ServerName::try_from(name.to_owned()).map_err(|error| error.to_string())?;
     let valid = verifier.verify_server_cert(cert, intermediates, &server, &[], unix_time(now));
@@ -471,8 +424,7 @@ fn check_client(
     now: UnixMillis,
 ) -> Result<(), String> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier =
-        WebPkiClientVerifier::builder_with_provider(roots(authorities)?, provider).build();
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots(authorities)?, provider).build();
     let verifier = verifier.map_err(|error| error.to_string())?;
     let valid = verifier.verify_client_cert(cert, intermediates, unix_time(now));
     valid.map(drop).map_err(|error| error.to_string())
@@ -509,29 +461,18 @@ pub(crate) struct TrackedStream<S> {
 
 impl<S> TrackedStream<S> {
     pub(crate) fn new(stream: S, loaded: Arc<LoadedCredentials>) -> Self {
-        Self {
-            stream,
-            _credentials: loaded,
-        }
+        Self { stream, _credentials: loaded }
     }
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for TrackedStream<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_read(cx, buf)
     }
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for TrackedStream<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 
@@ -574,11 +515,7 @@ mod tests {
         let in_use = || {
             credentials.reload();
             let status = credentials.status();
-            (
-                status.presented.fingerprint,
-                status.problem,
-                *credentials.changes().borrow(),
-            )
+            (status.presented.fingerprint, status.problem, *credentials.changes().borrow())
         };
         let first = credentials.status().presented.fingerprint;
         assert_eq!(in_use(), (first, None, 0));
@@ -591,10 +528,7 @@ mod tests {
         assert_eq!(in_use(), (second.clone(), None, 1));
 
         let (other_node_cert, _) = node_paths(dir.path(), &region(), 2);
-        let expired = certs::Validity {
-            from: 1,
-            until: 1_000_000,
-        };
+        let expired = certs::Validity { from: 1, until: 1_000_000 };
         // Each unusable certificate is reported, and the second certificate stays in use.
         for (case, expected_problem) in [
             ("garbage", "no certificate"),

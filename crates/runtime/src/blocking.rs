@@ -28,10 +28,7 @@ pub enum Blocking {
 /// Runs `work` on a blocking thread. It is not generic, so that tokio's task code is compiled once and not once per
 /// closure.
 fn spawn_blocking(work: Box<dyn FnOnce() + Send>) -> tokio::task::JoinHandle<()> {
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "all other code runs blocking work through this wrapper"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "all other code runs blocking work through this wrapper")]
     tokio::task::spawn_blocking(work)
 }
 
@@ -46,9 +43,7 @@ impl Blocking {
                 if let Err(failed) = task.await {
                     std::panic::resume_unwind(failed.into_panic());
                 }
-                result
-                    .await
-                    .expect("the blocking task sends its result before it ends")
+                result.await.expect("the blocking task sends its result before it ends")
             }
             Self::Inline => work(),
             Self::Slowed(latency) => latency.run(work).await,
@@ -77,10 +72,7 @@ impl Blocking {
         if matches!(self, Self::Inline | Self::Slowed(_)) {
             return Ok(work());
         }
-        let permit = NEW_THREAD_PERMITS
-            .acquire()
-            .await
-            .map_err(io::Error::other)?;
+        let permit = NEW_THREAD_PERMITS.acquire().await.map_err(io::Error::other)?;
         let (done, result) = oneshot::channel();
         let thread = std::thread::Builder::new().name("keyrum-long".to_owned());
         thread.spawn(move || {
@@ -119,8 +111,7 @@ fn cores() -> usize {
 static NEW_THREAD_PERMITS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(cores()));
 
 /// The limiter for [`Blocking::compute_on_calling_thread`], which all nodes of a process also share.
-static CALLING_THREAD_LIMITER: LazyLock<SlowWorkLimiter> =
-    LazyLock::new(|| SlowWorkLimiter::new(cores()));
+static CALLING_THREAD_LIMITER: LazyLock<SlowWorkLimiter> = LazyLock::new(|| SlowWorkLimiter::new(cores()));
 
 /// The nice value, from 0 to 19, of threads that run long computations. Under contention, a thread at 6 gets half the
 /// CPU time of a background thread and a quarter of a request thread's. A higher value would let other programs starve
@@ -148,20 +139,12 @@ mod tests {
         // Long work runs on another thread with a lower priority, except in a simulation.
         let (test_thread, original_nice) = (std::thread::current().id(), nice_value());
         let work = move || (std::thread::current().id(), nice_value());
-        let (worker_thread, worker_nice) =
-            Blocking::Threads.compute_on_new_thread(work).await.unwrap();
+        let (worker_thread, worker_nice) = Blocking::Threads.compute_on_new_thread(work).await.unwrap();
         assert_ne!(test_thread, worker_thread);
         #[cfg(target_os = "linux")]
         assert_eq!(worker_nice, LONG_WORK_NICE.max(original_nice));
         assert_eq!(nice_value(), original_nice, "{worker_nice}");
-        assert_eq!(
-            Blocking::Inline
-                .compute_on_new_thread(work)
-                .await
-                .unwrap()
-                .0,
-            test_thread
-        );
+        assert_eq!(Blocking::Inline.compute_on_new_thread(work).await.unwrap().0, test_thread);
 
         // It holds a permit while it runs.
         let (release, wait) = std::sync::mpsc::channel::<()>();
@@ -170,14 +153,10 @@ mod tests {
             let _ = report.send(NEW_THREAD_PERMITS.available_permits());
             wait.recv()
         }));
-        assert!(
-            free_permits.await.unwrap() < cores(),
-            "the running computation holds no permit"
-        );
+        assert!(free_permits.await.unwrap() < cores(), "the running computation holds no permit");
         release.send(()).unwrap();
         running.await.unwrap().unwrap().unwrap();
-        let panics =
-            Blocking::Threads.compute_on_new_thread(|| panic!("deliberate panic for the test"));
+        let panics = Blocking::Threads.compute_on_new_thread(|| panic!("deliberate panic for the test"));
         assert!(panics.await.is_err());
 
         // Precomputation has the lowest priority, and a simulation skips it.

@@ -33,9 +33,7 @@ pub async fn excluded_from_deadline<T>(work: impl Future<Output = T>) -> T {
 /// earlier.
 pub fn deadline_within(timeout: Duration) -> Instant {
     let own = Instant::now() + timeout;
-    REQUEST_DEADLINE
-        .try_with(|deadline| own.min(deadline.get()))
-        .unwrap_or(own)
+    REQUEST_DEADLINE.try_with(|deadline| own.min(deadline.get())).unwrap_or(own)
 }
 
 #[cfg(test)]
@@ -51,10 +49,7 @@ mod tests {
         let second = Duration::from_secs(1);
         with_request_deadline(Instant::now() + 3 * second, async {
             sleep(second).await;
-            assert_eq!(
-                excluded_from_deadline(async { sleep(60 * second).await }).await,
-                ()
-            );
+            assert_eq!(excluded_from_deadline(async { sleep(60 * second).await }).await, ());
             assert_eq!(deadline_within(9 * second), Instant::now() + 2 * second);
             assert_eq!(deadline_within(second), Instant::now() + second);
         })

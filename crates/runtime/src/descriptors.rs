@@ -16,9 +16,7 @@ const CLIENT_SHARE_MAX: usize = 256;
 /// Returns how many descriptors this process may have open.
 pub fn limit() -> usize {
     let limit = getrlimit(Resource::Nofile).current;
-    limit.map_or(usize::MAX, |limit| {
-        usize::try_from(limit).unwrap_or(usize::MAX)
-    })
+    limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX))
 }
 
 fn reserve(limit: usize) -> usize {
@@ -30,9 +28,7 @@ pub fn are_scarce() -> bool {
     let limit = limit();
     // POSIX assigns the lowest free number, so all descriptors below it are in use.
     match rustix::io::fcntl_dupfd_cloexec(std::io::stderr(), 0) {
-        Ok(lowest) => {
-            usize::try_from(lowest.as_raw_fd()).is_ok_and(|used| used >= limit - reserve(limit))
-        }
+        Ok(lowest) => usize::try_from(lowest.as_raw_fd()).is_ok_and(|used| used >= limit - reserve(limit)),
         Err(error) => error == rustix::io::Errno::MFILE,
     }
 }
@@ -50,15 +46,9 @@ pub struct Shortage {
 pub fn check_available(needed: usize) -> Result<(), Shortage> {
     let limit = limit();
     // Not every system has a directory that lists the open descriptors.
-    let listed = ["/proc/self/fd", "/dev/fd"]
-        .into_iter()
-        .find_map(|path| std::fs::read_dir(path).ok());
+    let listed = ["/proc/self/fd", "/dev/fd"].into_iter().find_map(|path| std::fs::read_dir(path).ok());
     // Without a listing, assume that all descriptors are open if only the reserve is left, and none otherwise.
     let open = listed.map_or_else(|| if are_scarce() { limit } else { 0 }, Iterator::count);
     let client_share = CLIENT_SHARE_MAX.min(limit / 8);
-    if open + needed <= limit - reserve(limit) - client_share {
-        Ok(())
-    } else {
-        Err(Shortage { limit, open })
-    }
+    if open + needed <= limit - reserve(limit) - client_share { Ok(()) } else { Err(Shortage { limit, open }) }
 }

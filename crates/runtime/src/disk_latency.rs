@@ -82,9 +82,7 @@ impl SimulatedDiskLatency {
     /// Waits for the work that has just run, if necessary. This is a task, because a thread finishes its work even if
     /// the caller is canceled.
     fn start_waiting(&'static self) -> Option<tokio::task::JoinHandle<()>> {
-        let waits = WAITS
-            .take()
-            .filter(|waits| waits.has_slow_read || !waits.syncs.is_empty())?;
+        let waits = WAITS.take().filter(|waits| waits.has_slow_read || !waits.syncs.is_empty())?;
         Some(spawn(async move {
             if waits.has_slow_read {
                 self.wait(0).await;

@@ -42,9 +42,7 @@ impl<T> IdleConnections<T> {
     /// Closes the connections that have expired or are no longer usable.
     pub fn prune(&self) {
         let now = Instant::now();
-        lock(&self.idle).retain_mut(|(connection, since)| {
-            now < *since + IDLE_TIMEOUT && (self.is_open)(connection)
-        });
+        lock(&self.idle).retain_mut(|(connection, since)| now < *since + IDLE_TIMEOUT && (self.is_open)(connection));
     }
 
     /// Closes all connections.
@@ -57,10 +55,7 @@ impl<T> IdleConnections<T> {
         let mut idle = lock(&self.idle);
         let now = Instant::now();
         // The first connection is the oldest, so search for expired ones only if it has expired.
-        if idle
-            .first()
-            .is_some_and(|(_, since)| now >= *since + IDLE_TIMEOUT)
-        {
+        if idle.first().is_some_and(|(_, since)| now >= *since + IDLE_TIMEOUT) {
             idle.retain(|(_, since)| now < *since + IDLE_TIMEOUT);
         }
         if idle.len() < IDLE_CONNECTIONS_MAX && (self.is_open)(&mut connection) {

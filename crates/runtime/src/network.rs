@@ -50,9 +50,7 @@ pub trait Network: Send + Sync + 'static {
 
 /// Returns a TCP network whose outgoing IPv4 connections use this source address.
 pub fn network_with_source_addr(address: Ipv4Addr) -> Arc<dyn Network> {
-    Arc::new(Tcp {
-        source_addr: Some(address),
-    })
+    Arc::new(Tcp { source_addr: Some(address) })
 }
 
 /// The host's real TCP network.
@@ -72,9 +70,7 @@ impl Network for Tcp {
                     Err(error) => failure = Some(error),
                 }
             }
-            Err(failure.unwrap_or_else(|| {
-                io::Error::other("the host name does not resolve to an address")
-            }))
+            Err(failure.unwrap_or_else(|| io::Error::other("the host name does not resolve to an address")))
         })
     }
 
@@ -86,10 +82,7 @@ impl Network for Tcp {
                     socket.bind((from, 0).into())?;
                     socket.connect(to).await?
                 }
-                #[expect(
-                    clippy::disallowed_methods,
-                    reason = "all other code connects through `Network`"
-                )]
+                #[expect(clippy::disallowed_methods, reason = "all other code connects through `Network`")]
                 _ => TcpStream::connect(addr).await?,
             };
             stream.set_nodelay(true)?;
@@ -106,10 +99,8 @@ const BACKLOG: u32 = 4096;
 
 /// Makes the kernel close a connection whose other end has been gone for 30 seconds. A side that only reads would never
 /// notice that the other side gave up during a network outage. The kernel of a paused process still responds.
-const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
-    .with_time(Duration::from_secs(10))
-    .with_interval(Duration::from_secs(5))
-    .with_retries(4);
+const KEEPALIVE: TcpKeepalive =
+    TcpKeepalive::new().with_time(Duration::from_secs(10)).with_interval(Duration::from_secs(5)).with_retries(4);
 
 fn listen_at(addr: SocketAddr) -> io::Result<TcpListener> {
     let socket = match addr {
@@ -157,16 +148,10 @@ mod tests {
     #[tokio::test]
     async fn connections_use_the_source_address() {
         let source_addr = Ipv4Addr::new(127, 0, 0, 9);
-        let mut listener = network_with_source_addr(source_addr)
-            .listen("127.0.0.1:0")
-            .await
-            .unwrap();
+        let mut listener = network_with_source_addr(source_addr).listen("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
         let network = World::real().network;
-        for (network, expected) in [
-            (network_with_source_addr(source_addr), "127.0.0.9:"),
-            (network, "127.0.0.1:"),
-        ] {
+        for (network, expected) in [(network_with_source_addr(source_addr), "127.0.0.9:"), (network, "127.0.0.1:")] {
             let connected = network.connect(&addr).await.unwrap();
             let (_accepted, from) = listener.accept().await.unwrap();
             assert!(from.starts_with(expected), "{from}");

@@ -53,13 +53,10 @@ impl Blocking {
         }
         let (done, result) = oneshot::channel();
         // If the shared thread could not start, run the check on a blocking thread.
-        if let Err(mpsc::SendError(check)) = CHECKS.send(Box::new(move || drop(done.send(check()))))
-        {
+        if let Err(mpsc::SendError(check)) = CHECKS.send(Box::new(move || drop(done.send(check())))) {
             self.run(check).await;
         }
-        result
-            .await
-            .expect("the check sends its result unless it panicked")
+        result.await.expect("the check sends its result unless it panicked")
     }
 }
 
@@ -115,10 +112,7 @@ mod tests {
 
     impl Clock for TestClock {
         fn now(&self) -> UnixMillis {
-            let elapsed = self
-                .running_since
-                .map(|since| since.elapsed())
-                .unwrap_or_default();
+            let elapsed = self.running_since.map(|since| since.elapsed()).unwrap_or_default();
             UnixMillis(self.origin_ms + elapsed.as_millis() as u64)
         }
     }
@@ -127,16 +121,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn aligned_sleeps_end_at_multiples_of_the_period() {
         // Columns: the clock's initial time, whether the clock runs, and the expected sleep for a period of 200 ms.
-        for (origin_ms, is_clock_running, expected_ms) in [
-            (1000, true, 200),
-            (1001, true, 199),
-            (1199, true, 1),
-            (1199, false, 200),
-        ] {
-            let clock = TestClock {
-                origin_ms,
-                running_since: is_clock_running.then(Instant::now),
-            };
+        for (origin_ms, is_clock_running, expected_ms) in
+            [(1000, true, 200), (1001, true, 199), (1199, true, 1), (1199, false, 200)]
+        {
+            let clock = TestClock { origin_ms, running_since: is_clock_running.then(Instant::now) };
             let mut world = World::real();
             world.clock = Arc::new(clock);
             let started = Instant::now();

@@ -53,21 +53,13 @@ pub(crate) struct SlowWorkLimiter {
 impl SlowWorkLimiter {
     /// Returns a limiter that lets `permits` computations run at once.
     pub(crate) fn new(permits: usize) -> Self {
-        Self {
-            permits: Semaphore::new(permits),
-            waiting: AtomicUsize::new(0),
-            batch_done: Notify::new(),
-        }
+        Self { permits: Semaphore::new(permits), waiting: AtomicUsize::new(0), batch_done: Notify::new() }
     }
 
     /// Waits for a turn, runs `work` on the calling thread and returns its result.
     pub(crate) async fn run<T>(&self, work: impl FnOnce() -> T) -> T {
         let waiter = WaiterGuard::begin(self);
-        let turn = self
-            .permits
-            .acquire()
-            .await
-            .expect("the semaphore is never closed");
+        let turn = self.permits.acquire().await.expect("the semaphore is never closed");
         drop(waiter);
         if BUSY_TIME.get() >= BATCH_DURATION {
             // This resumes after the thread has polled its sockets and run all ready tasks.
@@ -155,10 +147,7 @@ mod tests {
             tokio::task::yield_now().await;
         }
         let before = done.load(Ordering::Relaxed);
-        assert!(
-            before < CALLS / 2,
-            "{before} computations finished before the socket exchanges"
-        );
+        assert!(before < CALLS / 2, "{before} computations finished before the socket exchanges");
         for call in calls {
             assert_eq!(call.await.unwrap(), test_thread);
         }
@@ -173,8 +162,7 @@ mod tests {
         let [computed, returned] = [(); 2].map(|()| Arc::new(AtomicUsize::new(0)));
         let calls: Vec<_> = (0..CALLS)
             .map(|_| {
-                let (limiter, computed, returned) =
-                    (limiter.clone(), computed.clone(), returned.clone());
+                let (limiter, computed, returned) = (limiter.clone(), computed.clone(), returned.clone());
                 spawn(async move {
                     let work = || {
                         work_for(BATCH_DURATION / 5);
@@ -182,12 +170,8 @@ mod tests {
                     };
                     limiter.run(work).await;
                     // Count the results that are computed but not yet returned. About five fill a batch.
-                    let held_results =
-                        computed.load(Ordering::Relaxed) - returned.fetch_add(1, Ordering::Relaxed);
-                    assert!(
-                        held_results <= 6,
-                        "{held_results} results were held back, which is more than one batch"
-                    );
+                    let held_results = computed.load(Ordering::Relaxed) - returned.fetch_add(1, Ordering::Relaxed);
+                    assert!(held_results <= 6, "{held_results} results were held back, which is more than one batch");
                     held_results
                 })
             })
@@ -214,16 +198,10 @@ mod tests {
         assert!(is_pending(first.as_mut()).await);
         assert!(is_pending(second.as_mut()).await);
         drop(held);
-        assert!(
-            is_pending(first.as_mut()).await,
-            "the first result was not held although another caller waits"
-        );
+        assert!(is_pending(first.as_mut()).await, "the first result was not held although another caller waits");
         drop(second);
         let result = timeout(Duration::from_secs(5), first).await;
-        assert_eq!(
-            result.expect("the result is released once the other caller is canceled"),
-            1
-        );
+        assert_eq!(result.expect("the result is released once the other caller is canceled"), 1);
     }
 
     /// Catches a result that is held although no other caller is waiting.

@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
 use opentelemetry::trace::{
-    FutureExt as _, SpanBuilder, SpanContext, SpanId, SpanKind, Status, TraceContextExt as _,
-    TraceFlags, TraceId, TraceState,
+    FutureExt as _, SpanBuilder, SpanContext, SpanId, SpanKind, Status, TraceContextExt as _, TraceFlags, TraceId,
+    TraceState,
 };
 use opentelemetry::{Context, KeyValue, global};
 use tokio::time::Instant;
@@ -51,9 +51,7 @@ impl Span {
             return Self::default();
         }
         let parent = traceparent().and_then(|text| parse_traceparent(&text));
-        let parent = parent.map_or_else(Context::new, |caller| {
-            Context::new().with_remote_span_context(caller)
-        });
+        let parent = parent.map_or_else(Context::new, |caller| Context::new().with_remote_span_context(caller));
         let span = SpanBuilder::from_name(name).with_kind(SpanKind::Server);
         Self::start(span, &parent)
     }
@@ -64,22 +62,13 @@ impl Span {
             return Self::default();
         }
         let parent = Context::current();
-        if parent.has_active_span() {
-            Self::start(SpanBuilder::from_name(name), &parent)
-        } else {
-            Self::default()
-        }
+        if parent.has_active_span() { Self::start(SpanBuilder::from_name(name), &parent) } else { Self::default() }
     }
 
     /// Returns a handle on another node's span, so that this node can record children of it.
     pub fn from_peer(traceparent: &str) -> Self {
-        let remote_context = are_enabled()
-            .then(|| parse_traceparent(traceparent))
-            .flatten();
-        Self(
-            remote_context
-                .map(|remote_context| Context::new().with_remote_span_context(remote_context)),
-        )
+        let remote_context = are_enabled().then(|| parse_traceparent(traceparent)).flatten();
+        Self(remote_context.map(|remote_context| Context::new().with_remote_span_context(remote_context)))
     }
 
     fn start(span: SpanBuilder, parent: &Context) -> Self {
@@ -98,18 +87,13 @@ impl Span {
         let to_wall_clock = |time: Instant| wall_clock_now - now.saturating_duration_since(time);
         let span = SpanBuilder::from_name(name).with_start_time(to_wall_clock(from));
         let span = span.start_with_context(&global::tracer(SCOPE), context);
-        context
-            .with_span(span)
-            .span()
-            .end_with_timestamp(to_wall_clock(to));
+        context.with_span(span).span().end_with_timestamp(to_wall_clock(to));
     }
 
     /// Sets an attribute. The value must not contain client input.
     pub fn set_attribute(&self, name: &'static str, value: &str) {
         if let Some(context) = &self.0 {
-            context
-                .span()
-                .set_attribute(KeyValue::new(name, value.to_owned()));
+            context.span().set_attribute(KeyValue::new(name, value.to_owned()));
         }
     }
 
@@ -132,14 +116,8 @@ impl Span {
     /// Returns the `traceparent` value that identifies this span to another process, or `None` if the span is empty.
     pub fn traceparent(&self) -> Option<String> {
         let context = self.0.as_ref()?.span().span_context().clone();
-        let (trace, span, flags) = (
-            context.trace_id(),
-            context.span_id(),
-            context.trace_flags().to_u8(),
-        );
-        context
-            .is_valid()
-            .then(|| format!("00-{trace}-{span}-{flags:02x}"))
+        let (trace, span, flags) = (context.trace_id(), context.span_id(), context.trace_flags().to_u8());
+        context.is_valid().then(|| format!("00-{trace}-{span}-{flags:02x}"))
     }
 }
 
@@ -159,12 +137,8 @@ fn parse_traceparent(text: &str) -> Option<SpanContext> {
         let is_hex = |b: u8| b.is_ascii_digit() || (b'a'..=b'f').contains(&b);
         (part.len() == length && part.bytes().all(is_hex)).then_some(part)
     };
-    let (version, trace, span, flags) = (
-        next_hex_field(2)?,
-        next_hex_field(32)?,
-        next_hex_field(16)?,
-        next_hex_field(2)?,
-    );
+    let (version, trace, span, flags) =
+        (next_hex_field(2)?, next_hex_field(32)?, next_hex_field(16)?, next_hex_field(2)?);
     // The version `ff` is invalid. Version `00` has exactly four fields, but later versions may append more.
     if version == "ff" || version == "00" && parts.next().is_some() {
         return None;
@@ -190,15 +164,9 @@ mod tests {
         let valid = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
         let parsed = parse_traceparent(valid).unwrap();
         assert!(parsed.is_sampled() && parsed.is_remote());
-        assert_eq!(
-            parsed.trace_id().to_string(),
-            "0af7651916cd43dd8448eb211c80319c"
-        );
+        assert_eq!(parsed.trace_id().to_string(), "0af7651916cd43dd8448eb211c80319c");
         assert_eq!(parsed.span_id().to_string(), "b7ad6b7169203331");
-        assert!(
-            parse_traceparent(&valid.replace("-01", "-00"))
-                .is_some_and(|parsed| !parsed.is_sampled())
-        );
+        assert!(parse_traceparent(&valid.replace("-01", "-00")).is_some_and(|parsed| !parsed.is_sampled()));
         assert!(parse_traceparent(&format!("{}-more", valid.replacen("00", "01", 1))).is_some());
         for invalid in [
             "",

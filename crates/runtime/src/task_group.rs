@@ -50,8 +50,7 @@ impl Drop for Membership {
     fn drop(&mut self) {
         let killer = lock(&self.group.0.killers).remove(&self.task_id);
         // Drop the future inside the group, because its destructors may spawn tasks.
-        self.group
-            .enter(|| killer.into_iter().for_each(|kill| kill()));
+        self.group.enter(|| killer.into_iter().for_each(|kill| kill()));
     }
 }
 
@@ -122,18 +121,14 @@ mod tests {
     #[tokio::test]
     async fn a_kill_drops_the_tasks_of_its_group_at_once() {
         // Each group has a token, and a child task that holds a second reference to the token while it is alive.
-        let members =
-            [TaskGroup::default(), TaskGroup::default()].map(|group| (group, Arc::new(())));
+        let members = [TaskGroup::default(), TaskGroup::default()].map(|group| (group, Arc::new(())));
         for (group, token) in &members {
             let token = token.clone();
             let child = async move {
                 let _token = token;
                 std::future::pending::<()>().await;
             };
-            group
-                .enter(|| spawn(async { drop(spawn(child)) }))
-                .await
-                .unwrap();
+            group.enter(|| spawn(async { drop(spawn(child)) })).await.unwrap();
         }
         members[0].0.kill();
         assert_eq!(members.map(|(_, token)| Arc::strong_count(&token)), [1, 2]);

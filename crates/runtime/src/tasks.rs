@@ -64,10 +64,7 @@ impl Tasks {
 
     /// Runs request tasks and background tasks on separate runtimes.
     pub fn separate_pools(serving: &Runtime, background: &Runtime) -> Self {
-        Self(Some(Pools {
-            serving: serving.handle().clone(),
-            background: background.handle().clone(),
-        }))
+        Self(Some(Pools { serving: serving.handle().clone(), background: background.handle().clone() }))
     }
 
     fn serving(&self) -> Option<&Handle> {
@@ -79,10 +76,7 @@ impl Tasks {
     }
 
     /// Spawns a task on the request threads.
-    pub fn spawn_serving<T: Send + 'static>(
-        &self,
-        future: impl Future<Output = T> + Send + 'static,
-    ) -> JoinHandle<T> {
+    pub fn spawn_serving<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
         spawn_on(self.serving(), future)
     }
 
@@ -98,36 +92,23 @@ impl Tasks {
     /// continues as a task on the request threads, because other callers may wait for it.
     ///
     /// Spawning a task from the start would add a wake-up, and possibly a wait for a CPU, to each step.
-    pub fn run_inline_or_spawn(
-        &self,
-        future: impl Future<Output = ()> + Send + 'static,
-    ) -> InlineOrSpawned {
-        InlineOrSpawned {
-            future: Some(Box::pin(future)),
-            tasks: self.clone(),
-        }
+    pub fn run_inline_or_spawn(&self, future: impl Future<Output = ()> + Send + 'static) -> InlineOrSpawned {
+        InlineOrSpawned { future: Some(Box::pin(future)), tasks: self.clone() }
     }
 
     /// Returns whether the caller runs on the request threads. With a single pool, that is always true.
     pub fn is_serving(&self) -> bool {
         let current = Handle::try_current().map(|current| current.id());
-        self.serving()
-            .is_none_or(|serving| current.is_ok_and(|current| current == serving.id()))
+        self.serving().is_none_or(|serving| current.is_ok_and(|current| current == serving.id()))
     }
 
     /// Runs a future, and the tasks that it spawns, on the request threads. Canceling the call cancels the future.
-    pub async fn in_serving<T: Send + 'static>(
-        &self,
-        future: impl Future<Output = T> + Send + 'static,
-    ) -> T {
+    pub async fn in_serving<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> T {
         run_on(self.serving(), future).await
     }
 
     /// Runs a future, and the tasks that it spawns, on the background threads. Canceling the call cancels the future.
-    pub async fn in_background<T: Send + 'static>(
-        &self,
-        future: impl Future<Output = T> + Send + 'static,
-    ) -> T {
+    pub async fn in_background<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> T {
         run_on(self.background(), future).await
     }
 }
@@ -170,10 +151,7 @@ fn spawn_on<T: Send + 'static>(
     future: impl Future<Output = T> + Send + 'static,
 ) -> JoinHandle<T> {
     let future = TaskGroup::adopt(Box::pin(future));
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "all other code spawns tasks through this function"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "all other code spawns tasks through this function")]
     match runtime {
         Some(runtime) => runtime.spawn(future),
         None => tokio::spawn(future),
@@ -181,10 +159,7 @@ fn spawn_on<T: Send + 'static>(
 }
 
 /// Runs a future on `runtime`, or inline for `None`, and returns its output. Canceling the call cancels the future.
-async fn run_on<T: Send + 'static>(
-    runtime: Option<&Handle>,
-    future: impl Future<Output = T> + Send + 'static,
-) -> T {
+async fn run_on<T: Send + 'static>(runtime: Option<&Handle>, future: impl Future<Output = T> + Send + 'static) -> T {
     let Some(runtime) = runtime else {
         return future.await;
     };
@@ -204,10 +179,7 @@ const BLOCKING_KEEP_ALIVE: Duration = Duration::from_secs(2);
 
 /// Creates the request threads: one per core, or the number in `TOKIO_WORKER_THREADS`.
 pub fn serving_threads() -> io::Result<Runtime> {
-    Builder::new_multi_thread()
-        .enable_all()
-        .thread_keep_alive(BLOCKING_KEEP_ALIVE)
-        .build()
+    Builder::new_multi_thread().enable_all().thread_keep_alive(BLOCKING_KEEP_ALIVE).build()
 }
 
 /// Creates the background threads, which are half as many as the request threads.
@@ -236,11 +208,7 @@ mod tests {
     }
 
     fn serving_threads() -> Runtime {
-        Builder::new_multi_thread()
-            .enable_all()
-            .thread_name("serving")
-            .build()
-            .unwrap()
+        Builder::new_multi_thread().enable_all().thread_name("serving").build().unwrap()
     }
 
     /// Catches a task that runs on the wrong pool, wherever it was spawned from, and a task that outlives its canceled
@@ -251,23 +219,13 @@ mod tests {
         let background = background_threads(&serving).unwrap();
         let ended = serving.block_on(async {
             let tasks = Tasks::separate_pools(&serving, &background);
-            assert_eq!(
-                tasks.in_background(async { thread_name() }).await,
-                "keyrum-back"
-            );
-            assert_eq!(
-                tasks
-                    .spawn_background(async { thread_name() })
-                    .await
-                    .unwrap(),
-                "keyrum-back"
-            );
+            assert_eq!(tasks.in_background(async { thread_name() }).await, "keyrum-back");
+            assert_eq!(tasks.spawn_background(async { thread_name() }).await.unwrap(), "keyrum-back");
             let cloned = tasks.clone();
             let back_and_forth = async move { cloned.in_serving(async { thread_name() }).await };
             assert_eq!(tasks.in_background(back_and_forth).await, "serving");
             let cloned = tasks.clone();
-            let spawn_from_background =
-                async move { cloned.spawn_serving(async { thread_name() }).await.unwrap() };
+            let spawn_from_background = async move { cloned.spawn_serving(async { thread_name() }).await.unwrap() };
             assert_eq!(tasks.in_background(spawn_from_background).await, "serving");
 
             // Cancel a call with a timeout. The channel closes once its task has been dropped.
@@ -280,11 +238,7 @@ mod tests {
             assert!(waited.is_err());
             tokio::time::timeout(Duration::from_secs(20), ended).await
         });
-        assert!(
-            ended
-                .expect("the task is canceled together with its caller")
-                .is_err()
-        );
+        assert!(ended.expect("the task is canceled together with its caller").is_err());
         background.shutdown_background();
     }
 
@@ -320,12 +274,7 @@ mod tests {
                 assert!(waited.is_err());
                 release.send(()).unwrap();
                 let reported = tokio::time::timeout(Duration::from_secs(20), reported).await;
-                assert_eq!(
-                    reported
-                        .expect("the work continues after its caller is canceled")
-                        .unwrap(),
-                    "serving"
-                );
+                assert_eq!(reported.expect("the work continues after its caller is canceled").unwrap(), "serving");
             }))
             .unwrap();
         background.shutdown_background();
@@ -342,14 +291,9 @@ mod tests {
         let background = background_threads(&serving_threads()).unwrap();
         let nice = || rustix::process::getpriority_process(None).unwrap();
         let before = nice();
-        let background_nice =
-            background.block_on(spawn_on(Some(background.handle()), async move { nice() }));
+        let background_nice = background.block_on(spawn_on(Some(background.handle()), async move { nice() }));
         assert_eq!(background_nice.unwrap(), before.max(BACKGROUND_NICE));
-        assert_eq!(
-            nice(),
-            before,
-            "the priority of the test's own thread changed"
-        );
+        assert_eq!(nice(), before, "the priority of the test's own thread changed");
         background.shutdown_background();
     }
 }

@@ -30,10 +30,7 @@ pub struct World {
 impl World {
     /// Returns the host's real clock, randomness, TCP and blocking threads. All tasks share one thread pool.
     pub fn real() -> Self {
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "all other code gets randomness from `World`"
-        )]
+        #[expect(clippy::disallowed_methods, reason = "all other code gets randomness from `World`")]
         let random = ring::rand::SystemRandom::new();
         Self {
             clock: Arc::new(SystemClock),
@@ -54,14 +51,7 @@ impl World {
         switches: Switches,
     ) -> Self {
         let tasks = Tasks::single_pool();
-        Self {
-            clock,
-            entropy,
-            network,
-            blocking,
-            tasks,
-            switches,
-        }
+        Self { clock, entropy, network, blocking, tasks, switches }
     }
 
     /// Returns the switches of the safety mechanisms.
@@ -74,10 +64,7 @@ struct SystemClock;
 
 impl Clock for SystemClock {
     fn now(&self) -> UnixMillis {
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "all other code reads the clock through `World`"
-        )]
+        #[expect(clippy::disallowed_methods, reason = "all other code reads the clock through `World`")]
         let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         // A time before 1970 is reported as 1970, which the Region's clock ignores because it never goes back.
         UnixMillis(since.map_or(0, |d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX)))
@@ -89,8 +76,6 @@ struct SystemEntropy(ring::rand::SystemRandom);
 impl Entropy for SystemEntropy {
     fn fill(&self, bytes: &mut [u8]) {
         use ring::rand::SecureRandom;
-        self.0
-            .fill(bytes)
-            .expect("the operating system has randomness once it has booted");
+        self.0.fill(bytes).expect("the operating system has randomness once it has booted");
     }
 }

@@ -70,8 +70,8 @@ pub use identities::{IdentitiesForm, IdentityFileError};
 pub use recovery::{Chunk, RecoveryRequest, recovery_body, recovery_record};
 
 use self::bodies::{
-    AddMemberRequest, AdvanceClockRequest, AppliedResponse, ClockAdvanceResult, ErrorResponse,
-    MemberRequest, RegionsResponse, ResumeChannelRequest, ResumeChannelResponse,
+    AddMemberRequest, AdvanceClockRequest, AppliedResponse, ClockAdvanceResult, ErrorResponse, MemberRequest,
+    RegionsResponse, ResumeChannelRequest, ResumeChannelResponse,
 };
 use self::keys::KeyListQuery;
 use crate::audit::Auditor;
@@ -97,8 +97,7 @@ pub struct Admin {
 }
 
 /// Handles an admin route that concerns the node's host. It maps the request's JSON to the response's JSON.
-pub type HostRouteHandler =
-    Box<dyn Fn(Value) -> BoxFuture<'static, Result<Value, String>> + Send + Sync>;
+pub type HostRouteHandler = Box<dyn Fn(Value) -> BoxFuture<'static, Result<Value, String>> + Send + Sync>;
 
 /// The handlers for the admin routes that exist only in a multi-host cluster.
 pub struct HostRoutes {
@@ -121,8 +120,7 @@ impl AdminToken {
     /// Returns whether the request's Authorization header contains this token.
     fn authenticates(&self, parts: &Parts) -> bool {
         let presented = parts.headers.get(header::AUTHORIZATION);
-        let presented =
-            presented.and_then(|presented| presented.as_bytes().strip_prefix(b"Bearer "));
+        let presented = presented.and_then(|presented| presented.as_bytes().strip_prefix(b"Bearer "));
         presented.is_some_and(|presented| self.0.matches(presented))
     }
 }
@@ -191,12 +189,7 @@ impl Admin {
     /// Returns the handlers of the multi-host routes, or status 404 if the cluster runs on one host.
     fn host_routes(&self) -> Result<&HostRoutes, AdminError> {
         let host_routes = self.host_routes.as_ref();
-        host_routes.ok_or_else(|| {
-            AdminError(
-                404,
-                "this route is available only in a multi-host cluster".to_owned(),
-            )
-        })
+        host_routes.ok_or_else(|| AdminError(404, "this route is available only in a multi-host cluster".to_owned()))
     }
 
     /// Executes an authenticated request, and returns the response's JSON.
@@ -209,29 +202,18 @@ impl Admin {
             (&Method::POST, "/log") => history::search(&self.service, parse_body(body)?).await,
             (&Method::POST, "/log/rows") => history::rows(group, parse_body(body)?).await,
             (&Method::GET, "/log/checkpoint") => Ok(recovery_body(&group.checkpoint().await)),
-            (&Method::GET, "/past") => {
-                key_at_index::key_at_index(group, query.unwrap_or_default()).await
-            }
+            (&Method::GET, "/past") => key_at_index::key_at_index(group, query.unwrap_or_default()).await,
             (&Method::POST, "/calls") => self.recent_requests(request),
             (&Method::POST, "/keys") => self.list_keys(body).await,
-            (&Method::POST, "/clock/outlook") => Ok(json!(
-                self.service
-                    .scheduler()
-                    .clock_outlook(&parse_body(body)?)
-                    .await?
-            )),
+            (&Method::POST, "/clock/outlook") => {
+                Ok(json!(self.service.scheduler().clock_outlook(&parse_body(body)?).await?))
+            }
             (&Method::POST, "/clock/advance") => self.advance_clock(body).await,
             (&Method::POST, "/regions") => self.remote_regions().await,
             (&Method::POST, "/regions/reunite") => self.resume_channel(body).await,
-            (&Method::POST, "/recovery") => {
-                recovery::respond(&self.service, &parse_body(body)?).await
-            }
-            (&Method::POST, "/secret-files") => {
-                call_host_route(&self.host_routes()?.secret_files, body).await
-            }
-            (&Method::POST, "/nodes") => {
-                call_host_route(&self.host_routes()?.compare_nodes, body).await
-            }
+            (&Method::POST, "/recovery") => recovery::respond(&self.service, &parse_body(body)?).await,
+            (&Method::POST, "/secret-files") => call_host_route(&self.host_routes()?.secret_files, body).await,
+            (&Method::POST, "/nodes") => call_host_route(&self.host_routes()?.compare_nodes, body).await,
             (&Method::POST, "/certificates") if !body.is_empty() => {
                 call_host_route(&self.host_routes()?.certificates, body).await
             }
@@ -241,14 +223,10 @@ impl Admin {
                 let applied = self.service.identities().applied_identities();
                 Ok(json!(AppliedResponse { applied }))
             }
-            (&Method::POST, "/identities") => {
-                identities::change(&self.service, parse_body(body)?).await
-            }
+            (&Method::POST, "/identities") => identities::change(&self.service, parse_body(body)?).await,
             (&Method::POST, "/explain") => self.explain(body).await,
             (&Method::GET, "/domain-key") => domain_key::status(&self.service).await,
-            (&Method::POST, "/domain-key") => {
-                domain_key::change(&self.service, parse_body(body)?).await
-            }
+            (&Method::POST, "/domain-key") => domain_key::change(&self.service, parse_body(body)?).await,
             (&Method::POST, "/members/add") => {
                 let member: AddMemberRequest = parse_body(body)?;
                 empty_response(group.add_learner(member.id, member.addr).await)
@@ -260,27 +238,13 @@ impl Admin {
                 empty_response(group.remove(parse_body::<MemberRequest>(body)?.id).await)
             }
             (&Method::GET, "/faults") => faults::list(self.faults.as_ref()),
-            (&Method::POST, "/faults") => {
-                faults::inject(&self.service, self.faults.as_ref(), body).await
-            }
-            (&Method::POST, "/faults/rules") => {
-                faults::apply_rules(self.fault_rules.as_ref()).await
-            }
-            (&Method::POST, "/propagation") => Ok(json!(
-                self.service
-                    .faults()
-                    .propagation(&parse_body(body)?)
-                    .await?
-            )),
-            (&Method::DELETE, "/faults") => {
-                faults::clear(&self.service, self.faults.as_ref(), query).await
-            }
+            (&Method::POST, "/faults") => faults::inject(&self.service, self.faults.as_ref(), body).await,
+            (&Method::POST, "/faults/rules") => faults::apply_rules(self.fault_rules.as_ref()).await,
+            (&Method::POST, "/propagation") => Ok(json!(self.service.faults().propagation(&parse_body(body)?).await?)),
+            (&Method::DELETE, "/faults") => faults::clear(&self.service, self.faults.as_ref(), query).await,
             (&Method::POST, "/uses") => empty_response(self.service.uses().commit_uses().await),
             (&Method::POST, "/snapshot") => self.take_snapshot().await,
-            (method, path) => Err(AdminError(
-                404,
-                format!("the node's admin API has no route {method} {path}"),
-            )),
+            (method, path) => Err(AdminError(404, format!("the node's admin API has no route {method} {path}"))),
         }
     }
 
@@ -289,10 +253,7 @@ impl Admin {
         json!(NodeStatus {
             process: self.process_id,
             machine_clock: Some(request.received_at),
-            ..self
-                .service
-                .status()
-                .with_audit_error(self.audit.as_deref().and_then(Auditor::error))
+            ..self.service.status().with_audit_error(self.audit.as_deref().and_then(Auditor::error))
         })
     }
 
@@ -303,34 +264,21 @@ impl Admin {
                 let page = feed.page(query, request.received_at);
                 Ok(json!(page.map_err(|error| AdminError(400, error))?))
             }
-            None => Err(AdminError(
-                404,
-                "this node does not record recent requests".to_owned(),
-            )),
+            None => Err(AdminError(404, "this node does not record recent requests".to_owned())),
         }
     }
 
     async fn list_keys(&self, body: &[u8]) -> Result<Value, AdminError> {
-        let query =
-            KeyListQuery::parse(&parse_body(body)?).map_err(|message| AdminError(400, message))?;
-        Ok(self
-            .service
-            .inspect_state(move |state| json!(keys::page(state, &query)))
-            .await)
+        let query = KeyListQuery::parse(&parse_body(body)?).map_err(|message| AdminError(400, message))?;
+        Ok(self.service.inspect_state(move |state| json!(keys::page(state, &query))).await)
     }
 
     async fn advance_clock(&self, body: &[u8]) -> Result<Value, AdminError> {
         let advance: AdvanceClockRequest = parse_body(body)?;
         let advanced = if advance.is_step {
-            self.service
-                .scheduler()
-                .advance_clock(advance.by_ms)
-                .await?
+            self.service.scheduler().advance_clock(advance.by_ms).await?
         } else {
-            self.service
-                .scheduler()
-                .advance_clock_and_settle(advance.by_ms)
-                .await?
+            self.service.scheduler().advance_clock_and_settle(advance.by_ms).await?
         };
         Ok(json!(ClockAdvanceResult {
             region_clock_ms: advanced.now.0,
@@ -348,21 +296,11 @@ impl Admin {
 
     /// Runs one of the two phases that resume messaging with another Region.
     async fn resume_channel(&self, body: &[u8]) -> Result<Value, AdminError> {
-        let ResumeChannelRequest {
-            with: other_region,
-            resend,
-        } = parse_body(body)?;
+        let ResumeChannelRequest { with: other_region, resend } = parse_body(body)?;
         let resent_keys = if resend {
-            self.service
-                .replication()
-                .resend_shared_keys(&other_region)
-                .await?
+            self.service.replication().resend_shared_keys(&other_region).await?
         } else {
-            self.service
-                .replication()
-                .resume_channel(&other_region)
-                .await
-                .map(|()| 0)?
+            self.service.replication().resume_channel(&other_region).await.map(|()| 0)?
         };
         Ok(json!(ResumeChannelResponse { keys: resent_keys }))
     }
@@ -376,10 +314,7 @@ impl Admin {
     async fn take_snapshot(&self) -> Result<Value, AdminError> {
         match timeout(SNAPSHOT_TIMEOUT, self.service.group().snapshot()).await {
             Ok(result) => empty_response(result),
-            Err(_) => Err(AdminError(
-                503,
-                "the snapshot is still being taken".to_owned(),
-            )),
+            Err(_) => Err(AdminError(503, "the snapshot is still being taken".to_owned())),
         }
     }
 }
@@ -393,8 +328,7 @@ impl Handler for Admin {
             } else {
                 Err(AdminError(
                     401,
-                    "the Authorization header must be Bearer followed by the node's admin token"
-                        .to_owned(),
+                    "the Authorization header must be Bearer followed by the node's admin token".to_owned(),
                 ))
             };
             let (status, value) = match result {
@@ -426,14 +360,11 @@ async fn call_host_route(handler: &HostRouteHandler, body: &[u8]) -> Result<Valu
 
 /// Converts a success to an empty JSON object, and an error to status 503.
 fn empty_response<E: std::fmt::Display>(result: Result<(), E>) -> Result<Value, AdminError> {
-    result
-        .map(|()| json!({}))
-        .map_err(|error| AdminError(503, error.to_string()))
+    result.map(|()| json!({})).map_err(|error| AdminError(503, error.to_string()))
 }
 
 fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, AdminError> {
-    serde_json::from_slice(body)
-        .map_err(|error| AdminError(400, format!("invalid request body: {error}")))
+    serde_json::from_slice(body).map_err(|error| AdminError(400, format!("invalid request body: {error}")))
 }
 
 #[cfg(test)]
@@ -452,13 +383,7 @@ mod tests {
             token.authenticates(&request.body(()).unwrap().into_parts().0)
         };
         assert!(authenticates(Some("Bearer secret")));
-        for invalid in [
-            "Bearer ",
-            "Bearer secre",
-            "Bearer secret2",
-            "secret",
-            "Basic secret",
-        ] {
+        for invalid in ["Bearer ", "Bearer secre", "Bearer secret2", "secret", "Basic secret"] {
             assert!(!authenticates(Some(invalid)), "{invalid}");
         }
         assert!(!authenticates(None));

@@ -38,23 +38,14 @@ impl ApiService {
 
     /// Returns the service of a request in the Query protocol, and its action if Keyrum implements it. STS also gets
     /// the requests for services that Keyrum does not provide, and rejects them.
-    pub fn of_query(
-        parts: &Parts,
-        body: &[u8],
-        claim: Option<&SignatureClaim<'_>>,
-    ) -> (Self, Option<ApiAction>) {
+    pub fn of_query(parts: &Parts, body: &[u8], claim: Option<&SignatureClaim<'_>>) -> (Self, Option<ApiAction>) {
         let form = query::form(parts, body);
         let is_iam = match claim {
             Some(claim) => claim.service() == Self::Iam.name(),
-            None => form
-                .get("Version")
-                .is_some_and(|version| version == iam::API_VERSION),
+            None => form.get("Version").is_some_and(|version| version == iam::API_VERSION),
         };
         if is_iam {
-            (
-                Self::Iam,
-                iam::Operation::of_form(&form).map(ApiAction::Iam),
-            )
+            (Self::Iam, iam::Operation::of_form(&form).map(ApiAction::Iam))
         } else {
             (Self::Sts, StsAction::of_form(&form).map(ApiAction::Sts))
         }
@@ -77,8 +68,7 @@ impl ApiAction {
     pub fn all() -> impl Iterator<Item = Self> {
         let kms = Operation::ALL.iter().copied().map(Self::Kms);
         let sts = StsAction::ALL.iter().copied().map(Self::Sts);
-        kms.chain(sts)
-            .chain(iam::Operation::ALL.iter().map(Self::Iam))
+        kms.chain(sts).chain(iam::Operation::ALL.iter().map(Self::Iam))
     }
 
     /// Returns the action's name in its API.
@@ -160,12 +150,7 @@ impl<'r> ApiRequest<'r> {
         let claim = SignatureClaim::parse(&http.parts);
         let parsed = claim.as_ref().ok().and_then(Option::as_ref);
         let (service, action) = ApiService::of_query(&http.parts, &http.body, parsed);
-        Self {
-            http,
-            service,
-            action,
-            claim,
-        }
+        Self { http, service, action, claim }
     }
 
     /// Returns the operation, if the request is for KMS.
@@ -183,10 +168,7 @@ impl<'r> ApiRequest<'r> {
 
     /// Returns the signature, or `None` if the request is unsigned. Fails if the signature is malformed.
     pub fn checked_claim(&self) -> Result<Option<&SignatureClaim<'r>>, ApiError> {
-        self.claim
-            .as_ref()
-            .map(Option::as_ref)
-            .map_err(Clone::clone)
+        self.claim.as_ref().map(Option::as_ref).map_err(Clone::clone)
     }
 
     /// Returns the signature, unless it is absent or malformed.
@@ -199,9 +181,7 @@ impl<'r> ApiRequest<'r> {
         let IncomingRequest { parts, id, .. } = self.http;
         match self.service {
             ApiService::Kms => error_response(error),
-            ApiService::Sts => {
-                sts::error_response(error, *id, Format::from_accept_header(&parts.headers))
-            }
+            ApiService::Sts => sts::error_response(error, *id, Format::from_accept_header(&parts.headers)),
             ApiService::Iam => iam::error_response(error, *id),
         }
     }
@@ -237,11 +217,7 @@ mod tests {
             let (parts, ()) = request.unwrap().into_parts();
             let claim = SignatureClaim::parse(&parts).unwrap();
             let (found, action) = ApiService::of_query(&parts, b"", claim.as_ref());
-            assert_eq!(
-                (found, action.map(ApiAction::is_write)),
-                (service, is_write),
-                "{query}"
-            );
+            assert_eq!((found, action.map(ApiAction::is_write)), (service, is_write), "{query}");
         }
     }
 }

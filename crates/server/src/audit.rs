@@ -33,11 +33,7 @@ pub trait AuditedCall: Send {
     fn validated(&mut self, input: &Fields<'_>, context: &mut RequestContext);
 
     /// Records the result, and returns the result that the caller gets.
-    fn end<'a>(
-        &'a mut self,
-        context: &'a RequestContext,
-        result: CallResult,
-    ) -> BoxFuture<'a, CallResult>;
+    fn end<'a>(&'a mut self, context: &'a RequestContext, result: CallResult) -> BoxFuture<'a, CallResult>;
 }
 
 /// A completed request of STS or IAM.

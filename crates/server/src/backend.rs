@@ -4,9 +4,7 @@
 use std::future::ready;
 
 use keyrum_runtime::BoxFuture;
-use keyrum_service::{
-    AssumeRoleInput, AssumeRoleOutput, GetSessionTokenInput, RequestContext, TemporaryCredentials,
-};
+use keyrum_service::{AssumeRoleInput, AssumeRoleOutput, GetSessionTokenInput, RequestContext, TemporaryCredentials};
 use keyrum_state::KeyRef;
 use keyrum_types::NodeId;
 
@@ -65,12 +63,7 @@ pub trait Backend: Send + Sync + 'static {
     fn credentials(&self) -> &dyn CredentialSource;
 
     /// Returns all names of the keys that a request refers to, by identifier or by ciphertext.
-    fn key_names(
-        &self,
-        _context: &RequestContext,
-        _identifiers: &[&str],
-        _ciphertext: Option<&[u8]>,
-    ) -> Vec<String> {
+    fn key_names(&self, _context: &RequestContext, _identifiers: &[&str], _ciphertext: Option<&[u8]>) -> Vec<String> {
         Vec::new()
     }
 
@@ -95,9 +88,7 @@ pub trait Backend: Send + Sync + 'static {
         _context: &'a RequestContext,
         request: &'a iam::Request,
     ) -> BoxFuture<'a, Result<iam::Output, ApiError>> {
-        Box::pin(ready(Err(ApiError::unimplemented_operation(
-            request.name(),
-        ))))
+        Box::pin(ready(Err(ApiError::unimplemented_operation(request.name()))))
     }
 
     /// Executes STS GetCallerIdentity.

@@ -96,11 +96,7 @@ impl CallFacts {
             let named = || resolve(&key_identifier(body).filter(|name| !name.contains("alias/"))?);
             key = trace.written_key().or_else(named).or(key);
         }
-        Self {
-            key,
-            destination_key: trace.authorization.destination_key,
-            view,
-        }
+        Self { key, destination_key: trace.authorization.destination_key, view }
     }
 
     pub(crate) fn read_mode(&self) -> Option<ReadMode> {
@@ -138,18 +134,10 @@ impl CallDecision {
     pub fn with_summary(mut self) -> Self {
         let id = |arn: &String| arn.rsplit('/').next().unwrap_or_default().to_owned();
         let mut line = format!("as {}", self.principal);
-        line.extend(
-            self.via_service
-                .iter()
-                .map(|name| format!(" through {name}")),
-        );
+        line.extend(self.via_service.iter().map(|name| format!(" through {name}")));
         line.extend(self.source_arn.iter().map(|arn| format!(" for {arn}")));
         line.extend(self.key_arn.iter().map(|arn| format!(", key {}", id(arn))));
-        line.extend(
-            self.destination_key_arn
-                .iter()
-                .map(|arn| format!(", to key {}", id(arn))),
-        );
+        line.extend(self.destination_key_arn.iter().map(|arn| format!(", to key {}", id(arn))));
         match self.read_mode {
             _ if self.lag => line += ", on the old state of a lag",
             Some(mode) => line += &format!(", {}", mode.name()),
@@ -160,30 +148,19 @@ impl CallDecision {
             lines.push(denial.headline());
             lines.extend(denial.advice.iter().cloned());
         }
-        self.summary = lines
-            .iter()
-            .map(|line| escape_for_terminal(line).into_owned())
-            .collect();
+        self.summary = lines.iter().map(|line| escape_for_terminal(line).into_owned()).collect();
         self
     }
 }
 
 impl Denial {
     fn headline(&self) -> String {
-        let (Some(action), Some(resource), Some(policy)) =
-            (&self.action, &self.resource, &self.policy)
-        else {
+        let (Some(action), Some(resource), Some(policy)) = (&self.action, &self.resource, &self.policy) else {
             return self.reason.clone();
         };
-        let sid = self
-            .sid
-            .as_ref()
-            .map(|sid| format!(" ({sid})"))
-            .unwrap_or_default();
+        let sid = self.sid.as_ref().map(|sid| format!(" ({sid})")).unwrap_or_default();
         match self.statement {
-            Some(number) => format!(
-                "{action} on {resource} is denied by statement {number}{sid} of the {policy}."
-            ),
+            Some(number) => format!("{action} on {resource} is denied by statement {number}{sid} of the {policy}."),
             None => format!("{action} on {resource} is denied, because {}.", self.reason),
         }
     }
@@ -199,10 +176,7 @@ pub(crate) fn key_identifier(body: &[u8]) -> Option<String> {
     let Value::Object(members) = json::parse(body)? else {
         return None;
     };
-    match KEY_MEMBERS
-        .iter()
-        .find_map(|name| json::find(&members, name))?
-    {
+    match KEY_MEMBERS.iter().find_map(|name| json::find(&members, name))? {
         Value::Text(text) => Some(text.to_string()),
         _ => None,
     }

@@ -68,20 +68,12 @@ impl Kind {
             Self::User | Self::Account => ["User", "Users", "UserName", "UserId"],
             Self::Role => ["Role", "Roles", "RoleName", "RoleId"],
             Self::Group => ["Group", "Groups", "GroupName", "GroupId"],
-            Self::InstanceProfile => [
-                "InstanceProfile",
-                "InstanceProfiles",
-                "InstanceProfileName",
-                "InstanceProfileId",
-            ],
+            Self::InstanceProfile => {
+                ["InstanceProfile", "InstanceProfiles", "InstanceProfileName", "InstanceProfileId"]
+            }
             Self::Policy => ["Policy", "Policies", "PolicyName", "PolicyId"],
         };
-        KindMembers {
-            one,
-            list,
-            name,
-            id,
-        }
+        KindMembers { one, list, name, id }
     }
 
     fn identity_name(self, account: AccountId, name: &str) -> IdentityName {
@@ -123,10 +115,7 @@ impl Request {
     fn from_form(parts: &Parts, mut form: Form) -> Result<Self, ApiError> {
         let operation = Operation::of_form(&form);
         let Some(action) = form.remove("Action") else {
-            return Err(ApiError::client(
-                "MissingAction",
-                "The request must name an Action.",
-            ));
+            return Err(ApiError::client("MissingAction", "The request must name an Action."));
         };
         form.remove("Version");
         let operation = operation.ok_or_else(|| {
@@ -173,12 +162,9 @@ pub(crate) async fn execute(
     other: impl FnOnce(ServiceError) -> ApiError,
 ) -> Result<Output, ApiError> {
     parameters::validate(request)?;
-    let result =
-        service
-            .identities()
-            .run_iam_request(context, request.region.as_ref(), |transaction| {
-                (request.operation.run)(&mut Call::authorize(transaction, request)?)
-            });
+    let result = service.identities().run_iam_request(context, request.region.as_ref(), |transaction| {
+        (request.operation.run)(&mut Call::authorize(transaction, request)?)
+    });
     let result = result.await.map_err(|error| {
         let message = error.to_string();
         match error {
@@ -186,9 +172,7 @@ pub(crate) async fn execute(
                 Refusal::TooManyIdentities { .. } => conflict("LimitExceeded", message),
                 Refusal::NotReconciled { .. } => conflict("KeyrumNotReconciled", message),
                 Refusal::IdentityIdTaken { .. } => conflict("EntityAlreadyExists", message),
-                Refusal::InvalidIdentity { .. }
-                    if matches!(request.name(), "DeletePolicy" | "DeleteGroup") =>
-                {
+                Refusal::InvalidIdentity { .. } if matches!(request.name(), "DeletePolicy" | "DeleteGroup") => {
                     conflict("DeleteConflict", message)
                 }
                 Refusal::InvalidIdentity { .. } => invalid_input(message),
@@ -203,17 +187,11 @@ pub(crate) async fn execute(
 }
 
 fn conflict(code: &'static str, message: impl Into<String>) -> ApiError {
-    ApiError {
-        status: 409,
-        ..ApiError::client(code, message.into())
-    }
+    ApiError { status: 409, ..ApiError::client(code, message.into()) }
 }
 
 fn no_such_entity(message: String) -> ApiError {
-    ApiError {
-        status: 404,
-        ..ApiError::client("NoSuchEntity", message)
-    }
+    ApiError { status: 404, ..ApiError::client("NoSuchEntity", message) }
 }
 
 fn invalid_input(message: impl Into<String>) -> ApiError {
@@ -232,18 +210,6 @@ pub fn http_response(name: &str, output: Output, id: RequestUid) -> Response<Ful
 
 /// Returns an error response in IAM's format.
 pub fn error_response(error: &ApiError, id: RequestUid) -> Response<Full<Bytes>> {
-    let code = if error.status == 500 {
-        "ServiceFailure"
-    } else {
-        error.code
-    };
-    query::error_response(
-        &ApiError {
-            code,
-            ..error.clone()
-        },
-        id,
-        Format::Xml,
-        NAMESPACE,
-    )
+    let code = if error.status == 500 { "ServiceFailure" } else { error.code };
+    query::error_response(&ApiError { code, ..error.clone() }, id, Format::Xml, NAMESPACE)
 }

@@ -25,15 +25,13 @@ pub mod sigv4;
 pub mod sts;
 
 pub use admin::{
-    Admin, Chunk, HostRouteHandler, HostRoutes, IdentitiesForm, IdentityFileError, RecoveryRequest,
-    history, recovery_body, recovery_record,
+    Admin, Chunk, HostRouteHandler, HostRoutes, IdentitiesForm, IdentityFileError, RecoveryRequest, history,
+    recovery_body, recovery_record,
 };
 pub use api_request::{ApiAction, ApiRequest, ApiService};
 pub use backend::Backend;
 pub use http::secret_token::SecretToken;
-pub use metrics::{
-    DiskMetrics, NodeMetrics, NodeMetricsSource, RequestMetrics, RequestTotals, SyncHistogram,
-};
+pub use metrics::{DiskMetrics, NodeMetrics, NodeMetricsSource, RequestMetrics, RequestTotals, SyncHistogram};
 pub use operations::write_metadata as write_key_metadata;
 pub use protocol::error::{ApiError, kms_error_names};
 pub use request_feed::{FeedPage, FeedRecorder, RecentCall, RequestFeed};

@@ -206,26 +206,17 @@ impl RequestFeed {
         let explanation = Arc::new(explanation.await);
         drop(guard);
         let mut entries = lock(&self.0.entries);
-        if let Ok(at) = entries
-            .failed
-            .binary_search_by_key(&number, |entry| entry.number)
-        {
+        if let Ok(at) = entries.failed.binary_search_by_key(&number, |entry| entry.number) {
             entries.failed[at].explanation = Some(explanation);
         }
     }
 
     /// Returns the newest requests that match a query, oldest first, with counts of the omitted ones. Also extends the
     /// recording period. The error is a message that describes an invalid query.
-    pub fn page(
-        &self,
-        query: impl IntoIterator<Item = (String, String)>,
-        now: UnixMillis,
-    ) -> Result<FeedPage, String> {
+    pub fn page(&self, query: impl IntoIterator<Item = (String, String)>, now: UnixMillis) -> Result<FeedPage, String> {
         let mut filter = Filter::parse(query)?;
         // `fetch_max` leaves a feed that always records unchanged.
-        self.0
-            .record_until_ms
-            .fetch_max(now.0 + RECORDING_MS, Ordering::Relaxed);
+        self.0.record_until_ms.fetch_max(now.0 + RECORDING_MS, Ordering::Relaxed);
         let entries = lock(&self.0.entries);
         let count = entries.count;
         // The client's `after` is from before a restart, which resets the sequence numbers.
@@ -286,8 +277,7 @@ impl Filter {
         Ok(filter)
     }
     fn matches(&self, entry: &FeedEntry) -> bool {
-        let contains =
-            |text: &str, part: &str| part.is_empty() || text.to_lowercase().contains(part);
+        let contains = |text: &str, part: &str| part.is_empty() || text.to_lowercase().contains(part);
         let code = entry.error.as_ref().map(|(code, _)| *code);
         let result = match self.result.as_str() {
             "" => true,
@@ -298,16 +288,10 @@ impl Filter {
         };
         result
             && self.number.is_none_or(|number| number == entry.number)
-            && contains(
-                entry.region.as_ref().map_or("", Region::as_str),
-                &self.region,
-            )
+            && contains(entry.region.as_ref().map_or("", Region::as_str), &self.region)
             && contains(entry.operation, &self.operation)
             && (contains(&entry.principal, &self.principal)
-                || self
-                    .principal_name
-                    .as_ref()
-                    .is_some_and(|name| name.matches(&entry.principal)))
+                || self.principal_name.as_ref().is_some_and(|name| name.matches(&entry.principal)))
             && (self.key.is_empty() || contains(&entry.key.text(), &self.key))
     }
 }
@@ -332,11 +316,7 @@ impl FeedEntry {
             "why": self.explanation.as_deref(),
             "fault": self.fault,
         });
-        RecentCall {
-            number: self.number,
-            at_ms: self.at.0,
-            details,
-        }
+        RecentCall { number: self.number, at_ms: self.at.0, details }
     }
 }
 

@@ -41,11 +41,7 @@ impl<'a> ServiceCall<'a> {
     /// Returns what a request's headers claim, or `None` if it is a direct call.
     pub fn from_headers(headers: &'a HeaderMap) -> Option<Self> {
         // A value that is not text is as invalid as an empty one.
-        let value = |name: &HeaderName| {
-            headers
-                .get(name)
-                .map(|value| value.to_str().unwrap_or_default())
-        };
+        let value = |name: &HeaderName| headers.get(name).map(|value| value.to_str().unwrap_or_default());
         let call = Self {
             via: value(&VIA_HEADER),
             principal: value(&PRINCIPAL_HEADER),
@@ -59,7 +55,10 @@ impl<'a> ServiceCall<'a> {
     pub fn apply_to(self, mut caller: Caller, region: &Region) -> Result<Caller, String> {
         if let Some(name) = self.principal {
             if name.len() > SERVICE_BYTES_MAX || !is_service_name(name) {
-                return Err("The service principal (x-keyrum-service-principal) must be a name such as sns.amazonaws.com.".to_owned());
+                return Err(
+                    "The service principal (x-keyrum-service-principal) must be a name such as sns.amazonaws.com."
+                        .to_owned(),
+                );
             }
             // The service has neither the credentials nor the session of the client that plays its part.
             let details = CallerDetails {
@@ -68,24 +67,14 @@ impl<'a> ServiceCall<'a> {
                 session_policies: Vec::new(),
                 ..caller.details
             };
-            caller = Caller {
-                arn: name.to_owned(),
-                conditions: BTreeMap::new(),
-                details,
-                ..caller
-            };
+            caller = Caller { arn: name.to_owned(), conditions: BTreeMap::new(), details, ..caller };
         }
         let account = caller.account;
-        let mut set =
-            |key: &str, value: String| caller.conditions.insert(key.to_owned(), vec![value]);
+        let mut set = |key: &str, value: String| caller.conditions.insert(key.to_owned(), vec![value]);
         if let Some(name) = self.via {
-            let is_allowed =
-                |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+            let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
             if !(1..=SERVICE_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_allowed) {
-                return Err(
-                    "The service to call through (x-keyrum-via-service) must be a name such as s3."
-                        .to_owned(),
-                );
+                return Err("The service to call through (x-keyrum-via-service) must be a name such as s3.".to_owned());
             }
             set(VIA_SERVICE, format!("{name}.{region}.amazonaws.com"));
         }
@@ -100,10 +89,7 @@ impl<'a> ServiceCall<'a> {
                     .to_owned());
             }
             // The ARN of a bucket has no account.
-            set(
-                SOURCE_ACCOUNT,
-                source_account(arn)?.unwrap_or(account).to_string(),
-            );
+            set(SOURCE_ACCOUNT, source_account(arn)?.unwrap_or(account).to_string());
             set(SOURCE_ARN, arn.to_owned());
         }
         Ok(caller)
@@ -125,13 +111,12 @@ pub(crate) fn source_account(arn: &str) -> Result<Option<AccountId>, String> {
         ["arn", partition, service, _, account, resource]
             if arn.len() <= ARN_BYTES_MAX && ![partition, service, resource].contains(&"") =>
         {
-            Some(account)
-                .filter(|id| !id.is_empty())
-                .map(str::parse)
-                .transpose()
-                .ok()
+            Some(account).filter(|id| !id.is_empty()).map(str::parse).transpose().ok()
         }
         _ => None,
     };
-    account.ok_or_else(|| "The source ARN (x-keyrum-source-arn) must be an ARN such as arn:aws:sns:us-east-1:111122223333:alarms.".to_owned())
+    account.ok_or_else(|| {
+        "The source ARN (x-keyrum-source-arn) must be an ARN such as arn:aws:sns:us-east-1:111122223333:alarms."
+            .to_owned()
+    })
 }

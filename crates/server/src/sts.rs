@@ -11,8 +11,7 @@ use hyper::Response;
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
 use keyrum_service::{
-    Applicant, AssumeRoleInput, AssumeRoleOutput, GetSessionTokenInput, StsError,
-    TemporaryCredentials,
+    Applicant, AssumeRoleInput, AssumeRoleOutput, GetSessionTokenInput, StsError, TemporaryCredentials,
 };
 
 mod action;
@@ -21,9 +20,7 @@ mod web_identity;
 use crate::http::RequestUid;
 use crate::protocol::error::ApiError;
 use crate::protocol::json::ObjectWriter;
-use crate::protocol::query::{
-    self, Form, Member, form, formatted_response, parse_list, parse_tags, request_id,
-};
+use crate::protocol::query::{self, Form, Member, form, formatted_response, parse_list, parse_tags, request_id};
 use crate::service_call;
 use crate::sigv4::{AcceptedCredentials, iso_date};
 
@@ -205,9 +202,7 @@ pub fn parse(parts: &Parts, body: &[u8]) -> Result<Request, ApiError> {
             let input = identity.apply_to(parse_assume_role(&form)?);
             Ok(Request::AssumeRoleWithWebIdentity(input, identity))
         }
-        Some(StsAction::KeyrumCreateSession) => {
-            parse_create_session(&form).map(Request::AssumeRole)
-        }
+        Some(StsAction::KeyrumCreateSession) => parse_create_session(&form).map(Request::AssumeRole),
         Some(StsAction::GetSessionToken) => {
             reject_mfa(&form)?;
             Ok(Request::GetSessionToken(GetSessionTokenInput {
@@ -215,45 +210,24 @@ pub fn parse(parts: &Parts, body: &[u8]) -> Result<Request, ApiError> {
                 token_bytes_min: parse_number(&form, "MinimumSessionTokenSize")?,
             }))
         }
-        None if action.is_empty() => Err(ApiError::client(
-            "MissingAction",
-            "The request must name an Action.",
-        )),
-        None => Err(ApiError::client(
-            INVALID_ACTION,
-            format!("Could not find operation {action} for version {version}"),
-        )),
+        None if action.is_empty() => Err(ApiError::client("MissingAction", "The request must name an Action.")),
+        None => {
+            Err(ApiError::client(INVALID_ACTION, format!("Could not find operation {action} for version {version}")))
+        }
     }
 }
 
 fn parse_create_session(form: &Form) -> Result<AssumeRoleInput, ApiError> {
-    let known = [
-        "Action",
-        "Version",
-        "Role",
-        "SourceArn",
-        "RoleSessionName",
-        "DurationSeconds",
-        "SurviveReset",
-    ];
+    let known = ["Action", "Version", "Role", "SourceArn", "RoleSessionName", "DurationSeconds", "SurviveReset"];
     if let Some(name) = form.keys().find(|name| !known.contains(&name.as_str())) {
         let known = known[2..].join(", ");
-        return Err(ApiError::validation(format!(
-            "{CREATE_SESSION} has no parameter {name:.64}. It takes {known}."
-        )));
+        return Err(ApiError::validation(format!("{CREATE_SESSION} has no parameter {name:.64}. It takes {known}.")));
     }
     let source_arn = form.get("SourceArn");
-    source_arn
-        .map(|arn| service_call::source_account(arn))
-        .transpose()
-        .map_err(ApiError::validation)?;
+    source_arn.map(|arn| service_call::source_account(arn)).transpose().map_err(ApiError::validation)?;
     Ok(AssumeRoleInput {
         role_arn: form.get("Role").cloned(),
-        session_name: Some(
-            form.get("RoleSessionName")
-                .map_or("keyrum", String::as_str)
-                .to_owned(),
-        ),
+        session_name: Some(form.get("RoleSessionName").map_or("keyrum", String::as_str).to_owned()),
         duration_seconds: parse_number(form, "DurationSeconds")?,
         applicant: Applicant::TrustedService(source_arn.cloned()),
         is_lasting: form
@@ -267,10 +241,7 @@ fn parse_create_session(form: &Form) -> Result<AssumeRoleInput, ApiError> {
 fn parse_assume_role(form: &Form) -> Result<AssumeRoleInput, ApiError> {
     reject_mfa(form)?;
     // Trusted contexts would change the session's permissions, so they must not be ignored.
-    if form
-        .keys()
-        .any(|name| name.starts_with("ProvidedContexts."))
-    {
+    if form.keys().any(|name| name.starts_with("ProvidedContexts.")) {
         return Err(ApiError::validation("ProvidedContexts is not supported."));
     }
     let text = |name: &str| form.get(name).cloned();
@@ -294,10 +265,7 @@ fn parse_assume_role(form: &Form) -> Result<AssumeRoleInput, ApiError> {
 /// Deviation: Keyrum has no MFA devices, so every code is rejected as invalid.
 fn reject_mfa(form: &Form) -> Result<(), ApiError> {
     if form.contains_key("SerialNumber") || form.contains_key("TokenCode") {
-        Err(ApiError::client(
-            "AccessDenied",
-            "MultiFactorAuthentication failed with invalid MFA one time pass code.",
-        ))
+        Err(ApiError::client("AccessDenied", "MultiFactorAuthentication failed with invalid MFA one time pass code."))
     } else {
         Ok(())
     }
@@ -312,11 +280,7 @@ fn parse_number(form: &Form, name: &str) -> Result<Option<i64>, ApiError> {
 }
 
 /// Returns the HTTP response for an action's result. XML and JSON have the same members under the same names.
-pub fn http_response(
-    output: &StsResponse,
-    id: RequestUid,
-    format: Format,
-) -> Response<Full<Bytes>> {
+pub fn http_response(output: &StsResponse, id: RequestUid, format: Format) -> Response<Full<Bytes>> {
     let text = |text| Member::Text(Cow::Borrowed(text));
     let (names, members) = match output {
         StsResponse::Identity(identity) => (
@@ -327,46 +291,31 @@ pub fn http_response(
                 ("Account", text(&identity.account)),
             ],
         ),
-        StsResponse::Role(role) => (
-            ["AssumeRoleResponse", "AssumeRoleResult"],
-            assumed_role_members(role),
-        ),
+        StsResponse::Role(role) => (["AssumeRoleResponse", "AssumeRoleResult"], assumed_role_members(role)),
         StsResponse::WebRole(role, identity) => {
             let mut members = assumed_role_members(role);
             members.extend(identity.members().map(|(name, value)| (name, text(value))));
-            let names = [
-                "AssumeRoleWithWebIdentityResponse",
-                "AssumeRoleWithWebIdentityResult",
-            ];
+            let names = ["AssumeRoleWithWebIdentityResponse", "AssumeRoleWithWebIdentityResult"];
             (names, members)
         }
-        StsResponse::Session(session) => (
-            ["GetSessionTokenResponse", "GetSessionTokenResult"],
-            credentials_members(session).into(),
-        ),
+        StsResponse::Session(session) => {
+            (["GetSessionTokenResponse", "GetSessionTokenResult"], credentials_members(session).into())
+        }
     };
     let [response, result] = names;
-    let members = vec![
-        (result, Member::Group(members)),
-        ("ResponseMetadata", request_id(id)),
-    ];
+    let members = vec![(result, Member::Group(members)), ("ResponseMetadata", request_id(id))];
     formatted_response(200, format, NAMESPACE, response, &members)
 }
 
 fn assumed_role_members(role: &AssumeRoleOutput) -> Vec<(&'static str, Member<'_>)> {
     let text = |text| Member::Text(Cow::Borrowed(text));
-    let user = vec![
-        ("AssumedRoleId", text(&role.assumed_role_id)),
-        ("Arn", text(&role.arn)),
-    ];
+    let user = vec![("AssumedRoleId", text(&role.assumed_role_id)), ("Arn", text(&role.arn))];
     let mut members = vec![("AssumedRoleUser", Member::Group(user))];
     members.extend(credentials_members(&role.credentials));
     if let Some(percent) = role.packed_policy_percent {
         members.push(("PackedPolicySize", Member::Number(percent.into())));
     }
-    members.extend(
-        (role.source_identity.as_deref()).map(|name| ("SourceIdentity", Member::Text(name.into()))),
-    );
+    members.extend((role.source_identity.as_deref()).map(|name| ("SourceIdentity", Member::Text(name.into()))));
     members
 }
 
@@ -383,30 +332,20 @@ fn credentials_members(credentials: &TemporaryCredentials) -> [(&'static str, Me
     [
         ("Credentials", Member::Group(members)),
         ("SessionTokenSize", Member::Number(size)),
-        (
-            "SessionTokenUtilization",
-            Member::Number(credentials.token_percent() as u64),
-        ),
+        ("SessionTokenUtilization", Member::Number(credentials.token_percent() as u64)),
     ]
 }
 
 /// Converts an STS error of the service to an API error. `other` converts the errors that are not specific to STS.
-pub(crate) fn api_error(
-    error: StsError,
-    other: impl FnOnce(keyrum_service::ServiceError) -> ApiError,
-) -> ApiError {
+pub(crate) fn api_error(error: StsError, other: impl FnOnce(keyrum_service::ServiceError) -> ApiError) -> ApiError {
     let text = error.to_string();
     match error {
         StsError::AccessDenied(_) => ApiError::client("AccessDenied", text),
         StsError::Validation(_) => ApiError::validation(text),
         StsError::InvalidParameter(_) => ApiError::client("InvalidParameterValue", text),
-        StsError::MalformedPolicy(_) | StsError::NoSuchPolicy(_) => {
-            ApiError::client("MalformedPolicyDocument", text)
-        }
+        StsError::MalformedPolicy(_) | StsError::NoSuchPolicy(_) => ApiError::client("MalformedPolicyDocument", text),
         StsError::TooLarge(_) => ApiError::client("PackedPolicyTooLarge", text),
-        StsError::NoIdentityProvider | StsError::InvalidToken(_) => {
-            ApiError::client("InvalidIdentityToken", text)
-        }
+        StsError::NoIdentityProvider | StsError::InvalidToken(_) => ApiError::client("InvalidIdentityToken", text),
         StsError::ExpiredToken { .. } => ApiError::client(query::EXPIRED_WEB_IDENTITY, text),
         StsError::NoSessionKey => ApiError::server("InternalFailure", text),
         StsError::Service(error) => other(error),
@@ -425,12 +364,7 @@ mod tests {
     use super::*;
 
     fn parse_request(uri: &str, body: &str) -> Result<Request, ApiError> {
-        let parts = hyper::Request::builder()
-            .uri(uri)
-            .body(())
-            .unwrap()
-            .into_parts()
-            .0;
+        let parts = hyper::Request::builder().uri(uri).body(()).unwrap().into_parts().0;
         parse(&parts, body.as_bytes())
     }
 
@@ -444,29 +378,14 @@ mod tests {
     /// Catches an unknown action or version that is treated as GetCallerIdentity.
     #[test]
     fn unknown_actions_are_rejected() {
-        assert_eq!(
-            parse_get_caller_identity("/", "Action=GetCallerIdentity&Version=2011-06-15"),
-            Ok(())
-        );
-        assert_eq!(
-            parse_get_caller_identity(
-                "/?Action=GetCallerIdentity&Version=2011-06-15&X-Amz-Date=1",
-                ""
-            ),
-            Ok(())
-        );
+        assert_eq!(parse_get_caller_identity("/", "Action=GetCallerIdentity&Version=2011-06-15"), Ok(()));
+        assert_eq!(parse_get_caller_identity("/?Action=GetCallerIdentity&Version=2011-06-15&X-Amz-Date=1", ""), Ok(()));
         assert_eq!(
             parse_get_caller_identity("/", "Action=AssumeRoleWithSAML&Version=2011-06-15"),
             Err("InvalidAction")
         );
-        assert_eq!(
-            parse_get_caller_identity("/", "Action=GetCallerIdentity&Version=2000-01-01"),
-            Err("InvalidAction")
-        );
-        assert_eq!(
-            parse_get_caller_identity("/", "\u{0}"),
-            Err("MissingAction")
-        );
+        assert_eq!(parse_get_caller_identity("/", "Action=GetCallerIdentity&Version=2000-01-01"), Err("InvalidAction"));
+        assert_eq!(parse_get_caller_identity("/", "\u{0}"), Err("MissingAction"));
     }
 
     /// Catches a parameter of AssumeRole that is lost or misread, and an unsupported one that is ignored although it
@@ -483,9 +402,7 @@ mod tests {
             session_name: Some("s".to_owned()),
             duration_seconds: Some(900),
             policy: Some("{}".to_owned()),
-            tags: tags
-                .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                .into(),
+            tags: tags.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
             transitive_tag_keys: vec!["b".to_owned()],
             policy_arns: vec!["p".to_owned()],
             source_identity: Some("ada".to_owned()),
@@ -496,10 +413,7 @@ mod tests {
         for (more, code) in [
             ("PolicyArns.member.2.Arn=x", "MalformedInput"),
             ("TransitiveTagKeys.member.x=a", "MalformedInput"),
-            (
-                "ProvidedContexts.member.1.ContextAssertion=x",
-                "ValidationException",
-            ),
+            ("ProvidedContexts.member.1.ContextAssertion=x", "ValidationException"),
             ("SerialNumber=x", "AccessDenied"),
             ("TokenCode=123456", "AccessDenied"),
             ("Tags.member.x.Key=a", "MalformedInput"),
@@ -513,10 +427,7 @@ mod tests {
         let duration_seconds = Some(900);
         assert_eq!(
             session,
-            Ok(Request::GetSessionToken(GetSessionTokenInput {
-                duration_seconds,
-                token_bytes_min: None
-            }))
+            Ok(Request::GetSessionToken(GetSessionTokenInput { duration_seconds, token_bytes_min: None }))
         );
         assert!(parse_request("/", "Action=GetSessionToken&TokenCode=1").is_err());
     }
@@ -538,8 +449,7 @@ mod tests {
         });
         let id = RequestUid::from_bytes([1; 16]);
         let (parts, mut body) = http_response(&role, id, Format::Xml).into_parts();
-        let text =
-            futures_util::FutureExt::now_or_never(http_body_util::BodyExt::collect(&mut body));
+        let text = futures_util::FutureExt::now_or_never(http_body_util::BodyExt::collect(&mut body));
         let text = text.unwrap().unwrap().to_bytes();
         assert_eq!(parts.status, 200);
         let expected = format!(
@@ -562,10 +472,7 @@ mod tests {
         assert_eq!(error_response(&denied, id, Format::Xml).status(), 403);
         let unknown = ApiError::client("UnrecognizedClientException", "");
         assert_eq!(error_response(&unknown, id, Format::Xml).status(), 403);
-        assert_eq!(
-            error_response(&ApiError::validation("x"), id, Format::Xml).status(),
-            400
-        );
+        assert_eq!(error_response(&ApiError::validation("x"), id, Format::Xml).status(), 400);
     }
 
     /// Catches a JSON response whose members differ from those of AWS STS.
@@ -632,19 +539,11 @@ mod tests {
             ("InvalidSignatureException", "SignatureDoesNotMatch", 403),
             ("UnrecognizedClientException", "InvalidClientTokenId", 403),
             ("ExpiredTokenException", "ExpiredToken", 403),
-            (
-                "MissingAuthenticationTokenException",
-                "MissingAuthenticationToken",
-                403,
-            ),
+            ("MissingAuthenticationTokenException", "MissingAuthenticationToken", 403),
             ("IncompleteSignatureException", "IncompleteSignature", 403),
             ("ValidationException", "ValidationError", 400),
         ] {
-            let response = error_response(
-                &ApiError::client(code, ""),
-                RequestUid::from_bytes([0; 16]),
-                Format::Xml,
-            );
+            let response = error_response(&ApiError::client(code, ""), RequestUid::from_bytes([0; 16]), Format::Xml);
             assert_eq!(response.status(), status, "{code}");
             let body = format!("{:?}", response.into_body());
             assert!(body.contains(&format!("<Code>{name}</Code>")), "{body}");

@@ -14,7 +14,6 @@ pub(crate) fn empty_state(region: &Region) -> State {
     let mut state = State::new(region.clone());
     let level = FEATURE_LEVEL_SUPPORTED;
     let raise = Command::RaiseFeatureLevel(command::RaiseFeatureLevel { level });
-    apply_command(&mut state, None, UnixMillis(0), &raise)
-        .expect("a new Region accepts the latest feature level");
+    apply_command(&mut state, None, UnixMillis(0), &raise).expect("a new Region accepts the latest feature level");
     state
 }

@@ -209,13 +209,8 @@ impl Scheduler {
         loop {
             leader.borrow_and_update();
             let done = !group.is_leader() || group.raise_feature_level().await;
-            let retry = async {
-                if done {
-                    std::future::pending().await
-                } else {
-                    sleep(FEATURE_LEVEL_RETRY_INTERVAL).await
-                }
-            };
+            let retry =
+                async { if done { std::future::pending().await } else { sleep(FEATURE_LEVEL_RETRY_INTERVAL).await } };
             let changed = tokio::select! {
                 changed = leader.changed() => changed,
                 () = retry => Ok(()),
@@ -268,10 +263,7 @@ impl Scheduler {
                 if group.needs_clock_entry() {
                     // An idle Region needs an occasional entry to keep its clock current. If this fails, the next
                     // iteration retries it.
-                    let _ = self
-                        .log
-                        .propose_as_region(Command::Tick(command::Tick))
-                        .await;
+                    let _ = self.log.propose_as_region(Command::Tick(command::Tick)).await;
                 }
                 // Do not hold a view of the state while sleeping, because it would keep deleted data in memory.
                 let due = due_in_ms(&group.state(), self.world.clock.now());
@@ -321,19 +313,12 @@ impl Scheduler {
     }
 
     /// Returns the Region's upcoming work and message counters. Fails if the planned advance would be rejected.
-    pub async fn clock_outlook(
-        &self,
-        query: &ClockOutlookQuery,
-    ) -> Result<ClockOutlook, ServiceError> {
+    pub async fn clock_outlook(&self, query: &ClockOutlookQuery) -> Result<ClockOutlook, ServiceError> {
         let state = self.state_to_advance(query.planned_ms).await?;
         let now = state.region_time(self.world.clock.now());
         let window_end = |first: UnixMillis| first.plus_ms(CLOCK_STEP_WINDOW_MS);
-        let deletions = state
-            .next_due()
-            .and_then(|first| state.last_due_by(window_end(first)));
-        let rotations = state
-            .next_rotation_due()
-            .and_then(|first| state.rotations_due_by(window_end(first)).last());
+        let deletions = state.next_due().and_then(|first| state.last_due_by(window_end(first)));
+        let rotations = state.next_rotation_due().and_then(|first| state.rotations_due_by(window_end(first)).last());
         let mut outlook = ClockOutlook {
             has_outage: self.faults.has_kms_outage(),
             clock_ms: state.clock().0,
@@ -342,10 +327,7 @@ impl Scheduler {
             ..ClockOutlook::default()
         };
         for region in state.peer_regions() {
-            let (sent, received) = (
-                self.faults.deliverable_through(&state, region),
-                state.channel(region).cursor,
-            );
+            let (sent, received) = (self.faults.deliverable_through(&state, region), state.channel(region).cursor);
             outlook.sent.insert(region.clone(), sent);
             outlook.received.insert(region.clone(), received);
         }
@@ -384,10 +366,7 @@ impl Scheduler {
 
     /// Advances the clock, and also waits for other Regions: until multi-Region keys are rotated, and every primary
     /// key's Region knows about deleted replicas. This serves the callers that move a single Region in one jump.
-    pub async fn advance_clock_and_settle(
-        &self,
-        by_ms: u64,
-    ) -> Result<ClockAdvanced, ServiceError> {
+    pub async fn advance_clock_and_settle(&self, by_ms: u64) -> Result<ClockAdvanced, ServiceError> {
         let (before, after) = self.advance_and_run_due_work(by_ms).await?;
         let settled = timeout(SETTLE_TIMEOUT, self.wait_until_settled(&before, &after)).await;
         // A timeout is not an error, because the summary reports the rotations that are still waiting.
@@ -417,15 +396,10 @@ impl Scheduler {
     }
 
     /// Advances the clock and runs the work that became due. Returns the states from before and after.
-    async fn advance_and_run_due_work(
-        &self,
-        by_ms: u64,
-    ) -> Result<(Arc<State>, Arc<State>), ServiceError> {
+    async fn advance_and_run_due_work(&self, by_ms: u64) -> Result<(Arc<State>, Arc<State>), ServiceError> {
         let group = &self.group;
         let before = self.state_to_advance(by_ms).await?;
-        self.log
-            .propose_as_region(Command::AdvanceClock(command::AdvanceClock { by_ms }))
-            .await?;
+        self.log.propose_as_region(Command::AdvanceClock(command::AdvanceClock { by_ms })).await?;
         loop {
             let state = group.read(ReadMode::Linearizable).await?;
             // Use the time of the last command, because no later command can have an earlier one.
@@ -452,11 +426,7 @@ impl Scheduler {
         };
         let mut event_count = 0;
         if has_deletions {
-            event_count += self
-                .log
-                .propose_as_region(Command::Tick(command::Tick))
-                .await?
-                .len();
+            event_count += self.log.propose_as_region(Command::Tick(command::Tick)).await?.len();
         }
         // Only the leader rotates keys that have replicas, so that the rate limit holds for the whole Region.
         if !rotations.is_empty() && (!has_multi_region_keys || self.group.is_leader()) {
@@ -477,9 +447,7 @@ impl Scheduler {
 /// incomplete, because the leader also proposes the work as soon as it is due.
 fn summarize_advance(before: &State, after: &State) -> ClockAdvanced {
     let now = after.clock();
-    let deleted = before
-        .deletions_due_by(now)
-        .filter(|key| after.key(*key).is_none());
+    let deleted = before.deletions_due_by(now).filter(|key| after.key(*key).is_none());
     let rotation_count = |state: &State, key: KeyRef| {
         let rotation = state.rotation(key);
         rotation.map_or(0, |rotation| rotation.rotations.len())
@@ -517,17 +485,9 @@ fn due_in_ms(state: &State, system_time: UnixMillis) -> Option<u64> {
 }
 
 /// Checks that advancing the clock by `by_ms` would not pass [`CLOCK_MAX`], given the system time.
-fn check_advance_limit(
-    state: &State,
-    system_time: UnixMillis,
-    by_ms: u64,
-) -> Result<(), ServiceError> {
+fn check_advance_limit(state: &State, system_time: UnixMillis, by_ms: u64) -> Result<(), ServiceError> {
     let left_ms = CLOCK_MAX.0.saturating_sub(state.region_time(system_time).0);
-    if by_ms <= left_ms {
-        Ok(())
-    } else {
-        Err(ServiceError::ClockTooFar { left_ms })
-    }
+    if by_ms <= left_ms { Ok(()) } else { Err(ServiceError::ClockTooFar { left_ms }) }
 }
 
 #[cfg(test)]
@@ -544,10 +504,7 @@ mod tests {
         check_advance_limit(&state, system_time, left_ms).unwrap();
         for by_ms in [left_ms + 1, u64::MAX] {
             let error = check_advance_limit(&state, system_time, by_ms).unwrap_err();
-            assert!(
-                matches!(error, ServiceError::ClockTooFar { left_ms: left } if left == left_ms),
-                "{error}"
-            );
+            assert!(matches!(error, ServiceError::ClockTooFar { left_ms: left } if left == left_ms), "{error}");
         }
         let beyond = UnixMillis(CLOCK_MAX.0 + 1);
         assert!(check_advance_limit(&state, beyond, 1).is_err());

@@ -17,8 +17,7 @@ use keyrum_consensus::{DomainKeyProblem, Group, ReadMode, StopReason};
 use keyrum_crypto::DomainKeyStoreError;
 use keyrum_runtime::World;
 use keyrum_state::{
-    Command, DomainKeyConfirmation, DomainKeyStage, FIRST_DOMAIN_KEY_VERSION, Feature, Refusal,
-    SecretLocation, command,
+    Command, DomainKeyConfirmation, DomainKeyStage, FIRST_DOMAIN_KEY_VERSION, Feature, Refusal, SecretLocation, command,
 };
 use keyrum_types::{Fingerprint, NodeId, UnixMillis};
 use std::sync::Arc;
@@ -100,18 +99,8 @@ pub struct DomainKeyRotation {
 }
 
 impl DomainKeyRotation {
-    pub(crate) fn new(
-        group: &Group,
-        world: &World,
-        secrets: &Arc<Secrets>,
-        log: &Arc<LogClient>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            group: group.clone(),
-            world: world.clone(),
-            secrets: secrets.clone(),
-            log: log.clone(),
-        })
+    pub(crate) fn new(group: &Group, world: &World, secrets: &Arc<Secrets>, log: &Arc<LogClient>) -> Arc<Self> {
+        Arc::new(Self { group: group.clone(), world: world.clone(), secrets: secrets.clone(), log: log.clone() })
     }
 
     /// Returns the status of the domain key, from a linearizable read.
@@ -121,11 +110,7 @@ impl DomainKeyRotation {
         let state = state.map_err(ServiceError::from)?;
         let (keyring, members) = (self.secrets.keyring(), group.members());
         let keys = self.secrets.domain_keys().clone();
-        let stored = self
-            .world
-            .blocking
-            .run(move || keys.stored_versions())
-            .await;
+        let stored = self.world.blocking.run(move || keys.stored_versions()).await;
         let stored = stored.unwrap_or_default();
         let mut versions: Vec<_> = state
             .domain_key_versions()
@@ -137,9 +122,9 @@ impl DomainKeyRotation {
                     DomainKeyStage::Announced | DomainKeyStage::Withdrawn => {
                         members.difference(&record.confirmed).copied().collect()
                     }
-                    DomainKeyStage::Active
-                    | DomainKeyStage::Retired { .. }
-                    | DomainKeyStage::Destroyed => BTreeSet::new(),
+                    DomainKeyStage::Active | DomainKeyStage::Retired { .. } | DomainKeyStage::Destroyed => {
+                        BTreeSet::new()
+                    }
                 },
                 sealed_secrets: state.count_sealed_under(version),
                 in_memory: keyring.version(version).is_some(),
@@ -162,10 +147,7 @@ impl DomainKeyRotation {
             fingerprint: keyring.fingerprint(),
             active_version: state.active_domain_key_version(),
             now: state.region_time(self.world.clock.now()),
-            problem: self
-                .secrets
-                .domain_key_problem()
-                .map(|problem| problem.reason),
+            problem: self.secrets.domain_key_problem().map(|problem| problem.reason),
             versions,
         })
     }
@@ -178,10 +160,7 @@ impl DomainKeyRotation {
         let versions = state.domain_key_versions().map(|(version, _)| version);
         let version = versions.max().unwrap_or(FIRST_DOMAIN_KEY_VERSION) + 1;
         // Reuse a version that an earlier attempt generated but never announced.
-        let (keys, entropy) = (
-            self.secrets.domain_keys().clone(),
-            self.world.entropy.clone(),
-        );
+        let (keys, entropy) = (self.secrets.domain_keys().clone(), self.world.entropy.clone());
         let generate = move || keys.get_or_generate(version, &*entropy);
         let generated = self.world.blocking.run(generate).await;
         let secret = generated.map_err(DomainKeyError::Storage)?;
@@ -236,13 +215,8 @@ impl DomainKeyRotation {
             }
             last_reason = reason;
             sleep(POLL_PAUSE).await;
-            let wake_up = async {
-                if is_synced {
-                    self.secrets.watch_key_files().await
-                } else {
-                    sleep(RETRY_INTERVAL).await
-                }
-            };
+            let wake_up =
+                async { if is_synced { self.secrets.watch_key_files().await } else { sleep(RETRY_INTERVAL).await } };
             let changed = tokio::select! {
                 changed = applied.changed() => changed,
                 changed = leader.changed() => changed,
@@ -268,27 +242,17 @@ impl DomainKeyRotation {
             self.secrets.set_domain_key_problem(problem);
             return Ok(true);
         }
-        let versions: Vec<_> = state
-            .domain_key_versions()
-            .map(|(version, record)| (version, record.clone()))
-            .collect();
+        let versions: Vec<_> = state.domain_key_versions().map(|(version, record)| (version, record.clone())).collect();
         let active_version = state.active_domain_key_version();
         // Do not hold a view of the state while waiting, because it would keep deleted data in memory.
         drop(state);
         // Obtain every version that has not been destroyed.
         for (version, record) in &versions {
             if record.stage != DomainKeyStage::Destroyed
-                && let Err(reason) = self
-                    .secrets
-                    .ensure_version(*version, record.fingerprint)
-                    .await
+                && let Err(reason) = self.secrets.ensure_version(*version, record.fingerprint).await
             {
-                let missing = || DomainKeyProblem {
-                    reason: reason.clone(),
-                    in_memory_only: false,
-                };
-                self.secrets
-                    .set_domain_key_problem(Some(problem.unwrap_or_else(missing)));
+                let missing = || DomainKeyProblem { reason: reason.clone(), in_memory_only: false };
+                self.secrets.set_domain_key_problem(Some(problem.unwrap_or_else(missing)));
                 return Err(reason);
             }
         }
@@ -309,14 +273,12 @@ impl DomainKeyRotation {
             };
             match record.stage {
                 DomainKeyStage::Announced if !confirmed => {
-                    self.propose_rotation_step(confirm(DomainKeyConfirmation::Held))
-                        .await?;
+                    self.propose_rotation_step(confirm(DomainKeyConfirmation::Held)).await?;
                 }
                 DomainKeyStage::Withdrawn if !confirmed => {
                     let compacted = self.group.snapshot_and_purge_log().await;
                     compacted.map_err(|StopReason(reason)| reason)?;
-                    self.propose_rotation_step(confirm(DomainKeyConfirmation::Unneeded))
-                        .await?;
+                    self.propose_rotation_step(confirm(DomainKeyConfirmation::Unneeded)).await?;
                 }
                 DomainKeyStage::Destroyed => self.secrets.destroy_version(version).await?,
                 DomainKeyStage::Announced
@@ -356,20 +318,20 @@ impl DomainKeyRotation {
             let members = members.clone();
             match stage {
                 DomainKeyStage::Announced => {
-                    self.propose_rotation_step(Command::ActivateDomainKey(
-                        command::ActivateDomainKey { version, members },
-                    ))
+                    self.propose_rotation_step(Command::ActivateDomainKey(command::ActivateDomainKey {
+                        version,
+                        members,
+                    }))
                     .await?;
                 }
                 DomainKeyStage::Withdrawn => {
-                    self.propose_rotation_step(Command::DestroyDomainKey(
-                        command::DestroyDomainKey { version, members },
-                    ))
+                    self.propose_rotation_step(Command::DestroyDomainKey(command::DestroyDomainKey {
+                        version,
+                        members,
+                    }))
                     .await?;
                 }
-                DomainKeyStage::Active
-                | DomainKeyStage::Retired { .. }
-                | DomainKeyStage::Destroyed => {}
+                DomainKeyStage::Active | DomainKeyStage::Retired { .. } | DomainKeyStage::Destroyed => {}
             }
         }
         self.reseal_remaining().await
@@ -405,9 +367,7 @@ impl DomainKeyRotation {
                 };
             }
             resume_after = batch.last.or(resume_after);
-            let reseal = Command::ResealSecrets(command::ResealSecrets {
-                resealed: batch.resealed,
-            });
+            let reseal = Command::ResealSecrets(command::ResealSecrets { resealed: batch.resealed });
             self.propose_rotation_step(reseal).await?;
             if !self.group.is_leader() {
                 return Ok(true);

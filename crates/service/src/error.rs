@@ -4,8 +4,8 @@ use keyrum_consensus::{ProposeError, ReadError};
 use keyrum_crypto::AttestationError;
 use keyrum_state::Refusal;
 use keyrum_types::{
-    EncryptionAlgorithm, KeySpec, KeyUsage, MessageType, Origin, Region, SigningAlgorithm,
-    WrappingAlgorithm, WrappingKeySpec,
+    EncryptionAlgorithm, KeySpec, KeyUsage, MessageType, Origin, Region, SigningAlgorithm, WrappingAlgorithm,
+    WrappingKeySpec,
 };
 use keyrum_xks::{KeyCheckError, StoreCheckError};
 
@@ -233,9 +233,7 @@ pub enum ServiceError {
     #[error("a data key pair cannot be generated with an asymmetric key")]
     DataKeyPairFromAsymmetric,
     /// The plaintext is too long for the key's modulus or for the algorithm. ValidationException.
-    #[error(
-        "with algorithm {algorithm} and spec {spec}, the plaintext must have at most {bytes_max} bytes"
-    )]
+    #[error("with algorithm {algorithm} and spec {spec}, the plaintext must have at most {bytes_max} bytes")]
     PlaintextTooLong {
         /// The requested algorithm.
         algorithm: EncryptionAlgorithm,
@@ -499,9 +497,7 @@ pub enum ServiceError {
 
     // The condition of the node or the Region.
     /// The Region's clock can be advanced only in test clusters.
-    #[error(
-        "the Region's clock can be moved only in test clusters (`test_clock = true` in the topology file)"
-    )]
+    #[error("the Region's clock can be moved only in test clusters (`test_clock = true` in the topology file)")]
     ClockNotForTests,
     /// The Region's clock would pass [`CLOCK_MAX`](crate::CLOCK_MAX), so it was not advanced.
     #[error(
@@ -516,9 +512,7 @@ pub enum ServiceError {
     #[error("a quorum of the Region's nodes did not respond in time; nothing was changed")]
     DependencyTimeout,
     /// Generating an RSA key pair took too long. DependencyTimeoutException.
-    #[error(
-        "key pair generation did not finish within {seconds} s because the host is too busy; nothing was changed"
-    )]
+    #[error("key pair generation did not finish within {seconds} s because the host is too busy; nothing was changed")]
     GenerationTimeout {
         /// The timeout, in seconds.
         seconds: u64,
@@ -543,9 +537,7 @@ impl From<ProposeError> for ServiceError {
         match error {
             ProposeError::NoQuorum => Self::DependencyTimeout,
             ProposeError::OutcomeUnknown => Self::OutcomeUnknown,
-            ProposeError::MutationsStopped { reason } | ProposeError::Stopped { reason } => {
-                Self::Stopped { reason }
-            }
+            ProposeError::MutationsStopped { reason } | ProposeError::Stopped { reason } => Self::Stopped { reason },
         }
     }
 }
@@ -567,9 +559,5 @@ impl From<keyrum_crypto::InvalidCiphertext> for ServiceError {
 
 /// Rejects a key spec that the Region's partition does not offer.
 pub(crate) fn check_spec_in_region(spec: KeySpec, region: &Region) -> Result<(), ServiceError> {
-    if spec.is_offered_in(region.partition()) {
-        Ok(())
-    } else {
-        Err(ServiceError::SpecNotInRegion { spec })
-    }
+    if spec.is_offered_in(region.partition()) { Ok(()) } else { Err(ServiceError::SpecNotInRegion { spec }) }
 }

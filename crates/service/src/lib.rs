@@ -38,68 +38,57 @@ pub use domain_key::{DomainKeyError, DomainKeyStatus, DomainKeyVersionStatus};
 pub use error::ServiceError;
 pub use faults::propagation::{ChannelProgress, NextMessage, Propagation, PropagationQuery};
 pub use identities::{
-    AccessKeyPlan, AccountPlan, CredentialError, Credentials, IamTransaction, IdentityError,
-    IdentityReplication, IdentityReport, NewAccessKey, RolePlan, Secret, UserPlan,
-    check_identities, undeclared_role_of,
+    AccessKeyPlan, AccountPlan, CredentialError, Credentials, IamTransaction, IdentityError, IdentityReplication,
+    IdentityReport, NewAccessKey, RolePlan, Secret, UserPlan, check_identities, undeclared_role_of,
 };
 pub use keyrum_crypto::{AttestationRoots, EncryptionContext};
 pub use keyrum_state::POLICY_NAME;
 pub use multi_region::backup::PinnedState;
-pub use multi_region::remote_regions::{
-    DiscoveredRegions, RegionAddresses, RemoteRegionConfig, RemoteRegionLookup,
-};
+pub use multi_region::remote_regions::{DiscoveredRegions, RegionAddresses, RemoteRegionConfig, RemoteRegionLookup};
 pub use operations::agreement::{
-    DecapsulateInput, DecapsulateOutput, DeriveSharedSecretInput, DeriveSharedSecretOutput,
-    EncapsulateInput, EncapsulateOutput,
+    DecapsulateInput, DecapsulateOutput, DeriveSharedSecretInput, DeriveSharedSecretOutput, EncapsulateInput,
+    EncapsulateOutput,
 };
 pub use operations::algorithm::{Algorithms, DataKeySpec};
-pub use operations::alias::{
-    AliasEntry, AliasTarget, AliasTargetInput, DeleteAliasInput, ListAliasesInput,
-};
+pub use operations::alias::{AliasEntry, AliasTarget, AliasTargetInput, DeleteAliasInput, ListAliasesInput};
 pub use operations::caller_identity::GetCallerIdentityOutput;
 pub use operations::custom_tags::MATERIAL as CUSTOM_MATERIAL_TAG;
 pub use operations::data_key_pair::{GenerateDataKeyPairInput, GenerateDataKeyPairOutput};
 pub use operations::encryption::{
-    DecryptInput, DecryptOutput, EncryptInput, EncryptOutput, GenerateDataKeyInput,
-    GenerateDataKeyOutput, GenerateRandomInput, ReEncryptInput, ReEncryptOutput,
+    DecryptInput, DecryptOutput, EncryptInput, EncryptOutput, GenerateDataKeyInput, GenerateDataKeyOutput,
+    GenerateRandomInput, ReEncryptInput, ReEncryptOutput,
 };
 pub use operations::grant::{
-    CreateGrantInput, CreateGrantOutput, GrantEntry, ListGrantsInput, ListRetirableGrantsInput,
-    RetireGrantInput, RevokeGrantInput,
+    CreateGrantInput, CreateGrantOutput, GrantEntry, ListGrantsInput, ListRetirableGrantsInput, RetireGrantInput,
+    RevokeGrantInput,
 };
 pub use operations::import::{
-    DeleteImportedKeyMaterialInput, GetParametersForImportInput, GetParametersForImportOutput,
-    ImportKeyMaterialInput, ImportedKeyMaterialOutput,
+    DeleteImportedKeyMaterialInput, GetParametersForImportInput, GetParametersForImportOutput, ImportKeyMaterialInput,
+    ImportedKeyMaterialOutput,
 };
 pub use operations::key_store::{
-    DescribeCustomKeyStoresInput, HsmClusterConfig, KeyStoreBackends, KeyStoreEntry, KeyStoreInput,
-    ProxyCredential, XksProxyConfig,
+    DescribeCustomKeyStoresInput, HsmClusterConfig, KeyStoreBackends, KeyStoreEntry, KeyStoreInput, ProxyCredential,
+    XksProxyConfig,
 };
 pub use operations::key_use_checks::check_state;
 pub use operations::last_use::GetKeyLastUsageOutput;
 pub use operations::lifecycle::{
-    CancelKeyDeletionOutput, CreateKeyInput, DescribeKeyInput, KeyEntry, KeyInput, ListKeysInput,
-    ResourceOwner, ScheduleKeyDeletionInput, ScheduleKeyDeletionOutput, UpdateKeyDescriptionInput,
+    CancelKeyDeletionOutput, CreateKeyInput, DescribeKeyInput, KeyEntry, KeyInput, ListKeysInput, ResourceOwner,
+    ScheduleKeyDeletionInput, ScheduleKeyDeletionOutput, UpdateKeyDescriptionInput,
 };
 pub use operations::mac::{GenerateMacInput, MacOutput, VerifyMacInput};
-pub use operations::metadata::{
-    Expiration, KeyMetadata, KeyStoreMetadata, MultiRegionConfiguration, RelatedKey,
-};
-pub use operations::policy::{
-    GetKeyPolicyInput, GetKeyPolicyOutput, ListKeyPoliciesInput, PutKeyPolicyInput,
-};
+pub use operations::metadata::{Expiration, KeyMetadata, KeyStoreMetadata, MultiRegionConfiguration, RelatedKey};
+pub use operations::policy::{GetKeyPolicyInput, GetKeyPolicyOutput, ListKeyPoliciesInput, PutKeyPolicyInput};
 pub use operations::public_key::{GetPublicKeyInput, GetPublicKeyOutput};
-pub use operations::replica_key::{
-    ReplicateKeyInput, ReplicateKeyOutput, UpdatePrimaryRegionInput,
-};
+pub use operations::replica_key::{ReplicateKeyInput, ReplicateKeyOutput, UpdatePrimaryRegionInput};
 pub use operations::rotation::{
-    EnableKeyRotationInput, GetKeyRotationStatusOutput, ImportEntry, IncludeKeyMaterial,
-    KeyMaterialState, ListKeyRotationsInput, RotateKeyOnDemandOutput, RotationEntry,
+    EnableKeyRotationInput, GetKeyRotationStatusOutput, ImportEntry, IncludeKeyMaterial, KeyMaterialState,
+    ListKeyRotationsInput, RotateKeyOnDemandOutput, RotationEntry,
 };
 pub use operations::signing::{SignInput, SignOutput, VerifyInput, VerifyOutput};
 pub use operations::sts::{
-    Applicant, AssumeRoleInput, AssumeRoleOutput, GetSessionTokenInput, StsError,
-    TemporaryCredentials, WebIdentityClaims, is_unverified_token,
+    Applicant, AssumeRoleInput, AssumeRoleOutput, GetSessionTokenInput, StsError, TemporaryCredentials,
+    WebIdentityClaims, is_unverified_token,
 };
 pub use operations::tag::{ListResourceTagsInput, TagResourceInput, UntagResourceInput};
 pub use request::attestation::{RecipientInput, SecretOutput};
@@ -228,10 +217,7 @@ impl Service {
             group.guard_clock();
         }
         let (region_key, couriers) = match remote_regions {
-            Some(config) => (
-                Some(config.region_key),
-                Couriers::new(Some(config.lookup), config.pinned_keys),
-            ),
+            Some(config) => (Some(config.region_key), Couriers::new(Some(config.lookup), config.pinned_keys)),
             None => (None, Couriers::new(None, Default::default())),
         };
         let faults = FaultEffects::new(&group, &world, &settings);
@@ -351,10 +337,7 @@ impl Service {
 
     /// Runs `work` on this node's latest applied state. It runs on a blocking thread, so slow work does not delay
     /// requests.
-    pub async fn inspect_state<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&State) -> T + Send + 'static,
-    ) -> T {
+    pub async fn inspect_state<T: Send + 'static>(&self, work: impl FnOnce(&State) -> T + Send + 'static) -> T {
         let state = self.inner.group.state();
         self.inner.world.blocking.run(move || work(&state)).await
     }

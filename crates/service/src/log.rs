@@ -7,10 +7,7 @@ use std::time::Duration;
 
 use keyrum_consensus::{Group, ReadMode};
 use keyrum_runtime::{Span, World};
-use keyrum_state::{
-    Caller, CallerDetails, Command, ENFORCE_IAM, Enforcement, Event, Feature, Refusal, State,
-    decide,
-};
+use keyrum_state::{Caller, CallerDetails, Command, ENFORCE_IAM, Enforcement, Event, Feature, Refusal, State, decide};
 use keyrum_types::{LogIndex, Mechanism};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -57,10 +54,7 @@ impl LogClient {
 
     /// Returns the state on which a write makes the checks that precede its command. Whatever the read mode is, only the
     /// `lag` fault makes it stale.
-    pub(crate) async fn read_for_write(
-        &self,
-        ctx: &RequestContext,
-    ) -> Result<Arc<State>, ServiceError> {
+    pub(crate) async fn read_for_write(&self, ctx: &RequestContext) -> Result<Arc<State>, ServiceError> {
         match self.faults.lagging_state(ctx.mode) {
             Some(state) => Ok(state),
             None => self.read_with_mode(ctx, ReadMode::Linearizable).await,
@@ -100,22 +94,14 @@ impl LogClient {
         ctx: &RequestContext,
         grant_tokens: &[String],
     ) -> Result<Arc<State>, ServiceError> {
-        let mode = if grant_tokens.is_empty() {
-            ctx.mode
-        } else {
-            ReadMode::Linearizable
-        };
+        let mode = if grant_tokens.is_empty() { ctx.mode } else { ReadMode::Linearizable };
         self.read_with_mode(ctx, mode).await
     }
 
     /// Proposes a caller's command, and returns the events that it caused.
     ///
     /// Every write moves this future, so it and the functions below box their rare paths.
-    pub(crate) async fn propose(
-        &self,
-        ctx: &RequestContext,
-        command: Command,
-    ) -> Result<Vec<Event>, ServiceError> {
+    pub(crate) async fn propose(&self, ctx: &RequestContext, command: Command) -> Result<Vec<Event>, ServiceError> {
         Ok(self.propose_with_index(ctx, command).await?.1)
     }
 
@@ -154,9 +140,7 @@ impl LogClient {
     fn authorize_locally(&self, caller: &Caller, command: &Command) -> Result<(), ServiceError> {
         let (state, now) = (self.group.state(), self.world.clock.now());
         match decide(&state, Some(caller), now, command) {
-            Err(refusal @ Refusal::NotAuthorized(_))
-                if self.world.switches().skips(Mechanism::LogAuthorization) =>
-            {
+            Err(refusal @ Refusal::NotAuthorized(_)) if self.world.switches().skips(Mechanism::LogAuthorization) => {
                 Err(ServiceError::Refused(refusal))
             }
             _ => Ok(()),
@@ -178,10 +162,7 @@ impl LogClient {
     }
 
     /// Proposes a command that has no caller, because the Region itself issues it.
-    pub(crate) async fn propose_as_region(
-        &self,
-        command: Command,
-    ) -> Result<Vec<Event>, ServiceError> {
+    pub(crate) async fn propose_as_region(&self, command: Command) -> Result<Vec<Event>, ServiceError> {
         Ok(self.propose_for(None, command).await?.1)
     }
 
@@ -200,31 +181,20 @@ impl LogClient {
         let has_rotated = state.domain_key_versions().next().is_some();
         let may_need_resealing = has_rotated && command.sealed_secrets().next().is_some();
         // A secret would be lost if this node's copy of the domain key differs from the one that the log records.
-        if may_need_resealing && let Some(version) = self.secrets.mismatched_active_version(&state)
-        {
+        if may_need_resealing && let Some(version) = self.secrets.mismatched_active_version(&state) {
             let active_version = state.active_domain_key_version();
-            return Err(Refusal::DomainKeyRetired {
-                version,
-                active_version,
-            }
-            .into());
+            return Err(Refusal::DomainKeyRetired { version, active_version }.into());
         }
         drop(state);
         let retry = may_need_resealing.then(|| Box::new((caller.clone(), command.clone())));
         // Keep the command's policies, so that an error can point to a position in them.
         let policies = PolicyTexts::of(&command);
         let mut applied = group.propose(caller, now, command).await?;
-        if let (&Err(Refusal::DomainKeyRetired { active_version, .. }), Some(retry)) =
-            (&applied.outcome, retry)
-        {
+        if let (&Err(Refusal::DomainKeyRetired { active_version, .. }), Some(retry)) = (&applied.outcome, retry) {
             let resealed = Box::pin(async move {
                 let (caller, mut command) = *retry;
                 let account = caller.as_ref().map(|caller| caller.account);
-                if self
-                    .secrets
-                    .reseal_command(&mut command, account, active_version)
-                    .await
-                {
+                if self.secrets.reseal_command(&mut command, account, active_version).await {
                     group.propose(caller, now, command).await
                 } else {
                     Ok(applied)
@@ -265,9 +235,7 @@ impl LogClient {
     pub(crate) async fn require_feature(&self, feature: Feature) -> Result<(), ServiceError> {
         let needed = feature.level();
         let reached = timeout(Duration::from_secs(3), self.wait_for_feature(feature));
-        reached
-            .await
-            .map_err(|_| Refusal::FeatureLevelTooLow { needed }.into())
+        reached.await.map_err(|_| Refusal::FeatureLevelTooLow { needed }.into())
     }
 
     /// Waits until this node has applied the log up to `index`.

@@ -16,12 +16,12 @@ use keyrum_authz::{Policy, PolicyKind};
 use keyrum_consensus::ReadMode;
 use keyrum_crypto::MaterialSecret;
 use keyrum_state::{
-    AutomaticRotation, Caller, Command, Feature, Key, KeyRef, MaterialVersion, Refusal, SEED_FILE,
-    Stacks, State, apply_command, command,
+    AutomaticRotation, Caller, Command, Feature, Key, KeyRef, MaterialVersion, Refusal, SEED_FILE, Stacks, State,
+    apply_command, command,
 };
 use keyrum_types::{
-    AccountId, AliasName, KeySpec, KeyState, KeyUsage, MaterialId, MultiRegionRole, Origin, Region,
-    RotationDays, SealedMaterial, UnixMillis,
+    AccountId, AliasName, KeySpec, KeyState, KeyUsage, MaterialId, MultiRegionRole, Origin, Region, RotationDays,
+    SealedMaterial, UnixMillis,
 };
 use tokio::sync::Mutex;
 
@@ -96,12 +96,8 @@ pub fn check_seeds(region: &Region, seeds: &[&KeySeed]) -> Result<(), SeedError>
 /// Tries seeds on a copy of a state. The error names the first seed that conflicts with an existing key or would be
 /// rejected.
 fn try_seeds(state: &State, seeds: &[&KeySeed], now: UnixMillis) -> Result<(), SeedError> {
-    let rejected_at = |index: usize| {
-        move |refusal: Refusal| SeedError {
-            index,
-            cause: ServiceError::Refused(refusal).to_string(),
-        }
-    };
+    let rejected_at =
+        |index: usize| move |refusal: Refusal| SeedError { index, cause: ServiceError::Refused(refusal).to_string() };
     for (index, seed) in seeds.iter().enumerate() {
         if let Some(cause) = describe_conflict(state, seed) {
             return Err(SeedError { index, cause });
@@ -116,14 +112,10 @@ fn try_seeds(state: &State, seeds: &[&KeySeed], now: UnixMillis) -> Result<(), S
         if is_absent {
             // The trial never reads the material, so use empty bytes, and a placeholder ID for material that would be
             // generated.
-            let needs_generated_material =
-                seed.materials.is_empty() && seed.origin == Origin::AwsKms;
+            let needs_generated_material = seed.materials.is_empty() && seed.origin == Origin::AwsKms;
             let given = seed.materials.iter().map(|secret| secret.id(seed.key.id));
             let ids = given.chain(needs_generated_material.then_some(MaterialId([0; 32])));
-            let material = |id| MaterialVersion {
-                id,
-                sealed: SealedMaterial(Arc::default()),
-            };
+            let material = |id| MaterialVersion { id, sealed: SealedMaterial(Arc::default()) };
             let command = seed.command(state.region(), ids.map(material).collect(), region_time);
             apply_command(&mut state, None, now, &command).map_err(rejected_at(index))?;
         }
@@ -166,12 +158,7 @@ impl KeySeed {
     }
 
     /// Returns the command that creates the key in `region`.
-    fn command(
-        &self,
-        region: &Region,
-        materials: Vec<MaterialVersion>,
-        now: UnixMillis,
-    ) -> Command {
+    fn command(&self, region: &Region, materials: Vec<MaterialVersion>, now: UnixMillis) -> Command {
         let settings = self.settings_in(region);
         Command::SeedKey(command::SeedKey {
             key: self.key,
@@ -184,9 +171,7 @@ impl KeySeed {
             materials,
             rotation: self.rotation.map(|rotation| AutomaticRotation {
                 period: rotation.period,
-                next: rotation
-                    .next
-                    .unwrap_or_else(|| now.plus_days(rotation.period.days().into())),
+                next: rotation.next.unwrap_or_else(|| now.plus_days(rotation.period.days().into())),
             }),
         })
     }
@@ -195,10 +180,7 @@ impl KeySeed {
     /// to the key.
     fn is_out_of_use(&self, state: &State) -> bool {
         let key_state = state.key(self.key).map(|key| key.state);
-        matches!(
-            key_state,
-            Some(KeyState::Disabled | KeyState::PendingDeletion | KeyState::PendingReplicaDeletion)
-        )
+        matches!(key_state, Some(KeyState::Disabled | KeyState::PendingDeletion | KeyState::PendingReplicaDeletion))
     }
 
     /// Returns whether the key exists in this Region's state.
@@ -236,9 +218,7 @@ impl KeySeed {
             let text = self.settings_in(region).policy.as_ref()?;
             let policy = Policy::parse(text, PolicyKind::Key).ok()?;
             let (id, problem) = (self.key.id, policy.check_strictly().err()?);
-            Some(format!(
-                "warning: PutKeyPolicy would reject the policy of key {id} in {region}: {problem}"
-            ))
+            Some(format!("warning: PutKeyPolicy would reject the policy of key {id} in {region}: {problem}"))
         })
     }
 
@@ -268,10 +248,7 @@ impl KeySeed {
         warnings.extend(self.aliases_in(region).iter().filter_map(|alias| {
             let target = state.alias(self.key.account, alias)?.target;
             (target != self.key).then(|| {
-                format!(
-                    "{alias} in {region} points to key {} instead of {id}, and was left unchanged",
-                    target.id
-                )
+                format!("{alias} in {region} points to key {} instead of {id}, and was left unchanged", target.id)
             })
         }));
         warnings
@@ -283,17 +260,9 @@ impl KeySeed {
             return Vec::new();
         }
         let absent = |alias: &&AliasName| state.alias(self.key.account, alias).is_none();
-        let create = |alias: &AliasName| {
-            Command::CreateAlias(command::CreateAlias {
-                alias: alias.clone(),
-                target: self.key,
-            })
-        };
-        self.aliases_in(state.region())
-            .iter()
-            .filter(absent)
-            .map(create)
-            .collect()
+        let create =
+            |alias: &AliasName| Command::CreateAlias(command::CreateAlias { alias: alias.clone(), target: self.key });
+        self.aliases_in(state.region()).iter().filter(absent).map(create).collect()
     }
 
     /// Returns the Regions that lack a replica, if `state` is that of the primary's Region. For other Regions, the list
@@ -311,8 +280,7 @@ impl KeySeed {
         }
         let family = state.family(self.key);
         let absent = |region: &&Region| {
-            *region != state.region()
-                && family.is_none_or(|family| !family.roster.contains_key(region))
+            *region != state.region() && family.is_none_or(|family| !family.roster.contains_key(region))
         };
         self.regions().filter(absent).collect()
     }
@@ -337,18 +305,12 @@ impl Service {
     /// Creates the missing keys and aliases in batches, and returns the number of keys created.
     ///
     /// `on_progress` is called once for each completed seed. If a seed fails, all seeds before it are complete.
-    pub async fn seed(
-        &self,
-        seeds: &[&KeySeed],
-        on_progress: impl Fn(),
-    ) -> Result<usize, SeedError> {
+    pub async fn seed(&self, seeds: &[&KeySeed], on_progress: impl Fn()) -> Result<usize, SeedError> {
         let state = &*self.state_to_seed().await.map_err(seed_error(0))?;
         let generation_lock = &Mutex::new(());
         let (mut created, mut index) = (0, 0);
         for batch in seeds.chunks(PROPOSAL_BATCH_SIZE) {
-            let seeding = batch
-                .iter()
-                .map(|seed| self.seed_one(state, seed, generation_lock));
+            let seeding = batch.iter().map(|seed| self.seed_one(state, seed, generation_lock));
             for seeded in join_all(seeding).await {
                 created += usize::from(seeded.map_err(seed_error(index))?);
                 index += 1;
@@ -359,12 +321,7 @@ impl Service {
     }
 
     /// Creates the key and the aliases that `state` lacks. Returns whether it created the key.
-    async fn seed_one(
-        &self,
-        state: &State,
-        seed: &KeySeed,
-        generation_lock: &Mutex<()>,
-    ) -> Result<bool, ServiceError> {
+    async fn seed_one(&self, state: &State, seed: &KeySeed, generation_lock: &Mutex<()>) -> Result<bool, ServiceError> {
         let absent = state.key(seed.key).is_none();
         if absent {
             let materials = if seed.materials.is_empty() && seed.origin == Origin::AwsKms {
@@ -377,9 +334,7 @@ impl Service {
                 seed.materials.iter().map(seal).collect()
             };
             let now = state.region_time(self.inner.world.clock.now());
-            self.log()
-                .propose_as_region(seed.command(self.region(), materials, now))
-                .await?;
+            self.log().propose_as_region(seed.command(self.region(), materials, now)).await?;
         }
         let root = self.seed_context(seed.key.account);
         for command in seed.missing_aliases(state) {
@@ -389,11 +344,7 @@ impl Service {
     }
 
     /// Creates the missing replicas of seeded keys.
-    pub async fn seed_replicas(
-        &self,
-        seeds: &[&KeySeed],
-        on_progress: impl Fn(),
-    ) -> Result<(), SeedError> {
+    pub async fn seed_replicas(&self, seeds: &[&KeySeed], on_progress: impl Fn()) -> Result<(), SeedError> {
         let state = &*self.state_to_seed().await.map_err(seed_error(0))?;
         let mut index = 0;
         for batch in seeds.chunks(PROPOSAL_BATCH_SIZE) {
@@ -418,18 +369,13 @@ impl Service {
                 bypass_lockout_check: true,
                 tags: settings.tags.clone(),
             };
-            self.replicate_key(&self.seed_context(seed.key.account), input)
-                .await?;
+            self.replicate_key(&self.seed_context(seed.key.account), input).await?;
         }
         Ok(())
     }
 
     /// Executes a command for a seed file, as the root user of `account`.
-    pub async fn execute_for_seed(
-        &self,
-        account: AccountId,
-        command: Command,
-    ) -> Result<(), ServiceError> {
+    pub async fn execute_for_seed(&self, account: AccountId, command: Command) -> Result<(), ServiceError> {
         let context = self.seed_context(account);
         self.log().propose(&context, command).await.map(drop)
     }
@@ -437,19 +383,13 @@ impl Service {
     /// Makes `stacks` the Region's record. If this node has it already, there is no log entry.
     pub async fn record_stacks(&self, stacks: &Stacks) -> Result<(), ServiceError> {
         let recorded = self.group().state().stacks().clone();
-        let changed = stacks
-            .iter()
-            .filter(|new| recorded.get(&new.arn) != Some(new));
+        let changed = stacks.iter().filter(|new| recorded.get(&new.arn) != Some(new));
         let gone = recorded.iter().filter(|old| stacks.get(&old.arn).is_none());
         let changes = Vec::from_iter(
-            changed
-                .chain(gone)
-                .map(|resource| (resource.arn.clone(), stacks.get(&resource.arn).cloned())),
+            changed.chain(gone).map(|resource| (resource.arn.clone(), stacks.get(&resource.arn).cloned())),
         );
         for batch in changes.chunks(STACK_RESOURCES_PER_ENTRY) {
-            let command = command::RecordStackResources {
-                changes: batch.to_vec(),
-            };
+            let command = command::RecordStackResources { changes: batch.to_vec() };
             self.log().propose_as_region(command.into()).await?;
         }
         Ok(())
@@ -474,19 +414,13 @@ impl Service {
 
 /// Returns the root user of an account, marked as acting for a seed file.
 fn seed_caller(region: &Region, account: AccountId) -> Caller {
-    Caller {
-        conditions: [(SEED_FILE.to_owned(), Vec::new())].into(),
-        ..Caller::root(region, account)
-    }
+    Caller { conditions: [(SEED_FILE.to_owned(), Vec::new())].into(), ..Caller::root(region, account) }
 }
 
 /// Returns a function that attributes an error to the seed at `index`. An error that concerns no particular seed uses
 /// index 0.
 fn seed_error(index: usize) -> impl FnOnce(ServiceError) -> SeedError {
-    move |error| SeedError {
-        index,
-        cause: error.to_string(),
-    }
+    move |error| SeedError { index, cause: error.to_string() }
 }
 
 /// Describes how an existing key conflicts with its seed. Returns `None` if the key matches or is absent.
@@ -494,9 +428,7 @@ fn describe_conflict(state: &State, seed: &KeySeed) -> Option<String> {
     let (id, region) = (seed.key.id, state.region());
     let existing = state.key(seed.key).filter(|_| !seed.is_assumed)?;
     let difference = describe_difference(existing, seed)?;
-    Some(format!(
-        "key {id} already exists in {region}, and {difference}"
-    ))
+    Some(format!("key {id} already exists in {region}, and {difference}"))
 }
 
 /// Describes the first immutable property in which a key differs from its seed: spec, usage, origin or material.
@@ -570,10 +502,7 @@ mod tests {
     #[test]
     fn deleted_material_does_not_prevent_startup() {
         let id = KeyId::multi_region([9; 16]);
-        let key = KeyRef {
-            account: OWN.parse().unwrap(),
-            id,
-        };
+        let key = KeyRef { account: OWN.parse().unwrap(), id };
         let mut external = seed(key);
         external.origin = Origin::External;
         external.replicas = [("eu-west-1".parse().unwrap(), RegionalSettings::default())].into();
@@ -585,12 +514,7 @@ mod tests {
         };
         let command = external.command(&external.region, vec![material], UnixMillis(0));
         apply_command(&mut region.state, None, UnixMillis(0), &command).unwrap();
-        region.apply(Command::DeleteImportedKeyMaterial(
-            command::DeleteImportedKeyMaterial {
-                key,
-                material: None,
-            },
-        ));
+        region.apply(Command::DeleteImportedKeyMaterial(command::DeleteImportedKeyMaterial { key, material: None }));
         try_seeds(&region.state, &[&external], UnixMillis(0)).unwrap();
         assert!(external.drift_warnings(&region.state)[0].contains("was deleted or has expired"));
 
@@ -603,16 +527,10 @@ mod tests {
     /// Catches a data directory that no longer starts, because an earlier version seeded the material tag as a tag.
     #[test]
     fn a_stored_material_tag_does_not_prevent_startup() {
-        let key = KeyRef {
-            account: OWN.parse().unwrap(),
-            id: KeyId::single_region([9; 16]),
-        };
+        let key = KeyRef { account: OWN.parse().unwrap(), id: KeyId::single_region([9; 16]) };
         let mut earlier = seed(key);
         earlier.settings.tags = vec![(CUSTOM_MATERIAL_TAG.to_owned(), "AAAA".to_owned())];
-        let material = MaterialVersion {
-            id: other_secret().id(key.id),
-            sealed: SealedMaterial([1].into()),
-        };
+        let material = MaterialVersion { id: other_secret().id(key.id), sealed: SealedMaterial([1].into()) };
         let mut region = TestRegion::new();
         let command = earlier.command(&earlier.region, vec![material], UnixMillis(0));
         apply_command(&mut region.state, None, UnixMillis(0), &command).unwrap();
@@ -629,27 +547,16 @@ mod tests {
         assert_eq!(describe_conflict(&region.state, &seed(one)), None);
         // Changes that callers can make cause no conflict.
         region.alias("alias/a", one);
-        region.apply(Command::UpdateKeyDescription(
-            command::UpdateKeyDescription {
-                key: one,
-                description: "changed".to_owned(),
-            },
-        ));
+        region.apply(Command::UpdateKeyDescription(command::UpdateKeyDescription {
+            key: one,
+            description: "changed".to_owned(),
+        }));
         let material = region.state.key(two).unwrap().materials[0].clone();
-        region.apply(Command::RotateKeyOnDemand(command::RotateKeyOnDemand {
-            key: one,
-            material,
-        }));
+        region.apply(Command::RotateKeyOnDemand(command::RotateKeyOnDemand { key: one, material }));
         let wait = WaitingDays::DEFAULT;
-        region.apply(Command::ScheduleKeyDeletion(command::ScheduleKeyDeletion {
-            key: one,
-            wait,
-        }));
+        region.apply(Command::ScheduleKeyDeletion(command::ScheduleKeyDeletion { key: one, wait }));
         assert_eq!(describe_conflict(&region.state, &seed(one)), None);
-        let absent = KeyRef {
-            account: OWN.parse().unwrap(),
-            id: KeyId::single_region([9; 16]),
-        };
+        let absent = KeyRef { account: OWN.parse().unwrap(), id: KeyId::single_region([9; 16]) };
         let mut no_alias = seed(absent);
         no_alias.settings.aliases.clear();
         assert_eq!(describe_conflict(&region.state, &no_alias), None);
@@ -675,14 +582,8 @@ mod tests {
                 &|seed: &mut KeySeed| seed.usage = KeyUsage::SignVerify,
                 "usage is ENCRYPT_DECRYPT instead of SIGN_VERIFY",
             ),
-            (
-                &|seed: &mut KeySeed| seed.origin = Origin::External,
-                "origin is AWS_KMS instead of EXTERNAL",
-            ),
-            (
-                &|seed: &mut KeySeed| seed.materials = vec![other_secret()],
-                "key material is different",
-            ),
+            (&|seed: &mut KeySeed| seed.origin = Origin::External, "origin is AWS_KMS instead of EXTERNAL"),
+            (&|seed: &mut KeySeed| seed.materials = vec![other_secret()], "key material is different"),
             (
                 &|seed: &mut KeySeed| {
                     // The seed then has three versions, but the rotated key has only two.
@@ -696,10 +597,8 @@ mod tests {
         }
         // An alias that callers have retargeted does not prevent a cluster from starting.
         assert_eq!(describe_conflict(&region.state, &seed(two)), None);
-        let expected = format!(
-            "alias/a in us-east-1 points to key {} instead of {}, and was left unchanged",
-            one.id, two.id
-        );
+        let expected =
+            format!("alias/a in us-east-1 points to key {} instead of {}, and was left unchanged", one.id, two.id);
         assert_eq!(seed(two).drift_warnings(&region.state), [expected]);
         assert!(seed(one).drift_warnings(&region.state).is_empty());
     }

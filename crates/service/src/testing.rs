@@ -2,8 +2,7 @@
 
 use keyrum_crypto::{DomainKeyring, KeyName, MaterialSecret, TokenKey};
 use keyrum_state::{
-    Caller, Command, Event, KeyRef, MaterialVersion, Outcome, Proposal, RequestId, State, apply,
-    command,
+    Caller, Command, Event, KeyRef, MaterialVersion, Outcome, Proposal, RequestId, State, apply, command,
 };
 use keyrum_types::{AliasName, Entropy, KeyId, KeySpec, KeyUsage, Origin, UnixMillis};
 use zeroize::Zeroizing;
@@ -55,26 +54,16 @@ impl TestRegion {
 
     /// Applies a command as an account's root user.
     pub(crate) fn apply_as(&mut self, account: &str, command: Command) -> Outcome {
-        let request = RequestId {
-            node: 1,
-            boot: 1,
-            sequence: self.sequence,
-        };
+        let request = RequestId { node: 1, boot: 1, sequence: self.sequence };
         self.sequence += 1;
         let now = UnixMillis(1000 + self.sequence);
-        let proposal = Proposal {
-            request,
-            caller: Some(root_of(account)),
-            now,
-            command,
-        };
+        let proposal = Proposal { request, caller: Some(root_of(account)), now, command };
         apply(&mut self.state, &proposal).outcome
     }
 
     /// Applies a command as the default account, and panics if it is rejected.
     pub(crate) fn apply(&mut self, command: Command) -> Vec<Event> {
-        self.apply_as(OWN, command)
-            .expect("the command is accepted")
+        self.apply_as(OWN, command).expect("the command is accepted")
     }
 
     /// Returns the plaintext material of the key that [`TestRegion::key`] creates with this ID.
@@ -92,18 +81,10 @@ impl TestRegion {
     }
 
     /// Creates a key with any account, ID, spec and usage.
-    pub(crate) fn create_key_with(
-        &mut self,
-        account: &str,
-        id: KeyId,
-        (spec, usage): (KeySpec, KeyUsage),
-    ) -> KeyRef {
+    pub(crate) fn create_key_with(&mut self, account: &str, id: KeyId, (spec, usage): (KeySpec, KeyUsage)) -> KeyRef {
         let secret = Self::secret(id);
         let material = secret.id(id);
-        let name = KeyName {
-            account: account.parse().unwrap(),
-            key: id,
-        };
+        let name = KeyName { account: account.parse().unwrap(), key: id };
         let sealed = self.keyring.seal(name, material, &secret, &self.entropy);
         let command = Command::CreateKey(command::CreateKey {
             key: id,
@@ -114,17 +95,10 @@ impl TestRegion {
             policy: None,
             bypass_lockout_check: false,
             tags: Vec::new(),
-            material: Some(MaterialVersion {
-                id: material,
-                sealed,
-            }),
+            material: Some(MaterialVersion { id: material, sealed }),
         });
-        self.apply_as(account, command)
-            .expect("the test key is valid, so CreateKey is accepted");
-        KeyRef {
-            account: name.account,
-            id,
-        }
+        self.apply_as(account, command).expect("the test key is valid, so CreateKey is accepted");
+        KeyRef { account: name.account, id }
     }
 
     /// Creates an alias in the default account.

@@ -102,9 +102,7 @@ impl CanonicalRequest<'_> {
         out.push(b'\n');
         let SignedHeaders { text, names } = self.signed_headers;
         // Unlike `any`, this fold has no early exit, so the compiler can vectorize it.
-        let has_upper_case = text
-            .bytes()
-            .fold(false, |any, byte| any | byte.is_ascii_uppercase());
+        let has_upper_case = text.bytes().fold(false, |any, byte| any | byte.is_ascii_uppercase());
         if has_upper_case || names.len() > SIGNED_HEADERS_MAX {
             return Err(InvalidSignedHeaders);
         }
@@ -217,9 +215,7 @@ pub fn percent_encode(text: impl AsRef<[u8]>) -> String {
     let mut out = String::with_capacity(text.as_ref().len());
     for &byte in text.as_ref() {
         match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => {
-                out.push(byte.into())
-            }
+            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => out.push(byte.into()),
             _ => out.extend(['%', digit(byte >> 4), digit(byte & 15)]),
         }
     }
@@ -247,20 +243,12 @@ pub fn canonical_path(path: &str) -> Cow<'static, str> {
 
 /// Decodes a URL-encoded name or value, including `+` for a space. An invalid escape sequence is kept unchanged.
 pub fn url_decode(text: &str) -> Vec<u8> {
-    let digit = |byte: u8| {
-        char::from(byte)
-            .to_digit(16)
-            .and_then(|digit| u8::try_from(digit).ok())
-    };
+    let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
     let mut bytes = text.bytes();
     let mut out = Vec::with_capacity(text.len());
     while let Some(byte) = bytes.next() {
         let mut ahead = bytes.clone();
-        match (
-            byte,
-            ahead.next().and_then(digit),
-            ahead.next().and_then(digit),
-        ) {
+        match (byte, ahead.next().and_then(digit), ahead.next().and_then(digit)) {
             (b'%', Some(high), Some(low)) => {
                 out.push(high << 4 | low);
                 bytes = ahead;
@@ -288,10 +276,7 @@ mod tests {
         let header_signed = |text: &str| query(text, false);
         let presigned = |text: &str| query(text, true);
         assert_eq!(header_signed("b=2&a=1&a=0&A=3&&c"), "A=3&a=0&a=1&b=2&c=");
-        assert_eq!(
-            header_signed("a=%7e%2f+%20%E1%88%B4%zz%"),
-            "a=~%2F%20%20%E1%88%B4%25zz%25"
-        );
+        assert_eq!(header_signed("a=%7e%2f+%20%E1%88%B4%zz%"), "a=~%2F%20%20%E1%88%B4%25zz%25");
         assert_eq!(header_signed("a=%2B"), "a=%2B");
         assert_eq!(header_signed("a=b=c"), "a=b%3Dc");
         assert_eq!(header_signed("a=%ff&a=%fe"), "a=%FE&a=%FF");
@@ -299,10 +284,7 @@ mod tests {
         assert_eq!(header_signed("a-=1&a=2"), "a=2&a-=1");
         assert_eq!(presigned("X-Amz-Signature=1&x=2"), "x=2");
         assert_eq!(presigned("X-Amz-%53ignature=1&x=2"), "x=2");
-        assert_eq!(
-            header_signed("X-Amz-Signature=1&x=2"),
-            "X-Amz-Signature=1&x=2"
-        );
+        assert_eq!(header_signed("X-Amz-Signature=1&x=2"), "X-Amz-Signature=1&x=2");
     }
 
     /// Catches the acceptance of a list of signed headers that is not in canonical form, or that names an absent
@@ -324,28 +306,12 @@ mod tests {
                 body_hash: [0; 32],
             };
             let mut out = Vec::new();
-            request
-                .write_to(&mut out)
-                .map(|()| String::from_utf8(out).unwrap())
+            request.write_to(&mut out).map(|()| String::from_utf8(out).unwrap())
         };
         let text = canonical("b;host").unwrap();
-        assert!(
-            text.starts_with("GET\n/\n\nb:x \t y\nhost:h\n\nb;host\n0000"),
-            "{text}"
-        );
-        let many = (0..=SIGNED_HEADERS_MAX)
-            .map(|n| format!("b{n:04}"))
-            .collect::<Vec<_>>();
-        for names in [
-            "",
-            "host;b",
-            "b;b;host",
-            "B;host",
-            "b;;host",
-            "b;host;",
-            "a;b;host",
-            &many.join(";"),
-        ] {
+        assert!(text.starts_with("GET\n/\n\nb:x \t y\nhost:h\n\nb;host\n0000"), "{text}");
+        let many = (0..=SIGNED_HEADERS_MAX).map(|n| format!("b{n:04}")).collect::<Vec<_>>();
+        for names in ["", "host;b", "b;b;host", "B;host", "b;;host", "b;host;", "a;b;host", &many.join(";")] {
             assert_eq!(canonical(names), Err(InvalidSignedHeaders), "{names}");
         }
     }
@@ -368,10 +334,7 @@ mod tests {
     fn the_user_agent_header_may_be_unsigned() {
         let mut headers = HeaderMap::new();
         headers.insert("x-amz-user-agent", "aws-sdk-dotnet".parse().unwrap());
-        assert_eq!(
-            SignedHeaders::parse("host").first_unsigned_required(&headers),
-            None
-        );
+        assert_eq!(SignedHeaders::parse("host").first_unsigned_required(&headers), None);
         headers.insert("x-amz-user-agents", "a".parse().unwrap());
         let unsigned = SignedHeaders::parse("host").first_unsigned_required(&headers);
         assert_eq!(unsigned, Some("x-amz-user-agents"));

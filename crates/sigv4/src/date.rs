@@ -15,16 +15,8 @@ pub fn parse_basic(text: &str) -> Option<u64> {
         return None;
     }
     unix_seconds(
-        [
-            parse_digits(&text[..4])?,
-            parse_digits(&text[4..6])?,
-            parse_digits(&text[6..8])?,
-        ],
-        [
-            parse_digits(&text[9..11])?,
-            parse_digits(&text[11..13])?,
-            parse_digits(&text[13..15])?,
-        ],
+        [parse_digits(&text[..4])?, parse_digits(&text[4..6])?, parse_digits(&text[6..8])?],
+        [parse_digits(&text[9..11])?, parse_digits(&text[11..13])?, parse_digits(&text[13..15])?],
     )
 }
 
@@ -49,15 +41,7 @@ fn fill<const N: usize>(mut pattern: [u8; N], at: u64) -> [u8; N] {
     let at = at.expect("the year is at most 9999");
     let ((year, month, day), (hour, minute, second)) = (at.to_calendar_date(), at.to_hms());
     // Each of these values supplies two digits.
-    let pairs = [
-        (year / 100) as u8,
-        (year % 100) as u8,
-        month.into(),
-        day,
-        hour,
-        minute,
-        second,
-    ];
+    let pairs = [(year / 100) as u8, (year % 100) as u8, month.into(), day, hour, minute, second];
     let digits = pairs.into_iter().flat_map(|pair| [pair / 10, pair % 10]);
     for (zero, digit) in pattern.iter_mut().filter(|byte| **byte == b'0').zip(digits) {
         *zero += digit;
@@ -71,36 +55,14 @@ pub fn parse_http(text: &str) -> Option<u64> {
     const MONTHS: &[u8; 36] = b"JanFebMarAprMayJunJulAugSepOctNovDec";
     let text: &[u8; 29] = text.as_bytes().try_into().ok()?;
     // Each row is a byte offset and the separator that must be there.
-    let separators = [
-        (3, b','),
-        (4, b' '),
-        (7, b' '),
-        (11, b' '),
-        (16, b' '),
-        (19, b':'),
-        (22, b':'),
-    ];
-    if separators
-        .iter()
-        .any(|&(at, separator)| text[at] != separator)
-        || &text[25..] != b" GMT"
-    {
+    let separators = [(3, b','), (4, b' '), (7, b' '), (11, b' '), (16, b' '), (19, b':'), (22, b':')];
+    if separators.iter().any(|&(at, separator)| text[at] != separator) || &text[25..] != b" GMT" {
         return None;
     }
-    let month = MONTHS
-        .chunks_exact(3)
-        .position(|month| month == &text[8..11])?;
+    let month = MONTHS.chunks_exact(3).position(|month| month == &text[8..11])?;
     unix_seconds(
-        [
-            parse_digits(&text[12..16])?,
-            month as u64 + 1,
-            parse_digits(&text[5..7])?,
-        ],
-        [
-            parse_digits(&text[17..19])?,
-            parse_digits(&text[20..22])?,
-            parse_digits(&text[23..25])?,
-        ],
+        [parse_digits(&text[12..16])?, month as u64 + 1, parse_digits(&text[5..7])?],
+        [parse_digits(&text[17..19])?, parse_digits(&text[20..22])?, parse_digits(&text[23..25])?],
     )
 }
 
@@ -110,11 +72,7 @@ pub fn as_str(stamp: &Timestamp) -> &str {
 }
 
 fn parse_digits(digits: &[u8]) -> Option<u64> {
-    digits.iter().try_fold(0, |value, &digit| {
-        digit
-            .is_ascii_digit()
-            .then(|| value * 10 + u64::from(digit - b'0'))
-    })
+    digits.iter().try_fold(0, |value, &digit| digit.is_ascii_digit().then(|| value * 10 + u64::from(digit - b'0')))
 }
 
 /// Converts a UTC date and time to Unix seconds. Returns `None` if they do not exist or are before 1970.
@@ -122,9 +80,7 @@ fn unix_seconds([year, month, day]: [u64; 3], [hour, minute, second]: [u64; 3]) 
     let to_u8 = |number: u64| u8::try_from(number).ok();
     let month = Month::try_from(to_u8(month)?).ok()?;
     let date = Date::from_calendar_date(year.try_into().ok()?, month, to_u8(day)?).ok()?;
-    let time = date
-        .with_hms(to_u8(hour)?, to_u8(minute)?, to_u8(second)?)
-        .ok()?;
+    let time = date.with_hms(to_u8(hour)?, to_u8(minute)?, to_u8(second)?).ok()?;
     time.assume_utc().unix_timestamp().try_into().ok()
 }
 

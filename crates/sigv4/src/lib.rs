@@ -6,8 +6,8 @@ pub mod date;
 mod signing_key;
 
 pub use canonical::{
-    CanonicalRequest, InvalidSignedHeaders, SIGNATURE_PARAMETER, SignedHeaders, canonical_path,
-    percent_encode, url_decode,
+    CanonicalRequest, InvalidSignedHeaders, SIGNATURE_PARAMETER, SignedHeaders, canonical_path, percent_encode,
+    url_decode,
 };
 use ring::digest;
 pub use signing_key::{SigningKey, SigningKeyCache, derive_signing_key};
@@ -17,18 +17,10 @@ pub const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 
 /// Appends the string to sign to `out`. `canonical_hash` is the SHA-256 hash of the canonical request. Source: AWS IAM
 /// User Guide, "Create a signed AWS API request", step 2.
-pub fn string_to_sign(
-    timestamp: &date::Timestamp,
-    scope: &str,
-    canonical_hash: &[u8; 32],
-    out: &mut Vec<u8>,
-) {
+pub fn string_to_sign(timestamp: &date::Timestamp, scope: &str, canonical_hash: &[u8; 32], out: &mut Vec<u8>) {
     let hash = hex(canonical_hash);
     let (name, timestamp) = (ALGORITHM.as_bytes(), timestamp.as_slice());
-    for (number, line) in [name, timestamp, scope.as_bytes(), &hash]
-        .into_iter()
-        .enumerate()
-    {
+    for (number, line) in [name, timestamp, scope.as_bytes(), &hash].into_iter().enumerate() {
         if number > 0 {
             out.push(b'\n');
         }

@@ -30,9 +30,7 @@ impl SigningKeyCache {
     /// Returns an access key's signing key for a scope (`DATE/REGION/SERVICE/aws4_request`), and derives it if it is
     /// not cached.
     pub fn get_or_derive(&self, access_key: &str, scope: &str, secret: &[u8]) -> SigningKey {
-        let slots = self
-            .0
-            .get_or_init(|| (0..CACHE_SLOTS).map(|_| Mutex::default()).collect());
+        let slots = self.0.get_or_init(|| (0..CACHE_SLOTS).map(|_| Mutex::default()).collect());
         let slot = &slots[slot_index(access_key, scope)];
         // A poisoned lock is safe to use, because a slot is replaced in a single assignment.
         let mut slot = lock(slot);

@@ -58,11 +58,7 @@ pub(crate) struct SimClock {
 
 impl SimClock {
     pub(crate) fn new(time: SimTime) -> Self {
-        Self {
-            time,
-            offset_ms: Arc::default(),
-            skewed_reads: Arc::default(),
-        }
+        Self { time, offset_ms: Arc::default(), skewed_reads: Arc::default() }
     }
 
     /// Sets the clock ahead of the true time by `ms`, or behind it if `ms` is negative.

@@ -42,9 +42,7 @@ impl Roster {
     pub(crate) fn nodes_in(&self, region: usize) -> Vec<NodeLocation> {
         let nodes = self.lock();
         let in_region = nodes[region].iter();
-        in_region
-            .map(|&node| NodeLocation { region, node })
-            .collect()
+        in_region.map(|&node| NodeLocation { region, node }).collect()
     }
 
     /// Returns the nodes of all Regions.
@@ -54,10 +52,7 @@ impl Roster {
     }
 
     /// Returns the other nodes of a node's Region.
-    pub(crate) fn peers_of(
-        &self,
-        location: NodeLocation,
-    ) -> impl Iterator<Item = NodeLocation> + use<> {
+    pub(crate) fn peers_of(&self, location: NodeLocation) -> impl Iterator<Item = NodeLocation> + use<> {
         let in_region = self.nodes_in(location.region).into_iter();
         in_region.filter(move |other| *other != location)
     }
@@ -80,26 +75,18 @@ impl Roster {
     /// Returns the peer addresses of a Region's nodes.
     pub(crate) fn peer_addresses(&self, region: usize) -> BTreeMap<NodeId, String> {
         let nodes = self.nodes_in(region).into_iter();
-        nodes
-            .map(|location| (location.node, peer_addr(location)))
-            .collect()
+        nodes.map(|location| (location.node, peer_addr(location))).collect()
     }
 }
 
 /// Returns the API address of each of these nodes.
 pub(crate) fn api_addresses(nodes: Vec<NodeLocation>) -> BTreeMap<NodeLocation, String> {
-    nodes
-        .into_iter()
-        .map(|location| (location, format!("{}:{API_PORT}", location.host())))
-        .collect()
+    nodes.into_iter().map(|location| (location, format!("{}:{API_PORT}", location.host()))).collect()
 }
 
 /// Returns a node's name.
 pub(crate) fn node_name(location: NodeLocation) -> NodeName {
-    NodeName {
-        region: region(location.region),
-        id: location.node,
-    }
+    NodeName { region: region(location.region), id: location.node }
 }
 
 /// Returns the index of a Region that the scenario's validation has accepted.
@@ -109,10 +96,7 @@ pub(crate) fn index_of(region: &Region) -> usize {
 
 /// Returns the location of the node with this name.
 pub(crate) fn location_of(name: &NodeName) -> NodeLocation {
-    NodeLocation {
-        region: index_of(&name.region),
-        node: name.id,
-    }
+    NodeLocation { region: index_of(&name.region), node: name.id }
 }
 
 /// Returns the index of a host's Region, or `None` if the host does not run a node.
@@ -146,11 +130,7 @@ mod tests {
     fn host_names_identify_their_region() {
         let mut hosts = std::collections::BTreeSet::new();
         for location in Roster::new(crate::REGIONS_MAX, 3).all() {
-            assert_eq!(
-                region_of(&location.host()),
-                Some(location.region),
-                "{location}"
-            );
+            assert_eq!(region_of(&location.host()), Some(location.region), "{location}");
             hosts.insert(location.host());
         }
         assert_eq!(hosts.len(), 9);

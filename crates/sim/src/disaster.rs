@@ -30,7 +30,6 @@ impl FromStr for Disaster {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let mut all = [Self::LogLoss, Self::RegionLoss].into_iter();
-        all.find(|disaster| disaster.to_string() == text)
-            .ok_or("expected log-loss or region-loss")
+        all.find(|disaster| disaster.to_string() == text).ok_or("expected log-loss or region-loss")
     }
 }

@@ -28,19 +28,13 @@ pub struct NodeView {
 impl Nodes {
     /// Returns the running nodes of a Region.
     pub fn in_region<'n>(&'n self, region: &'n str) -> impl Iterator<Item = &'n NodeView> {
-        self.0
-            .iter()
-            .filter(move |node| node.status.region == region)
+        self.0.iter().filter(move |node| node.status.region == region)
     }
 
     /// Returns a Region's leader. Panics if it has none.
     pub fn leader<'n>(&'n self, region: &'n str) -> &'n NodeView {
-        let leaders = self
-            .in_region(region)
-            .filter(|node| node.status.role == Role::Leader);
-        leaders
-            .max_by_key(|node| (node.status.term, node.status.node))
-            .expect("the Region has a leader")
+        let leaders = self.in_region(region).filter(|node| node.status.role == Role::Leader);
+        leaders.max_by_key(|node| (node.status.term, node.status.node)).expect("the Region has a leader")
     }
 }
 
@@ -49,18 +43,13 @@ impl SimOptions {
     pub fn scenario(seed: u64, text: &str) -> Self {
         let scenario = Scenario::parse(Path::new("scenario"), text, ExecutionMode::Simulation);
         let scenario = scenario.unwrap_or_else(|error| panic!("{error}"));
-        Self {
-            minutes: scenario.minutes(),
-            scenario: Some(("scenario".to_owned(), scenario)),
-            ..Self::new(seed)
-        }
+        Self { minutes: scenario.minutes(), scenario: Some(("scenario".to_owned(), scenario)), ..Self::new(seed) }
     }
 
     /// Supplies the function for the script's lines `inspect NAME`.
     #[must_use]
     pub fn inspect(mut self, name: &str, inspection: impl Fn(&Nodes) + 'static) -> Self {
-        self.inspections
-            .insert(name.to_owned(), Rc::new(inspection));
+        self.inspections.insert(name.to_owned(), Rc::new(inspection));
         self
     }
 

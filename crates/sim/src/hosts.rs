@@ -57,31 +57,15 @@ impl Hosts {
     /// Creates an empty set of machines. With `has_own_clocks`, each machine gets its own runtime, and so its own
     /// monotonic clock.
     pub(crate) fn new(seed: u64, has_own_clocks: bool) -> Self {
-        Self {
-            hosts: BTreeMap::new(),
-            runtimes: Vec::new(),
-            has_own_clocks,
-            rng: SeededRng::new(seed, "schedulers"),
-        }
+        Self { hosts: BTreeMap::new(), runtimes: Vec::new(), has_own_clocks, rng: SeededRng::new(seed, "schedulers") }
     }
 
     /// Adds a machine and starts its software.
-    pub(crate) fn add(
-        &mut self,
-        name: &str,
-        tasks: TaskGroup,
-        software: impl FnMut() -> Option<MainTask> + 'static,
-    ) {
+    pub(crate) fn add(&mut self, name: &str, tasks: TaskGroup, software: impl FnMut() -> Option<MainTask> + 'static) {
         if self.has_own_clocks || self.runtimes.is_empty() {
-            self.runtimes
-                .push(paused_runtime(self.rng.number(), self.has_own_clocks));
+            self.runtimes.push(paused_runtime(self.rng.number(), self.has_own_clocks));
         }
-        let host = Host {
-            runtime: self.runtimes.len() - 1,
-            tasks,
-            software: Box::new(software),
-            main: Rc::default(),
-        };
+        let host = Host { runtime: self.runtimes.len() - 1, tasks, software: Box::new(software), main: Rc::default() };
         self.hosts.insert(name.to_owned(), host);
         self.restart(name);
     }
@@ -109,11 +93,9 @@ impl Hosts {
         // immediately.
         let (main, tasks) = (host.main.clone(), host.tasks.clone());
         let local = &self.runtimes[host.runtime].local;
-        local.spawn_local(std::future::poll_fn(move |cx| {
-            match &mut *main.borrow_mut() {
-                Some(main) => tasks.enter(|| main.as_mut().poll(cx)),
-                None => Poll::Ready(()),
-            }
+        local.spawn_local(std::future::poll_fn(move |cx| match &mut *main.borrow_mut() {
+            Some(main) => tasks.enter(|| main.as_mut().poll(cx)),
+            None => Poll::Ready(()),
         }));
     }
 
@@ -167,9 +149,7 @@ fn paused_runtime(seed: u64, signals_idle: bool) -> PausedRuntime {
     #[cfg(tokio_unstable)]
     {
         use tokio::runtime::{RngSeed, UnhandledPanic::ShutdownRuntime};
-        builder
-            .rng_seed(RngSeed::from_bytes(&seed.to_le_bytes()))
-            .unhandled_panic(ShutdownRuntime);
+        builder.rng_seed(RngSeed::from_bytes(&seed.to_le_bytes())).unhandled_panic(ShutdownRuntime);
         local.unhandled_panic(ShutdownRuntime);
     }
     let idle = Arc::new(Notify::new());

@@ -23,19 +23,14 @@ impl MockKeyStores {
     /// and random numbers.
     pub(crate) fn new(world: &World) -> Self {
         let [proxy, hsm] = [(); 2].map(|()| MockKeyStore::in_memory(world));
-        let initialized = proxy
-            .use_default_credential()
-            .and_then(|()| proxy.create_default_keys());
+        let initialized = proxy.use_default_credential().and_then(|()| proxy.create_default_keys());
         initialized.expect("an in-memory mock has no file writes that could fail");
         Self { proxy, hsm }
     }
 
     /// Returns the configuration through which nodes reach the mocks.
     pub(crate) fn backends(&self) -> KeyStoreBackends {
-        let cluster = HsmClusterConfig {
-            hsm: Hsm::Mock(self.hsm.clone()),
-            trust_anchor: None,
-        };
+        let cluster = HsmClusterConfig { hsm: Hsm::Mock(self.hsm.clone()), trust_anchor: None };
         KeyStoreBackends {
             simulated: [(MOCK_PROXY_HOST.to_owned(), self.proxy.clone())].into(),
             clusters: [(MOCK_CLUSTER_ID.to_owned(), cluster)].into(),
@@ -45,12 +40,7 @@ impl MockKeyStores {
 
     /// Injects a fault into each mock to which it applies. `fault_number` is the fault's index in the run's fault plan,
     /// and identifies the fault to `clear`.
-    pub(crate) fn inject(
-        &self,
-        fault_number: usize,
-        fault: &KeyStoreFault,
-        only: Option<MockStore>,
-    ) {
+    pub(crate) fn inject(&self, fault_number: usize, fault: &KeyStoreFault, only: Option<MockStore>) {
         for (mock, store) in [(&self.proxy, MockStore::Proxy), (&self.hsm, MockStore::Hsm)] {
             if fault.applies_to(store == MockStore::Hsm) && only.is_none_or(|only| only == store) {
                 let injected = mock.inject_fault(fault_number as u64, fault, None);
@@ -66,10 +56,6 @@ impl MockKeyStores {
             cleared.expect("an in-memory mock has no file operations that could fail")
         };
         let cleared = [&self.proxy, &self.hsm].map(clear);
-        cleared
-            .iter()
-            .flatten()
-            .map(|fault| fault.affected_requests)
-            .sum()
+        cleared.iter().flatten().map(|fault| fault.affected_requests).sum()
     }
 }

@@ -134,10 +134,7 @@ impl SimOptions {
     /// Returns the options for the scenario that this seed draws.
     pub fn swarm(seed: u64) -> Self {
         let Swarm { text, choices } = Swarm::draw(seed);
-        Self {
-            swarm: Some(choices),
-            ..Self::scenario(seed, &text)
-        }
+        Self { swarm: Some(choices), ..Self::scenario(seed, &text) }
     }
 
     /// Returns the options for one simulated minute of three Regions, without a trace.

@@ -127,9 +127,7 @@ impl SharedNetwork {
         for (from, to, fault, effect) in all {
             if let LinkEffect::Limited(rate) = effect {
                 let key = (from.clone(), to.clone(), fault);
-                let limit = previous
-                    .remove(&key)
-                    .unwrap_or_else(|| LinkLimit::new(rate));
+                let limit = previous.remove(&key).unwrap_or_else(|| LinkLimit::new(rate));
                 limits.insert(key, limit);
             }
             let link_effects = links.entry(from).or_default().entry(to).or_default();
@@ -163,15 +161,9 @@ impl SharedNetwork {
         checksum.add(&ms.to_le_bytes());
         checksum.add(from.as_bytes());
         checksum.add(to.as_bytes());
-        let is_encrypted = self.uses_tls.load(Ordering::Relaxed)
-            && cluster::region_of(from)
-                .and(cluster::region_of(to))
-                .is_some();
-        if !is_encrypted
-            && !lock(&self.unseeded_hosts)
-                .iter()
-                .any(|host| host == from || host == to)
-        {
+        let is_encrypted =
+            self.uses_tls.load(Ordering::Relaxed) && cluster::region_of(from).and(cluster::region_of(to)).is_some();
+        if !is_encrypted && !lock(&self.unseeded_hosts).iter().any(|host| host == from || host == to) {
             checksum.add(bytes);
             counts.bytes += bytes.len() as u64;
         }
@@ -196,10 +188,7 @@ impl SharedNetwork {
             }
             (false, false) => LinkEffect::Slow,
         };
-        for (fault, _) in link_effects
-            .iter()
-            .filter(|(_, active)| *active == most_severe)
-        {
+        for (fault, _) in link_effects.iter().filter(|(_, active)| *active == most_severe) {
             self.effects.add(*fault, 1);
         }
     }
@@ -214,10 +203,7 @@ impl SharedNetwork {
                 LinkEffect::Lost(per_million) => faults.lose = Some((*fault, *per_million)),
                 LinkEffect::Duplicated(percent) => faults.duplicate = Some((*fault, *percent)),
                 LinkEffect::Reordered(percent) => faults.reorder = Some((*fault, *percent)),
-                LinkEffect::Dropped
-                | LinkEffect::Held
-                | LinkEffect::Slow
-                | LinkEffect::Limited(_) => {}
+                LinkEffect::Dropped | LinkEffect::Held | LinkEffect::Slow | LinkEffect::Limited(_) => {}
             }
         }
         faults
@@ -256,9 +242,7 @@ impl SimNetwork {
             peer_addr: stream.peer_addr,
             peer: stream.peer.clone(),
             stream,
-            inbound: Inbound::new(
-                port == PEER_PORT && !self.shared.uses_tls.load(Ordering::Relaxed),
-            ),
+            inbound: Inbound::new(port == PEER_PORT && !self.shared.uses_tls.load(Ordering::Relaxed)),
             sleep: None,
             throttled: Vec::new(),
             throttle: Throttle::default(),
@@ -275,11 +259,7 @@ impl Network for SimNetwork {
     fn listen<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
             let listener = self.shared.tcp.listen(&self.host, host_and_port(addr)?.1)?;
-            let network = Self {
-                host: self.host.clone(),
-                shared: self.shared.clone(),
-                time: self.time.clone(),
-            };
+            let network = Self { host: self.host.clone(), shared: self.shared.clone(), time: self.time.clone() };
             Ok(Box::new(SimListener { listener, network }) as Box<dyn Listener>)
         })
     }
@@ -287,21 +267,16 @@ impl Network for SimNetwork {
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<BoxStream>> {
         Box::pin(async move {
             let (peer, port) = host_and_port(addr)?;
-            self.shared
-                .record_segment(self.time.ms(), &self.host, peer, b"connect");
+            self.shared.record_segment(self.time.ms(), &self.host, peer, b"connect");
             let stream = self.shared.tcp.connect(&self.host, peer, port).await?;
-            self.shared
-                .message_recorder
-                .record_connect((stream.local_addr, stream.peer_addr));
+            self.shared.message_recorder.record_connect((stream.local_addr, stream.peer_addr));
             Ok(self.wrap_stream(stream, port))
         })
     }
 }
 
 fn host_and_port(addr: &str) -> io::Result<(&str, u16)> {
-    let parts = addr
-        .rsplit_once(':')
-        .and_then(|(host, port)| Some((host, port.parse().ok()?)));
+    let parts = addr.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
     parts.ok_or_else(|| io::ErrorKind::InvalidInput.into())
 }
 
@@ -346,26 +321,19 @@ struct SimStream {
 impl SimStream {
     fn record_read(&self, bytes: usize) {
         let direction = (self.peer_addr, self.local_addr);
-        self.network
-            .message_recorder
-            .record_read(self.time.ms(), direction, bytes);
+        self.network.message_recorder.record_read(self.time.ms(), direction, bytes);
     }
 
     /// Returns the fault that has made this connection half-open, if any.
     fn half_open_fault(&self) -> Option<usize> {
-        self.network
-            .half_open_fault(&self.host, &self.peer, self.opened_ms)
+        self.network.half_open_fault(&self.host, &self.peer, self.opened_ms)
     }
 }
 
 impl AsyncRead for SimStream {
     /// Passes incoming bytes through two stages: `inbound` applies loss, duplication and reordering, and then
     /// `throttle` applies the bandwidth limits.
-    fn poll_read(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if this.half_open_fault().is_some() {
             return Poll::Pending;
@@ -375,11 +343,7 @@ impl AsyncRead for SimStream {
         let (limiting_faults, limits) = this.network.limits(&this.peer, &this.host);
         // Without faults or buffered data, read directly. Traffic between nodes always goes through `inbound`, which
         // must follow the frame boundaries in case a fault begins later.
-        if is_undisturbed
-            && limits.is_empty()
-            && this.throttled.is_empty()
-            && !this.inbound.between_nodes
-        {
+        if is_undisturbed && limits.is_empty() && this.throttled.is_empty() && !this.inbound.between_nodes {
             let before = buf.filled().len();
             let polled = this.stream.poll_read(cx, buf);
             this.record_read(buf.filled().len() - before);
@@ -389,11 +353,7 @@ impl AsyncRead for SimStream {
             // Return as many of the throttled bytes as the bandwidth limits allow.
             if !this.throttled.is_empty() {
                 let now = Duration::from_millis(this.time.ms());
-                let allowed =
-                    ready!(
-                        this.throttle
-                            .poll_allowance(cx, &limits, this.throttled.len(), now)
-                    );
+                let allowed = ready!(this.throttle.poll_allowance(cx, &limits, this.throttled.len(), now));
                 let count = allowed.min(buf.remaining());
                 buf.put_slice(this.throttled.drain(..count).as_slice());
                 this.throttle.consume(count);
@@ -449,24 +409,14 @@ impl AsyncRead for SimStream {
 
 impl AsyncWrite for SimStream {
     /// Sends the bytes as one segment. A half-open connection discards them, but still reports success.
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
+    fn poll_write(mut self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         if let Some(fault) = self.half_open_fault() {
             self.network.effects.add(fault, 1);
         } else if !bytes.is_empty() {
             self.stream.send(bytes)?;
             let (ms, recorder) = (self.time.ms(), &self.network.message_recorder);
-            self.network
-                .record_segment(ms, &self.host, &self.peer, bytes);
-            recorder.record_write(
-                ms,
-                [&self.host, &self.peer],
-                (self.local_addr, self.peer_addr),
-                bytes,
-            );
+            self.network.record_segment(ms, &self.host, &self.peer, bytes);
+            recorder.record_write(ms, [&self.host, &self.peer], (self.local_addr, self.peer_addr), bytes);
         }
         Poll::Ready(Ok(bytes.len()))
     }

@@ -18,9 +18,7 @@ use std::time::Duration;
 
 use keyrum_audit::MemoryTrail;
 use keyrum_consensus::{Group, Timing};
-use keyrum_crypto::{
-    DomainKeyStore as _, DomainKeyring, FIRST_DOMAIN_KEY_VERSION, MemoryDomainKeyStore,
-};
+use keyrum_crypto::{DomainKeyStore as _, DomainKeyring, FIRST_DOMAIN_KEY_VERSION, MemoryDomainKeyStore};
 use keyrum_lab::scenario::Scenario;
 use keyrum_node::assembly::RunningNode;
 use keyrum_node::deployment::Deployment;
@@ -161,13 +159,7 @@ impl Machine {
     pub(crate) fn new_peer(&self, location: NodeLocation) -> Rc<Self> {
         let keys = MemoryDomainKeyStore::from_keyring(&self.stored_keyring());
         let is_initial_member = false;
-        Self::with_keys(
-            location,
-            SimDisk::new(),
-            self.cluster.clone(),
-            keys,
-            is_initial_member,
-        )
+        Self::with_keys(location, SimDisk::new(), self.cluster.clone(), keys, is_initial_member)
     }
 
     /// Creates a machine whose domain key file is `domain_keys`.
@@ -229,9 +221,7 @@ impl Machine {
             Ok(node) => {
                 let service = node.service.clone();
                 let group = service.group().clone();
-                self.cluster
-                    .trace
-                    .line(&self.location.host(), format_args!("is up, boot {boot}"));
+                self.cluster.trace.line(&self.location.host(), format_args!("is up, boot {boot}"));
                 let (actions, action_receiver) = mpsc::unbounded_channel();
                 // Report the initial value as a change too, because the stored vote may already name a leader.
                 let mut leader = group.leader();
@@ -251,9 +241,7 @@ impl Machine {
                 ExitReason::Stopped(reason.to_string())
             }
         };
-        self.cluster
-            .trace
-            .line(&self.location.host(), format_args!("{exit:?}"));
+        self.cluster.trace.line(&self.location.host(), format_args!("{exit:?}"));
         self.process.borrow_mut().exit = Some(exit);
         if self.awaits_disk_space() {
             std::future::pending::<()>().await;
@@ -264,10 +252,7 @@ impl Machine {
     /// and reports the problem, so its peers need a whole timeout to notice.
     pub(crate) fn awaits_disk_space(&self) -> bool {
         let process = self.process.borrow();
-        process
-            .running
-            .as_ref()
-            .is_some_and(|running| running.group.restart_condition().is_some())
+        process.running.as_ref().is_some_and(|running| running.group.restart_condition().is_some())
     }
 
     /// Performs the actions that the run sends. A failed action is not retried.
@@ -304,9 +289,7 @@ impl Machine {
                 }
                 AdminAction::AdvanceClock { by_ms } => {
                     let advanced = service.scheduler().advance_clock(by_ms).await;
-                    advanced
-                        .map(|result| format!("{result:?}"))
-                        .map_err(|error| error.to_string())
+                    advanced.map(|result| format!("{result:?}")).map_err(|error| error.to_string())
                 }
                 AdminAction::FinishRotations(_token) => {
                     // After a failure, the leader completes them as soon as it can.
@@ -318,17 +301,13 @@ impl Machine {
                 AdminAction::Propose(command) => {
                     let now = self.clock.now();
                     let proposed = service.group().propose(None, now, *command).await;
-                    proposed
-                        .map(|result| format!("{:?}", result.outcome))
-                        .map_err(|error| error.to_string())
+                    proposed.map(|result| format!("{:?}", result.outcome)).map_err(|error| error.to_string())
                 }
             };
             if result.is_ok() {
                 count_effect(effects);
             }
-            self.cluster
-                .trace
-                .line(&self.location.host(), format_args!("an order: {result:?}"));
+            self.cluster.trace.line(&self.location.host(), format_args!("an order: {result:?}"));
         }
     }
 
@@ -346,9 +325,7 @@ impl Machine {
         // A keyring cannot be empty, so it starts with the first version. If the file no longer has that version, it is
         // removed once a later version has been added.
         let later_versions = FIRST_DOMAIN_KEY_VERSION + 1..DOMAIN_KEY_VERSIONS_MAX;
-        for (version, secret) in
-            later_versions.filter_map(|version| Some((version, stored(version)?)))
-        {
+        for (version, secret) in later_versions.filter_map(|version| Some((version, stored(version)?))) {
             keyring.add(version, secret.into());
             if stored(FIRST_DOMAIN_KEY_VERSION).is_none() && keyring.activate(version) {
                 keyring.remove(FIRST_DOMAIN_KEY_VERSION);

@@ -22,11 +22,7 @@ pub(crate) struct Operator {
 
 /// Returns a client of a node's admin API.
 pub(crate) fn admin(world: &World, node: NodeLocation) -> AdminClient {
-    AdminClient::with_token(
-        world,
-        format!("{}:{ADMIN_PORT}", node.host()),
-        CLUSTER.to_owned(),
-    )
+    AdminClient::with_token(world, format!("{}:{ADMIN_PORT}", node.host()), CLUSTER.to_owned())
 }
 
 impl Operator {
@@ -49,9 +45,7 @@ impl Operator {
             tasks
         });
         let (result_sender, result) = oneshot::channel();
-        let _ = tasks.send(Box::pin(
-            async move { drop(result_sender.send(task.await)) },
-        ));
+        let _ = tasks.send(Box::pin(async move { drop(result_sender.send(task.await)) }));
         result
     }
 }

@@ -123,10 +123,7 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
     let trace = Trace::new(time.clone(), options.trace.take());
     let mut verdict = initial_verdict(&options);
     // The planted bug stays enabled for as long as the guard `_planted` lives.
-    let switches = options
-        .planted_bug
-        .map(PlantedBug::switches)
-        .unwrap_or_default();
+    let switches = options.planted_bug.map(PlantedBug::switches).unwrap_or_default();
     let _planted = planted::plant(&switches);
     if _planted.is_none() && !switches.is_empty() {
         let message = "planted bugs are available only in debug builds; build without --release";
@@ -155,11 +152,7 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
         inspections: &options.inspections,
     };
     let mut experiment = simulate_catching_panics(&mut verdict, &setup);
-    check_history(
-        &mut experiment,
-        std::mem::take(&mut verdict.findings),
-        scenario,
-    );
+    check_history(&mut experiment, std::mem::take(&mut verdict.findings), scenario);
     verdict.simulated_ms = time.ms();
     verdict.unchecked.clone_from(&experiment.unchecked);
     conclude(&mut verdict, &mut experiment, &trace);
@@ -194,9 +187,7 @@ fn resolve_options(options: &mut SimOptions) {
     let nodes = topology.map_or(options.nodes, |topology| topology.nodes());
     options.regions = regions.clamp(1, REGIONS_MAX);
     options.nodes = nodes.clamp(1, NODES_MAX);
-    options
-        .without
-        .extend(scenario.into_iter().flat_map(Scenario::without));
+    options.without.extend(scenario.into_iter().flat_map(Scenario::without));
     options.workloads.extend(match scenario {
         Some(scenario) => scenario.built_in_workloads(ExecutionMode::Simulation),
         None => seeding::standard_workloads(options.regions, &options.deployment),
@@ -219,11 +210,7 @@ fn initial_verdict(options: &SimOptions) -> Verdict {
         minutes: options.minutes,
         regions: options.regions,
         nodes: options.nodes,
-        scenario: options
-            .scenario
-            .as_ref()
-            .filter(|_| options.swarm.is_none())
-            .map(|(name, _)| name.clone()),
+        scenario: options.scenario.as_ref().filter(|_| options.swarm.is_none()).map(|(name, _)| name.clone()),
         swarm: options.swarm.is_some(),
         randomized: options.swarm.clone().unwrap_or_default(),
         settings: options
@@ -232,18 +219,9 @@ fn initial_verdict(options: &SimOptions) -> Verdict {
             .flat_map(|(_, scenario)| &scenario.overrides)
             .map(ToString::to_string)
             .collect(),
-        deployment: options
-            .deployment
-            .flags()
-            .iter()
-            .map(|flag| flag.to_string_lossy().into_owned())
-            .collect(),
+        deployment: options.deployment.flags().iter().map(|flag| flag.to_string_lossy().into_owned()).collect(),
         disaster: options.disaster,
-        without: options
-            .without
-            .iter()
-            .map(|mechanism| (*mechanism, 0))
-            .collect(),
+        without: options.without.iter().map(|mechanism| (*mechanism, 0)).collect(),
         status: Status::Failed,
         measurements: None,
         impacts: Vec::new(),
@@ -262,14 +240,11 @@ fn initial_verdict(options: &SimOptions) -> Verdict {
 /// Simulates, with the nodes' log output going to the trace. A panic becomes a finding of the verdict.
 fn simulate_catching_panics(verdict: &mut Verdict, setup: &RunSetup<'_>) -> Experiment {
     let subscriber = TraceSubscriber(setup.trace.log_buffer());
-    let result = tracing::subscriber::with_default(subscriber, || {
-        catch_unwind(AssertUnwindSafe(|| simulate(verdict, setup)))
-    });
+    let result =
+        tracing::subscriber::with_default(subscriber, || catch_unwind(AssertUnwindSafe(|| simulate(verdict, setup))));
     result.unwrap_or_else(|panic| {
         let text = panic_message(panic);
-        verdict
-            .findings
-            .push(Finding::new(RUN, format_args!("the code panicked: {text}")));
+        verdict.findings.push(Finding::new(RUN, format_args!("the code panicked: {text}")));
         Experiment::default()
     })
 }
@@ -282,9 +257,8 @@ fn check_history(experiment: &mut Experiment, findings: Vec<Finding>, scenario: 
     let mut expected = scenario.map(Scenario::expected).unwrap_or_default();
     // Drop the expectation that a live check passes. Those checks ran during the simulation, and the `INVARIANTS`
     // result already covers them.
-    expected.retain(|name, holds| {
-        *holds != CheckVerdict::True || !history_checks::LIVE_CHECKS.contains(&name.as_str())
-    });
+    expected
+        .retain(|name, holds| *holds != CheckVerdict::True || !history_checks::LIVE_CHECKS.contains(&name.as_str()));
     history_checks::run_checkers(experiment, expected);
 }
 
@@ -298,9 +272,7 @@ fn conclude(verdict: &mut Verdict, experiment: &mut Experiment, trace: &Trace) {
         Ok(written) => verdict.trace = written,
         Err(error) => {
             let finding = Finding::new(RUN, format_args!("cannot write the trace: {error}"));
-            experiment
-                .check_results
-                .push(CheckResult::from_findings("trace", vec![finding]));
+            experiment.check_results.push(CheckResult::from_findings("trace", vec![finding]));
         }
     }
     let conclusion = experiment.conclusion();
@@ -313,9 +285,7 @@ fn conclude(verdict: &mut Verdict, experiment: &mut Experiment, trace: &Trace) {
 /// Returns the text of a panic's payload.
 fn panic_message(panic: Box<dyn Any + Send>) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or(panic.downcast_ref::<&str>().copied())
-        .unwrap_or("no message")
-        .to_owned()
+    text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("no message").to_owned()
 }
 
 /// Formats a fault as a line of the plan.
@@ -327,12 +297,8 @@ fn describe(fault: &FaultPlan) -> String {
 fn simulate(verdict: &mut Verdict, setup: &RunSetup<'_>) -> Experiment {
     let mut run = Run::new(setup);
     verdict.plan = run.plan.iter().map(describe).collect();
-    verdict
-        .randomized
-        .extend(run.machines[0].cluster.tuning.randomized.clone());
-    let result = run
-        .install_deployment(setup.provision)
-        .and_then(|()| run.run_phases());
+    verdict.randomized.extend(run.machines[0].cluster.tuning.randomized.clone());
+    let result = run.install_deployment(setup.provision).and_then(|()| run.run_phases());
     if let Err(finding) = result {
         run.add_violation(finding);
     }
@@ -446,11 +412,7 @@ impl Run {
 
     /// Adds the finding of a check that runs during the simulation, unless that check has failed before.
     fn add_violation(&mut self, finding: Finding) {
-        if self
-            .findings
-            .iter()
-            .any(|known| known.check == finding.check)
-        {
+        if self.findings.iter().any(|known| known.check == finding.check) {
             return;
         }
         if let Some(observer) = &mut self.node_observer {
@@ -463,17 +425,12 @@ impl Run {
     /// pointless.
     fn run_phases(&mut self) -> Result<(), Finding> {
         // Fault phase: it lasts until the script ends, or without a script until `faults_until_ms`.
-        while !self
-            .is_script_over()
-            .unwrap_or(self.time.ms() >= self.faults_until_ms)
-        {
+        while !self.is_script_over().unwrap_or(self.time.ms() >= self.faults_until_ms) {
             self.run_due_fault_actions();
             self.serve_script();
             match self.step() {
                 // Without a mechanism, the script continues, to show what a violated invariant means for clients.
-                Err(finding) if self.script.is_some() && !self.switched_off.is_empty() => {
-                    self.add_violation(finding)
-                }
+                Err(finding) if self.script.is_some() && !self.switched_off.is_empty() => self.add_violation(finding),
                 result => result?,
             }
         }
@@ -507,15 +464,10 @@ impl Run {
         self.recording.final_reads_from_us = Some(self.recording.recorder.now_us());
         self.trace.line("run", "the group has healed");
         self.phase.set(Phase::FinalReads);
-        let deadline = self.time.ms()
-            + FINAL_READS_MS_MAX
-            + self.settling_allowance_ms * FINAL_READS_ALLOWANCES;
+        let deadline = self.time.ms() + FINAL_READS_MS_MAX + self.settling_allowance_ms * FINAL_READS_ALLOWANCES;
         while !self.clients.iter().all(|worker| worker.is_finished.get()) {
             if self.time.ms() > deadline {
-                return Err(Finding::new(
-                    "healed",
-                    "the clients did not finish their final checks in time",
-                ));
+                return Err(Finding::new("healed", "the clients did not finish their final checks in time"));
             }
             self.step()?;
         }
@@ -530,10 +482,7 @@ impl Run {
             let sum = counts.checksum.value();
             self.trace.line(
                 "network",
-                format_args!(
-                    "{} segments, {} bytes, checksum {sum:016x}",
-                    counts.segments, counts.bytes
-                ),
+                format_args!("{} segments, {} bytes, checksum {sum:016x}", counts.segments, counts.bytes),
             );
         }
         self.hosts.step(|| self.network.tcp.deliver());
@@ -559,9 +508,7 @@ impl Run {
             checked = checked.and(Err(finding));
         }
         // The checks must also see a fault that is shorter than their interval.
-        let has_new_fault = self
-            .active_faults()
-            .any(|(_, injected)| injected.since_ms + STEP_MS >= self.time.ms());
+        let has_new_fault = self.active_faults().any(|(_, injected)| injected.since_ms + STEP_MS >= self.time.ms());
         if has_new_fault || self.time.ms().is_multiple_of(CHECK_EVERY_MS) {
             checked = checked.and(self.check_liveness());
         }
@@ -570,8 +517,7 @@ impl Run {
             && self.recovery.is_pending()
             && self.check_membership_settled().is_ok()
         {
-            self.recovery
-                .observe(self.time.ms() * 1_000, &self.members_by_region());
+            self.recovery.observe(self.time.ms() * 1_000, &self.members_by_region());
         }
         checked
     }
@@ -603,39 +549,27 @@ impl Run {
                 // An error means that the node has stopped, which is reported elsewhere.
                 if running.leader.has_changed().unwrap_or(false) {
                     let leader = *running.leader.borrow_and_update();
-                    self.trace
-                        .line(&location.host(), format_args!("follows {leader:?}"));
+                    self.trace.line(&location.host(), format_args!("follows {leader:?}"));
                     let term = running.group.status().term;
                     self.recording.record_leader(location, term, leader);
                     leader_changed = true;
                 }
                 // Two cases are exempt from the vote check. A vote that a failing disk did not persist was never sent.
                 // A node on a replaced disk shows that disk's vote until it detects the loss.
-                let has_replaced_disk = self
-                    .damaged_disks
-                    .get(&location)
-                    .is_some_and(DiskDamage::is_disk_replaced);
-                if !has_exited && !has_replaced_disk && !self.failing_disks.contains_key(&location)
-                {
-                    let checked = monitor
-                        .ballots
-                        .observe(location.node, running.group.ballot());
-                    result =
-                        result.and(checked.map_err(|finding| in_region(location.region, finding)));
+                let has_replaced_disk = self.damaged_disks.get(&location).is_some_and(DiskDamage::is_disk_replaced);
+                if !has_exited && !has_replaced_disk && !self.failing_disks.contains_key(&location) {
+                    let checked = monitor.ballots.observe(location.node, running.group.ballot());
+                    result = result.and(checked.map_err(|finding| in_region(location.region, finding)));
                 }
                 // All nodes of a Region must have the same state digest at the same log index.
                 if running.applied.has_changed().unwrap_or(false) {
                     let index = *running.applied.borrow_and_update();
                     let state = running.group.state();
                     let digest = state.digest();
-                    self.trace.line(
-                        &location.host(),
-                        format_args!("applied {index}, digest {digest}"),
-                    );
+                    self.trace.line(&location.host(), format_args!("applied {index}, digest {digest}"));
                     self.metrics.last_index = self.metrics.last_index.max(index);
                     let checked = monitor.digests.observe(location.node, index, digest);
-                    result =
-                        result.and(checked.map_err(|finding| in_region(location.region, finding)));
+                    result = result.and(checked.map_err(|finding| in_region(location.region, finding)));
                     has_advanced |= monitor.advance(index, state);
                 }
                 // If the disk fails while an entry's history is written, the entry is applied without a notification.
@@ -651,9 +585,7 @@ impl Run {
             (0..self.monitors.len()).for_each(|region| self.track_leader(region));
         }
         if has_advanced && self.has_families() {
-            result = result
-                .and(self.check_families())
-                .and(self.check_identity_order());
+            result = result.and(self.check_families()).and(self.check_identity_order());
         }
         self.crash_exited_machines();
         result
@@ -661,16 +593,13 @@ impl Run {
 
     /// Checks why a node has exited, if it has. Only a disk fault excuses a node that fails to start or stops itself.
     fn check_exit(&self, location: NodeLocation, exit: Option<&ExitReason>) -> Result<(), Finding> {
-        let has_disk_fault = self.damaged_disks.contains_key(&location)
-            || self.failing_disks.contains_key(&location);
+        let has_disk_fault = self.damaged_disks.contains_key(&location) || self.failing_disks.contains_key(&location);
         let checked = match exit {
             Some(ExitReason::Refused(reason)) if !has_disk_fault => {
                 let message = format!("node {location} failed to start: {reason}");
                 Err(Finding::new(RUN, message))
             }
-            Some(ExitReason::Stopped(reason)) => {
-                no_self_stop::check(location, reason, has_disk_fault)
-            }
+            Some(ExitReason::Stopped(reason)) => no_self_stop::check(location, reason, has_disk_fault),
             _ => Ok(()),
         };
         checked.map_err(|finding| in_region(location.region, finding))
@@ -687,10 +616,7 @@ impl Run {
             .collect();
         for (node, fault) in exited {
             let exit = self.machine(node).process.borrow().exit.clone();
-            self.trace.line(
-                "fault",
-                format_args!("#{fault} brought node {node} down: {exit:?}"),
-            );
+            self.trace.line("fault", format_args!("#{fault} brought node {node} down: {exit:?}"));
             self.crash(node, fault);
         }
     }
@@ -701,17 +627,11 @@ impl Run {
         let machines = self.machines.iter();
         for machine in machines.filter(|machine| machine.location.region == region) {
             let process = machine.process.borrow();
-            if let Some(leader) = process
-                .running
-                .as_ref()
-                .and_then(|running| *running.leader.borrow())
-            {
+            if let Some(leader) = process.running.as_ref().and_then(|running| *running.leader.borrow()) {
                 *follower_counts.entry(leader).or_default() += 1;
             }
         }
-        let majority = follower_counts
-            .into_iter()
-            .find(|(_, count)| *count > self.roster.nodes_in(region).len() / 2);
+        let majority = follower_counts.into_iter().find(|(_, count)| *count > self.roster.nodes_in(region).len() / 2);
         let last_leader = &mut self.monitors[region].leader;
         if let Some((node, _)) = majority
             && *last_leader != Some(node)
@@ -735,11 +655,7 @@ impl Run {
                 .map_err(|finding| in_region(region, finding))?;
         }
         self.check_domain_keys_settled()?;
-        if self.has_families() {
-            self.check_families_converged()
-        } else {
-            Ok(())
-        }
+        if self.has_families() { self.check_families_converged() } else { Ok(()) }
     }
 }
 
@@ -758,12 +674,7 @@ fn member_status(machine: &Machine) -> MemberStatus {
             (status.leader, (status.last_log, status.applied))
         }
     };
-    MemberStatus {
-        node: machine.location.node,
-        running,
-        leader,
-        log,
-    }
+    MemberStatus { node: machine.location.node, running, leader, log }
 }
 
 /// Adds the name of a Region to a finding.

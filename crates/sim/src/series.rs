@@ -47,9 +47,7 @@ impl Series {
             more => format!(" (and {more} more)"),
         };
         let (seed, status, replay) = (verdict.seed, verdict.status, verdict.replay_command());
-        Some(format!(
-            "seed {seed} {status}: {first}{more}; replay: {replay}"
-        ))
+        Some(format!("seed {seed} {status}: {first}{more}; replay: {replay}"))
     }
 
     /// Adds a run that ended without a verdict.
@@ -105,11 +103,8 @@ impl FaultTable {
     fn from_metrics(metrics: &RunMetrics) -> Self {
         let row = |(kind, began): (&Cow<'static, str>, &u64)| {
             let count_in = |counts: &BTreeMap<_, u64>| counts.get(kind).copied().unwrap_or(0);
-            let (took_effect, effects) =
-                (count_in(&metrics.took_effect), count_in(&metrics.effects));
-            let known = FaultKind::ALL
-                .into_iter()
-                .find(|known| known.name() == kind);
+            let (took_effect, effects) = (count_in(&metrics.took_effect), count_in(&metrics.effects));
+            let known = FaultKind::ALL.into_iter().find(|known| known.name() == kind);
             let component = known.map_or("", |kind| kind.component().name());
             (component, kind.to_string(), *began, took_effect, effects)
         };
@@ -132,15 +127,9 @@ impl FaultTable {
 impl fmt::Display for FaultTable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [component, fault, began, took_effect, effects] = COLUMNS;
-        writeln!(
-            f,
-            "  {component:<12}{fault:<18}{began:>8}{took_effect:>13}{effects:>10}"
-        )?;
+        writeln!(f, "  {component:<12}{fault:<18}{began:>8}{took_effect:>13}{effects:>10}")?;
         for (component, kind, began, took_effect, effects) in &self.rows {
-            writeln!(
-                f,
-                "  {component:<12}{kind:<18}{began:>8}{took_effect:>13}{effects:>10}"
-            )?;
+            writeln!(f, "  {component:<12}{kind:<18}{began:>8}{took_effect:>13}{effects:>10}")?;
         }
         Ok(())
     }
@@ -169,10 +158,7 @@ fn add(to: &mut Value, more: &Value) {
 impl fmt::Display for Series {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", self.tally)?;
-        let (minutes, wall) = (
-            self.simulated_ms as f64 / 60_000.0,
-            self.wall_time.as_secs_f64(),
-        );
+        let (minutes, wall) = (self.simulated_ms as f64 / 60_000.0, self.wall_time.as_secs_f64());
         writeln!(
             f,
             "  time: {minutes:.1} simulated minutes in {wall:.1} s ({:.1} simulated minutes per \
@@ -196,10 +182,7 @@ mod tests {
     /// Returns a verdict with one finding for each named check. It has `seed` faults, two of them without effect, and a
     /// recovery time of `seed` ms.
     fn verdict(seed: u64, findings: &[&'static str]) -> Verdict {
-        let mut metrics = RunMetrics {
-            calls: 10,
-            ..RunMetrics::default()
-        };
+        let mut metrics = RunMetrics { calls: 10, ..RunMetrics::default() };
         metrics.faults.insert("isolate".into(), seed);
         metrics.took_effect.insert("isolate".into(), seed - 2);
         metrics.effects.insert("isolate".into(), 100);
@@ -216,20 +199,13 @@ mod tests {
             randomized: Default::default(),
             deployment: Vec::new(),
             settings: Vec::new(),
-            status: if findings.is_empty() {
-                Status::Passed
-            } else {
-                Status::Failed
-            },
+            status: if findings.is_empty() { Status::Passed } else { Status::Failed },
             measurements: None,
             impacts: Vec::new(),
             timeline: Vec::new(),
             plan: vec!["a cut".to_owned()],
             faults: None,
-            findings: findings
-                .iter()
-                .map(|check| Finding::new(*check, "wrong"))
-                .collect(),
+            findings: findings.iter().map(|check| Finding::new(*check, "wrong")).collect(),
             figures: metrics,
             trace: (1, u64::MAX),
             healed_after_ms: Some(seed),
@@ -242,11 +218,7 @@ mod tests {
     #[test]
     fn failures_are_reported_and_counts_are_summed() {
         let mut series = Series::default();
-        assert_eq!(
-            series.exit_code(),
-            3,
-            "a series without runs must be inconclusive"
-        );
+        assert_eq!(series.exit_code(), 3, "a series without runs must be inconclusive");
         assert_eq!(series.add_verdict(&verdict(4, &[])), None);
         assert_eq!(series.exit_code(), 0);
         let line = series.add_verdict(&verdict(5, &["a", "b"])).unwrap();

@@ -30,27 +30,19 @@ pub async fn shorten<F: Future<Output = Option<Verdict>>>(
     run: impl Fn(BTreeSet<usize>) -> F,
     mut on_smaller: impl FnMut(&Verdict, usize),
 ) {
-    let Some(first) = failed
-        .findings
-        .first()
-        .filter(|_| failed.status == Status::Failed)
-    else {
+    let Some(first) = failed.findings.first().filter(|_| failed.status == Status::Failed) else {
         return;
     };
     // A script must also stop at the same line. Its findings begin with `line N:`.
     let script_line = |finding: &Finding| {
-        finding
-            .message
-            .split(':')
-            .next()
-            .filter(|_| finding.check == script::CHECK)
-            .map(str::to_owned)
+        finding.message.split(':').next().filter(|_| finding.check == script::CHECK).map(str::to_owned)
     };
     let fails_the_same_way = |verdict: &Verdict| {
         verdict.status == Status::Failed
-            && verdict.findings.iter().any(|finding| {
-                finding.check == first.check && script_line(finding) == script_line(first)
-            })
+            && verdict
+                .findings
+                .iter()
+                .any(|finding| finding.check == first.check && script_line(finding) == script_line(first))
     };
     let mut remaining: Vec<usize> = match &failed.faults {
         Some(faults) => faults.iter().copied().collect(),
@@ -119,10 +111,7 @@ mod tests {
             timeline: Vec::new(),
             plan: (0..40).map(|number| number.to_string()).collect(),
             faults,
-            findings: check
-                .map(|check| Finding::new(check, "wrong"))
-                .into_iter()
-                .collect(),
+            findings: check.map(|check| Finding::new(check, "wrong")).into_iter().collect(),
             figures: RunMetrics::default(),
             trace: (0, 0),
             healed_after_ms: None,
@@ -150,10 +139,7 @@ mod tests {
             let mut last = None;
             let failed = verdict(None, Some("lost"));
             let parallelism = 2;
-            shorten(&failed, parallelism, run, |verdict, _| {
-                last = verdict.faults.clone()
-            })
-            .await;
+            shorten(&failed, parallelism, run, |verdict, _| last = verdict.faults.clone()).await;
             assert_eq!(last.as_ref(), Some(&needed));
             assert!(*tried.borrow() < 120, "{} for {needed:?}", tried.borrow());
         }

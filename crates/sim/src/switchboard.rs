@@ -34,20 +34,13 @@ struct Skips {
 }
 
 impl SwitchedOff {
-    pub(crate) fn new(
-        mechanisms: BTreeSet<Mechanism>,
-        script_begins: Option<Duration>,
-        time: SimTime,
-    ) -> Arc<Self> {
+    pub(crate) fn new(mechanisms: BTreeSet<Mechanism>, script_begins: Option<Duration>, time: SimTime) -> Arc<Self> {
         let counts = mechanisms.iter().map(|mechanism| (*mechanism, 0)).collect();
         Arc::new(Self {
             mechanisms,
             script_begins_ms: script_begins.map_or(0, millis),
             time,
-            skips: Mutex::new(Skips {
-                counts,
-                ..Skips::default()
-            }),
+            skips: Mutex::new(Skips { counts, ..Skips::default() }),
         })
     }
 
@@ -83,8 +76,7 @@ struct NodeSwitchboard {
 impl Switchboard for NodeSwitchboard {
     fn is_off(&self, mechanism: Mechanism) -> bool {
         let run = &self.run;
-        run.mechanisms.contains(&mechanism)
-            && (is_in_state_machine(mechanism) || run.time.ms() >= run.script_begins_ms)
+        run.mechanisms.contains(&mechanism) && (is_in_state_machine(mechanism) || run.time.ms() >= run.script_begins_ms)
     }
 
     fn batch_max(&self, batch: Batch) -> Option<usize> {
@@ -110,10 +102,7 @@ impl fmt::Debug for NodeSwitchboard {
 fn is_in_state_machine(mechanism: Mechanism) -> bool {
     use Mechanism::*;
     match mechanism {
-        ReadIndex | LeaseMargin | VoteHold | LogSync | PersistedVote | PreVote | QuorumCheck => {
-            false
-        }
-        Deduplication | LogAuthorization | TwoPhaseRotation | StepDownFirst | Epochs
-        | ExactlyOnce => true,
+        ReadIndex | LeaseMargin | VoteHold | LogSync | PersistedVote | PreVote | QuorumCheck => false,
+        Deduplication | LogAuthorization | TwoPhaseRotation | StepDownFirst | Epochs | ExactlyOnce => true,
     }
 }

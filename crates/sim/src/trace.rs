@@ -37,14 +37,7 @@ pub(crate) struct LogBuffer(Arc<Mutex<Vec<String>>>);
 impl Trace {
     pub(crate) fn new(time: SimTime, writer: Option<Box<dyn Write>>) -> Self {
         let (checksum, messages) = (Checksum::default(), LogBuffer::default());
-        Self(Rc::new(RefCell::new(Inner {
-            time,
-            writer,
-            write_error: None,
-            checksum,
-            lines: 0,
-            messages,
-        })))
+        Self(Rc::new(RefCell::new(Inner { time, writer, write_error: None, checksum, lines: 0, messages })))
     }
 
     /// Returns the buffer that collects the log messages of the code under test.
@@ -105,19 +98,13 @@ pub(crate) struct TraceSubscriber(pub(crate) LogBuffer);
 
 impl TraceSubscriber {
     fn accepts(metadata: &Metadata<'_>) -> bool {
-        metadata.is_event()
-            && *metadata.level() <= Level::INFO
-            && metadata.target().starts_with("keyrum")
+        metadata.is_event() && *metadata.level() <= Level::INFO && metadata.target().starts_with("keyrum")
     }
 }
 
 impl Subscriber for TraceSubscriber {
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
-        if Self::accepts(metadata) {
-            Interest::always()
-        } else {
-            Interest::never()
-        }
+        if Self::accepts(metadata) { Interest::always() } else { Interest::never() }
     }
 
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {

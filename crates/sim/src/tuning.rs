@@ -34,10 +34,7 @@ impl Tuning {
         workloads: &[Workload],
         measures: bool,
     ) -> Self {
-        let (snapshot_every, pause_factor) = (
-            rng.pick(&[20, 50, 150, 500, 2_000]),
-            rng.pick(&[1, 1, 3, 8]),
-        );
+        let (snapshot_every, pause_factor) = (rng.pick(&[20, 50, 150, 500, 2_000]), rng.pick(&[1, 1, 3, 8]));
         let configured = scenario.and_then(|scenario| scenario.topology.snapshot_every());
         let mut tuning = Self {
             snapshot_every: configured.unwrap_or(DEFAULT_SNAPSHOT_ENTRIES),
@@ -48,25 +45,13 @@ impl Tuning {
         };
         if !measures && configured.is_none() {
             tuning.snapshot_every = snapshot_every;
-            tuning
-                .randomized
-                .insert("snapshot_every".to_owned(), snapshot_every.to_string());
+            tuning.randomized.insert("snapshot_every".to_owned(), snapshot_every.to_string());
         }
-        let sets_pause = scenario
-            .into_iter()
-            .flat_map(Scenario::workload_tables)
-            .any(|table| table.pause.is_some());
-        let is_paced = |workload: &Workload| {
-            matches!(
-                workload.kind,
-                WorkloadKind::Sessions | WorkloadKind::Families
-            )
-        };
+        let sets_pause = scenario.into_iter().flat_map(Scenario::workload_tables).any(|table| table.pause.is_some());
+        let is_paced = |workload: &Workload| matches!(workload.kind, WorkloadKind::Sessions | WorkloadKind::Families);
         if !measures && !sets_pause && workloads.iter().any(is_paced) {
             tuning.pause_factor = pause_factor;
-            tuning
-                .randomized
-                .insert("pause_factor".to_owned(), pause_factor.to_string());
+            tuning.randomized.insert("pause_factor".to_owned(), pause_factor.to_string());
         }
         tuning
     }
@@ -74,16 +59,9 @@ impl Tuning {
     /// Returns the settings of a node's store.
     pub(crate) fn store_config(&self) -> StoreConfig {
         let real = StoreConfig::default();
-        let cache_bytes = if self.measures {
-            real.recent_bytes_max
-        } else {
-            LOG_CACHE_BYTES
-        };
+        let cache_bytes = if self.measures { real.recent_bytes_max } else { LOG_CACHE_BYTES };
         let cache_bytes = self.limits.log_cache_bytes.map_or(cache_bytes, usize::from);
-        let segment_bytes = self
-            .limits
-            .segment_bytes
-            .map_or(u64::MAX, |bytes| bytes.get() as u64);
+        let segment_bytes = self.limits.segment_bytes.map_or(u64::MAX, |bytes| bytes.get() as u64);
         StoreConfig {
             recent_bytes_max: cache_bytes.min(real.recent_bytes_max),
             file_bytes_max: segment_bytes.min(real.file_bytes_max),

@@ -131,26 +131,17 @@ pub fn format_fault_numbers(faults: &BTreeSet<usize>) -> String {
     if faults.is_empty() {
         "none".to_owned()
     } else {
-        faults
-            .iter()
-            .map(usize::to_string)
-            .collect::<Vec<_>>()
-            .join(",")
+        faults.iter().map(usize::to_string).collect::<Vec<_>>().join(",")
     }
 }
 
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (status, reasons) = (self.status, self.findings.clone());
-        self.timeline
-            .iter()
-            .try_for_each(|row| writeln!(f, "{row}"))?;
+        self.timeline.iter().try_for_each(|row| writeln!(f, "{row}"))?;
         writeln!(f, "seed {}: {status}", self.seed)?;
         f.write_str(&Conclusion { status, reasons }.format_reasons())?;
-        let settings = self
-            .randomized
-            .iter()
-            .map(|(name, value)| format!("; {name}: {value}"));
+        let settings = self.randomized.iter().map(|(name, value)| format!("; {name}: {value}"));
         writeln!(f, "  randomized: timing{}", String::from_iter(settings))?;
         if let Some(faults) = &self.faults {
             writeln!(
@@ -205,11 +196,7 @@ impl fmt::Display for Verdict {
 }
 
 /// Writes the metrics of one run, or the summed metrics of several.
-pub(crate) fn write_metrics(
-    metrics: &RunMetrics,
-    regions: usize,
-    f: &mut fmt::Formatter<'_>,
-) -> fmt::Result {
+pub(crate) fn write_metrics(metrics: &RunMetrics, regions: usize, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     write_fault_metrics(metrics, f)?;
     writeln!(
         f,
@@ -247,10 +234,7 @@ pub(crate) fn write_metrics(
 }
 
 /// Writes the unchecked responses of one run or of several, if there are any.
-pub(crate) fn write_unchecked(
-    unchecked: &BTreeMap<String, Unchecked>,
-    f: &mut fmt::Formatter<'_>,
-) -> fmt::Result {
+pub(crate) fn write_unchecked(unchecked: &BTreeMap<String, Unchecked>, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     describe_unchecked(unchecked).map_or(Ok(()), |text| writeln!(f, "  not fully checked: {text}"))
 }
 
@@ -273,11 +257,7 @@ fn write_fault_metrics(metrics: &RunMetrics, f: &mut fmt::Formatter<'_>) -> fmt:
             let fired = metrics.triggers_fired.get(event).unwrap_or(&0);
             format!("{fired} of {armed} {event}")
         });
-        writeln!(
-            f,
-            "  triggers fired: {}",
-            triggers.collect::<Vec<_>>().join(", ")
-        )?;
+        writeln!(f, "  triggers fired: {}", triggers.collect::<Vec<_>>().join(", "))?;
     }
     Ok(())
 }
@@ -301,10 +281,6 @@ fn write_multi_region_metrics(metrics: &RunMetrics, f: &mut fmt::Formatter<'_>) 
         f,
         "  between Regions: {} messages, {} segments lost; partitions delayed {} primary moves \
          and {} rotations; {} consistent cuts checked",
-        metrics.messages,
-        metrics.lost_between,
-        metrics.moves_held,
-        metrics.rotations_held,
-        metrics.cuts,
+        metrics.messages, metrics.lost_between, metrics.moves_held, metrics.rotations_held, metrics.cuts,
     )
 }

@@ -41,10 +41,7 @@ pub(crate) fn check_timestamp(state: &State, proposal: &Proposal) -> Result<(), 
 }
 
 fn unconfirmed_error(state: &State, proposed: UnixMillis) -> Refusal {
-    Refusal::ClockUnconfirmed {
-        proposed,
-        region: base(state),
-    }
+    Refusal::ClockUnconfirmed { proposed, region: base(state) }
 }
 
 /// Advances the clock to the timestamp of a proposal that passed [`check_timestamp`], even if its command is rejected.
@@ -57,28 +54,16 @@ pub(crate) fn follow_proposal(state: &mut State, proposal: &Proposal) {
 
 /// Decides `AdvanceClock`.
 pub(crate) fn advance(by_ms: u64) -> Outcome {
-    Ok(if by_ms == 0 {
-        vec![]
-    } else {
-        vec![Event::ClockAdvanced { by_ms }]
-    })
+    Ok(if by_ms == 0 { vec![] } else { vec![Event::ClockAdvanced { by_ms }] })
 }
 
 /// Decides `ConfirmClock`: the base advances to the latest time that a majority of the voters' clocks have reached.
-pub(crate) fn confirm(
-    state: &State,
-    proposed: UnixMillis,
-    clocks: &[(NodeId, UnixMillis)],
-    voters: u32,
-) -> Outcome {
+pub(crate) fn confirm(state: &State, proposed: UnixMillis, clocks: &[(NodeId, UnixMillis)], voters: u32) -> Outcome {
     let majority = voters as usize / 2 + 1;
     // Each node counts once. If a node appears twice, its earlier time counts.
     let mut clock_by_node: BTreeMap<NodeId, UnixMillis> = BTreeMap::new();
     for &(node, clock) in clocks {
-        clock_by_node
-            .entry(node)
-            .and_modify(|earliest| *earliest = clock.min(*earliest))
-            .or_insert(clock);
+        clock_by_node.entry(node).and_modify(|earliest| *earliest = clock.min(*earliest)).or_insert(clock);
     }
     let mut times: Vec<UnixMillis> = clock_by_node.into_values().collect();
     // With more clocks than voters, `majority` of those clocks would not have to be a majority of the voters.
@@ -88,11 +73,7 @@ pub(crate) fn confirm(
     // With the latest time first, a majority of the clocks have reached the time at index `majority - 1`.
     times.sort_unstable_by(|one, other| other.cmp(one));
     let now = times[majority - 1];
-    Ok(if now > base(state) {
-        vec![Event::ClockConfirmed { now }]
-    } else {
-        vec![]
-    })
+    Ok(if now > base(state) { vec![Event::ClockConfirmed { now }] } else { vec![] })
 }
 
 /// Applies [`Event::ClockAdvanced`].
@@ -111,10 +92,7 @@ pub(crate) fn advance_base(state: &mut State, now: UnixMillis) {
     // A planted bug, which only tests enable: a proposal that is over 10 seconds behind sets the clock back.
     let may_go_back = planted::is(Bug::ClockGoesBack);
     state.edit_registers(|registers| {
-        registers.clock_base = if may_go_back && now.plus_ms(10_000) < registers.clock_base {
-            now
-        } else {
-            registers.clock_base.max(now)
-        };
+        registers.clock_base =
+            if may_go_back && now.plus_ms(10_000) < registers.clock_base { now } else { registers.clock_base.max(now) };
     });
 }

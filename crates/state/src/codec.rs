@@ -55,9 +55,7 @@ pub enum CodecError {
         reason: &'static str,
     },
     /// A snapshot's rows do not match the digest that was written with them.
-    #[error(
-        "the snapshot's computed digest {computed} does not match its recorded digest {recorded}"
-    )]
+    #[error("the snapshot's computed digest {computed} does not match its recorded digest {recorded}")]
     DigestDiffers {
         /// The digest in the snapshot's end marker.
         recorded: Digest,
@@ -121,8 +119,7 @@ pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, CodecError> {
         (Some(caller), 0) => caller.details = details,
         (None, 0) => {
             return Err(CodecError::Malformed {
-                reason: "the log entry has details about a caller but does not identify the caller"
-                    .to_owned(),
+                reason: "the log entry has details about a caller but does not identify the caller".to_owned(),
             });
         }
         (_, bytes) => return Err(CodecError::TrailingBytes { bytes }),
@@ -179,16 +176,9 @@ mod tests {
     /// Catches caller details that are lost in the log, and a proposal without details that an older build cannot read.
     #[test]
     fn caller_details_are_appended_to_the_version_1_encoding() {
-        let caller = Caller::root(
-            &"us-east-1".parse().unwrap(),
-            "111122223333".parse().unwrap(),
-        );
+        let caller = Caller::root(&"us-east-1".parse().unwrap(), "111122223333".parse().unwrap());
         let mut proposal = Proposal {
-            request: RequestId {
-                node: 1,
-                boot: 2,
-                sequence: 3,
-            },
+            request: RequestId { node: 1, boot: 2, sequence: 3 },
             caller: Some(caller),
             now: UnixMillis(4),
             command: Command::Tick(command::Tick),
@@ -204,9 +194,6 @@ mod tests {
         assert_eq!(&detailed[1..plain.len()], &plain[1..]);
         assert_eq!(decode_proposal(&detailed).unwrap(), proposal);
         let longer = [&detailed[..], &[0]].concat();
-        assert_eq!(
-            decode_proposal(&longer),
-            Err(CodecError::TrailingBytes { bytes: 1 })
-        );
+        assert_eq!(decode_proposal(&longer), Err(CodecError::TrailingBytes { bytes: 1 }));
     }
 }

@@ -47,11 +47,7 @@ impl Deliver {
     /// Returns the command that applies this batch, with the sender's backlog if there is one.
     pub fn with_backlog(self, backlog: Option<IdentityBacklog>) -> Command {
         match backlog {
-            Some(backlog) => DeliverWithBacklog {
-                batch: self,
-                backlog,
-            }
-            .into(),
+            Some(backlog) => DeliverWithBacklog { batch: self, backlog }.into(),
             None => self.into(),
         }
     }
@@ -72,10 +68,7 @@ pub(crate) trait WithSecrets {
     fn secrets(&self) -> Vec<&SealedMaterial>;
 
     /// Returns the secrets that can be resealed, with their bindings. `account` is the caller's account.
-    fn secrets_mut(
-        &mut self,
-        account: Option<AccountId>,
-    ) -> Vec<(SecretBinding, &mut SealedMaterial)>;
+    fn secrets_mut(&mut self, account: Option<AccountId>) -> Vec<(SecretBinding, &mut SealedMaterial)>;
 }
 
 /// Defines [`Command`] and its properties from one row per payload.

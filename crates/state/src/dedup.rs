@@ -33,9 +33,7 @@ pub const NODES_MAX: usize = 1024;
 impl State {
     /// Returns the highest start count in any known request of a node, or 0 if there is no such request.
     pub fn newest_boot(&self, node: NodeId) -> u64 {
-        self.dedup_windows()
-            .get(&node)
-            .map_or(0, |window| window.boot)
+        self.dedup_windows().get(&node).map_or(0, |window| window.boot)
     }
 }
 
@@ -50,33 +48,17 @@ pub(crate) fn lookup(state: &State, request: RequestId) -> Option<Outcome> {
         return Some(Err(Refusal::OutcomeUnknown));
     }
     let encoded = state.recorded_outcome(request.node, request.sequence)?;
-    Some(
-        codec::decode(encoded)
-            .expect("outcomes are encoded by this module or validated when a snapshot is decoded"),
-    )
+    Some(codec::decode(encoded).expect("outcomes are encoded by this module or validated when a snapshot is decoded"))
 }
 
 /// Records the outcome of a request for which [`lookup`] returned `None`.
 pub(crate) fn record(state: &mut State, request: RequestId, outcome: &Outcome) {
-    let RequestId {
-        node,
-        boot,
-        sequence,
-    } = request;
+    let RequestId { node, boot, sequence } = request;
     let previous = state.dedup_windows().get(&node).copied();
     let last_used = state.registers().clock_base;
-    let empty_window = DedupWindow {
-        boot,
-        floor: 0,
-        outcomes: 0,
-        bytes: 0,
-        last_used,
-    };
+    let empty_window = DedupWindow { boot, floor: 0, outcomes: 0, bytes: 0, last_used };
     let mut window = match previous {
-        Some(previous) if previous.boot == boot => DedupWindow {
-            last_used,
-            ..previous
-        },
+        Some(previous) if previous.boot == boot => DedupWindow { last_used, ..previous },
         // The node has restarted.
         Some(_) => {
             remove_outcomes(state, node);
@@ -90,20 +72,13 @@ pub(crate) fn record(state: &mut State, request: RequestId, outcome: &Outcome) {
     let outcome: Arc<[u8]> = codec::encode(outcome).into();
     window.outcomes += 1;
     window.bytes += outcome.len() as u64;
-    state.put(Row::RequestOutcome {
-        node,
-        sequence,
-        outcome,
-    });
+    state.put(Row::RequestOutcome { node, sequence, outcome });
     // Evict the oldest outcomes until the window is within its limits. `floor` is the lowest sequence number that is
     // still accepted.
-    while window.outcomes > REQUESTS_PER_NODE_MAX
-        || (window.bytes > OUTCOMES_PER_NODE_BYTES_MAX && window.outcomes > 1)
+    while window.outcomes > REQUESTS_PER_NODE_MAX || (window.bytes > OUTCOMES_PER_NODE_BYTES_MAX && window.outcomes > 1)
     {
-        let (oldest, outcome) = state
-            .recorded_outcomes(node)
-            .next()
-            .expect("a window with a nonzero count has a recorded outcome");
+        let (oldest, outcome) =
+            state.recorded_outcomes(node).next().expect("a window with a nonzero count has a recorded outcome");
         window.outcomes -= 1;
         window.bytes -= outcome.len() as u64;
         window.floor = oldest.saturating_add(1);
@@ -115,37 +90,21 @@ pub(crate) fn record(state: &mut State, request: RequestId, outcome: &Outcome) {
 /// Evicts outcomes and nodes until the table can hold outcomes for the node `newcomer`.
 fn evict_for(state: &mut State, newcomer: NodeId) {
     let others = |state: &State| -> Vec<(NodeId, DedupWindow)> {
-        let windows = state
-            .dedup_windows()
-            .iter()
-            .map(|(&node, &window)| (node, window));
+        let windows = state.dedup_windows().iter().map(|(&node, &window)| (node, window));
         windows.filter(|(node, _)| *node != newcomer).collect()
     };
     let least_recent = |windows: Vec<(NodeId, DedupWindow)>| {
-        let least = windows
-            .into_iter()
-            .min_by_key(|(node, window)| (window.last_used, *node));
+        let least = windows.into_iter().min_by_key(|(node, window)| (window.last_used, *node));
         least.expect("eviction happens only when the table is full")
     };
     // If too many nodes have outcomes, the least recent one loses them. Its raised floor still rejects their retries.
-    let with_outcomes: Vec<_> = others(state)
-        .into_iter()
-        .filter(|(_, window)| window.outcomes > 0)
-        .collect();
+    let with_outcomes: Vec<_> = others(state).into_iter().filter(|(_, window)| window.outcomes > 0).collect();
     if with_outcomes.len() >= WINDOWS_MAX {
         let (node, window) = least_recent(with_outcomes);
         let newest = state.recorded_outcomes(node).next_back();
         let floor = newest.map_or(window.floor, |(sequence, _)| sequence.saturating_add(1));
         remove_outcomes(state, node);
-        state.put(Row::DedupWindow {
-            node,
-            window: DedupWindow {
-                floor,
-                outcomes: 0,
-                bytes: 0,
-                ..window
-            },
-        });
+        state.put(Row::DedupWindow { node, window: DedupWindow { floor, outcomes: 0, bytes: 0, ..window } });
     }
     // If the table has too many nodes, the least recent one is removed completely.
     let other_windows = others(state);
@@ -157,10 +116,7 @@ fn evict_for(state: &mut State, newcomer: NodeId) {
 }
 
 fn remove_outcomes(state: &mut State, node: NodeId) {
-    let sequences: Vec<u64> = state
-        .recorded_outcomes(node)
-        .map(|(sequence, _)| sequence)
-        .collect();
+    let sequences: Vec<u64> = state.recorded_outcomes(node).map(|(sequence, _)| sequence).collect();
     for sequence in sequences {
         state.remove(RowName::RequestOutcome(node, sequence));
     }
@@ -177,45 +133,21 @@ mod tests {
         let nodes = NODES_MAX as u64 + 100;
         for node in 0..nodes {
             for sequence in 0..2 {
-                let request = RequestId {
-                    node,
-                    boot: 3,
-                    sequence,
-                };
+                let request = RequestId { node, boot: 3, sequence };
                 assert_eq!(lookup(&state, request), None);
                 record(&mut state, request, &Ok(vec![]));
             }
         }
         assert_eq!(state.dedup_windows().size(), NODES_MAX);
-        let with_outcomes = state
-            .dedup_windows()
-            .values()
-            .filter(|window| window.outcomes > 0);
+        let with_outcomes = state.dedup_windows().values().filter(|window| window.outcomes > 0);
         assert_eq!(with_outcomes.count(), WINDOWS_MAX);
         // The clock never advanced, so the node with the lowest ID counts as the least recent.
-        let newest = RequestId {
-            node: nodes - 1,
-            boot: 3,
-            sequence: 1,
-        };
+        let newest = RequestId { node: nodes - 1, boot: 3, sequence: 1 };
         assert_eq!(lookup(&state, newest), Some(Ok(vec![])));
         // This node is still in the table, but its outcomes were evicted.
-        let emptied = RequestId {
-            node: nodes - 200,
-            boot: 3,
-            sequence: 1,
-        };
+        let emptied = RequestId { node: nodes - 200, boot: 3, sequence: 1 };
         assert_eq!(lookup(&state, emptied), Some(Err(Refusal::OutcomeUnknown)));
-        assert_eq!(
-            lookup(
-                &state,
-                RequestId {
-                    sequence: 2,
-                    ..emptied
-                }
-            ),
-            None
-        );
+        assert_eq!(lookup(&state, RequestId { sequence: 2, ..emptied }), None);
         assert_eq!(state.digest(), state.recompute_digest());
     }
 

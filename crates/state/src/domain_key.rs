@@ -29,9 +29,7 @@ use std::collections::BTreeSet;
 
 use keyrum_types::{Fingerprint, NodeId, SealedMaterial, UnixMillis};
 
-use crate::records::domain_key::{
-    DomainKeyConfirmation, DomainKeyStage, DomainKeyVersion, ResealedSecrets,
-};
+use crate::records::domain_key::{DomainKeyConfirmation, DomainKeyStage, DomainKeyVersion, ResealedSecrets};
 use crate::records::row::{Row, RowName};
 use crate::{Command, Event, Feature, Outcome, Refusal, State};
 
@@ -60,14 +58,9 @@ pub(crate) fn require_active_version(state: &State, command: &Command) -> Result
         return Ok(());
     }
     let active_version = state.active_domain_key_version();
-    let mut versions = command
-        .sealed_secrets()
-        .filter_map(SealedMaterial::domain_key_version);
+    let mut versions = command.sealed_secrets().filter_map(SealedMaterial::domain_key_version);
     match versions.find(|version| *version != active_version) {
-        Some(version) => Err(Refusal::DomainKeyRetired {
-            version,
-            active_version,
-        }),
+        Some(version) => Err(Refusal::DomainKeyRetired { version, active_version }),
         None => Ok(()),
     }
 }
@@ -81,10 +74,7 @@ fn version_at_stage(
     let info = state.domain_key_version(version);
     match info.filter(|info| is_expected_stage(info.stage)) {
         Some(info) => Ok(info),
-        None => Err(Refusal::DomainKeyStage {
-            version,
-            stage: info.map(|info| info.stage),
-        }),
+        None => Err(Refusal::DomainKeyStage { version, stage: info.map(|info| info.stage) }),
     }
 }
 
@@ -98,36 +88,21 @@ pub(crate) fn announce(
     first_fingerprint: Fingerprint,
 ) -> Outcome {
     state.require(Feature::DomainKeyRotation)?;
-    let awaits_confirmations =
-        |stage| matches!(stage, DomainKeyStage::Announced | DomainKeyStage::Withdrawn);
+    let awaits_confirmations = |stage| matches!(stage, DomainKeyStage::Announced | DomainKeyStage::Withdrawn);
     let mut versions = state.domain_key_versions();
-    if let Some((pending_version, info)) =
-        versions.find(|(_, info)| awaits_confirmations(info.stage))
-    {
-        if (pending_version, info.fingerprint, info.stage)
-            == (version, fingerprint, DomainKeyStage::Announced)
-        {
+    if let Some((pending_version, info)) = versions.find(|(_, info)| awaits_confirmations(info.stage)) {
+        if (pending_version, info.fingerprint, info.stage) == (version, fingerprint, DomainKeyStage::Announced) {
             return Ok(vec![]);
         }
-        return Err(Refusal::DomainKeyStage {
-            version: pending_version,
-            stage: Some(info.stage),
-        });
+        return Err(Refusal::DomainKeyStage { version: pending_version, stage: Some(info.stage) });
     }
     // The new version's number must directly follow the newest one.
     let newest = state.domain_key_versions().map(|(number, _)| number).max();
     if version != newest.unwrap_or(FIRST_DOMAIN_KEY_VERSION) + 1 {
         let info = state.domain_key_version(version);
-        return Err(Refusal::DomainKeyStage {
-            version,
-            stage: info.map(|info| info.stage),
-        });
+        return Err(Refusal::DomainKeyStage { version, stage: info.map(|info| info.stage) });
     }
-    Ok(vec![Event::DomainKeyAnnounced {
-        version,
-        fingerprint,
-        first: first_fingerprint,
-    }])
+    Ok(vec![Event::DomainKeyAnnounced { version, fingerprint, first: first_fingerprint }])
 }
 
 /// Decides `ConfirmDomainKey`.
@@ -145,44 +120,25 @@ pub(crate) fn confirm(
     let info = version_at_stage(state, version, |stage| stage == expected_stage)?;
     if info.fingerprint != fingerprint {
         // The node confirms an earlier announcement of this version number, which was abandoned.
-        return Err(Refusal::DomainKeyUnconfirmed {
-            version,
-            nodes: vec![node],
-        });
+        return Err(Refusal::DomainKeyUnconfirmed { version, nodes: vec![node] });
     }
     if info.confirmed.contains(&node) {
         return Ok(vec![]);
     }
-    Ok(vec![Event::DomainKeyConfirmed {
-        version,
-        node,
-        confirmation,
-    }])
+    Ok(vec![Event::DomainKeyConfirmed { version, node, confirmation }])
 }
 
 /// Fails unless `members` is not empty and all of them have confirmed the version's current stage.
-fn require_all_confirmed(
-    info: &DomainKeyVersion,
-    version: u32,
-    members: &BTreeSet<NodeId>,
-) -> Result<(), Refusal> {
+fn require_all_confirmed(info: &DomainKeyVersion, version: u32, members: &BTreeSet<NodeId>) -> Result<(), Refusal> {
     let missing: Vec<_> = members.difference(&info.confirmed).copied().collect();
     if missing.is_empty() && !members.is_empty() {
         return Ok(());
     }
-    Err(Refusal::DomainKeyUnconfirmed {
-        version,
-        nodes: missing,
-    })
+    Err(Refusal::DomainKeyUnconfirmed { version, nodes: missing })
 }
 
 /// Decides `ActivateDomainKey`, which requires that all `members` of the Raft group have stored the version.
-pub(crate) fn activate(
-    state: &State,
-    version: u32,
-    members: &BTreeSet<NodeId>,
-    at: UnixMillis,
-) -> Outcome {
+pub(crate) fn activate(state: &State, version: u32, members: &BTreeSet<NodeId>, at: UnixMillis) -> Outcome {
     let info = version_at_stage(state, version, |stage| stage == DomainKeyStage::Announced)?;
     require_all_confirmed(info, version, members)?;
     Ok(vec![Event::DomainKeyActivated { version, at }])
@@ -196,46 +152,26 @@ pub(crate) fn abandon(state: &State, version: u32) -> Outcome {
 /// Decides `ResealSecrets`. Skips each secret that was resealed, changed or deleted since the command was proposed.
 pub(crate) fn reseal(state: &State, requested: &[ResealedSecrets]) -> Outcome {
     let (mut remaining, mut resealed) = (RESEALED_MAX, Vec::new());
-    for ResealedSecrets {
-        location,
-        replacements,
-    } in requested
-    {
+    for ResealedSecrets { location, replacements } in requested {
         let stored = state.secrets_at(location);
         let is_stored = |old: &SealedMaterial| stored.iter().any(|(_, sealed)| sealed == old);
-        let replacements: Vec<_> = replacements
-            .iter()
-            .filter(|(old, _)| is_stored(old))
-            .take(remaining)
-            .cloned()
-            .collect();
+        let replacements: Vec<_> =
+            replacements.iter().filter(|(old, _)| is_stored(old)).take(remaining).cloned().collect();
         remaining -= replacements.len();
         if !replacements.is_empty() {
             let location = location.clone();
-            resealed.push(ResealedSecrets {
-                location,
-                replacements,
-            });
+            resealed.push(ResealedSecrets { location, replacements });
         }
     }
-    Ok(if resealed.is_empty() {
-        vec![]
-    } else {
-        vec![Event::SecretsResealed { resealed }]
-    })
+    Ok(if resealed.is_empty() { vec![] } else { vec![Event::SecretsResealed { resealed }] })
 }
 
 /// Decides `WithdrawDomainKey`, which requires that no stored secret and no valid import token needs the version.
 pub(crate) fn withdraw(state: &State, version: u32, at: UnixMillis) -> Outcome {
-    let info = version_at_stage(state, version, |stage| {
-        matches!(stage, DomainKeyStage::Retired { .. })
-    })?;
+    let info = version_at_stage(state, version, |stage| matches!(stage, DomainKeyStage::Retired { .. }))?;
     let secret_count = state.count_sealed_under(version);
     if secret_count > 0 {
-        return Err(Refusal::DomainKeyInUse {
-            version,
-            sealings: secret_count,
-        });
+        return Err(Refusal::DomainKeyInUse { version, sealings: secret_count });
     }
     if let DomainKeyStage::Retired { since } = info.stage {
         let until = since.plus_ms(IMPORT_TOKEN_GRACE_MS);
@@ -256,11 +192,7 @@ pub(crate) fn destroy(state: &State, version: u32, members: &BTreeSet<NodeId>) -
 /// Applies a domain key event to the state.
 pub(crate) fn evolve(state: &mut State, event: &Event) {
     match event {
-        Event::DomainKeyAnnounced {
-            version,
-            fingerprint,
-            first,
-        } => {
+        Event::DomainKeyAnnounced { version, fingerprint, first } => {
             if state.domain_key_versions().next().is_none() {
                 let first = DomainKeyVersion::new(*first, DomainKeyStage::Active);
                 put(state, FIRST_DOMAIN_KEY_VERSION, first);
@@ -279,18 +211,10 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
             set_stage(state, *version, DomainKeyStage::Active);
         }
         Event::DomainKeyAbandoned { version } => state.remove(RowName::DomainKey(*version)),
-        Event::DomainKeyWithdrawn { version } => {
-            set_stage(state, *version, DomainKeyStage::Withdrawn)
-        }
-        Event::DomainKeyDestroyed { version } => {
-            set_stage(state, *version, DomainKeyStage::Destroyed)
-        }
+        Event::DomainKeyWithdrawn { version } => set_stage(state, *version, DomainKeyStage::Withdrawn),
+        Event::DomainKeyDestroyed { version } => set_stage(state, *version, DomainKeyStage::Destroyed),
         Event::SecretsResealed { resealed } => {
-            for ResealedSecrets {
-                location,
-                replacements,
-            } in resealed
-            {
+            for ResealedSecrets { location, replacements } in resealed {
                 state.replace_secrets(location, replacements);
             }
         }
@@ -300,8 +224,7 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
 
 fn version_info(state: &State, version: u32) -> DomainKeyVersion {
     let info = state.domain_key_version(version);
-    info.expect("decide checked that the event's domain key version exists")
-        .clone()
+    info.expect("decide checked that the event's domain key version exists").clone()
 }
 
 fn put(state: &mut State, version: u32, info: DomainKeyVersion) {

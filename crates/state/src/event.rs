@@ -13,8 +13,8 @@
 use std::sync::Arc;
 
 use keyrum_types::{
-    AccountId, AliasName, Fingerprint, GrantId, KeyState, KeyStoreId, MaterialId, NodeId, Origin,
-    Region, RotationDays, RotationKind, UnixMillis,
+    AccountId, AliasName, Fingerprint, GrantId, KeyState, KeyStoreId, MaterialId, NodeId, Origin, Region, RotationDays,
+    RotationKind, UnixMillis,
 };
 use serde::{Deserialize, Serialize};
 
@@ -22,16 +22,13 @@ use crate::records::family::{AwaitedImport, Family, Message};
 use crate::records::rotation::Rotation;
 use crate::records::stack::StackResource;
 use crate::{
-    BackingKeyLink, DomainKeyConfirmation, Grant, IdentityName, IdentityRecord, IdentityUpdate,
-    Imports, Key, KeyRef, KeyStore, KeyUse, MaterialVersion, ResealedSecrets,
+    BackingKeyLink, DomainKeyConfirmation, Grant, IdentityName, IdentityRecord, IdentityUpdate, Imports, Key, KeyRef,
+    KeyStore, KeyUse, MaterialVersion, ResealedSecrets,
 };
 
 /// One change to the state. Released variants must never change their meaning or position.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(
-    missing_docs,
-    reason = "a field has a comment only if its name and type leave a question"
-)]
+#[expect(missing_docs, reason = "a field has a comment only if its name and type leave a question")]
 pub enum Event {
     /// A key was created.
     KeyCreated {
@@ -499,9 +496,7 @@ impl Event {
                 message_keys.collect()
             }
             Self::AliasCreated { target, .. } | Self::AliasDeleted { target, .. } => vec![*target],
-            Self::AliasUpdated {
-                previous, target, ..
-            } => vec![*target, *previous],
+            Self::AliasUpdated { previous, target, .. } => vec![*target, *previous],
             Self::ClockAdvanced { .. }
             | Self::ClockConfirmed { .. }
             | Self::FeatureLevelRaised { .. }

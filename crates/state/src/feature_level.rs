@@ -40,8 +40,7 @@ pub(crate) fn set_level(state: &mut State, level: u32) {
         state.put(Row::NewRegion);
     }
     // At first, only the home kept tombstones. Later ones could be discarded, also in a lost part of the log.
-    let may_lack_tombstones = !state.has(Feature::ReplicatedTombstones)
-        && state.identity_replication().is_some()
+    let may_lack_tombstones = !state.has(Feature::ReplicatedTombstones) && state.identity_replication().is_some()
         || state.identity_table().deleted_count() >= DELETED_IDENTITIES_MAX
         || state.awaits_reconciliation();
     if is_gained(state, level, Feature::PermanentTombstones) && may_lack_tombstones {

@@ -5,14 +5,13 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use keyrum_types::{
-    AccountId, AliasName, GrantId, GrantOperation, ImportType, KeyId, KeySpec, KeyState, KeyUsage,
-    MaterialId, Origin, RotationDays, SealedMaterial, UnixMillis, WaitingDays,
+    AccountId, AliasName, GrantId, GrantOperation, ImportType, KeyId, KeySpec, KeyState, KeyUsage, MaterialId, Origin,
+    RotationDays, SealedMaterial, UnixMillis, WaitingDays,
 };
 
 use crate::{
-    Caller, Command, Deletion, DueRotation, Event, Grant, GrantConstraints, GrantPrincipal,
-    GrantTerms, ImportTerms, Key, KeyRef, MaterialVersion, Outcome, Refusal, State, command,
-    decide, evolve,
+    Caller, Command, Deletion, DueRotation, Event, Grant, GrantConstraints, GrantPrincipal, GrantTerms, ImportTerms,
+    Key, KeyRef, MaterialVersion, Outcome, Refusal, State, command, decide, evolve,
 };
 
 const NOW: UnixMillis = UnixMillis(1_700_000_000_000);
@@ -26,10 +25,7 @@ fn account() -> AccountId {
 }
 
 fn key_ref(number: u8) -> KeyRef {
-    KeyRef {
-        account: account(),
-        id: KeyId::single_region([number; 16]),
-    }
+    KeyRef { account: account(), id: KeyId::single_region([number; 16]) }
 }
 
 fn alias_name(text: &str) -> AliasName {
@@ -38,10 +34,7 @@ fn alias_name(text: &str) -> AliasName {
 
 /// Returns an origin with which a key can be in this state, and which the command supports if possible.
 fn origin(key_state: KeyState, command: &Command) -> Origin {
-    let is_import_command = matches!(
-        command,
-        Command::ImportKeyMaterial(_) | Command::DeleteImportedKeyMaterial(_)
-    );
+    let is_import_command = matches!(command, Command::ImportKeyMaterial(_) | Command::DeleteImportedKeyMaterial(_));
     match key_state {
         KeyState::Unavailable => Origin::AwsCloudhsm,
         _ if is_import_command => Origin::External,
@@ -56,10 +49,7 @@ fn origin(key_state: KeyState, command: &Command) -> Origin {
 }
 
 fn material(byte: u8) -> MaterialVersion {
-    MaterialVersion {
-        id: MaterialId([byte; 32]),
-        sealed: SealedMaterial([byte; 8].into()),
-    }
+    MaterialVersion { id: MaterialId([byte; 32]), sealed: SealedMaterial([byte; 8].into()) }
 }
 
 fn grant_terms() -> GrantTerms {
@@ -77,10 +67,7 @@ fn grant_terms() -> GrantTerms {
 /// support it.
 fn state_with(key_state: KeyState, command: &Command) -> State {
     let mut state = State::new("us-east-1".parse().unwrap());
-    for (number, key_state, alias) in [
-        (1, key_state, "alias/one"),
-        (2, KeyState::Enabled, "alias/two"),
-    ] {
+    for (number, key_state, alias) in [(1, key_state, "alias/one"), (2, KeyState::Enabled, "alias/two")] {
         let key = Key {
             account: account(),
             id: key_ref(number).id,
@@ -90,10 +77,7 @@ fn state_with(key_state: KeyState, command: &Command) -> State {
             state: key_state,
             multi_region: None,
             created: NOW,
-            deletion: (key_state == KeyState::PendingDeletion).then_some(Deletion {
-                due: NOW,
-                wait_days: 7,
-            }),
+            deletion: (key_state == KeyState::PendingDeletion).then_some(Deletion { due: NOW, wait_days: 7 }),
             description: "before".into(),
             policy: None,
             tags: BTreeMap::from([("before".to_owned(), String::new())]),
@@ -103,28 +87,11 @@ fn state_with(key_state: KeyState, command: &Command) -> State {
         let target = key_ref(number);
         evolve(
             &mut state,
-            &Event::KeyRotationEnabled {
-                key: target,
-                period: RotationDays::DEFAULT,
-                next: ROTATION_DUE,
-            },
+            &Event::KeyRotationEnabled { key: target, period: RotationDays::DEFAULT, next: ROTATION_DUE },
         );
-        let grant = Grant {
-            key: target,
-            id: GrantId([1; 32]),
-            issuer: account(),
-            created: NOW,
-            terms: grant_terms(),
-        };
+        let grant = Grant { key: target, id: GrantId([1; 32]), issuer: account(), created: NOW, terms: grant_terms() };
         evolve(&mut state, &Event::GrantCreated { grant });
-        evolve(
-            &mut state,
-            &Event::AliasCreated {
-                alias: alias_name(alias),
-                target,
-                at: NOW,
-            },
-        );
+        evolve(&mut state, &Event::AliasCreated { alias: alias_name(alias), target, at: NOW });
     }
     state
 }
@@ -134,69 +101,31 @@ fn commands() -> Vec<(&'static str, Command)> {
     let key = key_ref(1);
     let mut commands = vec![
         ("EnableKey", Command::EnableKey(command::EnableKey { key })),
-        (
-            "DisableKey",
-            Command::DisableKey(command::DisableKey { key }),
-        ),
+        ("DisableKey", Command::DisableKey(command::DisableKey { key })),
         (
             "ScheduleKeyDeletion",
-            Command::ScheduleKeyDeletion(command::ScheduleKeyDeletion {
-                key,
-                wait: WaitingDays::new(7).unwrap(),
-            }),
+            Command::ScheduleKeyDeletion(command::ScheduleKeyDeletion { key, wait: WaitingDays::new(7).unwrap() }),
         ),
-        (
-            "CancelKeyDeletion",
-            Command::CancelKeyDeletion(command::CancelKeyDeletion { key }),
-        ),
+        ("CancelKeyDeletion", Command::CancelKeyDeletion(command::CancelKeyDeletion { key })),
         (
             "UpdateKeyDescription",
-            Command::UpdateKeyDescription(command::UpdateKeyDescription {
-                key,
-                description: "after".to_owned(),
-            }),
+            Command::UpdateKeyDescription(command::UpdateKeyDescription { key, description: "after".to_owned() }),
         ),
-        (
-            "CreateAlias",
-            Command::CreateAlias(command::CreateAlias {
-                alias: alias_name("alias/new"),
-                target: key,
-            }),
-        ),
+        ("CreateAlias", Command::CreateAlias(command::CreateAlias { alias: alias_name("alias/new"), target: key })),
         (
             "UpdateAlias (from it)",
-            Command::UpdateAlias(command::UpdateAlias {
-                alias: alias_name("alias/one"),
-                target: key_ref(2),
-            }),
+            Command::UpdateAlias(command::UpdateAlias { alias: alias_name("alias/one"), target: key_ref(2) }),
         ),
         (
             "UpdateAlias (to it)",
-            Command::UpdateAlias(command::UpdateAlias {
-                alias: alias_name("alias/two"),
-                target: key,
-            }),
+            Command::UpdateAlias(command::UpdateAlias { alias: alias_name("alias/two"), target: key }),
         ),
-        (
-            "DeleteAlias",
-            Command::DeleteAlias(command::DeleteAlias {
-                alias: alias_name("alias/one"),
-            }),
-        ),
+        ("DeleteAlias", Command::DeleteAlias(command::DeleteAlias { alias: alias_name("alias/one") })),
         (
             "TagResource",
-            Command::TagResource(command::TagResource {
-                key,
-                tags: vec![("a".to_owned(), String::new())],
-            }),
+            Command::TagResource(command::TagResource { key, tags: vec![("a".to_owned(), String::new())] }),
         ),
-        (
-            "UntagResource",
-            Command::UntagResource(command::UntagResource {
-                key,
-                tag_keys: vec!["before".to_owned()],
-            }),
-        ),
+        ("UntagResource", Command::UntagResource(command::UntagResource { key, tag_keys: vec!["before".to_owned()] })),
         (
             "PutKeyPolicy",
             Command::PutKeyPolicy(command::PutKeyPolicy {
@@ -212,25 +141,12 @@ fn commands() -> Vec<(&'static str, Command)> {
                 period: Some(RotationDays::new(90).unwrap()),
             }),
         ),
-        (
-            "DisableKeyRotation",
-            Command::DisableKeyRotation(command::DisableKeyRotation { key }),
-        ),
-        (
-            "RotateKeyOnDemand",
-            Command::RotateKeyOnDemand(command::RotateKeyOnDemand {
-                key,
-                material: material(2),
-            }),
-        ),
+        ("DisableKeyRotation", Command::DisableKeyRotation(command::DisableKeyRotation { key })),
+        ("RotateKeyOnDemand", Command::RotateKeyOnDemand(command::RotateKeyOnDemand { key, material: material(2) })),
         (
             "RotateKeys",
             Command::RotateKeys(command::RotateKeys {
-                rotations: vec![DueRotation {
-                    key,
-                    due: ROTATION_DUE,
-                    material: material(2),
-                }],
+                rotations: vec![DueRotation { key, due: ROTATION_DUE, material: material(2) }],
             }),
         ),
         (
@@ -246,57 +162,23 @@ fn commands() -> Vec<(&'static str, Command)> {
             Command::ImportKeyMaterial(command::ImportKeyMaterial {
                 key,
                 material: material(2),
-                terms: ImportTerms {
-                    import_type: Some(ImportType::New),
-                    ..ImportTerms::default()
-                },
+                terms: ImportTerms { import_type: Some(ImportType::New), ..ImportTerms::default() },
             }),
         ),
         (
             "DeleteImportedKeyMaterial",
-            Command::DeleteImportedKeyMaterial(command::DeleteImportedKeyMaterial {
-                key,
-                material: None,
-            }),
+            Command::DeleteImportedKeyMaterial(command::DeleteImportedKeyMaterial { key, material: None }),
         ),
         (
             "CreateGrant",
-            Command::CreateGrant(command::CreateGrant {
-                key,
-                grant: GrantId([2; 32]),
-                terms: grant_terms(),
-            }),
+            Command::CreateGrant(command::CreateGrant { key, grant: GrantId([2; 32]), terms: grant_terms() }),
         ),
-        (
-            "RetireGrant",
-            Command::RetireGrant(command::RetireGrant {
-                key,
-                grant: GrantId([1; 32]),
-            }),
-        ),
-        (
-            "RevokeGrant",
-            Command::RevokeGrant(command::RevokeGrant {
-                key,
-                grant: GrantId([1; 32]),
-            }),
-        ),
+        ("RetireGrant", Command::RetireGrant(command::RetireGrant { key, grant: GrantId([1; 32]) })),
+        ("RevokeGrant", Command::RevokeGrant(command::RevokeGrant { key, grant: GrantId([1; 32]) })),
         ("Tick", Command::Tick(command::Tick)),
-        (
-            "AdvanceClock",
-            Command::AdvanceClock(command::AdvanceClock { by_ms: 1 }),
-        ),
-        (
-            "ConfirmClock",
-            Command::ConfirmClock(command::ConfirmClock {
-                clocks: vec![(1, NOW)],
-                voters: 1,
-            }),
-        ),
-        (
-            "RaiseFeatureLevel",
-            Command::RaiseFeatureLevel(command::RaiseFeatureLevel { level: 2 }),
-        ),
+        ("AdvanceClock", Command::AdvanceClock(command::AdvanceClock { by_ms: 1 })),
+        ("ConfirmClock", Command::ConfirmClock(command::ConfirmClock { clocks: vec![(1, NOW)], voters: 1 })),
+        ("RaiseFeatureLevel", Command::RaiseFeatureLevel(command::RaiseFeatureLevel { level: 2 })),
     ];
     commands.push((
         "CreateKey (its id)",
@@ -335,11 +217,7 @@ fn run_command(key_state: KeyState, command: &Command) -> (Outcome, State) {
     for event in outcome.as_deref().unwrap_or_default() {
         evolve(&mut state, event);
     }
-    assert_eq!(
-        state.digest(),
-        state.recompute_digest(),
-        "{command:?} in {key_state}"
-    );
+    assert_eq!(state.digest(), state.recompute_digest(), "{command:?} in {key_state}");
     (outcome, state)
 }
 
@@ -347,19 +225,13 @@ fn run_command(key_state: KeyState, command: &Command) -> (Outcome, State) {
 fn cell(key_state: KeyState, command: &Command) -> String {
     // Extracts an enum variant's name from its `Debug` output.
     let variant = |debug: String| {
-        let end = debug
-            .find(|c: char| !c.is_ascii_alphanumeric())
-            .unwrap_or(debug.len());
+        let end = debug.find(|c: char| !c.is_ascii_alphanumeric()).unwrap_or(debug.len());
         debug[..end].to_owned()
     };
     match run_command(key_state, command) {
         (Ok(events), state) => {
             let names: Vec<_> = events.iter().map(|e| variant(format!("{e:?}"))).collect();
-            let names = if names.is_empty() {
-                "nothing".to_owned()
-            } else {
-                names.join(", ")
-            };
+            let names = if names.is_empty() { "nothing".to_owned() } else { names.join(", ") };
             match state.key(key_ref(1)).map(|key| key.state) {
                 Some(after) if after == key_state => names,
                 Some(after) => format!("{names} -> {after}"),
@@ -373,29 +245,19 @@ fn cell(key_state: KeyState, command: &Command) -> String {
 /// Catches a change in the key states in which a command is accepted or rejected.
 #[test]
 fn key_state_table_matches_the_golden_file() {
-    let mut table = String::from(
-        "# What each command does to a key in each state. KEYRUM_UPDATE_GOLDEN=1 rewrites it.\n",
-    );
+    let mut table =
+        String::from("# What each command does to a key in each state. KEYRUM_UPDATE_GOLDEN=1 rewrites it.\n");
     for (row, command) in commands() {
         writeln!(table, "\n{row}").unwrap();
         for &key_state in KeyState::ALL {
-            writeln!(
-                table,
-                "  {:<23} {}",
-                key_state.name(),
-                cell(key_state, &command)
-            )
-            .unwrap();
+            writeln!(table, "  {:<23} {}", key_state.name(), cell(key_state, &command)).unwrap();
         }
     }
     if std::env::var_os("KEYRUM_UPDATE_GOLDEN").is_some_and(|value| value == "1") {
         std::fs::write(GOLDEN, &table).unwrap();
     }
     let golden = std::fs::read_to_string(GOLDEN).unwrap_or_default();
-    assert_eq!(
-        table, golden,
-        "set KEYRUM_UPDATE_GOLDEN=1 and read the diff of {GOLDEN}"
-    );
+    assert_eq!(table, golden, "set KEYRUM_UPDATE_GOLDEN=1 and read the diff of {GOLDEN}");
 }
 
 /// Catches a cell of Keyrum's table that differs from the table that AWS documents.
@@ -415,9 +277,7 @@ fn key_state_table_matches_the_aws_documentation() {
             for (column, documented) in columns.iter().zip(&cells[1..]) {
                 let key_state = KeyState::from_name(column).unwrap();
                 let (key, state) = (key_ref(1), key_state);
-                let without_footnotes = documented
-                    .split_once('[')
-                    .map_or(*documented, |(value, _)| value);
+                let without_footnotes = documented.split_once('[').map_or(*documented, |(value, _)| value);
                 let expected = match without_footnotes {
                     "ok" => None,
                     // A key with this kind of material is never in this state.
@@ -428,22 +288,16 @@ fn key_state_table_matches_the_aws_documentation() {
                     "KMSInvalidStateException" if documented.contains("[4]") => {
                         Some(Refusal::NotPendingDeletion { key })
                     }
-                    "" | "KMSInvalidStateException" | "DisabledException" => {
-                        Some(Refusal::WrongState { key, state })
+                    "" | "KMSInvalidStateException" | "DisabledException" => Some(Refusal::WrongState { key, state }),
+                    "UnsupportedOperationException" => {
+                        Some(Refusal::OriginNotForOperation { key, origin: origin(key_state, &command) })
                     }
-                    "UnsupportedOperationException" => Some(Refusal::OriginNotForOperation {
-                        key,
-                        origin: origin(key_state, &command),
-                    }),
                     other => {
                         panic!("{row} in {column}: unknown value {other} in the documented table")
                     }
                 };
                 let actual = run_command(key_state, &command).0.err();
-                assert_eq!(
-                    actual, expected,
-                    "{row} in {column}: documented {documented}"
-                );
+                assert_eq!(actual, expected, "{row} in {column}: documented {documented}");
                 compared += 1;
             }
         }

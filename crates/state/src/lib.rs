@@ -42,9 +42,7 @@ mod state;
 use keyrum_types::{Mechanism, Switches, UnixMillis};
 use serde::{Deserialize, Serialize};
 
-pub use authorization::access::{
-    Permitted, cross_account_denial, inspect_key_request, permit_account, permit_key,
-};
+pub use authorization::access::{Permitted, cross_account_denial, inspect_key_request, permit_account, permit_key};
 pub use authorization::condition_keys::{
     NoConditions, RequestConditions, encryption_context_values, global_condition_values,
 };
@@ -60,50 +58,44 @@ pub use domain_key::{FIRST_DOMAIN_KEY_VERSION, IMPORT_TOKEN_GRACE_MS, RESEALED_M
 pub use event::{Event, FamilyChange};
 pub use feature_level::RESEND_KEYS_MAX;
 pub use identity::{
-    ACCESS_KEYS_MAX, ACCOUNTS_MAX, AwsPolicy, BOUNDARY_CHARS_MAX, DELETED_IDENTITIES_MAX,
-    POLICIES_CHARS_MAX, POLICY_VERSIONS_MAX, ROLES_PER_ACCOUNT_MAX, SESSION_KEYS_MAX,
-    SESSION_SECONDS_MAX, SESSION_SECONDS_MIN, TRUST_CHARS_MAX, USERS_PER_ACCOUNT_MAX, aws_policies,
-    policy_length,
+    ACCESS_KEYS_MAX, ACCOUNTS_MAX, AwsPolicy, BOUNDARY_CHARS_MAX, DELETED_IDENTITIES_MAX, POLICIES_CHARS_MAX,
+    POLICY_VERSIONS_MAX, ROLES_PER_ACCOUNT_MAX, SESSION_KEYS_MAX, SESSION_SECONDS_MAX, SESSION_SECONDS_MIN,
+    TRUST_CHARS_MAX, USERS_PER_ACCOUNT_MAX, aws_policies, policy_length,
 };
 pub use operations::alias::ALIASES_PER_KEY_MAX;
 pub use operations::grant::{GRANTS_PER_KEY_MAX, grant_operations_for};
-pub use operations::import::{
-    EXPIRY_DAYS_MAX, check_external_origin, check_import, check_import_parameters,
-};
+pub use operations::import::{EXPIRY_DAYS_MAX, check_external_origin, check_import, check_import_parameters};
 pub use operations::key_store::{BACKING_KEYS_MAX, KEY_STORES_MAX};
 pub use operations::last_use::KEY_USES_MAX;
-pub use operations::lifecycle::{
-    KEYS_PER_ACCOUNT_MAX, TICK_ALIASES_MAX, TICK_GRANTS_MAX, TICK_KEYS_MAX,
-};
+pub use operations::lifecycle::{KEYS_PER_ACCOUNT_MAX, TICK_ALIASES_MAX, TICK_GRANTS_MAX, TICK_KEYS_MAX};
 pub use operations::policy::POLICY_BYTES_MAX;
 pub use operations::rotation::{ON_DEMAND_ROTATIONS_MAX, ROTATE_KEYS_MAX};
 pub use operations::tag::TAGS_PER_KEY_MAX;
 pub use records::caller::{
-    AuditDetails, Caller, CallerDetails, ENFORCE_IAM, SEED_FILE, SOURCE_ACCOUNT, SOURCE_IDENTITY,
-    TRANSITIVE_TAGS, UNDECLARED_ROLE,
+    AuditDetails, Caller, CallerDetails, ENFORCE_IAM, SEED_FILE, SOURCE_ACCOUNT, SOURCE_IDENTITY, TRANSITIVE_TAGS,
+    UNDECLARED_ROLE,
 };
 pub use records::catch_up::IdentityBacklog;
 pub use records::channel::Channel;
 pub use records::domain_key::{
-    DomainKeyConfirmation, DomainKeyStage, DomainKeyVersion, ResealedSecrets, SecretBinding,
-    SecretLocation,
+    DomainKeyConfirmation, DomainKeyStage, DomainKeyVersion, ResealedSecrets, SecretBinding, SecretLocation,
 };
 pub use records::family::{
-    AwaitedImport, Family, FamilyRecord, Message, ReplicaSettings, RosterEntry, SharedImports,
-    SharedRotation, Stamp, Transition,
+    AwaitedImport, Family, FamilyRecord, Message, ReplicaSettings, RosterEntry, SharedImports, SharedRotation, Stamp,
+    Transition,
 };
 pub use records::feature_level::{FEATURE_LEVEL_SUPPORTED, Feature};
 pub use records::grant::{Grant, GrantConstraints, GrantPrincipal, GrantTerms};
 pub use records::group::{Group, InstanceProfile};
 pub use records::identity::{
-    AccessKey, Account, Identity, IdentityName, IdentityRecord, IdentityReplicationState,
-    IdentityUpdate, Role, SessionKey, User, access_key_secret_name, session_key_secret_name,
+    AccessKey, Account, Identity, IdentityName, IdentityRecord, IdentityReplicationState, IdentityUpdate, Role,
+    SessionKey, User, access_key_secret_name, session_key_secret_name,
 };
 pub use records::import::{ImportDetails, ImportTerms, Imports};
 pub use records::key::{Alias, Deletion, Key, KeyRef, MaterialVersion};
 pub use records::key_store::{
-    BackingKeyLink, CloudHsmBackend, KeyStore, KeyStoreBackend, KeyStoreChanges,
-    KeyStoreConnection, KeyStoreRef, VpcService, XksProxyBackend, key_store_secret_name,
+    BackingKeyLink, CloudHsmBackend, KeyStore, KeyStoreBackend, KeyStoreChanges, KeyStoreConnection, KeyStoreRef,
+    VpcService, XksProxyBackend, key_store_secret_name,
 };
 pub use records::last_use::{KeyUse, LastUse};
 pub use records::managed_policy::{IamSettings, ManagedPolicy, PolicyArn, PolicyVersion};
@@ -120,8 +112,8 @@ use authorization::access::{Call, require_caller, require_internal};
 use command::Proposer;
 use messaging::channel;
 use operations::{
-    alias, grant, import, key_store, last_use, lifecycle, managed_key, metadata, policy,
-    replica_key, rotation, seed, stack, tag,
+    alias, grant, import, key_store, last_use, lifecycle, managed_key, metadata, policy, replica_key, rotation, seed,
+    stack, tag,
 };
 
 /// The result of a command: the events that it caused, or the reason why it was rejected.
@@ -147,10 +139,7 @@ pub fn apply(state: &mut State, proposal: &Proposal) -> Applied {
     if let Some(outcome) = recorded
         && !state.switches.skips(Mechanism::Deduplication)
     {
-        return Applied {
-            outcome,
-            repeated: true,
-        };
+        return Applied { outcome, repeated: true };
     }
     let outcome = clock::check_timestamp(state, proposal).and_then(|()| {
         // The clock advances even if the command is rejected. Advancing it first is safe, because no decision depends
@@ -161,10 +150,7 @@ pub fn apply(state: &mut State, proposal: &Proposal) -> Applied {
     if is_new && !matches!(outcome, Err(Refusal::ClockUnconfirmed { .. })) {
         dedup::record(state, proposal.request, &outcome);
     }
-    Applied {
-        outcome,
-        repeated: false,
-    }
+    Applied { outcome, repeated: false }
 }
 
 /// Like [`apply`], without the safety mechanisms that `switches` turns off. All nodes must have the same switches.
@@ -194,12 +180,7 @@ fn execute(state: &mut State, proposal: &Proposal) -> Outcome {
 ///
 /// Use this on a copy of the state, for example to learn whether any command of a batch would be rejected before
 /// proposing the first one.
-pub fn apply_command(
-    state: &mut State,
-    caller: Option<&Caller>,
-    now: UnixMillis,
-    command: &Command,
-) -> Outcome {
+pub fn apply_command(state: &mut State, caller: Option<&Caller>, now: UnixMillis, command: &Command) -> Outcome {
     let events = decide(state, caller, now, command)?;
     events.iter().for_each(|event| evolve(state, event));
     Ok(events)
@@ -209,12 +190,7 @@ pub fn apply_command(
 ///
 /// `now` is the time on the proposer's system clock. Only [`apply`] checks whether that time is too far ahead of the
 /// Region's clock, so a node can call this function in advance on a slightly stale state.
-pub fn decide(
-    state: &State,
-    caller: Option<&Caller>,
-    now: UnixMillis,
-    command: &Command,
-) -> Outcome {
+pub fn decide(state: &State, caller: Option<&Caller>, now: UnixMillis, command: &Command) -> Outcome {
     let at = state.region_time(now);
     domain_key::require_active_version(state, command)?;
     if command.proposer() == Proposer::Internal {
@@ -226,13 +202,9 @@ pub fn decide(
         Command::CreateKey(c) => lifecycle::create(call()?, c),
         Command::EnableKey(c) => lifecycle::enable(&key(c.key)?),
         Command::DisableKey(c) => lifecycle::disable(&key(c.key)?),
-        Command::ScheduleKeyDeletion(c) => {
-            lifecycle::schedule_deletion(state, &key(c.key)?, c.wait, at)
-        }
+        Command::ScheduleKeyDeletion(c) => lifecycle::schedule_deletion(state, &key(c.key)?, c.wait, at),
         Command::CancelKeyDeletion(c) => lifecycle::cancel_deletion(state, &key(c.key)?),
-        Command::UpdateKeyDescription(c) => {
-            metadata::update_description(&key(c.key)?, &c.description)
-        }
+        Command::UpdateKeyDescription(c) => metadata::update_description(&key(c.key)?, &c.description),
         Command::CreateAlias(c) => alias::create(call()?, &c.alias, c.target),
         Command::UpdateAlias(c) => alias::update(call()?, &c.alias, c.target),
         Command::DeleteAlias(c) => alias::delete(call()?, &c.alias),
@@ -245,31 +217,21 @@ pub fn decide(
         Command::RaiseFeatureLevel(c) => feature_level::raise(state, c.level),
         Command::EnableKeyRotation(c) => rotation::enable(state, &key(c.key)?, c.period, at),
         Command::DisableKeyRotation(c) => rotation::disable(state, &key(c.key)?),
-        Command::RotateKeyOnDemand(c) => {
-            rotation::rotate_on_demand(state, &key(c.key)?, &c.material, at)
-        }
-        Command::StartHeldRotation(c) => {
-            rotation::start_held(state, &key(c.rotation.key)?, &c.rotation.material, at)
-        }
+        Command::RotateKeyOnDemand(c) => rotation::rotate_on_demand(state, &key(c.key)?, &c.material, at),
+        Command::StartHeldRotation(c) => rotation::start_held(state, &key(c.rotation.key)?, &c.rotation.material, at),
         Command::CompleteRotations(c) => rotation::complete_held(state, &c.rotations, at),
         Command::RotateKeys(c) => rotation::rotate_due(state, &c.rotations, at),
         Command::ReplicateKey(c) => replica_key::replicate(&call()?, c),
         Command::UpdatePrimaryRegion(c) => replica_key::request_move(&call()?, c.key, &c.to),
         Command::Deliver(c) => channel::deliver(&mut state.clone(), c, None, at),
-        Command::DeliverWithBacklog(c) => {
-            channel::deliver(&mut state.clone(), &c.batch, Some(c.backlog), at)
-        }
+        Command::DeliverWithBacklog(c) => channel::deliver(&mut state.clone(), &c.batch, Some(c.backlog), at),
         Command::Delivered(c) => channel::mark_delivered(state, &c.to, c.through),
         Command::DeferMessages(c) => channel::defer(state, &c.to, &c.numbers),
-        Command::ResumeChannel(c) => {
-            channel::resume_channel(state, &c.with, c.received, c.acknowledged)
-        }
+        Command::ResumeChannel(c) => channel::resume_channel(state, &c.with, c.received, c.acknowledged),
         Command::ResendKeys(c) => multi_region::resend_keys(state, &c.to, &c.keys),
         Command::Recover(c) => recovery::decide(state, &c.step, at),
         Command::RecordKeyUses(c) => last_use::record(state, &c.uses),
-        Command::ImportKeyMaterial(c) => {
-            import::import(state, &key(c.key)?, &c.material, &c.terms, at)
-        }
+        Command::ImportKeyMaterial(c) => import::import(state, &key(c.key)?, &c.material, &c.terms, at),
         Command::DeleteImportedKeyMaterial(c) => import::delete(state, &key(c.key)?, c.material),
         Command::CreateManagedKey(c) => managed_key::create(call()?, c),
         Command::RecordStackResources(c) => stack::record(state, c),
@@ -279,37 +241,23 @@ pub fn decide(
         Command::RevokeGrant(c) => grant::revoke(state, &key(c.key)?, c.grant),
         Command::PutIdentity(c) => identity::put(state, &c.identity, c.expected, at),
         Command::DeleteIdentity(c) => identity::delete(state, &c.name, c.expected),
-        Command::ChangeIdentities(c) => {
-            identity::change(state, &c.based_on, c.delete.as_ref(), c.put.as_ref())
-        }
+        Command::ChangeIdentities(c) => identity::change(state, &c.based_on, c.delete.as_ref(), c.put.as_ref()),
         Command::ShareIdentities(c) => identity::share(state, &c.with),
-        Command::AnnounceDomainKey(c) => {
-            domain_key::announce(state, c.version, c.fingerprint, c.first)
-        }
-        Command::ConfirmDomainKey(c) => {
-            domain_key::confirm(state, c.version, c.fingerprint, c.node, c.confirmation)
-        }
+        Command::AnnounceDomainKey(c) => domain_key::announce(state, c.version, c.fingerprint, c.first),
+        Command::ConfirmDomainKey(c) => domain_key::confirm(state, c.version, c.fingerprint, c.node, c.confirmation),
         Command::ActivateDomainKey(c) => domain_key::activate(state, c.version, &c.members, at),
         Command::AbandonDomainKey(c) => domain_key::abandon(state, c.version),
         Command::ResealSecrets(c) => domain_key::reseal(state, &c.resealed),
         Command::WithdrawDomainKey(c) => domain_key::withdraw(state, c.version, at),
         Command::DestroyDomainKey(c) => domain_key::destroy(state, c.version, &c.members),
-        Command::CreateCustomKeyStore(c) => {
-            key_store::create(call()?, c.store, &c.name, &c.backend)
-        }
+        Command::CreateCustomKeyStore(c) => key_store::create(call()?, c.store, &c.name, &c.backend),
         Command::UpdateCustomKeyStore(c) => key_store::update(call()?, c.store, &c.changes),
         Command::DeleteCustomKeyStore(c) => key_store::delete(call()?, c.store),
-        Command::ConnectCustomKeyStore(c) => {
-            key_store::connect(call()?, c.store, c.next_password.as_ref())
-        }
+        Command::ConnectCustomKeyStore(c) => key_store::connect(call()?, c.store, c.next_password.as_ref()),
         Command::DisconnectCustomKeyStore(c) => key_store::disconnect(call()?, c.store),
-        Command::FinishKeyStoreAttempt(c) => {
-            key_store::record_attempt_result(state, c.store, c.attempt, c.failure)
-        }
+        Command::FinishKeyStoreAttempt(c) => key_store::record_attempt_result(state, c.store, c.attempt, c.failure),
         Command::CreateKeyInStore(c) => key_store::create_key(call()?, c),
-        Command::FinishBackingKeyCleanup(c) => {
-            key_store::finish_backing_key_cleanup(state, &c.ended)
-        }
+        Command::FinishBackingKeyCleanup(c) => key_store::finish_backing_key_cleanup(state, &c.ended),
     }
 }
 
@@ -326,12 +274,7 @@ fn api_call<'s>(
         return Err(Refusal::CredentialsInvalid);
     }
     recovery::require_not_removed(state, state.region())?;
-    Ok(Call {
-        state,
-        caller,
-        command,
-        at,
-    })
+    Ok(Call { state, caller, command, at })
 }
 
 /// Applies one event to the state. This cannot fail, because [`decide`] has already checked everything.
@@ -365,9 +308,7 @@ fn evolve(state: &mut State, event: &Event) {
         | Event::MaterialsMerged { .. } => {
             multi_region::evolve_family(state, event);
         }
-        Event::MessageApplied { .. }
-        | Event::MessagesDelivered { .. }
-        | Event::ChannelResumed { .. } => {
+        Event::MessageApplied { .. } | Event::MessagesDelivered { .. } | Event::ChannelResumed { .. } => {
             channel::evolve_channel(state, event);
         }
         Event::RegionRemoved { .. }
@@ -376,9 +317,7 @@ fn evolve(state: &mut State, event: &Event) {
         | Event::LogLossRecorded { .. }
         | Event::UpgradeCompleted
         | Event::JoinCompleted => recovery::evolve(state, event),
-        Event::StackResourceRecorded { arn, resource } => {
-            stack::store(state, arn, resource.as_deref())
-        }
+        Event::StackResourceRecorded { arn, resource } => stack::store(state, arn, resource.as_deref()),
         Event::KeyUsesRecorded { uses } => last_use::store_uses(state, uses),
         Event::KeyMaterialImported { .. }
         | Event::KeyMaterialDeleted { .. }

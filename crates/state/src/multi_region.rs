@@ -32,9 +32,7 @@ use crate::authorization::access::Permitted;
 use crate::event::FamilyChange;
 use crate::operations::rotation_steps;
 use crate::operations::rotation_steps::rotation_of;
-use crate::records::family::{
-    Family, Message, RosterEntry, Transition, held_material_ids, held_materials,
-};
+use crate::records::family::{Family, Message, RosterEntry, Transition, held_material_ids, held_materials};
 use crate::records::rotation::Rotation;
 use crate::{Event, Key, KeyRef, Refusal, State, evolve};
 
@@ -64,15 +62,7 @@ pub(crate) fn family_changed(
     key_state: KeyState,
     sent: OutgoingMessages,
 ) -> Event {
-    Event::FamilyChanged {
-        key,
-        change,
-        family,
-        state: key_state,
-        materials: Vec::new(),
-        rotation: None,
-        sent,
-    }
+    Event::FamilyChanged { key, change, family, state: key_state, materials: Vec::new(), rotation: None, sent }
 }
 
 /// Rejects a change to a shared property unless the key is a single-Region key, or a primary that is not being moved or
@@ -85,10 +75,9 @@ pub(crate) fn require_primary(state: &State, key: &Key, operation: &str) -> Resu
     require_not_moving(state, key)?;
     require_not_creating(key)?;
     match key.multi_region {
-        Some(MultiRegionRole::Replica) => Err(Refusal::ReplicaNotForOperation {
-            key: key.reference(),
-            operation: operation.to_owned(),
-        }),
+        Some(MultiRegionRole::Replica) => {
+            Err(Refusal::ReplicaNotForOperation { key: key.reference(), operation: operation.to_owned() })
+        }
         Some(MultiRegionRole::Primary) | None => Ok(()),
     }
 }
@@ -96,30 +85,21 @@ pub(crate) fn require_primary(state: &State, key: &Key, operation: &str) -> Resu
 /// Rejects a replica in the Creating state. This error takes precedence over the error that the key is a replica.
 pub(crate) fn require_not_creating(key: &Key) -> Result<(), Refusal> {
     match key.state {
-        state @ KeyState::Creating => Err(Refusal::WrongState {
-            key: key.reference(),
-            state,
-        }),
+        state @ KeyState::Creating => Err(Refusal::WrongState { key: key.reference(), state }),
         _ => Ok(()),
     }
 }
 
 /// Rejects a key as Updating while its family is changing its primary Region or being reconciled.
 pub(crate) fn require_not_moving(state: &State, key: &Key) -> Result<(), Refusal> {
-    match state
-        .family(key.reference())
-        .map(|family| &family.transition)
-    {
+    match state.family(key.reference()).map(|family| &family.transition) {
         None | Some(Transition::Settled) => Ok(()),
         Some(
             Transition::Requested { .. }
             | Transition::Reserved { .. }
             | Transition::SteppedDown
             | Transition::Recovering { .. },
-        ) => Err(Refusal::WrongState {
-            key: key.reference(),
-            state: KeyState::Updating,
-        }),
+        ) => Err(Refusal::WrongState { key: key.reference(), state: KeyState::Updating }),
     }
 }
 
@@ -141,11 +121,7 @@ impl Primary {
     fn load(state: &State, key: KeyRef) -> Option<Self> {
         let (key, family) = primary_with_family(state, key)?;
         let rotation = rotation_of(state, key.reference());
-        Some(Self {
-            key: Key::clone(&key),
-            family,
-            rotation,
-        })
+        Some(Self { key: Key::clone(&key), family, rotation })
     }
 
     /// Returns the primary as it will be after `events`, which must all concern this key.
@@ -157,16 +133,7 @@ impl Primary {
             .iter()
             .filter(|event| !matches!(event, Event::MessagesSent { .. }))
             .partition(|event| matches!(event, Event::FamilyChanged { .. }));
-        let [
-            Event::FamilyChanged {
-                family,
-                state: key_state,
-                materials,
-                rotation,
-                ..
-            },
-        ] = changes[..]
-        else {
+        let [Event::FamilyChanged { family, state: key_state, materials, rotation, .. }] = changes[..] else {
             return Self::load(&state_after(state, events), key_ref);
         };
         if !others.is_empty() {
@@ -180,11 +147,7 @@ impl Primary {
         key.multi_region = Some(MultiRegionRole::Primary);
         key.materials.extend(materials.iter().cloned());
         let rotation = rotation.clone();
-        Some(Self {
-            key,
-            family: family.clone(),
-            rotation: rotation.unwrap_or_else(|| rotation_of(state, key_ref)),
-        })
+        Some(Self { key, family: family.clone(), rotation: rotation.unwrap_or_else(|| rotation_of(state, key_ref)) })
     }
 
     /// Appends to the events of a rotation change an event that sends the updated record to the other members.
@@ -198,22 +161,12 @@ impl Primary {
             }
             rotation_steps::update_rotation(&mut self.rotation, event);
         }
-        let Self {
-            key,
-            mut family,
-            rotation,
-        } = self;
+        let Self { key, mut family, rotation } = self;
         family.stamp = family.stamp.next();
         confirm_own_material(&mut family, own_region, &key, &rotation);
         let sent = family.record_messages(&key, &rotation, own_region);
         let change = FamilyChange::RotationChanged;
-        events.push(family_changed(
-            key.reference(),
-            change,
-            family,
-            key.state,
-            sent,
-        ));
+        events.push(family_changed(key.reference(), change, family, key.state, sent));
         events
     }
 
@@ -222,11 +175,7 @@ impl Primary {
         let Some(pending) = &self.rotation.pending else {
             return Vec::new();
         };
-        let mut others = self
-            .family
-            .roster
-            .iter()
-            .filter(|(region, _)| *region != own_region);
+        let mut others = self.family.roster.iter().filter(|(region, _)| *region != own_region);
         let confirmed = others.all(|(_, entry)| entry.confirmed.contains(&pending.material.id));
         if !confirmed {
             return Vec::new();
@@ -248,9 +197,7 @@ pub(crate) fn announce_rotation(state: &State, key: KeyRef, events: Vec<Event>) 
 /// Returns a copy of the state with `events` applied.
 fn state_after(state: &State, events: &[Event]) -> State {
     let mut next_state = state.clone();
-    events
-        .iter()
-        .for_each(|event| evolve(&mut next_state, event));
+    events.iter().for_each(|event| evolve(&mut next_state, event));
     next_state
 }
 
@@ -260,8 +207,7 @@ fn state_after(state: &State, events: &[Event]) -> State {
 fn confirm_own_material(family: &mut Family, own_region: &Region, key: &Key, rotation: &Rotation) {
     let is_up_to_date = |entry: &RosterEntry| {
         let mut held = held_materials(key, rotation);
-        entry.initial_settings.is_none()
-            && held.all(|material| entry.confirmed.contains(&material.id))
+        entry.initial_settings.is_none() && held.all(|material| entry.confirmed.contains(&material.id))
     };
     // Check first, because `entry_mut` copies the roster if it is shared.
     if !family.roster.get(own_region).is_none_or(is_up_to_date)
@@ -274,11 +220,7 @@ fn confirm_own_material(family: &mut Family, own_region: &Region, key: &Key, rot
 
 /// Returns the event that puts a primary into PendingReplicaDeletion, or `None` if the key is not a primary with
 /// replicas. Its own waiting period starts once the last replica is deleted.
-pub(crate) fn schedule_deletion_after_replicas(
-    state: &State,
-    target: &Permitted<'_>,
-    wait_days: u8,
-) -> Option<Event> {
+pub(crate) fn schedule_deletion_after_replicas(state: &State, target: &Permitted<'_>, wait_days: u8) -> Option<Event> {
     let key = target.key();
     let mut family = Family::clone(state.family(key.reference())?);
     if !family.is_primary_in(state.region()) || family.roster.len() < 2 {
@@ -301,16 +243,12 @@ pub(crate) fn report_deletion(state: &State, key: KeyRef, at: UnixMillis) -> Opt
         return None;
     }
     let ended = Message::replica_deleted(state, key, family.incarnation, at);
-    Some(Event::MessagesSent {
-        sent: vec![(family.primary.clone(), ended)],
-    })
+    Some(Event::MessagesSent { sent: vec![(family.primary.clone(), ended)] })
 }
 
 /// Returns a key and its family, if this Region is the family's primary Region.
 fn primary_with_family(state: &State, key: KeyRef) -> Option<(Arc<Key>, Family)> {
     let family = state.family(key)?;
     let existing = state.key(key)?;
-    family
-        .is_primary_in(state.region())
-        .then(|| (Arc::clone(existing), Family::clone(family)))
+    family.is_primary_in(state.region()).then(|| (Arc::clone(existing), Family::clone(family)))
 }

@@ -26,19 +26,12 @@ pub use crate::records::recovery::{FAMILY_STEPS_MAX, FamilyStep, RecoveryStep};
 pub use log_loss::{REVISIONS_SKIPPED, log_loss_commands};
 pub use plan::{FamilyProblem, RepairPlan, RepairPlanner};
 pub use view::{
-    IdentitiesView, IdentityVersion, IdentityVersions, KEY_VIEWS_MAX, KeyQuery, KeyView,
-    MemberView, RegionView,
+    IdentitiesView, IdentityVersion, IdentityVersions, KEY_VIEWS_MAX, KeyQuery, KeyView, MemberView, RegionView,
 };
 
 /// Fails if `region` has been removed from the cluster.
 pub(crate) fn require_not_removed(state: &State, region: &Region) -> Result<(), Refusal> {
-    if state.is_removed(region) {
-        Err(Refusal::RegionRemoved {
-            region: region.clone(),
-        })
-    } else {
-        Ok(())
-    }
+    if state.is_removed(region) { Err(Refusal::RegionRemoved { region: region.clone() }) } else { Ok(()) }
 }
 
 /// Decides the `Recover` command, which performs one step of a recovery procedure.
@@ -56,10 +49,7 @@ pub(crate) fn decide(state: &State, step: &RecoveryStep, at: UnixMillis) -> Outc
         RecoveryStep::RemoveRegion { region, .. } if state.is_removed(region) => Vec::new(),
         RecoveryStep::RemoveRegion { region, first } => {
             require_not_removed(state, first)?;
-            vec![Event::RegionRemoved {
-                region: region.clone(),
-                first: first.clone(),
-            }]
+            vec![Event::RegionRemoved { region: region.clone(), first: first.clone() }]
         }
         // There is nothing to move if this Region has no identities, or if the home is already the requested one.
         RecoveryStep::MoveIdentities { home, .. }
@@ -69,11 +59,7 @@ pub(crate) fn decide(state: &State, step: &RecoveryStep, at: UnixMillis) -> Outc
         {
             Vec::new()
         }
-        RecoveryStep::MoveIdentities {
-            home,
-            others,
-            forget,
-        } => {
+        RecoveryStep::MoveIdentities { home, others, forget } => {
             require_not_removed(state, home)?;
             vec![Event::IdentitiesMoved {
                 home: home.clone(),
@@ -85,35 +71,23 @@ pub(crate) fn decide(state: &State, step: &RecoveryStep, at: UnixMillis) -> Outc
         RecoveryStep::CancelDrain => Vec::new(),
         RecoveryStep::RecordLogLoss(others) => record_log_loss(state, others),
         RecoveryStep::MergeIdentities { from, versions } => identity::merge(state, from, versions),
-        RecoveryStep::StageIdentities {
-            from,
-            versions,
-            is_first,
-        } => identity::stage_merge(from, versions, *is_first),
-        RecoveryStep::MergeStagedIdentities { from, checksum } => {
-            identity::merge_staged(state, from, *checksum)?
-        }
+        RecoveryStep::StageIdentities { from, versions, is_first } => identity::stage_merge(from, versions, *is_first),
+        RecoveryStep::MergeStagedIdentities { from, checksum } => identity::merge_staged(state, from, *checksum)?,
         RecoveryStep::CompleteUpgrade(level) => {
             let is_complete = state.upgraded_from().is_some() && *level >= state.feature_level();
             Vec::from_iter(is_complete.then_some(Event::UpgradeCompleted))
         }
-        RecoveryStep::CompleteJoin => {
-            Vec::from_iter(state.is_new_region().then_some(Event::JoinCompleted))
-        }
+        RecoveryStep::CompleteJoin => Vec::from_iter(state.is_new_region().then_some(Event::JoinCompleted)),
         RecoveryStep::Families(steps) => {
             let steps = steps.iter().take(FAMILY_STEPS_MAX);
-            steps
-                .flat_map(|(key, step)| multi_region::decide_family_step(state, *key, step, at))
-                .collect()
+            steps.flat_map(|(key, step)| multi_region::decide_family_step(state, *key, step, at)).collect()
         }
     })
 }
 
 /// Records a log loss toward those of `others` that are still other Regions of the cluster.
 fn record_log_loss(state: &State, others: &BTreeSet<Region>) -> Vec<Event> {
-    let others = others
-        .iter()
-        .filter(|other| *other != state.region() && !state.is_removed(other));
+    let others = others.iter().filter(|other| *other != state.region() && !state.is_removed(other));
     let others: Vec<Region> = others.cloned().collect();
     Vec::from_iter((!others.is_empty()).then_some(Event::LogLossRecorded { others }))
 }
@@ -122,10 +96,7 @@ fn record_log_loss(state: &State, others: &BTreeSet<Region>) -> Vec<Event> {
 pub(crate) fn evolve(state: &mut State, event: &Event) {
     match event {
         Event::RegionRemoved { region, first } => {
-            state.put(Row::RemovedRegion {
-                region: region.clone(),
-                first: first.clone(),
-            });
+            state.put(Row::RemovedRegion { region: region.clone(), first: first.clone() });
             log_loss::resolve(state, region);
             catch_up::end(state, region);
             let queued: Vec<u64> = state.outbox(region).map(|(number, _)| number).collect();
@@ -137,28 +108,14 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
                 state.put(Row::IdentityReplication(replication));
             }
         }
-        Event::IdentitiesMoved {
-            home,
-            others,
-            forgotten,
-        } => {
+        Event::IdentitiesMoved { home, others, forgotten } => {
             for name in forgotten {
                 state.remove(RowName::Identity(name));
             }
             // Only the home Region has subscribers, the Regions to which it sends updates.
-            let subscribers = others
-                .iter()
-                .filter(|_| home == state.region())
-                .cloned()
-                .collect();
-            let revision = state
-                .identity_replication()
-                .map_or(0, |replication| replication.revision);
-            state.put(Row::IdentityReplication(IdentityReplicationState {
-                home: home.clone(),
-                revision,
-                subscribers,
-            }));
+            let subscribers = others.iter().filter(|_| home == state.region()).cloned().collect();
+            let revision = state.identity_replication().map_or(0, |replication| replication.revision);
+            state.put(Row::IdentityReplication(IdentityReplicationState { home: home.clone(), revision, subscribers }));
             // Another Region gets this event only if its home changes, and has ignored the new home's messages so far.
             catch_up::await_full_copy(state, home);
             identity::resend(state, others);

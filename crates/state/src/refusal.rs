@@ -1,8 +1,8 @@
 //! The errors with which the state machine rejects a command.
 
 use keyrum_types::{
-    AliasName, ConnectionState, GrantId, GrantOperation, KeySpec, KeyState, KeyStoreId, KeyUsage,
-    MaterialId, NodeId, Origin, Region, UnixMillis,
+    AliasName, ConnectionState, GrantId, GrantOperation, KeySpec, KeyState, KeyStoreId, KeyUsage, MaterialId, NodeId,
+    Origin, Region, UnixMillis,
 };
 use serde::{Deserialize, Serialize};
 
@@ -14,10 +14,7 @@ use crate::{DomainKeyStage, IdentityName, KeyRef};
 /// Released variants must never change their meaning or position. The `server` crate maps each variant to exactly one
 /// API error.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[expect(
-    missing_docs,
-    reason = "a field has a comment only if its name and type leave a question"
-)]
+#[expect(missing_docs, reason = "a field has a comment only if its name and type leave a question")]
 pub enum Refusal {
     /// The account has no key with this ID.
     #[error("key {} of account {} does not exist", key.id, key.account)]
@@ -195,9 +192,7 @@ pub enum Refusal {
         expires: UnixMillis,
     },
     /// The expiry date of the imported material is more than a year away.
-    #[error(
-        "the imported key material would expire at {expires}, later than {days_max} days from now"
-    )]
+    #[error("the imported key material would expire at {expires}, later than {days_max} days from now")]
     ExpiryTooFar {
         /// The requested expiry date.
         expires: UnixMillis,

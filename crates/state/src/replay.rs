@@ -41,10 +41,7 @@ pub struct ReplayDigests {
 impl Replay {
     /// Starts a replay of a Region's whole history.
     pub fn of_region(region: Region) -> Self {
-        Self {
-            state: State::new(region),
-            scope: Scope::Everything,
-        }
+        Self { state: State::new(region), scope: Scope::Everything }
     }
 
     /// Starts a replay in the middle of a history, which rebuilds the keys that are created from there on: their
@@ -52,18 +49,12 @@ impl Replay {
     pub fn of_new_keys(region: Region, level: u32) -> Self {
         let mut state = State::new(region);
         evolve(&mut state, &Event::FeatureLevelRaised { level });
-        Self {
-            state,
-            scope: Scope::NewKeys,
-        }
+        Self { state, scope: Scope::NewKeys }
     }
 
     /// Starts a replay like [`of_new_keys`](Self::of_new_keys) that rebuilds only one key.
     pub fn of_key(region: Region, level: u32, key: KeyRef) -> Self {
-        Self {
-            scope: Scope::Key(key),
-            ..Self::of_new_keys(region, level)
-        }
+        Self { scope: Scope::Key(key), ..Self::of_new_keys(region, level) }
     }
 
     /// Applies the next event. Only a replay of a whole history can fail.
@@ -78,9 +69,7 @@ impl Replay {
                 _ => event,
             },
             // These concern several keys, or keys that no longer exist.
-            Event::KeyUsesRecorded { .. }
-            | Event::MessagesSent { .. }
-            | Event::BackingKeyCleanupFinished { .. } => {
+            Event::KeyUsesRecorded { .. } | Event::MessagesSent { .. } | Event::BackingKeyCleanupFinished { .. } => {
                 if !is_full_replay {
                     return Ok(());
                 }
@@ -98,26 +87,12 @@ impl Replay {
             },
             // The remaining arms are for partial replays. An alias that moves into the replayed keys counts as created,
             // and one that moves out of them as deleted.
-            Event::AliasUpdated {
-                alias,
-                previous,
-                target,
-                at,
-            } if is_known(target) && !is_known(previous) => &Event::AliasCreated {
-                alias: alias.clone(),
-                target: *target,
-                at: *at,
-            },
-            Event::AliasUpdated {
-                alias,
-                previous,
-                target,
-                ..
-            } if is_known(previous) && !is_known(target) => &Event::AliasDeleted {
-                account: previous.account,
-                alias: alias.clone(),
-                target: *previous,
-            },
+            Event::AliasUpdated { alias, previous, target, at } if is_known(target) && !is_known(previous) => {
+                &Event::AliasCreated { alias: alias.clone(), target: *target, at: *at }
+            }
+            Event::AliasUpdated { alias, previous, target, .. } if is_known(previous) && !is_known(target) => {
+                &Event::AliasDeleted { account: previous.account, alias: alias.clone(), target: *previous }
+            }
             _ if event.keys().iter().any(is_known) => event,
             _ => return Ok(()),
         };
@@ -138,19 +113,12 @@ impl State {
         // Region-wide values with one whose clock base is 0, and subtract the rows of the deduplication table.
         let mut contents = self.digest();
         let registers = self.registers().clone();
-        contents.add(RowHash::of(&Row::Registers(Registers {
-            clock_base: UnixMillis(0),
-            ..registers.clone()
-        })));
+        contents.add(RowHash::of(&Row::Registers(Registers { clock_base: UnixMillis(0), ..registers.clone() })));
         contents.subtract(RowHash::of(&Row::Registers(registers)));
         for (&node, &window) in self.dedup_windows() {
             contents.subtract(RowHash::of(&Row::DedupWindow { node, window }));
             for (sequence, outcome) in self.recorded_outcomes(node) {
-                contents.subtract(RowHash::of(&Row::RequestOutcome {
-                    node,
-                    sequence,
-                    outcome: outcome.clone(),
-                }));
+                contents.subtract(RowHash::of(&Row::RequestOutcome { node, sequence, outcome: outcome.clone() }));
             }
         }
         let keys = self.all_keys().map(|key| {
@@ -158,37 +126,14 @@ impl State {
             // Only the IDs count, because rotating the Region's root key re-encrypts the bytes through an event that a
             // partial replay skips.
             let materials: Vec<_> = key.materials.iter().map(|material| material.id).collect();
-            let aliases: Vec<_> = self
-                .aliases_of(key_ref, None)
-                .map(|(alias, row)| (alias, row.updated))
-                .collect();
+            let aliases: Vec<_> = self.aliases_of(key_ref, None).map(|(alias, row)| (alias, row.updated)).collect();
             let grants: Vec<_> = self.grants_on(key_ref, None).collect();
-            let rotation = self
-                .rotation(key_ref)
-                .map(|rotation| (rotation.automatic, &rotation.rotations));
-            let key_type = (
-                key.spec,
-                key.usage,
-                key.origin,
-                key.multi_region,
-                key.created,
-            );
-            let settings = (
-                key.state,
-                key.deletion,
-                &key.description,
-                &key.policy,
-                &key.tags,
-            );
+            let rotation = self.rotation(key_ref).map(|rotation| (rotation.automatic, &rotation.rotations));
+            let key_type = (key.spec, key.usage, key.origin, key.multi_region, key.created);
+            let settings = (key.state, key.deletion, &key.description, &key.policy, &key.tags);
             let properties = (key_type, settings, materials, aliases, grants, rotation);
-            (
-                key_ref,
-                with_encoded(&properties, XxHash3_128::oneshot) as u64,
-            )
+            (key_ref, with_encoded(&properties, XxHash3_128::oneshot) as u64)
         });
-        ReplayDigests {
-            contents,
-            keys: keys.collect(),
-        }
+        ReplayDigests { contents, keys: keys.collect() }
     }
 }

@@ -130,12 +130,7 @@ impl State {
 
     /// Creates the state of a Region before its first command.
     pub fn new(region: Region) -> Self {
-        let registers = Registers {
-            region,
-            clock_base: UnixMillis(0),
-            clock_offset_ms: 0,
-            feature_level: 1,
-        };
+        let registers = Registers { region, clock_base: UnixMillis(0), clock_offset_ms: 0, feature_level: 1 };
         let mut digest = Digest::default();
         digest.add(RowHash::of(&Row::Registers(registers.clone())));
         Self {
@@ -198,14 +193,9 @@ impl State {
                 self.keys.insert_mut(name, Hashed { value, hash });
                 previous.map(|previous| previous.hash)
             }
-            Row::Alias {
-                account,
-                name,
-                alias,
-            } => {
+            Row::Alias { account, name, alias } => {
                 let previous = self.unindex_alias(*account, name);
-                self.aliases_by_key
-                    .insert_mut((alias.target, name.clone()), ());
+                self.aliases_by_key.insert_mut((alias.target, name.clone()), ());
                 if name.is_aws_reserved() {
                     self.managed_aliases.insert_mut(alias.target, name.clone());
                 }
@@ -215,18 +205,9 @@ impl State {
             Row::DedupWindow { node, window } => {
                 let previous = self.dedup_windows.get(node).copied();
                 self.dedup_windows.insert_mut(*node, *window);
-                previous.map(|window| {
-                    RowHash::of(&Row::DedupWindow {
-                        node: *node,
-                        window,
-                    })
-                })
+                previous.map(|window| RowHash::of(&Row::DedupWindow { node: *node, window }))
             }
-            Row::RequestOutcome {
-                node,
-                sequence,
-                outcome,
-            } => {
+            Row::RequestOutcome { node, sequence, outcome } => {
                 let name = (*node, *sequence);
                 let previous = self.outcomes.get(&name).map(|previous| previous.hash);
                 let value = Arc::clone(outcome);
@@ -251,36 +232,20 @@ impl State {
                 let name = (*key, incarnation.family_id());
                 let previous = self.member_tombstones.get(&name).copied();
                 self.member_tombstones.insert_mut(name, *incarnation);
-                previous.map(|incarnation| {
-                    RowHash::of(&Row::MemberTombstone {
-                        key: *key,
-                        incarnation,
-                    })
-                })
+                previous.map(|incarnation| RowHash::of(&Row::MemberTombstone { key: *key, incarnation }))
             }
             Row::Channel { with, channel } => {
                 let previous = self.channels.get(with).copied();
                 self.channels.insert_mut(with.clone(), *channel);
-                previous.map(|channel| {
-                    RowHash::of(&Row::Channel {
-                        with: with.clone(),
-                        channel,
-                    })
-                })
+                previous.map(|channel| RowHash::of(&Row::Channel { with: with.clone(), channel }))
             }
-            Row::QueuedMessage {
-                to,
-                number,
-                message,
-            } => {
+            Row::QueuedMessage { to, number, message } => {
                 let previous = self.remove_message(to, *number);
                 if let Some(subject) = message.subject() {
-                    self.queued_by_subject
-                        .insert_mut((to.clone(), subject), *number);
+                    self.queued_by_subject.insert_mut((to.clone(), subject), *number);
                 }
                 let value = Arc::clone(message);
-                self.outbox
-                    .insert_mut((to.clone(), *number), Hashed { value, hash });
+                self.outbox.insert_mut((to.clone(), *number), Hashed { value, hash });
                 previous
             }
             Row::LastUse { key, last } => {
@@ -313,12 +278,7 @@ impl State {
             }
             Row::DeletedIdentity { name, revision } => {
                 let previous = self.identities.put_deleted(name, *revision);
-                previous.map(|revision| {
-                    RowHash::of(&Row::DeletedIdentity {
-                        name: name.clone(),
-                        revision,
-                    })
-                })
+                previous.map(|revision| RowHash::of(&Row::DeletedIdentity { name: name.clone(), revision }))
             }
             Row::CatchUp { from, catch_up } => {
                 let previous = self.staging.set_catch_up(from, Some(*catch_up));
@@ -331,12 +291,7 @@ impl State {
             Row::DomainKey { version, info } => {
                 let previous = self.domain_key_versions.get(version).cloned();
                 self.domain_key_versions.insert_mut(*version, info.clone());
-                previous.map(|info| {
-                    RowHash::of(&Row::DomainKey {
-                        version: *version,
-                        info,
-                    })
-                })
+                previous.map(|info| RowHash::of(&Row::DomainKey { version: *version, info }))
             }
             Row::KeyStore(store) => {
                 let previous = self.key_stores.put_store(store);
@@ -358,14 +313,13 @@ impl State {
                 let previous = self.log_loss.replace(Arc::clone(loss));
                 previous.map(|previous| RowHash::of(&Row::LogLoss(previous)))
             }
-            Row::IncompleteTombstones => std::mem::replace(&mut self.may_lack_tombstones, true)
-                .then(|| RowHash::of(&Row::IncompleteTombstones)),
-            Row::NewRegion => std::mem::replace(&mut self.is_new_region, true)
-                .then(|| RowHash::of(&Row::NewRegion)),
+            Row::IncompleteTombstones => {
+                std::mem::replace(&mut self.may_lack_tombstones, true).then(|| RowHash::of(&Row::IncompleteTombstones))
+            }
+            Row::NewRegion => std::mem::replace(&mut self.is_new_region, true).then(|| RowHash::of(&Row::NewRegion)),
             Row::RemovedRegion { region, first } => {
                 let previous = self.removed_regions.get(region).cloned();
-                self.removed_regions
-                    .insert_mut(region.clone(), first.clone());
+                self.removed_regions.insert_mut(region.clone(), first.clone());
                 let region = region.clone();
                 previous.map(|first| RowHash::of(&Row::RemovedRegion { region, first }))
             }
@@ -415,11 +369,10 @@ impl State {
                 let previous = self.log_loss.take();
                 previous.map(|previous| RowHash::of(&Row::LogLoss(previous)))
             }
-            RowName::IncompleteTombstones => std::mem::take(&mut self.may_lack_tombstones)
-                .then(|| RowHash::of(&Row::IncompleteTombstones)),
-            RowName::NewRegion => {
-                std::mem::take(&mut self.is_new_region).then(|| RowHash::of(&Row::NewRegion))
+            RowName::IncompleteTombstones => {
+                std::mem::take(&mut self.may_lack_tombstones).then(|| RowHash::of(&Row::IncompleteTombstones))
             }
+            RowName::NewRegion => std::mem::take(&mut self.is_new_region).then(|| RowHash::of(&Row::NewRegion)),
             RowName::DedupWindow(node) => {
                 let previous = self.dedup_windows.get(&node).copied();
                 self.dedup_windows.remove_mut(&node);
@@ -469,12 +422,7 @@ impl State {
             }
             RowName::DeletedIdentity(name) => {
                 let previous = self.identities.remove_deleted(name);
-                previous.map(|revision| {
-                    RowHash::of(&Row::DeletedIdentity {
-                        name: name.clone(),
-                        revision,
-                    })
-                })
+                previous.map(|revision| RowHash::of(&Row::DeletedIdentity { name: name.clone(), revision }))
             }
             RowName::CatchUp(from) => {
                 let previous = self.staging.set_catch_up(from, None);
@@ -535,31 +483,16 @@ impl State {
     }
 
     /// Updates the indexes of due and pending rotations when a key's rotation row changes.
-    fn index_rotation(
-        &mut self,
-        key_ref: KeyRef,
-        previous: Option<&Rotation>,
-        row: Option<&Rotation>,
-    ) {
+    fn index_rotation(&mut self, key_ref: KeyRef, previous: Option<&Rotation>, row: Option<&Rotation>) {
         let key = self.keys.get(&key_ref).map(Hashed::inner);
         let date = |rotation: Option<&Rotation>| rotation::due_date(key?, rotation?);
         move_date(&mut self.rotations_due, key_ref, date(previous), date(row));
         let date = |rotation: Option<&Rotation>| rotation?.on_demand_pending_since();
-        move_date(
-            &mut self.rotations_requested,
-            key_ref,
-            date(previous),
-            date(row),
-        );
+        move_date(&mut self.rotations_requested, key_ref, date(previous), date(row));
     }
 
     /// Updates the index of expiry dates when a key's imports row changes.
-    fn index_imports(
-        &mut self,
-        key_ref: KeyRef,
-        previous: Option<&Imports>,
-        row: Option<&Imports>,
-    ) {
+    fn index_imports(&mut self, key_ref: KeyRef, previous: Option<&Imports>, row: Option<&Imports>) {
         let key = self.keys.get(&key_ref).map(Hashed::inner);
         let date = |imports: Option<&Imports>| import::due_date(key?, imports?);
         move_date(&mut self.expiring, key_ref, date(previous), date(row));
@@ -568,30 +501,19 @@ impl State {
     /// Removes an alias from the indexes by key, and returns its row. The alias itself stays in `aliases`.
     fn unindex_alias(&mut self, account: AccountId, name: &AliasName) -> Option<Row> {
         let alias = *self.alias(account, name)?;
-        self.aliases_by_key
-            .remove_mut(&(alias.target, name.clone()));
+        self.aliases_by_key.remove_mut(&(alias.target, name.clone()));
         if name.is_aws_reserved() {
             self.managed_aliases.remove_mut(&alias.target);
         }
-        Some(Row::Alias {
-            account,
-            name: name.clone(),
-            alias,
-        })
+        Some(Row::Alias { account, name: name.clone(), alias })
     }
 
     /// Modifies a key. Panics if the key does not exist, which `decide` has ruled out.
     pub(crate) fn edit_key(&mut self, key: KeyRef, edit: impl FnOnce(&mut Key)) {
-        let existing = self
-            .key(key)
-            .expect("decide checked that the event's key exists");
+        let existing = self.key(key).expect("decide checked that the event's key exists");
         let mut changed = Key::clone(existing);
         edit(&mut changed);
-        assert_eq!(
-            changed.reference(),
-            key,
-            "the edit changed the key's account or ID"
-        );
+        assert_eq!(changed.reference(), key, "the edit changed the key's account or ID");
         self.put(Row::Key(Arc::new(changed)));
     }
 

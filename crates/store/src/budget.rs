@@ -64,13 +64,7 @@ struct Measurement {
 
 impl Budget {
     pub(crate) fn new(disk: Arc<dyn Disk>, path: PathBuf, retention: Retention) -> Self {
-        Self {
-            disk,
-            path,
-            retention,
-            measured: Mutex::default(),
-            has_trimmed_early: AtomicBool::new(false),
-        }
+        Self { disk, path, retention, measured: Mutex::default(), has_trimmed_early: AtomicBool::new(false) }
     }
 
     /// Measures the free space, and records the size of the latest snapshot if that is given.
@@ -83,13 +77,8 @@ impl Budget {
 
     /// Returns the space that will be free once the next snapshot has been written next to the latest one.
     pub(crate) fn spare_bytes(&self) -> u64 {
-        let Measurement {
-            space,
-            snapshot_bytes,
-        } = *lock(&self.measured);
-        space.map_or(u64::MAX, |space| {
-            space.free_bytes.saturating_sub(snapshot_bytes)
-        })
+        let Measurement { space, snapshot_bytes } = *lock(&self.measured);
+        space.map_or(u64::MAX, |space| space.free_bytes.saturating_sub(snapshot_bytes))
     }
 
     /// Returns the size limit for a history that currently occupies `used` bytes, or `None` if the retention is not a
@@ -101,15 +90,11 @@ impl Budget {
         let Retention::Bytes(limit) = self.retention else {
             return None;
         };
-        let Measurement {
-            space,
-            snapshot_bytes,
-        } = *lock(&self.measured);
+        let Measurement { space, snapshot_bytes } = *lock(&self.measured);
         Some(space.zip(used).map_or(limit, |(space, used)| {
             // Take the space that is free or already used by the history, reserve the next snapshot and the free space
             // that a store needs to run, and halve the rest.
-            let share =
-                (space.free_bytes + used).saturating_sub(snapshot_bytes + FREE_BYTES_MIN) / 2;
+            let share = (space.free_bytes + used).saturating_sub(snapshot_bytes + FREE_BYTES_MIN) / 2;
             let lower_bound = HISTORY_BYTES_MIN.min(space.total_bytes / 32);
             limit.min(share.max(lower_bound))
         }))
@@ -124,9 +109,7 @@ impl Budget {
     /// Returns how urgently a log of `log_bytes` after the latest snapshot requires another snapshot.
     pub(crate) fn log_pressure(&self, log_bytes: u64) -> LogPressure {
         // A snapshot that is larger than the log would use more space than it frees.
-        let snapshot_due_bytes = self
-            .log_bytes_max()
-            .max(lock(&self.measured).snapshot_bytes);
+        let snapshot_due_bytes = self.log_bytes_max().max(lock(&self.measured).snapshot_bytes);
         if log_bytes < snapshot_due_bytes {
             LogPressure::Low
         } else if log_bytes < self.spare_bytes().min(POSTPONED_LOG_BYTES_MAX) {
@@ -139,10 +122,7 @@ impl Budget {
 
 /// Returns the first log index to keep so that `parts` fit in `bytes_max`, or `None` if they already fit. A *part* is a
 /// run of consecutive entries, given as its first index and its size in bytes. The newest part is always kept.
-pub(crate) fn first_index_to_keep(
-    mut parts: Vec<(LogIndex, u64)>,
-    bytes_max: u64,
-) -> Option<LogIndex> {
+pub(crate) fn first_index_to_keep(mut parts: Vec<(LogIndex, u64)>, bytes_max: u64) -> Option<LogIndex> {
     parts.sort();
     // Add up the sizes from the newest part backwards, and find the first part that no longer fits.
     let mut bytes = 0;

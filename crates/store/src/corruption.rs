@@ -88,25 +88,14 @@ pub fn corrupt_file(
     };
     let corrupted = corrupted.io_context(path.display(), "corrupting")?;
     let (offset, bytes) = corrupted.ok_or_else(|| {
-        StoreError::misuse(format!(
-            "{} cannot be corrupted because every byte is zero",
-            path.display()
-        ))
+        StoreError::misuse(format!("{} cannot be corrupted because every byte is zero", path.display()))
     })?;
-    Ok(CorruptedRange {
-        file,
-        offset,
-        bytes,
-    })
+    Ok(CorruptedRange { file, offset, bytes })
 }
 
 /// Returns the path of the file that `choose` selects from a subdirectory's files, which are ordered from oldest to
 /// newest.
-fn choose_file(
-    dir: &Path,
-    subdir: &str,
-    choose: fn(&[String]) -> Option<&String>,
-) -> Result<String, StoreError> {
+fn choose_file(dir: &Path, subdir: &str, choose: fn(&[String]) -> Option<&String>) -> Result<String, StoreError> {
     let path = dir.join(subdir);
     let names = || -> io::Result<Vec<String>> {
         let entries = fs::read_dir(&path)?;
@@ -118,8 +107,7 @@ fn choose_file(
     names.sort_unstable();
     // Skip the patch files, which fill gaps in the history and are not segments.
     names.retain(|name| patch::parse_range(name).is_none());
-    let chosen = choose(&names)
-        .ok_or_else(|| StoreError::misuse(format!("there is no file in {}", path.display())))?;
+    let chosen = choose(&names).ok_or_else(|| StoreError::misuse(format!("there is no file in {}", path.display())))?;
     Ok(format!("{subdir}/{chosen}"))
 }
 
@@ -131,19 +119,13 @@ fn random_below(limit: u64, entropy: &dyn Entropy) -> u64 {
 }
 
 /// Flips one bit. Returns the offset and length of the change, or `None` if the file has only zeros.
-fn flip(
-    path: &Path,
-    file_name: &str,
-    bytes: &[u8],
-    entropy: &dyn Entropy,
-) -> io::Result<Option<(u64, u64)>> {
+fn flip(path: &Path, file_name: &str, bytes: &[u8], entropy: &dyn Entropy) -> io::Result<Option<(u64, u64)>> {
     let written = journal::corruptible_offsets(file_name, bytes);
     if written.is_empty() {
         return Ok(None);
     }
     let chosen = random_below(written.len() as u64, entropy);
-    let offset =
-        written[usize::try_from(chosen).expect("the index is less than the length of a Vec")];
+    let offset = written[usize::try_from(chosen).expect("the index is less than the length of a Vec")];
     let bit = random_below(8, entropy);
     let handle = File::options().write(true).open(path)?;
     handle.write_all_at(&[bytes[offset] ^ (1 << bit)], offset as u64)?;
@@ -152,23 +134,14 @@ fn flip(
 }
 
 /// Removes the last written bytes. Returns the offset and length of the change, or `None` if the file has only zeros.
-fn tear(
-    path: &Path,
-    file_name: &str,
-    bytes: &[u8],
-    entropy: &dyn Entropy,
-) -> io::Result<Option<(u64, u64)>> {
+fn tear(path: &Path, file_name: &str, bytes: &[u8], entropy: &dyn Entropy) -> io::Result<Option<(u64, u64)>> {
     let Some(last) = bytes.iter().rposition(|byte| *byte != 0) else {
         return Ok(None);
     };
     let end = last as u64 + 1;
     // In the log, only the last record can be torn. For other files, `last_record` is the file's length.
     let last_record = journal::last_record_offset(file_name, bytes) as u64;
-    let tearable_bytes = if last_record < end {
-        end - last_record
-    } else {
-        end
-    };
+    let tearable_bytes = if last_record < end { end - last_record } else { end };
     let lost_bytes = 1 + random_below(tearable_bytes.min(TEAR_BYTES_MAX), entropy);
     let handle = File::options().write(true).open(path)?;
     // A file that ends in zeros is preallocated, so it keeps its length.
@@ -212,19 +185,13 @@ mod tests {
         // An open store cannot be corrupted.
         let store = open().unwrap();
         store.put_meta("name", &[7; 1000]).unwrap();
-        assert!(matches!(
-            corrupt("mark", FileCorruption::Flip),
-            Err(StoreError::Locked { .. })
-        ));
+        assert!(matches!(corrupt("mark", FileCorruption::Flip), Err(StoreError::Locked { .. })));
         drop(store);
         // These names are invalid: a file outside the store, a missing file, an alias without a file, and a directory.
         fs::write(dir.path().join("outside"), [1]).unwrap();
         for invalid in ["../outside", "nothing", "snapshot", "log"] {
             let rejection = corrupt(invalid, FileCorruption::Flip).unwrap_err();
-            assert!(
-                matches!(rejection, StoreError::Misuse { .. }),
-                "{rejection}"
-            );
+            assert!(matches!(rejection, StoreError::Misuse { .. }), "{rejection}");
         }
         // Both aliases select the only log segment. A flip changes one byte, and opening then fails and names the file.
         for name in ["journal", "rows"] {
@@ -232,13 +199,9 @@ mod tests {
             let before = fs::read(&log).unwrap();
             let corrupted = corrupt(name, FileCorruption::Flip).unwrap();
             let after = fs::read(&log).unwrap();
-            let changed_offsets =
-                (0..after.len()).filter(|&offset| before[offset] != after[offset]);
+            let changed_offsets = (0..after.len()).filter(|&offset| before[offset] != after[offset]);
             let changed_offsets: Vec<u64> = changed_offsets.map(|offset| offset as u64).collect();
-            assert_eq!(
-                (changed_offsets, corrupted.bytes),
-                (vec![corrupted.offset], 1)
-            );
+            assert_eq!((changed_offsets, corrupted.bytes), (vec![corrupted.offset], 1));
             let rejection = open().unwrap_err().to_string();
             assert!(rejection.contains(&corrupted.file), "{rejection}");
             fs::write(&log, before).unwrap();

@@ -110,11 +110,7 @@ impl StoreError {
     }
 
     pub(crate) fn corrupt(file: &str, row: impl Into<String>, what: impl Into<String>) -> Self {
-        Self::Corrupt {
-            file: file.to_owned(),
-            row: row.into(),
-            what: what.into(),
-        }
+        Self::Corrupt { file: file.to_owned(), row: row.into(), what: what.into() }
     }
 
     /// Returns whether the store failed because its files could not grow. Such a store can be reopened once they can.
@@ -149,24 +145,11 @@ impl<T> IoContext<T> for io::Result<T> {
 pub(crate) fn from_io(file: String, during: &str, error: &io::Error) -> StoreError {
     let (during, message) = (during.to_owned(), error.to_string());
     match error.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => StoreError::DiskFull {
-            file,
-            during,
-            message,
-        },
-        io::ErrorKind::FileTooLarge => StoreError::FileLimit {
-            file,
-            during,
-            message,
-            pid: std::process::id(),
-        },
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => StoreError::DiskFull { file, during, message },
+        io::ErrorKind::FileTooLarge => StoreError::FileLimit { file, during, message, pid: std::process::id() },
         io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
             StoreError::corrupt(&file, format!("while {during}"), message)
         }
-        _ => StoreError::Io {
-            file,
-            during,
-            message,
-        },
+        _ => StoreError::Io { file, during, message },
     }
 }

@@ -82,10 +82,7 @@ impl History {
 
     /// Returns the log index of the last row, which may still be buffered.
     pub(crate) fn last(&self) -> Option<LogIndex> {
-        self.pending
-            .last()
-            .map(|row| row.index)
-            .or(self.last_written_index)
+        self.pending.last().map(|row| row.index).or(self.last_written_index)
     }
 
     /// Adds rows, and returns whether the caller should request a flush. Skips rows at or before the last stored index,
@@ -112,11 +109,7 @@ impl History {
     }
 
     /// Replaces all rows. The earlier segments become obsolete at the next flush.
-    pub(crate) fn replace(
-        &mut self,
-        dir: &dyn StoreDir,
-        rows: &[LogRow],
-    ) -> Result<(), StoreError> {
+    pub(crate) fn replace(&mut self, dir: &dyn StoreDir, rows: &[LogRow]) -> Result<(), StoreError> {
         self.journal.locator.clear();
         self.pending.clear();
         (self.pending_bytes, self.last_written_index) = (0, None);
@@ -150,10 +143,7 @@ impl History {
             self.unsynced_segments.push(self.journal.file.clone());
         }
         let bytes_before = self.journal.bytes();
-        self.journal.write(&NewRecord {
-            rows: &self.pending,
-            ..NewRecord::default()
-        })?;
+        self.journal.write(&NewRecord { rows: &self.pending, ..NewRecord::default() })?;
         self.unsynced_bytes += self.journal.bytes() - bytes_before;
         self.last_written_index = Some(last);
         self.pending.clear();
@@ -174,36 +164,20 @@ impl History {
 
     /// Trims the oldest rows if the history and its search index together exceed the budget's limit. The limit takes
     /// the free disk space into account only if the measurement is up to date (`is_space_current`).
-    pub(crate) fn trim_to(
-        &mut self,
-        budget: &Budget,
-        search_index_bytes: u64,
-        is_space_current: bool,
-    ) {
-        let patches = self
-            .coverage
-            .patches()
-            .iter()
-            .map(|patch| (patch.from, patch.bytes));
+    pub(crate) fn trim_to(&mut self, budget: &Budget, search_index_bytes: u64, is_space_current: bool) {
+        let patches = self.coverage.patches().iter().map(|patch| (patch.from, patch.bytes));
         // The locator knows the position and size of each run of rows in the journal.
         let locator = &self.journal.locator;
         let journal_bytes = locator.bytes_from(0);
         let patch_bytes: u64 = patches.clone().map(|(_, bytes)| bytes).sum();
         let used = search_index_bytes + journal_bytes + patch_bytes;
-        if let Some(limit) = budget
-            .history_bytes_max(is_space_current.then_some(used))
-            .filter(|limit| used > *limit)
-        {
+        if let Some(limit) = budget.history_bytes_max(is_space_current.then_some(used)).filter(|limit| used > *limit) {
             // A limit that differs from the configured one was lowered for lack of space.
-            budget.has_trimmed_early.fetch_or(
-                budget.retention != Retention::Bytes(limit),
-                Ordering::Relaxed,
-            );
+            budget.has_trimmed_early.fetch_or(budget.retention != Retention::Bytes(limit), Ordering::Relaxed);
             // However large the search index is, the rows keep at least half of the limit.
             let row_bytes_max = limit - search_index_bytes.min(limit / 2);
             let parts = patches.chain(locator.sizes(LogIndex::MAX)).collect();
-            self.coverage
-                .trim_before(first_index_to_keep(parts, row_bytes_max).unwrap_or(0));
+            self.coverage.trim_before(first_index_to_keep(parts, row_bytes_max).unwrap_or(0));
         }
     }
 
@@ -213,20 +187,15 @@ impl History {
         let oldest_needed_segment = self.journal.locator.trim_before(first_kept_index);
         // A segment is identified by its first record number. The metadata must not refer to a segment that was started
         // after the last sync.
-        metadata.history_first_record = oldest_needed_segment
-            .unwrap_or(self.journal.first)
-            .min(metadata.history_next_record);
+        metadata.history_first_record =
+            oldest_needed_segment.unwrap_or(self.journal.first).min(metadata.history_next_record);
         self.coverage.save(metadata);
     }
 }
 
 impl UnsyncedWrites {
     /// Syncs the writes, and then records the history's new end in `metadata`.
-    pub(crate) fn sync(
-        self,
-        dir: &dyn StoreDir,
-        metadata: &mut Metadata,
-    ) -> Result<(), StoreError> {
+    pub(crate) fn sync(self, dir: &dyn StoreDir, metadata: &mut Metadata) -> Result<(), StoreError> {
         for file in &self.files {
             let name = format_args!("{}/{HISTORY}", dir.display_path());
             file.sync().io_context(name, "syncing")?;

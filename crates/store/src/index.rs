@@ -62,10 +62,7 @@ pub struct Term {
 impl Term {
     /// Returns the term for a value. Different values may share a term.
     pub fn new(field: u8, value: &[u8]) -> Self {
-        Self {
-            field,
-            hash: crc32c::crc32c(value),
-        }
+        Self { field, hash: crc32c::crc32c(value) }
     }
 }
 
@@ -156,12 +153,7 @@ impl Index {
             files::delete_unclosed(directory);
             files::size(directory)
         });
-        Self {
-            directory,
-            open_index: Mutex::new(None),
-            bytes: AtomicU64::new(bytes),
-            failures: AtomicU64::new(0),
-        }
+        Self { directory, open_index: Mutex::new(None), bytes: AtomicU64::new(bytes), failures: AtomicU64::new(0) }
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -202,12 +194,7 @@ impl Index {
     }
 
     /// Runs one step of a search. If the index is unavailable or fails, deletes it and scans the rows instead.
-    pub(crate) fn search(
-        &self,
-        shared: &Shared,
-        schema: &Schema,
-        search: &Search,
-    ) -> Result<SearchResult, StoreError> {
+    pub(crate) fn search(&self, shared: &Shared, schema: &Schema, search: &Search) -> Result<SearchResult, StoreError> {
         let (from, through) = search.range;
         let covered = lock(&shared.history_ranges).within(from, through);
         let is_filtered = !search.terms.is_empty() || search.times != (0, u64::MAX);
@@ -236,10 +223,7 @@ impl Index {
             SearchPlan::Candidates(indexes, rest) => fetch(shared, search, &indexes, rest)?,
         };
         // Join the unsearched rest of the plan's range with the range that was left for later.
-        let rest = rest
-            .into_iter()
-            .chain(later_range)
-            .reduce(|one, other| (one.0.min(other.0), one.1.max(other.1)));
+        let rest = rest.into_iter().chain(later_range).reduce(|one, other| (one.0.min(other.0), one.1.max(other.1)));
         Ok(SearchResult::Rows { rows, rest })
     }
 
@@ -266,10 +250,7 @@ impl Index {
         // Open the index. Start an empty one if its files were modified, or most of its rows are below `floor` and so
         // have been trimmed.
         let floor = lock(&shared.history).coverage.floor();
-        if open_index
-            .as_mut()
-            .is_some_and(|index| !index.is_untouched() || is_mostly_trimmed(&index.manifest, floor))
-        {
+        if open_index.as_mut().is_some_and(|index| !index.is_untouched() || is_mostly_trimmed(&index.manifest, floor)) {
             self.delete(open_index);
         }
         let index = match open_index {
@@ -289,13 +270,7 @@ impl Index {
         let unindexed_count = covered.without(&index.manifest.indexed).count();
         let total = covered.count();
         if unindexed_count >= WINDOW_ROWS {
-            return Ok((
-                SearchPlan::Indexing {
-                    done: total - unindexed_count,
-                    total,
-                },
-                None,
-            ));
+            return Ok((SearchPlan::Indexing { done: total - unindexed_count, total }, None));
         }
         // Find the part in which the search starts.
         let from = covered.first().map_or(0, |(from, _)| from);
@@ -365,17 +340,14 @@ fn extend(
         last_row = Some(row);
         !is_full && failure.is_none()
     });
-    read.and(failure.map_or(Ok(()), Err))
-        .map_err(IndexError::History)?;
+    read.and(failure.map_or(Ok(()), Err)).map_err(IndexError::History)?;
     // Store the batch, and then record it in the manifest.
     batch.write(&index.database)?;
     index.flush()?;
     let manifest = &mut index.manifest;
     manifest.indexed.insert((from, batch_end));
     if let Some(row) = last_row {
-        manifest.newest_row = manifest
-            .newest_row
-            .max((row.index, crc32c::crc32c(&row.bytes)));
+        manifest.newest_row = manifest.newest_row.max((row.index, crc32c::crc32c(&row.bytes)));
     }
     Ok(())
 }
@@ -386,21 +358,13 @@ type SearchStep = (Vec<LogRow>, Option<IndexRange>);
 /// Reads one window of rows from the start of `ranges`, or from their end if `newest_first` is set.
 fn scan(shared: &Shared, ranges: &Ranges, newest_first: bool) -> Result<SearchStep, StoreError> {
     let mut rows = Vec::new();
-    let Some(((from, first_range_end), (last_range_start, through))) =
-        ranges.first().zip(ranges.last())
-    else {
+    let Some(((from, first_range_end), (last_range_start, through))) = ranges.first().zip(ranges.last()) else {
         return Ok((rows, None));
     };
     let window = if newest_first {
-        (
-            last_range_start.max(through.saturating_sub(WINDOW_ROWS - 1)),
-            through,
-        )
+        (last_range_start.max(through.saturating_sub(WINDOW_ROWS - 1)), through)
     } else {
-        (
-            from,
-            first_range_end.min(from.saturating_add(WINDOW_ROWS - 1)),
-        )
+        (from, first_range_end.min(from.saturating_add(WINDOW_ROWS - 1)))
     };
     shared.visit_history(window, &mut |row| {
         rows.push(row);
@@ -425,11 +389,7 @@ fn fetch(
     for group in indexes.chunk_by(|one, next| one / WINDOW_ROWS == next / WINDOW_ROWS) {
         let (first, last) = (group[0], group[group.len() - 1]);
         if bytes >= RESULT_BYTES_MAX {
-            rest = Some(if search.newest_first {
-                (search.range.0, first)
-            } else {
-                (first, search.range.1)
-            });
+            rest = Some(if search.newest_first { (search.range.0, first) } else { (first, search.range.1) });
             break;
         }
         let start = rows.len();

@@ -102,8 +102,7 @@ impl Journal {
     pub(crate) fn publish(&self, dir: &dyn StoreDir) -> Result<(), StoreError> {
         let path = path(self.locator.subdir, self.first);
         let unfinished = format!("{path}{UNFINISHED_SUFFIX}");
-        dir.rename(&unfinished, &path)
-            .io_context(&self.name, "naming")
+        dir.rename(&unfinished, &path).io_context(&self.name, "naming")
     }
 
     /// Returns the size of the segment's records, without the preallocated zeros.
@@ -168,13 +167,8 @@ pub(crate) fn first_row_and_length(
     };
     let (bytes, length) = read().io_context(&name, "reading")?;
     let mut reader = SegmentReader::from_bytes(name, bytes, first);
-    let first_index = reader
-        .next_record()?
-        .and_then(|(record, _)| Some(record.rows.first()?.0));
-    Ok((
-        first_index.ok_or_else(|| reader.corruption_error())?,
-        length,
-    ))
+    let first_index = reader.next_record()?.and_then(|(record, _)| Some(record.rows.first()?.0));
+    Ok((first_index.ok_or_else(|| reader.corruption_error())?, length))
 }
 
 /// Reads the records of a segment in order.
@@ -200,22 +194,12 @@ impl SegmentReader {
         {
             return Err(StoreError::corrupt(&name, "the whole file", "missing"));
         }
-        Ok(Self::from_bytes(
-            name.clone(),
-            read.io_context(&name, "reading")?,
-            first,
-        ))
+        Ok(Self::from_bytes(name.clone(), read.io_context(&name, "reading")?, first))
     }
 
     /// Creates a reader for a segment whose bytes have already been read.
     pub(crate) fn from_bytes(name: String, bytes: Vec<u8>, first: u64) -> Self {
-        Self {
-            name,
-            bytes,
-            first,
-            next: first,
-            offset: 0,
-        }
+        Self { name, bytes, first, next: first, offset: 0 }
     }
 
     /// Returns the next record and its offset, or `None` at the end of the intact records.

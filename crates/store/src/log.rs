@@ -49,8 +49,7 @@ impl Log {
     ) -> Result<(), StoreError> {
         let row_bytes: usize = rows.iter().map(|row| row.bytes.len()).sum();
         let segment_bytes = self.journal.bytes();
-        let starts_segment =
-            segment_bytes > 0 && segment_bytes + row_bytes as u64 > self.file_bytes_max;
+        let starts_segment = segment_bytes > 0 && segment_bytes + row_bytes as u64 > self.file_bytes_max;
         if starts_segment {
             // Start an empty segment, whose first record is also the next one to write. It is published below, once
             // that record is durable.
@@ -109,6 +108,5 @@ impl Log {
 /// Makes the entries of a subdirectory durable.
 pub(crate) fn sync_dir(dir: &dyn StoreDir, subdir: &str) -> Result<(), StoreError> {
     let name = format_args!("{}/{subdir}", dir.display_path());
-    dir.sync_dir(subdir)
-        .io_context(name, "syncing the directory")
+    dir.sync_dir(subdir).io_context(name, "syncing the directory")
 }

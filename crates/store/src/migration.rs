@@ -121,13 +121,7 @@ impl Block {
             let bytes = Bytes::copy_from_slice(rest.bytes()?);
             rows.push(LogRow { index, bytes });
         }
-        Some(Self {
-            previous,
-            last_id,
-            first: rows.first()?.index,
-            last: rows.last()?.index,
-            rows,
-        })
+        Some(Self { previous, last_id, first: rows.first()?.index, last: rows.last()?.index, rows })
     }
 
     /// Returns whether the block's indexes have no gap.
@@ -158,10 +152,7 @@ pub(crate) fn remove(dir: &dyn StoreDir) -> Result<(), StoreError> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => dir.remove_database(),
     };
-    removed.io_context(
-        dir.display_path(),
-        "removing the database of an older format",
-    )
+    removed.io_context(dir.display_path(), "removing the database of an older format")
 }
 
 /// Reads the journal file. A missing file counts as empty.
@@ -175,11 +166,7 @@ fn read_old_journal(dir: &dyn StoreDir) -> io::Result<Vec<u8>> {
 
 /// Rewrites the log and the history in format 3, and returns the number of log records. The caller commits the
 /// migration by writing that number to a new mark.
-pub(crate) fn migrate(
-    dir: &dyn StoreDir,
-    mark_body: &[u8],
-    file_bytes_max: u64,
-) -> Result<u64, StoreError> {
+pub(crate) fn migrate(dir: &dyn StoreDir, mark_body: &[u8], file_bytes_max: u64) -> Result<u64, StoreError> {
     let remove_output = || {
         // This range of segments to keep is empty, so all files are removed.
         let (oldest_kept, newest_kept) = (1, 0);
@@ -198,20 +185,13 @@ pub(crate) fn migrate(
 fn rewrite(dir: &dyn StoreDir, mark_body: &[u8], file_bytes_max: u64) -> Result<u64, StoreError> {
     // Read the old metadata. The mark's first byte is the format version, which is skipped.
     let old_mark = OldMark::read(&mut Cursor(&mark_body[1..]));
-    let old_mark =
-        old_mark.ok_or_else(|| StoreError::corrupt(&mark::path(dir), "mark", UNREADABLE))?;
+    let old_mark = old_mark.ok_or_else(|| StoreError::corrupt(&mark::path(dir), "mark", UNREADABLE))?;
     let file = format!("{}/rows/db", dir.display_path());
-    let database = dir
-        .open_database()
-        .io_context(&file, "opening the database")?;
+    let database = dir.open_database().io_context(&file, "opening the database")?;
     let Some(database) = database else {
         return Err(StoreError::corrupt(&file, "the whole file", "missing"));
     };
-    let mut old_database = OldDatabase {
-        database,
-        file,
-        mark: old_mark,
-    };
+    let mut old_database = OldDatabase { database, file, mark: old_mark };
     let named_values = old_database.read_named_values()?;
     let rare = &old_database.mark.rare;
     let metadata = Metadata {
@@ -229,13 +209,7 @@ fn rewrite(dir: &dyn StoreDir, mark_body: &[u8], file_bytes_max: u64) -> Result<
         let journal = Journal::create_segment(dir, locator, first_record, first_record, &[])?;
         journal.publish(dir).map(|()| journal)
     };
-    let mut log = Log {
-        journal: create_journal(LOG)?,
-        mark: None,
-        metadata,
-        file_bytes_max,
-        switches: Switches::NONE,
-    };
+    let mut log = Log { journal: create_journal(LOG)?, mark: None, metadata, file_bytes_max, switches: Switches::NONE };
     let (patches, last_written_index) = (Vec::new(), None);
     let mut history = History::new(
         create_journal(HISTORY)?,
@@ -252,11 +226,7 @@ fn rewrite(dir: &dyn StoreDir, mark_body: &[u8], file_bytes_max: u64) -> Result<
 }
 
 /// Appends the rows from the journal file that the database does not have yet.
-fn copy_old_journal(
-    dir: &dyn StoreDir,
-    mark_sequence: u64,
-    log: &mut Log,
-) -> Result<(), StoreError> {
+fn copy_old_journal(dir: &dyn StoreDir, mark_sequence: u64, log: &mut Log) -> Result<(), StoreError> {
     let file = format!("{}/{OLD_JOURNAL_FILE}", dir.display_path());
     let corrupt = |row: String, what| Err(StoreError::corrupt(&file, row, what));
     let bytes = read_old_journal(dir).io_context(&file, "reading")?;
@@ -264,9 +234,7 @@ fn copy_old_journal(
         return corrupt("the whole file".into(), "missing");
     }
     let (mut offset, mut next_record) = (0, 0);
-    while let Some((number, body)) = bytes
-        .get(offset..)
-        .and_then(|rest| parse_old_journal_record(rest, mark_sequence))
+    while let Some((number, body)) = bytes.get(offset..).and_then(|rest| parse_old_journal_record(rest, mark_sequence))
         && number == next_record
     {
         let rest = &mut Cursor(body);
@@ -275,23 +243,14 @@ fn copy_old_journal(
         let (Some(committed), Some(mut block)) = (committed, block) else {
             return corrupt(format!("record {number}"), UNREADABLE);
         };
-        let expected = log
-            .metadata
-            .last_index()
-            .map_or(block.first, |last| last + 1);
+        let expected = log.metadata.last_index().map_or(block.first, |last| last + 1);
         if block.first > expected {
             return corrupt(format!("log row {}", block.first), MISSING);
         }
         block.rows.retain(|row| row.index >= expected);
         if !block.rows.is_empty() {
             let with_metadata = false;
-            log.write(
-                dir,
-                with_metadata,
-                committed,
-                block.last_id.as_deref(),
-                &block.rows,
-            )?;
+            log.write(dir, with_metadata, committed, block.last_id.as_deref(), &block.rows)?;
         }
         offset += (JOURNAL_HEADER_BYTES + body.len()).next_multiple_of(PAGE_BYTES);
         next_record += 1;
@@ -299,10 +258,7 @@ fn copy_old_journal(
     // Nothing was written after a record until that record was durable, so a later intact record proves corruption.
     let mut later = (offset..bytes.len()).step_by(PAGE_BYTES);
     if later.any(|page| parse_old_journal_record(&bytes[page..], mark_sequence).is_some()) {
-        corrupt(
-            format!("record {next_record}"),
-            "checksum mismatch in a record that is not the last one",
-        )
+        corrupt(format!("record {next_record}"), "checksum mismatch in a record that is not the last one")
     } else {
         Ok(())
     }
@@ -335,10 +291,7 @@ impl OldDatabase {
     /// Returns the error for a database that holds less than was acknowledged.
     fn data_loss_error(&self, what: &str, acknowledged: u64, actual: Option<u64>) -> StoreError {
         let actual = actual.map_or("none".into(), |actual| actual.to_string());
-        self.corrupt(
-            what,
-            format!("acknowledged up to {acknowledged}, but found {actual}"),
-        )
+        self.corrupt(what, format!("acknowledged up to {acknowledged}, but found {actual}"))
     }
 
     /// Calls `visit` for each row of a table, with a description of the row for errors, its key and its body.
@@ -398,10 +351,7 @@ impl OldDatabase {
         })?;
 
         // The database's copy must be at least as new as the mark's, and no named value may be missing.
-        let (acknowledged, actual) = (
-            self.mark.rare.sequence,
-            rare.as_ref().map(|rare| rare.sequence),
-        );
+        let (acknowledged, actual) = (self.mark.rare.sequence, rare.as_ref().map(|rare| rare.sequence));
         if actual.unwrap_or(0) < acknowledged {
             return Err(self.data_loss_error("vote and purge records", acknowledged, actual));
         }
@@ -451,11 +401,7 @@ impl OldDatabase {
             }
             let block = Block::decode(&bytes).filter(|block| block.first == first);
             let block = block.ok_or_else(unreadable)?;
-            if block.last < keep_from {
-                Ok(())
-            } else {
-                visit(block)
-            }
+            if block.last < keep_from { Ok(()) } else { visit(block) }
         })
     }
 
@@ -479,11 +425,7 @@ impl OldDatabase {
             last = Some(block.last);
             let rows = block.rows.into_iter().filter(|row| row.index >= begins);
             let needs_flush = history.put(dir, rows)?;
-            if needs_flush {
-                history.flush(dir)?.sync(dir, metadata)
-            } else {
-                Ok(())
-            }
+            if needs_flush { history.flush(dir)?.sync(dir, metadata) } else { Ok(()) }
         })?;
         history.flush(dir)?.sync(dir, metadata)?;
         match self.mark.history_last {
@@ -513,10 +455,7 @@ impl OldDatabase {
                 return Err(self.corrupt(format!("log row {}", block.first), MISSING));
             }
             last_copied = Some(block.last);
-            last_complete = block
-                .last_id
-                .map(|id| (block.last, id))
-                .or(last_complete.take());
+            last_complete = block.last_id.map(|id| (block.last, id)).or(last_complete.take());
             for row in block.rows.into_iter().filter(|row| row.index >= keep_from) {
                 batch_bytes += row.bytes.len();
                 batch.push(row);
@@ -548,8 +487,5 @@ fn append_rows(dir: &dyn StoreDir, log: &mut Log, rows: &[LogRow]) -> Result<(),
 /// Splits a block's key into its first row's index and the part's number.
 fn parse_block_key(key: &[u8]) -> Option<(LogIndex, u16)> {
     let (first, part) = key.get(1..)?.split_first_chunk()?;
-    Some((
-        u64::from_be_bytes(*first),
-        u16::from_be_bytes(part.try_into().ok()?),
-    ))
+    Some((u64::from_be_bytes(*first), u16::from_be_bytes(part.try_into().ok()?)))
 }

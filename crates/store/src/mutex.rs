@@ -3,7 +3,5 @@
 use std::sync::{Mutex, MutexGuard};
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex
-        .lock()
-        .expect("no code panics while it holds this lock")
+    mutex.lock().expect("no code panics while it holds this lock")
 }

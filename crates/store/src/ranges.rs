@@ -26,26 +26,16 @@ impl Ranges {
             return;
         }
         // `start..end` are the ranges that overlap or touch the new one.
-        let start = self
-            .0
-            .partition_point(|range| range.1.saturating_add(1) < from);
-        let end = self
-            .0
-            .partition_point(|range| range.0 <= through.saturating_add(1));
-        let merged = self.0[start..end]
-            .iter()
-            .fold((from, through), |all, range| {
-                (all.0.min(range.0), all.1.max(range.1))
-            });
+        let start = self.0.partition_point(|range| range.1.saturating_add(1) < from);
+        let end = self.0.partition_point(|range| range.0 <= through.saturating_add(1));
+        let merged =
+            self.0[start..end].iter().fold((from, through), |all, range| (all.0.min(range.0), all.1.max(range.1)));
         self.0.splice(start..end, [merged]);
     }
 
     /// Returns the indexes of this set from `from` through `through`.
     pub fn within(&self, from: LogIndex, through: LogIndex) -> Self {
-        let clipped = self
-            .0
-            .iter()
-            .map(|range| (range.0.max(from), range.1.min(through)));
+        let clipped = self.0.iter().map(|range| (range.0.max(from), range.1.min(through)));
         clipped.collect()
     }
 
@@ -93,10 +83,7 @@ impl Ranges {
 
     /// Returns the number of indexes.
     pub fn count(&self) -> u64 {
-        let lengths = self
-            .0
-            .iter()
-            .map(|range| (range.1 - range.0).saturating_add(1));
+        let lengths = self.0.iter().map(|range| (range.1 - range.0).saturating_add(1));
         lengths.fold(0, u64::saturating_add)
     }
 }
@@ -119,38 +106,25 @@ mod tests {
     #[test]
     fn ranges_behave_like_sets() {
         let mut random = fastrand::Rng::with_seed(1);
-        let members = |ranges: &Ranges| -> BTreeSet<u64> {
-            ranges
-                .0
-                .iter()
-                .flat_map(|range| range.0..=range.1)
-                .collect()
-        };
+        let members =
+            |ranges: &Ranges| -> BTreeSet<u64> { ranges.0.iter().flat_map(|range| range.0..=range.1).collect() };
         for _ in 0..2000 {
             // Build two random sets, each both as `Ranges` and as a `BTreeSet`. Each has up to 4 ranges of up to 6
             // indexes.
             let [(a, in_a), (b, in_b)] = [(); 2].map(|()| {
                 let starts: Vec<_> = (0..random.u8(..5)).map(|_| random.u64(..30)).collect();
-                let ranges = starts
-                    .iter()
-                    .map(|from| (*from, (from + random.u64(..7)).saturating_sub(1)));
+                let ranges = starts.iter().map(|from| (*from, (from + random.u64(..7)).saturating_sub(1)));
                 let ranges: Vec<_> = ranges.collect();
-                let set: BTreeSet<u64> =
-                    ranges.iter().flat_map(|range| range.0..=range.1).collect();
+                let set: BTreeSet<u64> = ranges.iter().flat_map(|range| range.0..=range.1).collect();
                 (Ranges::from_iter(ranges), set)
             });
             assert_eq!(members(&a), in_a);
             assert_eq!(a.count(), in_a.len() as u64);
             assert_eq!(a.gaps().0.len(), a.0.len().saturating_sub(1));
             assert_eq!(members(&a.without(&b)), &in_a - &in_b);
-            assert!(
-                (0..40).all(|index| a.range_containing(index).is_some() == in_a.contains(&index))
-            );
+            assert!((0..40).all(|index| a.range_containing(index).is_some() == in_a.contains(&index)));
         }
         let unbounded = Ranges::of(5, u64::MAX);
-        assert_eq!(
-            Ranges::of(0, u64::MAX).without(&unbounded),
-            Ranges::of(0, 4)
-        );
+        assert_eq!(Ranges::of(0, u64::MAX).without(&unbounded), Ranges::of(0, 4));
     }
 }

@@ -85,38 +85,22 @@ pub(crate) fn recover(dir: &dyn StoreDir, file_bytes_max: u64) -> Result<Recover
     }
     // Delete the files that were purged, trimmed or left unfinished.
     let oldest_log_segment = log.forget_purged();
-    remove_unneeded_files(
-        dir,
-        LOG,
-        oldest_log_segment,
-        log.journal.first,
-        LogIndex::MAX,
-    )?;
-    remove_unneeded_files(
-        dir,
-        HISTORY,
-        log.metadata.history_first_record,
-        history_journal.first,
-        coverage.floor(),
-    )?;
+    remove_unneeded_files(dir, LOG, oldest_log_segment, log.journal.first, LogIndex::MAX)?;
+    remove_unneeded_files(dir, HISTORY, log.metadata.history_first_record, history_journal.first, coverage.floor())?;
     let snapshot = log.metadata.snapshot;
     Ok(Recovered {
         log,
         was_trimmed: trim_marker.is_some(),
         history: History::new(history_journal, coverage, history_last, file_bytes_max),
-        snapshot_bytes: snapshot
-            .and_then(|index| snapshot::bytes(dir, index))
-            .unwrap_or(0),
+        snapshot_bytes: snapshot.and_then(|index| snapshot::bytes(dir, index)).unwrap_or(0),
         committed,
     })
 }
 
 /// Copies a marker's values to the metadata and the coverage, in memory only.
 fn apply_trim_marker(marker: TrimMarker, metadata: &mut Metadata, coverage: &mut Coverage) {
-    metadata.history_first_record = marker
-        .first_segment
-        .min(metadata.history_next_record)
-        .max(metadata.history_first_record);
+    metadata.history_first_record =
+        marker.first_segment.min(metadata.history_next_record).max(metadata.history_first_record);
     coverage.trim_before(marker.floor);
     coverage.save(metadata);
 }
@@ -136,11 +120,7 @@ fn new_log(dir: &dyn StoreDir, mark: MarkFile, file_bytes_max: u64) -> Result<Lo
 }
 
 /// Appends a record that has the log's metadata and the last committed log ID, if any, but no rows.
-fn write_metadata(
-    dir: &dyn StoreDir,
-    log: &mut Log,
-    committed: Option<&[u8]>,
-) -> Result<(), StoreError> {
+fn write_metadata(dir: &dyn StoreDir, log: &mut Log, committed: Option<&[u8]>) -> Result<(), StoreError> {
     let (with_metadata, last_id) = (true, None);
     log.write(dir, with_metadata, committed, last_id, &[])
 }
@@ -175,10 +155,7 @@ pub(crate) fn remove_unneeded_files(
         others.try_for_each(|name| dir.remove(&format!("{subdir}/{name}")))
     };
     let removed = dir.list_files(subdir).and_then(remove);
-    removed.io_context(
-        format_args!("{}/{subdir}", dir.display_path()),
-        "removing old files",
-    )
+    removed.io_context(format_args!("{}/{subdir}", dir.display_path()), "removing old files")
 }
 
 /// The state that results from replaying the log's records in order.
@@ -194,13 +171,7 @@ struct Replay {
 impl Replay {
     /// Replays the record at `offset` in a segment. `segment` is the number of that segment's first record, and `file`
     /// is its path for error messages. Fails unless the record's rows continue the log.
-    fn apply(
-        &mut self,
-        file: &str,
-        segment: u64,
-        record: &Record<'_>,
-        offset: u64,
-    ) -> Result<(), StoreError> {
+    fn apply(&mut self, file: &str, segment: u64, record: &Record<'_>, offset: u64) -> Result<(), StoreError> {
         if let Some(metadata) = &record.metadata {
             let last = metadata.last_index();
             // Metadata with an earlier last row records a truncation.
@@ -221,8 +192,7 @@ impl Replay {
             let what = format!("rows are missing, starting at row {expected}");
             return Err(StoreError::corrupt(file, format!("log row {begin}"), what));
         }
-        self.locator
-            .add(*begin, segment, offset, offset + record.length as u64);
+        self.locator.add(*begin, segment, offset, offset + record.length as u64);
         self.metadata.last = Some((*end, record.last_id.unwrap_or_default().to_vec()));
         Ok(())
     }
@@ -236,19 +206,13 @@ fn read_log(
     acknowledged: u64,
     file_bytes_max: u64,
 ) -> Result<(Log, Option<Vec<u8>>), StoreError> {
-    let mut replay = Replay {
-        locator: RowLocator::new(LOG),
-        metadata: Metadata::default(),
-        committed: None,
-        missing_through: None,
-    };
+    let mut replay =
+        Replay { locator: RowLocator::new(LOG), metadata: Metadata::default(), committed: None, missing_through: None };
     let mut last_segment: Option<SegmentReader> = None;
     // The last segment before a gap in the record numbers.
     let mut before_gap = None;
     for segment_start in journal::list_segments(dir, LOG)? {
-        let expected_record = last_segment
-            .as_ref()
-            .map_or(0, |last_segment| last_segment.next);
+        let expected_record = last_segment.as_ref().map_or(0, |last_segment| last_segment.next);
         let mut reader = SegmentReader::open(dir, LOG, segment_start)?;
         let name = reader.name.clone();
         while let Some((record, offset)) = reader.next_record()? {
@@ -256,10 +220,7 @@ fn read_log(
                 // Earlier records are missing, so restart the replay at this segment. This is normal after a purge, and
                 // some purged segments may even reappear after a power loss, because their deletion is not synced.
                 replay.locator.clear();
-                replay.missing_through = record
-                    .metadata
-                    .as_ref()
-                    .map_or(Some(LogIndex::MAX), Metadata::last_index);
+                replay.missing_through = record.metadata.as_ref().map_or(Some(LogIndex::MAX), Metadata::last_index);
                 replay.metadata = Metadata::default();
                 before_gap = last_segment.take();
             }
@@ -285,20 +246,8 @@ fn read_log(
     // Cut off everything after the last intact record.
     last_segment.bytes.resize(last_segment.offset, 0);
     let locator = Arc::new(replay.locator);
-    let journal = Journal::create_segment(
-        dir,
-        locator,
-        last_segment.first,
-        last_segment.next,
-        &last_segment.bytes,
-    )?;
-    let log = Log {
-        journal,
-        mark: Some(mark),
-        metadata: replay.metadata,
-        file_bytes_max,
-        switches: Switches::NONE,
-    };
+    let journal = Journal::create_segment(dir, locator, last_segment.first, last_segment.next, &last_segment.bytes)?;
+    let log = Log { journal, mark: Some(mark), metadata: replay.metadata, file_bytes_max, switches: Switches::NONE };
     Ok((log, replay.committed))
 }
 
@@ -306,10 +255,7 @@ fn read_log(
 ///
 /// Later records were never synced, and replaying the log regenerates them. Older segments were synced and may be
 /// numerous, so each is scanned only when it is first read.
-fn read_history(
-    dir: &dyn StoreDir,
-    metadata: &Metadata,
-) -> Result<(Journal, Option<LogIndex>), StoreError> {
+fn read_history(dir: &dyn StoreDir, metadata: &Metadata) -> Result<(Journal, Option<LogIndex>), StoreError> {
     let locator = RowLocator::new(HISTORY);
     // The newest segment's first and next record number, and its contents. These defaults describe an empty history.
     let mut first = metadata.history_first_record;
@@ -318,20 +264,12 @@ fn read_history(
     let mut last_row = None;
     if metadata.history_first_record < metadata.history_next_record {
         let mut segments = journal::list_segments(dir, HISTORY)?;
-        segments.retain(|first| {
-            (metadata.history_first_record..metadata.history_next_record).contains(first)
-        });
+        segments.retain(|first| (metadata.history_first_record..metadata.history_next_record).contains(first));
         if segments.first() != Some(&metadata.history_first_record) {
-            let file = format!(
-                "{}/{}",
-                dir.display_path(),
-                journal::path(HISTORY, metadata.history_first_record)
-            );
+            let file = format!("{}/{}", dir.display_path(), journal::path(HISTORY, metadata.history_first_record));
             return Err(StoreError::corrupt(&file, "the whole file", "missing"));
         }
-        first = segments
-            .pop()
-            .expect("the list starts with history_first_record, so it is not empty");
+        first = segments.pop().expect("the list starts with history_first_record, so it is not empty");
         for older in segments {
             let (row, length) = journal::first_row_and_length(dir, HISTORY, older)?;
             locator.add_placeholder(row, older, length);

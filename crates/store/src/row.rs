@@ -26,9 +26,7 @@ const ROW_BYTES_MAX: usize = 64 << 20;
 pub(crate) fn check_rows(rows: &[LogRow]) -> Result<(), StoreError> {
     if let Some(row) = rows.iter().find(|row| row.bytes.len() > ROW_BYTES_MAX) {
         let (index, bytes) = (row.index, row.bytes.len());
-        return Err(StoreError::misuse(format!(
-            "row {index} has {bytes} bytes, but the limit is {ROW_BYTES_MAX}"
-        )));
+        return Err(StoreError::misuse(format!("row {index} has {bytes} bytes, but the limit is {ROW_BYTES_MAX}")));
     }
     Ok(())
 }

@@ -64,8 +64,7 @@ pub(crate) fn open(config: &sled::Config) -> io::Result<sled::Db> {
 }
 
 fn is_locked(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::WouldBlock
-        || error.to_string().contains("could not acquire lock")
+    error.kind() == io::ErrorKind::WouldBlock || error.to_string().contains("could not acquire lock")
 }
 
 pub(crate) fn into_io(error: sled::Error) -> io::Error {
@@ -82,8 +81,7 @@ fn corruption_error(what: &str) -> io::Error {
 
 /// Runs `work`, and converts a panic to a corruption error.
 fn catch_panic<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-    panic::catch_unwind(AssertUnwindSafe(work))
-        .unwrap_or_else(|_| Err(corruption_error("the database cannot be read")))
+    panic::catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(corruption_error("the database cannot be read")))
 }
 
 impl Database for SledDatabase {

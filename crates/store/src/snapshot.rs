@@ -55,10 +55,7 @@ fn frame(tag: u8, length_or_count: u64, crc: u32) -> [u8; FRAME_BYTES] {
 /// Returns the indexes of the snapshots, oldest first.
 pub(crate) fn list(dir: &dyn StoreDir) -> io::Result<Vec<LogIndex>> {
     let names = dir.list_files(SUBDIR)?;
-    let mut all: Vec<LogIndex> = names
-        .iter()
-        .filter_map(|name| name.strip_suffix(SUFFIX)?.parse().ok())
-        .collect();
+    let mut all: Vec<LogIndex> = names.iter().filter_map(|name| name.strip_suffix(SUFFIX)?.parse().ok()).collect();
     all.sort_unstable();
     Ok(all)
 }
@@ -122,12 +119,8 @@ pub(crate) fn write_temporary(
     let mut header = Vec::with_capacity(HEADER_BYTES + meta.len() + CRC_BYTES);
     header.extend_from_slice(MAGIC);
     header.push(FORMAT);
-    let meta_bytes = u32::try_from(meta.len()).map_err(|_| {
-        io::Error::new(
-            io::ErrorKind::InvalidInput,
-            "the snapshot metadata exceeds 4 GiB",
-        )
-    })?;
+    let meta_bytes = u32::try_from(meta.len())
+        .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "the snapshot metadata exceeds 4 GiB"))?;
     header.extend_from_slice(&meta_bytes.to_le_bytes());
     header.extend_from_slice(meta);
     let crc = crc32c::crc32c(&header);
@@ -141,11 +134,7 @@ pub(crate) fn write_temporary(
         put(&chunk)?;
         count += 1;
     }
-    put(&frame(
-        TRAILER_TAG,
-        count,
-        crc32c::crc32c(&count.to_le_bytes()),
-    ))?;
+    put(&frame(TRAILER_TAG, count, crc32c::crc32c(&count.to_le_bytes())))?;
     file.sync()
 }
 
@@ -170,9 +159,7 @@ pub struct SnapshotReader {
 
 impl std::fmt::Debug for SnapshotReader {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("SnapshotReader")
-            .field("file", &self.name)
-            .finish_non_exhaustive()
+        f.debug_struct("SnapshotReader").field("file", &self.name).finish_non_exhaustive()
     }
 }
 
@@ -182,21 +169,10 @@ impl SnapshotReader {
         let name = format!("{}/{}", dir.display_path(), path(index));
         let file = open_existing(dir, &path(index)).io_context(&name, "reading")?;
         let length = file.len().io_context(&name, "reading")?;
-        let mut reader = Self {
-            file,
-            name,
-            index,
-            meta: Vec::new(),
-            offset: 0,
-            length,
-            chunks_read: 0,
-            ended: false,
-        };
+        let mut reader = Self { file, name, index, meta: Vec::new(), offset: 0, length, chunks_read: 0, ended: false };
         let mut header = reader.read_exact(HEADER_BYTES as u64, "header")?;
         if &header[..8] != MAGIC {
-            return Err(
-                reader.corruption_error("header", "the file does not start with a snapshot header")
-            );
+            return Err(reader.corruption_error("header", "the file does not start with a snapshot header"));
         }
         let format = header[8];
         let meta_bytes = u32::from_le_bytes([header[9], header[10], header[11], header[12]]);
@@ -240,16 +216,11 @@ impl SnapshotReader {
         }
         let location = format!("chunk {}", self.chunks_read);
         let frame = self.read_exact(FRAME_BYTES as u64, &location)?;
-        let length_or_count = u64::from_le_bytes(
-            frame[1..9]
-                .try_into()
-                .expect("the slice has exactly 8 bytes"),
-        );
+        let length_or_count = u64::from_le_bytes(frame[1..9].try_into().expect("the slice has exactly 8 bytes"));
         match frame[0] {
             CHUNK_TAG => {
                 let bytes = self.read_exact(length_or_count, &location)?;
-                let crc =
-                    crc32c::crc32c_append(crc32c::crc32c(&self.chunks_read.to_le_bytes()), &bytes);
+                let crc = crc32c::crc32c_append(crc32c::crc32c(&self.chunks_read.to_le_bytes()), &bytes);
                 if crc.to_le_bytes() != frame[9..] {
                     return Err(self.corruption_error(&location, "checksum mismatch"));
                 }
@@ -259,23 +230,15 @@ impl SnapshotReader {
             TRAILER_TAG => {
                 let crc = crc32c::crc32c(&length_or_count.to_le_bytes());
                 if length_or_count != self.chunks_read || crc.to_le_bytes() != frame[9..] {
-                    return Err(self.corruption_error(
-                        "trailer",
-                        "chunks are missing or the trailer is corrupt",
-                    ));
+                    return Err(self.corruption_error("trailer", "chunks are missing or the trailer is corrupt"));
                 }
                 if self.offset != self.length {
-                    return Err(
-                        self.corruption_error("trailer", "unexpected bytes follow the trailer")
-                    );
+                    return Err(self.corruption_error("trailer", "unexpected bytes follow the trailer"));
                 }
                 self.ended = true;
                 Ok(None)
             }
-            _ => Err(self.corruption_error(
-                &location,
-                "expected a snapshot chunk or the snapshot's trailer",
-            )),
+            _ => Err(self.corruption_error(&location, "expected a snapshot chunk or the snapshot's trailer")),
         }
     }
 
@@ -295,8 +258,7 @@ impl SnapshotReader {
         if count > self.length - self.offset {
             return Err(self.corruption_error(location, "the file is truncated"));
         }
-        let length = usize::try_from(count)
-            .expect("the count is at most the file's length, which fits in a usize");
+        let length = usize::try_from(count).expect("the count is at most the file's length, which fits in a usize");
         let mut bytes = vec![0; length];
         let read = self.file.read_at(self.offset, &mut bytes);
         let read = read.io_context(&self.name, "reading")?;

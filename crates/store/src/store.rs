@@ -89,9 +89,7 @@ pub struct Store {
 
 impl std::fmt::Debug for Store {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Store")
-            .field("dir", &self.inner.shared.name)
-            .finish_non_exhaustive()
+        f.debug_struct("Store").field("dir", &self.inner.shared.name).finish_non_exhaustive()
     }
 }
 
@@ -149,9 +147,7 @@ impl Store {
         });
         let writer = Writer::new(dir, shared.clone(), log, committed);
         let inner = StoreInner::start(writer, shared, &*disk)?;
-        Ok(Self {
-            inner: Arc::new(inner),
-        })
+        Ok(Self { inner: Arc::new(inner) })
     }
 
     /// Returns the error that stopped this store, if any. Every later call fails with the same error.
@@ -162,10 +158,7 @@ impl Store {
     /// Returns the indexes at which the log begins and ends, including queued rows.
     pub fn log_range(&self) -> LogRange {
         let view = self.view();
-        LogRange {
-            purged: view.metadata.purged_index(),
-            last: view.last_index(),
-        }
+        LogRange { purged: view.metadata.purged_index(), last: view.last_index() }
     }
 
     /// Returns the log ID of the last row, or of the last purged row if the log is empty.
@@ -175,11 +168,7 @@ impl Store {
 
     /// Returns the log ID of the last purged row.
     pub fn purged_id(&self) -> Option<Vec<u8>> {
-        self.view()
-            .metadata
-            .purged
-            .as_ref()
-            .map(|(_, id)| id.clone())
+        self.view().metadata.purged.as_ref().map(|(_, id)| id.clone())
     }
 
     /// Returns the log's rows in `from..to_exclusive`, including queued rows. Stops before their size exceeds
@@ -264,8 +253,7 @@ impl Store {
         if let Some(pair) = pairs.find(|pair| pair[0].index + 1 != pair[1].index) {
             let file = format!("{}/{}", shared.name, shared.log.subdir);
             let row = format!("log row {}", pair[0].index);
-            let what =
-                "the following rows are missing, although they existed when the store was opened";
+            let what = "the following rows are missing, although they existed when the store was opened";
             return Err(StoreError::corrupt(&file, row, what));
         }
         Ok(Some(rows))
@@ -309,11 +297,7 @@ impl Store {
                 view.recent_bytes += row.bytes.len();
                 view.recent.push_back(row.clone());
             }
-            let request = Request::Append {
-                rows,
-                last_id,
-                committed: view.committed.clone(),
-            };
+            let request = Request::Append { rows, last_id, committed: view.committed.clone() };
             let queued = QueuedRequest { request, done };
             // A writer without a thread may run inside `send` and lock the view itself, so it is called below, after
             // the lock is released.
@@ -327,11 +311,7 @@ impl Store {
 
     /// Removes all rows after `index`, or all rows if `index` is `None`. `last_id` is the log ID of the row at `index`,
     /// and is required with it. Durable on return. Blocks.
-    pub fn truncate_after(
-        &self,
-        index: Option<LogIndex>,
-        last_id: Option<Vec<u8>>,
-    ) -> Result<(), StoreError> {
+    pub fn truncate_after(&self, index: Option<LogIndex>, last_id: Option<Vec<u8>>) -> Result<(), StoreError> {
         check_id(last_id.as_deref().unwrap_or_default())?;
         let last = {
             let view = self.view();
@@ -362,15 +342,8 @@ impl Store {
         let mut view = self.view();
         let last = last.or_else(|| view.metadata.purged.clone());
         let index = last.as_ref().map(|(index, _)| *index);
-        while view
-            .recent
-            .back()
-            .is_some_and(|row| Some(row.index) > index)
-        {
-            let row = view
-                .recent
-                .pop_back()
-                .expect("the loop condition found a last row");
+        while view.recent.back().is_some_and(|row| Some(row.index) > index) {
+            let row = view.recent.pop_back().expect("the loop condition found a last row");
             view.recent_bytes -= row.bytes.len();
         }
         view.last = last;
@@ -387,9 +360,7 @@ impl Store {
                 return Ok(());
             }
             if view.last_index() < Some(index) {
-                return Err(StoreError::misuse(format!(
-                    "cannot purge through {index}: the log ends earlier"
-                )));
+                return Err(StoreError::misuse(format!("cannot purge through {index}: the log ends earlier")));
             }
         }
         self.call(Request::Purge { index, id })?;
@@ -409,10 +380,7 @@ impl Store {
                 "cannot restart the log after {index}: later entries are already purged"
             )));
         }
-        self.call(Request::Reset {
-            index,
-            id: id.clone(),
-        })?;
+        self.call(Request::Reset { index, id: id.clone() })?;
         let mut view = self.view();
         view.recent.clear();
         view.recent_bytes = 0;
@@ -452,20 +420,14 @@ impl Store {
     /// Returns how urgently the size of the log after the snapshot at `snapshot` requires another snapshot.
     pub fn log_pressure(&self, snapshot: LogIndex) -> LogPressure {
         let shared = &self.inner.shared;
-        shared
-            .budget
-            .log_pressure(shared.log.bytes_from(snapshot + 1))
+        shared.budget.log_pressure(shared.log.bytes_from(snapshot + 1))
     }
 
     /// Returns the first log index to keep, so that the log before the snapshot at `snapshot` uses at most half of the
     /// log's size limit.
     pub fn first_log_index_within_budget(&self, snapshot: LogIndex) -> LogIndex {
         let shared = &self.inner.shared;
-        first_index_to_keep(
-            shared.log.sizes(snapshot),
-            shared.budget.log_bytes_max() / 2,
-        )
-        .unwrap_or(0)
+        first_index_to_keep(shared.log.sizes(snapshot), shared.budget.log_bytes_max() / 2).unwrap_or(0)
     }
 
     /// Returns the free space that remains after reserving space for the next snapshot, or `u64::MAX` if it is unknown.
@@ -496,14 +458,10 @@ impl Store {
             let _ = snapshot::remove_leftovers(&*dir);
         }
         let poison = |error| shared.poison(error);
-        written
-            .io_context(&file, "writing a snapshot")
-            .map_err(poison)?;
+        written.io_context(&file, "writing a snapshot").map_err(poison)?;
         self.call(Request::FlushHistory)?;
         let published = snapshot::publish(&*dir, last_index);
-        published
-            .io_context(&file, "publishing a snapshot")
-            .map_err(poison)?;
+        published.io_context(&file, "publishing a snapshot").map_err(poison)?;
         shared.budget.refresh(snapshot::bytes(&*dir, last_index));
         self.call(Request::RegisterSnapshot(last_index))
     }
@@ -534,14 +492,9 @@ impl Store {
     /// Blocks.
     pub fn put_meta(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
         if name.len() > NAME_BYTES_MAX || bytes.len() > VALUE_BYTES_MAX {
-            return Err(StoreError::misuse(format!(
-                "the metadata record {name:?} is too large"
-            )));
+            return Err(StoreError::misuse(format!("the metadata record {name:?} is too large")));
         }
-        self.call(Request::PutNamedValue {
-            name: name.to_owned(),
-            bytes: bytes.to_vec(),
-        })
+        self.call(Request::PutNamedValue { name: name.to_owned(), bytes: bytes.to_vec() })
     }
 
     /// Removes a named value. Durable on return. Blocks.

@@ -27,9 +27,7 @@ pub enum InvalidAliasName {
 impl AliasName {
     /// Validates an alias name.
     pub fn new(text: &str) -> Result<Self, InvalidAliasName> {
-        let name = text
-            .strip_prefix("alias/")
-            .ok_or(InvalidAliasName::Prefix)?;
+        let name = text.strip_prefix("alias/").ok_or(InvalidAliasName::Prefix)?;
         let has_valid_length = !name.is_empty() && text.len() <= ALIAS_NAME_CHARS_MAX;
         let is_allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'/' | b'_' | b'-');
         if !has_valid_length || !name.bytes().all(is_allowed) {

@@ -44,12 +44,7 @@ impl<'a> Arn<'a> {
             None if resource.starts_with("alias/") => Resource::Alias(resource),
             None => return None,
         };
-        Some(Self {
-            partition,
-            region,
-            account,
-            resource,
-        })
+        Some(Self { partition, region, account, resource })
     }
 }
 
@@ -92,27 +87,15 @@ mod tests {
     #[test]
     fn arns_are_parsed_and_formatted() {
         let arn = Arn::parse("arn:aws:kms:eu-west-1:000000000000:key/k").unwrap();
-        assert_eq!(
-            (arn.region, arn.resource),
-            ("eu-west-1", Resource::Key("k"))
-        );
+        assert_eq!((arn.region, arn.resource), ("eu-west-1", Resource::Key("k")));
         let arn = Arn::parse("arn:aws:kms:eu-west-1:000000000000:alias/a/b").unwrap();
         assert_eq!(arn.resource, Resource::Alias("alias/a/b"));
         let id = KeyId::single_region([0x1f; 16]);
         assert_eq!(
-            key_arn(
-                &"cn-north-1".parse().unwrap(),
-                "001234567890".parse().unwrap(),
-                id
-            ),
+            key_arn(&"cn-north-1".parse().unwrap(), "001234567890".parse().unwrap(), id),
             "arn:aws-cn:kms:cn-north-1:001234567890:key/1f1f1f1f-1f1f-4f1f-9f1f-1f1f1f1f1f1f"
         );
-        for bad in [
-            "",
-            "arn:aws:s3:::key/x",
-            "arn:aws:kms:r:a",
-            "arn:aws:kms:r:a:grant/x",
-        ] {
+        for bad in ["", "arn:aws:s3:::key/x", "arn:aws:kms:r:a", "arn:aws:kms:r:a:grant/x"] {
             assert_eq!(Arn::parse(bad), None, "{bad}");
         }
     }

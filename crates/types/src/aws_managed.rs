@@ -50,11 +50,7 @@ static SERVICES: [ManagedService; 39] = [
     service("kafka", "MSK", "Kafka data"),
     service("kendra", "Kendra", "Kendra data"),
     service("kinesis", "Amazon Kinesis", "Kinesis data"),
-    service(
-        "kinesisvideo",
-        "Kinesis Video Streams",
-        "Kinesis Video Streams data",
-    ),
+    service("kinesisvideo", "Kinesis Video Streams", "Kinesis Video Streams data"),
     service("lambda", "AWS Lambda", "Lambda functions"),
     service("lex", "Lex", "Lex data"),
     service("lightsail", "Lightsail", "Lightsail signing keys"),
@@ -62,11 +58,7 @@ static SERVICES: [ManagedService; 39] = [
     service("rds", "RDS", "RDS database volumes"),
     service("redshift", "Redshift", "Redshift clusters"),
     service("s3", "S3", "S3 objects"),
-    service(
-        "secretsmanager",
-        "AWS Secrets Manager",
-        "Secrets Manager data",
-    ),
+    service("secretsmanager", "AWS Secrets Manager", "Secrets Manager data"),
     service("ses", "SES", "SES emails"),
     service("sns", "SNS", "SNS data"),
     service("sqs", "Simple Queue Service (SQS)", "SQS messages"),
@@ -79,38 +71,17 @@ static SERVICES: [ManagedService; 39] = [
 
 /// The services whose aliases exist in every account before any service has used KMS there. Source: the aliases that
 /// AWS KMS lists for a new account.
-const PREDEFINED: [&str; 11] = [
-    "dynamodb",
-    "ebs",
-    "elasticfilesystem",
-    "es",
-    "glue",
-    "kinesisvideo",
-    "rds",
-    "redshift",
-    "s3",
-    "ssm",
-    "xray",
-];
+const PREDEFINED: [&str; 11] =
+    ["dynamodb", "ebs", "elasticfilesystem", "es", "glue", "kinesisvideo", "rds", "redshift", "s3", "ssm", "xray"];
 
 static ALIASES: LazyLock<Vec<AliasName>> = LazyLock::new(|| {
     let alias = |service: &ManagedService| AliasName::new(&format!("{PREFIX}{}", service.name));
     let aliases = SERVICES.iter().map(alias);
-    aliases
-        .map(|alias| alias.expect("the names are lower-case letters and digits"))
-        .collect()
+    aliases.map(|alias| alias.expect("the names are lower-case letters and digits")).collect()
 });
 
-const fn service(
-    name: &'static str,
-    title: &'static str,
-    protects: &'static str,
-) -> ManagedService {
-    ManagedService {
-        name,
-        title,
-        protects,
-    }
+const fn service(name: &'static str, title: &'static str, protects: &'static str) -> ManagedService {
+    ManagedService { name, title, protects }
 }
 
 impl ManagedService {
@@ -164,15 +135,9 @@ mod tests {
             assert!(alias.is_aws_reserved());
             assert_eq!(ManagedService::from_alias(alias), Some(service));
         }
-        assert_eq!(
-            ManagedService::predefined_aliases().count(),
-            PREDEFINED.len()
-        );
+        assert_eq!(ManagedService::predefined_aliases().count(), PREDEFINED.len());
         for other in ["alias/aws/none", "alias/sqs", "alias/aws/s3/x"] {
-            assert_eq!(
-                ManagedService::from_alias(&AliasName::new(other).unwrap()),
-                None
-            );
+            assert_eq!(ManagedService::from_alias(&AliasName::new(other).unwrap()), None);
         }
     }
 
@@ -181,15 +146,11 @@ mod tests {
     fn descriptions_and_via_service_match_aws() {
         let alias_name = |name: &str| AliasName::new(name).unwrap();
         let sqs = ManagedService::from_alias(&alias_name("alias/aws/sqs")).unwrap();
-        assert_eq!(
-            sqs.description(),
-            "Default key that protects my SQS messages when no other key is defined"
-        );
+        assert_eq!(sqs.description(), "Default key that protects my SQS messages when no other key is defined");
         let region = "eu-west-1".parse().unwrap();
-        for (alias, value) in [
-            ("alias/aws/s3", "s3.eu-west-1.amazonaws.com"),
-            ("alias/aws/ebs", "ec2.eu-west-1.amazonaws.com"),
-        ] {
+        for (alias, value) in
+            [("alias/aws/s3", "s3.eu-west-1.amazonaws.com"), ("alias/aws/ebs", "ec2.eu-west-1.amazonaws.com")]
+        {
             assert_eq!(via_service(&alias_name(alias), &region), value);
         }
     }

@@ -31,18 +31,12 @@ impl KeyId {
         // Set the UUID's version and variant bits (RFC 9562, section 5.4).
         random[6] = (random[6] & 0x0f) | 0x40;
         random[8] = (random[8] & 0x3f) | 0x80;
-        Self {
-            multi_region: false,
-            bytes: random,
-        }
+        Self { multi_region: false, bytes: random }
     }
 
     /// Creates the ID of a new multi-Region key from random bytes.
     pub fn multi_region(random: [u8; 16]) -> Self {
-        Self {
-            multi_region: true,
-            bytes: random,
-        }
+        Self { multi_region: true, bytes: random }
     }
 
     /// Returns whether this is the ID of a multi-Region key.
@@ -68,10 +62,7 @@ impl KeyId {
         };
         let mut id_bytes = [0; 16];
         id_bytes.copy_from_slice(&bytes[1..]);
-        Some(Self {
-            multi_region,
-            bytes: id_bytes,
-        })
+        Some(Self { multi_region, bytes: id_bytes })
     }
 
     /// Returns whether `text` has the form of a key ID, ignoring the case of its hex digits.
@@ -97,8 +88,7 @@ impl FromStr for KeyId {
         if multi_region {
             digits = raw[4..].try_into().map_err(|_| InvalidKeyId)?;
         } else {
-            if raw.len() != KEY_ID_CHARS || UUID_HYPHEN_POSITIONS.iter().any(|&at| raw[at] != b'-')
-            {
+            if raw.len() != KEY_ID_CHARS || UUID_HYPHEN_POSITIONS.iter().any(|&at| raw[at] != b'-') {
                 return Err(InvalidKeyId);
             }
             let mut at = 0;
@@ -112,10 +102,7 @@ impl FromStr for KeyId {
         for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
             *byte = digit(pair[0])? << 4 | digit(pair[1])?;
         }
-        Ok(Self {
-            multi_region,
-            bytes,
-        })
+        Ok(Self { multi_region, bytes })
     }
 }
 
@@ -330,17 +317,11 @@ mod tests {
     /// Catches a key ID that does not round-trip through text or bytes.
     #[test]
     fn key_ids_round_trip_through_text_and_bytes() {
-        for id in [
-            KeyId::single_region([0xab; 16]),
-            KeyId::multi_region([0x0f; 16]),
-        ] {
+        for id in [KeyId::single_region([0xab; 16]), KeyId::multi_region([0x0f; 16])] {
             assert_eq!(id.to_string().parse(), Ok(id));
             assert_eq!(KeyId::from_bytes(id.to_bytes()), Some(id));
         }
-        assert_eq!(
-            KeyId::multi_region([0x12; 16]).to_string(),
-            "mrk-12121212121212121212121212121212"
-        );
+        assert_eq!(KeyId::multi_region([0x12; 16]).to_string(), "mrk-12121212121212121212121212121212");
     }
 
     /// Catches a material ID that does not round-trip through text, and invalid text that is accepted.
@@ -349,13 +330,7 @@ mod tests {
         let id = MaterialId(std::array::from_fn(|at| 255 - at as u8));
         let text = id.to_string();
         assert_eq!(MaterialId::from_hex(&text), Some(id));
-        for bad in [
-            "",
-            &text[1..],
-            &text.to_uppercase(),
-            &"+1".repeat(32),
-            &"é".repeat(32),
-        ] {
+        for bad in ["", &text[1..], &text.to_uppercase(), &"+1".repeat(32), &"é".repeat(32)] {
             assert_eq!(MaterialId::from_hex(bad), None, "{bad}");
         }
     }
@@ -366,14 +341,7 @@ mod tests {
         let uuid = "1234abcd-12ab-34cd-56ef-1234567890ab";
         assert!(uuid.parse::<KeyId>().is_ok());
         assert!(KeyId::is_well_formed(&uuid.to_uppercase()));
-        for bad in [
-            "",
-            "mrk-",
-            "mrk-xyz",
-            "1234abcd12ab34cd56ef1234567890ab",
-            "mrk-é",
-            "foo",
-        ] {
+        for bad in ["", "mrk-", "mrk-xyz", "1234abcd12ab34cd56ef1234567890ab", "mrk-é", "foo"] {
             assert!(bad.parse::<KeyId>().is_err(), "{bad}");
             assert!(!KeyId::is_well_formed(bad), "{bad}");
         }

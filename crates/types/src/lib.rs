@@ -39,12 +39,11 @@ pub use grant::{GrantId, GrantOperation};
 pub use hex::{from_hex, hex};
 pub use import::{ExpirationModel, ImportType};
 pub use key::{
-    CryptographicOperation, InvalidKeyId, KeyId, KeySpec, KeyState, KeyUsage, MaterialId,
-    MultiRegionRole, Origin, RotationKind,
+    CryptographicOperation, InvalidKeyId, KeyId, KeySpec, KeyState, KeyUsage, MaterialId, MultiRegionRole, Origin,
+    RotationKind,
 };
 pub use key_store::{
-    ConnectionError, ConnectionState, InvalidKeyStoreId, KeyStoreId, KeyStoreType,
-    XksProxyConnectivity,
+    ConnectionError, ConnectionState, InvalidKeyStoreId, KeyStoreId, KeyStoreType, XksProxyConnectivity,
 };
 pub use mechanism::{Batch, Mechanism, Switchboard, Switches};
 pub use operation::{AuditFields, Descriptor, Operation, Rate};
@@ -53,12 +52,12 @@ pub use region::{InvalidRegion, Region};
 pub use rpc_topic::RpcTopic;
 pub use sealed::{SEALING_FORMAT, SealedMaterial};
 pub use spec::{
-    DataKeyPairSpec, EncapsulationAlgorithm, EncryptionAlgorithm, KeyAgreementAlgorithm, KeyFamily,
-    MacAlgorithm, MessageType, SigningAlgorithm, WrappingAlgorithm, WrappingKeySpec,
+    DataKeyPairSpec, EncapsulationAlgorithm, EncryptionAlgorithm, KeyAgreementAlgorithm, KeyFamily, MacAlgorithm,
+    MessageType, SigningAlgorithm, WrappingAlgorithm, WrappingKeySpec,
 };
 pub use suggestion::similar_names;
 pub use terminal::escape_for_terminal;
 pub use units::{
-    AccountId, InvalidAccountId, LogIndex, NodeId, RotationDays, RotationDaysOutOfRange,
-    UnixMillis, WaitingDays, WaitingDaysOutOfRange,
+    AccountId, InvalidAccountId, LogIndex, NodeId, RotationDays, RotationDaysOutOfRange, UnixMillis, WaitingDays,
+    WaitingDaysOutOfRange,
 };

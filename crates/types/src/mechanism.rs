@@ -162,8 +162,6 @@ impl Switches {
     #[inline]
     pub fn skips(self, mechanism: Mechanism) -> bool {
         let board = self.0.filter(|board| board.is_off(mechanism));
-        board
-            .inspect(|board| board.record_skip(mechanism))
-            .is_some()
+        board.inspect(|board| board.record_skip(mechanism)).is_some()
     }
 }

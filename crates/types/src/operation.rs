@@ -48,26 +48,16 @@ const fn write(per_second: u32) -> Descriptor {
         is_read_only: false,
         rate: Rate::PerSecond(per_second),
         generates_key_pair: false,
-        audit: AuditFields {
-            parameters: &[],
-            defaults: &[],
-            has_response: true,
-        },
+        audit: AuditFields { parameters: &[], defaults: &[], has_response: true },
     }
 }
 
 const fn read(per_second: u32) -> Descriptor {
-    Descriptor {
-        is_read_only: true,
-        ..write(per_second)
-    }
+    Descriptor { is_read_only: true, ..write(per_second) }
 }
 
 const fn cryptographic() -> Descriptor {
-    Descriptor {
-        rate: Rate::Cryptographic,
-        ..read(0)
-    }
+    Descriptor { rate: Rate::Cryptographic, ..read(0) }
 }
 
 impl Descriptor {

@@ -100,10 +100,7 @@ pub fn plant(bugs: &[Bug]) -> Option<PlantedGuard> {
     let bits = bugs.iter().fold(0, |bits, bug| bits | bug.bit());
     let previous = set(bits)?;
     let _not_send = std::marker::PhantomData;
-    Some(PlantedGuard {
-        previous,
-        _not_send,
-    })
+    Some(PlantedGuard { previous, _not_send })
 }
 
 impl Drop for PlantedGuard {

@@ -94,11 +94,7 @@ impl PrincipalName {
         let iam_name = |text: &str| {
             let (path, name) = text.split_at(text.rfind('/').map_or(0, |slash| slash + 1));
             let (path, name) = (path.to_owned(), checked_name(name)?);
-            Some(IamName {
-                account,
-                path,
-                name,
-            })
+            Some(IamName { account, path, name })
         };
         match resource.split_once('/')? {
             ("user", rest) => iam_name(rest).map(Self::User),
@@ -143,12 +139,8 @@ impl PrincipalName {
             Self::Session(_, session) => matches!(other, Self::Session(_, name) if name == session),
         };
         is_of_kind
-            && self
-                .account()
-                .is_none_or(|account| other.account() == Some(account))
-            && self
-                .bare_name()
-                .is_none_or(|name| other.bare_name() == Some(name))
+            && self.account().is_none_or(|account| other.account() == Some(account))
+            && self.bare_name().is_none_or(|name| other.bare_name() == Some(name))
     }
 
     /// Returns the full name, with its account, kind and path. `arns` are those of the users and roles that exist.
@@ -162,34 +154,19 @@ impl PrincipalName {
         let known = Vec::from_iter(arns.iter().filter_map(|arn| Some((Self::parse(arn)?, arn))));
         let list = |is_listed: &dyn Fn(&Self) -> bool| {
             let listed = known.iter().filter(|(name, _)| is_listed(name));
-            listed
-                .take(LISTED_MAX)
-                .map(|(_, arn)| (*arn).clone())
-                .collect()
+            listed.take(LISTED_MAX).map(|(_, arn)| (*arn).clone()).collect()
         };
         let names = known.iter().map(|(name, _)| name);
         let found = Vec::from_iter(names.clone().filter(|name| wanted.includes(name)));
         match (self, &found[..]) {
-            (Self::Session(_, session), [Self::Role(role)]) => {
-                Ok(Self::Session(role.clone(), session.clone()))
-            }
+            (Self::Session(_, session), [Self::Role(role)]) => Ok(Self::Session(role.clone(), session.clone())),
             (_, &[only]) => Ok(only.clone()),
             (_, []) => {
-                let similar = similar_names(
-                    self.bare_name().unwrap_or_default(),
-                    names.filter_map(Self::bare_name),
-                );
-                let is_similar =
-                    |name: &Self| name.bare_name().is_some_and(|name| similar.contains(&name));
-                Err(PrincipalError::Unknown(
-                    wanted.to_string(),
-                    list(&is_similar),
-                ))
+                let similar = similar_names(self.bare_name().unwrap_or_default(), names.filter_map(Self::bare_name));
+                let is_similar = |name: &Self| name.bare_name().is_some_and(|name| similar.contains(&name));
+                Err(PrincipalError::Unknown(wanted.to_string(), list(&is_similar)))
             }
-            _ => Err(PrincipalError::Ambiguous(
-                self.to_string(),
-                list(&|name| wanted.includes(name)),
-            )),
+            _ => Err(PrincipalError::Ambiguous(self.to_string(), list(&|name| wanted.includes(name)))),
         }
     }
 }
@@ -197,27 +174,13 @@ impl PrincipalName {
 impl IamName {
     /// Returns a name without an account or a path.
     pub fn bare(name: &str) -> Self {
-        Self {
-            account: None,
-            path: String::new(),
-            name: name.to_owned(),
-        }
+        Self { account: None, path: String::new(), name: name.to_owned() }
     }
 
     /// Returns the full name of the role to act as. A name without an account means the role of `own_account` if there
     /// is one, and otherwise that of the only account that has one.
-    pub fn resolve_role(
-        &self,
-        own_account: AccountId,
-        arns: &[String],
-    ) -> Result<Self, PrincipalError> {
-        let resolve = |account| {
-            PrincipalName::Role(Self {
-                account,
-                ..self.clone()
-            })
-            .resolve(arns)
-        };
+    pub fn resolve_role(&self, own_account: AccountId, arns: &[String]) -> Result<Self, PrincipalError> {
+        let resolve = |account| PrincipalName::Role(Self { account, ..self.clone() }).resolve(arns);
         match resolve(self.account.or(Some(own_account))).or_else(|_| resolve(self.account))? {
             PrincipalName::Role(role) => Ok(role),
             other => Err(PrincipalError::Invalid(other.to_string())),
@@ -234,9 +197,7 @@ fn checked_name(text: &str) -> Option<String> {
 /// Writes the name without the prefix of an ARN, and without a path.
 impl fmt::Display for PrincipalName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let prefix = self
-            .account()
-            .map_or_else(String::new, |account| format!("{account}:"));
+        let prefix = self.account().map_or_else(String::new, |account| format!("{account}:"));
         match self {
             Self::Account(account) => write!(f, "{account}"),
             Self::Root(_) => write!(f, "{prefix}root"),
@@ -274,14 +235,7 @@ mod tests {
             assert!(name(text).matches(session), "{text}");
             assert!(name(&name(text).to_string()).matches(session), "{text}");
         }
-        for text in [
-            "ap",
-            "s1",
-            "user/app",
-            "444455556666:role/app",
-            "111122223333:root",
-            "assumed-role/app/s2",
-        ] {
+        for text in ["ap", "s1", "user/app", "444455556666:role/app", "111122223333:root", "assumed-role/app/s2"] {
             assert!(!name(text).matches(session), "{text}");
         }
     }
@@ -318,26 +272,12 @@ mod tests {
         let resolve = |text| name(text).resolve(&arns);
         assert_eq!(resolve("role/app"), Ok(name(&arns[0])));
         for (text, listed) in [("app", &arns[..2]), ("role/deploy", &arns[2..])] {
-            assert_eq!(
-                resolve(text),
-                Err(PrincipalError::Ambiguous(text.to_owned(), listed.to_vec()))
-            );
+            assert_eq!(resolve(text), Err(PrincipalError::Ambiguous(text.to_owned(), listed.to_vec())));
         }
-        assert_eq!(
-            resolve("depoly"),
-            Err(PrincipalError::Unknown(
-                "depoly".to_owned(),
-                arns[2..].to_vec()
-            ))
-        );
+        assert_eq!(resolve("depoly"), Err(PrincipalError::Unknown("depoly".to_owned(), arns[2..].to_vec())));
         let own = "444455556666".parse().unwrap();
         for (text, arn) in [("deploy", &arns[3]), ("app", &arns[0])] {
-            assert_eq!(
-                IamName::bare(text)
-                    .resolve_role(own, &arns)
-                    .map(PrincipalName::Role),
-                Ok(name(arn))
-            );
+            assert_eq!(IamName::bare(text).resolve_role(own, &arns).map(PrincipalName::Role), Ok(name(arn)));
         }
     }
 }

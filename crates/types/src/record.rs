@@ -13,10 +13,7 @@ const DECODED_BYTES_MAX: usize = 64 << 20;
 /// corruption.
 pub fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), String> {
     let config = bincode::config::standard().with_limit::<DECODED_BYTES_MAX>();
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "all other code decodes through this function"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "all other code decodes through this function")]
     let decoded = bincode::serde::decode_from_slice(bytes, config);
     let (value, used) = decoded.map_err(|error| error.to_string())?;
     Ok((value, &bytes[used..]))

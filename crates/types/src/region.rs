@@ -120,16 +120,8 @@ struct Partition {
     iam_region: &'static str,
 }
 
-const fn partition(
-    region_prefix: &'static str,
-    partition: &'static str,
-    iam_region: &'static str,
-) -> Partition {
-    Partition {
-        region_prefix,
-        partition,
-        iam_region,
-    }
+const fn partition(region_prefix: &'static str, partition: &'static str, iam_region: &'static str) -> Partition {
+    Partition { region_prefix, partition, iam_region }
 }
 
 /// The partition of every Region that [`PARTITIONS`] does not match.
@@ -149,18 +141,13 @@ impl FromStr for Region {
     type Err = InvalidRegion;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let invalid = || InvalidRegion {
-            text: text.to_owned(),
-        };
+        let invalid = || InvalidRegion { text: text.to_owned() };
         let (words, number) = text.rsplit_once('-').ok_or_else(invalid)?;
-        let number_ok =
-            (1..=2).contains(&number.len()) && number.bytes().all(|b| b.is_ascii_digit());
+        let number_ok = (1..=2).contains(&number.len()) && number.bytes().all(|b| b.is_ascii_digit());
         let words_ok = words.contains('-')
-            && words.split('-').all(|w| {
-                !w.is_empty()
-                    && w.bytes()
-                        .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit())
-            });
+            && words
+                .split('-')
+                .all(|w| !w.is_empty() && w.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit()));
         if text.len() > NAME_CHARS_MAX || !number_ok || !words_ok {
             return Err(invalid());
         }
@@ -196,14 +183,7 @@ mod tests {
             assert_eq!(region.partition(), partition);
             assert_eq!(region.iam_region().partition(), partition);
         }
-        for bad in [
-            "",
-            "useast1",
-            "us-east-",
-            "US-EAST-1",
-            "us--1",
-            "us-east-1/../x",
-        ] {
+        for bad in ["", "useast1", "us-east-", "US-EAST-1", "us--1", "us-east-1/../x"] {
             assert!(bad.parse::<Region>().is_err(), "{bad}");
         }
     }

@@ -181,10 +181,7 @@ const NO_CAPABILITIES: Capabilities = Capabilities {
 const RSA: Capabilities = Capabilities {
     family: KeyFamily::Rsa,
     usages: &[KeyUsage::EncryptDecrypt, KeyUsage::SignVerify],
-    encryption: &[
-        EncryptionAlgorithm::RsaesOaepSha1,
-        EncryptionAlgorithm::RsaesOaepSha256,
-    ],
+    encryption: &[EncryptionAlgorithm::RsaesOaepSha1, EncryptionAlgorithm::RsaesOaepSha256],
     signing: &[
         SigningAlgorithm::RsassaPkcs1V15Sha256,
         SigningAlgorithm::RsassaPkcs1V15Sha384,
@@ -197,12 +194,7 @@ const RSA: Capabilities = Capabilities {
 };
 
 const fn hmac(mac: &'static [MacAlgorithm]) -> Capabilities {
-    Capabilities {
-        family: KeyFamily::Hmac,
-        usages: &[KeyUsage::GenerateVerifyMac],
-        mac,
-        ..NO_CAPABILITIES
-    }
+    Capabilities { family: KeyFamily::Hmac, usages: &[KeyUsage::GenerateVerifyMac], mac, ..NO_CAPABILITIES }
 }
 
 const fn nist(signing: &'static [SigningAlgorithm]) -> Capabilities {
@@ -216,12 +208,7 @@ const fn nist(signing: &'static [SigningAlgorithm]) -> Capabilities {
 }
 
 const fn signing_only(family: KeyFamily, signing: &'static [SigningAlgorithm]) -> Capabilities {
-    Capabilities {
-        family,
-        usages: &[KeyUsage::SignVerify],
-        signing,
-        ..NO_CAPABILITIES
-    }
+    Capabilities { family, usages: &[KeyUsage::SignVerify], signing, ..NO_CAPABILITIES }
 }
 
 const SYMMETRIC: Capabilities = Capabilities {
@@ -239,11 +226,7 @@ const ML_KEM: Capabilities = Capabilities {
 
 const SM2: Capabilities = Capabilities {
     family: KeyFamily::Sm2,
-    usages: &[
-        KeyUsage::EncryptDecrypt,
-        KeyUsage::SignVerify,
-        KeyUsage::KeyAgreement,
-    ],
+    usages: &[KeyUsage::EncryptDecrypt, KeyUsage::SignVerify, KeyUsage::KeyAgreement],
     encryption: &[EncryptionAlgorithm::Sm2Pke],
     signing: &[SigningAlgorithm::Sm2Dsa],
     agreement: &[KeyAgreementAlgorithm::Ecdh],
@@ -263,13 +246,9 @@ impl KeySpec {
             Self::EccNistP384 => nist(&[SigningAlgorithm::EcdsaSha384]),
             Self::EccNistP521 => nist(&[SigningAlgorithm::EcdsaSha512]),
             Self::EccSecgP256k1 => signing_only(KeyFamily::Ecc, &[SigningAlgorithm::EcdsaSha256]),
-            Self::EccNistEdwards25519 => signing_only(
-                KeyFamily::Ecc,
-                &[
-                    SigningAlgorithm::Ed25519PhSha512,
-                    SigningAlgorithm::Ed25519Sha512,
-                ],
-            ),
+            Self::EccNistEdwards25519 => {
+                signing_only(KeyFamily::Ecc, &[SigningAlgorithm::Ed25519PhSha512, SigningAlgorithm::Ed25519Sha512])
+            }
             Self::MlDsa44 | Self::MlDsa65 | Self::MlDsa87 => {
                 signing_only(KeyFamily::MlDsa, &[SigningAlgorithm::MlDsaShake256])
             }
@@ -434,15 +413,9 @@ impl SigningAlgorithm {
     /// Returns the required length of a `DIGEST` or `PRE_HASH` message, or `None` if the algorithm accepts neither.
     pub fn digest_bytes(self) -> Option<usize> {
         match self {
-            Self::RsassaPkcs1V15Sha256
-            | Self::RsassaPssSha256
-            | Self::EcdsaSha256
-            | Self::Sm2Dsa => Some(32),
+            Self::RsassaPkcs1V15Sha256 | Self::RsassaPssSha256 | Self::EcdsaSha256 | Self::Sm2Dsa => Some(32),
             Self::RsassaPkcs1V15Sha384 | Self::RsassaPssSha384 | Self::EcdsaSha384 => Some(48),
-            Self::RsassaPkcs1V15Sha512
-            | Self::RsassaPssSha512
-            | Self::EcdsaSha512
-            | Self::Ed25519PhSha512 => Some(64),
+            Self::RsassaPkcs1V15Sha512 | Self::RsassaPssSha512 | Self::EcdsaSha512 | Self::Ed25519PhSha512 => Some(64),
             Self::Ed25519Sha512 | Self::MlDsaShake256 => None,
         }
     }
@@ -485,18 +458,14 @@ impl WrappingAlgorithm {
             // RSA keys are too long for OAEP, and P-521 keys are too long for OAEP with a 2048-bit modulus.
             // Edwards25519 keys would fit that modulus, but the combination is not supported.
             Self::RsaesOaepSha1 | Self::RsaesOaepSha256 => {
-                let needs_larger_modulus = matches!(
-                    material,
-                    KeySpec::EccNistP521 | KeySpec::EccNistEdwards25519
-                ) && wrapping == WrappingKeySpec::Rsa2048;
+                let needs_larger_modulus = matches!(material, KeySpec::EccNistP521 | KeySpec::EccNistEdwards25519)
+                    && wrapping == WrappingKeySpec::Rsa2048;
                 family != KeyFamily::Rsa && !needs_larger_modulus
             }
             Self::RsaAesKeyWrapSha1 | Self::RsaAesKeyWrapSha256 => {
                 matches!(family, KeyFamily::Rsa | KeyFamily::Ecc) && !china
             }
-            Self::Sm2Pke => {
-                matches!(family, KeyFamily::Rsa | KeyFamily::Ecc | KeyFamily::Sm2) && china
-            }
+            Self::Sm2Pke => matches!(family, KeyFamily::Rsa | KeyFamily::Ecc | KeyFamily::Sm2) && china,
         }
     }
 }

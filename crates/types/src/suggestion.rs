@@ -18,11 +18,7 @@ pub fn similar_names<'k>(name: &str, known: impl IntoIterator<Item = &'k str>) -
     let is_distinctive = name.len() >= DISTINCTIVE_BYTES_MIN;
     let rules: [&dyn Fn(&str) -> bool; 3] = [
         &|other| other == name,
-        &|other| {
-            is_distinctive
-                && other.len().abs_diff(name.len()) <= 1
-                && strsim::osa_distance(&name, other) == 1
-        },
+        &|other| is_distinctive && other.len().abs_diff(name.len()) <= 1 && strsim::osa_distance(&name, other) == 1,
         &|other| is_distinctive && other.contains(&name),
     ];
     for is_similar in rules {
@@ -32,9 +28,7 @@ pub fn similar_names<'k>(name: &str, known: impl IntoIterator<Item = &'k str>) -
             return similar;
         }
     }
-    let scored = known
-        .iter()
-        .map(|(known, other)| (*known, strsim::jaro(&name, other)));
+    let scored = known.iter().map(|(known, other)| (*known, strsim::jaro(&name, other)));
     let close = scored.filter(|(_, similarity)| *similarity > SIMILARITY_MIN);
     let closest = close.max_by(|(_, one), (_, other)| one.total_cmp(other));
     Vec::from_iter(closest.map(|(known, _)| known))
@@ -42,12 +36,8 @@ pub fn similar_names<'k>(name: &str, known: impl IntoIterator<Item = &'k str>) -
 
 fn normalize(name: &str) -> String {
     let name = name.to_lowercase().replace(['-', '_'], "");
-    let stem = name
-        .strip_suffix("exception")
-        .or(name.strip_suffix("error"));
-    stem.filter(|stem| !stem.is_empty())
-        .unwrap_or(&name)
-        .to_owned()
+    let stem = name.strip_suffix("exception").or(name.strip_suffix("error"));
+    stem.filter(|stem| !stem.is_empty()).unwrap_or(&name).to_owned()
 }
 
 #[cfg(test)]
@@ -57,13 +47,7 @@ mod tests {
     /// Catches a typo that gets no suggestion, and a suggestion for an unrelated name.
     #[test]
     fn typos_get_suggestions() {
-        let known = [
-            "Decrypt",
-            "Encrypt",
-            "ReEncrypt",
-            "KMSInternalException",
-            "k",
-        ];
+        let known = ["Decrypt", "Encrypt", "ReEncrypt", "KMSInternalException", "k"];
         for (name, expected) in [
             ("encrypt", &["Encrypt"][..]),
             ("Decrpyt", &["Decrypt"]),

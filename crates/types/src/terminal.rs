@@ -62,21 +62,12 @@ mod tests {
     #[test]
     fn json_keeps_its_values() {
         // Use every character below U+3000, and the invisible tag characters.
-        let unusual: String = (0..0x3000)
-            .chain(0xe0000..0xe0080)
-            .filter_map(char::from_u32)
-            .collect();
+        let unusual: String = (0..0x3000).chain(0xe0000..0xe0080).filter_map(char::from_u32).collect();
         let value = serde_json::json!({ "text": unusual, unusual.clone(): [1, null] });
-        for text in [
-            value.to_string(),
-            serde_json::to_string_pretty(&value).unwrap(),
-        ] {
+        for text in [value.to_string(), serde_json::to_string_pretty(&value).unwrap()] {
             let escaped = escape_for_terminal(&text);
             assert!(!escaped.contains(['\u{9b}', '\u{202e}', '\u{1b}']));
-            assert_eq!(
-                serde_json::from_str::<serde_json::Value>(&escaped).unwrap(),
-                value
-            );
+            assert_eq!(serde_json::from_str::<serde_json::Value>(&escaped).unwrap(), value);
         }
     }
 }

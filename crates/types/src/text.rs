@@ -4,8 +4,10 @@
 /// The character that some editors put at the start of a file to mark its encoding.
 pub const BYTE_ORDER_MARK: char = '\u{feff}';
 
-const LEGACY_ENCODING: &str = "the text is not UTF-8 and is probably in an older encoding such as Windows-1252: save the file as UTF-8";
-const ZERO_BYTE: &str = "the file contains a zero byte, so it is binary or UTF-16 without a byte order mark: save the file as UTF-8";
+const LEGACY_ENCODING: &str =
+    "the text is not UTF-8 and is probably in an older encoding such as Windows-1252: save the file as UTF-8";
+const ZERO_BYTE: &str =
+    "the file contains a zero byte, so it is binary or UTF-16 without a byte order mark: save the file as UTF-8";
 const BROKEN_UTF_16: &str =
     "the file starts with a UTF-16 byte order mark but is not valid UTF-16: save the file as UTF-8";
 
@@ -45,20 +47,14 @@ pub fn decode(bytes: &[u8]) -> Result<String, TextDecodeError> {
     }
 }
 
-fn decode_utf_16(
-    bytes: &[u8],
-    to_code_unit: fn([u8; 2]) -> u16,
-) -> Result<String, TextDecodeError> {
+fn decode_utf_16(bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16) -> Result<String, TextDecodeError> {
     let units = bytes.chunks(2).map(|pair| match *pair {
         [one, other] => to_code_unit([one, other]),
         // Map a trailing odd byte to an unpaired surrogate, so that it is reported as invalid UTF-16.
         _ => 0xd800,
     });
     // One UTF-16 code unit becomes at most three bytes of UTF-8.
-    collect_normalized(
-        char::decode_utf16(units).map(Result::ok),
-        bytes.len() / 2 * 3,
-    )
+    collect_normalized(char::decode_utf16(units).map(Result::ok), bytes.len() / 2 * 3)
 }
 
 /// Collects decoded characters, where `None` marks invalid UTF-16, and normalizes line endings and byte order marks.
@@ -100,13 +96,9 @@ pub fn suspicious_character_hint(text: &str, line: usize) -> Option<&'static str
     let line = text.lines().nth(line.saturating_sub(1))?;
     let curly = ['\u{2018}', '\u{2019}', '\u{201c}', '\u{201d}', '\u{201e}'];
     if line.contains(BYTE_ORDER_MARK) {
-        Some(
-            "the line contains an invisible byte order mark: save the file as UTF-8 without a byte order mark",
-        )
+        Some("the line contains an invisible byte order mark: save the file as UTF-8 without a byte order mark")
     } else if line.contains(|c: char| c.is_whitespace() && !c.is_ascii()) {
-        Some(
-            "the line contains a non-ASCII space, which often comes from copying a web page: retype the line",
-        )
+        Some("the line contains a non-ASCII space, which often comes from copying a web page: retype the line")
     } else if line.contains(curly) {
         Some(
             "the line contains curly quotes, which often come from a word processor: replace them with straight quotes",
@@ -124,8 +116,7 @@ const MISSING_BEGIN: &str = "the PEM block that ends here has a missing or corru
      again";
 const MISSING_END: &str = "the PEM block that starts here has no last line (-----END ...-----), so the file is truncated or lines are \
      missing: copy the complete file again";
-const MISSING_DASHES: &str =
-    "this PEM BEGIN or END line must end with five dashes: copy the complete file again";
+const MISSING_DASHES: &str = "this PEM BEGIN or END line must end with five dashes: copy the complete file again";
 const OPENSSL_FORMAT: &str = "the certificate that starts here is in an OpenSSL-specific format: convert it to standard PEM with `openssl x509 \
      -in FILE`";
 const IS_DER: &str = "the file is DER, not PEM: convert a certificate with `openssl x509 -inform DER -in FILE`, or a key with `openssl \
@@ -164,10 +155,7 @@ pub fn decode_pem(bytes: &[u8]) -> Result<String, TextDecodeError> {
             // If the token starts with `marker`, returns its label, such as `CERTIFICATE`.
             let label_after = |marker: &str| {
                 let label = token.strip_prefix(marker)?;
-                Some(label.strip_suffix(DASHES).ok_or(TextDecodeError {
-                    line,
-                    problem: MISSING_DASHES,
-                }))
+                Some(label.strip_suffix(DASHES).ok_or(TextDecodeError { line, problem: MISSING_DASHES }))
             };
             if let Some(label) = label_after(BEGIN).transpose()? {
                 if matches!(label, "TRUSTED CERTIFICATE" | "X509 CERTIFICATE") {
@@ -215,9 +203,7 @@ pub fn decode_pem(bytes: &[u8]) -> Result<String, TextDecodeError> {
 /// word, because the lines of a block may have been joined with spaces. Text with a colon, such as a header, is one
 /// token up to the next marker.
 fn split_first_token(line: &str) -> (&str, &str) {
-    let markers = [BEGIN, END]
-        .into_iter()
-        .filter_map(|prefix| line.find(prefix));
+    let markers = [BEGIN, END].into_iter().filter_map(|prefix| line.find(prefix));
     let marker_start = markers.min().unwrap_or(line.len());
     let before_marker = &line[..marker_start];
     let end = if before_marker.is_empty() {
@@ -227,9 +213,7 @@ fn split_first_token(line: &str) -> (&str, &str) {
     } else if before_marker.contains(':') {
         marker_start
     } else {
-        before_marker
-            .find(char::is_whitespace)
-            .unwrap_or(marker_start)
+        before_marker.find(char::is_whitespace).unwrap_or(marker_start)
     };
     let (token, remainder) = line.split_at(end);
     (token.trim_end(), remainder)
@@ -283,11 +267,7 @@ mod tests {
             (&truncated, 2, BROKEN_UTF_16),
             (b"\xff\xfe\0\0a\0\0\0", 1, ZERO_BYTE),
         ] {
-            assert_eq!(
-                decode(bytes),
-                Err(TextDecodeError { line, problem }),
-                "{bytes:?}"
-            );
+            assert_eq!(decode(bytes), Err(TextDecodeError { line, problem }), "{bytes:?}");
         }
     }
 
@@ -331,11 +311,7 @@ mod tests {
             (block.replace("-----END X-----\n", ""), 4, MISSING_END),
             (format!("-----BEGIN X-----\n{block}"), 4, MISSING_END),
             (block.replace("END X", "END Y"), 4, MISSING_END),
-            (
-                block.replace("BEGIN X-----", "BEGIN X----"),
-                4,
-                MISSING_DASHES,
-            ),
+            (block.replace("BEGIN X-----", "BEGIN X----"), 4, MISSING_DASHES),
             (block.replace("AAAA", "AA\nA\u{e9}A"), 6, INVALID_BASE64),
             (block.replace('X', "X509 CERTIFICATE"), 4, OPENSSL_FORMAT),
         ] {
@@ -344,10 +320,7 @@ mod tests {
         }
         let in_windows_1252 = [block.as_bytes(), b"-----BEGIN X-----\nA\xe9A\n"].concat();
         let (line, problem) = (5, INVALID_BASE64);
-        assert_eq!(
-            decode_pem(&in_windows_1252),
-            Err(TextDecodeError { line, problem })
-        );
+        assert_eq!(decode_pem(&in_windows_1252), Err(TextDecodeError { line, problem }));
         let (line, problem) = (1, IS_DER);
         let der = decode_pem(b"\x30\x82\x01\0");
         assert_eq!(der, Err(TextDecodeError { line, problem }));

@@ -14,9 +14,7 @@ pub type LogIndex = u64;
 /// Milliseconds since 1970-01-01T00:00:00Z, ignoring leap seconds. Never negative.
 ///
 /// The unit is milliseconds because KMS responses give dates as seconds with three decimal places.
-#[derive(
-    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct UnixMillis(pub u64);
 
 impl UnixMillis {
@@ -59,9 +57,7 @@ impl FromStr for AccountId {
         let is_twelve_digits = text.len() == 12 && text.bytes().all(|b| b.is_ascii_digit());
         match text.parse() {
             Ok(number) if is_twelve_digits => Ok(Self(number)),
-            _ => Err(InvalidAccountId {
-                text: text.to_owned(),
-            }),
+            _ => Err(InvalidAccountId { text: text.to_owned() }),
         }
     }
 }

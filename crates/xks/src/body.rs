@@ -36,9 +36,5 @@ pub(crate) fn transport_error(error: hyper::Error) -> CallError {
         Some(source) => format!("{error}: {source}"),
         None => error.to_string(),
     };
-    if error.is_parse() {
-        MalformedResponse::NotHttp { cause }.into()
-    } else {
-        CallError::ConnectionClosed { cause }
-    }
+    if error.is_parse() { MalformedResponse::NotHttp { cause }.into() } else { CallError::ConnectionClosed { cause } }
 }

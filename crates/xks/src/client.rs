@@ -25,12 +25,10 @@ use crate::hsm::{Hsm, HsmConnection, Login};
 use crate::mock::MockKeyStore;
 use crate::proxy_settings::{Credential, InvalidProxy, Proxy, TlsSettings};
 use crate::signing::Signer;
-use crate::types::{
-    CallContext, ExternalCiphertext, Health, KeyManager, KeyMetadata, ManagerHealth,
-};
+use crate::types::{CallContext, ExternalCiphertext, Health, KeyManager, KeyMetadata, ManagerHealth};
 use crate::wire::{
-    ALGORITHM, INTEGRITY_ALGORITHM, METADATA_MAX, RequestMetadata, SecretText, XksRequest,
-    XksResponse, integrity_value, to_json,
+    ALGORITHM, INTEGRITY_ALGORITHM, METADATA_MAX, RequestMetadata, SecretText, XksRequest, XksResponse,
+    integrity_value, to_json,
 };
 
 /// The size of the secrets in a request that has none.
@@ -73,15 +71,8 @@ struct ProxyTarget {
 
 impl Client {
     /// Creates a client for a store's XKS proxy. The client connects on its first request.
-    pub fn new(
-        world: &World,
-        region: &Region,
-        proxy: &Proxy,
-        credential: Credential,
-    ) -> Result<Self, InvalidProxy> {
-        let invalid_host = || InvalidProxy::Host {
-            host: proxy.host.clone(),
-        };
+    pub fn new(world: &World, region: &Region, proxy: &Proxy, credential: Credential) -> Result<Self, InvalidProxy> {
+        let invalid_host = || InvalidProxy::Host { host: proxy.host.clone() };
         let is_path = proxy.path.starts_with('/') && proxy.path.parse::<Uri>().is_ok();
         if !is_path || proxy.path.contains(['?', '%']) {
             let path = proxy.path.clone();
@@ -91,10 +82,7 @@ impl Client {
             host: HeaderValue::from_str(&proxy.host).map_err(|_| invalid_host())?,
             path: proxy.path.trim_end_matches('/').to_owned(),
             signer: Signer::new(region.clone(), credential),
-            connections: ConnectionPool::new(
-                world,
-                Transport::Tls(proxy.address.clone(), TlsSettings::of(proxy)?),
-            ),
+            connections: ConnectionPool::new(world, Transport::Tls(proxy.address.clone(), TlsSettings::of(proxy)?)),
         };
         let (world, target) = (world.clone(), Target::Proxy(Box::new(target)));
         Ok(Self(Arc::new(Shared { world, target })))
@@ -131,32 +119,14 @@ impl Client {
     /// Returns the health of the proxy and of the key managers behind it. Succeeds even if no key manager is available:
     /// see [`Health::is_available`].
     pub async fn health(&self, call: &CallContext<'_>) -> Result<Health, CallError> {
-        let body = self.send(
-            "/health",
-            XksRequest::default(),
-            NO_SECRETS,
-            Retry::Allowed,
-            call,
-        );
+        let body = self.send("/health", XksRequest::default(), NO_SECRETS, Retry::Allowed, call);
         read_health(&parse_response(&body.await?)?)
     }
 
     /// Returns the properties of an external key. [`KeyMetadata::defect`] checks whether a KMS key can use it.
-    pub async fn key_metadata(
-        &self,
-        key: &str,
-        call: &CallContext<'_>,
-    ) -> Result<KeyMetadata, CallError> {
+    pub async fn key_metadata(&self, key: &str, call: &CallContext<'_>) -> Result<KeyMetadata, CallError> {
         let path = format!("/keys/{}/metadata", percent_encode(key));
-        let body = self
-            .send(
-                &path,
-                XksRequest::default(),
-                NO_SECRETS,
-                Retry::Allowed,
-                call,
-            )
-            .await?;
+        let body = self.send(&path, XksRequest::default(), NO_SECRETS, Retry::Allowed, call).await?;
         read_key_metadata(&parse_response(&body)?)
     }
 
@@ -173,16 +143,12 @@ impl Client {
             plaintext: Some(SecretText::encoded(plaintext)),
             additional_authenticated_data: encode_unless_empty(additional_data),
             encryption_algorithm: Some(SecretText::borrowed(ALGORITHM)),
-            ciphertext_data_integrity_value_algorithm: Some(SecretText::borrowed(
-                INTEGRITY_ALGORITHM,
-            )),
+            ciphertext_data_integrity_value_algorithm: Some(SecretText::borrowed(INTEGRITY_ALGORITHM)),
             ..XksRequest::default()
         };
         let path = format!("/keys/{}/encrypt", percent_encode(key));
         let bytes = plaintext.len() + additional_data.len();
-        let body = self
-            .send(&path, request, bytes, Retry::Allowed, call)
-            .await?;
+        let body = self.send(&path, request, bytes, Retry::Allowed, call).await?;
         read_ciphertext(&parse_response(&body)?, plaintext.len(), additional_data)
     }
 
@@ -205,9 +171,7 @@ impl Client {
         };
         let path = format!("/keys/{}/decrypt", percent_encode(key));
         let bytes = encrypted.ciphertext.len() + additional_data.len();
-        let body = self
-            .send(&path, request, bytes, Retry::Allowed, call)
-            .await?;
+        let body = self.send(&path, request, bytes, Retry::Allowed, call).await?;
         read_plaintext(&parse_response(&body)?, encrypted.ciphertext.len())
     }
 
@@ -228,11 +192,7 @@ impl Client {
     ///
     /// Concurrent callers share one login. A password that the HSM has rejected is not sent again, because a few wrong
     /// passwords lock the user; only [`log_in`](Self::log_in) retries it.
-    pub async fn ensure_logged_in(
-        &self,
-        password: &str,
-        call: &CallContext<'_>,
-    ) -> Result<(), CallError> {
+    pub async fn ensure_logged_in(&self, password: &str, call: &CallContext<'_>) -> Result<(), CallError> {
         let (login, deadline) = (self.login_state()?, Instant::now() + call.timeout);
         let successes = login.successes();
         let _turn = login.turn(deadline).await?;
@@ -247,17 +207,10 @@ impl Client {
     }
 
     /// Sends a login request and records its result. The caller must hold `Login::turn`.
-    async fn send_login(
-        &self,
-        password: &str,
-        call: &CallContext<'_>,
-        deadline: Instant,
-    ) -> Result<(), CallError> {
+    async fn send_login(&self, password: &str, call: &CallContext<'_>, deadline: Instant) -> Result<(), CallError> {
         let timeout = deadline.saturating_duration_since(Instant::now());
         let (request, call) = (log_in_request(password), CallContext { timeout, ..*call });
-        let response = self
-            .send("/user/log-in", request, password.len(), Retry::Never, &call)
-            .await;
+        let response = self.send("/user/log-in", request, password.len(), Retry::Never, &call).await;
         match &response {
             Ok(_) => self.remember_password(password),
             Err(error) => self.login_state()?.failed(password, error),
@@ -323,18 +276,9 @@ impl Client {
     }
 
     /// Returns at most 1,024 random bytes from an HSM.
-    pub async fn random(
-        &self,
-        count: usize,
-        call: &CallContext<'_>,
-    ) -> Result<Zeroizing<Vec<u8>>, CallError> {
-        let request = XksRequest {
-            number_of_bytes: Some(count),
-            ..XksRequest::default()
-        };
-        let body = self
-            .send("/random", request, NO_SECRETS, Retry::Allowed, call)
-            .await?;
+    pub async fn random(&self, count: usize, call: &CallContext<'_>) -> Result<Zeroizing<Vec<u8>>, CallError> {
+        let request = XksRequest { number_of_bytes: Some(count), ..XksRequest::default() };
+        let body = self.send("/random", request, NO_SECRETS, Retry::Allowed, call).await?;
         read_plaintext(&parse_response(&body)?, count)
     }
 
@@ -358,9 +302,7 @@ impl Client {
             Target::Proxy(proxy) => proxy.connections.exchange(&request, deadline).await?,
             Target::Hsm(connection) => {
                 let is_idempotent = retry == Retry::Allowed;
-                connection
-                    .exchange(&request, is_idempotent, deadline)
-                    .await?
+                connection.exchange(&request, is_idempotent, deadline).await?
             }
         };
         match status {
@@ -389,19 +331,14 @@ impl Shared {
             // No other process can reach this connection, so the request is not signed. HTTP/2 requires a host.
             Target::Hsm(_) => format!("http://hsm{path}"),
         };
-        *request.uri_mut() = uri
-            .parse()
-            .expect("the store's path was validated, and key names are percent-encoded");
+        *request.uri_mut() = uri.parse().expect("the store's path was validated, and key names are percent-encoded");
         *request.body_mut() = Full::new(Bytes::from_owner(json));
         request
     }
 }
 
 fn log_in_request(password: &str) -> XksRequest<'_> {
-    XksRequest {
-        password: Some(SecretText::borrowed(password)),
-        ..XksRequest::default()
-    }
+    XksRequest { password: Some(SecretText::borrowed(password)), ..XksRequest::default() }
 }
 
 fn encode_unless_empty(bytes: &[u8]) -> Option<SecretText<'static>> {
@@ -413,11 +350,7 @@ fn parse_response(body: &[u8]) -> Result<XksResponse<'_>, CallError> {
     serde_json::from_slice(body).map_err(|error| {
         let (line, column) = (error.line(), error.column());
         if error.is_data() {
-            MalformedResponse::Type {
-                member: member_at(body, line, column)
-                    .unwrap_or("the body")
-                    .to_owned(),
-            }
+            MalformedResponse::Type { member: member_at(body, line, column).unwrap_or("the body").to_owned() }
         } else {
             MalformedResponse::NotJson { line, column }
         }
@@ -434,8 +367,7 @@ fn member_at(body: &[u8], line: usize, column: usize) -> Option<&str> {
     // value is unlikely to be reported.
     before.rsplit(':').skip(1).find_map(|part| {
         let (_, name) = part.trim_end().strip_suffix('"')?.rsplit_once('"')?;
-        let is_name =
-            (1..=64).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphabetic());
+        let is_name = (1..=64).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphabetic());
         is_name.then_some(name)
     })
 }
@@ -450,11 +382,7 @@ pub(crate) fn error_from_response(status: StatusCode, body: &[u8]) -> CallError 
         return MalformedResponse::Status { status }.into();
     };
     let message = response.error_message.as_ref().map(|text| {
-        let text: String = text
-            .as_str()
-            .chars()
-            .take(ERROR_MESSAGE_CHARS_MAX)
-            .collect();
+        let text: String = text.as_str().chars().take(ERROR_MESSAGE_CHARS_MAX).collect();
         escape_for_terminal(&text).into_owned()
     });
     CallError::Rejected { error, message }
@@ -483,10 +411,7 @@ fn require_bytes(
     let bytes = require_base64(text, member)?;
     match bytes.len() {
         actual if is_valid_length(actual) => Ok(bytes),
-        actual => Err(MalformedResponse::Length {
-            member,
-            found: actual,
-        }),
+        actual => Err(MalformedResponse::Length { member, found: actual }),
     }
 }
 
@@ -501,25 +426,15 @@ fn read_ciphertext(
     len: usize,
     additional_data: &[u8],
 ) -> Result<ExternalCiphertext, CallError> {
-    let iv = require_bytes(
-        response.initialization_vector.as_ref(),
-        "initializationVector",
-        |actual| matches!(actual, 12 | 16),
-    )?;
-    let tag = require_bytes(
-        response.authentication_tag.as_ref(),
-        "authenticationTag",
-        |actual| actual == 16,
-    )?;
+    let iv = require_bytes(response.initialization_vector.as_ref(), "initializationVector", |actual| {
+        matches!(actual, 12 | 16)
+    })?;
+    let tag = require_bytes(response.authentication_tag.as_ref(), "authenticationTag", |actual| actual == 16)?;
     let metadata = match &response.ciphertext_metadata {
-        Some(text) => require_bytes(Some(text), "ciphertextMetadata", |actual| {
-            actual <= METADATA_MAX
-        })?,
+        Some(text) => require_bytes(Some(text), "ciphertextMetadata", |actual| actual <= METADATA_MAX)?,
         None => Zeroizing::default(),
     };
-    let ciphertext = require_bytes(response.ciphertext.as_ref(), "ciphertext", |actual| {
-        actual == len
-    })?;
+    let ciphertext = require_bytes(response.ciphertext.as_ref(), "ciphertext", |actual| actual == len)?;
     let encrypted = ExternalCiphertext {
         ciphertext: ciphertext.to_vec(),
         initialization_vector: iv.to_vec(),
@@ -549,10 +464,7 @@ fn read_key_metadata(response: &XksResponse<'_>) -> Result<KeyMetadata, CallErro
         "ENABLED" => true,
         "DISABLED" => false,
         _ => {
-            return Err(MalformedResponse::Value {
-                member: "keyStatus",
-            }
-            .into());
+            return Err(MalformedResponse::Value { member: "keyStatus" }.into());
         }
     };
     Ok(KeyMetadata {
@@ -564,9 +476,7 @@ fn read_key_metadata(response: &XksResponse<'_>) -> Result<KeyMetadata, CallErro
 }
 
 fn read_health(response: &XksResponse<'_>) -> Result<Health, CallError> {
-    let text = |text: &Option<SecretText<'_>>, name| {
-        require(text.as_ref(), name).map(|text| text.as_str().to_owned())
-    };
+    let text = |text: &Option<SecretText<'_>>, name| require(text.as_ref(), name).map(|text| text.as_str().to_owned());
     let fleet_size = require(response.xks_proxy_fleet_size, "xksProxyFleetSize")?;
     let details = require(response.ekm_fleet_details.as_ref(), "ekmFleetDetails")?;
     let invalid_value = |member| Err(MalformedResponse::Value { member }.into());
@@ -584,11 +494,7 @@ fn read_health(response: &XksResponse<'_>) -> Result<Health, CallError> {
             "UNAVAILABLE" => ManagerHealth::Unavailable,
             _ => return invalid_value("healthStatus"),
         };
-        managers.push(KeyManager {
-            id: text(&detail.id, "id")?,
-            model: text(&detail.model, "model")?,
-            health,
-        });
+        managers.push(KeyManager { id: text(&detail.id, "id")?, model: text(&detail.model, "model")?, health });
     }
     Ok(Health {
         fleet_size,

@@ -41,11 +41,7 @@ pub(crate) struct ConnectionPool {
 
 impl ConnectionPool {
     pub(crate) fn new(world: &World, transport: Transport) -> Self {
-        Self {
-            world: world.clone(),
-            transport,
-            idle: IdleConnections::new(|sender: &mut Sender| !sender.is_closed()),
-        }
+        Self { world: world.clone(), transport, idle: IdleConnections::new(|sender: &mut Sender| !sender.is_closed()) }
     }
 
     /// Sends an idempotent request. If a pooled connection turns out to be closed, sends the request again on another
@@ -63,11 +59,7 @@ impl ConnectionPool {
     }
 
     /// Sends a request on an idle connection, or on a new connection if none is idle.
-    async fn send_on_any(
-        &self,
-        request: &Request<Full<Bytes>>,
-        deadline: Instant,
-    ) -> Result<RawResponse, CallError> {
+    async fn send_on_any(&self, request: &Request<Full<Bytes>>, deadline: Instant) -> Result<RawResponse, CallError> {
         loop {
             let (mut sender, is_new_connection) = match self.idle.take() {
                 Some(sender) => (sender, false),
@@ -107,11 +99,7 @@ impl ConnectionPool {
         let (network, to) = (self.world.network.clone(), address.to_owned());
         let connecting = async move { network.connect(&to).await };
         let stream = timeout_at(deadline, self.world.tasks.in_serving(connecting)).await;
-        let stream = stream.map_err(|_| {
-            unreachable(format!(
-                "{address}: timed out while resolving or connecting"
-            ))
-        })?;
+        let stream = stream.map_err(|_| unreachable(format!("{address}: timed out while resolving or connecting")))?;
         let stream = stream.map_err(|error| unreachable(format!("{address}: {error}")))?;
         let connector = TlsConnector::from(tls.config.clone());
         let stream = connector.connect(tls.name.clone(), stream);
@@ -136,10 +124,7 @@ impl ConnectionPool {
     }
 }
 
-async fn send(
-    sender: &mut Sender,
-    request: Request<Full<Bytes>>,
-) -> Result<RawResponse, CallError> {
+async fn send(sender: &mut Sender, request: Request<Full<Bytes>>) -> Result<RawResponse, CallError> {
     sender.ready().await.map_err(transport_error)?;
     read_response(sender.send_request(request).await).await
 }

@@ -226,10 +226,7 @@ pub enum KeyCheckError {
 
 impl From<ProxyError> for CallError {
     fn from(error: ProxyError) -> Self {
-        Self::Rejected {
-            error,
-            message: None,
-        }
+        Self::Rejected { error, message: None }
     }
 }
 
@@ -260,10 +257,9 @@ impl CallError {
     /// Source: external key store proxy API, "Error Codes".
     pub fn store_check_error(&self) -> StoreCheckError {
         match self {
-            Self::Unreachable { .. }
-            | Self::ConnectionClosed { .. }
-            | Self::Tls { .. }
-            | Self::TimedOut => StoreCheckError::Unreachable,
+            Self::Unreachable { .. } | Self::ConnectionClosed { .. } | Self::Tls { .. } | Self::TimedOut => {
+                StoreCheckError::Unreachable
+            }
             Self::Malformed(_) => StoreCheckError::InvalidResponse,
             Self::Rejected { error, .. } => match error {
                 ProxyError::Throttling | ProxyError::DependencyTimeout | ProxyError::NoHsm => {
@@ -285,9 +281,7 @@ impl CallError {
         match self {
             Self::Rejected { error, .. } => match error {
                 ProxyError::KeyNotFound => KeyCheckError::NotFound,
-                ProxyError::InvalidState | ProxyError::InvalidKeyUsage => {
-                    KeyCheckError::InvalidConfiguration
-                }
+                ProxyError::InvalidState | ProxyError::InvalidKeyUsage => KeyCheckError::InvalidConfiguration,
                 _ => KeyCheckError::StoreState,
             },
             _ => KeyCheckError::StoreState,
@@ -306,9 +300,7 @@ impl CallError {
             Self::Tls { .. } => ConnectionError::XksProxyInvalidTlsConfiguration,
             Self::TimedOut => ConnectionError::XksProxyTimedOut,
             Self::Rejected { error, .. } => match error {
-                ProxyError::AuthenticationFailed | ProxyError::IncorrectPassword => {
-                    ConnectionError::InvalidCredentials
-                }
+                ProxyError::AuthenticationFailed | ProxyError::IncorrectPassword => ConnectionError::InvalidCredentials,
                 ProxyError::UserLockedOut => ConnectionError::UserLockedOut,
                 ProxyError::UserNotFound => ConnectionError::UserNotFound,
                 ProxyError::UserLoggedIn => ConnectionError::UserLoggedIn,
@@ -320,13 +312,9 @@ impl CallError {
                 _ if is_hsm_cluster => ConnectionError::InternalError,
                 ProxyError::AccessDenied => ConnectionError::XksProxyAccessDenied,
                 ProxyError::InvalidUriPath => ConnectionError::XksProxyInvalidConfiguration,
-                ProxyError::Throttling | ProxyError::DependencyTimeout => {
-                    ConnectionError::XksProxyTimedOut
-                }
+                ProxyError::Throttling | ProxyError::DependencyTimeout => ConnectionError::XksProxyTimedOut,
                 ProxyError::VpcServiceNotFound => ConnectionError::XksVpcEndpointServiceNotFound,
-                ProxyError::VpcServiceInvalid => {
-                    ConnectionError::XksVpcEndpointServiceInvalidConfiguration
-                }
+                ProxyError::VpcServiceInvalid => ConnectionError::XksVpcEndpointServiceInvalidConfiguration,
                 ProxyError::Validation
                 | ProxyError::InvalidState
                 | ProxyError::InvalidCiphertext

@@ -24,13 +24,10 @@ pub use client::Client;
 pub use error::{CallError, KeyCheckError, MalformedResponse, ProxyError, StoreCheckError};
 pub use hsm::{Hsm, generate_password, serve_module};
 pub use mock::{
-    ActiveKeyStoreFault, FaultyResponse, InjectedError, KeyStoreFault, KeyUse, MOCK_CLUSTER_ID,
-    MOCK_INITIAL_PASSWORD, MOCK_PROXY_CREDENTIAL, MOCK_PROXY_HOST, MOCK_PROXY_PATH, MockFaults,
-    MockKeyStore, MockProxyListener, TEMPORARY_SUFFIX, UnknownFaultyResponse,
+    ActiveKeyStoreFault, FaultyResponse, InjectedError, KeyStoreFault, KeyUse, MOCK_CLUSTER_ID, MOCK_INITIAL_PASSWORD,
+    MOCK_PROXY_CREDENTIAL, MOCK_PROXY_HOST, MOCK_PROXY_PATH, MockFaults, MockKeyStore, MockProxyListener,
+    TEMPORARY_SUFFIX, UnknownFaultyResponse,
 };
 pub use proxy_settings::{Credential, InvalidProxy, Proxy};
 pub use trust_anchor::TrustAnchor;
-pub use types::{
-    CallContext, ExternalCiphertext, Health, KMS_PROXY_TIMEOUT, KeyManager, KeyMetadata,
-    ManagerHealth,
-};
+pub use types::{CallContext, ExternalCiphertext, Health, KMS_PROXY_TIMEOUT, KeyManager, KeyMetadata, ManagerHealth};

@@ -57,10 +57,7 @@ pub struct Credential {
 impl Credential {
     /// Creates a credential from the `AccessKeyId` and `RawSecretAccessKey` of an `XksProxyAuthenticationCredential`.
     pub fn new(access_key_id: String, secret: Zeroizing<String>) -> Self {
-        Self {
-            access_key_id,
-            secret,
-        }
+        Self { access_key_id, secret }
     }
 }
 
@@ -74,19 +71,14 @@ pub(crate) struct TlsSettings {
 
 impl TlsSettings {
     pub(crate) fn of(proxy: &Proxy) -> Result<Self, InvalidProxy> {
-        let invalid_host = || InvalidProxy::Host {
-            host: proxy.host.clone(),
-        };
+        let invalid_host = || InvalidProxy::Host { host: proxy.host.clone() };
         let invalid_ca = |reason: String| InvalidProxy::CaCertificates { reason };
         let name = ServerName::try_from(proxy.host.clone()).map_err(|_| invalid_host())?;
-        let pem = text::decode_pem(&proxy.ca_certificates)
-            .map_err(|error| invalid_ca(error.to_string()))?;
+        let pem = text::decode_pem(&proxy.ca_certificates).map_err(|error| invalid_ca(error.to_string()))?;
         let mut roots = RootCertStore::empty();
         for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
             let certificate = certificate.map_err(|error| invalid_ca(error.to_string()))?;
-            roots
-                .add(certificate)
-                .map_err(|error| invalid_ca(error.to_string()))?;
+            roots.add(certificate).map_err(|error| invalid_ca(error.to_string()))?;
         }
         if roots.is_empty() {
             return Err(invalid_ca("no certificate was found".to_owned()));
@@ -100,10 +92,6 @@ impl TlsSettings {
             .with_client_cert_resolver(client_certificate.clone());
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         let config = Arc::new(config);
-        Ok(Self {
-            name,
-            config,
-            client_certificate,
-        })
+        Ok(Self { name, config, client_certificate })
     }
 }

@@ -6,8 +6,7 @@ use hyper::header::{self, HeaderMap, HeaderValue};
 use keyrum_runtime::lock;
 use keyrum_sigv4::date::{self, as_str};
 use keyrum_sigv4::{
-    ALGORITHM, CanonicalRequest, SignedHeaders, SigningKey, derive_signing_key, sha256,
-    string_to_sign,
+    ALGORITHM, CanonicalRequest, SignedHeaders, SigningKey, derive_signing_key, sha256, string_to_sign,
 };
 use keyrum_types::{Region, UnixMillis, hex};
 use ring::hmac;
@@ -31,18 +30,13 @@ pub(crate) struct Signer {
 
 impl Signer {
     pub(crate) fn new(region: Region, credential: Credential) -> Self {
-        Self {
-            region,
-            credential,
-            daily_key: Mutex::default(),
-        }
+        Self { region, credential, daily_key: Mutex::default() }
     }
 
     /// Adds the `x-amz-date` and `Authorization` headers to a POST request. `headers` must already contain the host.
     pub(crate) fn sign(&self, path: &str, headers: &mut HeaderMap, body: &[u8], now: UnixMillis) {
         let timestamp = date::basic(now.0 / 1000);
-        let date_header = HeaderValue::from_bytes(&timestamp)
-            .expect("an ASCII timestamp is a valid header value");
+        let date_header = HeaderValue::from_bytes(&timestamp).expect("an ASCII timestamp is a valid header value");
         headers.insert("x-amz-date", date_header);
         let day = &as_str(&timestamp)[.."YYYYMMDD".len()];
         let (scope, key) = self.signing_key(day);
@@ -61,9 +55,8 @@ impl Signer {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &*key);
         let signature = hex(hmac::sign(&key, &to_sign).as_ref());
         let id = &self.credential.access_key_id;
-        let value = format!(
-            "{ALGORITHM} Credential={id}/{scope}, SignedHeaders={SIGNED_HEADERS}, Signature={signature}"
-        );
+        let value =
+            format!("{ALGORITHM} Credential={id}/{scope}, SignedHeaders={SIGNED_HEADERS}, Signature={signature}");
         // An access key ID with invalid characters leaves the request unsigned, so the proxy rejects it.
         if let Ok(value) = HeaderValue::from_str(&value) {
             headers.insert(header::AUTHORIZATION, value);
@@ -111,11 +104,7 @@ pub(crate) fn verify_signature(
 }
 
 /// Returns SigV4's string to sign, or `None` if a signed header is missing.
-fn text_to_sign(
-    canonical_request: &CanonicalRequest<'_>,
-    scope: &str,
-    timestamp: &date::Timestamp,
-) -> Option<Vec<u8>> {
+fn text_to_sign(canonical_request: &CanonicalRequest<'_>, scope: &str, timestamp: &date::Timestamp) -> Option<Vec<u8>> {
     let mut text = Vec::with_capacity(512);
     canonical_request.write_to(&mut text).ok()?;
     let hash = sha256(&text);

@@ -43,14 +43,12 @@ impl NoClientCertificate {
                 self.optional.store(true, Ordering::Relaxed);
                 Ok(response)
             }
-            Err(CallError::Tls { cause } | CallError::ConnectionClosed { cause }) => {
-                Err(CallError::Tls {
-                    cause: format!(
-                        "{cause}; the proxy requested a client certificate, which Keyrum does not support: turn off \
+            Err(CallError::Tls { cause } | CallError::ConnectionClosed { cause }) => Err(CallError::Tls {
+                cause: format!(
+                    "{cause}; the proxy requested a client certificate, which Keyrum does not support: turn off \
                      mutual TLS on the proxy"
-                    ),
-                })
-            }
+                ),
+            }),
             Err(error) => Err(error),
         }
     }
@@ -58,17 +56,15 @@ impl NoClientCertificate {
 
 /// Converts a handshake failure. Errors from rustls are TLS errors; all others are network errors.
 pub(crate) fn handshake_error(error: io::Error) -> CallError {
-    let Some(tls) = error
-        .get_ref()
-        .and_then(|inner| inner.downcast_ref::<Error>())
-    else {
+    let Some(tls) = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) else {
         let cause = format!("the connection broke during the TLS handshake: {error}");
         return CallError::Unreachable { cause };
     };
     let cause = match tls {
         Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
             "unknown issuer: the proxy's certificate is not signed by a CA in --xks-authority (xks_authority in the \
-             topology file), or an intermediate certificate is missing".to_owned()
+             topology file), or an intermediate certificate is missing"
+                .to_owned()
         }
         // rustls has no variant for this error of webpki.
         Error::InvalidCertificate(_) if tls.to_string().contains("CaUsedAsEndEntity") => {

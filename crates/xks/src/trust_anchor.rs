@@ -36,10 +36,7 @@ mod tests {
         let anchor = TrustAnchor::from_pem(pem.as_bytes()).unwrap();
         let rewritten = format!("subject=a\n{}", pem.replace('\n', "\r\n"));
         assert_eq!(TrustAnchor::from_pem(rewritten.as_bytes()), Some(anchor));
-        let (begin, end) = (
-            "-----BEGIN CERTIFICATE-----\n",
-            "-----END CERTIFICATE-----\n",
-        );
+        let (begin, end) = ("-----BEGIN CERTIFICATE-----\n", "-----END CERTIFICATE-----\n");
         let truncated = pem.lines().take(4).collect::<Vec<_>>().join("\n");
         for text in [
             "none".to_owned(),

@@ -77,14 +77,8 @@ impl KeyMetadata {
     pub fn defect(&self) -> Option<&'static str> {
         [
             (self.is_aes_256, "the external key's keySpec is not AES_256"),
-            (
-                self.can_encrypt,
-                "the external key's keyUsage lacks ENCRYPT",
-            ),
-            (
-                self.can_decrypt,
-                "the external key's keyUsage lacks DECRYPT",
-            ),
+            (self.can_encrypt, "the external key's keyUsage lacks ENCRYPT"),
+            (self.can_decrypt, "the external key's keyUsage lacks DECRYPT"),
             (self.enabled, "the external key's keyStatus is not ENABLED"),
         ]
         .into_iter()

@@ -195,13 +195,9 @@ pub(crate) fn to_json(value: &impl Serialize, secrets_bytes: usize) -> Zeroizing
 /// Source: external key store proxy API, appendix C.
 pub(crate) fn integrity_value(additional_data: &[u8], encrypted: &ExternalCiphertext) -> [u8; 32] {
     let mut hash = digest::Context::new(&digest::SHA256);
-    for part in [
-        additional_data,
-        &encrypted.metadata,
-        &encrypted.initialization_vector,
-        &encrypted.ciphertext,
-        &encrypted.tag,
-    ] {
+    for part in
+        [additional_data, &encrypted.metadata, &encrypted.initialization_vector, &encrypted.ciphertext, &encrypted.tag]
+    {
         hash.update(part);
     }
     let hash = hash.finish();
@@ -223,9 +219,6 @@ mod tests {
             metadata: b"key_version=1".to_vec(),
         };
         let value = integrity_value(b"project=nile,department=marketing", &encrypted);
-        assert_eq!(
-            STANDARD.encode(value),
-            "qHA/ImC9h5HsLRXqCyPmWgYx7tzyoTplzILbP0fPXsc="
-        );
+        assert_eq!(STANDARD.encode(value), "qHA/ImC9h5HsLRXqCyPmWgYx7tzyoTplzILbP0fPXsc=");
     }
 }

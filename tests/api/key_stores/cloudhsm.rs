@@ -16,9 +16,7 @@ pub(super) const STRICT_CLUSTER: &str = "cluster-keyrumstranger";
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_in_a_cluster_work() {
     let fixture = Fixture::start(&["--nodes", "3", "--regions", "us-east-1"]).await;
-    let store = fixture
-        .create_store(fixture.cluster_store_request("cluster", MOCK_CLUSTER))
-        .await;
+    let store = fixture.create_store(fixture.cluster_store_request("cluster", MOCK_CLUSTER)).await;
     // Each connection rotates the password, so the next one must use the new password.
     for _ in 0..2 {
         fixture.connect(&store).await;
@@ -36,24 +34,17 @@ async fn keys_in_a_cluster_work() {
     // Each node logs in to the cluster separately.
     for node in fixture.dev.ready.nodes() {
         let encrypt = json!({ "KeyId": key, "Plaintext": blob("hello") }).to_string();
-        let request =
-            RawRequest::kms("Encrypt", encrypt).with_dummy_signature(ACCOUNT, "us-east-1");
+        let request = RawRequest::kms("Encrypt", encrypt).with_dummy_signature(ACCOUNT, "us-east-1");
         let encrypted = request.send(&node.api).await.unwrap();
         assert_eq!(encrypted.status, 200, "{}", encrypted.text());
         let decrypt = json!({ "CiphertextBlob": encrypted.json()["CiphertextBlob"] });
-        assert_eq!(
-            fixture.ok("Decrypt", decrypt).await["Plaintext"],
-            blob("hello")
-        );
+        assert_eq!(fixture.ok("Decrypt", decrypt).await["Plaintext"], blob("hello"));
     }
     let random = json!({ "NumberOfBytes": 32, "CustomKeyStoreId": store });
     assert!(fixture.ok("GenerateRandom", random).await["Plaintext"].is_string());
 
     fixture.delete_key(key).await;
-    wait::until("cluster without keys", wait::LONG, async || {
-        (key_count() == 0).then_some(())
-    })
-    .await;
+    wait::until("cluster without keys", wait::LONG, async || (key_count() == 0).then_some(())).await;
 }
 
 /// Catches an accepted trust anchor that is not a certificate or belongs to another cluster. Also catches the rejection
@@ -62,15 +53,10 @@ async fn keys_in_a_cluster_work() {
 async fn trust_anchors_are_validated() {
     let fixture = Fixture::start(&["--nodes", "1", "--regions", "us-east-1"]).await;
     let request = |cluster: &str, anchor: Value| {
-        with_field(
-            fixture.cluster_store_request("c", cluster),
-            "TrustAnchorCertificate",
-            anchor,
-        )
+        with_field(fixture.cluster_store_request("c", cluster), "TrustAnchorCertificate", anchor)
     };
-    let pem = |body: &str| -> Value {
-        format!("-----BEGIN CERTIFICATE-----\n{body}-----END CERTIFICATE-----\n").into()
-    };
+    let pem =
+        |body: &str| -> Value { format!("-----BEGIN CERTIFICATE-----\n{body}-----END CERTIFICATE-----\n").into() };
     // `trust_anchor` takes a mock's directory: `cluster` for MOCK_CLUSTER, and `stranger` for STRICT_CLUSTER.
     // These anchors are rejected.
     for (cluster, anchor) in [
@@ -79,9 +65,7 @@ async fn trust_anchors_are_validated() {
         (STRICT_CLUSTER, fixture.trust_anchor("cluster")),
         (STRICT_CLUSTER, pem("")),
     ] {
-        let error = fixture
-            .error("CreateCustomKeyStore", request(cluster, anchor))
-            .await;
+        let error = fixture.error("CreateCustomKeyStore", request(cluster, anchor)).await;
         assert_eq!(error, "IncorrectTrustAnchorException", "{cluster}");
     }
     // These anchors are accepted.
@@ -91,12 +75,7 @@ async fn trust_anchors_are_validated() {
         (STRICT_CLUSTER, fixture.trust_anchor("stranger")),
     ] {
         let store = fixture.create_store(request(cluster, anchor.clone())).await;
-        assert_eq!(
-            fixture.describe_store(&store).await["TrustAnchorCertificate"],
-            anchor
-        );
-        fixture
-            .ok("DeleteCustomKeyStore", store_request(&store))
-            .await;
+        assert_eq!(fixture.describe_store(&store).await["TrustAnchorCertificate"], anchor);
+        fixture.ok("DeleteCustomKeyStore", store_request(&store)).await;
     }
 }

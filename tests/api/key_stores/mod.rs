@@ -39,8 +39,7 @@ impl Fixture {
     }
 
     async fn call(&self, operation: &str, body: Value) -> RawResponse {
-        let request =
-            RawRequest::kms(operation, body.to_string()).with_dummy_signature(ACCOUNT, "us-east-1");
+        let request = RawRequest::kms(operation, body.to_string()).with_dummy_signature(ACCOUNT, "us-east-1");
         request.send(&self.dev.ready.endpoint).await.unwrap()
     }
 
@@ -50,22 +49,13 @@ impl Fixture {
         let attempt = async || {
             let response = self.call(operation, body.clone()).await;
             let response_text = response.text();
-            let timeout_messages = [
-                "did not respond in time",
-                "cannot communicate with your CloudHSM",
-            ];
-            let timed_out = timeout_messages
-                .iter()
-                .any(|timeout_message| response_text.contains(timeout_message));
+            let timeout_messages = ["did not respond in time", "cannot communicate with your CloudHSM"];
+            let timed_out = timeout_messages.iter().any(|timeout_message| response_text.contains(timeout_message));
             (!timed_out).then_some(response)
         };
         let response = wait::until(operation, wait::LONG, attempt).await;
         assert_eq!(response.status, 200, "{operation}: {}", response.text());
-        if response.body.is_empty() {
-            Value::Null
-        } else {
-            response.json()
-        }
+        if response.body.is_empty() { Value::Null } else { response.json() }
     }
 
     /// Sends a request that must fail, and returns the error code.
@@ -82,9 +72,7 @@ impl Fixture {
     }
 
     async fn describe_store(&self, store: &str) -> Value {
-        let response = self
-            .ok("DescribeCustomKeyStores", store_request(store))
-            .await;
+        let response = self.ok("DescribeCustomKeyStores", store_request(store)).await;
         response["CustomKeyStores"][0].clone()
     }
 
@@ -110,8 +98,7 @@ impl Fixture {
     }
 
     async fn disconnect(&self, store: &str) {
-        self.ok("DisconnectCustomKeyStore", store_request(store))
-            .await;
+        self.ok("DisconnectCustomKeyStore", store_request(store)).await;
         self.wait_for_state(store, "DISCONNECTED").await;
     }
 
@@ -125,9 +112,7 @@ impl Fixture {
     /// Returns the CA certificate that signed a mock cluster's certificate.
     fn trust_anchor(&self, mock: &str) -> Value {
         let dir = self.data.path().join("data/key-stores").join(mock);
-        std::fs::read_to_string(dir.join("customerCA.crt"))
-            .unwrap()
-            .into()
+        std::fs::read_to_string(dir.join("customerCA.crt")).unwrap().into()
     }
 
     /// Returns a CreateCustomKeyStore request for a CloudHSM cluster.
@@ -198,70 +183,26 @@ fn blob(text: &str) -> Value {
 const UNAVAILABLE_KEY_CASES: &[(&str, &str, Option<&str>)] = &[
     ("CancelKeyDeletion", "{}", Some("KMSInvalidStateException")),
     ("CreateAlias", r#"{"AliasName":"alias/away"}"#, None),
-    (
-        "CreateGrant",
-        r#"{"GranteePrincipal":"arn:aws:iam::111122223333:root","Operations":["Encrypt"]}"#,
-        None,
-    ),
+    ("CreateGrant", r#"{"GranteePrincipal":"arn:aws:iam::111122223333:root","Operations":["Encrypt"]}"#, None),
     ("DisableKey", "{}", None),
-    (
-        "DisableKeyRotation",
-        "{}",
-        Some("UnsupportedOperationException"),
-    ),
+    ("DisableKeyRotation", "{}", Some("UnsupportedOperationException")),
     ("EnableKey", "{}", None),
-    (
-        "EnableKeyRotation",
-        "{}",
-        Some("UnsupportedOperationException"),
-    ),
-    (
-        "Encrypt",
-        r#"{"Plaintext":"aGVsbG8="}"#,
-        Some("KMSInvalidStateException"),
-    ),
-    (
-        "GenerateDataKey",
-        r#"{"KeySpec":"AES_256"}"#,
-        Some("KMSInvalidStateException"),
-    ),
-    (
-        "GenerateDataKeyPair",
-        r#"{"KeyPairSpec":"ECC_NIST_P256"}"#,
-        Some("UnsupportedOperationException"),
-    ),
-    (
-        "GenerateDataKeyWithoutPlaintext",
-        r#"{"KeySpec":"AES_256"}"#,
-        Some("KMSInvalidStateException"),
-    ),
+    ("EnableKeyRotation", "{}", Some("UnsupportedOperationException")),
+    ("Encrypt", r#"{"Plaintext":"aGVsbG8="}"#, Some("KMSInvalidStateException")),
+    ("GenerateDataKey", r#"{"KeySpec":"AES_256"}"#, Some("KMSInvalidStateException")),
+    ("GenerateDataKeyPair", r#"{"KeyPairSpec":"ECC_NIST_P256"}"#, Some("UnsupportedOperationException")),
+    ("GenerateDataKeyWithoutPlaintext", r#"{"KeySpec":"AES_256"}"#, Some("KMSInvalidStateException")),
     ("GetKeyPolicy", "{}", None),
-    (
-        "GetKeyRotationStatus",
-        "{}",
-        Some("UnsupportedOperationException"),
-    ),
+    ("GetKeyRotationStatus", "{}", Some("UnsupportedOperationException")),
     (
         "GetParametersForImport",
         r#"{"WrappingAlgorithm":"RSAES_OAEP_SHA_256","WrappingKeySpec":"RSA_2048"}"#,
         Some("UnsupportedOperationException"),
     ),
     ("ListGrants", "{}", None),
-    (
-        "ListKeyRotations",
-        "{}",
-        Some("UnsupportedOperationException"),
-    ),
-    (
-        "RotateKeyOnDemand",
-        "{}",
-        Some("UnsupportedOperationException"),
-    ),
-    (
-        "TagResource",
-        r#"{"Tags":[{"TagKey":"a","TagValue":"b"}]}"#,
-        None,
-    ),
+    ("ListKeyRotations", "{}", Some("UnsupportedOperationException")),
+    ("RotateKeyOnDemand", "{}", Some("UnsupportedOperationException")),
+    ("TagResource", r#"{"Tags":[{"TagKey":"a","TagValue":"b"}]}"#, None),
     ("UntagResource", r#"{"TagKeys":["a"]}"#, None),
     ("UpdateKeyDescription", r#"{"Description":"away"}"#, None),
     ("ScheduleKeyDeletion", "{}", None),
@@ -276,83 +217,51 @@ async fn keys_in_an_external_key_store_work() {
     let fixture = Fixture::start(&["--nodes", "3", "--regions", "us-east-1"]).await;
     let store = fixture.connected_proxy_store().await;
     let described = fixture.describe_store(&store).await;
-    assert_eq!(
-        described["XksProxyConfiguration"]["AccessKeyId"],
-        "KEYRUMSTANDINPROXY22"
-    );
+    assert_eq!(described["XksProxyConfiguration"]["AccessKeyId"], "KEYRUMSTANDINPROXY22");
     assert!(!described.to_string().contains("TakesThisSecret"));
-    let created = fixture
-        .ok("CreateKey", xks_key_request(&store, "foo"))
-        .await;
+    let created = fixture.ok("CreateKey", xks_key_request(&store, "foo")).await;
     let metadata = &created["KeyMetadata"];
     let key = metadata["KeyId"].as_str().unwrap();
     let key_request = json!({ "KeyId": key });
     assert_eq!(metadata["XksKeyConfiguration"], json!({ "Id": "foo" }));
     assert_eq!(metadata["CustomKeyStoreId"], *store);
     assert_eq!(metadata["KeyState"], "Enabled");
-    assert_eq!(
-        fixture.ok("DescribeKey", key_request.clone()).await["KeyMetadata"],
-        *metadata
-    );
+    assert_eq!(fixture.ok("DescribeKey", key_request.clone()).await["KeyMetadata"], *metadata);
 
     // Decryption requires the encryption context.
     let context = json!({ "purpose": "test" });
     let encrypt = json!({ "KeyId": key, "Plaintext": blob("hello"), "EncryptionContext": context });
     let ciphertext = fixture.ok("Encrypt", encrypt.clone()).await["CiphertextBlob"].clone();
     let decrypt = json!({ "CiphertextBlob": ciphertext, "EncryptionContext": context });
-    assert_eq!(
-        fixture.ok("Decrypt", decrypt.clone()).await["Plaintext"],
-        blob("hello")
-    );
+    assert_eq!(fixture.ok("Decrypt", decrypt.clone()).await["Plaintext"], blob("hello"));
     let without_context = json!({ "CiphertextBlob": ciphertext });
-    assert_eq!(
-        fixture.error("Decrypt", without_context).await,
-        "KMSInvalidStateException"
-    );
+    assert_eq!(fixture.error("Decrypt", without_context).await, "KMSInvalidStateException");
 
     // Re-encrypt to a standard key and back.
     let standard_key = fixture.ok("CreateKey", json!({})).await["KeyMetadata"]["KeyId"].clone();
     let under_standard_key = json!({
         "CiphertextBlob": ciphertext, "SourceEncryptionContext": context, "DestinationKeyId": standard_key,
     });
-    let under_standard_key =
-        fixture.ok("ReEncrypt", under_standard_key).await["CiphertextBlob"].clone();
-    let under_external_key =
-        json!({ "CiphertextBlob": under_standard_key, "DestinationKeyId": key });
-    let under_external_key =
-        fixture.ok("ReEncrypt", under_external_key).await["CiphertextBlob"].clone();
-    let decrypted = fixture
-        .ok("Decrypt", json!({ "CiphertextBlob": under_external_key }))
-        .await;
+    let under_standard_key = fixture.ok("ReEncrypt", under_standard_key).await["CiphertextBlob"].clone();
+    let under_external_key = json!({ "CiphertextBlob": under_standard_key, "DestinationKeyId": key });
+    let under_external_key = fixture.ok("ReEncrypt", under_external_key).await["CiphertextBlob"].clone();
+    let decrypted = fixture.ok("Decrypt", json!({ "CiphertextBlob": under_external_key })).await;
     assert_eq!(decrypted["Plaintext"], blob("hello"));
     // Both kinds of data key decrypt, but only GenerateDataKey also returns the plaintext.
     for operation in ["GenerateDataKey", "GenerateDataKeyWithoutPlaintext"] {
         let request = json!({ "KeyId": key, "KeySpec": "AES_256" });
         let created = fixture.ok(operation, request).await;
-        let decrypted = fixture
-            .ok(
-                "Decrypt",
-                json!({ "CiphertextBlob": created["CiphertextBlob"] }),
-            )
-            .await;
-        assert_eq!(
-            operation == "GenerateDataKey",
-            decrypted["Plaintext"] == created["Plaintext"]
-        );
+        let decrypted = fixture.ok("Decrypt", json!({ "CiphertextBlob": created["CiphertextBlob"] })).await;
+        assert_eq!(operation == "GenerateDataKey", decrypted["Plaintext"] == created["Plaintext"]);
     }
     // A key in a custom key store supports neither rotation nor data key pairs.
     for (operation, extra_fields) in [
         ("EnableKeyRotation", json!({})),
         ("GetKeyRotationStatus", json!({})),
         ("RotateKeyOnDemand", json!({})),
-        (
-            "GenerateDataKeyPair",
-            json!({ "KeyPairSpec": "ECC_NIST_P256" }),
-        ),
+        ("GenerateDataKeyPair", json!({ "KeyPairSpec": "ECC_NIST_P256" })),
     ] {
-        let rejection = fixture
-            .error(operation, with_field(extra_fields, "KeyId", key.into()))
-            .await;
+        let rejection = fixture.error(operation, with_field(extra_fields, "KeyId", key.into())).await;
         assert_eq!(rejection, "UnsupportedOperationException", "{operation}");
     }
 
@@ -369,11 +278,7 @@ async fn keys_in_an_external_key_store_work() {
     rejection.assert_api_error(400, "KMSInvalidStateException", &message);
     for (operation, extra_fields, error) in UNAVAILABLE_KEY_CASES {
         let mut body: Value = serde_json::from_str(extra_fields).unwrap();
-        let key_field = if *operation == "CreateAlias" {
-            "TargetKeyId"
-        } else {
-            "KeyId"
-        };
+        let key_field = if *operation == "CreateAlias" { "TargetKeyId" } else { "KeyId" };
         body[key_field] = key.into();
         match error {
             None => _ = fixture.ok(operation, body).await,
@@ -386,33 +291,19 @@ async fn keys_in_an_external_key_store_work() {
     fixture.connect(&store).await;
     assert_eq!(state().await, "Disabled");
     fixture.ok("EnableKey", key_request.clone()).await;
-    assert_eq!(
-        fixture.ok("Decrypt", decrypt).await["Plaintext"],
-        blob("hello")
-    );
+    assert_eq!(fixture.ok("Decrypt", decrypt).await["Plaintext"], blob("hello"));
 }
 
 /// Catches a connection state that allows other operations than the documented ones, and a skipped transient state.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_connection_state_allows_the_documented_operations() {
     // `--hold-transient` keeps the store in CONNECTING and DISCONNECTING long enough to test these states.
-    let args = [
-        "--hold-transient",
-        "3s",
-        "--nodes",
-        "1",
-        "--regions",
-        "us-east-1",
-    ];
+    let args = ["--hold-transient", "3s", "--nodes", "1", "--regions", "us-east-1"];
     let fixture = Fixture::start(&args).await;
-    let created = fixture
-        .ok("CreateCustomKeyStore", proxy_store_request("store"))
-        .await;
+    let created = fixture.ok("CreateCustomKeyStore", proxy_store_request("store")).await;
     let store = created["CustomKeyStoreId"].as_str().unwrap().to_owned();
     // Repeating an identical request, as a client does after a lost response, returns the same store.
-    let again = fixture
-        .ok("CreateCustomKeyStore", proxy_store_request("store"))
-        .await;
+    let again = fixture.ok("CreateCustomKeyStore", proxy_store_request("store")).await;
     assert_eq!(again["CustomKeyStoreId"], *store);
     let invalid = "CustomKeyStoreInvalidStateException";
     let rename = with_field(store_request(&store), "NewCustomKeyStoreName", "new".into());
@@ -420,25 +311,15 @@ async fn each_connection_state_allows_the_documented_operations() {
         assert_eq!(fixture.error(operation, body).await, invalid, "{operation}");
     };
     // State DISCONNECTED.
-    assert_eq!(
-        fixture.describe_store(&store).await["ConnectionState"],
-        "DISCONNECTED"
-    );
+    assert_eq!(fixture.describe_store(&store).await["ConnectionState"], "DISCONNECTED");
     assert_invalid_state("DisconnectCustomKeyStore", store_request(&store)).await;
     assert_invalid_state("CreateKey", xks_key_request(&store, "foo")).await;
     fixture.ok("UpdateCustomKeyStore", rename.clone()).await;
 
     // State CONNECTING.
-    fixture
-        .ok("ConnectCustomKeyStore", store_request(&store))
-        .await;
-    assert_eq!(
-        fixture.describe_store(&store).await["ConnectionState"],
-        "CONNECTING"
-    );
-    fixture
-        .ok("ConnectCustomKeyStore", store_request(&store))
-        .await;
+    fixture.ok("ConnectCustomKeyStore", store_request(&store)).await;
+    assert_eq!(fixture.describe_store(&store).await["ConnectionState"], "CONNECTING");
+    fixture.ok("ConnectCustomKeyStore", store_request(&store)).await;
     assert_invalid_state("DeleteCustomKeyStore", store_request(&store)).await;
     assert_invalid_state("UpdateCustomKeyStore", rename.clone()).await;
     assert_invalid_state("CreateKey", xks_key_request(&store, "foo")).await;
@@ -446,59 +327,36 @@ async fn each_connection_state_allows_the_documented_operations() {
     fixture.wait_for_state(&store, "CONNECTED").await;
     assert_invalid_state("DeleteCustomKeyStore", store_request(&store)).await;
     let credential = proxy_store_request("")["XksProxyAuthenticationCredential"].clone();
-    let credential = with_field(
-        store_request(&store),
-        "XksProxyAuthenticationCredential",
-        credential,
-    );
+    let credential = with_field(store_request(&store), "XksProxyAuthenticationCredential", credential);
     fixture.ok("UpdateCustomKeyStore", credential).await;
-    let created = fixture
-        .ok("CreateKey", xks_key_request(&store, "foo"))
-        .await;
+    let created = fixture.ok("CreateKey", xks_key_request(&store, "foo")).await;
     let key = created["KeyMetadata"]["KeyId"].clone();
 
     // State DISCONNECTING.
-    fixture
-        .ok("DisconnectCustomKeyStore", store_request(&store))
-        .await;
-    assert_eq!(
-        fixture.describe_store(&store).await["ConnectionState"],
-        "DISCONNECTING"
-    );
+    fixture.ok("DisconnectCustomKeyStore", store_request(&store)).await;
+    assert_eq!(fixture.describe_store(&store).await["ConnectionState"], "DISCONNECTING");
     assert_invalid_state("DisconnectCustomKeyStore", store_request(&store)).await;
     assert_invalid_state("ConnectCustomKeyStore", store_request(&store)).await;
     // A disconnected store cannot be deleted while it has a key, even one that is pending deletion.
     fixture.wait_for_state(&store, "DISCONNECTED").await;
-    let has_keys = fixture
-        .error("DeleteCustomKeyStore", store_request(&store))
-        .await;
+    let has_keys = fixture.error("DeleteCustomKeyStore", store_request(&store)).await;
     assert_eq!(has_keys, "CustomKeyStoreHasCMKsException");
-    fixture
-        .ok("ScheduleKeyDeletion", json!({ "KeyId": key }))
-        .await;
-    let has_keys = fixture
-        .error("DeleteCustomKeyStore", store_request(&store))
-        .await;
+    fixture.ok("ScheduleKeyDeletion", json!({ "KeyId": key })).await;
+    let has_keys = fixture.error("DeleteCustomKeyStore", store_request(&store)).await;
     assert_eq!(has_keys, "CustomKeyStoreHasCMKsException");
 
     // State FAILED.
     fixture.set_faults("proxy", &json!({ "answer": "garbage" }));
-    fixture
-        .ok("ConnectCustomKeyStore", store_request(&store))
-        .await;
+    fixture.ok("ConnectCustomKeyStore", store_request(&store)).await;
     let failed = fixture.wait_for_state(&store, "FAILED").await;
     assert_eq!(failed["ConnectionErrorCode"], "XKS_PROXY_INVALID_RESPONSE");
     assert_invalid_state("ConnectCustomKeyStore", store_request(&store)).await;
     assert_invalid_state("DeleteCustomKeyStore", store_request(&store)).await;
-    fixture
-        .ok("DisconnectCustomKeyStore", store_request(&store))
-        .await;
+    fixture.ok("DisconnectCustomKeyStore", store_request(&store)).await;
     fixture.wait_for_state(&store, "DISCONNECTED").await;
 
     for unknown in ["cks-12345678901234567", "cks-1"] {
-        let response = fixture
-            .call("ConnectCustomKeyStore", store_request(unknown))
-            .await;
+        let response = fixture.call("ConnectCustomKeyStore", store_request(unknown)).await;
         response.assert_api_error(400, "CustomKeyStoreNotFoundException", "");
     }
 }
@@ -528,17 +386,12 @@ UnsupportedOperationException | XksProxyInvalidResponseException                
 async fn proxy_faults_return_the_errors_of_aws() {
     let fixture = Fixture::start(&["--nodes", "1", "--regions", "us-east-1"]).await;
     let store = fixture.connected_proxy_store().await;
-    let created = fixture
-        .ok("CreateKey", xks_key_request(&store, "foo"))
-        .await;
+    let created = fixture.ok("CreateKey", xks_key_request(&store, "foo")).await;
     let encrypt = json!({ "KeyId": created["KeyMetadata"]["KeyId"], "Plaintext": blob("x") });
     // The existing store already uses the proxy's URI path, so create the second store in another account.
     let create_store_error = async || {
         let other_account = "444455556666";
-        let request = RawRequest::kms(
-            "CreateCustomKeyStore",
-            proxy_store_request("other").to_string(),
-        );
+        let request = RawRequest::kms("CreateCustomKeyStore", proxy_store_request("other").to_string());
         let request = request.with_dummy_signature(other_account, "us-east-1");
         let response = request.send(&fixture.dev.ready.endpoint).await.unwrap();
         let error = response.json()["__type"].clone();
@@ -551,16 +404,11 @@ async fn proxy_faults_return_the_errors_of_aws() {
         assert_eq!(rejection, "KMSInvalidStateException", "{faults}");
         if store_error != "-" {
             assert_eq!(create_store_error().await, store_error, "{faults}");
-            let rejection = fixture
-                .error("CreateKey", xks_key_request(&store, "bar"))
-                .await;
+            let rejection = fixture.error("CreateKey", xks_key_request(&store, "bar")).await;
             assert_eq!(rejection, key_error, "{faults}");
         }
         // A fault does not change the store's connection state.
-        assert_eq!(
-            fixture.describe_store(&store).await["ConnectionState"],
-            "CONNECTED"
-        );
+        assert_eq!(fixture.describe_store(&store).await["ConnectionState"], "CONNECTED");
         fixture.set_faults("proxy", &json!({}));
         fixture.ok("Encrypt", encrypt.clone()).await;
     };
@@ -569,10 +417,7 @@ async fn proxy_faults_return_the_errors_of_aws() {
         let (fault, store_error, key_error) = (row[0], row[1], row[2]);
         check(json!({ "answer": fault }), store_error, key_error).await;
     }
-    let (unreachable, invalid) = (
-        "XksProxyUriUnreachableException",
-        "CustomKeyStoreInvalidStateException",
-    );
+    let (unreachable, invalid) = ("XksProxyUriUnreachableException", "CustomKeyStoreInvalidStateException");
     // This delay exceeds the timeout of 250 ms.
     check(json!({ "delayMs": 400 }), unreachable, invalid).await;
     check(json!({ "hangsUp": true }), unreachable, invalid).await;
@@ -584,44 +429,18 @@ async fn proxy_faults_return_the_errors_of_aws() {
         ("impotent_key", "XksKeyInvalidConfigurationException"),
         ("encrypt_only_key", "XksKeyInvalidConfigurationException"),
     ] {
-        assert_eq!(
-            fixture
-                .error("CreateKey", xks_key_request(&store, key))
-                .await,
-            error,
-            "{key}"
-        );
+        assert_eq!(fixture.error("CreateKey", xks_key_request(&store, key)).await, error, "{key}");
     }
     // CreateCustomKeyStore rejects an unlisted host, and a name or URI that the existing store uses.
     for (field, value, error) in [
-        (
-            "XksProxyUriEndpoint",
-            "https://xks.example.com",
-            unreachable,
-        ),
-        (
-            "CustomKeyStoreName",
-            "store",
-            "CustomKeyStoreNameInUseException",
-        ),
+        ("XksProxyUriEndpoint", "https://xks.example.com", unreachable),
+        ("CustomKeyStoreName", "store", "CustomKeyStoreNameInUseException"),
         ("CustomKeyStoreName", "new", "XksProxyUriInUseException"),
-        (
-            "XksProxyConnectivity",
-            "VPC_ENDPOINT_SERVICE",
-            "XksProxyUriInUseException",
-        ),
+        ("XksProxyConnectivity", "VPC_ENDPOINT_SERVICE", "XksProxyUriInUseException"),
     ] {
-        let name = if field == "CustomKeyStoreName" {
-            "store"
-        } else {
-            "another"
-        };
+        let name = if field == "CustomKeyStoreName" { "store" } else { "another" };
         let body = with_field(proxy_store_request(name), field, value.into());
-        assert_eq!(
-            fixture.error("CreateCustomKeyStore", body).await,
-            error,
-            "{value}"
-        );
+        assert_eq!(fixture.error("CreateCustomKeyStore", body).await, error, "{value}");
     }
     assert!(fixture.dev.output().contains("--xks-host xks.example.com="));
 }
@@ -631,9 +450,7 @@ async fn proxy_faults_return_the_errors_of_aws() {
 async fn a_slow_store_does_not_block_other_keys() {
     let fixture = Fixture::start(&["--nodes", "1", "--regions", "us-east-1"]).await;
     let store = fixture.connected_proxy_store().await;
-    let created = fixture
-        .ok("CreateKey", xks_key_request(&store, "foo"))
-        .await;
+    let created = fixture.ok("CreateKey", xks_key_request(&store, "foo")).await;
     let slow = json!({ "KeyId": created["KeyMetadata"]["KeyId"], "Plaintext": blob("x") });
     let standard_key = fixture.ok("CreateKey", json!({})).await["KeyMetadata"]["KeyId"].clone();
     let standard_key = json!({ "KeyId": standard_key, "Plaintext": blob("x") });
@@ -652,8 +469,5 @@ async fn a_slow_store_does_not_block_other_keys() {
             _ = fixture.ok("Encrypt", standard_key.clone()) => completed += 1,
         }
     }
-    assert!(
-        completed > 1,
-        "only {completed} requests completed while the slow ones were pending"
-    );
+    assert!(completed > 1, "only {completed} requests completed while the slow ones were pending");
 }

@@ -3,9 +3,7 @@
 use aws_sdk_kms::operation::decapsulate::builders::DecapsulateFluentBuilder;
 use aws_sdk_kms::operation::derive_shared_secret::builders::DeriveSharedSecretFluentBuilder;
 use aws_sdk_kms::primitives::Blob;
-use aws_sdk_kms::types::{
-    EncapsulationAlgorithmSpec, KeyAgreementAlgorithmSpec, KeySpec, KeyUsageType, OriginType,
-};
+use aws_sdk_kms::types::{EncapsulationAlgorithmSpec, KeyAgreementAlgorithmSpec, KeySpec, KeyUsageType, OriginType};
 use keyrum_tests::sdk::assert_api_error;
 
 use crate::api::test_account::{Key, TestAccount};
@@ -27,18 +25,10 @@ fn decapsulate(account: &TestAccount, key: &Key, ciphertext: &[u8]) -> Decapsula
 
 /// Checks that `key` and a new peer key derive the same secret, and that invalid peer public keys are rejected.
 pub(crate) async fn check_ecdh_key(account: &TestAccount, key: &Key, spec: &str) {
-    let other = account
-        .new_key_with_spec(spec.into(), KeyUsageType::KeyAgreement)
-        .await;
-    let (own_public_key, peer_public_key) = (
-        account.public_key(&key.id).await,
-        account.public_key(&other.id).await,
-    );
+    let other = account.new_key_with_spec(spec.into(), KeyUsageType::KeyAgreement).await;
+    let (own_public_key, peer_public_key) = (account.public_key(&key.id).await, account.public_key(&other.id).await);
     let ours = derive(account, key, &peer_public_key).send().await.unwrap();
-    let theirs = derive(account, &other, &own_public_key)
-        .send()
-        .await
-        .unwrap();
+    let theirs = derive(account, &other, &own_public_key).send().await.unwrap();
     assert_eq!(ours.shared_secret(), theirs.shared_secret());
     let bytes = match spec {
         "ECC_NIST_P384" => 48,
@@ -75,10 +65,7 @@ pub(crate) async fn check_ml_kem_key(account: &TestAccount, key: &Key, spec: &st
     assert_eq!(encapsulated.encapsulation_algorithm(), Some(&algorithm()));
     let secret = encapsulated.shared_secret().unwrap();
     assert_eq!(secret.as_ref().len(), 32);
-    let ciphertext = encapsulated
-        .shared_secret_ciphertext_blob()
-        .unwrap()
-        .as_ref();
+    let ciphertext = encapsulated.shared_secret_ciphertext_blob().unwrap().as_ref();
     let bytes = match spec {
         "ML_KEM_512" => 768,
         "ML_KEM_768" => 1088,
@@ -98,10 +85,7 @@ pub(crate) async fn check_ml_kem_key(account: &TestAccount, key: &Key, spec: &st
     let rejected = decapsulate(account, key, &corrupted).send().await.unwrap();
     assert_ne!(rejected.shared_secret(), Some(secret));
     assert_eq!(rejected.shared_secret().unwrap().as_ref().len(), 32);
-    for (dry_run, wrong_length) in [
-        (false, ciphertext[1..].to_vec()),
-        (true, [ciphertext, b"x"].concat()),
-    ] {
+    for (dry_run, wrong_length) in [(false, ciphertext[1..].to_vec()), (true, [ciphertext, b"x"].concat())] {
         let message = format!(
             "SharedSecretCiphertextBlob length mismatch for {spec} KeySpec: expected {bytes} bytes, \
              got {} bytes.",
@@ -110,11 +94,7 @@ pub(crate) async fn check_ml_kem_key(account: &TestAccount, key: &Key, spec: &st
         let call = decapsulate(account, key, &wrong_length).dry_run(dry_run);
         assert_api_error(call.send().await, "InvalidCiphertextException", &message);
     }
-    assert_api_error(
-        call.dry_run(true).send().await,
-        DRY_RUN_CODE,
-        DRY_RUN_MESSAGE,
-    );
+    assert_api_error(call.dry_run(true).send().await, DRY_RUN_CODE, DRY_RUN_MESSAGE);
     let call = decapsulate(account, key, ciphertext).dry_run(true);
     assert_api_error(call.send().await, DRY_RUN_CODE, DRY_RUN_MESSAGE);
 }
@@ -124,15 +104,9 @@ pub(crate) async fn check_ml_kem_key(account: &TestAccount, key: &Key, spec: &st
 async fn agreement_requires_a_matching_usage_and_curve() {
     let account = TestAccount::on_shared_dev("agreement").await;
     let agreement_usage = || KeyUsageType::KeyAgreement;
-    let key = account
-        .new_key_with_spec(KeySpec::EccNistP256, agreement_usage())
-        .await;
-    let other_curve = account
-        .new_key_with_spec(KeySpec::EccNistP384, agreement_usage())
-        .await;
-    let signing_key = account
-        .new_key_with_spec(KeySpec::EccNistP256, KeyUsageType::SignVerify)
-        .await;
+    let key = account.new_key_with_spec(KeySpec::EccNistP256, agreement_usage()).await;
+    let other_curve = account.new_key_with_spec(KeySpec::EccNistP384, agreement_usage()).await;
+    let signing_key = account.new_key_with_spec(KeySpec::EccNistP256, KeyUsageType::SignVerify).await;
     let peer = account.public_key(&other_curve.id).await;
     let response = derive(&account, &key, &peer).send().await;
     assert_api_error(response, "ValidationException", "");

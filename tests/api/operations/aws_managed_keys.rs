@@ -12,9 +12,7 @@ use crate::api::test_account::TestAccount;
 macro_rules! via_service {
     ($service:expr, $call:expr) => {
         $call.customize().mutate_request(|request| {
-            request
-                .headers_mut()
-                .insert("x-keyrum-via-service", $service);
+            request.headers_mut().insert("x-keyrum-via-service", $service);
         })
     };
 }
@@ -34,18 +32,11 @@ async fn encrypt_does_not_create_the_key_of_a_predefined_alias() {
 async fn a_managed_key_has_the_policy_of_its_service() {
     let account = TestAccount::on_shared_dev("managed, policies").await;
     // Columns: service, the policy's ID and its number of statements.
-    for (service, id, statements) in [
-        ("s3", "auto-s3-2", 2),
-        ("lambda", "auto-awslambda-3", 5),
-        ("ses", "auto-ses-2", 3),
-    ] {
+    for (service, id, statements) in
+        [("s3", "auto-s3-2", 2), ("lambda", "auto-awslambda-3", 5), ("ses", "auto-ses-2", 3)]
+    {
         let key = account.describe(&format!("alias/aws/{service}")).await;
-        let policy = account
-            .kms
-            .get_key_policy()
-            .key_id(key.key_id())
-            .send()
-            .await;
+        let policy = account.kms.get_key_policy().key_id(key.key_id()).send().await;
         let policy = policy.unwrap().policy.unwrap();
         let policy: serde_json::Value = serde_json::from_str(&policy).unwrap();
         assert_eq!(policy["Id"], id);
@@ -88,18 +79,12 @@ async fn only_its_service_can_use_a_managed_key() {
     let other = via_service!("s3", encrypt().key_id(id)).send().await;
     assert_api_error(other, "AccessDeniedException", &denied("Encrypt"));
     // EBS calls KMS under the service name `ec2`.
-    let encrypted = via_service!("ec2", encrypt().key_id("alias/aws/ebs"))
-        .send()
-        .await;
+    let encrypted = via_service!("ec2", encrypt().key_id("alias/aws/ebs")).send().await;
     let blob = encrypted.unwrap().ciphertext_blob.unwrap();
     let decrypted = via_service!("ec2", kms.decrypt().ciphertext_blob(blob.clone()));
     let decrypted = decrypted.send().await.unwrap().plaintext.unwrap();
     assert_eq!(decrypted.as_ref(), b"secret");
-    assert_api_error(
-        kms.decrypt().ciphertext_blob(blob).send().await,
-        "AccessDeniedException",
-        &denied("Decrypt"),
-    );
+    assert_api_error(kms.decrypt().ciphertext_blob(blob).send().await, "AccessDeniedException", &denied("Decrypt"));
     let invalid_service = via_service!("S3!", encrypt().key_id(id)).send().await;
     assert_api_error(
         invalid_service,

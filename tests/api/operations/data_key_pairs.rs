@@ -4,8 +4,7 @@ use aws_sdk_kms::types::DataKeyPairSpec;
 use keyrum_tests::sdk::{assert_api_error, retry_on_timeout};
 use ring::rand::SystemRandom;
 use ring::signature::{
-    ECDSA_P256_SHA256_ASN1, ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair,
-    UnparsedPublicKey,
+    ECDSA_P256_SHA256_ASN1, ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair, UnparsedPublicKey,
 };
 
 use crate::api::test_account::TestAccount;
@@ -42,24 +41,11 @@ async fn every_key_pair_spec_can_be_generated() {
         assert!(generated.ciphertext_for_recipient().is_none());
         let blob = generated.private_key_ciphertext_blob().unwrap();
         let decrypt = account.kms.decrypt().ciphertext_blob(blob.clone());
-        assert_api_error(
-            decrypt.clone().send().await,
-            "InvalidCiphertextException",
-            "",
-        );
+        assert_api_error(decrypt.clone().send().await, "InvalidCiphertextException", "");
         let decrypted = decrypt.encryption_context("purpose", "pair").send().await;
-        assert_eq!(
-            decrypted.unwrap().plaintext(),
-            generated.private_key_plaintext()
-        );
-        assert_eq!(
-            generated.private_key_plaintext().unwrap().as_ref()[0],
-            DER_SEQUENCE_TAG
-        );
-        assert_eq!(
-            generated.public_key().unwrap().as_ref()[0],
-            DER_SEQUENCE_TAG
-        );
+        assert_eq!(decrypted.unwrap().plaintext(), generated.private_key_plaintext());
+        assert_eq!(generated.private_key_plaintext().unwrap().as_ref()[0], DER_SEQUENCE_TAG);
+        assert_eq!(generated.public_key().unwrap().as_ref()[0], DER_SEQUENCE_TAG);
 
         if spec == DataKeyPairSpec::EccNistP256 {
             // An independent implementation, `ring`, parses both keys and confirms that they match.
@@ -86,23 +72,14 @@ async fn every_key_pair_spec_can_be_generated() {
         assert_eq!(without_plaintext.key_material_id, material_id);
         assert_ne!(without_plaintext.public_key(), generated.public_key());
         let blob = without_plaintext.private_key_ciphertext_blob.unwrap();
-        let decrypted = account
-            .kms
-            .decrypt()
-            .ciphertext_blob(blob)
-            .send()
-            .await
-            .unwrap();
+        let decrypted = account.kms.decrypt().ciphertext_blob(blob).send().await.unwrap();
         let bytes = decrypted.plaintext().unwrap().as_ref();
         assert_eq!(bytes[0], DER_SEQUENCE_TAG);
     }
 }
 
 fn random() -> SystemRandom {
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the test verifies the key pair as an application would"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "the test verifies the key pair as an application would")]
     SystemRandom::new()
 }
 
@@ -121,22 +98,11 @@ async fn errors_match_aws() {
     let text = format!("{} is disabled.", disabled.arn);
     let response = pair(&disabled.id).dry_run(true).send().await;
     assert_api_error(response, "DisabledException", &text);
-    let mac_key = account
-        .new_key_with_spec("HMAC_256".into(), "GENERATE_VERIFY_MAC".into())
-        .await;
-    let text = format!(
-        "{} key usage is GENERATE_VERIFY_MAC which is not valid for GenerateDataKeyPair.",
-        mac_key.arn
-    );
-    assert_api_error(
-        pair(&mac_key.id).send().await,
-        "InvalidKeyUsageException",
-        &text,
-    );
+    let mac_key = account.new_key_with_spec("HMAC_256".into(), "GENERATE_VERIFY_MAC".into()).await;
+    let text = format!("{} key usage is GENERATE_VERIFY_MAC which is not valid for GenerateDataKeyPair.", mac_key.arn);
+    assert_api_error(pair(&mac_key.id).send().await, "InvalidKeyUsageException", &text);
     let call = account.kms.generate_data_key_pair_without_plaintext();
-    let call = call
-        .key_id(&mac_key.id)
-        .key_pair_spec(DataKeyPairSpec::EccNistP384);
+    let call = call.key_id(&mac_key.id).key_pair_spec(DataKeyPairSpec::EccNistP384);
     let text = text.replace("KeyPair.", "KeyPairWithoutPlaintext.");
     assert_api_error(call.send().await, "InvalidKeyUsageException", &text);
 }

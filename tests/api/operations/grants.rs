@@ -14,8 +14,7 @@ impl TestAccount {
     /// Returns an unsent CreateGrant request that allows the user `ada` to encrypt.
     fn grant_request(&self, key: &str) -> CreateGrantFluentBuilder {
         let call = self.kms.create_grant().key_id(key);
-        call.grantee_principal(self.principal("user/ada"))
-            .operations(GrantOperation::Encrypt)
+        call.grantee_principal(self.principal("user/ada")).operations(GrantOperation::Encrypt)
     }
 }
 
@@ -25,10 +24,7 @@ async fn send_grant(call: CreateGrantFluentBuilder) -> String {
 }
 
 fn grant_ids(grants: &[GrantListEntry]) -> BTreeSet<String> {
-    grants
-        .iter()
-        .map(|grant| grant.grant_id().unwrap().to_owned())
-        .collect()
+    grants.iter().map(|grant| grant.grant_id().unwrap().to_owned()).collect()
 }
 
 /// Catches a filter by service principal that lists other grants, and a creation date with a fraction of a second.
@@ -91,23 +87,11 @@ async fn grants_are_paginated() {
         let call = account.grant_request(&key.id).retiring_principal(&rita);
         created_ids.insert(send_grant(call).await);
     }
-    let first_page = account
-        .kms
-        .list_grants()
-        .key_id(&key.id)
-        .send()
-        .await
-        .unwrap();
-    assert_eq!(
-        (first_page.grants().len(), first_page.truncated()),
-        (50, true)
-    );
+    let first_page = account.kms.list_grants().key_id(&key.id).send().await.unwrap();
+    assert_eq!((first_page.grants().len(), first_page.truncated()), (50, true));
     // Any node accepts a marker from any other node.
     let nodes = &shared_dev().await.regions[FIRST_REGION].nodes;
-    let node_clients: Vec<_> = nodes
-        .iter()
-        .map(|node| TestAccount::at(&node.api, "pages of grants"))
-        .collect();
+    let node_clients: Vec<_> = nodes.iter().map(|node| TestAccount::at(&node.api, "pages of grants")).collect();
     let (mut on_key, mut retirable) = (BTreeSet::new(), BTreeSet::new());
     let (mut marker, mut retirable_marker) = (None, None);
     for account in node_clients.iter().cycle() {
@@ -117,11 +101,7 @@ async fn grants_are_paginated() {
         for id in grant_ids(page.grants()) {
             assert!(on_key.insert(id), "a grant was listed twice");
         }
-        let call = account
-            .kms
-            .list_retirable_grants()
-            .retiring_principal(&rita)
-            .limit(20);
+        let call = account.kms.list_retirable_grants().retiring_principal(&rita).limit(20);
         let all = call.set_marker(retirable_marker).send().await.unwrap();
         for grant in all.grants() {
             let (id, last) = (grant.grant_id().unwrap(), retirable.last());
@@ -134,10 +114,7 @@ async fn grants_are_paginated() {
             break;
         }
     }
-    assert_eq!(
-        (on_key.len(), &retirable, retirable_marker),
-        (grants_on_key, &created_ids, None)
-    );
+    assert_eq!((on_key.len(), &retirable, retirable_marker), (grants_on_key, &created_ids, None));
     let call = account.kms.list_retirable_grants();
     let call = call.retiring_principal(&rita).limit(1000);
     assert_eq!(call.send().await.unwrap().grants().len(), retirable.len());

@@ -12,11 +12,7 @@ use crate::api::test_account::{Key, TestAccount};
 /// Every valid combination of key spec and usage outside China, with its algorithms. Source: AWS KMS Developer Guide,
 /// "Key spec reference".
 const SPECS_AND_USAGES: &[(&str, &str, &[&str])] = &[
-    (
-        "SYMMETRIC_DEFAULT",
-        "ENCRYPT_DECRYPT",
-        &["SYMMETRIC_DEFAULT"],
-    ),
+    ("SYMMETRIC_DEFAULT", "ENCRYPT_DECRYPT", &["SYMMETRIC_DEFAULT"]),
     ("HMAC_224", "GENERATE_VERIFY_MAC", &["HMAC_SHA_224"]),
     ("HMAC_256", "GENERATE_VERIFY_MAC", &["HMAC_SHA_256"]),
     ("HMAC_384", "GENERATE_VERIFY_MAC", &["HMAC_SHA_384"]),
@@ -34,11 +30,7 @@ const SPECS_AND_USAGES: &[(&str, &str, &[&str])] = &[
     ("ECC_NIST_P521", "SIGN_VERIFY", &["ECDSA_SHA_512"]),
     ("ECC_NIST_P521", "KEY_AGREEMENT", &["ECDH"]),
     ("ECC_SECG_P256K1", "SIGN_VERIFY", &["ECDSA_SHA_256"]),
-    (
-        "ECC_NIST_EDWARDS25519",
-        "SIGN_VERIFY",
-        &["ED25519_PH_SHA_512", "ED25519_SHA_512"],
-    ),
+    ("ECC_NIST_EDWARDS25519", "SIGN_VERIFY", &["ED25519_PH_SHA_512", "ED25519_SHA_512"]),
     ("ML_DSA_44", "SIGN_VERIFY", &["ML_DSA_SHAKE_256"]),
     ("ML_DSA_65", "SIGN_VERIFY", &["ML_DSA_SHAKE_256"]),
     ("ML_DSA_87", "SIGN_VERIFY", &["ML_DSA_SHAKE_256"]),
@@ -49,11 +41,7 @@ const SPECS_AND_USAGES: &[(&str, &str, &[&str])] = &[
 
 /// The combinations that are specific to China Regions, which also support most of the others.
 const SPECS_AND_USAGES_IN_CHINA: &[(&str, &str, &[&str])] = &[
-    (
-        "SYMMETRIC_DEFAULT",
-        "ENCRYPT_DECRYPT",
-        &["SYMMETRIC_DEFAULT"],
-    ),
+    ("SYMMETRIC_DEFAULT", "ENCRYPT_DECRYPT", &["SYMMETRIC_DEFAULT"]),
     ("SM2", "ENCRYPT_DECRYPT", &["SM2PKE"]),
     ("SM2", "SIGN_VERIFY", &["SM2DSA"]),
     ("SM2", "KEY_AGREEMENT", &["ECDH"]),
@@ -77,31 +65,14 @@ const RSASSA: &[&str] = &[
 /// that has entries.
 fn listed_algorithms(key: &KeyMetadata) -> Vec<&str> {
     let algorithms_by_usage = [
-        (
-            "ENCRYPT_DECRYPT",
-            as_strs(key.encryption_algorithms(), |a| a.as_str()),
-        ),
-        (
-            "SIGN_VERIFY",
-            as_strs(key.signing_algorithms(), |a| a.as_str()),
-        ),
-        (
-            "GENERATE_VERIFY_MAC",
-            as_strs(key.mac_algorithms(), |a| a.as_str()),
-        ),
-        (
-            "KEY_AGREEMENT",
-            as_strs(key.key_agreement_algorithms(), |a| a.as_str()),
-        ),
-        (
-            "ENCAPSULATE_DECAPSULATE",
-            as_strs(key.encapsulation_algorithms(), |a| a.as_str()),
-        ),
+        ("ENCRYPT_DECRYPT", as_strs(key.encryption_algorithms(), |a| a.as_str())),
+        ("SIGN_VERIFY", as_strs(key.signing_algorithms(), |a| a.as_str())),
+        ("GENERATE_VERIFY_MAC", as_strs(key.mac_algorithms(), |a| a.as_str())),
+        ("KEY_AGREEMENT", as_strs(key.key_agreement_algorithms(), |a| a.as_str())),
+        ("ENCAPSULATE_DECAPSULATE", as_strs(key.encapsulation_algorithms(), |a| a.as_str())),
     ];
     let usage = key.key_usage().unwrap().as_str();
-    let mut lists = algorithms_by_usage
-        .into_iter()
-        .filter(|(_, list)| !list.is_empty());
+    let mut lists = algorithms_by_usage.into_iter().filter(|(_, list)| !list.is_empty());
     match (lists.next(), lists.next()) {
         (Some((list_usage, list)), None) if list_usage == usage => list,
         _ => Vec::new(),
@@ -113,13 +84,7 @@ fn as_strs<'a, T>(values: &'a [T], text: impl Fn(&'a T) -> &'a str) -> Vec<&'a s
 }
 
 /// Creates a key with the given spec and usage, checks its metadata and public key, and uses it.
-async fn check_key_spec(
-    account: &TestAccount,
-    spec: &str,
-    usage: &str,
-    algorithms: &[&str],
-    multi_region: bool,
-) {
+async fn check_key_spec(account: &TestAccount, spec: &str, usage: &str, algorithms: &[&str], multi_region: bool) {
     let call = account.kms.create_key().key_spec(KeySpec::from(spec));
     let call = call.key_usage(KeyUsageType::from(usage));
     let call = call.multi_region(multi_region);
@@ -148,19 +113,10 @@ async fn check_key_spec(
         #[expect(deprecated, reason = "AWS KMS still returns this field")]
         let deprecated = response.customer_master_key_spec().unwrap().as_str();
         assert_eq!(deprecated, spec);
-        assert_eq!(
-            response.encryption_algorithms(),
-            created.encryption_algorithms()
-        );
+        assert_eq!(response.encryption_algorithms(), created.encryption_algorithms());
         assert_eq!(response.signing_algorithms(), created.signing_algorithms());
-        assert_eq!(
-            response.key_agreement_algorithms(),
-            created.key_agreement_algorithms()
-        );
-        assert_eq!(
-            response.encapsulation_algorithms(),
-            created.encapsulation_algorithms()
-        );
+        assert_eq!(response.key_agreement_algorithms(), created.key_agreement_algorithms());
+        assert_eq!(response.encapsulation_algorithms(), created.encapsulation_algorithms());
         // The public key starts with a DER SEQUENCE tag.
         assert_eq!(response.public_key().unwrap().as_ref()[0], 0x30);
     }
@@ -196,20 +152,13 @@ async fn every_key_spec_can_be_created_and_used() {
 async fn china_regions_have_their_own_key_specs() {
     let dev = Dev::start(&["--ephemeral", "--nodes", "1", "--regions", "cn-north-1"]).await;
     let kms = keyrum_tests::sdk::client(&dev.ready.endpoint, "cn-north-1", "111122223333");
-    let account = TestAccount {
-        endpoint: dev.ready.endpoint.clone(),
-        id: "111122223333".to_owned(),
-        kms,
-    };
+    let account = TestAccount { endpoint: dev.ready.endpoint.clone(), id: "111122223333".to_owned(), kms };
     for (spec, usage, algorithms) in SPECS_AND_USAGES_IN_CHINA {
         check_key_spec(&account, spec, usage, algorithms, SINGLE_REGION).await;
         check_key_spec(&account, spec, usage, algorithms, MULTI_REGION).await;
     }
     let created = account.new_key().await;
-    assert!(
-        created.arn.starts_with("arn:aws-cn:kms:cn-north-1:"),
-        "{created:?}"
-    );
+    assert!(created.arn.starts_with("arn:aws-cn:kms:cn-north-1:"), "{created:?}");
     let call = account.kms.create_key().key_spec(KeySpec::MlKem768);
     let call = call.key_usage(KeyUsageType::EncapsulateDecapsulate);
     let text = "KeySpec ML_KEM_768 is not supported in this Region";
@@ -233,10 +182,7 @@ async fn invalid_combinations_are_rejected() {
             let call = account.kms.create_key().key_spec(KeySpec::from(*spec));
             let call = call.key_usage(KeyUsageType::from(*usage));
             // All but the first entry of this list are SM2 keys, which exist only in China Regions.
-            if SPECS_AND_USAGES_IN_CHINA[1..]
-                .iter()
-                .any(is_this_combination)
-            {
+            if SPECS_AND_USAGES_IN_CHINA[1..].iter().any(is_this_combination) {
                 let text = "KeySpec SM2 is not supported in this Region";
                 assert_api_error(call.send().await, "UnsupportedOperationException", text);
             } else if !SPECS_AND_USAGES.iter().any(is_this_combination) {
@@ -249,11 +195,7 @@ async fn invalid_combinations_are_rejected() {
             }
         }
         // Omit the key usage.
-        let response = account
-            .kms
-            .create_key()
-            .key_spec(KeySpec::from(*spec))
-            .send();
+        let response = account.kms.create_key().key_spec(KeySpec::from(*spec)).send();
         if *spec != "SYMMETRIC_DEFAULT" {
             let text = "You must specify a KeyUsage value for all KMS keys except for symmetric \
                 encryption keys.";
@@ -298,17 +240,9 @@ async fn a_rejection_does_not_wait_for_rsa_key_generation() {
 #[tokio::test]
 async fn get_public_key_works_for_disabled_keys() {
     let account = TestAccount::on_shared_dev("public keys").await;
-    let key = account
-        .new_key_with_spec(KeySpec::EccNistP256, KeyUsageType::SignVerify)
-        .await;
+    let key = account.new_key_with_spec(KeySpec::EccNistP256, KeyUsageType::SignVerify).await;
     let before = account.public_key(&key.id).await;
-    account
-        .kms
-        .disable_key()
-        .key_id(&key.id)
-        .send()
-        .await
-        .unwrap();
+    account.kms.disable_key().key_id(&key.id).send().await.unwrap();
     assert_eq!(account.public_key(&key.arn).await, before);
     let call = signing::sign(&account, &key, "ECDSA_SHA_256", b"message");
     let text = format!("{} is disabled.", key.arn);
@@ -322,12 +256,7 @@ async fn get_public_key_works_for_disabled_keys() {
     let symmetric = account.new_key().await;
     let call = account.kms.schedule_key_deletion().key_id(&symmetric.id);
     call.send().await.unwrap();
-    let response = account
-        .kms
-        .get_public_key()
-        .key_id(&symmetric.id)
-        .send()
-        .await;
+    let response = account.kms.get_public_key().key_id(&symmetric.id).send().await;
     let text = format!("{} is pending deletion.", symmetric.arn);
     assert_api_error(response, "KMSInvalidStateException", &text);
 }

@@ -14,23 +14,15 @@ async fn the_last_use_of_a_key_is_reported() {
     let unused = get_last_usage(&key.id).await.unwrap();
     assert!(unused.key_last_usage().unwrap().operation().is_none());
     let described = account.kms.describe_key().key_id(&key.id).send().await;
-    let created = *described
-        .unwrap()
-        .key_metadata()
-        .unwrap()
-        .creation_date()
-        .unwrap();
+    let created = *described.unwrap().key_metadata().unwrap().creation_date().unwrap();
     assert_eq!(unused.key_creation_date(), Some(&created));
     assert_eq!(unused.tracking_start_date(), Some(&created));
 
     // ReEncrypt counts as a use of both its source key and its destination key.
     let encrypt = account.kms.encrypt().key_id(&key.id);
     let encrypted = encrypt.plaintext(Blob::new("x")).send().await.unwrap();
-    let re_encrypt = account
-        .kms
-        .re_encrypt()
-        .ciphertext_blob(encrypted.ciphertext_blob.unwrap())
-        .destination_key_id(&other.id);
+    let re_encrypt =
+        account.kms.re_encrypt().ciphertext_blob(encrypted.ciphertext_blob.unwrap()).destination_key_id(&other.id);
     re_encrypt.send().await.unwrap();
     for key in [&key, &other] {
         let used = get_last_usage(&key.id).await.unwrap();

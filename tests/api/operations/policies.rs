@@ -24,32 +24,12 @@ async fn a_policy_has_at_most_32_kilobytes() {
     let key = account.new_key().await;
     let default = DEFAULT_POLICY.replace("ACCOUNT", &account.id);
     let padded = |bytes: usize| format!("{default}{}", " ".repeat(bytes - default.len()));
-    let put = async |bytes: usize| {
-        account
-            .kms
-            .put_key_policy()
-            .key_id(&key.id)
-            .policy(padded(bytes))
-            .send()
-            .await
-    };
+    let put = async |bytes: usize| account.kms.put_key_policy().key_id(&key.id).policy(padded(bytes)).send().await;
     put(32_768).await.unwrap();
     let error = put(32_769).await.unwrap_err().into_service_error();
     assert!(error.is_limit_exceeded_exception(), "{error:?}");
-    let error = account
-        .kms
-        .create_key()
-        .policy(padded(32_769))
-        .send()
-        .await
-        .unwrap_err();
+    let error = account.kms.create_key().policy(padded(32_769)).send().await.unwrap_err();
     assert!(error.into_service_error().is_limit_exceeded_exception());
-    let policy = account
-        .kms
-        .get_key_policy()
-        .key_id(&key.id)
-        .send()
-        .await
-        .unwrap();
+    let policy = account.kms.get_key_policy().key_id(&key.id).send().await.unwrap();
     assert_eq!(policy.policy(), Some(default.as_str()));
 }

@@ -7,8 +7,7 @@ use aws_lc_rs::rsa::KeySize;
 use aws_sdk_kms::Client;
 use aws_sdk_kms::primitives::Blob;
 use aws_sdk_kms::types::{
-    DataKeyPairSpec, DataKeySpec, DryRunModifierType, KeyAgreementAlgorithmSpec, KeySpec,
-    KeyUsageType, RecipientInfo,
+    DataKeyPairSpec, DataKeySpec, DryRunModifierType, KeyAgreementAlgorithmSpec, KeySpec, KeyUsageType, RecipientInfo,
 };
 use keyrum_runtime::World;
 use keyrum_tests::attestation::{Enclave, Hypervisor};
@@ -52,47 +51,29 @@ async fn only_the_enclave_can_read_the_response() {
     let key = account.new_key().await;
     let enclave = Enclave::new(KeySize::Rsa2048);
     let attested = || recipient(&attested_now(&hypervisor, &enclave));
-    let decrypt_in_enclave =
-        |for_recipient: Option<Blob>| Blob::new(enclave.decrypt(for_recipient.unwrap().as_ref()));
+    let decrypt_in_enclave = |for_recipient: Option<Blob>| Blob::new(enclave.decrypt(for_recipient.unwrap().as_ref()));
 
     // GenerateDataKey.
     let call = kms.generate_data_key().key_id(&key.id);
     let call = call.key_spec(DataKeySpec::Aes256).recipient(attested());
     let generated = call.clone().send().await.unwrap();
     assert_eq!(generated.key_id(), Some(&*key.arn));
-    assert_eq!(
-        (&generated.plaintext, &generated.key_material_id),
-        (&None, &None)
-    );
+    assert_eq!((&generated.plaintext, &generated.key_material_id), (&None, &None));
     let data_key = decrypt_in_enclave(generated.ciphertext_for_recipient);
     assert_eq!(data_key.as_ref().len(), 32);
     let ciphertext = generated.ciphertext_blob;
     assert_eq!(decrypt(kms, ciphertext.clone()).await, data_key);
-    assert_api_error(
-        call.dry_run(true).send().await,
-        DRY_RUN_CODE,
-        DRY_RUN_MESSAGE,
-    );
+    assert_api_error(call.dry_run(true).send().await, DRY_RUN_CODE, DRY_RUN_MESSAGE);
 
     // Decrypt.
     let call = kms.decrypt().ciphertext_blob(ciphertext.unwrap());
     let call = call.recipient(attested());
     let decrypt_output = call.clone().send().await.unwrap();
     assert_eq!(decrypt_output.key_id(), Some(&*key.arn));
-    assert_eq!(
-        (&decrypt_output.plaintext, &decrypt_output.key_material_id),
-        (&None, &None)
-    );
+    assert_eq!((&decrypt_output.plaintext, &decrypt_output.key_material_id), (&None, &None));
     assert!(decrypt_output.encryption_algorithm().is_some());
-    assert_eq!(
-        decrypt_in_enclave(decrypt_output.ciphertext_for_recipient),
-        data_key
-    );
-    assert_api_error(
-        call.dry_run(true).send().await,
-        DRY_RUN_CODE,
-        DRY_RUN_MESSAGE,
-    );
+    assert_eq!(decrypt_in_enclave(decrypt_output.ciphertext_for_recipient), data_key);
+    assert_api_error(call.dry_run(true).send().await, DRY_RUN_CODE, DRY_RUN_MESSAGE);
 
     // GenerateDataKeyPair.
     for spec in [DataKeyPairSpec::EccNistP256, DataKeyPairSpec::Rsa3072] {
@@ -105,11 +86,7 @@ async fn only_the_enclave_can_read_the_response() {
         let private_key = decrypt_in_enclave(generated.ciphertext_for_recipient);
         let ciphertext = generated.private_key_ciphertext_blob;
         assert_eq!(decrypt(kms, ciphertext).await, private_key);
-        assert_api_error(
-            call.dry_run(true).send().await,
-            DRY_RUN_CODE,
-            DRY_RUN_MESSAGE,
-        );
+        assert_api_error(call.dry_run(true).send().await, DRY_RUN_CODE, DRY_RUN_MESSAGE);
     }
 
     // GenerateRandom.
@@ -122,8 +99,7 @@ async fn only_the_enclave_can_read_the_response() {
     }
 
     // DeriveSharedSecret.
-    let new_agreement_key =
-        || account.new_key_with_spec(KeySpec::EccNistP384, KeyUsageType::KeyAgreement);
+    let new_agreement_key = || account.new_key_with_spec(KeySpec::EccNistP384, KeyUsageType::KeyAgreement);
     let (own, other) = (new_agreement_key().await, new_agreement_key().await);
     let call = kms.derive_shared_secret().key_id(&own.id);
     let call = call.public_key(account.public_key(&other.id).await);
@@ -136,11 +112,7 @@ async fn only_the_enclave_can_read_the_response() {
     assert_eq!(derived.key_origin(), plain.key_origin());
     let secret = Some(decrypt_in_enclave(derived.ciphertext_for_recipient));
     assert_eq!(secret, plain.shared_secret);
-    assert_api_error(
-        call.dry_run(true).send().await,
-        DRY_RUN_CODE,
-        DRY_RUN_MESSAGE,
-    );
+    assert_api_error(call.dry_run(true).send().await, DRY_RUN_CODE, DRY_RUN_MESSAGE);
 }
 
 /// Catches an invalid attestation document that obtains a secret, encrypted or not, or that passes a dry run. Also
@@ -156,13 +128,11 @@ async fn invalid_attestation_documents_are_rejected() {
     let agreement_key = agreement_key.await;
     let peer = account.public_key(&agreement_key.id).await;
     let enclave = Enclave::new(KeySize::Rsa2048);
-    let rejection_message =
-        |message: &str| format!("The attestation document was not accepted: {message}.");
+    let rejection_message = |message: &str| format!("The attestation document was not accepted: {message}.");
 
     // Every operation rejects a malformed document.
     let garbage = recipient(b"document");
-    let message =
-        rejection_message("the document is malformed: the data is not a COSE_Sign1 message");
+    let message = rejection_message("the document is malformed: the data is not a COSE_Sign1 message");
     let data_key_request = kms.generate_data_key().key_id(&key.id);
     let data_key_request = data_key_request.key_spec(DataKeySpec::Aes256);
     let generated = data_key_request.clone().send().await.unwrap();
@@ -171,18 +141,13 @@ async fn invalid_attestation_documents_are_rejected() {
     assert_api_error(call.dry_run(true).send().await, VALIDATION, &message);
     let call = kms.decrypt().recipient(garbage.clone());
     let ignoring_ciphertext = call.clone().key_id(&key.id).dry_run(true);
-    let ignoring_ciphertext =
-        ignoring_ciphertext.dry_run_modifiers(DryRunModifierType::IgnoreCiphertext);
+    let ignoring_ciphertext = ignoring_ciphertext.dry_run_modifiers(DryRunModifierType::IgnoreCiphertext);
     assert_api_error(ignoring_ciphertext.send().await, VALIDATION, &message);
     let call = call.ciphertext_blob(generated.ciphertext_blob.unwrap());
     assert_api_error(call.send().await, VALIDATION, &message);
     let call = kms.generate_data_key_pair().key_id(&key.id);
     let call = call.key_pair_spec(DataKeyPairSpec::EccNistP256);
-    assert_api_error(
-        call.recipient(garbage.clone()).send().await,
-        VALIDATION,
-        &message,
-    );
+    assert_api_error(call.recipient(garbage.clone()).send().await, VALIDATION, &message);
     let call = kms.derive_shared_secret().key_id(&agreement_key.id);
     let call = call.public_key(peer);
     let call = call.key_agreement_algorithm(KeyAgreementAlgorithmSpec::Ecdh);
@@ -213,24 +178,12 @@ async fn invalid_attestation_documents_are_rejected() {
     let random_with_default_trust = default_trust.kms.generate_random().number_of_bytes(32);
     let call = random_with_default_trust.recipient(recipient(&valid_document));
     assert_api_error(call.send().await, VALIDATION, &rejection_message(no_root));
-    assert!(
-        random
-            .clone()
-            .recipient(recipient(&valid_document))
-            .send()
-            .await
-            .is_ok()
-    );
+    assert!(random.clone().recipient(recipient(&valid_document)).send().await.is_ok());
 
     // Both fields of a `Recipient` are required, and the document has at most 262,144 bytes.
     let empty = RecipientInfo::builder();
-    let without_algorithm = empty
-        .clone()
-        .attestation_document(Blob::new(valid_document));
-    for (info, missing) in [
-        (empty, "attestationDocument"),
-        (without_algorithm, "keyEncryptionAlgorithm"),
-    ] {
+    let without_algorithm = empty.clone().attestation_document(Blob::new(valid_document));
+    for (info, missing) in [(empty, "attestationDocument"), (without_algorithm, "keyEncryptionAlgorithm")] {
         let text = format!(
             "1 validation error detected: Value null at 'recipient.{missing}' failed to satisfy \
              constraint: Member must not be null"
@@ -242,10 +195,7 @@ async fn invalid_attestation_documents_are_rejected() {
     let error = call.send().await.unwrap_err().into_service_error();
     let text = aws_sdk_kms::error::ProvideErrorMetadata::message(&error);
     let text = text.unwrap();
-    assert!(
-        text.contains("recipient.attestationDocument") && text.contains("262144"),
-        "{text}"
-    );
+    assert!(text.contains("recipient.attestationDocument") && text.contains("262144"), "{text}");
 }
 
 /// Catches an example in docs/guides/keys.md whose attestation documents Keyrum rejects, and responses that `openssl`
@@ -264,10 +214,7 @@ async fn the_example_script_creates_valid_documents() {
     let dev = Dev::start(&["--ephemeral", "--attestation-root", &root]).await;
     let account = TestAccount::at(&dev.ready.endpoint, "recipients");
     let document = std::fs::read(dir.path().join("document")).unwrap();
-    let call = account
-        .kms
-        .generate_data_key()
-        .key_id(account.new_key().await.id);
+    let call = account.kms.generate_data_key().key_id(account.new_key().await.id);
     let call = call.key_spec(DataKeySpec::Aes256);
     let result = call.recipient(recipient(&document)).send().await.unwrap();
     let response = result.ciphertext_for_recipient.unwrap();

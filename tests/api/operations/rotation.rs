@@ -64,11 +64,8 @@ fn advance_and_get_output(dev: &Dev, duration: &str) -> String {
 async fn keys_are_rotated_on_schedule() {
     let dev = Dev::start(&["--ephemeral"]).await;
     let account = TestAccount::at(&dev.ready.endpoint, "a year");
-    let (quarterly, yearly, never_rotated) = (
-        account.new_key().await,
-        account.new_key().await,
-        account.new_key().await,
-    );
+    let (quarterly, yearly, never_rotated) =
+        (account.new_key().await, account.new_key().await, account.new_key().await);
     enable_rotation(&account, &quarterly, Some(90)).await;
     enable_rotation(&account, &yearly, None).await;
     let start_seconds = next_rotation_seconds(&account, &quarterly).await - 90.0 * DAY_SECONDS;
@@ -88,10 +85,7 @@ async fn keys_are_rotated_on_schedule() {
         let newest = rotations.last().unwrap();
         assert_eq!(newest.key_id(), Some(quarterly.arn.as_str()));
         assert_eq!(newest.rotation_type(), Some(&RotationType::Automatic));
-        assert_eq!(
-            newest.key_material_state(),
-            Some(&KeyMaterialState::Current)
-        );
+        assert_eq!(newest.key_material_state(), Some(&KeyMaterialState::Current));
         let elapsed_seconds = newest.rotation_date().unwrap().as_secs_f64() - start_seconds;
         let days = elapsed_seconds / DAY_SECONDS;
         assert!((days - 90.0 * (quarter + 1) as f64).abs() < 0.01, "{days}");
@@ -119,11 +113,7 @@ async fn keys_are_rotated_on_schedule() {
     assert_eq!(rotations(&account, &quarterly).await.len(), 8);
     assert_eq!(rotations(&account, &yearly).await.len(), 2);
     let next = (next_rotation_seconds(&account, &quarterly).await - start_seconds) / DAY_SECONDS;
-    assert_eq!(
-        next,
-        90.0 * 9.0,
-        "the next rotation must be at the first multiple of 90 days after day 766"
-    );
+    assert_eq!(next, 90.0 * 9.0, "the next rotation must be at the first multiple of 90 days after day 766");
 
     // All nodes have the same rotations and material.
     let expected = rotations(&account, &quarterly).await;
@@ -158,16 +148,9 @@ async fn keys_are_rotated_on_schedule() {
     let key = account.new_key().await;
     enable_rotation(&account, &key, Some(90)).await;
     advance_and_get_output(&dev, "89d 23h 30m");
-    kms.rotate_key_on_demand()
-        .key_id(&key.id)
-        .send()
-        .await
-        .unwrap();
+    kms.rotate_key_on_demand().key_id(&key.id).send().await.unwrap();
     advance_and_get_output(&dev, "10m");
-    let message = format!(
-        "An automatic rotation of {} is in progress or due within 20 minutes.",
-        key.arn
-    );
+    let message = format!("An automatic rotation of {} is in progress or due within 20 minutes.", key.arn);
     let call = kms.rotate_key_on_demand().key_id(&key.id);
     assert_api_error(call.send().await, "ConflictException", &message);
     assert!(advance_and_get_output(&dev, "20m").contains(", 1 key rotated"));
@@ -190,10 +173,7 @@ async fn every_rotation_is_listed_and_keeps_its_material() {
         let call = kms.rotate_key_on_demand().key_id(&key.id);
         call.send().await.unwrap();
         let material = current_material_id(&account, &key).await;
-        assert!(
-            !materials.contains(&material),
-            "material {material} was reused"
-        );
+        assert!(!materials.contains(&material), "material {material} was reused");
         materials.push(material);
         blobs.push(account.ciphertext(&key.id).await);
     }
@@ -203,16 +183,9 @@ async fn every_rotation_is_listed_and_keeps_its_material() {
 
     // The full list starts with the original material, which does not count as a rotation.
     let entries = list_rotations(&account, &key, include_all.clone()).await;
-    let listed: Vec<_> = entries
-        .iter()
-        .map(|e| e.key_material_id().unwrap())
-        .collect();
-    assert_eq!(
-        listed, materials,
-        "the materials must be listed oldest first"
-    );
-    let rotations_only =
-        list_rotations(&account, &key, Some(IncludeKeyMaterial::RotationsOnly)).await;
+    let listed: Vec<_> = entries.iter().map(|e| e.key_material_id().unwrap()).collect();
+    assert_eq!(listed, materials, "the materials must be listed oldest first");
+    let rotations_only = list_rotations(&account, &key, Some(IncludeKeyMaterial::RotationsOnly)).await;
     assert_eq!(rotations_only, entries[1..]);
     assert_eq!(rotations(&account, &key).await, rotations_only);
     for (index, entry) in rotations_only.iter().enumerate() {

@@ -18,11 +18,7 @@ async fn only_allowed_origins_can_call_the_api() {
     for url in [&dev.ready.endpoint, &node.api] {
         for (origin, status) in [(OTHER_ORIGIN, 403), (ALLOWED_ORIGIN, 200)] {
             let create_key = RawRequest::kms("CreateKey", "{}").header("origin", origin);
-            assert_eq!(
-                create_key.send(url).await.unwrap().status,
-                status,
-                "{origin}"
-            );
+            assert_eq!(create_key.send(url).await.unwrap().status, status, "{origin}");
             // A browser sends a form like this without a CORS preflight request.
             let form = RawRequest::sts("Action=GetCallerIdentity").header("origin", origin);
             assert_eq!(form.send(url).await.unwrap().status, status, "{origin}");
@@ -33,15 +29,10 @@ async fn only_allowed_origins_can_call_the_api() {
         let reset = RawRequest::keyrum_route("POST", "reset").header("origin", origin);
         let response = reset.send(&dev.ready.endpoint).await.unwrap();
         assert_eq!(response.status, 403, "{response:?}");
-        let admin = RawRequest {
-            path: "/status".to_owned(),
-            ..reset
-        };
+        let admin = RawRequest { path: "/status".to_owned(), ..reset };
         assert_eq!(admin.send(&node.admin).await.unwrap().status, 403);
     }
-    let listed = RawRequest::kms("ListKeys", "{}")
-        .send(&dev.ready.endpoint)
-        .await;
+    let listed = RawRequest::kms("ListKeys", "{}").send(&dev.ready.endpoint).await;
     let keys = listed.unwrap().json()["Keys"].as_array().unwrap().len();
     assert_eq!(keys, 2, "only the allowed origin's two keys must exist");
 }

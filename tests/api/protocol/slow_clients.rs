@@ -19,16 +19,12 @@ const SLOW_CONNECTIONS: usize = 200;
 /// The most additional memory that a server may use for these connections. Unit: bytes.
 ///
 /// This is 64 MiB for all large request bodies together, plus 32 KiB for each connection.
-const MEMORY_GROWTH_MAX: u64 =
-    (64 << 20) + ((IDLE_CONNECTIONS + SLOW_CONNECTIONS) as u64) * (32 << 10);
+const MEMORY_GROWTH_MAX: u64 = (64 << 20) + ((IDLE_CONNECTIONS + SLOW_CONNECTIONS) as u64) * (32 << 10);
 
 /// Returns the resident set size of a process.
 fn resident_bytes(pid: u32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let line = status
-        .lines()
-        .find_map(|line| line.strip_prefix("VmRSS:"))
-        .unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
     let kib: u64 = line.trim().trim_end_matches(" kB").parse().unwrap();
     kib << 10
 }
@@ -36,10 +32,7 @@ fn resident_bytes(pid: u32) -> u64 {
 /// Raises the limit on open files, for this process and its children, to the hard limit.
 fn raise_open_file_limit() {
     let limit = getrlimit(Resource::Nofile);
-    let raised = Rlimit {
-        current: limit.maximum,
-        ..limit
-    };
+    let raised = Rlimit { current: limit.maximum, ..limit };
     setrlimit(Resource::Nofile, raised).unwrap();
 }
 
@@ -50,8 +43,7 @@ async fn expect_ok_response(stream: &mut BoxStream) {
     let mut status_line = [0; 12];
     let read = stream.read_exact(&mut status_line);
     let read = tokio::time::timeout(wait::LONG, read).await;
-    read.expect("the server responds in time")
-        .expect("the connection stays open");
+    read.expect("the server responds in time").expect("the connection stays open");
     assert_eq!(&status_line, b"HTTP/1.1 200");
 }
 
@@ -77,11 +69,7 @@ async fn send_slowly(mut stream: BoxStream, number: usize) {
 
 /// Opens the idle and slow connections, and holds them open while `send_request` sends normal requests. Returns the
 /// peak growth of the server's memory, in bytes.
-async fn measure_memory_growth<F>(
-    dev: &Dev,
-    connect: impl Fn() -> F,
-    send_request: impl AsyncFn(),
-) -> u64
+async fn measure_memory_growth<F>(dev: &Dev, connect: impl Fn() -> F, send_request: impl AsyncFn()) -> u64
 where
     F: Future<Output = BoxStream>,
 {
@@ -135,10 +123,7 @@ async fn idle_and_slow_clients_cost_little() {
         kms.list_keys().send().await.unwrap();
     };
     let growth = measure_memory_growth(&dev, connect, send_request).await;
-    eprintln!(
-        "{IDLE_CONNECTIONS} idle and {SLOW_CONNECTIONS} slow connections took {} KiB",
-        growth >> 10
-    );
+    eprintln!("{IDLE_CONNECTIONS} idle and {SLOW_CONNECTIONS} slow connections took {} KiB", growth >> 10);
     assert!(growth < MEMORY_GROWTH_MAX, "{growth}");
 }
 
@@ -154,19 +139,12 @@ async fn idle_and_slow_clients_cost_little_with_tls() {
     let dev = Dev::start(&[&args[..], &tls].concat()).await;
     let connect = || async { ca.connect(&dev.ready.endpoint).await.unwrap() };
     let send_request = async || {
-        let request =
-            RawRequest::kms("ListKeys", "{}").with_dummy_signature("000000000000", FIRST_REGION);
+        let request = RawRequest::kms("ListKeys", "{}").with_dummy_signature("000000000000", FIRST_REGION);
         let response = ca.send(&dev.ready.endpoint, &request).await.unwrap();
         assert!(response.starts_with("HTTP/1.1 200"), "{response}");
     };
     let growth = measure_memory_growth(&dev, connect, send_request).await;
-    eprintln!(
-        "{IDLE_CONNECTIONS} idle and {SLOW_CONNECTIONS} slow connections with TLS took {} KiB",
-        growth >> 10
-    );
+    eprintln!("{IDLE_CONNECTIONS} idle and {SLOW_CONNECTIONS} slow connections with TLS took {} KiB", growth >> 10);
     // Each TLS connection also has its own buffers and session keys.
-    assert!(
-        growth < MEMORY_GROWTH_MAX + ((IDLE_CONNECTIONS + SLOW_CONNECTIONS) as u64) * (32 << 10),
-        "{growth}"
-    );
+    assert!(growth < MEMORY_GROWTH_MAX + ((IDLE_CONNECTIONS + SLOW_CONNECTIONS) as u64) * (32 << 10), "{growth}");
 }

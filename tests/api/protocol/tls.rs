@@ -35,11 +35,7 @@ impl TestCa {
         let key = KeyPair::generate().unwrap();
         let cert = params.self_signed(&key).unwrap();
         std::fs::write(dir.path().join("authority.pem"), cert.pem()).unwrap();
-        let ca = Self {
-            cert: cert.der().clone(),
-            issuer: Issuer::new(params, key),
-            dir,
-        };
+        let ca = Self { cert: cert.der().clone(), issuer: Issuer::new(params, key), dir };
         ca.renew();
         ca
     }
@@ -86,47 +82,27 @@ impl TestCa {
         let name = ServerName::try_from("127.0.0.1").unwrap();
         let connecting = async {
             let stream = World::real().network.connect(host).await?;
-            TlsConnector::from(Arc::new(config))
-                .connect(name, stream)
-                .await
+            TlsConnector::from(Arc::new(config)).connect(name, stream).await
         };
-        let stream = tokio::time::timeout(wait::LONG, connecting)
-            .await
-            .map_err(|_| "the TLS handshake timed out")?;
+        let stream = tokio::time::timeout(wait::LONG, connecting).await.map_err(|_| "the TLS handshake timed out")?;
         let stream = stream.map_err(|error| error.to_string())?;
-        let server_cert = stream.get_ref().1.peer_certificates().unwrap()[0]
-            .clone()
-            .into_owned();
+        let server_cert = stream.get_ref().1.peer_certificates().unwrap()[0].clone().into_owned();
         Ok((Box::new(stream), server_cert))
     }
 
     /// Sends a request on a new connection, and returns the whole HTTP response as text.
     pub(crate) async fn send(&self, url: &str, request: &RawRequest) -> Result<String, String> {
         let mut stream = self.connect(url).await?;
-        let mut text = format!(
-            "{} {} HTTP/1.1\r\nhost: localhost\r\n",
-            request.method, request.path
-        );
+        let mut text = format!("{} {} HTTP/1.1\r\nhost: localhost\r\n", request.method, request.path);
         for (name, value) in &request.headers {
             text.push_str(&format!("{name}: {value}\r\n"));
         }
-        text.push_str(&format!(
-            "connection: close\r\ncontent-length: {}\r\n\r\n",
-            request.body.len()
-        ));
+        text.push_str(&format!("connection: close\r\ncontent-length: {}\r\n\r\n", request.body.len()));
         let bytes = [text.as_bytes(), &request.body].concat();
-        stream
-            .write_all(&bytes)
-            .await
-            .map_err(|error| error.to_string())?;
+        stream.write_all(&bytes).await.map_err(|error| error.to_string())?;
         let mut response = String::new();
-        let read = tokio::time::timeout(
-            Duration::from_secs(60),
-            stream.read_to_string(&mut response),
-        );
-        read.await
-            .map_err(|_| "the response timed out")?
-            .map_err(|error| error.to_string())?;
+        let read = tokio::time::timeout(Duration::from_secs(60), stream.read_to_string(&mut response));
+        read.await.map_err(|_| "the response timed out")?.map_err(|error| error.to_string())?;
         Ok(response)
     }
 }
@@ -141,26 +117,13 @@ fn list_keys(region: &str) -> RawRequest {
 async fn local_health_checks_work_without_tls() {
     let ca = TestCa::new();
     let [cert, key] = ca.files();
-    let flags = [
-        "--ephemeral",
-        "--nodes",
-        "1",
-        "--tls-cert",
-        &cert,
-        "--tls-key",
-        &key,
-    ];
+    let flags = ["--ephemeral", "--nodes", "1", "--tls-cert", &cert, "--tls-key", &key];
     let dev = Dev::start(&flags).await;
     let url = dev.ready.endpoint.replace("https://", "http://");
-    let output = Command::new(keyrum_tests::keyrum())
-        .args(["health", &url])
-        .output();
+    let output = Command::new(keyrum_tests::keyrum()).args(["health", &url]).output();
     let output = output.unwrap();
     assert!(output.status.success(), "{output:?}");
-    for request in [
-        RawRequest::kms("ListKeys", "{}"),
-        RawRequest::keyrum_route("POST", "reset"),
-    ] {
+    for request in [RawRequest::kms("ListKeys", "{}"), RawRequest::keyrum_route("POST", "reset")] {
         let response = request.send(&url).await.unwrap();
         assert_eq!(response.json()["__type"], "HttpsRequired", "{response:?}");
     }
@@ -183,10 +146,8 @@ async fn clusters_serve_tls() {
         let response = ca.send(&ready.endpoint, &list_keys(region)).await.unwrap();
         assert!(response.starts_with("HTTP/1.1 200"), "{response}");
     }
-    for (url, node_region) in ready
-        .regions
-        .iter()
-        .flat_map(|(region, nodes)| nodes.nodes.iter().map(move |node| (&node.api, region)))
+    for (url, node_region) in
+        ready.regions.iter().flat_map(|(region, nodes)| nodes.nodes.iter().map(move |node| (&node.api, region)))
     {
         let response = ca.send(url, &list_keys(node_region)).await.unwrap();
         assert!(response.starts_with("HTTP/1.1 200"), "{response}");
@@ -199,11 +160,7 @@ async fn clusters_serve_tls() {
         response.assert_api_error(400, "HttpsRequired", message);
         // A client cannot bypass TLS by forging the header with which the endpoint's proxy forwards requests.
         let forged = list_keys(FIRST_REGION).header("x-keyrum-forwarded", "x 192.0.2.1 - - -");
-        forged
-            .send(&plain)
-            .await
-            .unwrap()
-            .assert_api_error(400, "HttpsRequired", message);
+        forged.send(&plain).await.unwrap().assert_api_error(400, "HttpsRequired", message);
     }
     // All of them load a renewed certificate without a restart.
     let renewed = ca.renew();
@@ -221,18 +178,9 @@ async fn unusable_tls_files_are_reported() {
     let [cert, _] = ca.files();
     let mut spec = ClusterSpec::one_region(1);
     for (lines, expected) in [
-        (
-            format!("tls_cert = \"{cert}\""),
-            "tls_cert and tls_key must be set together",
-        ),
-        (
-            format!("tls_cert = \"{cert}\"\ntls_key = \"{cert}\""),
-            "the file contains no private key",
-        ),
-        (
-            format!("tls_cert = \"{cert}.x\"\ntls_key = \"{cert}\""),
-            "cert.pem.x: No such file",
-        ),
+        (format!("tls_cert = \"{cert}\""), "tls_cert and tls_key must be set together"),
+        (format!("tls_cert = \"{cert}\"\ntls_key = \"{cert}\""), "the file contains no private key"),
+        (format!("tls_cert = \"{cert}.x\"\ntls_key = \"{cert}\""), "cert.pem.x: No such file"),
     ] {
         spec.extra_config = lines;
         let mut cluster = Cluster::prepare(&spec);
@@ -265,31 +213,12 @@ async fn boto3_and_the_cli_work_over_tls() {
     }
     let ca = TestCa::new();
     let [cert, key] = ca.files();
-    let args = [
-        "--ephemeral",
-        "--nodes",
-        "1",
-        "--tls-cert",
-        &cert,
-        "--tls-key",
-        &key,
-    ];
+    let args = ["--ephemeral", "--nodes", "1", "--tls-cert", &cert, "--tls-key", &key];
     let dev = Dev::start(&args).await;
     let url = dev.ready.endpoint.clone();
-    assert!(
-        Path::new(&cert).exists() && url.starts_with("https://"),
-        "{url}"
-    );
+    assert!(Path::new(&cert).exists() && url.starts_with("https://"), "{url}");
     let trusted = ca.path("authority.pem");
-    let run = move || {
-        Command::new("python3")
-            .args(["-c", SCRIPT, &url, &trusted])
-            .output()
-    };
+    let run = move || Command::new("python3").args(["-c", SCRIPT, &url, &trusted]).output();
     let output = Blocking::Threads.run(run).await.unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

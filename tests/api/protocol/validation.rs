@@ -13,26 +13,12 @@ const VALIDATION: &str = "ValidationException";
 async fn waiting_periods_are_seven_to_thirty_days() {
     let account = TestAccount::on_shared_dev("waiting periods").await;
     let key = account.new_key().await;
-    let schedule = async |days: i32| {
-        account
-            .kms
-            .schedule_key_deletion()
-            .key_id(&key.id)
-            .pending_window_in_days(days)
-            .send()
-            .await
-    };
+    let schedule =
+        async |days: i32| account.kms.schedule_key_deletion().key_id(&key.id).pending_window_in_days(days).send().await;
     for days in [1, 6, 31, 365] {
-        assert_api_error(
-            schedule(days).await,
-            VALIDATION,
-            "PendingWindowInDays must be between 7 and 30",
-        );
+        assert_api_error(schedule(days).await, VALIDATION, "PendingWindowInDays must be between 7 and 30");
     }
-    for (days, bound) in [
-        (0, "greater than or equal to 1"),
-        (366, "less than or equal to 365"),
-    ] {
+    for (days, bound) in [(0, "greater than or equal to 1"), (366, "less than or equal to 365")] {
         let message = format!(
             "1 validation error detected: Value '{days}' at 'pendingWindowInDays' failed to \
              satisfy constraint: Member must have value {bound}"
@@ -52,37 +38,18 @@ async fn string_lengths_are_limited() {
         "1 validation error detected: Value '{long}' at 'description' failed to satisfy \
          constraint: Member must have length less than or equal to 8192"
     );
-    assert_api_error(
-        account.kms.create_key().description(&long).send().await,
-        VALIDATION,
-        &message,
-    );
-    let call = account
-        .kms
-        .update_key_description()
-        .key_id(&key.id)
-        .description(&long);
+    assert_api_error(account.kms.create_key().description(&long).send().await, VALIDATION, &message);
+    let call = account.kms.update_key_description().key_id(&key.id).description(&long);
     assert_api_error(call.send().await, VALIDATION, &message);
     // The limit counts characters, not bytes, and the text is returned unchanged.
     let text = "é".repeat(8192);
-    let call = account
-        .kms
-        .update_key_description()
-        .key_id(&key.id)
-        .description(&text);
+    let call = account.kms.update_key_description().key_id(&key.id).description(&text);
     call.send().await.unwrap();
-    assert_eq!(
-        account.describe(&key.id).await.description(),
-        Some(text.as_str())
-    );
+    assert_eq!(account.describe(&key.id).await.description(), Some(text.as_str()));
     // An error message shows `?` for a non-ASCII character.
     let message = "1 validation error detected: Value '?' at 'keyId' failed to satisfy constraint: \
         Member must satisfy regular expression pattern: ^\\p{ASCII}+$";
-    assert_api_error(
-        account.kms.describe_key().key_id("é").send().await,
-        VALIDATION,
-        message,
-    );
+    assert_api_error(account.kms.describe_key().key_id("é").send().await, VALIDATION, message);
 }
 
 /// Catches an accepted unknown enum value, several validation errors that are not reported together, and an accepted
@@ -91,33 +58,19 @@ async fn string_lengths_are_limited() {
 async fn invalid_enum_values_and_combinations_are_rejected() {
     let account = TestAccount::on_shared_dev("enumerations").await;
     let key = account.new_key().await;
-    let call = account
-        .kms
-        .encrypt()
-        .key_id(&key.id)
-        .plaintext(aws_sdk_kms::primitives::Blob::new("x"));
+    let call = account.kms.encrypt().key_id(&key.id).plaintext(aws_sdk_kms::primitives::Blob::new("x"));
     let call = call.encryption_algorithm(EncryptionAlgorithmSpec::from("ROT13"));
     let message = "1 validation error detected: Value 'ROT13' at 'encryptionAlgorithm' failed to \
         satisfy constraint: Member must satisfy enum value set: [RSAES_OAEP_SHA_1, \
         RSAES_OAEP_SHA_256, SM2PKE, SYMMETRIC_DEFAULT]";
     assert_api_error(call.send().await, VALIDATION, message);
-    let call = account
-        .kms
-        .generate_data_key()
-        .key_id("")
-        .number_of_bytes(0);
+    let call = account.kms.generate_data_key().key_id("").number_of_bytes(0);
     let error = call.send().await.unwrap_err().into_service_error();
     let message = error.meta().message().unwrap();
-    assert!(
-        message.starts_with("3 validation errors detected: "),
-        "{message}"
-    );
+    assert!(message.starts_with("3 validation errors detected: "), "{message}");
 
     #[expect(deprecated, reason = "this test covers the deprecated parameter")]
-    let call = account
-        .kms
-        .create_key()
-        .customer_master_key_spec("SYMMETRIC_DEFAULT".into());
+    let call = account.kms.create_key().customer_master_key_spec("SYMMETRIC_DEFAULT".into());
     call.clone().send().await.unwrap();
     assert_api_error(
         call.key_spec(KeySpec::SymmetricDefault).send().await,
@@ -130,12 +83,7 @@ async fn invalid_enum_values_and_combinations_are_rejected() {
     let error = call.send().await.unwrap_err().into_service_error();
     assert!(error.is_custom_key_store_not_found_exception(), "{error:?}");
     assert_api_error(
-        account
-            .kms
-            .create_key()
-            .key_spec(KeySpec::Rsa2048)
-            .send()
-            .await,
+        account.kms.create_key().key_spec(KeySpec::Rsa2048).send().await,
         VALIDATION,
         "You must specify a KeyUsage value for all KMS keys except for symmetric encryption keys.",
     );

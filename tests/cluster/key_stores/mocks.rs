@@ -3,9 +3,7 @@
 use keyrum_tests::http::{RawRequest, RawResponse};
 use keyrum_tests::sdk::{FIRST_REGION, SECOND_REGION};
 use keyrum_tests::{Cluster, ClusterSpec, wait};
-use keyrum_xks::{
-    MOCK_CLUSTER_ID, MOCK_INITIAL_PASSWORD, MOCK_PROXY_CREDENTIAL, MOCK_PROXY_HOST, MOCK_PROXY_PATH,
-};
+use keyrum_xks::{MOCK_CLUSTER_ID, MOCK_INITIAL_PASSWORD, MOCK_PROXY_CREDENTIAL, MOCK_PROXY_HOST, MOCK_PROXY_PATH};
 use serde_json::{Value, json};
 
 const PLAINTEXT: &str = "aGVsbG8=";
@@ -14,16 +12,12 @@ const PLAINTEXT: &str = "aGVsbG8=";
 type Ciphertext = (&'static str, Value);
 
 fn two_regions() -> ClusterSpec {
-    ClusterSpec {
-        regions: vec![(FIRST_REGION, 1), (SECOND_REGION, 1)],
-        ..ClusterSpec::one_region(1)
-    }
+    ClusterSpec { regions: vec![(FIRST_REGION, 1), (SECOND_REGION, 1)], ..ClusterSpec::one_region(1) }
 }
 
 /// Sends a request, and repeats it if a busy machine misses the key store's deadline.
 async fn call(cluster: &Cluster, region: &str, operation: &str, body: &Value) -> RawResponse {
-    let request =
-        RawRequest::kms(operation, body.to_string()).with_dummy_signature("111122223333", region);
+    let request = RawRequest::kms(operation, body.to_string()).with_dummy_signature("111122223333", region);
     wait::until(operation, wait::LONG, async || {
         let response = request.send(cluster.endpoint()).await.unwrap();
         let text = response.text();
@@ -59,10 +53,7 @@ async fn encrypt_everywhere(cluster: &Cluster) -> Vec<Ciphertext> {
         };
         for (store, mut key) in [
             (&hsm, json!({ "Origin": "AWS_CLOUDHSM" })),
-            (
-                &proxy,
-                json!({ "Origin": "EXTERNAL_KEY_STORE", "XksKeyId": "foo" }),
-            ),
+            (&proxy, json!({ "Origin": "EXTERNAL_KEY_STORE", "XksKeyId": "foo" })),
         ] {
             let store = ok("CreateCustomKeyStore", store).await;
             ok("ConnectCustomKeyStore", &store).await;
@@ -75,10 +66,7 @@ async fn encrypt_everywhere(cluster: &Cluster) -> Vec<Ciphertext> {
             let key = ok("CreateKey", &key).await;
             let plain = json!({ "KeyId": key["KeyMetadata"]["KeyId"], "Plaintext": PLAINTEXT });
             let encrypted = ok("Encrypt", &plain).await;
-            ciphertexts.push((
-                region,
-                json!({ "CiphertextBlob": encrypted["CiphertextBlob"] }),
-            ));
+            ciphertexts.push((region, json!({ "CiphertextBlob": encrypted["CiphertextBlob"] })));
         }
     }
     ciphertexts
@@ -113,25 +101,15 @@ async fn a_copy_omits_only_what_is_disposable() {
     let faults = cluster.data().join("key-stores/proxy/faults.json");
     std::fs::write(faults, r#"{"answer":"garbage"}"#).unwrap();
     // Add an unknown entry at every level of the data directory. The copy must report exactly these as omitted.
-    let unknown = ["unknown", "us-east-1/node-1/unknown", "us-east-1/unknown"]
-        .map(|name| cluster.data().join(name));
+    let unknown = ["unknown", "us-east-1/node-1/unknown", "us-east-1/unknown"].map(|name| cluster.data().join(name));
     for path in &unknown {
         std::fs::create_dir(path).unwrap();
     }
 
     let mut copy = Cluster::prepare(&two_regions());
-    let output = run(
-        &cluster,
-        "cluster",
-        &["backup", "--output", copy.data().to_str().unwrap()],
-    )
-    .await;
-    let omitted = output
-        .lines()
-        .filter_map(|line| line.split_once(" is not in the copy"));
-    let omitted: Vec<_> = omitted
-        .map(|(path, _)| std::path::PathBuf::from(path))
-        .collect();
+    let output = run(&cluster, "cluster", &["backup", "--output", copy.data().to_str().unwrap()]).await;
+    let omitted = output.lines().filter_map(|line| line.split_once(" is not in the copy"));
+    let omitted: Vec<_> = omitted.map(|(path, _)| std::path::PathBuf::from(path)).collect();
     assert_eq!(omitted, unknown);
     drop(cluster);
     copy.start().await;
@@ -158,9 +136,7 @@ async fn regions_share_the_mock_hsm() {
     let user = json!({ "password": "a".repeat(32), "wrong": 5 });
     std::fs::write(hsm.join("user.json"), user.to_string()).unwrap();
     cluster.start().await;
-    let locked = call(&cluster, FIRST_REGION, "Decrypt", &ciphertexts[0].1)
-        .await
-        .text();
+    let locked = call(&cluster, FIRST_REGION, "Decrypt", &ciphertexts[0].1).await.text();
     assert!(locked.contains("keyrum hsm unlock"), "{locked}");
     let output = run(&cluster, "hsm", &["unlock"]).await;
     assert!(output.contains("keyrumstandin: unlocked"), "{output}");

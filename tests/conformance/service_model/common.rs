@@ -8,9 +8,7 @@ use serde_json::{Value, json};
 
 use crate::conformance::client::KmsClient;
 use crate::conformance::coverage::errors;
-use crate::conformance::prepared_keys::{
-    ENCAPSULATION, Fixture, FreshKey, PreparedKey, SINGLE_REGION, new_key,
-};
+use crate::conformance::prepared_keys::{ENCAPSULATION, Fixture, FreshKey, PreparedKey, SINGLE_REGION, new_key};
 
 /// A well-formed key ID that no key has.
 const UNKNOWN_KEY_ID: &str = "1234abcd-12ab-34cd-56ef-1234567890ab";
@@ -76,12 +74,7 @@ const ALLOWED_PENDING_DELETION: [&str; 7] = [
     "PutKeyPolicy",
 ];
 
-async fn new_prepared_key(
-    fixture: &Fixture,
-    kind: KeyKind,
-    multi_region: bool,
-    twin: &str,
-) -> PreparedKey {
+async fn new_prepared_key(fixture: &Fixture, kind: KeyKind, multi_region: bool, twin: &str) -> PreparedKey {
     let fresh = FreshKey::new(&fixture.kms, kind, multi_region).await;
     fixture.prepare(&fresh, twin).await
 }
@@ -107,23 +100,19 @@ pub(super) async fn cover(kms: &KmsClient) {
         let any_success = async |_: &Value| json!("done");
         let ids = [UNKNOWN_KEY_ID.into(), body[member].clone()];
         if !["ScheduleKeyDeletion", "DisableKey"].contains(&operation) {
-            kms.vary(operation, &body, &pointer, &ids, any_success)
-                .await;
+            kms.vary(operation, &body, &pointer, &ids, any_success).await;
         }
         for text in ["alias/somebody", NON_KMS_ARN] {
             let mut body = body.clone();
             body[member] = text.into();
             // The error differs by operation. The call records it in the coverage.
-            kms.call(operation, &body)
-                .await
-                .expect_err("the key identifier is invalid");
+            kms.call(operation, &body).await.expect_err("the key identifier is invalid");
         }
 
         // Provoke each shared error that the model lists for the operation.
         if can_fail_with("DryRunOperationException") {
             let choices = [false.into(), true.into()];
-            kms.vary(operation, &body, "/DryRun", &choices, any_success)
-                .await;
+            kms.vary(operation, &body, "/DryRun", &choices, any_success).await;
         }
         if can_fail_with("InvalidKeyUsageException") && operation != "GetPublicKey" {
             let wrong_usage = match kind.usage {
@@ -132,24 +121,17 @@ pub(super) async fn cover(kms: &KmsClient) {
             };
             let mut body = body.clone();
             body[member] = new_key(kms, wrong_usage, SINGLE_REGION).await.into();
-            kms.call(operation, &body)
-                .await
-                .expect_err("the key has the wrong usage");
+            kms.call(operation, &body).await.expect_err("the key has the wrong usage");
         }
         if can_fail_with("DisabledException") && operation != "GetPublicKey" {
             let key = new_prepared_key(&fixture, kind, multi_region, &twin).await;
             kms.ok("DisableKey", json!({"KeyId": key.id})).await;
-            kms.assert_error(operation, key.request_body(row), "DisabledException")
-                .await;
+            kms.assert_error(operation, key.request_body(row), "DisabledException").await;
         }
-        if can_fail_with("KMSInvalidStateException")
-            && !ALLOWED_PENDING_DELETION.contains(&operation)
-        {
+        if can_fail_with("KMSInvalidStateException") && !ALLOWED_PENDING_DELETION.contains(&operation) {
             let key = new_prepared_key(&fixture, kind, multi_region, &twin).await;
-            kms.ok("ScheduleKeyDeletion", json!({"KeyId": key.id}))
-                .await;
-            kms.assert_error(operation, key.request_body(row), "KMSInvalidStateException")
-                .await;
+            kms.ok("ScheduleKeyDeletion", json!({"KeyId": key.id})).await;
+            kms.assert_error(operation, key.request_body(row), "KMSInvalidStateException").await;
         }
     }
 }

@@ -28,31 +28,17 @@ pub(super) async fn cover(main_client: &KmsClient) {
     let requests = valid_requests(&kms).await;
     let id = new_key(&kms, SYMMETRIC, SINGLE_REGION).await;
     // Write large policies until a file reaches the size limit, which the node treats as a disk failure.
-    let policy =
-        json!({"KeyId": id, "Policy": super::keys::policy(&kms.account, &"x".repeat(30_000))});
-    wait::until_true("full disk", wait::LONG, async || {
-        kms.call_once("PutKeyPolicy", &policy).await.is_err()
-    })
-    .await;
+    let policy = json!({"KeyId": id, "Policy": super::keys::policy(&kms.account, &"x".repeat(30_000))});
+    wait::until_true("full disk", wait::LONG, async || kms.call_once("PutKeyPolicy", &policy).await.is_err()).await;
     let checks = requests.iter().map(async |(operation, body)| {
         // GenerateRandom needs no disk.
         if *operation == "GenerateRandom" {
             kms.ok(operation, body.clone()).await;
             return;
         }
-        let error = kms
-            .call_once(operation, body)
-            .await
-            .expect_err("the disk has failed");
-        let actual = (
-            &*error.code,
-            error.message.contains("no acknowledged write was lost"),
-        );
-        assert_eq!(
-            actual,
-            ("KMSInternalException", true),
-            "{operation}: {error:?}"
-        );
+        let error = kms.call_once(operation, body).await.expect_err("the disk has failed");
+        let actual = (&*error.code, error.message.contains("no acknowledged write was lost"));
+        assert_eq!(actual, ("KMSInternalException", true), "{operation}: {error:?}");
     });
     join_all(checks).await;
 }

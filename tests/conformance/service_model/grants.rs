@@ -45,9 +45,7 @@ fn user_arn(kms: &KmsClient, name: &str) -> Value {
 async fn listed_grant(kms: &KmsClient, key: &str, created: &Value) -> Value {
     let body = json!({"KeyId": key, "GrantId": created["GrantId"]});
     let mut listed = kms.ok("ListGrants", body).await;
-    let listed = listed["Grants"]
-        .as_array_mut()
-        .expect("`Grants` is an array");
+    let listed = listed["Grants"].as_array_mut().expect("`Grants` is an array");
     assert_eq!(listed.len(), 1, "{listed:?}");
     listed.remove(0)
 }
@@ -55,10 +53,7 @@ async fn listed_grant(kms: &KmsClient, key: &str, created: &Value) -> Value {
 /// Returns the grant IDs in a list response.
 fn grant_ids(listed: &Value) -> Value {
     let grants = listed["Grants"].as_array().expect("`Grants` is an array");
-    grants
-        .iter()
-        .map(|grant| grant["GrantId"].clone())
-        .collect()
+    grants.iter().map(|grant| grant["GrantId"].clone()).collect()
 }
 
 pub(super) async fn cover(kms: &KmsClient) {
@@ -78,15 +73,9 @@ async fn cover_creation(kms: &KmsClient) {
     for (pointer, values) in [
         ("/GranteePrincipal", [ada.clone(), bob.clone()]),
         ("/RetiringPrincipal", [Value::Null, bob.clone()]),
-        (
-            "/RetiringServicePrincipal",
-            [Value::Null, "s3.amazonaws.com".into()],
-        ),
+        ("/RetiringServicePrincipal", [Value::Null, "s3.amazonaws.com".into()]),
         ("/Name", [Value::Null, "backup".into()]),
-        (
-            "/Constraints/EncryptionContextSubset",
-            [red.clone(), blue.clone()],
-        ),
+        ("/Constraints/EncryptionContextSubset", [red.clone(), blue.clone()]),
         ("/Constraints/EncryptionContextEquals", [red, blue]),
         ("/Constraints/SourceArn", sources),
     ] {
@@ -98,8 +87,7 @@ async fn cover_creation(kms: &KmsClient) {
             }
             entry
         };
-        kms.vary("CreateGrant", &base, pointer, &values, observe)
-            .await;
+        kms.vary("CreateGrant", &base, pointer, &values, observe).await;
     }
     // A grant for a service has a service principal in place of the grantee.
     let mut service = base.clone();
@@ -114,8 +102,7 @@ async fn cover_creation(kms: &KmsClient) {
         entry["GranteeServicePrincipal"].clone()
     };
     let pointer = "/GranteeServicePrincipal";
-    kms.vary("CreateGrant", &service, pointer, &services, grantee)
-        .await;
+    kms.vary("CreateGrant", &service, pointer, &services, grantee).await;
 
     // Grant each operation on a key that supports it. No key supports both ReEncryptTo and Sign.
     let mut granted = vec![(key.clone(), SYMMETRIC_OPERATIONS.to_vec())];
@@ -126,20 +113,16 @@ async fn cover_creation(kms: &KmsClient) {
         let mut choices: Vec<_> = operations.iter().map(|name| json!([name])).collect();
         // A grant cannot allow CreateGrant alone.
         choices.push(json!([operations[0], "CreateGrant"]));
-        let observe =
-            async |created: &Value| listed_grant(kms, &key, created).await["Operations"].clone();
+        let observe = async |created: &Value| listed_grant(kms, &key, created).await["Operations"].clone();
         let mut body = base.clone();
         body["KeyId"] = key.clone().into();
-        kms.vary("CreateGrant", &body, "/Operations", &choices, observe)
-            .await;
+        kms.vary("CreateGrant", &body, "/Operations", &choices, observe).await;
         body["Operations"] = json!(["ReEncryptTo", "Sign"]);
-        kms.assert_error("CreateGrant", body, "ValidationException")
-            .await;
+        kms.assert_error("CreateGrant", body, "ValidationException").await;
     }
     let mut body = base;
     body["GranteePrincipal"] = "arn:aws:iam".into();
-    kms.assert_error("CreateGrant", body, "InvalidArnException")
-        .await;
+    kms.assert_error("CreateGrant", body, "InvalidArnException").await;
 }
 
 async fn cover_listing(kms: &KmsClient) {
@@ -169,57 +152,20 @@ async fn cover_listing(kms: &KmsClient) {
         ("/GranteePrincipal", principals.clone()),
         ("/GranteeServicePrincipal", services.clone()),
     ] {
-        kms.vary("ListGrants", &key_request, pointer, &values, listed)
-            .await;
+        kms.vary("ListGrants", &key_request, pointer, &values, listed).await;
     }
     cover_pagination(kms, "ListGrants", key_request.clone(), "Grants").await;
     let empty_request = json!({});
     let list_retirable = "ListRetirableGrants";
-    kms.vary(
-        list_retirable,
-        &empty_request,
-        "/RetiringPrincipal",
-        &principals,
-        listed,
-    )
-    .await;
-    kms.vary(
-        list_retirable,
-        &empty_request,
-        "/RetiringServicePrincipal",
-        &services,
-        listed,
-    )
-    .await;
-    cover_pagination(
-        kms,
-        list_retirable,
-        json!({"RetiringPrincipal": principals[0]}),
-        "Grants",
-    )
-    .await;
+    kms.vary(list_retirable, &empty_request, "/RetiringPrincipal", &principals, listed).await;
+    kms.vary(list_retirable, &empty_request, "/RetiringServicePrincipal", &services, listed).await;
+    cover_pagination(kms, list_retirable, json!({"RetiringPrincipal": principals[0]}), "Grants").await;
 
     for (operation, body, code) in [
-        (
-            "ListGrants",
-            json!({"KeyId": key, "GrantId": "x"}),
-            "InvalidGrantIdException",
-        ),
-        (
-            "ListGrants",
-            json!({"KeyId": "alias/x"}),
-            "InvalidArnException",
-        ),
-        (
-            list_retirable,
-            json!({"RetiringPrincipal": "arn:aws:iam"}),
-            "InvalidArnException",
-        ),
-        (
-            list_retirable,
-            json!({"RetiringPrincipal": "AROAEXAMPLE"}),
-            "NotFoundException",
-        ),
+        ("ListGrants", json!({"KeyId": key, "GrantId": "x"}), "InvalidGrantIdException"),
+        ("ListGrants", json!({"KeyId": "alias/x"}), "InvalidArnException"),
+        (list_retirable, json!({"RetiringPrincipal": "arn:aws:iam"}), "InvalidArnException"),
+        (list_retirable, json!({"RetiringPrincipal": "AROAEXAMPLE"}), "NotFoundException"),
     ] {
         kms.assert_error(operation, body, code).await;
     }
@@ -249,8 +195,7 @@ async fn cover_retirement_and_revocation(kms: &KmsClient) {
         });
         kms.ok("CreateGrant", body).await
     };
-    let remaining_grants =
-        async |_: &Value| grant_ids(&kms.ok("ListGrants", json!({"KeyId": key})).await);
+    let remaining_grants = async |_: &Value| grant_ids(&kms.ok("ListGrants", json!({"KeyId": key})).await);
     let [first, second] = [create_grant().await, create_grant().await];
     let retired = create_grant().await;
     let token = json!({"GrantToken": retired["GrantToken"]});
@@ -258,55 +203,33 @@ async fn cover_retirement_and_revocation(kms: &KmsClient) {
 
     // The first token's grant is already retired. Each of the other tokens retires its own grant.
     let tokens = [&retired, &first, &second].map(|created| created["GrantToken"].clone());
-    let responses = kms
-        .vary(
-            "RetireGrant",
-            &json!({}),
-            "/GrantToken",
-            &tokens,
-            remaining_grants,
-        )
-        .await;
+    let responses = kms.vary("RetireGrant", &json!({}), "/GrantToken", &tokens, remaining_grants).await;
     let error = responses[0].as_ref().expect_err("its grant is gone");
     assert_eq!(error.code, "InvalidGrantTokenException");
     let invalid_key = json!({"KeyId": "x", "GrantId": UNKNOWN_GRANT_ID});
-    kms.assert_error("RetireGrant", invalid_key, "NotFoundException")
-        .await;
+    kms.assert_error("RetireGrant", invalid_key, "NotFoundException").await;
     // Only RevokeGrant reveals that a grant does not exist.
-    for (operation, unknown_grant_error) in [
-        ("RetireGrant", "AccessDeniedException"),
-        ("RevokeGrant", "NotFoundException"),
-    ] {
+    for (operation, unknown_grant_error) in
+        [("RetireGrant", "AccessDeniedException"), ("RevokeGrant", "NotFoundException")]
+    {
         let [first, second] = [create_grant().await, create_grant().await];
         let (first_id, second_id) = (&first["GrantId"], &second["GrantId"]);
         let ids = [UNKNOWN_GRANT_ID.into(), first_id.clone()];
         let body = json!({"KeyId": key});
-        kms.vary(operation, &body, "/GrantId", &ids, remaining_grants)
-            .await;
+        kms.vary(operation, &body, "/GrantId", &ids, remaining_grants).await;
         let body = json!({"KeyId": key, "GrantId": second_id});
-        for (pointer, values) in [
-            ("/DryRun", [true.into(), Value::Null]),
-            ("/KeyId", [other.clone().into(), key.clone().into()]),
-        ] {
+        for (pointer, values) in
+            [("/DryRun", [true.into(), Value::Null]), ("/KeyId", [other.clone().into(), key.clone().into()])]
+        {
             let created = create_grant().await;
             let mut body = body.clone();
             body["GrantId"] = created["GrantId"].clone();
-            kms.vary(operation, &body, pointer, &values, remaining_grants)
-                .await;
+            kms.vary(operation, &body, pointer, &values, remaining_grants).await;
         }
         for (body, code) in [
-            (
-                json!({"KeyId": key, "GrantId": "x"}),
-                "InvalidGrantIdException",
-            ),
-            (
-                json!({"KeyId": key, "GrantId": UNKNOWN_GRANT_ID}),
-                unknown_grant_error,
-            ),
-            (
-                json!({"KeyId": "alias/x", "GrantId": second_id}),
-                "InvalidArnException",
-            ),
+            (json!({"KeyId": key, "GrantId": "x"}), "InvalidGrantIdException"),
+            (json!({"KeyId": key, "GrantId": UNKNOWN_GRANT_ID}), unknown_grant_error),
+            (json!({"KeyId": "alias/x", "GrantId": second_id}), "InvalidArnException"),
         ] {
             kms.assert_error(operation, body, code).await;
         }
@@ -322,10 +245,7 @@ pub(super) async fn cover_quota(kms: &KmsClient) {
     let ada = user_arn(kms, "ada");
     let body = json!({"KeyId": key, "GranteePrincipal": ada, "Operations": ["Encrypt"]});
     // The unoptimized SDK would take more CPU time for these requests than Keyrum does.
-    let request = RawRequest::kms("CreateGrant", body.to_string())
-        .with_dummy_signature(&kms.account, kms.region);
-    join_all((0..CONNECTIONS).map(|_| request.repeat(&kms.endpoint, GRANTS_MAX / CONNECTIONS)))
-        .await;
-    kms.assert_error("CreateGrant", body, "LimitExceededException")
-        .await;
+    let request = RawRequest::kms("CreateGrant", body.to_string()).with_dummy_signature(&kms.account, kms.region);
+    join_all((0..CONNECTIONS).map(|_| request.repeat(&kms.endpoint, GRANTS_MAX / CONNECTIONS))).await;
+    kms.assert_error("CreateGrant", body, "LimitExceededException").await;
 }

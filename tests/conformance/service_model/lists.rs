@@ -17,9 +17,7 @@ pub(super) async fn cover_pagination(kms: &KmsClient, operation: &str, body: Val
         assert_eq!(response["Truncated"], !response["NextMarker"].is_null());
         response[items].as_array().map(Vec::len).into()
     };
-    let responses = kms
-        .vary(operation, &body, "/Limit", &[1.into(), 2.into()], length)
-        .await;
+    let responses = kms.vary(operation, &body, "/Limit", &[1.into(), 2.into()], length).await;
     let first = responses[0].as_ref().expect("a limit of 1 is valid");
     let mut body = body;
     body["Limit"] = 1.into();
@@ -27,19 +25,15 @@ pub(super) async fn cover_pagination(kms: &KmsClient, operation: &str, body: Val
     let choices = [Value::Null, first["NextMarker"].clone()];
     kms.vary(operation, &body, "/Marker", &choices, page).await;
     body["Marker"] = "nonsense".into();
-    kms.assert_error(operation, body, "InvalidMarkerException")
-        .await;
+    kms.assert_error(operation, body, "InvalidMarkerException").await;
 }
 
 pub(super) async fn cover(kms: &KmsClient) {
     // Give a key three tags, aliases and rotations, so that each list has several pages.
     let id = new_key(kms, SYMMETRIC, SINGLE_REGION).await;
     let key = json!({"KeyId": id});
-    let tags: Vec<_> = ["a", "b", "c"]
-        .map(|name| json!({"TagKey": name, "TagValue": "x"}))
-        .into();
-    kms.ok("TagResource", json!({"KeyId": id, "Tags": tags}))
-        .await;
+    let tags: Vec<_> = ["a", "b", "c"].map(|name| json!({"TagKey": name, "TagValue": "x"})).into();
+    kms.ok("TagResource", json!({"KeyId": id, "Tags": tags})).await;
     for name in ["a", "b", "c"] {
         let body = json!({"AliasName": format!("alias/list-{name}"), "TargetKeyId": id});
         kms.ok("CreateAlias", body).await;
@@ -52,27 +46,17 @@ pub(super) async fn cover(kms: &KmsClient) {
 
     let owners = [json!(["SELF"]), json!(["OTHER_ACCOUNTS_VIA_RAM"])];
     let keys = async |response: &Value| response["Keys"].clone();
-    kms.vary("ListKeys", &json!({}), "/ResourceOwners", &owners, keys)
-        .await;
+    kms.vary("ListKeys", &json!({}), "/ResourceOwners", &owners, keys).await;
     let include = ["ROTATIONS_ONLY".into(), "ALL_KEY_MATERIAL".into()];
     let length = async |response: &Value| response["Rotations"].as_array().map(Vec::len).into();
     let pointer = "/IncludeKeyMaterial";
-    kms.vary("ListKeyRotations", &key, pointer, &include, length)
-        .await;
+    kms.vary("ListKeyRotations", &key, pointer, &include, length).await;
 
     // A key has only one policy, so the only observable effect of `Limit` is that an invalid value is rejected.
     let body = json!({"KeyId": id, "Policy": policy(&kms.account, "x")});
     kms.ok("PutKeyPolicy", body).await;
     let names = async |response: &Value| response["PolicyNames"].clone();
-    kms.vary(
-        "ListKeyPolicies",
-        &key,
-        "/Limit",
-        &[1.into(), 0.into()],
-        names,
-    )
-    .await;
+    kms.vary("ListKeyPolicies", &key, "/Limit", &[1.into(), 0.into()], names).await;
     let invalid = json!({"KeyId": "alias/aws/s3"});
-    kms.assert_error("ListAliases", invalid, "InvalidArnException")
-        .await;
+    kms.assert_error("ListAliases", invalid, "InvalidArnException").await;
 }

@@ -11,13 +11,9 @@ pub(super) async fn cover(kms: &KmsClient) {
     let customer_key = new_key(kms, SYMMETRIC, SINGLE_REGION).await;
     let manager = async |response: &Value| response["KeyMetadata"]["KeyManager"].clone();
     let ids = [customer_key.into(), "alias/aws/s3".into()];
-    kms.vary("DescribeKey", &json!({}), "/KeyId", &ids, manager)
-        .await;
+    kms.vary("DescribeKey", &json!({}), "/KeyId", &ids, manager).await;
     // The key can be used only through its service.
-    let via_s3 = KmsClient {
-        via_service: Some("s3"),
-        ..kms.clone()
-    };
+    let via_s3 = KmsClient { via_service: Some("s3"), ..kms.clone() };
     let body = json!({"KeyId": "alias/aws/s3", "Plaintext": blob("x")});
     let denied = "AccessDeniedException";
     kms.assert_error("Encrypt", body.clone(), denied).await;

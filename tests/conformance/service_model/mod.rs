@@ -42,23 +42,20 @@ const EXCEPTIONS: [(&str, ElementFilter); 10] = [
          single key is never unavailable",
         |element| is_error(element, ANY_OPERATION, "KeyUnavailableException"),
     ),
-    (
-        "KMSInvalidStateException of operations that key-states.csv allows in every state",
-        |element| {
-            let operations = [
-                "DeleteAlias",
-                "GetKeyPolicy",
-                "GetKeyRotationStatus",
-                "ListGrants",
-                "ListKeyPolicies",
-                "ListKeyRotations",
-                "PutKeyPolicy",
-                "RetireGrant",
-                "RevokeGrant",
-            ];
-            is_error(element, &operations, "KMSInvalidStateException")
-        },
-    ),
+    ("KMSInvalidStateException of operations that key-states.csv allows in every state", |element| {
+        let operations = [
+            "DeleteAlias",
+            "GetKeyPolicy",
+            "GetKeyRotationStatus",
+            "ListGrants",
+            "ListKeyPolicies",
+            "ListKeyRotations",
+            "PutKeyPolicy",
+            "RetireGrant",
+            "RevokeGrant",
+        ];
+        is_error(element, &operations, "KMSInvalidStateException")
+    }),
     (
         "DisabledException and InvalidKeyUsageException of GetPublicKey: key-states.csv allows disabled \
          keys, and no key usage is rejected (?)",
@@ -75,43 +72,27 @@ const EXCEPTIONS: [(&str, ElementFilter); 10] = [
     (
         "LimitExceededException of EnableKey and TagResource: no limit on enabled keys is known (?), \
          and too many tags are a TagException (?)",
-        |element| {
-            is_error(
-                element,
-                &["EnableKey", "TagResource"],
-                "LimitExceededException",
-            )
-        },
+        |element| is_error(element, &["EnableKey", "TagResource"], "LimitExceededException"),
     ),
-    (
-        "UnsupportedOperationException of PutKeyPolicy: other policy names are a ValidationException (?)",
-        |element| is_error(element, &["PutKeyPolicy"], "UnsupportedOperationException"),
-    ),
+    ("UnsupportedOperationException of PutKeyPolicy: other policy names are a ValidationException (?)", |element| {
+        is_error(element, &["PutKeyPolicy"], "UnsupportedOperationException")
+    }),
     (
         "InvalidArnException of operations that accept aliases: they return NotFoundException for such an ARN",
-        |element| {
-            is_error(
-                element,
-                &["DescribeKey", "GetPublicKey"],
-                "InvalidArnException",
-            )
-        },
+        |element| is_error(element, &["DescribeKey", "GetPublicKey"], "InvalidArnException"),
     ),
     (
         "grant tokens: AWS KMS ignores invalid tokens, and a grant that has propagated needs none; \
          tests/authorization/delayed.rs covers them with delayed reads",
         |element| match element {
             ModelElement::Member(Direction::Request, _, name) => name == "GrantTokens",
-            ModelElement::Error(operation, code) => {
-                code == "InvalidGrantTokenException" && operation != "RetireGrant"
-            }
+            ModelElement::Error(operation, code) => code == "InvalidGrantTokenException" && operation != "RetireGrant",
             _ => false,
         },
     ),
-    (
-        "KMSInternalException of GenerateRandom: it needs neither a disk nor another node",
-        |element| is_error(element, &["GenerateRandom"], "KMSInternalException"),
-    ),
+    ("KMSInternalException of GenerateRandom: it needs neither a disk nor another node", |element| {
+        is_error(element, &["GenerateRandom"], "KMSInternalException")
+    }),
     (
         "markers of ListKeyPolicies, because a key has only one policy, and CloudTrail event IDs, \
          because Keyrum has no CloudTrail",
@@ -129,21 +110,9 @@ const EXCEPTIONS: [(&str, ElementFilter); 10] = [
 /// Response members that have only one possible value: shape, member and JSON value. Every response must have that
 /// value.
 const CONSTANT_MEMBERS: [(&str, &str, &str); 8] = [
-    (
-        "DecapsulateResponse",
-        "EncapsulationAlgorithm",
-        "\"ML_KEM\"",
-    ),
-    (
-        "EncapsulateResponse",
-        "EncapsulationAlgorithm",
-        "\"ML_KEM\"",
-    ),
-    (
-        "DeriveSharedSecretResponse",
-        "KeyAgreementAlgorithm",
-        "\"ECDH\"",
-    ),
+    ("DecapsulateResponse", "EncapsulationAlgorithm", "\"ML_KEM\""),
+    ("EncapsulateResponse", "EncapsulationAlgorithm", "\"ML_KEM\""),
+    ("DeriveSharedSecretResponse", "KeyAgreementAlgorithm", "\"ECDH\""),
     ("VerifyResponse", "SignatureValid", "true"),
     ("VerifyMacResponse", "MacValid", "true"),
     ("GetKeyPolicyResponse", "PolicyName", "\"default\""),
@@ -169,8 +138,7 @@ const ANY_OPERATION: &[&str] = &[];
 fn is_error(element: &ModelElement, operations: &[&str], expected_code: &str) -> bool {
     match element {
         ModelElement::Error(operation, code) => {
-            code == expected_code
-                && (operations.is_empty() || operations.contains(&operation.as_str()))
+            code == expected_code && (operations.is_empty() || operations.contains(&operation.as_str()))
         }
         _ => false,
     }
@@ -187,12 +155,7 @@ fn is_about_custom_key_stores(element: &ModelElement) -> bool {
                 || is_error(element, &unsupported, "UnsupportedOperationException")
         }
         ModelElement::Member(_, shape, name) => {
-            let names = [
-                "CustomKeyStoreId",
-                "CloudHsmClusterId",
-                "XksKeyId",
-                "XksKeyConfiguration",
-            ];
+            let names = ["CustomKeyStoreId", "CloudHsmClusterId", "XksKeyId", "XksKeyConfiguration"];
             shape == "XksKeyConfigurationType" || names.contains(&name.as_str())
         }
         ModelElement::EnumValue(_, _, value) => {
@@ -210,17 +173,12 @@ fn assert_fully_covered(coverage: &Coverage) {
     let all = all_elements(tested_operations.iter().copied());
     let is_constant = |element: &ModelElement| match element {
         ModelElement::Member(Direction::Response, shape, name) => {
-            let entry = CONSTANT_MEMBERS
-                .iter()
-                .find(|known| (known.0, known.1) == (shape, name));
+            let entry = CONSTANT_MEMBERS.iter().find(|known| (known.0, known.1) == (shape, name));
             entry.is_some_and(|known| coverage.only_value(shape, name) == Some(known.2))
         }
         _ => false,
     };
-    let mut missing: BTreeSet<_> = all
-        .iter()
-        .filter(|element| !coverage.is_covered(element))
-        .collect();
+    let mut missing: BTreeSet<_> = all.iter().filter(|element| !coverage.is_covered(element)).collect();
     println!(
         "{} operations, {} model elements, {} covered",
         tested_operations.len(),
@@ -229,11 +187,7 @@ fn assert_fully_covered(coverage: &Coverage) {
     );
     // Removes the matching elements from `missing`, prints their count, and returns them.
     let mut exempt = |label: &str, filter: &dyn Fn(&ModelElement) -> bool| {
-        let exempted: Vec<_> = missing
-            .iter()
-            .copied()
-            .filter(|element| filter(element))
-            .collect();
+        let exempted: Vec<_> = missing.iter().copied().filter(|element| filter(element)).collect();
         for element in &exempted {
             missing.remove(*element);
         }
@@ -242,8 +196,7 @@ fn assert_fully_covered(coverage: &Coverage) {
     };
     let is_always_rejected = |element: &ModelElement| {
         let mut known = ALWAYS_REJECTED.iter();
-        known.any(|(shape, name)| *element == enum_value(Direction::Request, shape, name))
-            && coverage.rejected(element)
+        known.any(|(shape, name)| *element == enum_value(Direction::Request, shape, name)) && coverage.rejected(element)
     };
     let _ = exempt("one value only", &is_constant);
     let _ = exempt("always rejected", &is_always_rejected);
@@ -253,36 +206,19 @@ fn assert_fully_covered(coverage: &Coverage) {
         for element in &exempted {
             println!("    {element}");
         }
-        assert!(
-            !exempted.is_empty(),
-            "this exception is no longer needed: {reason}"
-        );
+        assert!(!exempted.is_empty(), "this exception is no longer needed: {reason}");
     }
     for element in &missing {
         println!("not covered: {element}");
     }
-    assert!(
-        missing.is_empty(),
-        "{} model elements are not covered",
-        missing.len()
-    );
+    assert!(missing.is_empty(), "{} model elements are not covered", missing.len());
     // AWS KMS also returns these, although the model lacks them: the item counts of lists, and newer key specs in the
     // deprecated `CustomerMasterKeySpec`.
-    let counts = [
-        "ListKeysResponse.KeyCount",
-        "ListAliasesResponse.AliasCount",
-        "ListGrantsResponse.GrantCount",
-    ];
+    let counts = ["ListKeysResponse.KeyCount", "ListAliasesResponse.AliasCount", "ListGrantsResponse.GrantCount"];
     let known = |unexpected: &&String| {
         counts.contains(&unexpected.as_str()) || unexpected.starts_with("CustomerMasterKeySpec ")
     };
-    assert_eq!(
-        coverage
-            .unexpected
-            .iter()
-            .find(|unexpected| !known(unexpected)),
-        None
-    );
+    assert_eq!(coverage.unexpected.iter().find(|unexpected| !known(unexpected)), None);
 }
 
 /// Catches an operation, member, enum value or error of the service model that Keyrum lacks, ignores, or returns with

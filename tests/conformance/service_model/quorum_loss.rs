@@ -13,15 +13,7 @@ use crate::conformance::coverage::operations;
 use crate::conformance::prepared_keys::{Fixture, FreshKey, MULTI_REGION, SINGLE_REGION, new_key};
 
 fn is_read_only(operation: &str) -> bool {
-    let reads = [
-        "Describe",
-        "Get",
-        "List",
-        "Generate",
-        "Encrypt",
-        "Decrypt",
-        "ReEncrypt",
-    ];
+    let reads = ["Describe", "Get", "List", "Generate", "Encrypt", "Decrypt", "ReEncrypt"];
     let uses = ["Sign", "Verify", "Derive", "Encapsulate", "Decapsulate"];
     let mut names = reads.iter().chain(&uses);
     names.any(|name| operation.starts_with(name))
@@ -43,8 +35,7 @@ pub(super) async fn valid_requests(kms: &KmsClient) -> Vec<(&'static str, Value)
     let disabled = new_key(kms, SYMMETRIC, SINGLE_REGION).await;
     let pending_deletion = new_key(kms, SYMMETRIC, SINGLE_REGION).await;
     kms.ok("DisableKey", json!({"KeyId": disabled})).await;
-    kms.ok("ScheduleKeyDeletion", json!({"KeyId": pending_deletion}))
-        .await;
+    kms.ok("ScheduleKeyDeletion", json!({"KeyId": pending_deletion})).await;
     let replica = json!({"KeyId": keys[0].id, "ReplicaRegion": SECOND_REGION});
     for operation in operations().filter(|name| !name.contains("CustomKeyStore")) {
         let kind = KeyKind::for_operation(operation);
@@ -56,9 +47,7 @@ pub(super) async fn valid_requests(kms: &KmsClient) -> Vec<(&'static str, Value)
             "ReplicateKey" => {
                 json!({"KeyId": new_key(kms, SYMMETRIC, MULTI_REGION).await, "ReplicaRegion": SECOND_REGION})
             }
-            _ => key
-                .expect("a key of each kind was prepared")
-                .request_body(operation),
+            _ => key.expect("a key of each kind was prepared").request_body(operation),
         };
         requests.push((operation, body));
     }
@@ -70,12 +59,7 @@ pub(super) async fn valid_requests(kms: &KmsClient) -> Vec<(&'static str, Value)
 
 /// Writes that contact a quorum, and in some cases the other Region, before they propose a command. Without a quorum,
 /// they never reach the proposal.
-const READ_BEFORE_PROPOSING: [&str; 4] = [
-    "CreateGrant",
-    "ImportKeyMaterial",
-    "ReplicateKey",
-    "UpdatePrimaryRegion",
-];
+const READ_BEFORE_PROPOSING: [&str; 4] = ["CreateGrant", "ImportKeyMaterial", "ReplicateKey", "UpdatePrimaryRegion"];
 
 async fn wait_until_enabled(kms: &KmsClient, id: &str) {
     wait::until_true("enabled replica", wait::LONG, async || {
@@ -105,17 +89,11 @@ pub(super) async fn cover(main_client: &KmsClient) {
     let all = (1..=3).map(|id| format!("{FIRST_REGION}/{id}"));
     let others: Vec<_> = all.filter(|node| *node != leader).collect();
     let client_of = |node: &str| {
-        let id = node
-            .rsplit('/')
-            .next()
-            .expect("a node's name ends with its ID");
+        let id = node.rsplit('/').next().expect("a node's name ends with its ID");
         let nodes = &cluster.ready().regions[FIRST_REGION].nodes;
         let node = nodes.iter().find(|node| node.id.to_string() == id);
         let endpoint = node.expect("the cluster has the node").api.clone();
-        KmsClient {
-            endpoint,
-            ..kms.clone()
-        }
+        KmsClient { endpoint, ..kms.clone() }
     };
 
     // The leader does not notice that its followers are paused. It still proposes commands, whose outcome is then
@@ -123,17 +101,11 @@ pub(super) async fn cover(main_client: &KmsClient) {
     for node in &others {
         cluster.command(&["pause", node]).await;
     }
-    let isolated = KmsClient {
-        read_mode: Some("local"),
-        ..client_of(&leader)
-    };
+    let isolated = KmsClient { read_mode: Some("local"), ..client_of(&leader) };
     let writes = requests.iter().filter(|(name, _)| !is_read_only(name));
     let writes = writes.filter(|(name, _)| !READ_BEFORE_PROPOSING.contains(name));
     let outcome_unknown_checks = writes.map(async |(operation, body)| {
-        let error = isolated
-            .call_once(operation, body)
-            .await
-            .expect_err("the Region has no quorum");
+        let error = isolated.call_once(operation, body).await.expect_err("the Region has no quorum");
         assert_eq!(error.code, "KMSInternalException", "{operation}: {error:?}");
     });
     join_all(outcome_unknown_checks).await;
@@ -144,10 +116,7 @@ pub(super) async fn cover(main_client: &KmsClient) {
 
     // A node that cannot connect to its leader proposes nothing, so its requests definitely fail.
     let leader = cluster.leader().await;
-    let others: Vec<_> = (1..=3)
-        .map(|id| format!("{FIRST_REGION}/{id}"))
-        .filter(|node| *node != leader)
-        .collect();
+    let others: Vec<_> = (1..=3).map(|id| format!("{FIRST_REGION}/{id}")).filter(|node| *node != leader).collect();
     cluster.command(&["kill", &others[1]]).await;
     cluster.command(&["kill", &leader]).await;
     let isolated = client_of(&others[0]);
@@ -156,10 +125,7 @@ pub(super) async fn cover(main_client: &KmsClient) {
             isolated.ok(operation, body.clone()).await;
             return;
         }
-        let error = isolated
-            .call_once(operation, body)
-            .await
-            .expect_err("the Region has no quorum");
+        let error = isolated.call_once(operation, body).await.expect_err("the Region has no quorum");
         let code = "DependencyTimeoutException";
         assert_eq!(error.code, code, "{operation}: {error:?}");
     });
@@ -168,6 +134,5 @@ pub(super) async fn cover(main_client: &KmsClient) {
     // GenerateRandom needs only one running node, so it fails only after the last one is killed.
     cluster.command(&["kill", &others[0]]).await;
     let random = json!({"NumberOfBytes": 8});
-    kms.assert_error("GenerateRandom", random, "DependencyTimeoutException")
-        .await;
+    kms.assert_error("GenerateRandom", random, "DependencyTimeoutException").await;
 }

@@ -24,9 +24,7 @@ const RECIPIENT_OPERATIONS: [(&str, &str); 5] = [
 pub(super) async fn cover(kms: &KmsClient, hypervisor: &Hypervisor) {
     let symmetric = new_key(kms, SYMMETRIC, SINGLE_REGION).await;
     let agreement_key = new_key(kms, KEY_AGREEMENT, SINGLE_REGION).await;
-    let peer = kms
-        .ok("GetPublicKey", json!({"KeyId": agreement_key}))
-        .await;
+    let peer = kms.ok("GetPublicKey", json!({"KeyId": agreement_key})).await;
     let body = json!({"KeyId": symmetric, "Plaintext": blob("x")});
     let encrypted = kms.ok("Encrypt", body).await;
     let request = |operation: &str| match operation {
@@ -52,29 +50,18 @@ pub(super) async fn cover(kms: &KmsClient, hypervisor: &Hypervisor) {
         // plaintext or encrypted, never both.
         let readers = async |response: &Value| {
             let encrypted = &response["CiphertextForRecipient"];
-            assert_ne!(
-                encrypted.is_null(),
-                response[plaintext_member].is_null(),
-                "{response}"
-            );
+            assert_ne!(encrypted.is_null(), response[plaintext_member].is_null(), "{response}");
             let readable_by = enclaves.iter().map(|enclave| {
-                let decrypted = encrypted
-                    .is_string()
-                    .then(|| enclave.try_decrypt(&decode_blob(encrypted)));
+                let decrypted = encrypted.is_string().then(|| enclave.try_decrypt(&decode_blob(encrypted)));
                 decrypted.flatten().is_some()
             });
-            json!([
-                response[plaintext_member].is_string(),
-                readable_by.collect::<Vec<_>>()
-            ])
+            json!([response[plaintext_member].is_string(), readable_by.collect::<Vec<_>>()])
         };
         let choices = [Value::Null, recipient.clone()];
-        kms.vary(operation, &body, "/Recipient", &choices, readers)
-            .await;
+        kms.vary(operation, &body, "/Recipient", &choices, readers).await;
         body["Recipient"] = recipient;
         let pointer = "/Recipient/AttestationDocument";
-        kms.vary(operation, &body, pointer, &documents(), readers)
-            .await;
+        kms.vary(operation, &body, pointer, &documents(), readers).await;
         let names = ["RSAES_OAEP_SHA_256", "RSAES_OAEP_SHA_1"].map(Value::from);
         let pointer = "/Recipient/KeyEncryptionAlgorithm";
         kms.vary(operation, &body, pointer, &names, readers).await;

@@ -18,10 +18,7 @@ const ON_DEMAND_ROTATIONS_MAX: usize = 25;
 pub(super) fn advance_clock(dev: &Dev, duration: &str) {
     let mut command = std::process::Command::new(keyrum());
     command.args(["clock", "advance", duration, "--data"]);
-    let output = command
-        .arg(dev.ready.data())
-        .output()
-        .expect("the keyrum binary starts");
+    let output = command.arg(dev.ready.data()).output().expect("the keyrum binary starts");
     assert!(output.status.success(), "{output:?}");
 }
 
@@ -30,18 +27,10 @@ pub(super) async fn cover(kms: &KmsClient, dev: &Dev) {
     let key = json!({"KeyId": id});
     let status = async |_: &Value| kms.ok("GetKeyRotationStatus", key.clone()).await;
     let days = [90.into(), 91.into()];
-    kms.vary(
-        "EnableKeyRotation",
-        &key,
-        "/RotationPeriodInDays",
-        &days,
-        status,
-    )
-    .await;
+    kms.vary("EnableKeyRotation", &key, "/RotationPeriodInDays", &days, status).await;
     // The period is now 91 days. Ten minutes before the automatic rotation, an on-demand rotation conflicts with it.
     advance_clock(dev, "90d 23h 50m");
-    kms.assert_error("RotateKeyOnDemand", key.clone(), "ConflictException")
-        .await;
+    kms.assert_error("RotateKeyOnDemand", key.clone(), "ConflictException").await;
     advance_clock(dev, "20m");
     wait::until_true("automatic rotation", wait::LONG, async || {
         let rotations = kms.ok("ListKeyRotations", key.clone()).await;
@@ -51,23 +40,18 @@ pub(super) async fn cover(kms: &KmsClient, dev: &Dev) {
 
     let at_quota = new_key(kms, SYMMETRIC, SINGLE_REGION).await;
     for _ in 0..ON_DEMAND_ROTATIONS_MAX {
-        kms.ok("RotateKeyOnDemand", json!({"KeyId": at_quota}))
-            .await;
+        kms.ok("RotateKeyOnDemand", json!({"KeyId": at_quota})).await;
     }
     let body = json!({"KeyId": at_quota});
-    kms.assert_error("RotateKeyOnDemand", body, "LimitExceededException")
-        .await;
+    kms.assert_error("RotateKeyOnDemand", body, "LimitExceededException").await;
     // HMAC keys support no rotation, and imported keys no automatic rotation.
     let mac = new_key(kms, MAC, SINGLE_REGION).await;
     let imported_key = new_key(kms, SYMMETRIC.imported(), SINGLE_REGION).await;
-    for (operation, id) in [
-        ("EnableKeyRotation", &mac),
-        ("RotateKeyOnDemand", &mac),
-        ("DisableKeyRotation", &imported_key),
-    ] {
+    for (operation, id) in
+        [("EnableKeyRotation", &mac), ("RotateKeyOnDemand", &mac), ("DisableKeyRotation", &imported_key)]
+    {
         let body = json!({"KeyId": id});
-        kms.assert_error(operation, body, "UnsupportedOperationException")
-            .await;
+        kms.assert_error(operation, body, "UnsupportedOperationException").await;
     }
 
     // An on-demand rotation stays in progress until every replica has the new material, and this replica is still being

@@ -46,11 +46,7 @@ async fn valid_message_types(kms: &KmsClient, request: &Value, response: &Value)
         body["Signature"] = response["Signature"].clone();
         body["SigningAlgorithm"] = response["SigningAlgorithm"].clone();
         let response = kms.call("Verify", &body).await;
-        observed.push(
-            response
-                .is_ok_and(|response| response["SignatureValid"] == true)
-                .into(),
-        );
+        observed.push(response.is_ok_and(|response| response["SignatureValid"] == true).into());
     }
     Value::Array(observed)
 }
@@ -77,31 +73,22 @@ async fn cover_algorithms(kms: &KmsClient) {
         let choices: Vec<Value> = algorithms.iter().map(|&name| name.into()).collect();
         let observe = async |response: &Value| {
             let observed = valid_message_types(&kms, &body, response).await;
-            assert!(
-                observed
-                    .as_array()
-                    .is_some_and(|observed| observed.contains(&true.into()))
-            );
+            assert!(observed.as_array().is_some_and(|observed| observed.contains(&true.into())));
             observed
         };
-        let responses = kms
-            .vary("Sign", &body, "/SigningAlgorithm", &choices, observe)
-            .await;
+        let responses = kms.vary("Sign", &body, "/SigningAlgorithm", &choices, observe).await;
         // Verify depends on the algorithm, the message and the signature.
         let signed = responses[0].as_ref().expect("the first algorithm is valid");
         let mut body = body.clone();
         body["Signature"] = signed["Signature"].clone();
         let valid = async |response: &Value| response["SignatureValid"].clone();
         let algorithm_pair = [choices[0].clone(), choices[1].clone()];
-        kms.vary("Verify", &body, "/SigningAlgorithm", &algorithm_pair, valid)
-            .await;
+        kms.vary("Verify", &body, "/SigningAlgorithm", &algorithm_pair, valid).await;
         body["SigningAlgorithm"] = choices[0].clone();
         let messages = [blob([7; 64]), blob([8; 64])];
-        kms.vary("Verify", &body, "/Message", &messages, valid)
-            .await;
+        kms.vary("Verify", &body, "/Message", &messages, valid).await;
         let signatures = [body["Signature"].clone(), blob("nonsense")];
-        kms.vary("Verify", &body, "/Signature", &signatures, valid)
-            .await;
+        kms.vary("Verify", &body, "/Signature", &signatures, valid).await;
         let last_operation = async || {
             let used = kms.ok("GetKeyLastUsage", json!({"KeyId": id}));
             used.await["KeyLastUsage"]["Operation"].clone()
@@ -119,8 +106,7 @@ async fn cover_algorithms(kms: &KmsClient) {
             body["Signature"] = response["Signature"].clone();
             kms.call("Verify", &body).await.is_ok().into()
         };
-        kms.vary("Sign", &body, "/Message", &messages, verifies_first_message)
-            .await;
+        kms.vary("Sign", &body, "/Message", &messages, verifies_first_message).await;
         assert!(signed["Signature"].is_string());
         let mut body = body.clone();
         body["Message"] = messages[0].clone();
@@ -134,11 +120,7 @@ async fn cover_message_types(kms: &KmsClient) {
     for (spec, algorithm, message_types) in [
         ("ECC_NIST_P521", "ECDSA_SHA_512", ["RAW", "DIGEST"]),
         ("ML_DSA_65", "ML_DSA_SHAKE_256", ["RAW", "EXTERNAL_MU"]),
-        (
-            "ECC_NIST_EDWARDS25519",
-            "ED25519_PH_SHA_512",
-            ["RAW", "PRE_HASH"],
-        ),
+        ("ECC_NIST_EDWARDS25519", "ED25519_PH_SHA_512", ["RAW", "PRE_HASH"]),
     ] {
         let kind = KeyKind { spec, ..SIGNING };
         let id = new_key(kms, kind, SINGLE_REGION).await;
@@ -146,17 +128,13 @@ async fn cover_message_types(kms: &KmsClient) {
         let body = json!({"KeyId": id, "Message": message, "SigningAlgorithm": algorithm});
         let choices = message_types.map(Value::from);
         let observe = async |response: &Value| valid_message_types(kms, &body, response).await;
-        let responses = kms
-            .vary("Sign", &body, "/MessageType", &choices, observe)
-            .await;
+        let responses = kms.vary("Sign", &body, "/MessageType", &choices, observe).await;
         for (index, response) in responses.into_iter().enumerate() {
             let mut body = body.clone();
-            body["Signature"] =
-                response.expect("both message types are valid")["Signature"].clone();
+            body["Signature"] = response.expect("both message types are valid")["Signature"].clone();
             let other = [choices[index].clone(), choices[1 - index].clone()];
             let valid = async |response: &Value| response["SignatureValid"].clone();
-            kms.vary("Verify", &body, "/MessageType", &other, valid)
-                .await;
+            kms.vary("Verify", &body, "/MessageType", &other, valid).await;
         }
     }
 }
@@ -167,9 +145,7 @@ async fn cover_public_keys(kms: &KmsClient) {
     for kind in [RSA_ENCRYPTION, SIGNING, KEY_AGREEMENT, ENCAPSULATION] {
         ids.push(new_key(kms, kind, SINGLE_REGION).await.into());
     }
-    kms.vary("GetPublicKey", &json!({}), "/KeyId", &ids, public_key_of)
-        .await;
+    kms.vary("GetPublicKey", &json!({}), "/KeyId", &ids, public_key_of).await;
     let mac = json!({"KeyId": new_key(kms, MAC, SINGLE_REGION).await});
-    kms.assert_error("GetPublicKey", mac, "UnsupportedOperationException")
-        .await;
+    kms.assert_error("GetPublicKey", mac, "UnsupportedOperationException").await;
 }

@@ -36,36 +36,19 @@ fn one_in(random: &mut Rng, number: u8) -> bool {
 }
 
 fn condition(random: &mut Rng, is_identity_policy: bool) -> Value {
-    let region = random
-        .choice([if is_identity_policy { "*" } else { HERE }, "*", REGIONS[0]])
-        .unwrap();
+    let region = random.choice([if is_identity_policy { "*" } else { HERE }, "*", REGIONS[0]]).unwrap();
     let mut conditions = json!({});
     for _ in 0..random.usize(..3) {
         let (kind, key, value) = match random.u8(..if is_identity_policy { 9 } else { 6 }) {
-            0 | 1 => (
-                "",
-                "kms:EncryptionContext:tenant",
-                random.choice(["a", "ab", "a*", "*b"]).unwrap().to_owned(),
-            ),
+            0 | 1 => ("", "kms:EncryptionContext:tenant", random.choice(["a", "ab", "a*", "*b"]).unwrap().to_owned()),
             2 => ("", "kms:ViaService", format!("s3.{region}.amazonaws.com")),
             3 => ("", "aws:RequestedRegion", region.to_owned()),
             4 => ("", "kms:RequestAlias", "alias/*".to_owned()),
-            5 => (
-                "ForAnyValue:",
-                "kms:EncryptionContextKeys",
-                "tenant".to_owned(),
-            ),
+            5 => ("ForAnyValue:", "kms:EncryptionContextKeys", "tenant".to_owned()),
             6 => ("ForAnyValue:", "kms:ResourceAliases", "alias/*".to_owned()),
             _ => ("", "aws:ResourceTag/team", "red".to_owned()),
         };
-        let operator = random
-            .choice([
-                "StringLike",
-                "StringLike",
-                "StringNotLike",
-                "StringLikeIfExists",
-            ])
-            .unwrap();
+        let operator = random.choice(["StringLike", "StringLike", "StringNotLike", "StringLikeIfExists"]).unwrap();
         conditions[format!("{kind}{operator}")][key] = value.into();
     }
     conditions
@@ -84,27 +67,15 @@ fn key_statement(random: &mut Rng) -> Value {
         SERVICE | "root" => json!({ "Service": SERVICE }),
         name => json!({ "AWS": arn(name) }),
     };
-    merged(
-        random_statement(random, false),
-        &json!({ "Principal": principal }),
-    )
+    merged(random_statement(random, false), &json!({ "Principal": principal }))
 }
 
 fn identity_policy(random: &mut Rng, keys: &[String]) -> Value {
     policy(Value::from_iter((0..4).map(|_| {
-        let region = random
-            .choice(["*", "*", "*", REGIONS[0], REGIONS[1]])
-            .unwrap();
-        let key = if one_in(random, 4) {
-            "*"
-        } else {
-            random.choice(keys).unwrap()
-        };
+        let region = random.choice(["*", "*", "*", REGIONS[0], REGIONS[1]]).unwrap();
+        let key = if one_in(random, 4) { "*" } else { random.choice(keys).unwrap() };
         let resource = format!("arn:aws:kms:{region}:{ACCOUNT}:key/{key}");
-        merged(
-            random_statement(random, true),
-            &json!({ "Resource": resource }),
-        )
+        merged(random_statement(random, true), &json!({ "Resource": resource }))
     })))
 }
 
@@ -117,83 +88,42 @@ struct Plan {
 }
 
 async fn configure_member(dev: &Dev, random: &mut Rng, plan: &Plan, region: &str) {
-    let send = async |operation, body| {
-        call_ok(
-            dev,
-            region,
-            operation,
-            merged(body, &json!({ "KeyId": plan.id })),
-        )
-        .await
-    };
+    let send =
+        async |operation, body| call_ok(dev, region, operation, merged(body, &json!({ "KeyId": plan.id }))).await;
     let target = match random.u8(..12) {
         0 => Value::Null,
         1 => call_ok(dev, region, "CreateKey", json!({})).await["KeyMetadata"]["KeyId"].take(),
         _ => json!(plan.id),
     };
     if !target.is_null() {
-        call_ok(
-            dev,
-            region,
-            "CreateAlias",
-            json!({ "AliasName": plan.alias, "TargetKeyId": target }),
-        )
-        .await;
+        call_ok(dev, region, "CreateAlias", json!({ "AliasName": plan.alias, "TargetKeyId": target })).await;
     }
     if !one_in(random, 4) {
-        send(
-            "TagResource",
-            json!({ "Tags": [{ "TagKey": "team", "TagValue": "red" }] }),
-        )
-        .await;
+        send("TagResource", json!({ "Tags": [{ "TagKey": "team", "TagValue": "red" }] })).await;
     }
     if !one_in(random, 6) {
         send("CreateGrant", plan.grant.clone()).await;
     }
     if one_in(random, 12) {
-        send(
-            random
-                .choice(["DisableKey", "ScheduleKeyDeletion"])
-                .unwrap(),
-            json!({}),
-        )
-        .await;
+        send(random.choice(["DisableKey", "ScheduleKeyDeletion"]).unwrap(), json!({})).await;
     }
     let mut statements = plan.statements.clone();
     statements.retain(|_| !one_in(random, 16));
     statements.extend(one_in(random, 6).then(|| key_statement(random)));
     statements.push(statement(json!({ "Principal": { "AWS": arn(MAKER) } })));
     let text = policy(statements).to_string().replace(HERE, region);
-    send(
-        "PutKeyPolicy",
-        json!({ "Policy": text, "BypassPolicyLockoutSafetyCheck": true }),
-    )
-    .await;
+    send("PutKeyPolicy", json!({ "Policy": text, "BypassPolicyLockoutSafetyCheck": true })).await;
 }
 
 async fn create_key(dev: &Dev, random: &mut Rng, number: usize) -> String {
     let replicas = &REGIONS[1..random.choice([1, 2, 2, 2, 2, 3, 3, 3]).unwrap()];
-    let created = call_ok(
-        dev,
-        REGIONS[0],
-        "CreateKey",
-        json!({ "MultiRegion": !replicas.is_empty() }),
-    )
-    .await;
+    let created = call_ok(dev, REGIONS[0], "CreateKey", json!({ "MultiRegion": !replicas.is_empty() })).await;
     let id = created["KeyMetadata"]["KeyId"].as_str().unwrap().to_owned();
     for region in replicas {
-        call_ok(
-            dev,
-            REGIONS[0],
-            "ReplicateKey",
-            json!({ "KeyId": id, "ReplicaRegion": region }),
-        )
-        .await;
+        call_ok(dev, REGIONS[0], "ReplicateKey", json!({ "KeyId": id, "ReplicaRegion": region })).await;
     }
     control(dev, "POST", "settle", json!({})).await;
-    let constraint = random
-        .choice(["EncryptionContextEquals", "EncryptionContextSubset"])
-        .unwrap();
+    let constraint = random.choice(["EncryptionContextEquals", "EncryptionContextSubset"]).unwrap();
     let plan = Plan {
         id,
         alias: format!("alias/{number}"),
@@ -221,47 +151,18 @@ pub(super) async fn deploy(dev: &Dev, random: &mut Rng) -> Deployment {
         credentials.insert(user, create_user(dev, &user[5..]).await);
     }
     for role in ["role/a", "role/b"] {
-        iam(
-            dev,
-            &format!(
-                "CreateRole&RoleName={}&AssumeRolePolicyDocument={TRUST}",
-                &role[5..]
-            ),
-        )
-        .await;
+        iam(dev, &format!("CreateRole&RoleName={}&AssumeRolePolicyDocument={TRUST}", &role[5..])).await;
         let form = format!("AssumeRole&RoleArn={}&RoleSessionName=test", arn(role));
-        credentials.insert(
-            role,
-            credentials_in(&sts_as(dev, &root, REGIONS[0], &form).await.text()),
-        );
+        credentials.insert(role, credentials_in(&sts_as(dev, &root, REGIONS[0], &form).await.text()));
     }
     let mut keys = Vec::new();
     for number in 0..KEYS {
         keys.push(create_key(dev, random, number).await);
     }
-    for action in [
-        "PutRolePolicy&RoleName=a",
-        "PutRolePolicy&RoleName=b",
-        "PutUserPolicy&UserName=u",
-        "CreatePolicy",
-    ] {
-        iam(
-            dev,
-            &format!(
-                "{action}&PolicyName=p&PolicyDocument={}",
-                identity_policy(random, &keys)
-            ),
-        )
-        .await;
+    for action in ["PutRolePolicy&RoleName=a", "PutRolePolicy&RoleName=b", "PutUserPolicy&UserName=u", "CreatePolicy"] {
+        iam(dev, &format!("{action}&PolicyName=p&PolicyDocument={}", identity_policy(random, &keys))).await;
     }
-    iam(
-        dev,
-        &format!(
-            "PutRolePermissionsBoundary&RoleName=b&PermissionsBoundary={}",
-            arn("policy/p")
-        ),
-    )
-    .await;
+    iam(dev, &format!("PutRolePermissionsBoundary&RoleName=b&PermissionsBoundary={}", arn("policy/p"))).await;
     control(dev, "POST", "settle", json!({})).await;
     Deployment { keys, credentials }
 }

@@ -14,10 +14,7 @@ fn policy(statements: impl Into<Value>) -> Value {
 
 /// Returns a statement that allows everything, except as `changes` says.
 fn statement(changes: Value) -> Value {
-    merged(
-        json!({ "Effect": "Allow", "Action": "kms:*", "Resource": "*" }),
-        &changes,
-    )
+    merged(json!({ "Effect": "Allow", "Action": "kms:*", "Resource": "*" }), &changes)
 }
 
 fn merged(mut object: Value, changes: &Value) -> Value {

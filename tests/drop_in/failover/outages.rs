@@ -27,8 +27,7 @@ struct Call {
 /// Returns the generator's name for a principal in a report.
 fn principal_of(name: &Value) -> &'static str {
     let mut all = PRINCIPALS.into_iter().chain([MAKER]);
-    all.find(|principal| name.as_str().unwrap().ends_with(principal))
-        .unwrap_or(SERVICE)
+    all.find(|principal| name.as_str().unwrap().ends_with(principal)).unwrap_or(SERVICE)
 }
 
 impl Call {
@@ -45,11 +44,7 @@ impl Call {
     }
 
     fn all(number: usize, key_id: &str) -> impl Iterator<Item = Self> {
-        let contexts = [
-            json!({}),
-            json!({ "tenant": "a" }),
-            json!({ "tenant": "ab" }),
-        ];
+        let contexts = [json!({}), json!({ "tenant": "a" }), json!({ "tenant": "ab" })];
         (0..PRINCIPALS.len() * 24).map(move |index| Self {
             principal: PRINCIPALS[index / 24],
             operation: OPERATIONS[index % 2].to_owned(),
@@ -61,9 +56,7 @@ impl Call {
     }
 
     fn is_in(&self, finding: &Value) -> bool {
-        items(&finding["principals"])
-            .iter()
-            .any(|name| principal_of(name) == self.principal)
+        items(&finding["principals"]).iter().any(|name| principal_of(name) == self.principal)
             && items(&finding["operations"]).contains(&json!(self.operation))
     }
 }
@@ -87,67 +80,35 @@ impl Client<'_> {
             request = request.header("x-keyrum-service-principal", &SERVICE.replace(HERE, region));
         }
         let url = &self.dev.ready.endpoint;
-        let request = request.signed_with(
-            &self.deployment.credentials[call.principal],
-            (url, region, "kms"),
-        );
+        let request = request.signed_with(&self.deployment.credentials[call.principal], (url, region, "kms"));
         request.send(url).await.unwrap().json()
     }
 
     /// Returns whether a call succeeds with the right key.
     async fn works(&mut self, region: &str, call: &Call) -> bool {
-        let (plaintext, name) = (
-            ("Plaintext", &json!("c2VjcmV0")),
-            format!("{}{}", call.key_id, call.context),
-        );
+        let (plaintext, name) = (("Plaintext", &json!("c2VjcmV0")), format!("{}{}", call.key_id, call.context));
         if !self.ciphertexts.contains_key(&name) {
-            let encrypt = Call {
-                principal: MAKER,
-                operation: "Encrypt".to_owned(),
-                alias: None,
-                ..call.clone()
-            };
+            let encrypt = Call { principal: MAKER, operation: "Encrypt".to_owned(), alias: None, ..call.clone() };
             let ciphertext = self.send(region, &encrypt, plaintext).await["CiphertextBlob"].take();
             self.ciphertexts.insert(name.clone(), ciphertext);
         }
-        let data = if call.operation == "Encrypt" {
-            plaintext
-        } else {
-            ("CiphertextBlob", &self.ciphertexts[&name])
-        };
-        self.send(region, call, data).await["KeyId"]
-            .as_str()
-            .is_some_and(|arn| arn.ends_with(&call.key_id))
+        let data = if call.operation == "Encrypt" { plaintext } else { ("CiphertextBlob", &self.ciphertexts[&name]) };
+        self.send(region, call, data).await["KeyId"].as_str().is_some_and(|arn| arn.ends_with(&call.key_id))
     }
 }
 
 /// Returns the calls that work before the outage, and the examples of the reported breaks, which must work too.
-async fn calls_before(
-    client: &mut Client<'_>,
-    lost: &str,
-    findings: &[Value],
-    text: &str,
-) -> (Vec<Call>, Vec<Call>) {
+async fn calls_before(client: &mut Client<'_>, lost: &str, findings: &[Value], text: &str) -> (Vec<Call>, Vec<Call>) {
     let (ids, mut uses, mut breaks) = (client.deployment.keys.clone(), Vec::new(), Vec::new());
-    for call in ids
-        .iter()
-        .enumerate()
-        .flat_map(|(number, id)| Call::all(number, id))
-    {
+    for call in ids.iter().enumerate().flat_map(|(number, id)| Call::all(number, id)) {
         if client.works(lost, &call).await {
             uses.push(call);
         }
     }
-    for finding in findings
-        .iter()
-        .filter(|finding| finding["status"] == "broken")
-    {
+    for finding in findings.iter().filter(|finding| finding["status"] == "broken") {
         assert!(!items(&finding["examples"]).is_empty(), "{finding}: {text}");
         for call in items(&finding["examples"]).iter().map(Call::of_example) {
-            assert!(
-                client.works(lost, &call).await,
-                "never worked: {call:?}: {text}"
-            );
+            assert!(client.works(lost, &call).await, "never worked: {call:?}: {text}");
             breaks.push(call);
         }
     }
@@ -161,81 +122,45 @@ async fn check_seed(dev: &Dev, seed: u64) -> Vec<String> {
     let (lost, ids) = (REGIONS[usize::from(seed % 3 == 2)], deployment.keys.clone());
     let request = json!({ "lose": lost, "operations": OPERATIONS, "keys": ids });
     let report = control(dev, "POST", "failover/check", request.clone()).await;
-    let (keys, findings) = (
-        items(&report["outages"][0]["keys"]),
-        items(&report["outages"][0]["findings"]),
-    );
+    let (keys, findings) = (items(&report["outages"][0]["keys"]), items(&report["outages"][0]["findings"]));
     let text = format!("seed {seed}\n{}", report["text"].as_str().unwrap());
-    assert!(
-        !text.contains("policy explain"),
-        "a cause is unknown: {text}"
-    );
+    assert!(!text.contains("policy explain"), "a cause is unknown: {text}");
 
-    let mut client = Client {
-        dev,
-        deployment,
-        ciphertexts: BTreeMap::new(),
-    };
+    let mut client = Client { dev, deployment, ciphertexts: BTreeMap::new() };
     let (uses, breaks) = calls_before(&mut client, lost, findings, &text).await;
     let outage = json!({ "fault": "outage", "region": lost });
     control(dev, "POST", "faults", outage).await;
-    for (call, region) in breaks
-        .iter()
-        .flat_map(|call| REGIONS.map(|region| (call, region)))
-    {
-        assert!(
-            !client.works(region, call).await,
-            "works in {region}: {call:?}: {text}"
-        );
+    for (call, region) in breaks.iter().flat_map(|call| REGIONS.map(|region| (call, region))) {
+        assert!(!client.works(region, call).await, "works in {region}: {call:?}: {text}");
     }
     // With the recorded calls, the check must be certain about each of them.
     let informed = control(dev, "POST", "failover/check", request).await;
     for call in &uses {
         let key_in = |report: &Value| {
-            items(&report["outages"][0]["keys"])
-                .iter()
-                .find(|key| key["key_id"] == call.key_id)
-                .cloned()
-                .unwrap()
+            items(&report["outages"][0]["keys"]).iter().find(|key| key["key_id"] == call.key_id).cloned().unwrap()
         };
         let (key, mut survives) = (key_in(&report), false);
         for region in REGIONS.into_iter().filter(|region| *region != lost) {
             let works = client.works(region, call).await;
-            assert!(
-                works || !items(&key["survivors"]).contains(&json!(region)),
-                "fails in {region}: {call:?}: {text}"
-            );
+            assert!(works || !items(&key["survivors"]).contains(&json!(region)), "fails in {region}: {call:?}: {text}");
             survives |= works;
         }
-        let is_reported = items(&key["findings"])
-            .iter()
-            .any(|index| call.is_in(&findings[index.as_u64().unwrap() as usize]));
-        assert!(
-            survives || is_reported && key_in(&informed)["status"] == "broken",
-            "not reported: {call:?}: {text}"
-        );
+        let is_reported =
+            items(&key["findings"]).iter().any(|index| call.is_in(&findings[index.as_u64().unwrap() as usize]));
+        assert!(survives || is_reported && key_in(&informed)["status"] == "broken", "not reported: {call:?}: {text}");
         assert_ne!(key["status"], "unused", "{call:?}: {text}");
     }
-    let seen = keys
-        .iter()
-        .map(|key| &key["status"])
-        .chain(findings.iter().map(|finding| &finding["cause"]));
+    let seen = keys.iter().map(|key| &key["status"]).chain(findings.iter().map(|finding| &finding["cause"]));
     seen.map(|name| name.as_str().unwrap().to_owned()).collect()
 }
 
 async fn check_seeds(seeds: std::ops::Range<u64>, expected: &str) {
-    let (dev, mut seen) = (
-        small_cluster(&["--regions", &REGIONS.join(",")]).await,
-        BTreeSet::new(),
-    );
+    let (dev, mut seen) = (small_cluster(&["--regions", &REGIONS.join(",")]).await, BTreeSet::new());
     for seed in seeds {
         seen.extend(check_seed(&dev, seed).await);
         control(&dev, "POST", "reset", json!({})).await;
     }
-    assert!(
-        expected.split(' ').all(|name| seen.contains(name)),
-        "the seeds reached only {seen:?}"
-    );
+    assert!(expected.split(' ').all(|name| seen.contains(name)), "the seeds reached only {seen:?}");
 }
 
 /// Catches a reported break that does not happen, and a failure that was not reported.
@@ -248,9 +173,5 @@ async fn predictions_match_real_outages() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes; `make long-faults` runs it"]
 async fn many_predictions_match_real_outages() {
-    check_seeds(
-        4..100,
-        "ok unused key-state alias-missing alias-target boundary tag",
-    )
-    .await;
+    check_seeds(4..100, "ok unused key-state alias-missing alias-target boundary tag").await;
 }

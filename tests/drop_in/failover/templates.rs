@@ -13,45 +13,24 @@ use crate::drop_in::{ACCOUNT, control, small_cluster, write_file};
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/cdk-app");
 
 async fn run(line: &str) -> std::process::Output {
-    Command::new(keyrum())
-        .args(["failover", "check"])
-        .args(line.split_whitespace())
-        .output()
-        .await
-        .unwrap()
+    Command::new(keyrum()).args(["failover", "check"]).args(line.split_whitespace()).output().await.unwrap()
 }
 
 async fn expect(line: &str, code: i32, text: &str) {
     let output = run(line).await;
     let printed = combined_output(&output);
-    assert!(
-        output.status.code() == Some(code) && printed.contains(text),
-        "{line}: {}: {printed}",
-        output.status
-    );
+    assert!(output.status.code() == Some(code) && printed.contains(text), "{line}: {}: {printed}", output.status);
 }
 
 /// Catches a check that misses the tutorial's bug, points to another line, or rejects its fix.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_example_breaks_until_it_is_fixed() {
-    let template =
-        std::fs::read_to_string(format!("{EXAMPLE}/cdk.out/Orders.template.json")).unwrap();
+    let template = std::fs::read_to_string(format!("{EXAMPLE}/cdk.out/Orders.template.json")).unwrap();
     // The statement's brace is two lines above its first action.
-    let line = template
-        .lines()
-        .position(|line| line.contains("kms:Decrypt"))
-        .unwrap()
-        - 1;
-    let cause = format!(
-        "names only the primary key's ARN ({EXAMPLE}/cdk.out/Orders.template.json, line {line})"
-    );
+    let line = template.lines().position(|line| line.contains("kms:Decrypt")).unwrap() - 1;
+    let cause = format!("names only the primary key's ARN ({EXAMPLE}/cdk.out/Orders.template.json, line {line})");
     expect(&format!("--seed-file {EXAMPLE}/cdk.out"), 1, &cause).await;
-    expect(
-        &format!("--seed-file {EXAMPLE}/fixed.out"),
-        0,
-        "alias/orders  ok in eu-west-1, for 1 role",
-    )
-    .await;
+    expect(&format!("--seed-file {EXAMPLE}/fixed.out"), 0, "alias/orders  ok in eu-west-1, for 1 role").await;
     expect(&format!("--seed-file {EXAMPLE}/missing"), 2, "missing").await;
 }
 
@@ -61,11 +40,7 @@ async fn selectors_and_unreachable_regions_set_the_exit_status() {
     let dev = small_cluster(&["--seed-file", &format!("{EXAMPLE}/cdk.out")]).await;
     let cluster = format!("--endpoint {}", dev.ready.endpoint);
     for (flags, code, text) in [
-        (
-            "--key Key --principal Role --operation decrypt",
-            1,
-            "role/orders cannot Decrypt in eu-west-1\n",
-        ),
+        ("--key Key --principal Role --operation decrypt", 1, "role/orders cannot Decrypt in eu-west-1\n"),
         ("--lose eu-west-1", 0, "ok in us-east-1, for the root user"),
         ("--accept-key alias/ord*", 0, "1 accepted"),
         ("--accept-principal orders", 0, "1 accepted"),
@@ -79,53 +54,29 @@ async fn selectors_and_unreachable_regions_set_the_exit_status() {
     ] {
         expect(&format!("{cluster} {flags}"), code, text).await;
     }
-    for fault in [
-        json!({ "fault": "outage", "region": "eu-west-1" }),
-        json!({ "fault": "kill", "node": "eu-west-1/1" }),
-    ] {
+    for fault in
+        [json!({ "fault": "outage", "region": "eu-west-1" }), json!({ "fault": "kill", "node": "eu-west-1/1" })]
+    {
         control(&dev, "DELETE", "faults", json!({})).await;
         control(&dev, "POST", "faults", fault).await;
         expect(&cluster, 3, "eu-west-1 is unreachable").await;
     }
     let empty = small_cluster(&[]).await;
-    expect(
-        &format!("--endpoint {}", empty.ready.endpoint),
-        2,
-        "there are no keys",
-    )
-    .await;
+    expect(&format!("--endpoint {}", empty.ready.endpoint), 2, "there are no keys").await;
 }
 
 /// Catches a recorded call that counts as ok, although its session policy may name only the primary key.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_policy_is_unchecked() {
     let dev = small_cluster(&["--seed-file", &format!("{EXAMPLE}/fixed.out")]).await;
-    iam(
-        &dev,
-        &format!("UpdateAssumeRolePolicy&RoleName=orders&PolicyDocument={TRUST}"),
-    )
-    .await;
-    let limit = policy(statement(
-        json!({ "Resource": "arn:aws:kms:us-east-1:*:*" }),
-    ));
-    let form = format!(
-        "AssumeRole&RoleArn=arn:aws:iam::{ACCOUNT}:role/orders&RoleSessionName=test&Policy={limit}"
-    );
+    iam(&dev, &format!("UpdateAssumeRolePolicy&RoleName=orders&PolicyDocument={TRUST}")).await;
+    let limit = policy(statement(json!({ "Resource": "arn:aws:kms:us-east-1:*:*" })));
+    let form = format!("AssumeRole&RoleArn=arn:aws:iam::{ACCOUNT}:role/orders&RoleSessionName=test&Policy={limit}");
     let root = Credentials::new("test", "test", None, None, "tests");
     let session = credentials_in(&sts_as(&dev, &root, REGIONS[0], &form).await.text());
     let body = json!({ "KeyId": "alias/orders", "Plaintext": "c2VjcmV0" });
-    assert_eq!(
-        call_as(&dev, &session, REGIONS[0], "Encrypt", &body)
-            .await
-            .status,
-        200
-    );
-    expect(
-        &format!("--endpoint {}", dev.ready.endpoint),
-        3,
-        "had session policies",
-    )
-    .await;
+    assert_eq!(call_as(&dev, &session, REGIONS[0], "Encrypt", &body).await.status, 200);
+    expect(&format!("--endpoint {}", dev.ready.endpoint), 3, "had session policies").await;
 }
 
 /// Catches an unevaluated AWS managed policy that hides a use, and one that is reported although it cannot matter.
@@ -133,8 +84,7 @@ async fn a_session_policy_is_unchecked() {
 async fn a_managed_policy_is_unchecked_where_it_can_matter() {
     let deny = json!({ "Effect": "Deny", "Action": "kms:Decrypt", "Principal": "*",
         "Condition": { "StringEquals": { "aws:PrincipalType": "AssumedRole" } } });
-    let [mut main, standby] =
-        templates(&json!({ "active": {}, "stricter": { "replica": [deny] } }));
+    let [mut main, standby] = templates(&json!({ "active": {}, "stricter": { "replica": [deny] } }));
     let roles = [
         ("lambda", "service-role/AWSLambdaBasicExecutionRole", [0, 0]),
         ("secrets", "AWSSecretsManagerClientReadOnlyAccess", [0, 3]),
@@ -147,22 +97,16 @@ async fn a_managed_policy_is_unchecked_where_it_can_matter() {
             "ManagedPolicyArns": [format!("arn:aws:iam::aws:policy/{policy}")] } });
     }
     let dir = tempfile::tempdir().unwrap();
-    let (main, standby) = (
-        write_file(&dir, "main.json", &main.to_string()),
-        write_file(&dir, "standby.json", &standby.to_string()),
-    );
-    let dev = small_cluster(&[
-        &format!("--seed-file=Main={main}"),
-        &format!("--seed-file=Standby@eu-west-1={standby}"),
-    ])
-    .await;
+    let (main, standby) =
+        (write_file(&dir, "main.json", &main.to_string()), write_file(&dir, "standby.json", &standby.to_string()));
+    let dev =
+        small_cluster(&[&format!("--seed-file=Main={main}"), &format!("--seed-file=Standby@eu-west-1={standby}")])
+            .await;
     control(&dev, "POST", "settle", json!({})).await;
     let cluster = format!("--endpoint {} --lose us-east-1", dev.ready.endpoint);
     for (name, policy, codes) in roles {
         for (key, code) in ["active", "stricter"].into_iter().zip(codes) {
-            let line = format!(
-                "{cluster} --key alias/{key} --principal role/{name} --principal {ACCOUNT}:root"
-            );
+            let line = format!("{cluster} --key alias/{key} --principal role/{name} --principal {ACCOUNT}:root");
             expect(&line, code, if code == 0 { "ok in" } else { policy }).await;
         }
     }
@@ -174,36 +118,19 @@ async fn a_managed_policy_is_unchecked_where_it_can_matter() {
 /// statements of the key policies. `key` and `copy` are properties. `expect` maps each cause to a part of its finding.
 fn cases() -> Value {
     let when = |operator: &str, key: &str, value: &str| json!({ "Condition": { operator: { key: value } } });
-    let deny = |changes: Value| {
-        merged(
-            changes,
-            &json!({ "Effect": "Deny", "Action": "kms:Decrypt", "Principal": "*" }),
-        )
-    };
-    let service =
-        |name: &str, changes: Value| merged(changes, &json!({ "Principal": { "Service": name } }));
-    let (tenant, east) = (
-        "kms:EncryptionContext:tenant",
-        json!({ "Resource": { "Fn::Sub": "arn:aws:kms:us-east-1:*:key/${KEY}" } }),
-    );
+    let deny =
+        |changes: Value| merged(changes, &json!({ "Effect": "Deny", "Action": "kms:Decrypt", "Principal": "*" }));
+    let service = |name: &str, changes: Value| merged(changes, &json!({ "Principal": { "Service": name } }));
+    let (tenant, east) =
+        ("kms:EncryptionContext:tenant", json!({ "Resource": { "Fn::Sub": "arn:aws:kms:us-east-1:*:key/${KEY}" } }));
     let logs = |region: &str| {
         let arn = format!("arn:aws:logs:{region}:{ACCOUNT}:*");
-        service(
-            &format!("logs.{region}.amazonaws.com"),
-            when("ArnLike", "kms:EncryptionContext:aws:logs:arn", &arn),
-        )
+        service(&format!("logs.{region}.amazonaws.com"), when("ArnLike", "kms:EncryptionContext:aws:logs:arn", &arn))
     };
     let sns = |key: &str, value: &str| service("sns.amazonaws.com", when("StringLike", key, value));
-    let via = when(
-        "StringEquals",
-        "kms:ViaService",
-        "s3.us-east-1.amazonaws.com",
-    );
+    let via = when("StringEquals", "kms:ViaService", "s3.us-east-1.amazonaws.com");
     let tags = json!({ "Tags": [{ "Key": "team", "Value": "red" }] });
-    let ends = [
-        when("StringLike", tenant, "b*"),
-        deny(when("StringLike", tenant, "*z")),
-    ];
+    let ends = [when("StringLike", tenant, "b*"), deny(when("StringLike", tenant, "*z"))];
     json!({
         "harmless": { "role": [{}], "key": tags },
         "disabled": { "role": [{}], "copy": { "Enabled": false }, "expect": { "key-state": "EnableKey" } },
@@ -247,11 +174,7 @@ fn templates(cases: &Value) -> [Value; 2] {
     let resource = |kind: &str, properties: Value| json!({ "Type": format!("AWS::{kind}"), "Properties": properties });
     let role = |name: &str, key: &str, changes: &Value| {
         let both = statement(json!({ "Resource": { "Fn::Sub": "arn:aws:kms:*:*:key/${KEY}" } }));
-        let document: Value = policy(merged(both, changes))
-            .to_string()
-            .replace("KEY", key)
-            .parse()
-            .unwrap();
+        let document: Value = policy(merged(both, changes)).to_string().replace("KEY", key).parse().unwrap();
         let trust: Value = TRUST.parse().unwrap();
         resource(
             "IAM::Role",
@@ -260,28 +183,18 @@ fn templates(cases: &Value) -> [Value; 2] {
     };
     for (name, case) in cases.as_object().unwrap() {
         let key_policy = |side: &str| {
-            let own = [&case["both"], &case[side]]
-                .into_iter()
-                .filter_map(Value::as_array)
-                .flatten()
-                .cloned();
-            policy(Value::from_iter(
-                [json!({ "Principal": { "AWS": ACCOUNT } })]
-                    .into_iter()
-                    .chain(own)
-                    .map(statement),
-            ))
+            let own = [&case["both"], &case[side]].into_iter().filter_map(Value::as_array).flatten().cloned();
+            policy(Value::from_iter([json!({ "Principal": { "AWS": ACCOUNT } })].into_iter().chain(own).map(statement)))
         };
         let key = json!({ "MultiRegion": true, "KeyPolicy": key_policy("primary") });
         main["Resources"][name] = resource("KMS::Key", merged(key, &case["key"]));
         main["Outputs"][name] = json!({ "Value": { "Fn::GetAtt": [name, "Arn"] } });
-        let primary = json!({ "Fn::GetStackOutput": { "StackName": "Main", "Region": REGIONS[0], "OutputName": name } });
+        let primary =
+            json!({ "Fn::GetStackOutput": { "StackName": "Main", "Region": REGIONS[0], "OutputName": name } });
         let replica = json!({ "PrimaryKeyArn": primary, "KeyPolicy": key_policy("replica") });
         standby["Resources"][name] = resource("KMS::ReplicaKey", merged(replica, &case["copy"]));
-        let alias = resource(
-            "KMS::Alias",
-            json!({ "AliasName": format!("alias/{name}"), "TargetKeyId": { "Ref": name } }),
-        );
+        let alias =
+            resource("KMS::Alias", json!({ "AliasName": format!("alias/{name}"), "TargetKeyId": { "Ref": name } }));
         main["Resources"][format!("{name}Alias")] = alias.clone();
         if name != "noalias" {
             standby["Resources"][format!("{name}Alias")] = alias;
@@ -300,60 +213,30 @@ fn templates(cases: &Value) -> [Value; 2] {
 async fn each_cause_is_one_finding() {
     let (dir, cases) = (tempfile::tempdir().unwrap(), cases());
     let [main, standby] = templates(&cases).map(|template| format!("{template:#}"));
-    let (main, standby) = (
-        write_file(&dir, "main.json", &main),
-        write_file(&dir, "standby.json", &standby),
-    );
+    let (main, standby) = (write_file(&dir, "main.json", &main), write_file(&dir, "standby.json", &standby));
     let line = format!(
         "--seed-file Main={main} --seed-file Standby@eu-west-1={standby} --standby active=standby --standby unready=standby"
     );
     let output = run(&format!("{line} --json")).await;
-    assert_eq!(
-        output.status.code(),
-        Some(1),
-        "{}",
-        combined_output(&output)
-    );
+    assert_eq!(output.status.code(), Some(1), "{}", combined_output(&output));
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     let outage = &report["outages"][0];
     println!("{}", report["text"].as_str().unwrap());
     for (name, case) in cases.as_object().unwrap() {
-        let key = items(&outage["keys"])
-            .iter()
-            .find(|key| key["name"] == format!("alias/{name}"))
-            .unwrap();
+        let key = items(&outage["keys"]).iter().find(|key| key["name"] == format!("alias/{name}")).unwrap();
         let mut expected = case["expect"].as_object().cloned().unwrap_or_default();
         assert_eq!(key["status"] == "ok", expected.is_empty(), "{name}");
-        for finding in items(&key["findings"])
-            .iter()
-            .map(|index| &outage["findings"][index.as_u64().unwrap() as usize])
+        for finding in items(&key["findings"]).iter().map(|index| &outage["findings"][index.as_u64().unwrap() as usize])
         {
-            let part = expected
-                .remove(finding["cause"].as_str().unwrap())
-                .expect(name);
-            assert!(
-                finding.to_string().contains(part.as_str().unwrap()),
-                "{name}"
-            );
-            assert!(
-                finding["source"].is_object() || name == "stranger",
-                "{name}"
-            );
+            let part = expected.remove(finding["cause"].as_str().unwrap()).expect(name);
+            assert!(finding.to_string().contains(part.as_str().unwrap()), "{name}");
+            assert!(finding["source"].is_object() || name == "stranger", "{name}");
         }
         assert!(expected.is_empty(), "{name}");
     }
-    expect(
-        &format!("{line} --key alias/noalias --principal {ACCOUNT}:root --accept-alias alias/no*"),
-        0,
-        "1 accepted",
-    )
-    .await;
+    expect(&format!("{line} --key alias/noalias --principal {ACCOUNT}:root --accept-alias alias/no*"), 0, "1 accepted")
+        .await;
     // The standby's work also returns to its role.
-    expect(
-        &format!("{line} --key alias/active"),
-        0,
-        "ok in us-east-1, for 1 role",
-    )
-    .await;
+    expect(&format!("{line} --key alias/active"), 0, "ok in us-east-1, for 1 role").await;
     expect(&format!("{line} --key alias/vpc"), 3, "unchecked: role/vpc").await;
 }

@@ -13,18 +13,13 @@ const THIRD_REGION: &str = "ap-south-1";
 #[test]
 fn certificates_and_regions_reach_every_host() {
     if enter_private_network() {
-        tokio::runtime::Runtime::new()
-            .unwrap()
-            .block_on(rotate_certificates_and_add_region());
+        tokio::runtime::Runtime::new().unwrap().block_on(rotate_certificates_and_add_region());
     }
 }
 
 /// Returns the report of `certs status` for the host with the data directory `data`.
 fn certificates(data: &str) -> Value {
-    let status = run_ok(
-        &["cluster", "certs", "status", "--json", "--data", data],
-        "",
-    );
+    let status = run_ok(&["cluster", "certs", "status", "--json", "--data", data], "");
     serde_json::from_str(&status).unwrap()
 }
 
@@ -63,10 +58,7 @@ async fn rotate_certificates_and_add_region() {
     let stdout = String::from_utf8_lossy(&partial.stdout);
     let stderr = String::from_utf8_lossy(&partial.stderr);
     assert!(!partial.status.success());
-    assert!(
-        stdout.contains("us-east-1/2: switched all connections to its new certificate"),
-        "{stdout}"
-    );
+    assert!(stdout.contains("us-east-1/2: switched all connections to its new certificate"), "{stdout}");
     let rerun_advice = "keyrum cluster certs rotate us-east-1/3 eu-west-1/3";
     assert!(stderr.contains(rerun_advice), "{stderr}");
     let rotate_authority = [&rotate[..], &["--authority"]].concat();
@@ -80,19 +72,9 @@ async fn rotate_certificates_and_add_region() {
 
     // Interrupt a rotation of the CA once the second host trusts both CAs. Rerunning the command finishes it.
     let old_fingerprint = certificates(&second)["authorities"][0]["fingerprint"].clone();
-    let mut stopped = Command::new(keyrum())
-        .args(&rotate_authority)
-        .stdout(Stdio::null())
-        .spawn()
-        .unwrap();
+    let mut stopped = Command::new(keyrum()).args(&rotate_authority).stdout(Stdio::null()).spawn().unwrap();
     let second_ca_file = site.hosts[1].data.join("certs/authority.pem");
-    let trusts_both = || {
-        std::fs::read_to_string(&second_ca_file)
-            .unwrap()
-            .matches("BEGIN")
-            .count()
-            == 2
-    };
+    let trusts_both = || std::fs::read_to_string(&second_ca_file).unwrap().matches("BEGIN").count() == 2;
     wait::until_true("second trusted CA", wait::LONG, async || trusts_both()).await;
     stopped.kill().unwrap();
     stopped.wait().unwrap();
@@ -115,24 +97,16 @@ async fn rotate_certificates_and_add_region() {
     let stderr = String::from_utf8_lossy(&without_addresses.stderr);
     assert!(stderr.contains("--addresses host1.example"), "{stderr}");
     let addresses = ADDRESSES.join(",");
-    let registered = run_ok(
-        &[&add_region[..], &["--addresses", &addresses]].concat(),
-        "",
-    );
+    let registered = run_ok(&[&add_region[..], &["--addresses", &addresses]].concat(), "");
     assert!(registered.contains("is registered"), "{registered}");
     for host in 1..=3 {
         let node = format!("{THIRD_REGION}/{host}");
         let data = site.hosts[host - 1].data.clone();
         if host > 1 {
             let file = path_string(&site.path(&format!("{THIRD_REGION}.{host}")));
-            let bundle = [
-                "cluster", "bundle", &node, "--output", &file, "--data", &first,
-            ];
+            let bundle = ["cluster", "bundle", &node, "--output", &file, "--data", &first];
             let code = run_ok(&bundle, "");
-            run_ok(
-                &["cluster", "unpack", &file, "--data", &path_string(&data)],
-                code.trim(),
-            );
+            run_ok(&["cluster", "unpack", &file, "--data", &path_string(&data)], code.trim());
         }
         site.hosts[host - 1].start_node(&node, &config, &data);
     }
@@ -141,26 +115,14 @@ async fn rotate_certificates_and_add_region() {
     let key = kms.create_key().multi_region(true).send().await.unwrap();
     let key = key.key_metadata.unwrap().key_id;
     wait::until_true("successful ReplicateKey", wait::LONG, async || {
-        let call = kms
-            .replicate_key()
-            .key_id(&key)
-            .replica_region(THIRD_REGION);
+        let call = kms.replicate_key().key_id(&key).replica_region(THIRD_REGION);
         // An earlier attempt may have succeeded although it returned an error.
-        let response = call
-            .send()
-            .await
-            .map_err(|error| error.into_service_error());
+        let response = call.send().await.map_err(|error| error.into_service_error());
         response.map_or_else(|error| error.is_already_exists_exception(), |_| true)
     })
     .await;
-    let joined = run_ok(
-        &["cluster", "add-region", THIRD_REGION, "--data", &second],
-        "",
-    );
-    assert!(
-        joined.contains("every node of the other Regions knows about the new Region"),
-        "{joined}"
-    );
+    let joined = run_ok(&["cluster", "add-region", THIRD_REGION, "--data", &second], "");
+    assert!(joined.contains("every node of the other Regions knows about the new Region"), "{joined}");
     let there = sdk::client("http://10.77.0.1:4603", THIRD_REGION, "test");
     wait::until_true("replica in the new Region", wait::LONG, async || {
         there.describe_key().key_id(&key).send().await.is_ok()

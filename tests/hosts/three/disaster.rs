@@ -37,16 +37,8 @@ fn run_failing(arguments: &[&str]) -> String {
 /// Creates a multi-Region key that is enabled in both Regions. Returns its ID and a ciphertext under it.
 async fn create_family(clients: &[Vec<Client>; 2]) -> (String, Blob) {
     let key = sdk::create_replicated_key(&clients[0][0], SECOND_REGION).await;
-    let encrypt = async || {
-        clients[1][0]
-            .encrypt()
-            .key_id(&key)
-            .plaintext(Blob::new("x"))
-            .send()
-            .await
-            .ok()?
-            .ciphertext_blob
-    };
+    let encrypt =
+        async || clients[1][0].encrypt().key_id(&key).plaintext(Blob::new("x")).send().await.ok()?.ciphertext_blob;
     let ciphertext = wait::until("the replica", wait::LONG, encrypt).await;
     (key, ciphertext)
 }
@@ -54,15 +46,7 @@ async fn create_family(clients: &[Vec<Client>; 2]) -> (String, Blob) {
 /// Creates a bundle for `nodes` from the data directory `from`, and unpacks it into the data directory `to`.
 fn install_bundle(site: &Site, nodes: &[&str], from: &str, to: &str) {
     let file = path_string(&site.path("next.bundle"));
-    let code = run_ok(
-        &[
-            &["cluster", "bundle"],
-            nodes,
-            &["--output", &file, "--data", from],
-        ]
-        .concat(),
-        "",
-    );
+    let code = run_ok(&[&["cluster", "bundle"], nodes, &["--output", &file, "--data", from]].concat(), "");
     run_ok(&["cluster", "unpack", &file, "--data", to], code.trim());
     std::fs::remove_file(file).unwrap();
 }
@@ -82,27 +66,9 @@ fn a_backup_is_restored_on_new_hosts() {
         // Take a backup on the second host, while both Regions accept writes and exchange messages.
         let load = Writers::start("during", 2, &clients[1]);
         let (backup, second_data) = (path_string(&site.path("backup")), data_dir(&site, 2));
-        let copy = [
-            "cluster",
-            "backup",
-            "--output",
-            &backup,
-            "--passphrase-file",
-            "-",
-            "--data",
-            &second_data,
-        ];
-        let mut copying = Command::new(keyrum())
-            .args(copy)
-            .stdin(Stdio::piped())
-            .spawn()
-            .unwrap();
-        copying
-            .stdin
-            .take()
-            .unwrap()
-            .write_all(b"twelve or more characters")
-            .unwrap();
+        let copy = ["cluster", "backup", "--output", &backup, "--passphrase-file", "-", "--data", &second_data];
+        let mut copying = Command::new(keyrum()).args(copy).stdin(Stdio::piped()).spawn().unwrap();
+        copying.stdin.take().unwrap().write_all(b"twelve or more characters").unwrap();
         while copying.try_wait().unwrap().is_none() {
             sdk::create_replicated_key(&clients[0][0], SECOND_REGION).await;
         }
@@ -110,11 +76,7 @@ fn a_backup_is_restored_on_new_hosts() {
         load.stop().await;
         let restore = |extra_args: &[&str]| {
             run_ok(
-                &[
-                    &["cluster", "restore", &backup, "--passphrase-file", "-"],
-                    extra_args,
-                ]
-                .concat(),
+                &[&["cluster", "restore", &backup, "--passphrase-file", "-"], extra_args].concat(),
                 "twelve or more characters",
             )
         };
@@ -129,23 +91,10 @@ fn a_backup_is_restored_on_new_hosts() {
                 .contains("keyrum cluster bundle us-east-1/2 eu-west-1/2")
         );
         // A host without certificates cannot determine whether a Region is lost.
-        run_failing(&[
-            "cluster",
-            "remove-region",
-            SECOND_REGION,
-            "--lost",
-            "--yes",
-            "--data",
-            &second_data,
-        ]);
+        run_failing(&["cluster", "remove-region", SECOND_REGION, "--lost", "--yes", "--data", &second_data]);
         // Restore the CA from the backup, and use it to issue new certificates to the second host.
         restore(&["--authority-only", "--data", &first_data]);
-        install_bundle(
-            &site,
-            &["us-east-1/2", "eu-west-1/2"],
-            &first_data,
-            &second_data,
-        );
+        install_bundle(&site, &["us-east-1/2", "eu-west-1/2"], &first_data, &second_data);
         site.hosts[1].cut_power();
         site.start(2);
         wait_until_serving(&clients[0][1]).await;
@@ -156,9 +105,7 @@ fn a_backup_is_restored_on_new_hosts() {
         let mut new_topology = topology("10.77.0.6").replace(ADDRESSES[0], "10.77.0.4");
         new_topology = new_topology.replace(ADDRESSES[1], "10.77.0.5");
         std::fs::write(site.config(), new_topology).unwrap();
-        let mut hosts: Vec<_> = (4..=6)
-            .map(|number| Host::new(number, site.dir.path()))
-            .collect();
+        let mut hosts: Vec<_> = (4..=6).map(|number| Host::new(number, site.dir.path())).collect();
         let (config, first_data) = (site.config(), path_string(&hosts[0].data));
         restore(&["--config", &path_string(&config), "--data", &first_data]);
         for (id, host) in (1..4).zip(&mut hosts).rev() {
@@ -166,48 +113,20 @@ fn a_backup_is_restored_on_new_hosts() {
             if id == 3 {
                 // The operator mislays this host's first bundle, so it must be possible to create another.
                 let lost = path_string(&site.path("lost.bundle"));
-                run_ok(
-                    &[
-                        "cluster",
-                        "bundle",
-                        &nodes[0],
-                        &nodes[1],
-                        "--output",
-                        &lost,
-                        "--data",
-                        &first_data,
-                    ],
-                    "",
-                );
+                run_ok(&["cluster", "bundle", &nodes[0], &nodes[1], "--output", &lost, "--data", &first_data], "");
             }
             if id > 1 {
-                install_bundle(
-                    &site,
-                    &[&nodes[0], &nodes[1]],
-                    &first_data,
-                    &path_string(&host.data),
-                );
+                install_bundle(&site, &[&nodes[0], &nodes[1]], &first_data, &path_string(&host.data));
             }
-            nodes
-                .iter()
-                .for_each(|node| host.start_node(node, &config, &host.data.clone()));
+            nodes.iter().for_each(|node| host.start_node(node, &config, &host.data.clone()));
         }
         // Both restored Regions have their data, and still exchange messages.
         let [first_region, second_region] = [0, 1].map(|region_index| {
-            sdk::client(
-                &format!("http://10.77.0.6:{}", 4601 + region_index),
-                REGIONS[region_index],
-                "test",
-            )
+            sdk::client(&format!("http://10.77.0.6:{}", 4601 + region_index), REGIONS[region_index], "test")
         });
         for kms in [&first_region, &second_region] {
             wait_until_serving(kms).await;
-            kms.decrypt()
-                .key_id(&key)
-                .ciphertext_blob(ciphertext.clone())
-                .send()
-                .await
-                .unwrap();
+            kms.decrypt().key_id(&key).ciphertext_blob(ciphertext.clone()).send().await.unwrap();
         }
         writers::assert_no_violations(
             "after the restore",
@@ -215,10 +134,7 @@ fn a_backup_is_restored_on_new_hosts() {
         );
         sdk::create_replicated_key(&second_region, FIRST_REGION).await;
         let status = run_ok(&["cluster", "status", "--data", &first_data], "");
-        assert!(
-            !status.contains("diverged") && !status.contains("repair"),
-            "{status}"
-        );
+        assert!(!status.contains("diverged") && !status.contains("repair"), "{status}");
     });
 }
 
@@ -236,39 +152,15 @@ fn a_lost_region_and_a_lost_host_are_removed() {
         // UpdatePrimaryRegion and a key rotation.
         run_ok(&["fault", "hold", "--data", &first_data], "");
         let (kms, second_region) = (&clients[0][0], &clients[1][0]);
-        kms.update_primary_region()
-            .key_id(&families[0].0)
-            .primary_region(SECOND_REGION)
-            .send()
-            .await
-            .unwrap();
-        kms.rotate_key_on_demand()
-            .key_id(&families[1].0)
-            .send()
-            .await
-            .unwrap();
-        site.hosts
-            .iter_mut()
-            .for_each(|host| host.kill_region(FIRST_REGION));
+        kms.update_primary_region().key_id(&families[0].0).primary_region(SECOND_REGION).send().await.unwrap();
+        kms.rotate_key_on_demand().key_id(&families[1].0).send().await.unwrap();
+        site.hosts.iter_mut().for_each(|host| host.kill_region(FIRST_REGION));
         run_keyrum(&["fault", "heal", "--data", &first_data], "");
 
         // Kill the removal once it has fenced the lost Region (blocked its messages), and rerun it.
-        let remove = [
-            "cluster",
-            "remove-region",
-            FIRST_REGION,
-            "--lost",
-            "--yes",
-            "--data",
-            &second_data,
-        ];
-        let mut removal = Command::new(keyrum())
-            .args(remove)
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let mut lines =
-            std::io::BufRead::lines(std::io::BufReader::new(removal.stdout.take().unwrap()));
+        let remove = ["cluster", "remove-region", FIRST_REGION, "--lost", "--yes", "--data", &second_data];
+        let mut removal = Command::new(keyrum()).args(remove).stdout(Stdio::piped()).spawn().unwrap();
+        let mut lines = std::io::BufRead::lines(std::io::BufReader::new(removal.stdout.take().unwrap()));
         assert!(lines.any(|line| line.unwrap().contains("fenced")));
         removal.kill().unwrap();
         removal.wait().unwrap();
@@ -276,65 +168,21 @@ fn a_lost_region_and_a_lost_host_are_removed() {
         // Both keys are usable in the remaining Region, and both are primaries there, because only a primary can be
         // rotated.
         for (key, ciphertext) in &families {
-            second_region
-                .decrypt()
-                .ciphertext_blob(ciphertext.clone())
-                .send()
-                .await
-                .unwrap();
-            second_region
-                .rotate_key_on_demand()
-                .key_id(key)
-                .send()
-                .await
-                .unwrap();
+            second_region.decrypt().ciphertext_blob(ciphertext.clone()).send().await.unwrap();
+            second_region.rotate_key_on_demand().key_id(key).send().await.unwrap();
         }
         run_ok(&["cluster", "status", "--check", "--data", &third_data], "");
-        run_ok(
-            &[
-                "cluster",
-                "certs",
-                "rotate",
-                "--authority",
-                "--data",
-                &first_data,
-            ],
-            "",
-        );
+        run_ok(&["cluster", "certs", "rotate", "--authority", "--data", &first_data], "");
 
         let unlock_output = run_ok(&["domain-key", "unlock", "--data", &second_data], "");
-        assert!(
-            unlock_output.contains("on this host") && unlock_output.contains("eu-west-1/3"),
-            "{unlock_output}"
-        );
+        assert!(unlock_output.contains("on this host") && unlock_output.contains("eu-west-1/3"), "{unlock_output}");
         // Remove the third host's last node. That host can then neither fetch the domain key nor rejoin.
         site.hosts[2].cut_power();
-        run_ok(
-            &["cluster", "remove", "eu-west-1/3", "--data", &second_data],
-            "",
-        );
+        run_ok(&["cluster", "remove", "eu-west-1/3", "--data", &second_data], "");
         let stolen = path_string(&site.path("stolen"));
-        run_failing(&[
-            "domain-key",
-            "backup",
-            "--running",
-            "--plain",
-            "--output",
-            &stolen,
-            "--data",
-            &third_data,
-        ]);
-        site.hosts[2].start_node(
-            "eu-west-1/3",
-            &site.dir.path().join("three.toml"),
-            Path::new(&third_data),
-        );
-        wait_for_output(
-            &site.hosts[2],
-            "eu-west-1/3",
-            "was removed from the cluster",
-        )
-        .await;
+        run_failing(&["domain-key", "backup", "--running", "--plain", "--output", &stolen, "--data", &third_data]);
+        site.hosts[2].start_node("eu-west-1/3", &site.dir.path().join("three.toml"), Path::new(&third_data));
+        wait_for_output(&site.hosts[2], "eu-west-1/3", "was removed from the cluster").await;
         wait_for_writes(&load).await;
         writers::assert_no_violations(
             "after the removals",
@@ -353,15 +201,7 @@ fn an_outdated_host_loses_no_key() {
         let [first_data, second_data, third_data] = [1, 2, 3].map(|host| data_dir(&site, host));
         // Add a Region with one key while the third host is down.
         site.hosts[2].cut_power();
-        let add = [
-            "cluster",
-            "add-region",
-            "ap-south-1",
-            "--addresses",
-            ADDRESSES[0],
-            "--data",
-            &first_data,
-        ];
+        let add = ["cluster", "add-region", "ap-south-1", "--addresses", ADDRESSES[0], "--data", &first_data];
         run_ok(&add, "");
         let config = site.config();
         site.hosts[0].start_node("ap-south-1/1", &config, Path::new(&first_data));
@@ -370,18 +210,7 @@ fn an_outdated_host_loses_no_key() {
         added.create_key().send().await.unwrap();
         // A backup that is taken on the outdated host includes the new Region.
         let backup = path_string(&site.path("backup"));
-        let copied = run_ok(
-            &[
-                "cluster",
-                "copy",
-                "--archive",
-                "--output",
-                &backup,
-                "--data",
-                &third_data,
-            ],
-            "",
-        );
+        let copied = run_ok(&["cluster", "copy", "--archive", "--output", &backup, "--data", &third_data], "");
         assert!(copied.contains("ap-south-1 (1 key)"), "{copied}");
 
         // Restore the backup into new data directories, and start the first Region from them.
@@ -395,11 +224,7 @@ fn an_outdated_host_loses_no_key() {
             install_bundle(&site, &[&format!("{FIRST_REGION}/{id}")], &first_data, data);
         }
         let start = |site: &mut Site, id: usize, data: &str| {
-            site.hosts[id - 1].start_node(
-                &format!("{FIRST_REGION}/{id}"),
-                &config,
-                Path::new(data),
-            );
+            site.hosts[id - 1].start_node(&format!("{FIRST_REGION}/{id}"), &config, Path::new(data));
         };
         for (id, data) in (1..).zip([&first_data, &second_data, &third_data]) {
             start(&mut site, id, data);
@@ -412,11 +237,6 @@ fn an_outdated_host_loses_no_key() {
         let wiped = format!("{third_data}-again");
         install_bundle(&site, &["us-east-1/3"], &first_data, &wiped);
         start(&mut site, 3, &wiped);
-        wait_for_output(
-            &site.hosts[2],
-            "us-east-1/3",
-            "has only the state from a backup",
-        )
-        .await;
+        wait_for_output(&site.hosts[2], "us-east-1/3", "has only the state from a backup").await;
     });
 }

@@ -8,9 +8,7 @@ use super::*;
 #[test]
 fn distant_hosts_survive_the_loss_of_their_leader() {
     if enter_private_network() {
-        tokio::runtime::Runtime::new()
-            .unwrap()
-            .block_on(lose_the_leader());
+        tokio::runtime::Runtime::new().unwrap().block_on(lose_the_leader());
     }
 }
 
@@ -24,10 +22,7 @@ async fn lose_the_leader() {
     let data = path_string(&site.hosts[0].data);
     for pair in [[1, 2], [1, 3], [2, 3]] {
         let [one, other] = pair.map(|id| format!("{FIRST_REGION}/{id}"));
-        run_ok(
-            &["fault", "delay", "75ms", &one, &other, "--data", &data],
-            "",
-        );
+        run_ok(&["fault", "delay", "75ms", &one, &other, "--data", &data], "");
     }
     let writer_count = 12;
     let writers = Writers::start("distant", writer_count, &clients);
@@ -37,8 +32,7 @@ async fn lose_the_leader() {
         let status = run_ok(&["cluster", "status", "--json", "--data", &data], "");
         let lines: Vec<Value> = serde_json::from_str(&status).unwrap();
         let mut nodes = lines.iter().map(|line| &line["status"]);
-        nodes.find(|node| node["region"] == FIRST_REGION && node["role"] == "leader")?["node"]
-            .as_u64()
+        nodes.find(|node| node["region"] == FIRST_REGION && node["role"] == "leader")?["node"].as_u64()
     });
     let leader = leader.await as usize;
     site.hosts[leader - 1].cut_power();
@@ -47,14 +41,9 @@ async fn lose_the_leader() {
     let histories = writers.stop().await;
     // A restart clears the delays, and shows that the writes are on disk.
     site.hosts.iter_mut().for_each(Host::cut_power);
-    (1..=3)
-        .filter(|host| *host != leader)
-        .for_each(|host| site.start(host));
+    (1..=3).filter(|host| *host != leader).for_each(|host| site.start(host));
     // Hosts are numbered from 1, so this is the client of the host after the old leader.
     let survivor = &clients[leader % 3];
     wait_until_serving(survivor).await;
-    writers::assert_no_violations(
-        "after the failover",
-        &writers::check(survivor, &histories).await,
-    );
+    writers::assert_no_violations("after the failover", &writers::check(survivor, &histories).await);
 }

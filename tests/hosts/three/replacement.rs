@@ -32,9 +32,7 @@ impl Drop for Endpoint {
 #[test]
 fn a_host_is_replaced_from_any_other() {
     if enter_private_network() {
-        tokio::runtime::Runtime::new()
-            .unwrap()
-            .block_on(replace_a_host());
+        tokio::runtime::Runtime::new().unwrap().block_on(replace_a_host());
     }
 }
 
@@ -64,16 +62,10 @@ async fn replace_a_host() {
     let silent: Vec<_> = silent.map(|line| (&line["node"], &line["said"])).collect();
     assert_eq!(silent.len(), 2, "{silent:?}");
     let reason = silent[1].1.as_str().unwrap();
-    assert!(
-        reason.contains("[fd77::3]:4801 does not respond"),
-        "{reason}"
-    );
+    assert!(reason.contains("[fd77::3]:4801 does not respond"), "{reason}");
 
     // Replace its node in the first Region with a node on a fourth host.
-    run_ok(
-        &["cluster", "remove", "us-east-1/3", "--data", &second_data],
-        "",
-    );
+    run_ok(&["cluster", "remove", "us-east-1/3", "--data", &second_data], "");
     let add = ["cluster", "add", "us-east-1/4", "--data", &second_data];
     let without_address = run_keyrum(&add, "");
     let stderr = String::from_utf8_lossy(&without_address.stderr);
@@ -82,33 +74,16 @@ async fn replace_a_host() {
     assert!(run_ok(&add_with_address, "").contains("is not running yet"));
     let mut fourth = Host::new(4, site.dir.path());
     let (file, fourth_data) = (path_string(&site.bundle(4)), path_string(&fourth.data));
-    let bundle = [
-        "cluster",
-        "bundle",
-        "us-east-1/4",
-        "--output",
-        &file,
-        "--data",
-        &first_data,
-    ];
+    let bundle = ["cluster", "bundle", "us-east-1/4", "--output", &file, "--data", &first_data];
     let bundled = run_keyrum(&bundle, "");
-    let [code, notices] =
-        [bundled.stdout, bundled.stderr].map(|text| String::from_utf8(text).unwrap());
-    assert!(
-        bundled.status.success() && !notices.contains("already assigned"),
-        "{notices}"
-    );
-    run_ok(
-        &["cluster", "unpack", &file, "--data", &fourth_data],
-        code.trim(),
-    );
+    let [code, notices] = [bundled.stdout, bundled.stderr].map(|text| String::from_utf8(text).unwrap());
+    assert!(bundled.status.success() && !notices.contains("already assigned"), "{notices}");
+    run_ok(&["cluster", "unpack", &file, "--data", &fourth_data], code.trim());
     let config = site.config();
     fourth.start_node("us-east-1/4", &config, &fourth.data.clone());
     // Rerunning `cluster add` promotes the node once it runs.
-    wait::until_true("the promotion of the new node", wait::LONG, async || {
-        run_ok(&add, "").contains("is now a voter")
-    })
-    .await;
+    wait::until_true("the promotion of the new node", wait::LONG, async || run_ok(&add, "").contains("is now a voter"))
+        .await;
     wait_for_writes(&writers).await;
     // Without the first host, the quorum depends on the new host.
     site.hosts[0].cut_power();
@@ -117,14 +92,10 @@ async fn replace_a_host() {
 
     // The replaced host returns, and its node must not rejoin.
     site.start(3);
-    wait::until_true(
-        "the replaced node's report of its removal",
-        wait::LONG,
-        async || {
-            let node_log = site.hosts[2].node_output("us-east-1/3");
-            node_log.contains("was removed from the cluster")
-        },
-    )
+    wait::until_true("the replaced node's report of its removal", wait::LONG, async || {
+        let node_log = site.hosts[2].node_output("us-east-1/3");
+        node_log.contains("was removed from the cluster")
+    })
     .await;
     wait_for_writes(&writers).await;
     let histories = writers.stop().await;

@@ -24,18 +24,12 @@ impl TestResponse {
     async fn read(response: Response<hyper::body::Incoming>) -> Self {
         let (parts, body) = response.into_parts();
         let body = body.collect().await.unwrap().to_bytes();
-        Self {
-            status: parts.status.as_u16(),
-            headers: parts.headers,
-            body: String::from_utf8(body.to_vec()).unwrap(),
-        }
+        Self { status: parts.status.as_u16(), headers: parts.headers, body: String::from_utf8(body.to_vec()).unwrap() }
     }
 
     /// Returns a header's value, or an empty string if it is missing.
     pub fn header(&self, name: &str) -> &str {
-        self.headers
-            .get(name)
-            .map_or("", |value| value.to_str().unwrap())
+        self.headers.get(name).map_or("", |value| value.to_str().unwrap())
     }
 }
 
@@ -60,9 +54,7 @@ impl Client {
     pub async fn http2(world: &World, addr: &str) -> Self {
         let io = TokioIo::new(world.network.connect(addr).await.unwrap());
         let executor = hyper_util::rt::TokioExecutor::new();
-        let (sender, connection) = hyper::client::conn::http2::handshake(executor, io)
-            .await
-            .unwrap();
+        let (sender, connection) = hyper::client::conn::http2::handshake(executor, io).await.unwrap();
         spawn(connection);
         Self::Http2(sender)
     }
@@ -96,9 +88,7 @@ pub fn request(operation: &str, scope: Option<&str>, body: &str) -> Request<Full
     if let Some(scope) = scope {
         request = request.header("authorization", authorization(scope, "kms"));
     }
-    request
-        .body(Full::new(Bytes::from(body.to_owned())))
-        .unwrap()
+    request.body(Full::new(Bytes::from(body.to_owned()))).unwrap()
 }
 
 /// Returns an Authorization header with a dummy signature. `scope` is `ACCESS-KEY/REGION`.
@@ -112,12 +102,7 @@ pub fn authorization(scope: &str, service: &str) -> String {
 
 /// Sends `bytes` on a new connection and closes the sending direction. Returns everything that the server sends until
 /// it closes, or `None` if that takes longer than `wait`.
-pub async fn exchange(
-    world: &World,
-    addr: &str,
-    bytes: &[u8],
-    timeout: Duration,
-) -> Option<Vec<u8>> {
+pub async fn exchange(world: &World, addr: &str, bytes: &[u8], timeout: Duration) -> Option<Vec<u8>> {
     let (mut reading, mut writing) = tokio::io::split(world.network.connect(addr).await.unwrap());
     let mut response = Vec::new();
     let work = async {

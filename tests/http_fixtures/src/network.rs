@@ -36,10 +36,7 @@ struct CounterEntropy(AtomicU64);
 impl Entropy for CounterEntropy {
     fn fill(&self, bytes: &mut [u8]) {
         let count = self.0.fetch_add(1, Ordering::Relaxed).to_be_bytes();
-        bytes
-            .iter_mut()
-            .zip(count.iter().cycle())
-            .for_each(|(byte, count)| *byte = *count);
+        bytes.iter_mut().zip(count.iter().cycle()).for_each(|(byte, count)| *byte = *count);
     }
 }
 
@@ -70,10 +67,7 @@ impl Network for MemoryNetwork {
             }
             let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
             let stream: BoxStream = Box::new(server_end);
-            accept_queue
-                .ok_or_else(refused)?
-                .send(stream)
-                .map_err(|_| refused())?;
+            accept_queue.ok_or_else(refused)?.send(stream).map_err(|_| refused())?;
             Ok(Box::new(client_end) as BoxStream)
         })
     }

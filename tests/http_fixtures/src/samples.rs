@@ -7,19 +7,12 @@ use std::sync::LazyLock;
 use serde_json::{Map, Value, json};
 
 static MODEL: LazyLock<Value> = LazyLock::new(|| {
-    serde_json::from_slice(include_bytes!(
-        "../../../crates/server/model/kms-service-model.json"
-    ))
-    .unwrap()
+    serde_json::from_slice(include_bytes!("../../../crates/server/model/kms-service-model.json")).unwrap()
 });
 
 /// Returns the names of all operations.
 pub fn operations() -> impl Iterator<Item = &'static str> {
-    MODEL["operations"]
-        .as_object()
-        .unwrap()
-        .keys()
-        .map(String::as_str)
+    MODEL["operations"].as_object().unwrap().keys().map(String::as_str)
 }
 
 /// Returns the model's definition of a shape.
@@ -29,9 +22,7 @@ pub fn shape(name: &str) -> &'static Value {
 
 /// Returns the name of an operation's input shape.
 pub fn input(operation: &str) -> &'static str {
-    MODEL["operations"][operation]["input"]["shape"]
-        .as_str()
-        .unwrap()
+    MODEL["operations"][operation]["input"]["shape"].as_str().unwrap()
 }
 
 /// Returns a request in which every member of the operation is present and valid.
@@ -51,9 +42,7 @@ pub fn valid(name: &str) -> Value {
         "ServicePrincipalType" => "service.amazonaws.com".to_owned(),
         "XksProxyUriEndpointType" => "https://xks.example.com".to_owned(),
         "XksProxyUriPathType" => "/kms/xks/v1".to_owned(),
-        "XksProxyVpcEndpointServiceNameType" => {
-            "com.amazonaws.vpce.us-east-1.vpce-svc-0a".to_owned()
-        }
+        "XksProxyVpcEndpointServiceNameType" => "com.amazonaws.vpce.us-east-1.vpce-svc-0a".to_owned(),
         "GrantConstraintSourceArnType" => "arn:aws:s3::000000000042:bucket/x".to_owned(),
         "XksProxyAuthenticationAccessKeyIdType" => "ABCDEFGHIJKLMNOPQRST".to_owned(),
         _ => "a".repeat(shape["min"].as_u64().unwrap_or(1).max(1) as usize),
@@ -72,9 +61,7 @@ pub fn valid(name: &str) -> Value {
         _ => {
             // The only remaining type is a structure.
             let members = shape["members"].as_object().unwrap();
-            let fill = |(name, member): (&String, &Value)| {
-                (name.clone(), valid(member["shape"].as_str().unwrap()))
-            };
+            let fill = |(name, member): (&String, &Value)| (name.clone(), valid(member["shape"].as_str().unwrap()));
             Value::Object(members.iter().map(fill).collect::<Map<_, _>>())
         }
     }

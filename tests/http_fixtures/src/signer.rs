@@ -43,10 +43,7 @@ pub struct TestSigner {
 
 impl TestSigner {
     /// Returns a request that is signed as an SDK would sign it.
-    #[expect(
-        clippy::new_without_default,
-        reason = "the request is an example, not a neutral value"
-    )]
+    #[expect(clippy::new_without_default, reason = "the request is an example, not a neutral value")]
     pub fn new() -> Self {
         let stamp = as_str(&date::basic(NOW)).to_owned();
         Self {
@@ -111,8 +108,7 @@ impl TestSigner {
         let stamp = self.stamp.as_bytes().try_into().unwrap();
         let mut text = Vec::new();
         string_to_sign(stamp, &self.scope(), &sha256(&canonical), &mut text);
-        let key =
-            SigningKeyCache::default().get_or_derive("", &self.scope(), self.secret.as_bytes());
+        let key = SigningKeyCache::default().get_or_derive("", &self.scope(), self.secret.as_bytes());
         let key = hmac::Key::new(hmac::HMAC_SHA256, &*key);
         let signature: [u8; 32] = hmac::sign(&key, &text).as_ref().try_into().unwrap();
         String::from_utf8(hex(&signature).to_vec()).unwrap()

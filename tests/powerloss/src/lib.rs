@@ -49,10 +49,7 @@
 //! - `bytes`: the number of restored bytes.
 //! - `names`: the number of undone creations, renames and removals.
 
-#![expect(
-    unsafe_code,
-    reason = "it replaces functions of the C library, which is unsafe by nature"
-)]
+#![expect(unsafe_code, reason = "it replaces functions of the C library, which is unsafe by nature")]
 
 mod libc_hooks;
 mod machine;

@@ -95,8 +95,7 @@ fn write_offset(fd: RawFd, size: u64) -> u64 {
 unsafe extern "C" fn write(fd: c_int, bytes: *const c_void, length: size_t) -> ssize_t {
     // SAFETY: the caller's arguments are forwarded unchanged.
     let real_call = || unsafe { libc::syscall(libc::SYS_write, fd, bytes, length) };
-    let range_of =
-        |stat: &undo_log::FileStat| ChangedRange::write(write_offset(fd, stat.size), length as u64);
+    let range_of = |stat: &undo_log::FileStat| ChangedRange::write(write_offset(fd, stat.size), length as u64);
     track_change(fd, range_of, real_call) as ssize_t
 }
 
@@ -109,9 +108,8 @@ unsafe extern "C" fn write(fd: c_int, bytes: *const c_void, length: size_t) -> s
 unsafe extern "C" fn writev(fd: c_int, parts: *const iovec, count: c_int) -> ssize_t {
     // SAFETY: the caller's arguments are forwarded unchanged.
     let real_call = || unsafe { libc::syscall(libc::SYS_writev, fd, parts, count) };
-    let range_of = |stat: &undo_log::FileStat| {
-        ChangedRange::write(write_offset(fd, stat.size), total_length(parts, count))
-    };
+    let range_of =
+        |stat: &undo_log::FileStat| ChangedRange::write(write_offset(fd, stat.size), total_length(parts, count));
     track_change(fd, range_of, real_call) as ssize_t
 }
 
@@ -121,19 +119,10 @@ unsafe extern "C" fn writev(fd: c_int, parts: *const iovec, count: c_int) -> ssi
 ///
 /// As `pwrite`.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn pwrite(
-    fd: c_int,
-    bytes: *const c_void,
-    length: size_t,
-    offset: off_t,
-) -> ssize_t {
+unsafe extern "C" fn pwrite(fd: c_int, bytes: *const c_void, length: size_t, offset: off_t) -> ssize_t {
     // SAFETY: the caller's arguments are forwarded unchanged.
     let real_call = || unsafe { libc::syscall(libc::SYS_pwrite64, fd, bytes, length, offset) };
-    track_change(
-        fd,
-        |_| ChangedRange::write(as_u64(offset), length as u64),
-        real_call,
-    ) as ssize_t
+    track_change(fd, |_| ChangedRange::write(as_u64(offset), length as u64), real_call) as ssize_t
 }
 
 /// Replaces `pwrite64`.
@@ -142,12 +131,7 @@ unsafe extern "C" fn pwrite(
 ///
 /// As `pwrite`.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn pwrite64(
-    fd: c_int,
-    bytes: *const c_void,
-    length: size_t,
-    offset: off_t,
-) -> ssize_t {
+unsafe extern "C" fn pwrite64(fd: c_int, bytes: *const c_void, length: size_t, offset: off_t) -> ssize_t {
     // SAFETY: the callee has the same requirements as this function.
     unsafe { pwrite(fd, bytes, length, offset) }
 }
@@ -158,20 +142,11 @@ unsafe extern "C" fn pwrite64(
 ///
 /// As `pwritev`.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn pwritev(
-    fd: c_int,
-    parts: *const iovec,
-    count: c_int,
-    offset: off_t,
-) -> ssize_t {
+unsafe extern "C" fn pwritev(fd: c_int, parts: *const iovec, count: c_int, offset: off_t) -> ssize_t {
     // SAFETY: the caller's arguments are forwarded unchanged. The kernel takes the offset in two halves, and on a
     // 64-bit machine the lower half holds all of it.
     let real_call = || unsafe { libc::syscall(libc::SYS_pwritev, fd, parts, count, offset, 0) };
-    track_change(
-        fd,
-        |_| ChangedRange::write(as_u64(offset), total_length(parts, count)),
-        real_call,
-    ) as ssize_t
+    track_change(fd, |_| ChangedRange::write(as_u64(offset), total_length(parts, count)), real_call) as ssize_t
 }
 
 /// Replaces `pwritev64`.
@@ -180,12 +155,7 @@ unsafe extern "C" fn pwritev(
 ///
 /// As `pwritev`.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn pwritev64(
-    fd: c_int,
-    parts: *const iovec,
-    count: c_int,
-    offset: off_t,
-) -> ssize_t {
+unsafe extern "C" fn pwritev64(fd: c_int, parts: *const iovec, count: c_int, offset: off_t) -> ssize_t {
     // SAFETY: the callee has the same requirements as this function.
     unsafe { pwritev(fd, parts, count, offset) }
 }
@@ -195,11 +165,7 @@ unsafe extern "C" fn pwritev64(
 extern "C" fn ftruncate(fd: c_int, size: off_t) -> c_int {
     // SAFETY: all arguments are integers.
     let real_call = || unsafe { libc::syscall(libc::SYS_ftruncate, fd, size) };
-    track_change(
-        fd,
-        |stat| ChangedRange::truncation(as_u64(size), stat.size),
-        real_call,
-    ) as c_int
+    track_change(fd, |stat| ChangedRange::truncation(as_u64(size), stat.size), real_call) as c_int
 }
 
 /// Replaces `ftruncate64`.
@@ -229,9 +195,7 @@ extern "C" fn posix_fallocate(fd: c_int, offset: off_t, length: off_t) -> c_int 
     if fallocate(fd, 0, offset, length) == 0 {
         return 0;
     }
-    std::io::Error::last_os_error()
-        .raw_os_error()
-        .unwrap_or(libc::EIO)
+    std::io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO)
 }
 
 /// Replaces `posix_fallocate64`.
@@ -284,8 +248,7 @@ fn sync(fd: RawFd, syscall_number: c_long) -> c_int {
 fn tracked_directory(machine: &Machine, fd: RawFd) -> Option<PathBuf> {
     // The tracked directory's parent counts too, because it holds the entry of the tracked directory itself.
     let path = undo_log::path_of(fd)?;
-    (path.starts_with(&machine.tracked_dir) || machine.tracked_dir.parent() == Some(&path))
-        .then_some(path)
+    (path.starts_with(&machine.tracked_dir) || machine.tracked_dir.parent() == Some(&path)).then_some(path)
 }
 
 /// Replaces `fsync`.
@@ -306,9 +269,7 @@ fn tracked_path(machine: &Machine, dir_fd: c_int, path: *const c_char) -> Option
         return None;
     }
     // SAFETY: the caller guarantees a C string.
-    let path = Path::new(OsStr::from_bytes(
-        unsafe { CStr::from_ptr(path) }.to_bytes(),
-    ));
+    let path = Path::new(OsStr::from_bytes(unsafe { CStr::from_ptr(path) }.to_bytes()));
     let path = if path.is_absolute() {
         path.to_owned()
     } else if dir_fd == libc::AT_FDCWD {
@@ -325,9 +286,7 @@ fn tracked_path(machine: &Machine, dir_fd: c_int, path: *const c_char) -> Option
 /// or truncation.
 fn open_at(dir_fd: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
     // SAFETY: the caller's arguments are forwarded unchanged.
-    let real_call = || unsafe {
-        libc::syscall(libc::SYS_openat, dir_fd, path, flags, c_uint::from(mode)) as c_int
-    };
+    let real_call = || unsafe { libc::syscall(libc::SYS_openat, dir_fd, path, flags, c_uint::from(mode)) as c_int };
     let is_for_writing = flags & libc::O_ACCMODE != libc::O_RDONLY || flags & libc::O_CREAT != 0;
     let is_temporary = flags & libc::O_TMPFILE == libc::O_TMPFILE;
     let Some(machine) = machine().filter(|_| is_for_writing && !is_temporary) else {
@@ -348,9 +307,7 @@ fn open_at(dir_fd: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_
             return real_call();
         }
         // SAFETY: the caller's path is forwarded unchanged.
-        let fd = unsafe {
-            libc::syscall(libc::SYS_openat, dir_fd, path, flags_without_trunc, 0) as c_int
-        };
+        let fd = unsafe { libc::syscall(libc::SYS_openat, dir_fd, path, flags_without_trunc, 0) as c_int };
         if fd >= 0
             && let Some(stat) = undo_log::file_stat(fd).filter(|candidate| candidate.is_regular)
         {
@@ -402,12 +359,7 @@ unsafe extern "C" fn open64(path: *const c_char, flags: c_int, mode: mode_t) -> 
 ///
 /// As `openat`.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn openat(
-    dir_fd: c_int,
-    path: *const c_char,
-    flags: c_int,
-    mode: mode_t,
-) -> c_int {
+unsafe extern "C" fn openat(dir_fd: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
     open_at(dir_fd, path, flags, mode)
 }
 
@@ -417,12 +369,7 @@ unsafe extern "C" fn openat(
 ///
 /// As `openat`.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn openat64(
-    dir_fd: c_int,
-    path: *const c_char,
-    flags: c_int,
-    mode: mode_t,
-) -> c_int {
+unsafe extern "C" fn openat64(dir_fd: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
     open_at(dir_fd, path, flags, mode)
 }
 
@@ -433,12 +380,7 @@ unsafe extern "C" fn openat64(
 /// As `creat`.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn creat(path: *const c_char, mode: mode_t) -> c_int {
-    open_at(
-        libc::AT_FDCWD,
-        path,
-        libc::O_WRONLY | libc::O_CREAT | libc::O_TRUNC,
-        mode,
-    )
+    open_at(libc::AT_FDCWD, path, libc::O_WRONLY | libc::O_CREAT | libc::O_TRUNC, mode)
 }
 
 /// Replaces `creat64`.
@@ -467,16 +409,11 @@ unsafe extern "C" fn renameat2(
 ) -> c_int {
     let syscall_number = libc::SYS_renameat2;
     // SAFETY: the caller's arguments are forwarded unchanged.
-    let real_call = || unsafe {
-        libc::syscall(syscall_number, from_dir_fd, from, to_dir_fd, to, flags) as c_int
-    };
+    let real_call = || unsafe { libc::syscall(syscall_number, from_dir_fd, from, to_dir_fd, to, flags) as c_int };
     let Some(machine) = machine() else {
         return real_call();
     };
-    let absolute = (
-        tracked_path(machine, from_dir_fd, from),
-        tracked_path(machine, to_dir_fd, to),
-    );
+    let absolute = (tracked_path(machine, from_dir_fd, from), tracked_path(machine, to_dir_fd, to));
     let (from, to) = match absolute {
         (None, None) => return real_call(),
         (Some(from), Some(to)) if flags == 0 => (from, to),
@@ -484,11 +421,7 @@ unsafe extern "C" fn renameat2(
     };
     let mut log = lock_undo_log();
     count_change_or_exit(machine, &mut log);
-    let stashed = if undo_log::exists(&to) {
-        log.stash(machine, &to)
-    } else {
-        None
-    };
+    let stashed = if undo_log::exists(&to) { log.stash(machine, &to) } else { None };
     let result = real_call();
     if result == 0 {
         log.record_rename(from, to, stashed);
@@ -513,12 +446,7 @@ unsafe extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int {
 ///
 /// As `renameat`.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn renameat(
-    from_dir_fd: c_int,
-    from: *const c_char,
-    to_dir_fd: c_int,
-    to: *const c_char,
-) -> c_int {
+unsafe extern "C" fn renameat(from_dir_fd: c_int, from: *const c_char, to_dir_fd: c_int, to: *const c_char) -> c_int {
     // SAFETY: the callee has the same requirements as this function.
     unsafe { renameat2(from_dir_fd, from, to_dir_fd, to, 0) }
 }
@@ -592,8 +520,7 @@ unsafe extern "C" fn rmdir(path: *const c_char) -> c_int {
 #[unsafe(no_mangle)]
 unsafe extern "C" fn mkdirat(dir_fd: c_int, path: *const c_char, mode: mode_t) -> c_int {
     // SAFETY: the caller's arguments are forwarded unchanged.
-    let real_call =
-        || unsafe { libc::syscall(libc::SYS_mkdirat, dir_fd, path, c_uint::from(mode)) as c_int };
+    let real_call = || unsafe { libc::syscall(libc::SYS_mkdirat, dir_fd, path, c_uint::from(mode)) as c_int };
     let Some(machine) = machine() else {
         return real_call();
     };
@@ -650,21 +577,10 @@ unsafe extern "C" fn copy_file_range(
     }
     let syscall_number = libc::SYS_copy_file_range;
     // SAFETY: the caller's arguments are forwarded unchanged.
-    let real_call = || unsafe {
-        libc::syscall(
-            syscall_number,
-            from,
-            from_offset,
-            to,
-            to_offset,
-            length,
-            flags,
-        )
-    };
+    let real_call = || unsafe { libc::syscall(syscall_number, from, from_offset, to, to_offset, length, flags) };
     let available = undo_log::file_stat(from).map_or(0, |stat| stat.size);
-    let range_of = |stat: &undo_log::FileStat| {
-        ChangedRange::write(write_offset(to, stat.size), available.min(length as u64))
-    };
+    let range_of =
+        |stat: &undo_log::FileStat| ChangedRange::write(write_offset(to, stat.size), available.min(length as u64));
     track_change(to, range_of, real_call) as ssize_t
 }
 
@@ -686,9 +602,7 @@ unsafe extern "C" fn mmap(
         abort_if_tracked(fd, "mmap for writing");
     }
     // SAFETY: the caller's arguments are forwarded unchanged.
-    unsafe {
-        libc::syscall(libc::SYS_mmap, address, length, access, flags, fd, offset) as *mut c_void
-    }
+    unsafe { libc::syscall(libc::SYS_mmap, address, length, access, flags, fd, offset) as *mut c_void }
 }
 
 /// Replaces `mmap64`.

@@ -85,18 +85,11 @@ static END: extern "C" fn() = {
 
 /// Maps the switch file into memory for the lifetime of the process.
 fn map_switch(file: &std::ffi::OsStr) -> &'static SwitchWords {
-    let Ok(path) = CString::new(file.as_bytes()) else {
-        die("the switch's path has a zero byte")
-    };
+    let Ok(path) = CString::new(file.as_bytes()) else { die("the switch's path has a zero byte") };
     // SAFETY: the path is a C string; the mapping is shared, as large as the type behind the
     // returned pointer, aligned to a page, and never removed.
     unsafe {
-        let fd = libc::syscall(
-            libc::SYS_openat,
-            libc::AT_FDCWD,
-            path.as_ptr(),
-            libc::O_RDWR | libc::O_CLOEXEC,
-        );
+        let fd = libc::syscall(libc::SYS_openat, libc::AT_FDCWD, path.as_ptr(), libc::O_RDWR | libc::O_CLOEXEC);
         let fd = libc::c_int::try_from(fd).unwrap_or(-1);
         let (size, access) = (size_of::<SwitchWords>(), libc::PROT_READ | libc::PROT_WRITE);
         let address = libc::mmap(std::ptr::null_mut(), size, access, libc::MAP_SHARED, fd, 0);
@@ -144,8 +137,7 @@ impl Machine {
     /// Counts a sync that is about to happen, and returns whether it fills the disk.
     pub(crate) fn fills_disk(&self) -> bool {
         let decrement = |left: u32| (left > 1).then(|| left - 1);
-        self.switch[FULL_DISK_COUNTDOWN].fetch_update(Ordering::SeqCst, Ordering::SeqCst, decrement)
-            == Ok(2)
+        self.switch[FULL_DISK_COUNTDOWN].fetch_update(Ordering::SeqCst, Ordering::SeqCst, decrement) == Ok(2)
     }
 
     /// Decrements an active countdown, and cuts the power when it reaches 0. Returns whether the power is on.
@@ -170,13 +162,7 @@ impl Machine {
         let flags = libc::O_WRONLY | libc::O_CREAT | libc::O_APPEND | libc::O_CLOEXEC;
         // SAFETY: the path is a C string and the line's bytes outlive the call.
         unsafe {
-            let fd = libc::syscall(
-                libc::SYS_openat,
-                libc::AT_FDCWD,
-                path.as_ptr(),
-                flags,
-                0o600,
-            );
+            let fd = libc::syscall(libc::SYS_openat, libc::AT_FDCWD, path.as_ptr(), flags, 0o600);
             libc::syscall(libc::SYS_write, fd, line.as_ptr(), line.len());
         }
     }
@@ -190,17 +176,8 @@ fn watch_power() {
         // longer 0. It needs a timeout, because a test that writes to the file wakes no waiter.
         unsafe {
             let word = machine.switch[POWER_OFF].as_ptr();
-            let timeout = libc::timespec {
-                tv_sec: 0,
-                tv_nsec: 5_000_000,
-            };
-            libc::syscall(
-                libc::SYS_futex,
-                word,
-                libc::FUTEX_WAIT,
-                0,
-                &raw const timeout,
-            );
+            let timeout = libc::timespec { tv_sec: 0, tv_nsec: 5_000_000 };
+            libc::syscall(libc::SYS_futex, word, libc::FUTEX_WAIT, 0, &raw const timeout);
         }
     }
     undo_log::lose_power(machine, &mut undo_log::lock_undo_log());
@@ -218,13 +195,6 @@ pub(crate) fn block_forever() -> ! {
 pub(crate) fn die(reason: &str) -> ! {
     let line = format!("keyrum-powerloss: {reason}\n");
     // SAFETY: the line's bytes outlive the call.
-    unsafe {
-        libc::syscall(
-            libc::SYS_write,
-            libc::STDERR_FILENO,
-            line.as_ptr(),
-            line.len(),
-        )
-    };
+    unsafe { libc::syscall(libc::SYS_write, libc::STDERR_FILENO, line.as_ptr(), line.len()) };
     std::process::abort()
 }

@@ -80,9 +80,7 @@ impl TornWrites {
         let size = change.old_size.max(self.kept_end);
         let within_file = undone.iter().filter(|(from, _)| *from < size);
         PartialUndo {
-            restore: within_file
-                .map(|&(from, until)| (from, old_contents(change, from, until.min(size))))
-                .collect(),
+            restore: within_file.map(|&(from, until)| (from, old_contents(change, from, until.min(size)))).collect(),
             size,
             is_any_undone: !undone.is_empty() || !range.can_tear,
             is_any_kept,

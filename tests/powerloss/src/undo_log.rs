@@ -27,20 +27,12 @@ pub(crate) struct ChangedRange {
 impl ChangedRange {
     /// Returns the range of a write, which can be torn.
     pub(crate) fn write(offset: u64, length: u64) -> Self {
-        Self {
-            offset,
-            length,
-            can_tear: true,
-        }
+        Self { offset, length, can_tear: true }
     }
 
     /// Returns the range of a change that happens entirely or not at all.
     pub(crate) fn atomic(offset: u64, length: u64) -> Self {
-        Self {
-            offset,
-            length,
-            can_tear: false,
-        }
+        Self { offset, length, can_tear: false }
     }
 
     /// Returns the range that changing a file's size from `old_size` to `new_size` removes. It is empty if the file
@@ -75,11 +67,7 @@ enum EntryChange {
     /// A file was removed. The stash keeps a hard link to it.
     Removed { path: PathBuf, stashed: PathBuf },
     /// A file was renamed. If it replaced another file, the stash keeps a hard link to that one.
-    Renamed {
-        from: PathBuf,
-        to: PathBuf,
-        stashed: Option<PathBuf>,
-    },
+    Renamed { from: PathBuf, to: PathBuf, stashed: Option<PathBuf> },
 }
 
 /// The undo record of one change to directory entries.
@@ -107,12 +95,8 @@ pub(crate) struct UndoLog {
     stash_count: u64,
 }
 
-static UNDO_LOG: Mutex<UndoLog> = Mutex::new(UndoLog {
-    files: BTreeMap::new(),
-    entries: Vec::new(),
-    last_sequence: 0,
-    stash_count: 0,
-});
+static UNDO_LOG: Mutex<UndoLog> =
+    Mutex::new(UndoLog { files: BTreeMap::new(), entries: Vec::new(), last_sequence: 0, stash_count: 0 });
 
 /// Locks the undo log. Hold the lock while recording a change and making it, so that a power loss sees both or neither.
 pub(crate) fn lock_undo_log() -> MutexGuard<'static, UndoLog> {
@@ -174,24 +158,11 @@ fn rename(from: &Path, to: &Path) {
     let (from_c, to_c) = (c_path(from), c_path(to));
     let cwd = libc::AT_FDCWD;
     // SAFETY: both paths are C strings.
-    let result = unsafe {
-        libc::syscall(
-            libc::SYS_renameat2,
-            cwd,
-            from_c.as_ptr(),
-            cwd,
-            to_c.as_ptr(),
-            0,
-        )
-    };
+    let result = unsafe { libc::syscall(libc::SYS_renameat2, cwd, from_c.as_ptr(), cwd, to_c.as_ptr(), 0) };
     // A missing path is not an error: another process of the machine may have undone the creation of its directory.
     let missing = || std::io::Error::last_os_error().raw_os_error() == Some(libc::ENOENT);
     if result != 0 && !missing() {
-        die(&format!(
-            "cannot rename {} to {}",
-            from.display(),
-            to.display()
-        ));
+        die(&format!("cannot rename {} to {}", from.display(), to.display()));
     }
 }
 
@@ -217,16 +188,12 @@ impl UndoLog {
             let path = c_path(Path::new(&format!("/proc/self/fd/{fd}")));
             let flags = libc::O_RDWR | libc::O_CLOEXEC;
             // SAFETY: the path is a C string.
-            let own_fd =
-                unsafe { libc::syscall(libc::SYS_openat, libc::AT_FDCWD, path.as_ptr(), flags) };
+            let own_fd = unsafe { libc::syscall(libc::SYS_openat, libc::AT_FDCWD, path.as_ptr(), flags) };
             let own_fd = RawFd::try_from(own_fd).unwrap_or(-1);
             if own_fd < 0 {
                 die("cannot open a tracked file a second time");
             }
-            TrackedFile {
-                fd: own_fd,
-                unsynced: Vec::new(),
-            }
+            TrackedFile { fd: own_fd, unsynced: Vec::new() }
         });
     }
 
@@ -243,26 +210,13 @@ impl UndoLog {
             let rest = &mut bytes[done..];
             let position = i64::try_from(range.offset).unwrap_or(i64::MAX) + done as i64;
             // SAFETY: the length passed is that of the buffer.
-            let read = unsafe {
-                libc::syscall(
-                    libc::SYS_pread64,
-                    file.fd,
-                    rest.as_mut_ptr(),
-                    rest.len(),
-                    position,
-                )
-            };
+            let read = unsafe { libc::syscall(libc::SYS_pread64, file.fd, rest.as_mut_ptr(), rest.len(), position) };
             match usize::try_from(read) {
                 Ok(read) if read > 0 => done += read,
                 _ => die("cannot read the bytes that a write overwrites"),
             }
         }
-        file.unsynced.push(UnsyncedWrite {
-            sequence,
-            range,
-            old_bytes: bytes,
-            old_size: size,
-        });
+        file.unsynced.push(UnsyncedWrite { sequence, range, old_bytes: bytes, old_size: size });
     }
 
     /// Discards the file's latest undo record, because the change failed.
@@ -279,10 +233,7 @@ impl UndoLog {
                 let file = self.files.get(id);
                 file.is_some_and(|file| !file.unsynced.is_empty())
             }
-            SyncTarget::Directory(dir) => self
-                .entries
-                .iter()
-                .any(|entry| entry.unsynced_dirs.contains(dir)),
+            SyncTarget::Directory(dir) => self.entries.iter().any(|entry| entry.unsynced_dirs.contains(dir)),
         }
     }
 
@@ -295,11 +246,7 @@ impl UndoLog {
                 }
             }
             SyncTarget::Directory(dir) => {
-                for entry in self
-                    .entries
-                    .iter_mut()
-                    .filter(|entry| entry.sequence <= up_to)
-                {
+                for entry in self.entries.iter_mut().filter(|entry| entry.sequence <= up_to) {
                     entry.unsynced_dirs.remove(dir);
                 }
                 self.entries.retain(|entry| !entry.unsynced_dirs.is_empty());
@@ -322,11 +269,7 @@ impl UndoLog {
     pub(crate) fn record_creation(&mut self, path: PathBuf) {
         let unsynced_dirs = parents_of([path.as_path()]);
         let sequence = self.next_sequence();
-        self.entries.push(UnsyncedEntry {
-            sequence,
-            unsynced_dirs,
-            change: EntryChange::Created(path),
-        });
+        self.entries.push(UnsyncedEntry { sequence, unsynced_dirs, change: EntryChange::Created(path) });
     }
 
     /// Creates a hard link in the stash to a file that is about to be removed or replaced. Returns the link's path, or
@@ -336,16 +279,13 @@ impl UndoLog {
         let (path, to) = (c_path(path), c_path(&stashed));
         let cwd = libc::AT_FDCWD;
         // SAFETY: both paths are C strings.
-        let result =
-            unsafe { libc::syscall(libc::SYS_linkat, cwd, path.as_ptr(), cwd, to.as_ptr(), 0) };
+        let result = unsafe { libc::syscall(libc::SYS_linkat, cwd, path.as_ptr(), cwd, to.as_ptr(), 0) };
         (result == 0).then_some(stashed)
     }
 
     fn new_stash_path(&mut self, machine: &Machine) -> PathBuf {
         self.stash_count += 1;
-        machine
-            .stash
-            .join(format!("{}-{}", std::process::id(), self.stash_count))
+        machine.stash.join(format!("{}-{}", std::process::id(), self.stash_count))
     }
 
     /// Records the removal of a file.
@@ -353,11 +293,7 @@ impl UndoLog {
         let unsynced_dirs = parents_of([path.as_path()]);
         let sequence = self.next_sequence();
         let change = EntryChange::Removed { path, stashed };
-        self.entries.push(UnsyncedEntry {
-            sequence,
-            unsynced_dirs,
-            change,
-        });
+        self.entries.push(UnsyncedEntry { sequence, unsynced_dirs, change });
     }
 
     /// Records the rename of a file.
@@ -365,11 +301,7 @@ impl UndoLog {
         let unsynced_dirs = parents_of([from.as_path(), to.as_path()]);
         let sequence = self.next_sequence();
         let change = EntryChange::Renamed { from, to, stashed };
-        self.entries.push(UnsyncedEntry {
-            sequence,
-            unsynced_dirs,
-            change,
-        });
+        self.entries.push(UnsyncedEntry { sequence, unsynced_dirs, change });
     }
 
     /// Undoes the unsynced changes, or only some of them if the machine tears writes. Returns the line for the report
@@ -400,12 +332,7 @@ impl UndoLog {
                 }
             }
         }
-        let UndoCounts {
-            files,
-            writes,
-            torn,
-            bytes,
-        } = counts;
+        let UndoCounts { files, writes, torn, bytes } = counts;
         format!(
             "{{\"pid\":{},\"files\":{files},\"writes\":{writes},\"torn\":{torn},\"bytes\":{bytes},\"names\":{}}}\n",
             std::process::id(),
@@ -450,11 +377,7 @@ fn undo_torn(file: &TrackedFile, rng: &mut SeededRng, counts: &mut UndoCounts) {
 }
 
 fn parents_of<const N: usize>(paths: [&Path; N]) -> BTreeSet<PathBuf> {
-    paths
-        .iter()
-        .filter_map(|path| path.parent())
-        .map(Path::to_owned)
-        .collect()
+    paths.iter().filter_map(|path| path.parent()).map(Path::to_owned).collect()
 }
 
 fn restore_bytes(fd: RawFd, offset: u64, bytes: &[u8]) {
@@ -463,8 +386,7 @@ fn restore_bytes(fd: RawFd, offset: u64, bytes: &[u8]) {
         let rest = &bytes[done..];
         let position = i64::try_from(offset).unwrap_or(i64::MAX) + done as i64;
         // SAFETY: the length passed is that of the buffer.
-        let written =
-            unsafe { libc::syscall(libc::SYS_pwrite64, fd, rest.as_ptr(), rest.len(), position) };
+        let written = unsafe { libc::syscall(libc::SYS_pwrite64, fd, rest.as_ptr(), rest.len(), position) };
         match usize::try_from(written) {
             Ok(written) if written > 0 => done += written,
             _ => die("cannot restore the bytes that a write overwrote"),

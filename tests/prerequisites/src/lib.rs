@@ -47,34 +47,19 @@ impl Prerequisite {
     /// Returns the prerequisite's name in `KEYRUM_ALLOWED_SKIPS`, and advice on how to get it.
     fn name_and_advice(self) -> (&'static str, &'static str) {
         match self {
-            Self::AppendOnly => (
-                "append-only",
-                "run as root, with TMPDIR on a file system that supports `chattr +a`",
-            ),
+            Self::AppendOnly => ("append-only", "run as root, with TMPDIR on a file system that supports `chattr +a`"),
             Self::AwsCli => ("aws-cli", "pip install awscli"),
             Self::Axe => ("axe-core", "make browser, with npm installed"),
             Self::Boto3 => ("boto3", "pip install boto3"),
             Self::Browser => ("browser", "make browser"),
             Self::Faketime => ("faketime", "apt-get install faketime"),
-            Self::Namespaces => (
-                "namespaces",
-                "run as root, with CAP_SYS_ADMIN and CAP_NET_ADMIN",
-            ),
-            Self::NetworkTools => (
-                "network-tools",
-                "apt-get install util-linux iproute2 nftables",
-            ),
+            Self::Namespaces => ("namespaces", "run as root, with CAP_SYS_ADMIN and CAP_NET_ADMIN"),
+            Self::NetworkTools => ("network-tools", "apt-get install util-linux iproute2 nftables"),
             Self::OpenSsl => ("openssl", "apt-get install openssl"),
-            Self::Porcupine => (
-                "porcupine",
-                "apt-get install golang, with access to Go modules",
-            ),
+            Self::Porcupine => ("porcupine", "apt-get install golang, with access to Go modules"),
             Self::Promtool => ("promtool", "apt-get install prometheus"),
             Self::Python => ("python", "apt-get install python3"),
-            Self::Released => (
-                "released",
-                "see docs/development/testing.md, \"Skipped tests\"",
-            ),
+            Self::Released => ("released", "see docs/development/testing.md, \"Skipped tests\""),
             Self::SoftHsm => ("softhsm", "apt-get install softhsm2"),
         }
     }
@@ -132,8 +117,7 @@ pub fn boto3() -> bool {
 /// Returns whether `unshare`, `ip` and `nft` are installed, and records a skip if not.
 #[must_use]
 pub fn network_tools() -> bool {
-    let script =
-        "PATH=$PATH:/usr/sbin:/sbin; command -v unshare && command -v ip && command -v nft";
+    let script = "PATH=$PATH:/usr/sbin:/sbin; command -v unshare && command -v ip && command -v nft";
     Prerequisite::NetworkTools.check(succeeds("sh", &["-c", script]))
 }
 

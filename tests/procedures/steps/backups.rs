@@ -32,20 +32,14 @@ impl Backup {
                 continue;
             }
             let is_source = |node: &Node| {
-                contents.contains(&format!(
-                    "{region} had no quorum, so its state is that of node {},",
-                    node.id
-                ))
+                contents.contains(&format!("{region} had no quorum, so its state is that of node {},", node.id))
             };
             if let Some(source) = nodes.into_iter().find(is_source) {
                 self.layout.region_mut(region).needs_reconciliation = true;
                 self.ledger.apply(Change::QuorumForced(vec![source]));
             } else if contents.contains(&format!("{region} is omitted")) {
                 self.layout.regions.retain(|other| other.name != region);
-                self.ledger.apply(Change::RegionRemoved {
-                    region,
-                    is_drained: false,
-                });
+                self.ledger.apply(Change::RegionRemoved { region, is_drained: false });
                 self.omitted.push(region);
             }
         }
@@ -72,13 +66,9 @@ impl Operator {
         };
         let arguments = &backup.arguments;
         let format = choose(["--archive", "--archive", ""], &mut self.rng);
-        let copied = self
-            .run_on_random_host(&format!("cluster backup --output {arguments} {format}"))
-            .await;
+        let copied = self.run_on_random_host(&format!("cluster backup --output {arguments} {format}")).await;
         or_already_done(copied, "already exists")?;
-        let verify = self
-            .site
-            .command(1, &format!("cluster restore {arguments} --check"));
+        let verify = self.site.command(1, &format!("cluster restore {arguments} --check"));
         let contents = verify.run().await.expect("a new backup passes its check");
         eprintln!("      {}", contents.trim().replace('\n', " "));
         if is_partial {
@@ -92,13 +82,7 @@ impl Operator {
         let mut ledger = Ledger::default();
         ledger.apply(Change::Restored(backup.ledger.clone()));
         let must_be_healthy = false;
-        check(
-            &mut site,
-            &mut ledger,
-            &mut self.rng.fork(),
-            must_be_healthy,
-        )
-        .await;
+        check(&mut site, &mut ledger, &mut self.rng.fork(), must_be_healthy).await;
         site.shut_down().await;
         self.backups.push(backup);
         Ok(Change::None)
@@ -107,10 +91,7 @@ impl Operator {
     /// Replaces the cluster with a new one from a backup, which may have other numbers of nodes.
     pub(super) async fn restore(&mut self) -> StepResult {
         let backup = choose(&self.backups, &mut self.rng).clone();
-        let layout = backup
-            .layout
-            .clone()
-            .with_new_nodes(|| random_size(&mut self.rng));
+        let layout = backup.layout.clone().with_new_nodes(|| random_size(&mut self.rng));
         self.site.shut_down().await;
         self.site = self.restored_site(&backup, layout).await;
         self.outdate_authority_backups();
@@ -122,10 +103,7 @@ impl Operator {
         let site = Site::create(directory, layout, Some(&backup.arguments), &mut self.rng).await;
         let site = site.expect("an accepted backup can be restored and started");
         if !backup.omitted.is_empty() {
-            let line = format!(
-                "cluster remove-region {} --lost --yes",
-                backup.omitted.join(" ")
-            );
+            let line = format!("cluster remove-region {} --lost --yes", backup.omitted.join(" "));
             site.retry_until_success(&mut self.rng, &line).await;
         }
         site
@@ -133,9 +111,7 @@ impl Operator {
 
     /// Returns the latest backup that has the current certificate authority (CA).
     pub(super) fn authority_backup(&self) -> Option<&Backup> {
-        self.backups
-            .iter()
-            .rfind(|backup| backup.has_current_authority)
+        self.backups.iter().rfind(|backup| backup.has_current_authority)
     }
 
     pub(super) fn outdate_authority_backups(&mut self) {
@@ -151,9 +127,7 @@ impl Operator {
         }
         let host = choose(self.site.layout.hosts(Node::is_intact_voter), &mut self.rng);
         let backup = &self.authority_backup().unwrap().arguments;
-        let restore = self
-            .site
-            .command(host, &format!("cluster restore {backup} --authority-only"));
+        let restore = self.site.command(host, &format!("cluster restore {backup} --authority-only"));
         if let Err(error) = restore.run_with_random_interruption(&mut self.rng).await {
             // A backup lacks the CA if the host with the CA was down.
             self.outdate_authority_backups();

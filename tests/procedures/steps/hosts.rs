@@ -6,10 +6,7 @@ use crate::ledger::Change;
 
 impl Operator {
     pub(super) async fn stop_host(&mut self) -> StepResult {
-        let host = choose(
-            self.site.layout.hosts(|node| node.is_started),
-            &mut self.rng,
-        );
+        let host = choose(self.site.layout.hosts(|node| node.is_started), &mut self.rng);
         self.site.kill(|node| node.host == host).await;
         Ok(Change::None)
     }
@@ -31,14 +28,7 @@ impl Operator {
             others.any(|node| node.region == region && node.is_intact_voter())
         };
         let hosts = layout.hosts(|node| !node.is_wiped).into_iter();
-        hosts
-            .filter(|&host| {
-                layout
-                    .region_names()
-                    .iter()
-                    .all(|region| survives(region, host))
-            })
-            .collect()
+        hosts.filter(|&host| layout.region_names().iter().all(|region| survives(region, host))).collect()
     }
 
     /// Wipes a host. Half the time, the operator sets it up again at once.

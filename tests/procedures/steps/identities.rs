@@ -48,10 +48,8 @@ pub(super) async fn wait_for_declared(layout: &Layout, credentials: &[Credential
     for client in layout.nodes.iter().map(|node| node.client()) {
         for id in credentials.iter().map(|key| key.id.as_str()) {
             let read = async |secret| client.call_as((id, secret), "ListKeys", json!({})).await;
-            let verifies = async || {
-                read(SECRET).await.is_ok()
-                    && matches!(read("wrong").await, Err(Failure::Rejected(_)))
-            };
+            let verifies =
+                async || read(SECRET).await.is_ok() && matches!(read("wrong").await, Err(Failure::Rejected(_)));
             wait::until_true("declared identities", wait::LONG, verifies).await;
         }
     }
@@ -63,30 +61,20 @@ impl Operator {
         let user = format!("user{}", self.step);
         let file = self.directory.join(format!("{user}.toml"));
         std::fs::write(&file, identity_file([(&*user, None)])).unwrap();
-        self.run_on_random_host(&format!("identity apply {}", file.display()))
-            .await?;
+        self.run_on_random_host(&format!("identity apply {}", file.display())).await?;
         let line = format!("identity create-access-key {ACCOUNT}:user/{user} --json");
         let created: Value = serde_json::from_str(&self.run_on_random_host(&line).await?).unwrap();
-        let [id, secret] =
-            ["id", "secret"].map(|field| created["access_key"][field].as_str().unwrap().to_owned());
-        self.ledger.credentials.push(Credential {
-            user,
-            id,
-            secret,
-            known_in: BTreeSet::new(),
-        });
+        let [id, secret] = ["id", "secret"].map(|field| created["access_key"][field].as_str().unwrap().to_owned());
+        self.ledger.credentials.push(Credential { user, id, secret, known_in: BTreeSet::new() });
         Ok(Change::None)
     }
 
     /// Returns the positions of the working access keys that a step can revoke.
     pub(super) fn revocable_credentials(&self) -> Vec<usize> {
         let (layout, credentials) = (&self.site.layout, &self.ledger.credentials);
-        let is_revocable = |key: &Credential| {
-            key.known_in.contains(layout.first_region()) && layout.accepts_identity_writes()
-        };
-        (0..credentials.len())
-            .filter(|&position| is_revocable(&credentials[position]))
-            .collect()
+        let is_revocable =
+            |key: &Credential| key.known_in.contains(layout.first_region()) && layout.accepts_identity_writes();
+        (0..credentials.len()).filter(|&position| is_revocable(&credentials[position])).collect()
     }
 
     /// Revokes a random access key, and records in the ledger that every Region must reject it.
@@ -105,12 +93,8 @@ impl Operator {
         };
         or_already_done(self.run_on_random_host(&line).await, already_done)?;
         let (layout, subject) = (&self.site.layout, Subject::Revocation(credential));
-        let promise = Promise::new(
-            subject,
-            self.step,
-            layout.first_region(),
-            layout.region_names().into_iter().collect(),
-        );
+        let promise =
+            Promise::new(subject, self.step, layout.first_region(), layout.region_names().into_iter().collect());
         self.ledger.promises.push(promise);
         Ok(Change::None)
     }

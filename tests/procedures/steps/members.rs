@@ -18,10 +18,7 @@ impl Operator {
     pub(super) fn healthy_hosts(&self) -> Vec<Host> {
         let layout = &self.site.layout;
         let impaired = layout.hosts(|node| node.is_wiped || !node.is_started);
-        layout
-            .hosts(|node| !impaired.contains(&node.host))
-            .into_iter()
-            .collect()
+        layout.hosts(|node| !impaired.contains(&node.host)).into_iter().collect()
     }
 
     pub(super) fn growable_regions(&self) -> Vec<&'static str> {
@@ -44,8 +41,7 @@ impl Operator {
         let mut node = Node::new(region, self.unused_number(), choose(hosts, &mut self.rng));
         if !self.site.layout.is_multi_host {
             or_already_done(
-                self.run_on_random_host(&format!("cluster add {}", node.name))
-                    .await,
+                self.run_on_random_host(&format!("cluster add {}", node.name)).await,
                 "is already a voter",
             )?;
             node.is_started = true;
@@ -70,9 +66,7 @@ impl Operator {
 
     pub(super) fn promotable_nodes(&self) -> Vec<Node> {
         let layout = &self.site.layout;
-        layout.select(|node| {
-            !node.is_voter && !node.is_wiped && node.is_started && layout.has_quorum(node.region)
-        })
+        layout.select(|node| !node.is_voter && !node.is_wiped && node.is_started && layout.has_quorum(node.region))
     }
 
     pub(super) async fn promote_node(&mut self) -> StepResult {
@@ -85,8 +79,7 @@ impl Operator {
         // Until the node listens, the command only repeats its instructions.
         for _ in 0..20 {
             let output = or_already_done(
-                self.run_on_random_host(&format!("cluster add {}", node.name))
-                    .await,
+                self.run_on_random_host(&format!("cluster add {}", node.name)).await,
                 "is already a voter",
             )?;
             if !output.contains("is not running yet") {
@@ -114,11 +107,7 @@ impl Operator {
 
     pub(super) async fn remove_node(&mut self) -> StepResult {
         let name = choose(self.removable_nodes(), &mut self.rng).name;
-        or_already_done(
-            self.run_on_random_host(&format!("cluster remove {name}"))
-                .await,
-            "there is no node",
-        )?;
+        or_already_done(self.run_on_random_host(&format!("cluster remove {name}")).await, "there is no node")?;
         self.site.forget(|node| node.name == name);
         Ok(Change::None)
     }
@@ -144,10 +133,7 @@ impl Operator {
         self.site.stop_supervisor().await;
         let mut survivors = Vec::new();
         for region in regions {
-            let survivor = candidates
-                .iter()
-                .find(|node| node.region == region)
-                .unwrap();
+            let survivor = candidates.iter().find(|node| node.region == region).unwrap();
             self.rebuild_from(survivor).await;
             survivors.push(survivor.clone());
         }
@@ -156,10 +142,7 @@ impl Operator {
                 self.site.start(survivor).await;
             }
         } else {
-            self.site
-                .start_supervisor()
-                .await
-                .expect("a rebuilt cluster starts");
+            self.site.start_supervisor().await.expect("a rebuilt cluster starts");
         }
         Ok(Change::QuorumForced(survivors))
     }
@@ -170,22 +153,12 @@ impl Operator {
         let is_lost = |node: &Node| node.region == survivor.region && node.name != survivor.name;
         self.site.kill(|node| node.region == survivor.region).await;
         self.site.destroy(is_lost).await;
-        let voters = self
-            .site
-            .layout
-            .select(|node| is_lost(node) && node.is_voter);
+        let voters = self.site.layout.select(|node| is_lost(node) && node.is_voter);
         let mut lost: Vec<_> = voters.into_iter().map(|node| node.name).collect();
         for attempt in 1.. {
-            let line = format!(
-                "cluster force-quorum {} --lost {}",
-                survivor.name,
-                lost.join(",")
-            );
+            let line = format!("cluster force-quorum {} --lost {}", survivor.name, lost.join(","));
             let force_quorum = self.site.command(survivor.host, &line);
-            let Err(CommandError(reason)) = force_quorum
-                .run_with_random_interruption(&mut self.rng)
-                .await
-            else {
+            let Err(CommandError(reason)) = force_quorum.run_with_random_interruption(&mut self.rng).await else {
                 break;
             };
             assert!(attempt < 4, "the forced quorum keeps failing: {reason}");
@@ -193,29 +166,15 @@ impl Operator {
             if reason.contains("the voters are ") {
                 lost.clear();
             }
-            let words = reason
-                .rsplit("the voters are ")
-                .next()
-                .unwrap()
-                .split([' ', ',']);
-            let other_voters =
-                words.filter(|word| word.starts_with(survivor.region) && *word != survivor.name);
+            let words = reason.rsplit("the voters are ").next().unwrap().split([' ', ',']);
+            let other_voters = words.filter(|word| word.starts_with(survivor.region) && *word != survivor.name);
             lost.extend(other_voters.map(str::to_owned));
         }
         self.site.forget(|node| lost.contains(&node.name));
         // The remaining lost nodes are still registered, until a later step removes them.
-        for node in self
-            .site
-            .layout
-            .nodes
-            .iter_mut()
-            .filter(|node| is_lost(node))
-        {
+        for node in self.site.layout.nodes.iter_mut().filter(|node| is_lost(node)) {
             node.is_voter = false;
         }
-        self.site
-            .layout
-            .region_mut(survivor.region)
-            .needs_reconciliation = true;
+        self.site.layout.region_mut(survivor.region).needs_reconciliation = true;
     }
 }

@@ -13,18 +13,11 @@ impl Operator {
         if hosts.is_empty() {
             hosts.extend(self.site.ca_host);
         }
-        let mut nodes: Vec<_> = (1..)
-            .zip(&hosts)
-            .map(|(id, &host)| Node::new(region, id, host))
-            .collect();
+        let mut nodes: Vec<_> = (1..).zip(&hosts).map(|(id, &host)| Node::new(region, id, host)).collect();
         let placement = if self.site.layout.is_multi_host {
             let addresses: Vec<_> = hosts.into_iter().map(address).collect();
             let ports = ports(region).map(|port| port.to_string());
-            format!(
-                "--addresses {} --ports {}",
-                addresses.join(","),
-                ports.join(",")
-            )
+            format!("--addresses {} --ports {}", addresses.join(","), ports.join(","))
         } else {
             nodes.iter_mut().for_each(|node| node.is_started = true);
             format!("--nodes {}", nodes.len())
@@ -33,14 +26,8 @@ impl Operator {
         let add = self.site.command(self.site.ca_host.unwrap(), &line);
         if let Err(error) = add.run_with_random_interruption(&mut self.rng).await {
             // The command can fail after it has started the Region, which then finishes joining automatically.
-            let status = self
-                .site
-                .command(self.site.ca_host.unwrap(), "cluster status --json");
-            if !status
-                .run_quietly()
-                .await
-                .is_ok_and(|nodes| nodes.contains(region))
-            {
+            let status = self.site.command(self.site.ca_host.unwrap(), "cluster status --json");
+            if !status.run_quietly().await.is_ok_and(|nodes| nodes.contains(region)) {
                 return Err(error);
             }
         }
@@ -104,23 +91,14 @@ impl Operator {
     /// Drops a Region from the operator's model. `is_drained` is whether it delivered all of its messages first.
     fn forget_region(&mut self, region: &'static str, is_drained: bool) -> Change {
         self.site.forget(|node| node.region == region);
-        self.site
-            .layout
-            .regions
-            .retain(|other| other.name != region);
+        self.site.layout.regions.retain(|other| other.name != region);
         Change::RegionRemoved { region, is_drained }
     }
 
     pub(super) async fn reconcile(&mut self) -> StepResult {
-        let unreconciled = self
-            .site
-            .layout
-            .regions
-            .iter()
-            .filter(|region| region.needs_reconciliation);
+        let unreconciled = self.site.layout.regions.iter().filter(|region| region.needs_reconciliation);
         let region = choose(unreconciled, &mut self.rng).name;
-        self.run_on_random_host(&format!("cluster reconcile {region}"))
-            .await?;
+        self.run_on_random_host(&format!("cluster reconcile {region}")).await?;
         for region in &mut self.site.layout.regions {
             region.needs_reconciliation = false;
         }

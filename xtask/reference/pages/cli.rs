@@ -19,8 +19,7 @@ type Help = (Vec<String>, Vec<Block>);
 /// Returns the help of the command `keyrum <path>`, followed by that of its subcommands.
 fn collect(path: Vec<String>) -> Vec<Help> {
     let blocks = help::for_command(&Vec::from_iter(path.iter().map(String::as_str)));
-    let subcommands =
-        entries(&blocks, true).map(|entry| [&path[..], std::slice::from_ref(&entry.name)].concat());
+    let subcommands = entries(&blocks, true).map(|entry| [&path[..], std::slice::from_ref(&entry.name)].concat());
     let mut all = Vec::from_iter(subcommands.flat_map(collect));
     all.insert(0, (path, blocks));
     all
@@ -35,36 +34,23 @@ fn entries(blocks: &[Block], subcommands: bool) -> impl Iterator<Item = &Entry> 
 }
 
 fn flag(entry: &Entry) -> &str {
-    let name = entry
-        .name
-        .split_once(", ")
-        .map_or(&*entry.name, |(_, long)| long);
+    let name = entry.name.split_once(", ").map_or(&*entry.name, |(_, long)| long);
     name.split([' ', '[']).next().unwrap_or(name)
 }
 
 /// Returns the shared options by flag. If a flag has several descriptions, only the most frequent one is shared.
 fn shared_options(commands: &[Help]) -> BTreeMap<&str, &Entry> {
     let mut counts: BTreeMap<&Entry, usize> = BTreeMap::new();
-    for entry in commands
-        .iter()
-        .flat_map(|(_, blocks)| entries(blocks, false))
-    {
+    for entry in commands.iter().flat_map(|(_, blocks)| entries(blocks, false)) {
         *counts.entry(entry).or_default() += usize::from(entry.name.starts_with('-'));
     }
     let mut shared = Vec::from_iter(counts.into_iter().filter(|(_, count)| *count >= SHARED_MIN));
     shared.sort_by_key(|(_, count)| *count);
-    shared
-        .into_iter()
-        .map(|(entry, _)| (flag(entry), entry))
-        .collect()
+    shared.into_iter().map(|(entry, _)| (flag(entry), entry)).collect()
 }
 
 fn describe(entry: &Entry) -> String {
-    assert!(
-        !entry.description.is_empty(),
-        "`--help` does not describe {}: add a doc comment",
-        entry.name
-    );
+    assert!(!entry.description.is_empty(), "`--help` does not describe {}: add a doc comment", entry.name);
     list_item(&format!("{}: {}", code(&entry.name), entry.description))
 }
 
@@ -72,10 +58,7 @@ fn describe(entry: &Entry) -> String {
 fn section((path, blocks): &Help, shared: &BTreeMap<&str, &Entry>) -> String {
     let command = format!("keyrum {}", path.join(" "));
     let command = command.trim_end();
-    let mut text = format!(
-        "{} {command}\n\n",
-        if path.len() < 2 { "##" } else { "###" }
-    );
+    let mut text = format!("{} {command}\n\n", if path.len() < 2 { "##" } else { "###" });
     let is_shared = |entry: &&Entry| shared.get(flag(entry)) == Some(entry);
     let mut examples = String::new();
     for block in blocks {
@@ -92,20 +75,12 @@ fn section((path, blocks): &Help, shared: &BTreeMap<&str, &Entry>) -> String {
                 continue;
             }
             Block::Entries(heading, entries) if heading == "Commands" => {
-                let link = |Entry { name, .. }: &Entry| {
-                    format!("[`{name}`](#{})", anchor(&format!("{command} {name}")))
-                };
-                paragraph(&format!(
-                    "Commands: {}.",
-                    Vec::from_iter(entries.iter().map(link)).join(", ")
-                ))
+                let link =
+                    |Entry { name, .. }: &Entry| format!("[`{name}`](#{})", anchor(&format!("{command} {name}")));
+                paragraph(&format!("Commands: {}.", Vec::from_iter(entries.iter().map(link)).join(", ")))
             }
             Block::Entries(heading, entries) => {
-                let own: String = entries
-                    .iter()
-                    .filter(|entry| !is_shared(entry))
-                    .map(describe)
-                    .collect();
+                let own: String = entries.iter().filter(|entry| !is_shared(entry)).map(describe).collect();
                 match &**heading {
                     _ if own.is_empty() => own,
                     "Arguments" | "Options" => own + "\n",

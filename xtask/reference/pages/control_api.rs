@@ -33,10 +33,7 @@ fn one_line_json(value: &Value) -> String {
     let mut members = Vec::from_iter(members(value));
     members.sort_by_key(|(name, _)| *name != "fault");
     let member = |(name, value): &(&str, &Value)| format!("\"{name}\": {}", one_line_json(value));
-    format!(
-        "{{{}}}",
-        Vec::from_iter(members.iter().map(member)).join(", ")
-    )
+    format!("{{{}}}", Vec::from_iter(members.iter().map(member)).join(", "))
 }
 
 /// Returns whether a named schema has a section. Other schemas are described where they are used.
@@ -73,13 +70,11 @@ impl OpenApi {
         let mut names: Vec<_> = values.chain(forms).collect();
         names.dedup();
         if names.is_empty() {
-            names.push(
-                match (text(&schema["type"]), &schema["additionalProperties"]) {
-                    ("array", _) => format!("array of {}", self.type_name(&schema["items"])),
-                    (_, value @ Value::Object(_)) => format!("map of {}", self.type_name(value)),
-                    (name, _) => name.to_owned(),
-                },
-            );
+            names.push(match (text(&schema["type"]), &schema["additionalProperties"]) {
+                ("array", _) => format!("array of {}", self.type_name(&schema["items"])),
+                (_, value @ Value::Object(_)) => format!("map of {}", self.type_name(value)),
+                (name, _) => name.to_owned(),
+            });
         }
         names.extend((schema["nullable"] == true).then(|| "null".to_owned()));
         one_of(&names)
@@ -87,30 +82,21 @@ impl OpenApi {
 
     /// Returns one row for each property of an object, required ones first, and for the properties nested in them.
     fn rows(&self, object: &Value, prefix: &str) -> Vec<Vec<String>> {
-        let required_position =
-            |name: &str| items(&object["required"]).position(|required| required == name);
+        let required_position = |name: &str| items(&object["required"]).position(|required| required == name);
         let mut properties = Vec::from_iter(members(&object["properties"]));
         properties.sort_by_key(|(name, _)| required_position(name).unwrap_or(usize::MAX));
         let mut rows = Vec::new();
         for (name, property) in properties {
             let (path, schema) = (format!("{prefix}{name}"), self.resolve(property));
             let description = text(&schema["description"]);
-            assert!(
-                !description.is_empty(),
-                "{OPENAPI}: {path} needs a description"
-            );
+            assert!(!description.is_empty(), "{OPENAPI}: {path} needs a description");
             let presence = match (required_position(name), schema.get("default")) {
                 (Some(_), _) => "required".to_owned(),
                 (None, Some(default)) => format!("default {}", code(one_line_json(default))),
                 (None, None) => "optional".to_owned(),
             };
             let description = description.to_owned() + &range(schema);
-            rows.push(vec![
-                code(&path),
-                self.type_name(property),
-                presence,
-                description,
-            ]);
+            rows.push(vec![code(&path), self.type_name(property), presence, description]);
             rows.extend(self.rows(property, &format!("{path}.")));
             rows.extend(self.rows(&property["additionalProperties"], &format!("{path}.*.")));
             // The fields of each `oneOf` form get "alternative" as their presence.
@@ -126,9 +112,7 @@ impl OpenApi {
     }
 
     fn fields(&self, object: &Value) -> String {
-        let item = |row: &Vec<String>| {
-            list_item(&format!("{} ({}, {}): {}", row[0], row[1], row[2], row[3]))
-        };
+        let item = |row: &Vec<String>| list_item(&format!("{} ({}, {}): {}", row[0], row[1], row[2], row[3]));
         self.rows(object, "").iter().map(item).collect::<String>() + "\n"
     }
 
@@ -156,8 +140,7 @@ impl OpenApi {
                 sections += &format!("### {heading}\n\n");
                 sections += &paragraph(&format!("{summary} {}", text(&operation["description"])));
                 for parameter in items(&operation["parameters"]) {
-                    let [name, description] =
-                        ["name", "description"].map(|key| text(&parameter[key]));
+                    let [name, description] = ["name", "description"].map(|key| text(&parameter[key]));
                     sections += &paragraph(&format!("Parameter `{name}`: {description}"));
                 }
                 sections += &self.body("request", &operation["requestBody"]);
@@ -179,10 +162,7 @@ impl OpenApi {
                 continue;
             }
             let description = text(&schema["description"]);
-            assert!(
-                !description.is_empty(),
-                "{OPENAPI}: {name} needs a description"
-            );
+            assert!(!description.is_empty(), "{OPENAPI}: {name} needs a description");
             sections += &format!("### {name}\n\n{}", paragraph(description));
             // A `oneOf` schema is a fault, whose member `fault` selects the form.
             let form_row = |form: &Value| {

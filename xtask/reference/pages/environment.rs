@@ -12,9 +12,7 @@ const PAGE: &str = "docs/reference/environment.md";
 const PREFIX: &str = "KEYRUM_";
 
 /// The directories and files that may read or set a variable.
-const SOURCES: [&str; 8] = [
-    "Makefile", "benches", "clients", "crates", "examples", "packages", "tests", "xtask",
-];
+const SOURCES: [&str; 8] = ["Makefile", "benches", "clients", "crates", "examples", "packages", "tests", "xtask"];
 
 /// Variables that Keyrum does not define. Tests set them to check how `keyrum dev` treats unknown variables.
 const UNDEFINED_VARIABLES: [&str; 4] = ["PROT", "X", "PORT_4566_TCP_ADDR", "SERVICE_HOST"];

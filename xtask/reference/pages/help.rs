@@ -54,8 +54,7 @@ fn parse(help: &str) -> Vec<Block> {
         while let Some(line) = lines.next_if(is_unindented) {
             head += &format!(" {line}");
         }
-        let mut body: Vec<_> =
-            std::iter::from_fn(|| lines.next_if(|line| !is_unindented(line))).collect();
+        let mut body: Vec<_> = std::iter::from_fn(|| lines.next_if(|line| !is_unindented(line))).collect();
         // Trim the empty lines at both ends.
         while body.pop_if(|line| line.is_empty()).is_some() {}
         let body = &body[body.iter().take_while(|line| line.is_empty()).count()..];
@@ -106,10 +105,7 @@ fn entries(lines: &[&str]) -> Vec<Entry> {
 /// Joins the paragraphs of a description, and turns clap's notes such as `[default: 3]` into sentences.
 fn format_description(description: &str) -> String {
     let mut text = description.to_owned();
-    for (annotation, label) in [
-        ("[default: ", "\nDefault: "),
-        ("[possible values: ", "\nValues: "),
-    ] {
+    for (annotation, label) in [("[default: ", "\nDefault: "), ("[possible values: ", "\nValues: ")] {
         if let Some((before, rest)) = text.split_once(annotation)
             && let Some((value, after)) = rest.split_once(']')
         {
@@ -117,9 +113,7 @@ fn format_description(description: &str) -> String {
         }
     }
     let paragraphs = text.lines().map(str::trim).filter(|line| !line.is_empty());
-    let sentences: Vec<_> = paragraphs
-        .map(|line| sentence(&escape(line.trim_start_matches("- "))))
-        .collect();
+    let sentences: Vec<_> = paragraphs.map(|line| sentence(&escape(line.trim_start_matches("- ")))).collect();
     sentences.join(" ")
 }
 

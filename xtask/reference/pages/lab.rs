@@ -14,11 +14,7 @@ fn the_unchecked_members_are_current() {
         for (coverage, names) in members(*operation) {
             if let Coverage::Unchecked(reason) = coverage {
                 let names: Vec<String> = names.split(' ').map(|name| format!("`{name}`")).collect();
-                let row = vec![
-                    operation.to_string(),
-                    names.join(", "),
-                    (*reason).to_owned(),
-                ];
+                let row = vec![operation.to_string(), names.join(", "), (*reason).to_owned()];
                 rows.insert((operation.name(), names), row);
             }
         }

@@ -57,11 +57,7 @@ pub(crate) fn code(text: impl AsRef<str>) -> String {
 
 /// Returns text that ends with a period, unless it is empty or already ends with punctuation.
 pub(crate) fn sentence(text: &str) -> String {
-    if text.is_empty() || text.ends_with(['.', ':', '?']) {
-        text.to_owned()
-    } else {
-        format!("{text}.")
-    }
+    if text.is_empty() || text.ends_with(['.', ':', '?']) { text.to_owned() } else { format!("{text}.") }
 }
 
 /// Returns alternatives in the form "a, b or c".

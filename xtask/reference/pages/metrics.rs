@@ -35,9 +35,7 @@ fn definitions() -> BTreeMap<String, String> {
     }
     let pairs = contents.strings.windows(2);
     let pairs = pairs.filter(|pair| pair[0].starts_with(PREFIX));
-    pairs
-        .map(|pair| (pair[0].clone(), pair[1].clone()))
-        .collect()
+    pairs.map(|pair| (pair[0].clone(), pair[1].clone())).collect()
 }
 
 /// Polls until `check` returns a value, or returns `None` after [`TIMEOUT`].
@@ -70,11 +68,8 @@ impl Dev {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .spawn();
-        let mut dev = Self {
-            process: process.expect("the keyrum binary can be started"),
-            address: String::new(),
-            directory,
-        };
+        let mut dev =
+            Self { process: process.expect("the keyrum binary can be started"), address: String::new(), directory };
         let file = dev.directory.path().join("ready.json");
         let ready = poll(|| serde_json::from_slice::<Value>(&std::fs::read(&file).ok()?).ok());
         let ready = ready.expect("keyrum dev writes its ready file");
@@ -99,9 +94,7 @@ impl Dev {
     }
 
     fn kms(&self, operation: &str, input: &Value) -> Value {
-        let headers = format!(
-            "X-Amz-Target: TrentService.{operation}\r\nContent-Type: application/x-amz-json-1.1\r\n"
-        );
+        let headers = format!("X-Amz-Target: TrentService.{operation}\r\nContent-Type: application/x-amz-json-1.1\r\n");
         serde_json::from_str(&self.send("POST /", &headers, &input.to_string())).unwrap()
     }
 

@@ -58,10 +58,7 @@ fn the_page_is_current() {
                     _ => general.push((section, vec![topic])),
                 }
             } else {
-                assert!(
-                    name == STS,
-                    "{DIFFERENCES}: {name:?} is not in the service model"
-                );
+                assert!(name == STS, "{DIFFERENCES}: {name:?} is not in the service model");
             }
         }
     }
@@ -73,8 +70,7 @@ fn the_page_is_current() {
     let rows: Vec<_> = general.iter().map(row).collect();
     check_generated(PAGE, "general", &markdown_table(&["Area", "Topics"], &rows));
 
-    let (same, different): (Vec<_>, Vec<_>) =
-        specific.iter().partition(|(_, list)| list.is_empty());
+    let (same, different): (Vec<_>, Vec<_>) = specific.iter().partition(|(_, list)| list.is_empty());
     let row = |(name, list): (&String, &Vec<String>)| vec![name.clone(), list.join(", ")];
     let rows: Vec<_> = different.into_iter().map(row).collect();
     let table = markdown_table(&["Operation", "Differences from AWS KMS"], &rows);

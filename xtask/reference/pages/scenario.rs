@@ -15,11 +15,7 @@ use crate::source::{self, Definition, ExpressionContents, SourceTree};
 const PAGE: &str = "docs/reference/scenario.md";
 
 /// Returns the cells of each row of a constant array of tuples, which is defined in the same file as `owner`.
-fn constant_rows<'s>(
-    source: &'s SourceTree,
-    name: &str,
-    owner: Definition<'_>,
-) -> Vec<Vec<&'s Expr>> {
+fn constant_rows<'s>(source: &'s SourceTree, name: &str, owner: Definition<'_>) -> Vec<Vec<&'s Expr>> {
     let Item::Const(item) = source.resolve(name, owner.file).item else {
         panic!("{name} must be a constant");
     };
@@ -42,10 +38,7 @@ fn variant_doc(owner: Definition<'_>, name: &str) -> String {
     let Item::Enum(item) = owner.item else {
         panic!("{name} must be a variant of an enum");
     };
-    let variant = item
-        .variants
-        .iter()
-        .find(|candidate| candidate.ident == name);
+    let variant = item.variants.iter().find(|candidate| candidate.ident == name);
     let variant = variant.expect("the enum has the variant");
     source::doc(&variant.attrs, owner.file, name)
 }
@@ -58,16 +51,8 @@ fn fault_kinds(source: &SourceTree) -> String {
     // Several crates have types of the same name, so each lookup also names one member of the type.
     let kinds = source.type_having("FaultKind", "Blackout");
     let row = |kind: FaultKind| {
-        let settings = Vec::from_iter(
-            kind.settings()
-                .iter()
-                .map(|setting| code(setting.to_string())),
-        );
-        let settings = if settings.is_empty() {
-            "none".to_owned()
-        } else {
-            settings.join(", ")
-        };
+        let settings = Vec::from_iter(kind.settings().iter().map(|setting| code(setting.to_string())));
+        let settings = if settings.is_empty() { "none".to_owned() } else { settings.join(", ") };
         let variant = format!("{kind:?}");
         let doc = variant_doc(kinds, variant.split('(').next().unwrap());
         vec![code(kind.name()), settings, doc]
@@ -97,8 +82,7 @@ fn faults_by_mode() -> String {
     };
     let mut rows = Vec::new();
     for row in fault_table::rows() {
-        let on_processes =
-            [true, false].map(|power_loss| row.lab_error(ExecutionMode::Processes { power_loss }));
+        let on_processes = [true, false].map(|power_loss| row.lab_error(ExecutionMode::Processes { power_loss }));
         rows.push(vec![
             code(row.words),
             code(row.kind.name()),
@@ -110,19 +94,9 @@ fn faults_by_mode() -> String {
             },
         ]);
     }
-    let notes = (1..)
-        .zip(reasons)
-        .map(|(number, reason)| vec![format!("{number}"), reason]);
-    table(
-        &[
-            "Example",
-            "Kind",
-            "Running cluster",
-            "`lab sim`",
-            "`lab run`",
-        ],
-        &rows,
-    ) + &table(&["Note", "Error message"], &Vec::from_iter(notes))
+    let notes = (1..).zip(reasons).map(|(number, reason)| vec![format!("{number}"), reason]);
+    table(&["Example", "Kind", "Running cluster", "`lab sim`", "`lab run`"], &rows)
+        + &table(&["Note", "Error message"], &Vec::from_iter(notes))
 }
 
 fn events(source: &SourceTree) -> String {

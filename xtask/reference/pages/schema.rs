@@ -93,8 +93,7 @@ impl<'s> Schema<'s> {
         let Item::Struct(item) = root.item else {
             panic!("the root of a file format must be a struct");
         };
-        self.headings
-            .push((item, format!("Top level{}", self.qualifier)));
+        self.headings.push((item, format!("Top level{}", self.qualifier)));
         self.pending.push_back((root.file, item, String::new()));
         let mut text = String::new();
         while let Some((file, item, path)) = self.pending.pop_front() {
@@ -102,9 +101,7 @@ impl<'s> Schema<'s> {
             text += &format!("### {heading}\n\n");
             text += &paragraph(&source::doc(&item.attrs, file, &item.ident.to_string()));
             let fields = item.fields.iter();
-            let rows: Vec<_> = fields
-                .filter_map(|field| self.row(file, item, field, &path))
-                .collect();
+            let rows: Vec<_> = fields.filter_map(|field| self.row(file, item, field, &path)).collect();
             text += &table(&["Field", "Type", "Default", "Description"], &rows);
         }
         text
@@ -126,17 +123,8 @@ impl<'s> Schema<'s> {
     }
 
     /// Returns the table row of a field, or `None` if files do not have the field.
-    fn row(
-        &mut self,
-        file: &'s SourceFile,
-        item: &ItemStruct,
-        field: &Field,
-        path: &str,
-    ) -> Option<Vec<String>> {
-        let (struct_options, field_options) = (
-            SerdeOptions::parse(&item.attrs),
-            SerdeOptions::parse(&field.attrs),
-        );
+    fn row(&mut self, file: &'s SourceFile, item: &ItemStruct, field: &Field, path: &str) -> Option<Vec<String>> {
+        let (struct_options, field_options) = (SerdeOptions::parse(&item.attrs), SerdeOptions::parse(&field.attrs));
         if field_options.get("skip").is_some() {
             return None;
         }
@@ -149,10 +137,7 @@ impl<'s> Schema<'s> {
         };
         let is_option = name_and_arguments(&field.ty).0 == "Option";
         // The empty value is a bare `#[serde(default)]`. Any other value names the function that returns the default.
-        let default = match field_options
-            .get("default")
-            .or(struct_options.get("default"))
-        {
+        let default = match field_options.get("default").or(struct_options.get("default")) {
             None if !is_option => Some("required".to_owned()),
             None | Some("") => self.type_default(&field.ty, file).map(code),
             Some(function) => Some(code(self.named_value(function, file))),
@@ -179,9 +164,7 @@ impl<'s> Schema<'s> {
             Syntax::Yaml => ("list", "mapping"),
         };
         let (name, arguments) = name_and_arguments(ty);
-        let scalars = SCALARS
-            .iter()
-            .map(|(name, display_name, _)| (*name, *display_name));
+        let scalars = SCALARS.iter().map(|(name, display_name, _)| (*name, *display_name));
         if let Some((_, display_name)) = scalars.chain(UNIONS).find(|(known, _)| *known == name) {
             return display_name.to_owned();
         }
@@ -208,17 +191,12 @@ impl<'s> Schema<'s> {
                 one_of(&forms)
             }
             Item::Enum(item) => {
-                let is_new = !self
-                    .enums
-                    .iter()
-                    .any(|(_, known)| std::ptr::eq(*known, item));
+                let is_new = !self.enums.iter().any(|(_, known)| std::ptr::eq(*known, item));
                 if is_new && item.variants.len() > 1 {
                     self.enums.push((file, item));
                 }
                 let values = item.variants.iter();
-                one_of(&Vec::from_iter(
-                    values.map(|case| code(variant_value(item, case))),
-                ))
+                one_of(&Vec::from_iter(values.map(|case| code(variant_value(item, case)))))
             }
             _ => panic!("{name} is not a type"),
         }
@@ -276,15 +254,10 @@ impl<'s> Schema<'s> {
                 Lit::Bool(flag) => flag.value.to_string(),
                 _ => unsupported(),
             },
-            Expr::MethodCall(call)
-                if ["parse", "expect", "into", "to_owned"].contains(&&*call.method.to_string()) =>
-            {
+            Expr::MethodCall(call) if ["parse", "expect", "into", "to_owned"].contains(&&*call.method.to_string()) => {
                 self.evaluate(&call.receiver, file)
             }
-            Expr::Call(call) => match (
-                &source::ExpressionContents::of(&call.func).names[..],
-                call.args.last(),
-            ) {
+            Expr::Call(call) => match (&source::ExpressionContents::of(&call.func).names[..], call.args.last()) {
                 ([name], Some(inner)) if name == "new" || name.starts_with(char::is_uppercase) => {
                     self.evaluate(inner, file)
                 }
@@ -292,20 +265,13 @@ impl<'s> Schema<'s> {
             },
             Expr::Path(path) => {
                 // A path is a constant, an IP address's `LOCALHOST`, or an enum variant.
-                let names = path
-                    .path
-                    .segments
-                    .iter()
-                    .map(|segment| segment.ident.to_string());
+                let names = path.path.segments.iter().map(|segment| segment.ident.to_string());
                 match &names.collect::<Vec<_>>()[..] {
                     [constant] => self.named_value(constant, file),
                     [_, constant] if constant == "LOCALHOST" => "\"127.0.0.1\"".to_owned(),
                     [name, variant] => match self.source.type_having(name, variant).item {
                         Item::Enum(item) => {
-                            let matching = item
-                                .variants
-                                .iter()
-                                .find(|candidate| candidate.ident == variant);
+                            let matching = item.variants.iter().find(|candidate| candidate.ident == variant);
                             variant_value(item, matching.expect("the enum has the variant"))
                         }
                         _ => unsupported(),
@@ -325,18 +291,14 @@ pub(crate) fn variant_rows(file: &SourceFile, item: &ItemEnum) -> Vec<Vec<String
         let aliases = SerdeOptions::parse(&variant.attrs);
         let aliases = aliases.all("alias").map(|alias| format!("{alias:?}"));
         let values = std::iter::once(variant_value(item, variant)).chain(aliases);
-        vec![
-            one_of(&values.map(code).collect::<Vec<_>>()),
-            source::doc(&variant.attrs, file, &owner),
-        ]
+        vec![one_of(&values.map(code).collect::<Vec<_>>()), source::doc(&variant.attrs, file, &owner)]
     };
     item.variants.iter().map(row).collect()
 }
 
 /// Returns a variant's name in a file, in quotes.
 fn variant_value(item: &ItemEnum, variant: &syn::Variant) -> String {
-    let name =
-        SerdeOptions::parse(&variant.attrs).name(&variant.ident, &SerdeOptions::parse(&item.attrs));
+    let name = SerdeOptions::parse(&variant.attrs).name(&variant.ident, &SerdeOptions::parse(&item.attrs));
     format!("{name:?}")
 }
 

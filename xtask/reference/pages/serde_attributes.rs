@@ -23,16 +23,10 @@ impl SerdeOptions {
     /// Parses the attributes. Fails the test on an option that would make a page wrong, such as `flatten`.
     pub(crate) fn parse(attributes: &[Attribute]) -> Self {
         let mut options = Vec::new();
-        for attribute in attributes
-            .iter()
-            .filter(|candidate| candidate.path().is_ident("serde"))
-        {
+        for attribute in attributes.iter().filter(|candidate| candidate.path().is_ident("serde")) {
             let parsed = attribute.parse_nested_meta(|option| {
                 let name = crate::source::last_segment(&option.path);
-                assert!(
-                    SUPPORTED.contains(&name.as_str()),
-                    "xtask/reference does not support #[serde({name})] yet"
-                );
+                assert!(SUPPORTED.contains(&name.as_str()), "xtask/reference does not support #[serde({name})] yet");
                 let value = if option.input.peek(Token![=]) {
                     option.value()?.parse::<LitStr>()?.value()
                 } else {

@@ -37,8 +37,7 @@ pub(crate) struct SourceFile {
 impl SourceFile {
     /// Returns the file's top-level items.
     pub(crate) fn items(&self) -> &[Item] {
-        let parse =
-            || syn::parse_file(&self.text).unwrap_or_else(|error| panic!("{}: {error}", self.path));
+        let parse = || syn::parse_file(&self.text).unwrap_or_else(|error| panic!("{}: {error}", self.path));
         &self.syntax.get_or_init(parse).items
     }
 
@@ -68,18 +67,11 @@ pub(crate) struct SourceTree {
 impl SourceTree {
     /// Reads the source files of all crates.
     pub(crate) fn read() -> Self {
-        let is_source =
-            |path: &str| path.contains("/src/") && path.ends_with(".rs") && !path.contains("tests");
+        let is_source = |path: &str| path.contains("/src/") && path.ends_with(".rs") && !path.contains("tests");
         let files = text_files("crates").into_iter();
         let files = files.filter(|(path, _)| is_source(path));
-        let file = |(path, text)| SourceFile {
-            path,
-            text,
-            syntax: OnceCell::new(),
-        };
-        Self {
-            files: files.map(file).collect(),
-        }
+        let file = |(path, text)| SourceFile { path, text, syntax: OnceCell::new() };
+        Self { files: files.map(file).collect() }
     }
 
     /// Returns every struct, enum, constant and function with this name.
@@ -152,22 +144,17 @@ pub(crate) fn last_segment(path: &syn::Path) -> String {
 /// Returns the value of a string literal.
 pub(crate) fn string_literal(expression: &Expr) -> Option<String> {
     match expression {
-        Expr::Lit(syn::ExprLit {
-            lit: Lit::Str(text),
-            ..
-        }) => Some(text.value()),
+        Expr::Lit(syn::ExprLit { lit: Lit::Str(text), .. }) => Some(text.value()),
         _ => None,
     }
 }
 
 /// Returns a doc comment on one line, and fails the test if there is none. `owner` names the commented item.
 pub(crate) fn doc(attributes: &[Attribute], file: &SourceFile, owner: &str) -> String {
-    let lines = attributes
-        .iter()
-        .filter_map(|attribute| match &attribute.meta {
-            Meta::NameValue(pair) if pair.path.is_ident("doc") => string_literal(&pair.value),
-            _ => None,
-        });
+    let lines = attributes.iter().filter_map(|attribute| match &attribute.meta {
+        Meta::NameValue(pair) if pair.path.is_ident("doc") => string_literal(&pair.value),
+        _ => None,
+    });
     let text: String = lines.collect();
     assert!(
         !text.trim().is_empty(),

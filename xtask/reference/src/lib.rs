@@ -36,16 +36,12 @@ pub fn markdown_table(columns: &[&str], rows: &[Vec<String>]) -> String {
 pub fn check_generated(page: &str, part: &str, generated: &str) {
     let path = root().join(page);
     let text = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{page}: {error}"));
-    let (begin, end) = (
-        format!("<!-- {part} -->\n"),
-        format!("<!-- end of {part} -->"),
-    );
+    let (begin, end) = (format!("<!-- {part} -->\n"), format!("<!-- end of {part} -->"));
     let parts = text.split_once(&begin).and_then(|(before, rest)| {
         let (current, after) = rest.split_once(&end)?;
         Some((before, current, after))
     });
-    let (before, current, after) =
-        parts.unwrap_or_else(|| panic!("{page} lacks the markers {begin}{end}"));
+    let (before, current, after) = parts.unwrap_or_else(|| panic!("{page} lacks the markers {begin}{end}"));
     if current == generated {
         return;
     }
@@ -57,8 +53,7 @@ pub fn check_generated(page: &str, part: &str, generated: &str) {
     // Report the first line that differs. Its number counts the opening marker, and starts at 1.
     let pairs = current.lines().zip(generated.lines());
     let equal_lines = pairs.take_while(|(old, new)| old == new).count();
-    let [old, new] =
-        [current, generated].map(|text| text.lines().nth(equal_lines).unwrap_or("(end)"));
+    let [old, new] = [current, generated].map(|text| text.lines().nth(equal_lines).unwrap_or("(end)"));
     panic!(
         "{page} is stale in its part \"{part}\". Run this test with KEYRUM_UPDATE_GOLDEN=1 to regenerate it \
          (`make reference` does so for the package keyrum-reference), and review the diff.\n\

@@ -32,11 +32,7 @@ pub(crate) fn account(number: usize) -> u64 {
 /// Encodes a request in the given Region and account.
 pub(crate) fn encode_request(operation: &str, region: &str, account: u64, body: &Value) -> Vec<u8> {
     let body = body.to_string();
-    let call = KmsRequest {
-        account,
-        region,
-        ..KmsRequest::new(operation, &body)
-    };
+    let call = KmsRequest { account, region, ..KmsRequest::new(operation, &body) };
     call.to_bytes()
 }
 
@@ -47,11 +43,7 @@ fn addrs(cluster: &Cluster, region: &str) -> Vec<String> {
 
 impl Families {
     /// Creates `count` families through all nodes of the first Region, and waits until every replica has settled.
-    pub(crate) async fn create(
-        cluster: &Cluster,
-        regions: &[&'static str],
-        count: usize,
-    ) -> Result<Self, Failure> {
+    pub(crate) async fn create(cluster: &Cluster, regions: &[&'static str], count: usize) -> Result<Self, Failure> {
         let primary_region = regions[0];
         let create = move |number| {
             let body = json!({"MultiRegion": true});
@@ -62,9 +54,7 @@ impl Families {
         let families = Self { keys: keys.into() };
         for other in &regions[1..] {
             let body = |key: &str| json!({"KeyId": key, "ReplicaRegion": other});
-            families
-                .call_for_each(cluster, primary_region, "ReplicateKey", body)
-                .await?;
+            families.call_for_each(cluster, primary_region, "ReplicateKey", body).await?;
         }
         wait_until_drained(cluster, regions).await?;
         Ok(families)
@@ -79,20 +69,14 @@ impl Families {
         body: impl Fn(&str) -> Value,
     ) -> Result<(), Failure> {
         let bodies: Vec<Value> = self.keys.iter().map(|key| body(key)).collect();
-        let request = move |number: usize| {
-            encode_request(operation, region, account(number), &bodies[number])
-        };
+        let request = move |number: usize| encode_request(operation, region, account(number), &bodies[number]);
         let addrs = addrs(cluster, region);
         load::send_all(&addrs, self.keys.len(), request, |_| Ok(())).await?;
         Ok(())
     }
 
     /// Returns the `KeyMetadata` of every key, as DescribeKey reports it in a Region.
-    pub(crate) async fn describe_all(
-        &self,
-        cluster: &Cluster,
-        region: &'static str,
-    ) -> Result<Vec<Value>, Failure> {
+    pub(crate) async fn describe_all(&self, cluster: &Cluster, region: &'static str) -> Result<Vec<Value>, Failure> {
         let keys = self.keys.clone();
         let request = move |number: usize| {
             let body = json!({"KeyId": keys[number]});
@@ -110,19 +94,13 @@ impl Families {
 /// Regions). Returns `None` while any message is waiting or unacknowledged.
 async fn drained_channels(leader: &Node) -> Result<Option<Vec<u64>>, Failure> {
     let status = leader.status().await?;
-    let channels = status["channels"]
-        .as_array()
-        .ok_or("the node's status has no channels")?;
-    let empty =
-        |channel: &Value| channel["waiting"] == 0 && channel["sent"] == channel["delivered"];
+    let channels = status["channels"].as_array().ok_or("the node's status has no channels")?;
+    let empty = |channel: &Value| channel["waiting"] == 0 && channel["sent"] == channel["delivered"];
     if !channels.iter().all(empty) {
         return Ok(None);
     }
     let sent = channels.iter().map(|channel| channel["sent"].as_u64());
-    Ok(Some(
-        sent.collect::<Option<_>>()
-            .ok_or("a channel's status has no `sent` number")?,
-    ))
+    Ok(Some(sent.collect::<Option<_>>().ok_or("a channel's status has no `sent` number")?))
 }
 
 /// Waits until no message is in flight between these Regions. A delivery can cause further messages, so all channels

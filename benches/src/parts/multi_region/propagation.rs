@@ -67,27 +67,19 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     let cluster = Cluster::dev(settings, &dir.join("dev"), &REGIONS).await?;
     let in_dev = measure(&cluster).await?;
     cluster.stop().await?;
-    let [create_p50, create_p99] =
-        [0.5, 0.99].map(|quantile| quantile_ms(&latencies.create, quantile));
+    let [create_p50, create_p99] = [0.5, 0.99].map(|quantile| quantile_ms(&latencies.create, quantile));
     for (label, latency) in [
-        (
-            "ReplicateKey: time until the replica is Enabled",
-            &latencies.replicate,
-        ),
-        (
-            "UpdatePrimaryRegion: time until both keys are Enabled",
-            &latencies.update,
-        ),
-        (
-            "RotateKeyOnDemand: time until 3 Regions have rotated",
-            &latencies.rotate,
-        ),
+        ("ReplicateKey: time until the replica is Enabled", &latencies.replicate),
+        ("UpdatePrimaryRegion: time until both keys are Enabled", &latencies.update),
+        ("RotateKeyOnDemand: time until 3 Regions have rotated", &latencies.rotate),
     ] {
         let [p50, p99] = [0.5, 0.99].map(|quantile| quantile_ms(latency, quantile));
         report.row(&Row {
             label,
             setup: SETUP,
-            result: format!("p50 {p50:.1} ms, p99 {p99:.1} ms; CreateKey p50 {create_p50:.2} ms, p99 {create_p99:.2} ms"),
+            result: format!(
+                "p50 {p50:.1} ms, p99 {p99:.1} ms; CreateKey p50 {create_p50:.2} ms, p99 {create_p99:.2} ms"
+            ),
             ratio: format!("p50 {:.2}x, p99 {:.2}x", p50 / create_p50, p99 / create_p99),
         });
     }
@@ -120,8 +112,7 @@ async fn measure(cluster: &Cluster) -> Result<ChangeLatencies, Failure> {
         Leader::connect(cluster, REGIONS[1]).await?,
         Leader::connect(cluster, REGIONS[2]).await?,
     ];
-    let [mut create, mut replicate, mut update, mut rotate] =
-        std::array::from_fn(|_| load::new_histogram());
+    let [mut create, mut replicate, mut update, mut rotate] = std::array::from_fn(|_| load::new_histogram());
     let create_body = json!({"MultiRegion": true});
     let enabled = |metadata: &Value| metadata["KeyState"] == "Enabled";
     let has_primary_in = |metadata: &Value, region: &str| {
@@ -181,12 +172,7 @@ async fn measure(cluster: &Cluster) -> Result<ChangeLatencies, Failure> {
         }
         load::record_latency(&mut rotate, since.elapsed());
     }
-    Ok(ChangeLatencies {
-        create,
-        replicate,
-        update,
-        rotate,
-    })
+    Ok(ChangeLatencies { create, replicate, update, rotate })
 }
 
 impl Leader {
@@ -227,9 +213,7 @@ impl Leader {
                 }
             }
             if since.elapsed() > TIMEOUT {
-                return Err(
-                    format!("{key} did not reach the expected state in {}", self.region).into(),
-                );
+                return Err(format!("{key} did not reach the expected state in {}", self.region).into());
             }
             sleep(POLL_INTERVAL).await;
         }

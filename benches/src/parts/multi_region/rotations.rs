@@ -49,11 +49,7 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     rotate_all(settings, report, &REGIONS).await
 }
 
-async fn rotate_all(
-    settings: &RunSettings,
-    report: &mut Report,
-    regions: &[&'static str],
-) -> Result<(), Failure> {
+async fn rotate_all(settings: &RunSettings, report: &mut Report, regions: &[&'static str]) -> Result<(), Failure> {
     let dir = settings.data_dir.join("rotations");
     let cluster = Cluster::up_regions(settings, &dir, regions).await?;
     // Create the keys, and enable automatic rotation.
@@ -62,9 +58,7 @@ async fn rotate_all(
     let creation_time = start.elapsed();
     let body = |key: &str| json!({"KeyId": key, "RotationPeriodInDays": PERIOD_DAYS});
     let operation = "EnableKeyRotation";
-    families
-        .call_for_each(&cluster, regions[0], operation, body)
-        .await?;
+    families.call_for_each(&cluster, regions[0], operation, body).await?;
     wait_until_drained(&cluster, regions).await?;
     let before = materials(&cluster, &families, regions).await?;
 
@@ -77,11 +71,7 @@ async fn rotate_all(
     let past_due = Duration::from_secs((PERIOD_DAYS + 1) * 24 * 60 * 60);
     // Advance the replicas' Regions first. No rotation becomes due there, because only a primary starts one.
     for region in &regions[1..] {
-        cluster
-            .leader_of(region)
-            .await?
-            .advance_clock(past_due)
-            .await?;
+        cluster.leader_of(region).await?.advance_clock(past_due).await?;
     }
     let start = Instant::now();
     let primary_leader = cluster.leader_of(regions[0]).await?;
@@ -101,9 +91,7 @@ async fn rotate_all(
     });
     let rotated = rotated.count();
     if rotated != FAMILIES {
-        return Err(
-            format!("only {rotated} of {FAMILIES} families were rotated in every Region").into(),
-        );
+        return Err(format!("only {rotated} of {FAMILIES} families were rotated in every Region").into());
     }
     let rate = rotated as f64 / took.as_secs_f64();
     let (label, encrypt_label, setup) = match regions.len() {
@@ -124,8 +112,7 @@ async fn rotate_all(
         result: format!("{rate:.0}/s, all in {:.1} s", took.as_secs_f64()),
         ratio: String::new(),
     });
-    let [p99, baseline_p99] =
-        [&during_rotation, &baseline].map(|latency| quantile_ms(latency, 0.99));
+    let [p99, baseline_p99] = [&during_rotation, &baseline].map(|latency| quantile_ms(latency, 0.99));
     report.row(&Row {
         label: encrypt_label,
         setup,
@@ -165,10 +152,7 @@ async fn materials(
         let described = families.describe_all(cluster, region).await?;
         for (materials, metadata) in material_ids.iter_mut().zip(described) {
             let id = metadata["CurrentKeyMaterialId"].as_str();
-            materials.push(
-                id.ok_or("DescribeKey returned no CurrentKeyMaterialId")?
-                    .to_owned(),
-            );
+            materials.push(id.ok_or("DescribeKey returned no CurrentKeyMaterialId")?.to_owned());
         }
     }
     Ok(material_ids)
@@ -181,11 +165,7 @@ struct EncryptLoad {
 }
 
 impl EncryptLoad {
-    async fn start(
-        cluster: &Cluster,
-        families: &Families,
-        regions: &[&'static str],
-    ) -> Result<Self, Failure> {
+    async fn start(cluster: &Cluster, families: &Families, regions: &[&'static str]) -> Result<Self, Failure> {
         let stop = Arc::new(AtomicBool::new(false));
         let mut clients = JoinSet::new();
         let plaintext = STANDARD.encode([7; 1024]);
@@ -195,8 +175,7 @@ impl EncryptLoad {
             for client_index in 0..CLIENTS_PER_REGION {
                 let connection = Connection::open(&leader.api).await?;
                 // Use 500 different keys, scattered by two primes, so that caching one key does not help.
-                let keys =
-                    (0..500).map(|step| (client_index * 7_919 + step * 997) % families.keys.len());
+                let keys = (0..500).map(|step| (client_index * 7_919 + step * 997) % families.keys.len());
                 let request = |number: usize| {
                     let body = json!({"KeyId": families.keys[number], "Plaintext": plaintext});
                     encode_request("Encrypt", region, account(number), &body)

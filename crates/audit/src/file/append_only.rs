@@ -78,9 +78,7 @@ mod tests {
         /// Returns the directory after a crash that left this text, or `None` if the test must be skipped.
         fn with(text: &str) -> Option<Self> {
             let directory = Self(tempfile::tempdir().unwrap());
-            Prerequisite::AppendOnly
-                .check(directory.overwrite(text).is_ok())
-                .then_some(directory)
+            Prerequisite::AppendOnly.check(directory.overwrite(text).is_ok()).then_some(directory)
         }
 
         fn current(&self) -> PathBuf {
@@ -88,10 +86,7 @@ mod tests {
         }
 
         fn set_append_only(&self, is_set: bool) -> io::Result<()> {
-            let file = File::options()
-                .create(true)
-                .append(true)
-                .open(self.current())?;
+            let file = File::options().create(true).append(true).open(self.current())?;
             let mut flags = ioctl_getflags(&file)?;
             flags.set(IFlags::APPEND, is_set);
             Ok(ioctl_setflags(&file, flags)?)
@@ -105,13 +100,7 @@ mod tests {
 
         /// Opens a trail whose file is always due for rotation.
         fn open(&self) -> TrailFile {
-            let (rotation, sync) = (
-                Rotation {
-                    file_bytes_max: 1,
-                    files_max: 1,
-                },
-                false,
-            );
+            let (rotation, sync) = (Rotation { file_bytes_max: 1, files_max: 1 }, false);
             TrailFile::open(self.0.path(), "n", rotation, sync).unwrap()
         }
 
@@ -148,12 +137,7 @@ mod tests {
             return;
         };
         let trail = directory.open();
-        assert!(
-            trail
-                .event_ids_after(TrailPosition::default())
-                .unwrap()
-                .is_empty()
-        );
+        assert!(trail.event_ids_after(TrailPosition::default()).unwrap().is_empty());
         assert_eq!(directory.finish(trail), format!("{text}\n9\n"));
     }
 

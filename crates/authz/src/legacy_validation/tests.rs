@@ -12,25 +12,18 @@ fn check(text: &str) -> Result<(), MalformedPolicy> {
 }
 
 fn check_statements(statements: &str) -> Result<(), MalformedPolicy> {
-    check(&format!(
-        r#"{{"Version":"2012-10-17","Statement":[{statements}]}}"#
-    ))
+    check(&format!(r#"{{"Version":"2012-10-17","Statement":[{statements}]}}"#))
 }
 
 fn statement_text(effect: &str, principal: &str, action: &str, resource: &str) -> String {
-    format!(
-        r#"{{"Effect":"{effect}","Principal":{principal},"Action":{action},"Resource":{resource}}}"#
-    )
+    format!(r#"{{"Effect":"{effect}","Principal":{principal},"Action":{action},"Resource":{resource}}}"#)
 }
 
 /// Catches a default policy that fails validation, or whose formatting differs from a recorded GetKeyPolicy response of
 /// AWS KMS.
 #[test]
 fn default_policy_is_valid() {
-    let text = default_policy(
-        &"us-east-1".parse().unwrap(),
-        "111122223333".parse().unwrap(),
-    );
+    let text = default_policy(&"us-east-1".parse().unwrap(), "111122223333".parse().unwrap());
     assert_eq!(check(&text), Ok(()));
     assert_eq!(
         text,
@@ -39,10 +32,7 @@ fn default_policy_is_valid() {
          \"Principal\" : {\n      \"AWS\" : \"arn:aws:iam::111122223333:root\"\n    },\n    \
          \"Action\" : \"kms:*\",\n    \"Resource\" : \"*\"\n  } ]\n}"
     );
-    let china = default_policy(
-        &"cn-north-1".parse().unwrap(),
-        "111122223333".parse().unwrap(),
-    );
+    let china = default_policy(&"cn-north-1".parse().unwrap(), "111122223333".parse().unwrap());
     assert!(china.contains("arn:aws-cn:iam::111122223333:root"));
 }
 
@@ -54,25 +44,12 @@ fn invalid_policies_are_rejected() {
     for text in ["", "x", "[]", "\"*\"", "{", "{} {}", "null"] {
         assert_eq!(check(text), Err(not_object.clone()), "{text}");
     }
-    let deep = format!(
-        "{{\"Statement\":{}{}}}",
-        "[".repeat(100_000),
-        "]".repeat(100_000)
-    );
+    let deep = format!("{{\"Statement\":{}{}}}", "[".repeat(100_000), "]".repeat(100_000));
     assert_eq!(check(&deep), Err(not_object));
     assert_eq!(check("{}"), Err(MalformedPolicy::NoStatement));
-    assert_eq!(
-        check(r#"{"Statement":[]}"#),
-        Err(MalformedPolicy::NoStatement)
-    );
-    assert_eq!(
-        check(r#"{"Statement":"x"}"#),
-        Err(syntax("Statement is not a list"))
-    );
-    assert_eq!(
-        check(r#"{"Statement":[1]}"#),
-        Err(syntax("a statement is not an object"))
-    );
+    assert_eq!(check(r#"{"Statement":[]}"#), Err(MalformedPolicy::NoStatement));
+    assert_eq!(check(r#"{"Statement":"x"}"#), Err(syntax("Statement is not a list")));
+    assert_eq!(check(r#"{"Statement":[1]}"#), Err(syntax("a statement is not an object")));
     for version in ["\"2012-10-18\"", "2012", "null"] {
         let text = format!(r#"{{"Version":{version},"Statement":[]}}"#);
         assert_eq!(check(&text), Err(MalformedPolicy::UnknownVersion));
@@ -84,11 +61,7 @@ fn invalid_policies_are_rejected() {
         r#"{"Effect":"Allow","Action":"kms:*","Resource":"*"}"#.to_owned(),
         statement_text("Allow", "{}", r#""*""#, r#""*""#),
     ] {
-        assert_eq!(
-            check_statements(&without_principal),
-            Err(MalformedPolicy::NoPrincipal),
-            "{without_principal}"
-        );
+        assert_eq!(check_statements(&without_principal), Err(MalformedPolicy::NoPrincipal), "{without_principal}");
     }
     for invalid in [
         r#""arn:aws:iam::111122223333:root""#,
@@ -101,19 +74,12 @@ fn invalid_policies_are_rejected() {
         "[]",
     ] {
         let policy = statement_text("Allow", invalid, r#""*""#, r#""*""#);
-        assert_eq!(
-            check_statements(&policy),
-            Err(MalformedPolicy::InvalidPrincipals),
-            "{invalid}"
-        );
+        assert_eq!(check_statements(&policy), Err(MalformedPolicy::InvalidPrincipals), "{invalid}");
     }
     let arn = statement_text("Allow", r#"{"AWS":"arn:aws:iam"}"#, r#""*""#, r#""*""#);
     assert_eq!(check_statements(&arn), Err(MalformedPolicy::InvalidArn));
     let action = statement_text("Allow", r#""*""#, "1", r#""*""#);
-    assert_eq!(
-        check_statements(&action),
-        Err(syntax("Action is not a list of texts"))
-    );
+    assert_eq!(check_statements(&action), Err(syntax("Action is not a list of texts")));
 }
 
 /// Catches an accepted policy that locks the caller out, and a rejected policy that does not.
@@ -125,59 +91,26 @@ fn lockout_check_requires_put_key_policy() {
         (root, r#"["kms:Get*","kms:putkeyPOLICY"]"#, r#""*""#, true),
         (root, r#""KMS:Put?eyPolicy""#, r#""*""#, true),
         (r#"{"AWS":["111122223333"]}"#, r#""*""#, r#""*""#, true),
-        (
-            r#""*""#,
-            r#""kms:*""#,
-            r#"["arn:aws:kms:*:111122223333:key/*"]"#,
-            true,
-        ),
+        (r#""*""#, r#""kms:*""#, r#"["arn:aws:kms:*:111122223333:key/*"]"#, true),
         (root, r#""kms:Get*""#, r#""*""#, false),
         (root, r#""kms:PutKeyPolic""#, r#""*""#, false),
-        (
-            root,
-            r#""kms:*""#,
-            r#""arn:aws:kms:us-east-1:111122223333:alias/*""#,
-            false,
-        ),
+        (root, r#""kms:*""#, r#""arn:aws:kms:us-east-1:111122223333:alias/*""#, false),
         (r#"{"AWS":"999922223333"}"#, r#""kms:*""#, r#""*""#, false),
-        (
-            r#"{"AWS":"arn:aws:iam::111122223333:user/ada"}"#,
-            r#""kms:*""#,
-            r#""*""#,
-            false,
-        ),
-        (
-            r#"{"Service":"s3.amazonaws.com"}"#,
-            r#""kms:*""#,
-            r#""*""#,
-            false,
-        ),
+        (r#"{"AWS":"arn:aws:iam::111122223333:user/ada"}"#, r#""kms:*""#, r#""*""#, false),
+        (r#"{"Service":"s3.amazonaws.com"}"#, r#""kms:*""#, r#""*""#, false),
     ] {
         let policy = statement_text("Allow", principal, action, resource);
-        let want = if is_accepted {
-            Ok(())
-        } else {
-            Err(MalformedPolicy::LocksCallerOut)
-        };
+        let want = if is_accepted { Ok(()) } else { Err(MalformedPolicy::LocksCallerOut) };
         assert_eq!(check_statements(&policy), want, "{policy}");
     }
     // A Deny, a `NotPrincipal` and a missing `Action` also lock the caller out, unless the check is bypassed.
     let allow = statement_text("Allow", root, r#""kms:*""#, r#""*""#);
     let deny = statement_text("Deny", r#""*""#, r#""kms:Put*""#, r#""*""#);
-    assert_eq!(
-        check_statements(&format!("{allow},{deny}")),
-        Err(MalformedPolicy::LocksCallerOut)
-    );
+    assert_eq!(check_statements(&format!("{allow},{deny}")), Err(MalformedPolicy::LocksCallerOut));
     let not_principal = allow.replace("Principal", "NotPrincipal");
-    assert_eq!(
-        check_statements(&not_principal),
-        Err(MalformedPolicy::LocksCallerOut)
-    );
+    assert_eq!(check_statements(&not_principal), Err(MalformedPolicy::LocksCallerOut));
     let no_action = format!(r#"{{"Effect":"Allow","Principal":{root},"Resource":"*"}}"#);
-    assert_eq!(
-        check_statements(&no_action),
-        Err(MalformedPolicy::LocksCallerOut)
-    );
+    assert_eq!(check_statements(&no_action), Err(MalformedPolicy::LocksCallerOut));
     let text = format!(r#"{{"Statement":{no_action}}}"#);
     let account = "111122223333".parse().unwrap();
     let bypass = true;

@@ -86,10 +86,7 @@ pub(crate) struct ConditionOptions {
 }
 
 /// Parses a statement's `Condition` element.
-pub(crate) fn parse(
-    value: &Json,
-    options: ConditionOptions,
-) -> Result<Box<[Condition]>, MalformedPolicy> {
+pub(crate) fn parse(value: &Json, options: ConditionOptions) -> Result<Box<[Condition]>, MalformedPolicy> {
     let Json::Object(operators) = value else {
         return Err(syntax("Condition is not an object"));
     };
@@ -108,12 +105,7 @@ pub(crate) fn parse(
 impl Condition {
     /// Parses the test of one condition key. `operator` has the form `[ForAllValues:|ForAnyValue:]<name>[IfExists]`, in
     /// any case.
-    fn parse(
-        operator: &str,
-        key: &str,
-        values: &Json,
-        options: ConditionOptions,
-    ) -> Result<Self, MalformedPolicy> {
+    fn parse(operator: &str, key: &str, values: &Json, options: ConditionOptions) -> Result<Self, MalformedPolicy> {
         let unknown = || syntax(format!("there is no condition operator {operator}"));
         let name = operator.to_ascii_lowercase();
         let (set_operator, name) = match name.split_once(':') {
@@ -133,8 +125,7 @@ impl Condition {
         let is_overly_permissive = match set_operator {
             SetOperator::Single => false,
             SetOperator::ForAllValues => {
-                lower_key.starts_with("kms:encryptioncontext:")
-                    || lower_key.starts_with("aws:requesttag/")
+                lower_key.starts_with("kms:encryptioncontext:") || lower_key.starts_with("aws:requesttag/")
             }
             SetOperator::ForAnyValue => lower_key.starts_with("kms:encryptioncontext:"),
         };
@@ -144,21 +135,12 @@ impl Condition {
                 key: key.to_owned(),
             });
         }
-        let texts = scalar_values(values)
-            .ok_or_else(|| syntax(format!("the values of {key} are not texts")))?;
-        let invalid_value =
-            |text: &str| syntax(format!("{operator} cannot be compared with {text:?}"));
+        let texts = scalar_values(values).ok_or_else(|| syntax(format!("the values of {key} are not texts")))?;
+        let invalid_value = |text: &str| syntax(format!("{operator} cannot be compared with {text:?}"));
         let (negated, test) = parse_test(name, &texts, options.supports_variables)
             .ok_or_else(unknown)?
             .map_err(|text| invalid_value(&text))?;
-        Ok(Self {
-            operator: operator.into(),
-            key: lower_key.into(),
-            set_operator,
-            negated,
-            if_exists,
-            test,
-        })
+        Ok(Self { operator: operator.into(), key: lower_key.into(), set_operator, negated, if_exists, test })
     }
 
     /// Returns whether the request meets the condition. `deny` is true in a Deny statement, where an undefined result
@@ -217,11 +199,7 @@ fn scalar(value: &Json) -> Option<&str> {
 /// Parses the test of an operator, given its lowercase name, and also returns whether the operator is negated.
 ///
 /// Returns `None` for an unknown operator. The error is the first value that does not have the operator's type.
-fn parse_test(
-    name: &str,
-    texts: &[&str],
-    supports_variables: bool,
-) -> Option<Result<(bool, Test), String>> {
+fn parse_test(name: &str, texts: &[&str], supports_variables: bool) -> Option<Result<(bool, Test), String>> {
     let (negated, name) = match name {
         "stringnotequals" => (true, "stringequals"),
         "stringnotequalsignorecase" => (true, "stringequalsignorecase"),
@@ -245,26 +223,20 @@ fn parse_test(
     };
     let literal = |text: &str| Literal::parse(text, supports_variables);
     let test = match name {
-        "stringequals" => {
-            parse_all(texts, literal).map(|values| Test::Equals(Case::Sensitive, values))
+        "stringequals" => parse_all(texts, literal).map(|values| Test::Equals(Case::Sensitive, values)),
+        "stringequalsignorecase" => parse_all(texts, literal).map(|values| Test::Equals(Case::Insensitive, values)),
+        "stringlike" => {
+            parse_all(texts, |text| check_pattern_cost(text).and_then(|()| Pattern::parse(text, supports_variables)))
+                .map(Test::Like)
         }
-        "stringequalsignorecase" => {
-            parse_all(texts, literal).map(|values| Test::Equals(Case::Insensitive, values))
+        "arnequals" | "arnlike" => {
+            parse_all(texts, |text| check_pattern_cost(text).and_then(|()| ArnPattern::parse(text, supports_variables)))
+                .map(Test::Arn)
         }
-        "stringlike" => parse_all(texts, |text| {
-            check_pattern_cost(text).and_then(|()| Pattern::parse(text, supports_variables))
-        })
-        .map(Test::Like),
-        "arnequals" | "arnlike" => parse_all(texts, |text| {
-            check_pattern_cost(text).and_then(|()| ArnPattern::parse(text, supports_variables))
-        })
-        .map(Test::Arn),
         "bool" => parse_all(texts, |text| parse_bool(text).ok_or(InvalidValue)).map(Test::Bool),
         "null" => parse_all(texts, |text| parse_bool(text).ok_or(InvalidValue)).map(Test::Null),
         "binaryequals" => parse_all(texts, |text| Ok(text.into())).map(Test::Binary),
-        "ipaddress" => {
-            parse_all(texts, |text| IpRange::parse(text).ok_or(InvalidValue)).map(Test::Address)
-        }
+        "ipaddress" => parse_all(texts, |text| IpRange::parse(text).ok_or(InvalidValue)).map(Test::Address),
         _ => {
             if let Some(compare) = comparison_after("numeric") {
                 let number = |text: &str| match Decimal::parse(text) {
@@ -283,14 +255,8 @@ fn parse_test(
 }
 
 /// Parses every value. The error is the first value that cannot be parsed.
-fn parse_all<T>(
-    texts: &[&str],
-    parse_value: impl Fn(&str) -> Result<T, InvalidValue>,
-) -> Result<Box<[T]>, String> {
-    texts
-        .iter()
-        .map(|text| parse_value(text).map_err(|InvalidValue| (*text).to_owned()))
-        .collect()
+fn parse_all<T>(texts: &[&str], parse_value: impl Fn(&str) -> Result<T, InvalidValue>) -> Result<Box<[T]>, String> {
+    texts.iter().map(|text| parse_value(text).map_err(|InvalidValue| (*text).to_owned())).collect()
 }
 
 /// The maximum number of `?` wildcards between two `*` wildcards. Searching for such a segment takes that many steps
@@ -323,29 +289,22 @@ impl Test {
     /// has no value. A value that does not have the operator's type matches nothing.
     fn matches(&self, value: &str, view: &RequestView<'_>) -> Option<bool> {
         match self {
-            Self::Equals(case, literals) => {
-                any_match(literals, |literal| literal.equals(value, *case, view))
-            }
+            Self::Equals(case, literals) => any_match(literals, |literal| literal.equals(value, *case, view)),
             Self::Like(patterns) => any_match(patterns, |pattern| pattern.matches(value, view)),
             Self::Arn(patterns) => any_match(patterns, |pattern| pattern.matches(value, view)),
             Self::Number(compare, numbers) => Some(Decimal::parse(value).is_some_and(|value| {
                 let order = |number| Decimal::parse(number).map(|number| value.cmp(&number));
                 (numbers.iter()).any(|number| order(number).is_some_and(|o| compare.holds(o)))
             })),
-            Self::Date(compare, timestamps) => Some(Timestamp::parse(value).is_some_and(|value| {
-                timestamps
-                    .iter()
-                    .any(|timestamp| compare.holds(value.cmp(timestamp)))
-            })),
-            Self::Bool(booleans) => {
-                Some(parse_bool(value).is_some_and(|value| booleans.contains(&value)))
-            }
-            Self::Binary(values) => Some(values.iter().any(|other| **other == *value)),
-            Self::Address(ranges) => Some(
-                value
-                    .parse::<IpAddr>()
-                    .is_ok_and(|address| ranges.iter().any(|range| range.contains(address))),
+            Self::Date(compare, timestamps) => Some(
+                Timestamp::parse(value)
+                    .is_some_and(|value| timestamps.iter().any(|timestamp| compare.holds(value.cmp(timestamp)))),
             ),
+            Self::Bool(booleans) => Some(parse_bool(value).is_some_and(|value| booleans.contains(&value))),
+            Self::Binary(values) => Some(values.iter().any(|other| **other == *value)),
+            Self::Address(ranges) => {
+                Some(value.parse::<IpAddr>().is_ok_and(|address| ranges.iter().any(|range| range.contains(address))))
+            }
             // `Condition::holds` evaluates `Null` itself.
             Self::Null(_) => Some(false),
         }

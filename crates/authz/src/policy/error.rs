@@ -79,9 +79,7 @@ pub enum MalformedPolicy {
     /// A set operator is used on a single-valued condition key. `ForAllValues` would be true whenever the request lacks
     /// the key.
     // This message is Keyrum's own, not that of AWS.
-    #[error(
-        "Policy contains an overly permissive condition: {operator} must not be used with {key}."
-    )]
+    #[error("Policy contains an overly permissive condition: {operator} must not be used with {key}.")]
     OverlyPermissiveCondition {
         /// The operator as written.
         operator: String,
@@ -134,10 +132,7 @@ impl MalformedPolicy {
     pub fn located_in(self, policy: &str) -> Self {
         match (self, Json::parse(policy)) {
             (Self::NotJson { .. }, Err(JsonError { line, cause, .. })) => {
-                let hint = text::suspicious_character_hint(
-                    policy,
-                    usize::try_from(line).unwrap_or(usize::MAX),
-                );
+                let hint = text::suspicious_character_hint(policy, usize::try_from(line).unwrap_or(usize::MAX));
                 let cause = match hint {
                     Some(hint) => format!("{cause} ({hint})"),
                     None => cause,

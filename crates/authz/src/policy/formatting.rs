@@ -83,8 +83,7 @@ fn write_text(text: &str, out: &mut String) {
             '\n' => out.push_str("\\n"),
             '\r' => out.push_str("\\r"),
             '\t' => out.push_str("\\t"),
-            '\0'..' ' => write!(out, "\\u{:04X}", u32::from(character))
-                .expect("writing to a String cannot fail"),
+            '\0'..' ' => write!(out, "\\u{:04X}", u32::from(character)).expect("writing to a String cannot fail"),
             character => out.push(character),
         }
     }
@@ -113,9 +112,7 @@ mod tests {
             assert_eq!(format_policy(&dense), real);
         }
         assert_eq!(
-            format_policy(
-                "{\"a\":[],\"b\":{},\"c\":[1.50,true,null],\"d\":\"\\\"\\u00e9\\/\\n\\u0001\"}"
-            ),
+            format_policy("{\"a\":[],\"b\":{},\"c\":[1.50,true,null],\"d\":\"\\\"\\u00e9\\/\\n\\u0001\"}"),
             "{\n  \"a\" : [ ],\n  \"b\" : { },\n  \"c\" : [ 1.50, true, null ],\n  \
              \"d\" : \"\\\"\u{e9}/\\n\\u0001\"\n}"
         );

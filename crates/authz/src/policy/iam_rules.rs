@@ -68,8 +68,7 @@ fn check_action(action: &str, document: IamDocument) -> Result<(), String> {
         return Err("Actions/Condition can contain only one colon.".to_owned());
     }
     let mut sts_actions = STS_ACTIONS.split(' ');
-    let is_sts_action =
-        has_wildcard(name) || sts_actions.any(|known| known.eq_ignore_ascii_case(name));
+    let is_sts_action = has_wildcard(name) || sts_actions.any(|known| known.eq_ignore_ascii_case(name));
     if document == IamDocument::Trust && !is_sts_action {
         return Err("AssumeRole policy may only specify STS AssumeRole actions.".to_owned());
     }
@@ -83,48 +82,33 @@ fn check_resource(resource: &str) -> Result<(), String> {
     let masked = mask_variables(resource);
     let parts: Vec<&str> = masked.splitn(6, ':').collect();
     // IAM completes a partial ARN with wildcards.
-    let [partition, service, region, account, path] =
-        [1, 2, 3, 4, 5].map(|at| *parts.get(at).unwrap_or(&"*"));
-    if !has_wildcard(partition) && !Region::is_partition(partition)
-        || resource.starts_with("arn:${")
-    {
-        return Err(format!(
-            "Partition \"{partition}\" is not valid for resource \"{resource}\"."
-        ));
+    let [partition, service, region, account, path] = [1, 2, 3, 4, 5].map(|at| *parts.get(at).unwrap_or(&"*"));
+    if !has_wildcard(partition) && !Region::is_partition(partition) || resource.starts_with("arn:${") {
+        return Err(format!("Partition \"{partition}\" is not valid for resource \"{resource}\"."));
     }
     if parts.len() < 3 || has_wildcard(service) && service != "*" {
-        return Err(
-            "Resource vendor must be fully qualified and cannot contain regexes.".to_owned(),
-        );
+        return Err("Resource vendor must be fully qualified and cannot contain regexes.".to_owned());
     }
     if service.is_empty() || parts.len() < 6 && masked.contains("::") {
         return Err("The policy failed legacy parsing".to_owned());
     }
     // Some S3 resources, such as access points, have a Region and an account. Buckets have neither.
     if service == "s3" && !region.is_empty() && account.is_empty() {
-        return Err(format!(
-            "Resource {resource} can not contain region information."
-        ));
+        return Err(format!("Resource {resource} can not contain region information."));
     }
     if service != "iam" || parts.len() < 6 {
         return Ok(());
     }
     if !region.is_empty() {
-        return Err(format!(
-            "IAM resource {resource} cannot contain region information."
-        ));
+        return Err(format!("IAM resource {resource} cannot contain region information."));
     }
     let is_valid = match path.split_once('/') {
-        Some((kind, _)) => {
-            has_wildcard(kind) || IAM_RESOURCE_TYPES.split(' ').any(|known| known == kind)
-        }
+        Some((kind, _)) => has_wildcard(kind) || IAM_RESOURCE_TYPES.split(' ').any(|known| known == kind),
         None => has_wildcard(path) || path == "root",
     };
     if !is_valid {
         let types = IAM_RESOURCE_TYPES.replace(' ', "/, ");
-        return Err(format!(
-            "IAM resource path must either be \"*\", root, or start with {types}/."
-        ));
+        return Err(format!("IAM resource path must either be \"*\", root, or start with {types}/."));
     }
     Ok(())
 }
@@ -148,13 +132,8 @@ fn check_trusted_principal(principal: &Json) -> Result<(), String> {
         Some(rest) => rest.contains(":oidc-provider/") || rest.contains(":saml-provider/"),
         None => name.contains('.') && !has_wildcard(name),
     };
-    if !values(principal, &["Federated"])
-        .filter_map(Json::text)
-        .all(is_provider)
-    {
-        return Err(
-            "Federated principals must be valid domain names or SAML metadata ARNs".to_owned(),
-        );
+    if !values(principal, &["Federated"]).filter_map(Json::text).all(is_provider) {
+        return Err("Federated principals must be valid domain names or SAML metadata ARNs".to_owned());
     }
     Ok(())
 }
@@ -188,23 +167,11 @@ mod tests {
             (Inline, r#""Action":"kms:Sign""#, true),
             (Inline, r#""NotAction":["kms:key:Sign"]"#, false),
             (Inline, r#""NotResource":["arn:aws"]"#, false),
-            (
-                Trust,
-                r#""Action":["sts:assumerole","sts:*"],"Principal":{"AWS":"*"}"#,
-                true,
-            ),
+            (Trust, r#""Action":["sts:assumerole","sts:*"],"Principal":{"AWS":"*"}"#, true),
             (Trust, r#""Action":"sts:AsumeRole""#, false),
             (Trust, r#""Principal":"*""#, false),
-            (
-                Trust,
-                r#""Principal":{"Federated":"accounts.google.com"}"#,
-                true,
-            ),
-            (
-                Trust,
-                r#""Principal":{"Federated":"arn:aws:iam::1:role/a"}"#,
-                false,
-            ),
+            (Trust, r#""Principal":{"Federated":"accounts.google.com"}"#, true),
+            (Trust, r#""Principal":{"Federated":"arn:aws:iam::1:role/a"}"#, false),
         ] {
             let text = format!(r#"{{"Statement":[{{"Effect":"Allow",{statement}}}]}}"#);
             assert_eq!(check_for_iam(&text, document).is_ok(), is_valid, "{text}");

@@ -49,14 +49,8 @@ impl Json {
     }
 
     fn parse_document(text: &str, allows_duplicates: bool) -> Result<Self, JsonError> {
-        let mut parser = Parser {
-            text,
-            bytes: text.as_bytes(),
-            at: 0,
-            allows_duplicates,
-            error: None,
-            duplicate_offset: None,
-        };
+        let mut parser =
+            Parser { text, bytes: text.as_bytes(), at: 0, allows_duplicates, error: None, duplicate_offset: None };
         if let Some(value) = parser.value(DEPTH_MAX) {
             parser.skip_whitespace();
             if parser.at == text.len() {
@@ -69,11 +63,7 @@ impl Json {
             let breaks = text.bytes().take(at).filter(|byte| *byte == b'\n');
             u32::try_from(breaks.count() + 1).unwrap_or(u32::MAX)
         };
-        Err(JsonError {
-            line: line_of(parser.duplicate_offset.unwrap_or(at)),
-            detected_line: line_of(at),
-            cause,
-        })
+        Err(JsonError { line: line_of(parser.duplicate_offset.unwrap_or(at)), detected_line: line_of(at), cause })
     }
 
     pub(crate) fn text(&self) -> Option<&str> {
@@ -205,10 +195,7 @@ impl Parser<'_> {
             return Some(Json::Object(members));
         };
         if !self.allows_duplicates {
-            let mut occurrences = members
-                .iter()
-                .zip(offsets)
-                .filter(|((member_name, _), _)| member_name == name);
+            let mut occurrences = members.iter().zip(offsets).filter(|((member_name, _), _)| member_name == name);
             self.duplicate_offset = occurrences.nth(1).map(|(_, offset)| *offset);
             return self.fail(self.at, format!("{name:?} is there twice"));
         }
@@ -322,9 +309,7 @@ impl Parser<'_> {
     fn four_hex(&mut self) -> Option<u32> {
         let digits = self.bytes.get(self.at..self.at + 4)?;
         self.at += 4;
-        digits.iter().try_fold(0, |sum, digit| {
-            Some(sum * 16 + char::from(*digit).to_digit(16)?)
-        })
+        digits.iter().try_fold(0, |sum, digit| Some(sum * 16 + char::from(*digit).to_digit(16)?))
     }
 }
 
@@ -355,10 +340,7 @@ mod tests {
             ("-0.50e+3", Json::Number("-0.50e+3".to_owned())),
             (r#""a\n\u00e9\ud83d\ude00\/é""#, text("a\né😀/é")),
             ("[]", Json::List(vec![])),
-            (
-                "[1 , \"x\"]",
-                Json::List(vec![Json::Number("1".to_owned()), text("x")]),
-            ),
+            ("[1 , \"x\"]", Json::List(vec![Json::Number("1".to_owned()), text("x")])),
             (
                 r#"{"b":{},"a":[false]}"#,
                 Json::Object(vec![
@@ -416,11 +398,7 @@ mod tests {
             ("{\"a\":\ntru}", 2, NO_VALUE),
             ("\n{\"a\": \"b\n}", 2, "a quote is not closed"),
             ("{}\n}", 2, "something follows behind the end"),
-            (
-                "{\"a\": 1,\n\"a\": 2,\n\"b\": 3\n}",
-                2,
-                "\"a\" is there twice",
-            ),
+            ("{\"a\": 1,\n\"a\": 2,\n\"b\": 3\n}", 2, "\"a\" is there twice"),
             ("\n\n", 3, "the text ends too early"),
             (r#""\x""#, 1, "a backslash stands before what is no escape"),
         ] {
@@ -439,11 +417,7 @@ mod tests {
             Value::Array(items) => Json::List(items.into_iter().map(from_serde).collect()),
             Value::Object(members) => {
                 let members = members.into_iter();
-                Json::Object(
-                    members
-                        .map(|(name, value)| (name, from_serde(value)))
-                        .collect(),
-                )
+                Json::Object(members.map(|(name, value)| (name, from_serde(value))).collect())
             }
         }
     }
@@ -454,14 +428,11 @@ mod tests {
             Json::List(items) => Json::List(items.into_iter().map(normalized).collect()),
             Json::Object(members) => {
                 let members = members.into_iter();
-                let mut members: Vec<_> =
-                    members.map(|(n, value)| (n, normalized(value))).collect();
+                let mut members: Vec<_> = members.map(|(n, value)| (n, normalized(value))).collect();
                 members.sort_by(|a, b| a.0.cmp(&b.0));
                 Json::Object(members)
             }
-            Json::Number(number) => {
-                Json::Number(from_serde(serde_json::from_str(&number).unwrap()).text_of_number())
-            }
+            Json::Number(number) => Json::Number(from_serde(serde_json::from_str(&number).unwrap()).text_of_number()),
             other => other,
         }
     }

@@ -114,9 +114,7 @@ fn substitute_variables(tokens: &[Token], variables: &dyn Variables) -> Option<V
 }
 
 fn has_variables(tokens: &[Token]) -> bool {
-    tokens
-        .iter()
-        .any(|token| matches!(token, Token::Variable(..)))
+    tokens.iter().any(|token| matches!(token, Token::Variable(..)))
 }
 
 /// The case sensitivity of a comparison.
@@ -253,9 +251,9 @@ impl Pattern {
     /// Returns whether `text` matches, or `None` if a variable has no value.
     pub(crate) fn matches(&self, text: &str, variables: &dyn Variables) -> Option<bool> {
         match self {
-            Self::WithVariables(PatternTokens(tokens)) => Some(
-                Self::from_tokens(substitute_variables(tokens, variables)?).matches_resolved(text),
-            ),
+            Self::WithVariables(PatternTokens(tokens)) => {
+                Some(Self::from_tokens(substitute_variables(tokens, variables)?).matches_resolved(text))
+            }
             pattern_without_variables => Some(pattern_without_variables.matches_resolved(text)),
         }
     }
@@ -288,18 +286,11 @@ pub(crate) struct Glob {
 
 impl Glob {
     fn from_tokens(tokens: &[Token]) -> Self {
-        let mut segments: Vec<Segment> = tokens
-            .split(|token| *token == Token::AnySequence)
-            .map(segment)
-            .collect();
+        let mut segments: Vec<Segment> = tokens.split(|token| *token == Token::AnySequence).map(segment).collect();
         let first = segments.remove(0);
         let last = segments.pop();
         segments.retain(|segment| !is_empty(segment));
-        Self {
-            first,
-            middle: segments.into(),
-            last,
-        }
+        Self { first, middle: segments.into(), last }
     }
 
     fn matches(&self, text: &str) -> bool {
@@ -325,10 +316,9 @@ fn segment(tokens: &[Token]) -> Segment {
     let mut texts = vec![String::new()];
     for token in tokens {
         match token {
-            Token::Text(text) => texts
-                .last_mut()
-                .expect("the vector starts with one element and only grows")
-                .push_str(text),
+            Token::Text(text) => {
+                texts.last_mut().expect("the vector starts with one element and only grows").push_str(text)
+            }
             Token::AnyChar => texts.push(String::new()),
             Token::AnySequence | Token::Variable(..) => {
                 unreachable!("the tokens were split at each `*`, and variables were substituted")
@@ -361,9 +351,7 @@ fn find_segment<'t>(segment: &Segment, text: &'t str) -> Option<&'t str> {
         return position(text, only).map(|at| &text[at + only.len()..]);
     }
     let char_boundaries = text.char_indices().map(|(at, _)| at);
-    char_boundaries
-        .chain([text.len()])
-        .find_map(|at| strip_segment_prefix(segment, &text[at..]))
+    char_boundaries.chain([text.len()]).find_map(|at| strip_segment_prefix(segment, &text[at..]))
 }
 
 /// Returns the first position of `needle`, which must not be empty. The standard library's search is linear but has a
@@ -376,8 +364,7 @@ fn position(text: &str, needle: &str) -> Option<usize> {
     let first_byte = needle.as_bytes()[0];
     let last_start = text.len().checked_sub(needle.len())?;
     let bytes = text.as_bytes();
-    (0..=last_start)
-        .find(|at| bytes[*at] == first_byte && bytes[*at..].starts_with(needle.as_bytes()))
+    (0..=last_start).find(|at| bytes[*at] == first_byte && bytes[*at..].starts_with(needle.as_bytes()))
 }
 
 /// Returns whether `text` ends with a match of the segment.
@@ -420,10 +407,7 @@ impl ArnPattern {
         let mut fields = vec![Vec::new()];
         for token in tokens {
             let Token::Text(text) = token else {
-                fields
-                    .last_mut()
-                    .expect("the vector starts with one element and only grows")
-                    .push(token);
+                fields.last_mut().expect("the vector starts with one element and only grows").push(token);
                 continue;
             };
             let separators_left = ARN_PARTS - fields.len();
@@ -433,10 +417,7 @@ impl ArnPattern {
                 }
                 if !piece.is_empty() {
                     let piece = Token::Text(piece.to_owned());
-                    fields
-                        .last_mut()
-                        .expect("the vector starts with one element and only grows")
-                        .push(piece);
+                    fields.last_mut().expect("the vector starts with one element and only grows").push(piece);
                 }
             }
         }

@@ -37,11 +37,7 @@ pub fn replace_principals(text: &str, replace: impl Fn(&str) -> Option<String>) 
             (*principal, is_changed) = (replacement, true);
         }
     }
-    if is_changed {
-        compact(&document).into()
-    } else {
-        text.into()
-    }
+    if is_changed { compact(&document).into() } else { text.into() }
 }
 
 fn unwrap_single_values(value: &mut Json) {

@@ -49,8 +49,7 @@ impl Principals {
     /// Returns how this element matches the requester. `deny` is true in a Deny statement.
     fn match_requester(&self, view: &RequestView<'_>, deny: bool) -> PrincipalMatch {
         let (requester, revised_rules) = (&view.request.requester, view.request.revised_rules);
-        let matches =
-            (self.named.iter()).map(|named| named.match_requester(requester, revised_rules));
+        let matches = (self.named.iter()).map(|named| named.match_requester(requester, revised_rules));
         if !self.negated {
             return matches.max().unwrap_or(PrincipalMatch::NoMatch);
         }
@@ -59,36 +58,24 @@ impl Principals {
             // one, and its account. Source: IAM User Guide, "Using NotPrincipal with Deny".
             view.is_never_exempt || !self.exempts(requester, revised_rules)
         } else {
-            matches
-                .max()
-                .is_none_or(|strongest| strongest == PrincipalMatch::NoMatch)
+            matches.max().is_none_or(|strongest| strongest == PrincipalMatch::NoMatch)
         };
-        if covered {
-            PrincipalMatch::Direct
-        } else {
-            PrincipalMatch::NoMatch
-        }
+        if covered { PrincipalMatch::Direct } else { PrincipalMatch::NoMatch }
     }
 
     /// Returns whether a Deny with this `NotPrincipal` element exempts the requester.
     fn exempts(&self, requester: &Requester<'_>, revised_rules: bool) -> bool {
-        let is_named = |expected| {
-            (self.named.iter())
-                .any(|named| named.match_requester(requester, revised_rules) == expected)
-        };
+        let is_named =
+            |expected| (self.named.iter()).any(|named| named.match_requester(requester, revised_rules) == expected);
         let is_named_directly = is_named(PrincipalMatch::Direct);
         match requester.kind {
             _ if self.named.contains(&NamedPrincipal::Anyone) => true,
-            PrincipalKind::Root | PrincipalKind::Service | PrincipalKind::WebIdentity => {
-                is_named_directly
-            }
+            PrincipalKind::Root | PrincipalKind::Service | PrincipalKind::WebIdentity => is_named_directly,
             PrincipalKind::User | PrincipalKind::FederatedUser => {
                 is_named_directly && is_named(PrincipalMatch::Account)
             }
             PrincipalKind::AssumedRole => {
-                is_named_directly
-                    && is_named(PrincipalMatch::Role)
-                    && is_named(PrincipalMatch::Account)
+                is_named_directly && is_named(PrincipalMatch::Role) && is_named(PrincipalMatch::Account)
             }
         }
     }
@@ -107,13 +94,7 @@ enum PatternSet {
 
 impl PatternSet {
     /// Returns whether the element matches `text`. `extra_patterns` are treated as part of the element.
-    fn matches(
-        &self,
-        extra_patterns: &[Pattern],
-        text: &str,
-        view: &RequestView<'_>,
-        deny: bool,
-    ) -> bool {
+    fn matches(&self, extra_patterns: &[Pattern], text: &str, view: &RequestView<'_>, deny: bool) -> bool {
         // A pattern whose variable has no value matches nothing. The exception is a negated element in an Allow: there
         // it counts as a match, so that a missing value never grants access.
         let is_match = |pattern: &Pattern| pattern.matches(text, view).unwrap_or(false);
@@ -121,8 +102,9 @@ impl PatternSet {
             Self::Nothing => false,
             Self::Everything => true,
             Self::AnyOf(patterns) => patterns.iter().chain(extra_patterns).any(is_match),
-            Self::NoneOf(patterns) => (patterns.iter().chain(extra_patterns))
-                .all(|pattern| !pattern.matches(text, view).unwrap_or(!deny)),
+            Self::NoneOf(patterns) => {
+                (patterns.iter().chain(extra_patterns)).all(|pattern| !pattern.matches(text, view).unwrap_or(!deny))
+            }
         }
     }
 }
@@ -160,11 +142,7 @@ impl Statement {
             None => PrincipalMatch::Direct,
             Some(principals) => principals.match_requester(view, self.deny),
         };
-        let completed = if view.request.revised_rules {
-            &self.completed_resources[..]
-        } else {
-            &[]
-        };
+        let completed = if view.request.revised_rules { &self.completed_resources[..] } else { &[] };
         let resource = view.request.resource;
         if principal_match == PrincipalMatch::NoMatch {
             return Err(Mismatch::ActionOrPrincipal);
@@ -174,11 +152,7 @@ impl Statement {
         }
         // Fail closed: with unparsable conditions, a Deny applies and an Allow does not.
         if self.has_unparsable_conditions {
-            return if self.deny {
-                Ok(principal_match)
-            } else {
-                Err(Mismatch::UnparsableConditions)
-            };
+            return if self.deny { Ok(principal_match) } else { Err(Mismatch::UnparsableConditions) };
         }
         let mut conditions = self.conditions.iter();
         match conditions.find(|condition| !condition.holds(view, self.deny)) {
@@ -206,9 +180,7 @@ impl Statement {
 
     /// Returns the principals that the statement names.
     pub fn named_principals(&self) -> &[NamedPrincipal] {
-        self.principals
-            .as_ref()
-            .map_or(&[], |principals| &principals.named)
+        self.principals.as_ref().map_or(&[], |principals| &principals.named)
     }
 }
 
@@ -223,17 +195,8 @@ pub(crate) struct ParseOptions {
     pub(crate) is_stored: bool,
 }
 
-const ELEMENTS: &[&str] = &[
-    "Sid",
-    "Effect",
-    "Principal",
-    "NotPrincipal",
-    "Action",
-    "NotAction",
-    "Resource",
-    "NotResource",
-    "Condition",
-];
+const ELEMENTS: &[&str] =
+    &["Sid", "Effect", "Principal", "NotPrincipal", "Action", "NotAction", "Resource", "NotResource", "Condition"];
 
 /// The members of a JSON object, for lookup by name.
 struct Members<'j>(&'j [(String, Json)]);
@@ -260,9 +223,7 @@ pub(crate) fn parse(value: &Json, options: ParseOptions) -> Result<Statement, Ma
     let Json::Object(members) = value else {
         return Err(syntax("a statement is not an object"));
     };
-    let unknown = members
-        .iter()
-        .find(|(name, _)| !ELEMENTS.contains(&&**name));
+    let unknown = members.iter().find(|(name, _)| !ELEMENTS.contains(&&**name));
     if let Some((name, _)) = unknown
         && !options.is_stored
     {
@@ -315,9 +276,7 @@ pub(crate) fn parse(value: &Json, options: ParseOptions) -> Result<Statement, Ma
 /// Parses the `Principal` or `NotPrincipal` element. Returns `None` for the kinds of policy that name no principals.
 fn parse_principals(
     members: &Members<'_>,
-    ParseOptions {
-        kind, is_stored, ..
-    }: ParseOptions,
+    ParseOptions { kind, is_stored, .. }: ParseOptions,
 ) -> Result<Option<Principals>, MalformedPolicy> {
     // Only binding writes a session's unique ID. A key policy is bound after validation, and a trust policy before it.
     let allows_session_id = is_stored || kind == PolicyKind::Trust;
@@ -341,18 +300,13 @@ fn parse_principals(
             let mut named = Vec::new();
             // Process the members in order of their names. The first error found is part of a replicated result, which
             // must stay the same as in released versions.
-            for (kind, value) in kinds
-                .iter()
-                .map(|(k, v)| (k, v))
-                .collect::<BTreeMap<_, _>>()
-            {
+            for (kind, value) in kinds.iter().map(|(k, v)| (k, v)).collect::<BTreeMap<_, _>>() {
                 let texts = string_values(value).ok_or(MalformedPolicy::InvalidPrincipals)?;
                 for text in texts {
                     match kind.as_str() {
                         "AWS" => {
                             named.push(
-                                NamedPrincipal::parse_in_policy(text, allows_session_id)
-                                    .map_err(invalid_principal)?,
+                                NamedPrincipal::parse_in_policy(text, allows_session_id).map_err(invalid_principal)?,
                             );
                         }
                         "Service" if !text.is_empty() => {
@@ -387,18 +341,14 @@ fn string_values(value: &Json) -> Option<Vec<&str>> {
 
 /// Parses the `Action` or `NotAction` element into lowercase patterns. An action's "vendor" is its service prefix, such
 /// as `kms`.
-fn parse_actions(
-    members: &Members<'_>,
-    options: ParseOptions,
-) -> Result<PatternSet, MalformedPolicy> {
+fn parse_actions(members: &Members<'_>, options: ParseOptions) -> Result<PatternSet, MalformedPolicy> {
     let Some((negated, value)) = members.element_or_negation("Action")? else {
         return match options.kind {
             // The statement is valid but has no effect.
             PolicyKind::Key => Ok(PatternSet::Nothing),
-            PolicyKind::Identity
-            | PolicyKind::Boundary
-            | PolicyKind::Session
-            | PolicyKind::Trust => Err(MalformedPolicy::NoAction),
+            PolicyKind::Identity | PolicyKind::Boundary | PolicyKind::Session | PolicyKind::Trust => {
+                Err(MalformedPolicy::NoAction)
+            }
         };
     };
     let texts = string_values(value).ok_or_else(|| syntax("Action is not a list of texts"))?;
@@ -426,11 +376,7 @@ fn parse_actions(
         .map(|text| Pattern::parse(&text.to_ascii_lowercase(), supports_variables))
         .collect::<Result<_, _>>()
         .expect("parsing cannot fail when variables are disabled");
-    Ok(if negated {
-        PatternSet::NoneOf(patterns)
-    } else {
-        PatternSet::AnyOf(patterns)
-    })
+    Ok(if negated { PatternSet::NoneOf(patterns) } else { PatternSet::AnyOf(patterns) })
 }
 
 /// Parses the `Resource` or `NotResource` element. Also returns the completed patterns for partial ARNs, whose missing
@@ -447,9 +393,7 @@ fn parse_resources(
             // The statement is valid but has no effect.
             PolicyKind::Key => Ok((PatternSet::Nothing, Box::default())),
             PolicyKind::Trust => Ok((PatternSet::Everything, Box::default())),
-            PolicyKind::Identity | PolicyKind::Boundary | PolicyKind::Session => {
-                Err(MalformedPolicy::NoResource)
-            }
+            PolicyKind::Identity | PolicyKind::Boundary | PolicyKind::Session => Err(MalformedPolicy::NoResource),
         };
     };
     if options.kind == PolicyKind::Trust {
@@ -459,27 +403,16 @@ fn parse_resources(
     let (mut patterns, mut completed) = (Vec::new(), Vec::new());
     for text in texts {
         if options.kind != PolicyKind::Key && text != "*" && !text.starts_with("arn:") {
-            return Err(MalformedPolicy::ResourceNotArn {
-                resource: text.to_owned(),
-            });
+            return Err(MalformedPolicy::ResourceNotArn { resource: text.to_owned() });
         }
         // A stored policy with a malformed variable is parsed again, with variables disabled.
-        let pattern = Pattern::parse(text, options.supports_variables).or_else(|error| {
-            if options.is_stored {
-                Pattern::parse(text, false)
-            } else {
-                Err(error)
-            }
-        });
+        let pattern = Pattern::parse(text, options.supports_variables)
+            .or_else(|error| if options.is_stored { Pattern::parse(text, false) } else { Err(error) });
         patterns.push(pattern.map_err(|_| syntax(format!("{text:?} is not a resource")))?);
         if options.kind != PolicyKind::Key {
             completed.extend(Pattern::complete_arn(text, options.supports_variables));
         }
     }
-    let resources = if negated {
-        PatternSet::NoneOf(patterns.into())
-    } else {
-        PatternSet::AnyOf(patterns.into())
-    };
+    let resources = if negated { PatternSet::NoneOf(patterns.into()) } else { PatternSet::AnyOf(patterns.into()) };
     Ok((resources, completed.into()))
 }

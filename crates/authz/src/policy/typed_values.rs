@@ -31,11 +31,7 @@ impl<'t> Decimal<'t> {
         let whole = whole.trim_start_matches('0');
         let fraction = fraction.trim_end_matches('0');
         let is_zero = whole.is_empty() && fraction.is_empty();
-        Some(Self {
-            negative: negative && !is_zero,
-            whole,
-            fraction,
-        })
+        Some(Self { negative: negative && !is_zero, whole, fraction })
     }
 
     fn cmp_magnitude(&self, other: &Self) -> Ordering {
@@ -94,19 +90,14 @@ impl Timestamp {
         let mut fields = date.split('-');
         let year = fixed_width_number(fields.next()?, 4)?;
         let month = fixed_width_number(fields.next()?, 2)?;
-        let day = fields
-            .next()
-            .map_or(Some(1), |day| fixed_width_number(day, 2))?;
+        let day = fields.next().map_or(Some(1), |day| fixed_width_number(day, 2))?;
         let last_day = days_in_month(year, month)?;
         if fields.next().is_some() || day < 1 || day > last_day {
             return None;
         }
         let midnight = days_from_civil(year, month, day) * 86_400;
         let (seconds_of_day, nanos) = time.map_or(Some((0, 0)), time_of_day)?;
-        Some(Self {
-            seconds: midnight + seconds_of_day,
-            nanos,
-        })
+        Some(Self { seconds: midnight + seconds_of_day, nanos })
     }
 }
 
@@ -117,10 +108,7 @@ fn time_of_day(time: &str) -> Option<(i64, u32)> {
         None => {
             let at = time.rfind(['+', '-'])?;
             let (hours, minutes) = time[at + 1..].split_once(':')?;
-            let (hours, minutes) = (
-                fixed_width_number(hours, 2)?,
-                fixed_width_number(minutes, 2)?,
-            );
+            let (hours, minutes) = (fixed_width_number(hours, 2)?, fixed_width_number(minutes, 2)?);
             let sign = if time[at..].starts_with('-') { -1 } else { 1 };
             let is_valid = hours <= 23 && minutes <= 59;
             is_valid.then_some((&time[..at], sign * (hours * 3600 + minutes * 60)))?
@@ -133,9 +121,7 @@ fn time_of_day(time: &str) -> Option<(i64, u32)> {
         None => (0, ""),
         Some(seconds) => match seconds.split_once('.') {
             None => (fixed_width_number(seconds, 2)?, ""),
-            Some((seconds, fraction)) if !fraction.is_empty() => {
-                (fixed_width_number(seconds, 2)?, fraction)
-            }
+            Some((seconds, fraction)) if !fraction.is_empty() => (fixed_width_number(seconds, 2)?, fraction),
             Some(_) => return None,
         },
     };
@@ -195,19 +181,14 @@ impl IpRange {
             Some(bits) if bits.bytes().all(|b| b.is_ascii_digit()) => bits.parse().ok()?,
             Some(_) => return None,
         };
-        (bits <= address_bits).then_some(Self {
-            base,
-            prefix_length: bits,
-        })
+        (bits <= address_bits).then_some(Self { base, prefix_length: bits })
     }
 
     /// Returns whether the range contains `address`. An IPv4 range never contains an IPv6 address, and vice versa.
     pub(crate) fn contains(&self, address: IpAddr) -> bool {
         // Shift IPv4 bits to the top of the `u128`, so that the leading zeros count the common prefix.
         let differing_bits = match (self.base, address) {
-            (IpAddr::V4(base), IpAddr::V4(address)) => {
-                u128::from(base.to_bits() ^ address.to_bits()) << 96
-            }
+            (IpAddr::V4(base), IpAddr::V4(address)) => u128::from(base.to_bits() ^ address.to_bits()) << 96,
             (IpAddr::V6(base), IpAddr::V6(address)) => base.to_bits() ^ address.to_bits(),
             _ => return false,
         };
@@ -232,18 +213,12 @@ mod tests {
             ("-1", "1", Ordering::Less),
             ("0.1", "0.09", Ordering::Greater),
             ("9007199254740993", "9007199254740992", Ordering::Greater),
-            (
-                "0.1000000000000000055511151231257827",
-                "0.1",
-                Ordering::Greater,
-            ),
+            ("0.1000000000000000055511151231257827", "0.1", Ordering::Greater),
         ] {
             assert_eq!(cmp(a, b), order, "{a} {b}");
             assert_eq!(cmp(b, a), order.reverse(), "{b} {a}");
         }
-        for bad in [
-            "", "-", ".5", "5.", "1e3", "0x1", " 1", "1 ", "１", "--1", "inf",
-        ] {
+        for bad in ["", "-", ".5", "5.", "1e3", "0x1", " 1", "1 ", "１", "--1", "inf"] {
             assert_eq!(Decimal::parse(bad), None, "{bad}");
         }
     }
@@ -269,9 +244,7 @@ mod tests {
         ] {
             assert_eq!(seconds(text), Some(want), "{text}");
         }
-        assert!(
-            Timestamp::parse("2023-11-14T22:13:20.5Z") > Timestamp::parse("2023-11-14T22:13:20Z")
-        );
+        assert!(Timestamp::parse("2023-11-14T22:13:20.5Z") > Timestamp::parse("2023-11-14T22:13:20Z"));
         assert!(Timestamp::parse("2023-11-14T22:13:20.5Z") > Timestamp::parse("1700000000"));
         for bad in [
             "",
@@ -313,21 +286,10 @@ mod tests {
             ("2001:db8::1", "2001:DB8:0:0::1", true),
             ("10.0.0.0/31", "10.0.0.2", false),
         ] {
-            let contains = IpRange::parse(range)
-                .unwrap()
-                .contains(address.parse().unwrap());
+            let contains = IpRange::parse(range).unwrap().contains(address.parse().unwrap());
             assert_eq!(contains, inside, "{range} {address}");
         }
-        for bad in [
-            "",
-            "x",
-            "1.2.3",
-            "1.2.3.4/33",
-            "::/129",
-            "1.2.3.4/",
-            "1.2.3.4/+8",
-            "1.2.3.4/8/8",
-        ] {
+        for bad in ["", "x", "1.2.3", "1.2.3.4/33", "::/129", "1.2.3.4/", "1.2.3.4/+8", "1.2.3.4/8/8"] {
             assert_eq!(IpRange::parse(bad), None, "{bad}");
         }
     }

@@ -46,9 +46,7 @@ const EXPECTED: &str = include_str!("compare/expected.txt");
 #[ignore = "writes the pairs for compare/simulate.mjs"]
 fn write_pairs() {
     let file = std::env::var("KEYRUM_PAIRS").expect("KEYRUM_PAIRS names a file");
-    let lines: String = (0..PAIRS)
-        .map(|seed| format!("{}\n", generate::pair(seed)))
-        .collect();
+    let lines: String = (0..PAIRS).map(|seed| format!("{}\n", generate::pair(seed))).collect();
     std::fs::write(file, lines).unwrap();
 }
 
@@ -104,8 +102,7 @@ impl KnownDifference {
                 if self == KnownDifference::NotPrincipal
                     && let Some(named) = statement.as_object_mut().unwrap().remove("NotPrincipal")
                 {
-                    let is_exempt = texts(&named["AWS"])
-                        .any(|named| requester_names.iter().any(|own| *own == named));
+                    let is_exempt = texts(&named["AWS"]).any(|named| requester_names.iter().any(|own| *own == named));
                     let nobody = json!({"AWS": "000000000000"});
                     statement["Principal"] = if is_exempt { nobody } else { json!("*") };
                 }
@@ -119,32 +116,21 @@ impl KnownDifference {
 
     /// Rewrites a `Condition` element. `is_deny_without_username` is true in a Deny statement if aws:username has no
     /// value.
-    fn apply_to_condition(
-        self,
-        condition: &mut Value,
-        is_v6: bool,
-        is_deny_without_username: bool,
-    ) {
+    fn apply_to_condition(self, condition: &mut Value, is_v6: bool, is_deny_without_username: bool) {
         let mut rewritten = Map::new();
         for (operator, keys) in condition.as_object().unwrap() {
             for (key, values) in keys.as_object().unwrap() {
                 let mut operator = operator.clone();
                 let mut values: Vec<String> = texts(values).map(str::to_owned).collect();
-                let is_multivalued =
-                    matches!(key.as_str(), "aws:CalledVia" | "aws:PrincipalOrgPaths");
+                let is_multivalued = matches!(key.as_str(), "aws:CalledVia" | "aws:PrincipalOrgPaths");
                 // Whether the simulator finds this condition false, whatever the request's value is.
                 let is_never_true = match self {
-                    KnownDifference::MultivaluedKey => {
-                        is_multivalued && !operator.contains(':') && operator != "Null"
-                    }
+                    KnownDifference::MultivaluedKey => is_multivalued && !operator.contains(':') && operator != "Null",
                     KnownDifference::MixedAddressFamilies => {
-                        is_v6
-                            && operator.starts_with("NotIp")
-                            && values.iter().any(|value| !value.contains(':'))
+                        is_v6 && operator.starts_with("NotIp") && values.iter().any(|value| !value.contains(':'))
                     }
                     KnownDifference::UndefinedVariableInDeny => {
-                        let has_variable =
-                            values.iter().any(|value| value.contains("${aws:username}"));
+                        let has_variable = values.iter().any(|value| value.contains("${aws:username}"));
                         is_deny_without_username && operator.contains("Not") && has_variable
                     }
                     _ => false,
@@ -172,9 +158,7 @@ impl KnownDifference {
 
 /// Returns the strings of a JSON string or array of strings.
 fn texts(value: &Value) -> impl Iterator<Item = &str> {
-    let items = value
-        .as_array()
-        .map_or(std::slice::from_ref(value), Vec::as_slice);
+    let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
     items.iter().map(|item| item.as_str().unwrap())
 }
 
@@ -201,10 +185,7 @@ fn agrees_with_an_independent_evaluator() {
         // Returns Keyrum's decision after compensating for every known difference except `left_out`.
         let decide_compensated_except = |left_out: Option<KnownDifference>| {
             let mut rewritten = pair.clone();
-            for difference in KNOWN_DIFFERENCES
-                .into_iter()
-                .filter(|difference| Some(*difference) != left_out)
-            {
+            for difference in KNOWN_DIFFERENCES.into_iter().filter(|difference| Some(*difference) != left_out) {
                 difference.apply(&mut rewritten);
             }
             decision(&rewritten)
@@ -215,16 +196,12 @@ fn agrees_with_an_independent_evaluator() {
             continue;
         }
         // Record the first known difference without which this disagreement stays unexplained.
-        let needed = KNOWN_DIFFERENCES
-            .into_iter()
-            .find(|difference| decide_compensated_except(Some(*difference)) != want);
+        let needed =
+            KNOWN_DIFFERENCES.into_iter().find(|difference| decide_compensated_except(Some(*difference)) != want);
         needed_differences.extend(needed.map(|difference| format!("{difference:?}")));
     }
     assert!(unexplained.is_empty(), "\n{unexplained}");
-    let all: BTreeSet<String> = KNOWN_DIFFERENCES
-        .iter()
-        .map(|difference| format!("{difference:?}"))
-        .collect();
+    let all: BTreeSet<String> = KNOWN_DIFFERENCES.iter().map(|difference| format!("{difference:?}")).collect();
     assert_eq!(needed_differences, all);
     assert_eq!(decisions_seen, BTreeSet::from(['A', 'E', 'I']));
     assert_eq!(disagreements, DISAGREEMENTS);

@@ -6,14 +6,13 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use keyrum_authz::{
-    AuthorizationRequest, ConditionContext, ConditionValues, Policy, PolicyKind, PrincipalKind,
-    PrincipalMatch, Requester,
+    AuthorizationRequest, ConditionContext, ConditionValues, Policy, PolicyKind, PrincipalKind, PrincipalMatch,
+    Requester,
 };
 use keyrum_types::AccountId;
 use serde_json::{Value, json};
 
-pub(crate) const KEY: &str =
-    "arn:aws:kms:us-east-1:111122223333:key/1234abcd-12ab-34cd-56ef-1234567890ab";
+pub(crate) const KEY: &str = "arn:aws:kms:us-east-1:111122223333:key/1234abcd-12ab-34cd-56ef-1234567890ab";
 
 pub(crate) fn account(text: &str) -> AccountId {
     text.parse().unwrap()
@@ -28,54 +27,21 @@ pub(crate) fn key_account() -> AccountId {
 pub(crate) fn requester(name: &str) -> Requester<'static> {
     let [user, session] = [PrincipalKind::User, PrincipalKind::AssumedRole];
     let (kind, account_id, arn, unique_id) = match name {
-        "root" => (
-            PrincipalKind::Root,
-            "111122223333",
-            "arn:aws:iam::111122223333:root",
-            "111122223333",
-        ),
-        "ada" => (
-            user,
-            "111122223333",
-            "arn:aws:iam::111122223333:user/ada",
-            "AIDAEXAMPLEEXAMPLE000",
-        ),
-        "bob" => (
-            user,
-            "111122223333",
-            "arn:aws:iam::111122223333:user/bob",
-            "AIDAEXAMPLEEXAMPLE111",
-        ),
-        "app/s1" => (
-            session,
-            "111122223333",
-            "arn:aws:sts::111122223333:assumed-role/app/s1",
-            "AROAEXAMPLEEXAMPLE000:s1",
-        ),
+        "root" => (PrincipalKind::Root, "111122223333", "arn:aws:iam::111122223333:root", "111122223333"),
+        "ada" => (user, "111122223333", "arn:aws:iam::111122223333:user/ada", "AIDAEXAMPLEEXAMPLE000"),
+        "bob" => (user, "111122223333", "arn:aws:iam::111122223333:user/bob", "AIDAEXAMPLEEXAMPLE111"),
+        "app/s1" => {
+            (session, "111122223333", "arn:aws:sts::111122223333:assumed-role/app/s1", "AROAEXAMPLEEXAMPLE000:s1")
+        }
         "fed" => (
             PrincipalKind::FederatedUser,
             "111122223333",
             "arn:aws:sts::111122223333:federated-user/fed",
             "111122223333:fed",
         ),
-        "sqs" => (
-            PrincipalKind::Service,
-            "000000000000",
-            "sqs.amazonaws.com",
-            "sqs.amazonaws.com",
-        ),
-        "far" => (
-            user,
-            "999922223333",
-            "arn:aws:iam::999922223333:user/far",
-            "AIDAEXAMPLEEXAMPLE999",
-        ),
-        "far-root" => (
-            PrincipalKind::Root,
-            "999922223333",
-            "arn:aws:iam::999922223333:root",
-            "999922223333",
-        ),
+        "sqs" => (PrincipalKind::Service, "000000000000", "sqs.amazonaws.com", "sqs.amazonaws.com"),
+        "far" => (user, "999922223333", "arn:aws:iam::999922223333:user/far", "AIDAEXAMPLEEXAMPLE999"),
+        "far-root" => (PrincipalKind::Root, "999922223333", "arn:aws:iam::999922223333:root", "999922223333"),
         other => panic!("unknown requester {other}"),
     };
     Requester {
@@ -91,14 +57,7 @@ pub(crate) fn decrypt_request<'a>(
     requester: Requester<'a>,
     context: &'a dyn ConditionContext,
 ) -> AuthorizationRequest<'a> {
-    AuthorizationRequest {
-        requester,
-        service: "kms",
-        action: "Decrypt",
-        resource: KEY,
-        context,
-        revised_rules: true,
-    }
+    AuthorizationRequest { requester, service: "kms", action: "Decrypt", resource: KEY, context, revised_rules: true }
 }
 
 pub(crate) fn key_policy(text: &str) -> Policy {
@@ -151,21 +110,13 @@ pub(crate) fn key_policy_of(cell: &str) -> Option<Policy> {
             "sqs" => json!({"Service": "sqs.amazonaws.com"}),
             principal_name => json!({"AWS": requester(principal_name).arn}),
         };
-        let effect = if effect.ends_with("deny") {
-            "Deny"
-        } else {
-            "Allow"
-        };
+        let effect = if effect.ends_with("deny") { "Deny" } else { "Allow" };
         json!({
             "Effect": effect, "Principal": principal, "Action": "kms:*", "Resource": "*",
             "Condition": condition,
         })
     };
-    let mut statements: Vec<Value> = cell
-        .split(' ')
-        .filter(|s| *s != "-")
-        .map(statement)
-        .collect();
+    let mut statements: Vec<Value> = cell.split(' ').filter(|s| *s != "-").map(statement).collect();
     if statements.is_empty() {
         // A policy needs at least one statement. This statement has no effect.
         statements.push(json!({"Effect": "Allow", "Principal": "*", "Resource": "*"}));

@@ -47,34 +47,10 @@ const ALIAS: &str = "arn:aws:kms:us-east-1:111122223333:alias/ada-app";
 
 /// The requesters, each as its kind, account, ARN, role ARN and unique ID.
 const REQUESTERS: &[[&str; 5]] = &[
-    [
-        "Root",
-        KEY_ACCOUNT,
-        "arn:aws:iam::111122223333:root",
-        "",
-        KEY_ACCOUNT,
-    ],
-    [
-        "User",
-        KEY_ACCOUNT,
-        "arn:aws:iam::111122223333:user/ada",
-        "",
-        "AIDAEXAMPLEEXAMPLE000",
-    ],
-    [
-        "User",
-        KEY_ACCOUNT,
-        "arn:aws:iam::111122223333:user/ada",
-        "",
-        "AIDAEXAMPLEEXAMPLE000",
-    ],
-    [
-        "User",
-        KEY_ACCOUNT,
-        "arn:aws:iam::111122223333:user/team/bob",
-        "",
-        "AIDAEXAMPLEEXAMPLE111",
-    ],
+    ["Root", KEY_ACCOUNT, "arn:aws:iam::111122223333:root", "", KEY_ACCOUNT],
+    ["User", KEY_ACCOUNT, "arn:aws:iam::111122223333:user/ada", "", "AIDAEXAMPLEEXAMPLE000"],
+    ["User", KEY_ACCOUNT, "arn:aws:iam::111122223333:user/ada", "", "AIDAEXAMPLEEXAMPLE000"],
+    ["User", KEY_ACCOUNT, "arn:aws:iam::111122223333:user/team/bob", "", "AIDAEXAMPLEEXAMPLE111"],
     [
         "AssumedRole",
         KEY_ACCOUNT,
@@ -89,13 +65,7 @@ const REQUESTERS: &[[&str; 5]] = &[
         "arn:aws:iam::111122223333:role/app",
         "AROAEXAMPLEEXAMPLE000:s1",
     ],
-    [
-        "User",
-        OTHER_ACCOUNT,
-        "arn:aws:iam::999922223333:user/far",
-        "",
-        "AIDAEXAMPLEEXAMPLE999",
-    ],
+    ["User", OTHER_ACCOUNT, "arn:aws:iam::999922223333:user/far", "", "AIDAEXAMPLEEXAMPLE999"],
     [
         "AssumedRole",
         OTHER_ACCOUNT,
@@ -121,13 +91,7 @@ const PRINCIPALS: &[&str] = &[
     "arn:aws:sts::999922223333:assumed-role/far/s9",
 ];
 
-const REQUESTED_ACTIONS: &[&str] = &[
-    "Decrypt",
-    "Encrypt",
-    "GenerateDataKey",
-    "DescribeKey",
-    "PutKeyPolicy",
-];
+const REQUESTED_ACTIONS: &[&str] = &["Decrypt", "Encrypt", "GenerateDataKey", "DescribeKey", "PutKeyPolicy"];
 
 const ACTIONS: &[&str] = &[
     "*",
@@ -180,21 +144,9 @@ const STRING_OPERATORS: &[&str] = &[
     "StringLike",
     "StringNotLike",
 ];
-const ARN_OPERATORS: &[&str] = &[
-    "ArnEquals",
-    "ArnLike",
-    "ArnNotEquals",
-    "ArnNotLike",
-    "StringLike",
-];
-const DATE_OPERATORS: &[&str] = &[
-    "DateEquals",
-    "DateNotEquals",
-    "DateLessThan",
-    "DateLessThanEquals",
-    "DateGreaterThan",
-    "DateGreaterThanEquals",
-];
+const ARN_OPERATORS: &[&str] = &["ArnEquals", "ArnLike", "ArnNotEquals", "ArnNotLike", "StringLike"];
+const DATE_OPERATORS: &[&str] =
+    &["DateEquals", "DateNotEquals", "DateLessThan", "DateLessThanEquals", "DateGreaterThan", "DateGreaterThanEquals"];
 const NUMERIC_OPERATORS: &[&str] = &[
     "NumericEquals",
     "NumericNotEquals",
@@ -209,27 +161,14 @@ const CONDITION_KEYS: &[ConditionKeySpec] = &[
         key: "kms:ViaService",
         is_multivalued: false,
         operators: STRING_OPERATORS,
-        policy_values: &[
-            "s3.us-east-1.amazonaws.com",
-            "*.us-east-1.amazonaws.com",
-            "S3.*",
-            "ec2.*",
-        ],
+        policy_values: &["s3.us-east-1.amazonaws.com", "*.us-east-1.amazonaws.com", "S3.*", "ec2.*"],
         request_values: &["s3.us-east-1.amazonaws.com", "ec2.us-east-1.amazonaws.com"],
     },
     ConditionKeySpec {
         key: "aws:UserAgent",
         is_multivalued: false,
         operators: STRING_OPERATORS,
-        policy_values: &[
-            "cli",
-            "CLI",
-            "c?i",
-            "*",
-            "${aws:username}",
-            "${aws:username, 'cli'}",
-            "c${*}",
-        ],
+        policy_values: &["cli", "CLI", "c?i", "*", "${aws:username}", "${aws:username, 'cli'}", "c${*}"],
         request_values: &["cli", "ada", "c*", "sdk", ""],
     },
     ConditionKeySpec {
@@ -257,48 +196,22 @@ const CONDITION_KEYS: &[ConditionKeySpec] = &[
         key: "aws:SourceArn",
         is_multivalued: false,
         operators: ARN_OPERATORS,
-        policy_values: &[
-            "arn:aws:sqs:us-east-1:*:q?",
-            "arn:aws:s3:::b*",
-            "arn:aws:sqs:*:111122223333:q1",
-        ],
-        request_values: &[
-            "arn:aws:sqs:us-east-1:111122223333:q1",
-            "arn:aws:s3:::bucket/a:b",
-        ],
+        policy_values: &["arn:aws:sqs:us-east-1:*:q?", "arn:aws:s3:::b*", "arn:aws:sqs:*:111122223333:q1"],
+        request_values: &["arn:aws:sqs:us-east-1:111122223333:q1", "arn:aws:s3:::bucket/a:b"],
     },
     ConditionKeySpec {
         key: "aws:SourceIp",
         is_multivalued: false,
         operators: &["IpAddress", "NotIpAddress"],
-        policy_values: &[
-            "203.0.113.0/24",
-            "203.0.113.7",
-            "198.51.100.0/25",
-            "2001:db8::/33",
-            "0.0.0.0/0",
-        ],
-        request_values: &[
-            "203.0.113.7",
-            "203.0.113.200",
-            "198.51.100.128",
-            "2001:db8:8000::1",
-        ],
+        policy_values: &["203.0.113.0/24", "203.0.113.7", "198.51.100.0/25", "2001:db8::/33", "0.0.0.0/0"],
+        request_values: &["203.0.113.7", "203.0.113.200", "198.51.100.128", "2001:db8:8000::1"],
     },
     ConditionKeySpec {
         key: "aws:CurrentTime",
         is_multivalued: false,
         operators: DATE_OPERATORS,
-        policy_values: &[
-            "2026-07-01T00:00:00Z",
-            "2026-07-01T12:00:00+02:00",
-            "2027-01-01T00:00:00Z",
-        ],
-        request_values: &[
-            "2026-07-01T00:00:00Z",
-            "2026-07-01T10:00:00Z",
-            "2026-12-31T23:59:59Z",
-        ],
+        policy_values: &["2026-07-01T00:00:00Z", "2026-07-01T12:00:00+02:00", "2027-01-01T00:00:00Z"],
+        request_values: &["2026-07-01T00:00:00Z", "2026-07-01T10:00:00Z", "2026-12-31T23:59:59Z"],
     },
     ConditionKeySpec {
         key: "aws:MultiFactorAuthAge",
@@ -325,17 +238,8 @@ const CONDITION_KEYS: &[ConditionKeySpec] = &[
         key: "aws:CalledVia",
         is_multivalued: true,
         operators: STRING_OPERATORS,
-        policy_values: &[
-            "s3.amazonaws.com",
-            "S3.amazonaws.com",
-            "s3*",
-            "ec2.amazonaws.com",
-        ],
-        request_values: &[
-            "s3.amazonaws.com",
-            "ec2.amazonaws.com",
-            "athena.amazonaws.com",
-        ],
+        policy_values: &["s3.amazonaws.com", "S3.amazonaws.com", "s3*", "ec2.amazonaws.com"],
+        request_values: &["s3.amazonaws.com", "ec2.amazonaws.com", "athena.amazonaws.com"],
     },
     ConditionKeySpec {
         key: "aws:PrincipalOrgPaths",
@@ -355,21 +259,14 @@ fn conditions(rng: &mut SeededRng) -> Value {
         let (operator, values) = match rng.below(10) {
             0 => ("Null".to_owned(), vec![rng.pick(&["true", "false"])]),
             _ => {
-                let set_prefixes: &[&str] = if spec.is_multivalued && !rng.one_in(12) {
-                    &["ForAllValues:", "ForAnyValue:"]
-                } else {
-                    &[""]
-                };
+                let set_prefixes: &[&str] =
+                    if spec.is_multivalued && !rng.one_in(12) { &["ForAllValues:", "ForAnyValue:"] } else { &[""] };
                 let suffix = if rng.one_in(5) { "IfExists" } else { "" };
                 let [prefix, name] = [rng.pick(set_prefixes), rng.pick(spec.operators)];
                 (format!("{prefix}{name}{suffix}"), values)
             }
         };
-        let values = if values.len() == 1 && rng.one_in(2) {
-            json!(values[0])
-        } else {
-            json!(values)
-        };
+        let values = if values.len() == 1 && rng.one_in(2) { json!(values[0]) } else { json!(values) };
         let keys = operators.entry(operator).or_insert_with(|| json!({}));
         keys[spec.key] = values;
     }
@@ -399,28 +296,12 @@ fn statement(rng: &mut SeededRng, is_key_policy: bool) -> Value {
     let negated = rng.one_in(8);
     // Half of the Allow statements are broad: they cover every KMS action on every resource.
     let broad = !deny && rng.one_in(2);
-    let actions = if broad {
-        vec!["kms:*"]
-    } else {
-        rng.pick_several(ACTIONS)
-    };
-    let action_element = if negated && !broad {
-        "NotAction"
-    } else {
-        "Action"
-    };
+    let actions = if broad { vec!["kms:*"] } else { rng.pick_several(ACTIONS) };
+    let action_element = if negated && !broad { "NotAction" } else { "Action" };
     statement[action_element] = json!(actions);
     let negated = !is_key_policy && rng.one_in(10);
-    let resources = if is_key_policy || broad {
-        vec!["*"]
-    } else {
-        rng.pick_several(RESOURCES)
-    };
-    let resource_element = if negated && !broad {
-        "NotResource"
-    } else {
-        "Resource"
-    };
+    let resources = if is_key_policy || broad { vec!["*"] } else { rng.pick_several(RESOURCES) };
+    let resource_element = if negated && !broad { "NotResource" } else { "Resource" };
     statement[resource_element] = json!(resources);
     if rng.one_in(2) {
         statement["Condition"] = conditions(rng);
@@ -442,11 +323,7 @@ pub(crate) fn deny(seed: u64, is_key_policy: bool) -> Value {
 fn policy(rng: &mut SeededRng, is_key_policy: bool) -> Value {
     let count = 1 + rng.below(if is_key_policy { 4 } else { 3 });
     let statements: Vec<Value> = (0..count).map(|_| statement(rng, is_key_policy)).collect();
-    let version = if rng.one_in(8) {
-        "2008-10-17"
-    } else {
-        "2012-10-17"
-    };
+    let version = if rng.one_in(8) { "2008-10-17" } else { "2012-10-17" };
     json!({"Version": version, "Statement": statements})
 }
 
@@ -456,11 +333,7 @@ pub(crate) fn pair(seed: u64) -> Value {
     let [kind, account, arn, role_arn, unique_id] = REQUESTERS[rng.below(REQUESTERS.len())];
     // Aliases are not used across accounts.
     let on_alias = account == KEY_ACCOUNT && rng.one_in(10);
-    let (action, resource) = if on_alias {
-        ("DeleteAlias", ALIAS)
-    } else {
-        (rng.pick(REQUESTED_ACTIONS), KEY)
-    };
+    let (action, resource) = if on_alias { ("DeleteAlias", ALIAS) } else { (rng.pick(REQUESTED_ACTIONS), KEY) };
     let mut context = Map::new();
     for spec in CONDITION_KEYS {
         if spec.request_values.is_empty() || rng.one_in(3) {
@@ -480,34 +353,16 @@ pub(crate) fn pair(seed: u64) -> Value {
         if rng.one_in(one_in) {
             vec![]
         } else {
-            (0..1 + rng.below(up_to))
-                .map(|_| policy(rng, is_key_policy))
-                .collect()
+            (0..1 + rng.below(up_to)).map(|_| policy(rng, is_key_policy)).collect()
         }
     };
-    let identity = if kind == "Root" {
-        vec![]
-    } else {
-        maybe_policies(6, 2)
-    };
-    let boundary = if kind == "Root" || maybe_policies(4, 1).is_empty() {
-        maybe_policies(3, 1)
-    } else {
-        vec![]
-    };
+    let identity = if kind == "Root" { vec![] } else { maybe_policies(6, 2) };
+    let boundary = if kind == "Root" || maybe_policies(4, 1).is_empty() { maybe_policies(3, 1) } else { vec![] };
     // A root user has no permissions boundary, so the one drawn above is discarded.
     let boundary = if kind == "Root" { vec![] } else { boundary };
-    let session = if kind == "AssumedRole" && maybe_policies(3, 1).is_empty() {
-        maybe_policies(9, 1)
-    } else {
-        vec![]
-    };
+    let session = if kind == "AssumedRole" && maybe_policies(3, 1).is_empty() { maybe_policies(9, 1) } else { vec![] };
     let is_key_policy = true;
-    let key_policy = if on_alias {
-        Value::Null
-    } else {
-        policy(rng, is_key_policy)
-    };
+    let key_policy = if on_alias { Value::Null } else { policy(rng, is_key_policy) };
     json!({
         "kind": kind,
         "account": account,

@@ -3,9 +3,8 @@
 use std::borrow::Cow;
 
 use keyrum_authz::{
-    AuthorizationRequest, ConditionContext, ConditionValues, DeniedReason, GrantMatch,
-    IdentitySide, KeyPolicy, Policy, PolicyKind, PrincipalKind, PrincipalMatch, Requester,
-    ResourceSide, decide,
+    AuthorizationRequest, ConditionContext, ConditionValues, DeniedReason, GrantMatch, IdentitySide, KeyPolicy, Policy,
+    PolicyKind, PrincipalKind, PrincipalMatch, Requester, ResourceSide, decide,
 };
 use keyrum_types::GrantId;
 use serde_json::Value;
@@ -39,14 +38,7 @@ pub(crate) fn decision(pair: &Value) -> char {
         other => panic!("unknown principal kind {other}"),
     };
     // A request needs its action as a `&'static str`, so the pair's action is looked up in this list.
-    let actions = [
-        "Decrypt",
-        "Encrypt",
-        "GenerateDataKey",
-        "DescribeKey",
-        "PutKeyPolicy",
-        "DeleteAlias",
-    ];
+    let actions = ["Decrypt", "Encrypt", "GenerateDataKey", "DescribeKey", "PutKeyPolicy", "DeleteAlias"];
     let request = AuthorizationRequest {
         requester: Requester {
             kind,
@@ -56,10 +48,7 @@ pub(crate) fn decision(pair: &Value) -> char {
             unique_id: field("uniqueId"),
         },
         service: "kms",
-        action: actions
-            .iter()
-            .find(|action| **action == field("action"))
-            .unwrap(),
+        action: actions.iter().find(|action| **action == field("action")).unwrap(),
         resource: field("resource"),
         context: &PairContext(&pair["context"]),
         revised_rules: true,
@@ -69,9 +58,7 @@ pub(crate) fn decision(pair: &Value) -> char {
         policy => Some(parse_policy(policy, kind)),
     };
     let identity = pair["identity"].as_array().unwrap();
-    let identity: Vec<Policy> = (identity.iter())
-        .map(|policy| parse_policy(policy, PolicyKind::Identity))
-        .collect();
+    let identity: Vec<Policy> = (identity.iter()).map(|policy| parse_policy(policy, PolicyKind::Identity)).collect();
     let boundary = optional_policy("boundary", PolicyKind::Boundary);
     let session = optional_policy("session", PolicyKind::Session);
     let identity_side = IdentitySide {
@@ -84,11 +71,9 @@ pub(crate) fn decision(pair: &Value) -> char {
     let key_policy = optional_policy("keyPolicy", PolicyKind::Key);
     let resource = match &key_policy {
         None => ResourceSide::None,
-        Some(policy) => ResourceSide::Key {
-            owner: field("owner").parse().unwrap(),
-            policy: KeyPolicy::Parsed(policy),
-            grant: None,
-        },
+        Some(policy) => {
+            ResourceSide::Key { owner: field("owner").parse().unwrap(), policy: KeyPolicy::Parsed(policy), grant: None }
+        }
     };
     match decide(&request, &identity_side, &resource).map_err(|denied| denied.reason) {
         Ok(_) => 'A',
@@ -142,20 +127,8 @@ pub(crate) fn decide_with(policy: &Policy, request: &AuthorizationRequest<'_>) {
         ..IdentitySide::default()
     };
     let owner = request.requester.account;
-    let grant = Some(GrantMatch {
-        id: GrantId([0; 32]),
-        issuer: owner,
-        principal_match: PrincipalMatch::Role,
-    });
+    let grant = Some(GrantMatch { id: GrantId([0; 32]), issuer: owner, principal_match: PrincipalMatch::Role });
     let policy = KeyPolicy::Parsed(policy);
     let _ = decide(request, &identity_side, &ResourceSide::None);
-    let _ = decide(
-        request,
-        &identity_side,
-        &ResourceSide::Key {
-            owner,
-            policy,
-            grant,
-        },
-    );
+    let _ = decide(request, &identity_side, &ResourceSide::Key { owner, policy, grant });
 }

@@ -10,13 +10,8 @@ use serde_json::{Value, json};
 use crate::pair::{decision, policies};
 use crate::{generate, pair};
 
-const KINDS: [PolicyKind; 5] = [
-    PolicyKind::Key,
-    PolicyKind::Identity,
-    PolicyKind::Boundary,
-    PolicyKind::Session,
-    PolicyKind::Trust,
-];
+const KINDS: [PolicyKind; 5] =
+    [PolicyKind::Key, PolicyKind::Identity, PolicyKind::Boundary, PolicyKind::Session, PolicyKind::Trust];
 
 /// Parses a text as every kind of policy, and evaluates each result.
 fn parse_and_evaluate(text: &str) {
@@ -34,12 +29,8 @@ fn parse_and_evaluate(text: &str) {
     // Every text that the legacy validation accepts must parse as a stored policy.
     let account = "111122223333".parse().unwrap();
     let (caller_arn, key_arn, bypass_lockout_check) = ("", "", true);
-    let legacy_result =
-        keyrum_authz::check_policy(text, caller_arn, account, key_arn, bypass_lockout_check);
-    assert!(
-        legacy_result.is_err() || stored.is_ok(),
-        "{stored:?} {text}"
-    );
+    let legacy_result = keyrum_authz::check_policy(text, caller_arn, account, key_arn, bypass_lockout_check);
+    assert!(legacy_result.is_err() || stored.is_ok(), "{stored:?} {text}");
     // Strict and lenient parsing must agree on a valid key policy.
     if let Ok(policy) = Policy::parse(text, PolicyKind::Key) {
         assert_eq!(stored.as_ref(), Ok(&policy), "{text}");
@@ -93,8 +84,7 @@ fn any_json() -> impl Strategy<Value = Value> {
     leaf.prop_recursive(6, 64, 8, move |inner| {
         prop_oneof![
             proptest::collection::vec(inner.clone(), 0..4).prop_map(Value::from),
-            proptest::collection::btree_map(name.clone(), inner, 0..8)
-                .prop_map(|members| json!(members)),
+            proptest::collection::btree_map(name.clone(), inner, 0..8).prop_map(|members| json!(members)),
         ]
     })
 }

@@ -7,14 +7,12 @@
 use std::borrow::Cow;
 
 use keyrum_authz::{
-    AuthorizationRequest, ConditionContext, ConditionValues, IdentitySide, KeyPolicy,
-    MalformedPolicy, Policy, PolicyKind, PrincipalKind, ResourceSide, decide,
+    AuthorizationRequest, ConditionContext, ConditionValues, IdentitySide, KeyPolicy, MalformedPolicy, Policy,
+    PolicyKind, PrincipalKind, ResourceSide, decide,
 };
 use serde_json::{Value, json};
 
-use crate::fixtures::{
-    ForgedContext, check_table, decrypt_request, key_policy, requester, yes_or_no,
-};
+use crate::fixtures::{ForgedContext, check_table, decrypt_request, key_policy, requester, yes_or_no};
 
 /// The actions that rows may request. A request needs its action as a `&'static str`, so it is looked up here.
 const ACTIONS: &[&str] = &[
@@ -34,15 +32,10 @@ struct TableContext(Option<Value>);
 impl ConditionContext for TableContext {
     fn values(&self, key: &str) -> Option<ConditionValues<'_>> {
         match (key, &self.0) {
-            ("t:k", Some(Value::Array(items))) => Some(ConditionValues::Many(
-                items
-                    .iter()
-                    .map(|item| Cow::Borrowed(item.as_str().unwrap()))
-                    .collect(),
-            )),
-            ("t:k", Some(value)) => {
-                Some(ConditionValues::One(Cow::Borrowed(value.as_str().unwrap())))
+            ("t:k", Some(Value::Array(items))) => {
+                Some(ConditionValues::Many(items.iter().map(|item| Cow::Borrowed(item.as_str().unwrap())).collect()))
             }
+            ("t:k", Some(value)) => Some(ConditionValues::One(Cow::Borrowed(value.as_str().unwrap()))),
             ("t:star", _) => Some(ConditionValues::One(Cow::Borrowed("a*"))),
             ("t:many", _) => Some(ConditionValues::Many(vec![Cow::Borrowed("a")])),
             _ => None,
@@ -81,10 +74,7 @@ fn applies(version: &str, elements: &Value, request: &AuthorizationRequest<'_>) 
         ..IdentitySide::default()
     });
     // A root user is allowed by default, so only the Deny can make this request fail.
-    let denies = decide_for(&IdentitySide {
-        policies: vec![&deny],
-        ..IdentitySide::of_root()
-    });
+    let denies = decide_for(&IdentitySide { policies: vec![&deny], ..IdentitySide::of_root() });
     match (allows.is_ok(), denies.is_err()) {
         (true, true) => "yes",
         (false, false) => "no",
@@ -98,19 +88,12 @@ fn applies(version: &str, elements: &Value, request: &AuthorizationRequest<'_>) 
 #[test]
 fn conditions() {
     let count = check_table(include_str!("table/conditions.txt"), 5, |cells| {
-        let [operator, policy_cell, request_cell, ..] = cells[..] else {
-            unreachable!()
-        };
+        let [operator, policy_cell, request_cell, ..] = cells[..] else { unreachable!() };
         let values: Value = serde_json::from_str(policy_cell).expect(policy_cell);
-        let request_values =
-            (request_cell != "-").then(|| serde_json::from_str(request_cell).expect(request_cell));
+        let request_values = (request_cell != "-").then(|| serde_json::from_str(request_cell).expect(request_cell));
         let context = TableContext(request_values);
         let elements = json!({"Condition": {operator: {"T:K": values}}});
-        applies(
-            "2012",
-            &elements,
-            &decrypt_request(requester("ada"), &context),
-        )
+        applies("2012", &elements, &decrypt_request(requester("ada"), &context))
     });
     assert!(count >= 150, "the table has only {count} rows");
 }
@@ -119,19 +102,14 @@ fn conditions() {
 #[test]
 fn patterns() {
     let count = check_table(include_str!("table/texts.txt"), 6, |cells| {
-        let [version, element, values, requested, ..] = cells[..] else {
-            unreachable!()
-        };
+        let [version, element, values, requested, ..] = cells[..] else { unreachable!() };
         let values: Value = serde_json::from_str(values).expect(values);
         // `element` is an Action or Resource element, or else the operator of a condition on `t:k`.
         let is_condition = !element.ends_with("Action") && !element.ends_with("Resource");
         let context = TableContext(is_condition.then(|| json!(requested)));
         let mut request = decrypt_request(requester("ada"), &context);
-        let elements = if is_condition {
-            json!({"Condition": {element: {"t:k": values}}})
-        } else {
-            json!({element: values})
-        };
+        let elements =
+            if is_condition { json!({"Condition": {element: {"t:k": values}}}) } else { json!({element: values}) };
         if element.ends_with("Action") {
             let (service, action) = requested.split_once(':').unwrap();
             request.service = service;
@@ -149,9 +127,7 @@ fn patterns() {
 #[test]
 fn condition_keys() {
     check_table(include_str!("table/keys.txt"), 6, |cells| {
-        let [policy_kind, key, requester_name, value, ..] = cells[..] else {
-            unreachable!()
-        };
+        let [policy_kind, key, requester_name, value, ..] = cells[..] else { unreachable!() };
         let condition = match value {
             "-" => json!({"Null": {key: "true"}}),
             value => json!({"StringEquals": {key: value}}),
@@ -166,11 +142,7 @@ fn condition_keys() {
             "Condition": condition,
         }});
         let policy = key_policy(&policy.to_string());
-        let key = ResourceSide::Key {
-            owner: requester.account,
-            policy: KeyPolicy::Parsed(&policy),
-            grant: None,
-        };
+        let key = ResourceSide::Key { owner: requester.account, policy: KeyPolicy::Parsed(&policy), grant: None };
         yes_or_no(decide(&request, &IdentitySide::default(), &key).is_ok())
     });
 }
@@ -180,9 +152,7 @@ fn condition_keys() {
 #[test]
 fn documents() {
     check_table(include_str!("table/documents.txt"), 4, |cells| {
-        let [kind, document, want, ..] = cells[..] else {
-            unreachable!()
-        };
+        let [kind, document, want, ..] = cells[..] else { unreachable!() };
         let kind = match kind {
             "key" => PolicyKind::Key,
             "identity" => PolicyKind::Identity,

@@ -83,13 +83,7 @@ pub(crate) fn check(history: &History<'_>) -> CheckResult {
                 builder.checked(1);
                 let evidence = changes.iter().chain([number]).copied().collect();
                 let mismatch = Mismatch::of_authorization(&calls[*number]);
-                builder.report_stale_call(
-                    history,
-                    message,
-                    evidence,
-                    Some(*number),
-                    Some(mismatch),
-                );
+                builder.report_stale_call(history, message, evidence, Some(*number), Some(mismatch));
             }
             Authorization::Unchecked => {}
         }
@@ -97,10 +91,9 @@ pub(crate) fn check(history: &History<'_>) -> CheckResult {
     let checked = count(builder.checked, "call", "calls");
     check_objects(&mut builder, history, |object, ops| {
         let strong = || ops.iter().filter(|op| !op.is_weak);
-        let has_denial = matches!(object.id, ObjectId::Key(_, Property::Grant(_)))
-            && strong().any(|op| is_denial(&calls[op.call]));
-        let relevant =
-            strong().filter(|op| !op.effect.is_read_only() || is_denial(&calls[op.call]));
+        let has_denial =
+            matches!(object.id, ObjectId::Key(_, Property::Grant(_))) && strong().any(|op| is_denial(&calls[op.call]));
+        let relevant = strong().filter(|op| !op.effect.is_read_only() || is_denial(&calls[op.call]));
         let relevant = relevant.filter(|_| has_denial);
         relevant.map(|op| real_time_entry(op, calls)).collect()
     });
@@ -115,8 +108,7 @@ pub(crate) fn judge_calls(history: &History<'_>) -> BTreeMap<usize, Authorizatio
     let mut authorizations = BTreeMap::new();
     for (number, call) in history.calls.iter().enumerate() {
         let was_allowed = call.outcome.response().is_some()
-            || call.outcome.error() == Some("DryRunOperationException")
-                && !is_partial_dry_run(call);
+            || call.outcome.error() == Some("DryRunOperationException") && !is_partial_dry_run(call);
         if !was_allowed && !is_denial(call) {
             continue;
         }
@@ -125,9 +117,7 @@ pub(crate) fn judge_calls(history: &History<'_>) -> BTreeMap<usize, Authorizatio
             let key = keys.get(&(call.region.as_str(), id.clone()))?;
             // An older key whose permissions no call changes has no stale ones.
             if key.initial_policy.is_none() && key.policies.is_empty() && key.grants.is_empty() {
-                return Some(Authorization::Valid {
-                    was_at_stake: false,
-                });
+                return Some(Authorization::Valid { was_at_stake: false });
             }
             let mut decide = |policy| {
                 let decision = decisions.entry((policy, caller, action));
@@ -136,8 +126,7 @@ pub(crate) fn judge_calls(history: &History<'_>) -> BTreeMap<usize, Authorizatio
             let policies = key.possibly_active_policies(call).into_iter();
             let policies = policies.map(|(policy, write)| ActivePolicy {
                 decision: policy.map_or(Decision::Unknown, &mut decide),
-                may_deny: !was_allowed
-                    && policy.is_none_or(|policy| key_policy::may_deny(policy, caller, action)),
+                may_deny: !was_allowed && policy.is_none_or(|policy| key_policy::may_deny(policy, caller, action)),
                 write,
             });
             let request = Request {
@@ -149,32 +138,15 @@ pub(crate) fn judge_calls(history: &History<'_>) -> BTreeMap<usize, Authorizatio
                 has_one_key: history.index.is_only_key(call, &id),
                 policies: policies.collect(),
             };
-            Some(if was_allowed {
-                request.judge_success(key)
-            } else {
-                request.judge_denial(key)
-            })
+            Some(if was_allowed { request.judge_success(key) } else { request.judge_denial(key) })
         };
-        let source = history
-            .index
-            .source_key(call)
-            .filter(|_| call.is(Operation::ReEncrypt));
-        let uses = [
-            history.index.key_of(call).zip(action_on_key(call)),
-            source.zip(Some("ReEncryptFrom")),
-        ];
+        let source = history.index.source_key(call).filter(|_| call.is(Operation::ReEncrypt));
+        let uses = [history.index.key_of(call).zip(action_on_key(call)), source.zip(Some("ReEncryptFrom"))];
         // Key policies are not enforced before `policies_from_us`.
-        let uses = uses
-            .into_iter()
-            .flatten()
-            .filter(|_| call.start_us >= history.policies_from_us);
+        let uses = uses.into_iter().flatten().filter(|_| call.start_us >= history.policies_from_us);
         let worst = uses.filter_map(judge).max();
         let unjudged = (!was_allowed).then_some(Authorization::Unchecked);
-        authorizations.extend(
-            worst
-                .or(unjudged)
-                .map(|authorization| (number, authorization)),
-        );
+        authorizations.extend(worst.or(unjudged).map(|authorization| (number, authorization)));
     }
     authorizations
 }
@@ -237,13 +209,8 @@ impl Request<'_> {
         }
         // If no policy ever allowed the call, the revocation alone is the cause.
         let revocation = key.last_revocation(self);
-        let is_policy_a_cause =
-            revocation.is_none() || self.any_policy(Decision::Denies) || key.may_have_allowed(self);
-        let mut changes = if is_policy_a_cause {
-            self.policy_writes()
-        } else {
-            Vec::new()
-        };
+        let is_policy_a_cause = revocation.is_none() || self.any_policy(Decision::Denies) || key.may_have_allowed(self);
+        let mut changes = if is_policy_a_cause { self.policy_writes() } else { Vec::new() };
         changes.extend(revocation);
         let account = || format!("account {}", self.caller.account);
         let message = format!(
@@ -265,9 +232,7 @@ impl Request<'_> {
         }
         let (number, operation) = (self.number, &self.call.operation);
         Authorization::Stale {
-            message: format!(
-                "call #{number} {operation} was denied by a key policy that had already been replaced"
-            ),
+            message: format!("call #{number} {operation} was denied by a key policy that had already been replaced"),
             changes: self.policy_writes(),
         }
     }
@@ -337,26 +302,20 @@ impl<'e> KeyPermissions<'e> {
     /// Returns whether any of the key's policies, active or not, may allow a request.
     fn may_have_allowed(&self, request: &Request<'_>) -> bool {
         let written = self.policies.iter().map(|write| Some(write.policy));
-        written
-            .chain([self.initial_policy.as_deref()])
-            .any(|policy| {
-                let decision =
-                    policy.map(|policy| key_policy::decide(policy, request.caller, request.action));
-                decision != Some(Decision::DoesNotAllow)
-            })
+        written.chain([self.initial_policy.as_deref()]).any(|policy| {
+            let decision = policy.map(|policy| key_policy::decide(policy, request.caller, request.action));
+            decision != Some(Decision::DoesNotAllow)
+        })
     }
 
     /// Returns the number of the last call before a request that removed a grant which may allow it.
     fn last_revocation(&self, request: &Request<'_>) -> Option<usize> {
         let may_allow = |creation: &&Call| request.match_grant(creation) != Match::No;
         let grants = self.grants.values();
-        let revocations = grants
-            .filter(|grant| grant.creations.iter().any(may_allow))
-            .flat_map(|grant| &grant.revocations);
+        let revocations =
+            grants.filter(|grant| grant.creations.iter().any(may_allow)).flat_map(|grant| &grant.revocations);
         let earlier = revocations.filter(|(_, call)| call.end_us < Some(request.call.start_us));
-        earlier
-            .max_by_key(|(_, call)| call.end_us)
-            .map(|(number, _)| *number)
+        earlier.max_by_key(|(_, call)| call.end_us).map(|(number, _)| *number)
     }
 
     /// Returns the best match of the grants that the history created, and that may have existed during a request.
@@ -366,31 +325,25 @@ impl<'e> KeyPermissions<'e> {
                 // A named grant can be created again after its revocation.
                 let undoes = |(_, revocation): &(usize, &Call)| {
                     revocation.end_us < Some(request.call.start_us)
-                        && (grant.creations.len() == 1
-                            || creation.end_us < Some(revocation.start_us))
+                        && (grant.creations.len() == 1 || creation.end_us < Some(revocation.start_us))
                 };
                 !grant.revocations.iter().any(undoes)
             })
         });
         let creations = surviving.chain(&self.unidentified_grants);
         let begun = creations.filter(|creation| Some(creation.start_us) <= request.call.end_us);
-        begun
-            .map(|creation| request.match_grant(creation))
-            .max()
-            .unwrap_or(Match::No)
+        begun.map(|creation| request.match_grant(creation)).max().unwrap_or(Match::No)
     }
 
     /// Returns the policies that may have been active during a call, each with the number of the call that set it. A
     /// policy is `None` if it is unknown.
     fn possibly_active_policies(&self, call: &Call) -> Vec<(Option<&str>, Option<usize>)> {
-        let is_earlier =
-            |write: &&PolicyWrite<'_>| write.end_us.is_some_and(|end| end < call.start_us);
+        let is_earlier = |write: &&PolicyWrite<'_>| write.end_us.is_some_and(|end| end < call.start_us);
         // A policy was certainly replaced if its call ended before this time.
         let earlier = self.policies.iter().filter(is_earlier);
         let replaced_us = earlier.map(|write| write.start_us).max();
         let active = self.policies.iter().filter(|write| {
-            Some(write.start_us) <= call.end_us
-                && (write.end_us.is_none() || write.end_us >= replaced_us)
+            Some(write.start_us) <= call.end_us && (write.end_us.is_none() || write.end_us >= replaced_us)
         });
         let initial = (replaced_us.is_none()).then_some((self.initial_policy.as_deref(), None));
         let active = active.map(|write| (Some(write.policy), Some(write.call)));
@@ -399,9 +352,7 @@ impl<'e> KeyPermissions<'e> {
 }
 
 /// Collects the policies and grants of each key, by Region and key ID.
-fn collect_permissions<'e>(
-    history: &History<'e>,
-) -> BTreeMap<(&'e str, String), KeyPermissions<'e>> {
+fn collect_permissions<'e>(history: &History<'e>) -> BTreeMap<(&'e str, String), KeyPermissions<'e>> {
     let mut keys: BTreeMap<(&str, String), KeyPermissions<'_>> = BTreeMap::new();
     let mut replicas = Vec::new();
     for (number, call) in history.experiment.calls.iter().enumerate() {
@@ -418,9 +369,7 @@ fn collect_permissions<'e>(
         if let Some(id) = history.index.key_of(call) {
             let replica_region = string_field(&call.input, "ReplicaRegion");
             replicas.extend(replica_region.map(|region| (region, id.clone())));
-            keys.entry((&call.region, id))
-                .or_default()
-                .record(number, call);
+            keys.entry((&call.region, id)).or_default().record(number, call);
         }
     }
     // A replica may have been created again, with an unknown policy.

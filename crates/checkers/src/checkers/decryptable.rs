@@ -31,18 +31,13 @@ struct Ciphertext<'e> {
 pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
     let mut builder = ResultBuilder::new("decryptable");
     let known_ciphertexts = ciphertexts(experiment);
-    let deleted = [
-        Operation::ScheduleKeyDeletion,
-        Operation::DeleteImportedKeyMaterial,
-    ]
-    .map(|operation| affected_by(experiment, operation));
+    let deleted = [Operation::ScheduleKeyDeletion, Operation::DeleteImportedKeyMaterial]
+        .map(|operation| affected_by(experiment, operation));
     let mut decrypted = 0;
     for (number, call) in experiment.calls.iter().enumerate() {
         let (blob, algorithm_field) = match call.kms_operation() {
             Some(Operation::Decrypt) => (&call.input["CiphertextBlob"], "EncryptionAlgorithm"),
-            Some(Operation::ReEncrypt) => {
-                (&call.input["CiphertextBlob"], "SourceEncryptionAlgorithm")
-            }
+            Some(Operation::ReEncrypt) => (&call.input["CiphertextBlob"], "SourceEncryptionAlgorithm"),
             _ => continue,
         };
         let Some(ciphertext) = blob.as_str().and_then(|blob| known_ciphertexts.get(blob)) else {
@@ -56,8 +51,7 @@ pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
         // or an ARN in another Region, may refer to any key.
         let is_its_key = call.input[key_field].is_null()
             || matches!(call.outcome, Outcome::Done(_))
-            || key_in(&call.input, key_field, call)
-                .is_some_and(|requested_key| requested_key == ciphertext.key);
+            || key_in(&call.input, key_field, call).is_some_and(|requested_key| requested_key == ciphertext.key);
         let parameters_match = algorithm_of(&call.input, algorithm_field) == ciphertext.algorithm
             && same_context(context, ciphertext.context)
             && is_its_key;
@@ -85,9 +79,7 @@ pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
                 }
             }
             Outcome::Refused { error, message } => {
-                if let Some(reason) =
-                    explain_wrong_error(error, message, call, ciphertext, &deleted)
-                {
+                if let Some(reason) = explain_wrong_error(error, message, call, ciphertext, &deleted) {
                     builder.report_violation(
                         format_args!(
                             "call #{number}: the ciphertext from call #{} {reason}: {error} \
@@ -121,24 +113,13 @@ fn ciphertexts(experiment: &Experiment) -> BTreeMap<&str, Ciphertext<'_>> {
         // The plaintext, if the call shows it, and the names of two request fields. A data key's request has no
         // algorithm field.
         let (plaintext, algorithm_field, context_field) = match call.kms_operation() {
-            Some(Operation::Encrypt) => (
-                call.input.get("Plaintext"),
-                "EncryptionAlgorithm",
-                "EncryptionContext",
-            ),
-            Some(Operation::GenerateDataKey) => {
-                (response.get("Plaintext"), "", "EncryptionContext")
-            }
+            Some(Operation::Encrypt) => (call.input.get("Plaintext"), "EncryptionAlgorithm", "EncryptionContext"),
+            Some(Operation::GenerateDataKey) => (response.get("Plaintext"), "", "EncryptionContext"),
             Some(Operation::GenerateDataKeyWithoutPlaintext) => (None, "", "EncryptionContext"),
-            Some(Operation::ReEncrypt) => (
-                None,
-                "DestinationEncryptionAlgorithm",
-                "DestinationEncryptionContext",
-            ),
+            Some(Operation::ReEncrypt) => (None, "DestinationEncryptionAlgorithm", "DestinationEncryptionContext"),
             _ => continue,
         };
-        let (Some(blob), Some(key)) = (string_field(response, "CiphertextBlob"), key_of(call))
-        else {
+        let (Some(blob), Some(key)) = (string_field(response, "CiphertextBlob"), key_of(call)) else {
             continue;
         };
         known.insert(
@@ -168,10 +149,7 @@ fn same_context(one: &Value, other: &Value) -> bool {
 
 /// Returns the keys to which an operation may have been applied.
 fn affected_by(experiment: &Experiment, operation: Operation) -> BTreeSet<String> {
-    let calls = experiment
-        .calls
-        .iter()
-        .filter(|call| call.is(operation) && call.outcome.may_be_applied());
+    let calls = experiment.calls.iter().filter(|call| call.is(operation) && call.outcome.may_be_applied());
     calls.filter_map(key_of).collect()
 }
 
@@ -198,9 +176,8 @@ fn explain_wrong_error(
     let missing = missing
         && (!call.is(Operation::ReEncrypt)
             || message.contains(id)
-                && key_in(&call.input, "DestinationKeyId", call).is_none_or(|destination| {
-                    !destination.starts_with(id) || destination == ciphertext.key
-                }));
+                && key_in(&call.input, "DestinationKeyId", call)
+                    .is_none_or(|destination| !destination.starts_with(id) || destination == ciphertext.key));
     let must_exist = call.region == ciphertext.region
         && call.account() == ciphertext.account
 // A denial hides the key from a service, as it does from another account.
@@ -209,6 +186,5 @@ fn explain_wrong_error(
 && (ciphertext.algorithm == "SYMMETRIC_DEFAULT" || !is_weak(call))
         && has_material
         && !deleted.contains(&ciphertext.key);
-    (missing && must_exist)
-        .then_some("belongs to a key that was reported missing although it was never deleted")
+    (missing && must_exist).then_some("belongs to a key that was reported missing although it was never deleted")
 }

@@ -36,15 +36,10 @@ pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
     check_rotations(experiment, &mut builder);
     check_listings(experiment, &mut builder);
     builder.add_remark(match requests.len() {
-        0 => "checked only listings and rotations, because no creation had a description or name"
-            .to_owned(),
+        0 => "checked only listings and rotations, because no creation had a description or name".to_owned(),
         creations => format!(
             "checked {} description or name",
-            count(
-                creations,
-                "creation identified by its",
-                "creations identified by their"
-            )
+            count(creations, "creation identified by its", "creations identified by their")
         ),
     });
     builder.finish()
@@ -63,8 +58,7 @@ fn group_requests(experiment: &Experiment, builder: &mut ResultBuilder) -> Reque
             && let Some(key) = key_of(call)
             && let Some(first) = creating_call_by_key.insert(key.clone(), number)
         {
-            let message =
-                format_args!("calls #{first} and #{number} both reported creating key {key}");
+            let message = format_args!("calls #{first} and #{number} both reported creating key {key}");
             builder.report_violation(message, vec![first, number]);
         }
     }
@@ -73,32 +67,21 @@ fn group_requests(experiment: &Experiment, builder: &mut ResultBuilder) -> Reque
 
 /// Returns the IDs that any response shows for each requested label, each with the first call that returned it. Seeded
 /// keys, which existed before the run, are skipped.
-fn collect_ids(
-    experiment: &Experiment,
-    requests: &Requests,
-) -> BTreeMap<CreationLabel, BTreeMap<String, usize>> {
+fn collect_ids(experiment: &Experiment, requests: &Requests) -> BTreeMap<CreationLabel, BTreeMap<String, usize>> {
     // A key with one of these descriptions need not come from a CreateKey call with the same description.
     let ambiguous_descriptions: BTreeSet<&str> = experiment
         .calls
         .iter()
-        .filter(|call| {
-            matches!(
-                call.kms_operation(),
-                Some(Operation::UpdateKeyDescription | Operation::ReplicateKey)
-            )
-        })
+        .filter(|call| matches!(call.kms_operation(), Some(Operation::UpdateKeyDescription | Operation::ReplicateKey)))
         .filter_map(|call| string_field(&call.input, "Description"))
         .collect();
     let mut ids_by_label: BTreeMap<CreationLabel, BTreeMap<String, usize>> = BTreeMap::new();
     for (number, call) in experiment.calls.iter().enumerate() {
         for (label, id) in returned_ids(call) {
-            let is_ambiguous = matches!(&label, CreationLabel::Description(_, text) if ambiguous_descriptions.contains(text.as_str()));
+            let is_ambiguous =
+                matches!(&label, CreationLabel::Description(_, text) if ambiguous_descriptions.contains(text.as_str()));
             if requests.contains_key(&label) && !is_ambiguous && !is_seeded(experiment, &id) {
-                ids_by_label
-                    .entry(label)
-                    .or_default()
-                    .entry(id)
-                    .or_insert(number);
+                ids_by_label.entry(label).or_default().entry(id).or_insert(number);
             }
         }
     }
@@ -126,18 +109,13 @@ fn check_creations(experiment: &Experiment, requests: &Requests, builder: &mut R
             let names: Vec<_> = ids.iter().map(|(id, _)| id.as_str()).collect();
             let existing = names.join(" and ");
             let message = match possible {
-                0 => format!(
-                    "no request to create {resource} can have succeeded, but {existing} exists"
-                ),
+                0 => format!("no request to create {resource} can have succeeded, but {existing} exists"),
                 _ => format!(
                     "{resource} was created more often than requested: at most {possible} expected, found \
                      {existing}"
                 ),
             };
-            let evidence = calls
-                .iter()
-                .copied()
-                .chain(ids.iter().map(|(_, number)| **number));
+            let evidence = calls.iter().copied().chain(ids.iter().map(|(_, number)| **number));
             builder.report_violation(message, evidence.collect());
         }
     }
@@ -150,10 +128,7 @@ fn check_listings(experiment: &Experiment, builder: &mut ResultBuilder) {
         let mut returned = BTreeSet::new();
         for name in &listing.items {
             if !returned.insert(name) {
-                let message = format_args!(
-                    "one paginated listing in {} returned {name} twice",
-                    listing.region
-                );
+                let message = format_args!("one paginated listing in {} returned {name} twice", listing.region);
                 builder.report_violation(message, listing.pages.clone());
             }
         }
@@ -165,15 +140,10 @@ fn check_rotations(history: &History<'_>, builder: &mut ResultBuilder) {
     check_objects(builder, history, |object, ops| {
         let is_count = matches!(object.id, ObjectId::Key(_, Property::RotationCount));
         // A slow clock can make a lease read stale although no rotation is lost.
-        let is_lease_read = |op: &ObjectOp| {
-            op.effect.is_read_only() && history.calls[op.call].reads.as_deref() == Some("lease")
-        };
-        let relevant = ops
-            .iter()
-            .filter(|op| is_count && !op.is_weak && !is_lease_read(op));
-        relevant
-            .map(|op| real_time_entry(op, &history.calls))
-            .collect()
+        let is_lease_read =
+            |op: &ObjectOp| op.effect.is_read_only() && history.calls[op.call].reads.as_deref() == Some("lease");
+        let relevant = ops.iter().filter(|op| is_count && !op.is_weak && !is_lease_read(op));
+        relevant.map(|op| real_time_entry(op, &history.calls)).collect()
     });
 }
 
@@ -182,8 +152,7 @@ fn requested_label(call: &Call) -> Option<CreationLabel> {
     let region = call.region.clone();
     match call.kms_operation() {
         Some(Operation::CreateKey) => {
-            let description =
-                string_field(&call.input, "Description").filter(|text| !text.is_empty())?;
+            let description = string_field(&call.input, "Description").filter(|text| !text.is_empty())?;
             Some(CreationLabel::Description(region, description.to_owned()))
         }
         Some(Operation::CreateGrant) => {
@@ -202,8 +171,7 @@ fn returned_ids(call: &Call) -> Vec<(CreationLabel, String)> {
     let region = &call.region;
     let mut returned = Vec::new();
     if let Some(key_metadata) = metadata(response)
-        && let (Some(description), Some(key)) =
-            (string_field(key_metadata, "Description"), key_of(call))
+        && let (Some(description), Some(key)) = (string_field(key_metadata, "Description"), key_of(call))
     {
         let label = CreationLabel::Description(region.clone(), description.to_owned());
         returned.push((label, key));
@@ -212,18 +180,13 @@ fn returned_ids(call: &Call) -> Vec<(CreationLabel, String)> {
         return returned;
     };
     if call.is(Operation::CreateGrant)
-        && let (Some(name), Some(id)) = (
-            string_field(&call.input, "Name"),
-            string_field(response, "GrantId"),
-        )
+        && let (Some(name), Some(id)) = (string_field(&call.input, "Name"), string_field(response, "GrantId"))
     {
         let label = CreationLabel::GrantName(region.clone(), key.clone(), name.to_owned());
         returned.push((label, id.to_owned()));
     }
     for grant in array_field(response, "Grants") {
-        if let (Some(name), Some(id)) =
-            (string_field(grant, "Name"), string_field(grant, "GrantId"))
-        {
+        if let (Some(name), Some(id)) = (string_field(grant, "Name"), string_field(grant, "GrantId")) {
             let label = CreationLabel::GrantName(region.clone(), key.clone(), name.to_owned());
             returned.push((label, id.to_owned()));
         }

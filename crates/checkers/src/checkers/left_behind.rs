@@ -30,14 +30,10 @@ const METADATA_FIELDS: [&str; 4] = ["Description", "KeySpec", "KeyUsage", "Multi
 /// Checks `left-behind`.
 pub fn check(experiment: &Experiment) -> CheckResult {
     let mut builder = ResultBuilder::new(LEFT_BEHIND);
-    let inspector = experiment
-        .clients
-        .iter()
-        .position(|name| name == INSPECTOR_CLIENT);
+    let inspector = experiment.clients.iter().position(|name| name == INSPECTOR_CLIENT);
     let mut application = Application::of(experiment, inspector);
     builder.checked(application.unknown_creations.len());
-    let inspections =
-        Vec::from_iter((experiment.calls.iter()).filter(|call| Some(call.client) == inspector));
+    let inspections = Vec::from_iter((experiment.calls.iter()).filter(|call| Some(call.client) == inspector));
     if let Some(gap) = find_inspection_gap(experiment, &application, &inspections) {
         builder.unknown(gap);
     }
@@ -48,8 +44,7 @@ pub fn check(experiment: &Experiment) -> CheckResult {
         let Outcome::Done(response) = &call.outcome else {
             // A failed inspection matters only if the inspector did not repeat it.
             let is_same = |other: &Call| {
-                (other.client, &other.operation, &other.input)
-                    == (call.client, &call.operation, &call.input)
+                (other.client, &other.operation, &other.input) == (call.client, &call.operation, &call.input)
             };
             let mut later = experiment.calls[number + 1..].iter();
             if !later.any(is_same) {
@@ -61,20 +56,15 @@ pub fn check(experiment: &Experiment) -> CheckResult {
             }
             continue;
         };
-        for (label, resource) in candidates(
-            experiment,
-            call,
-            response,
-            &application.known_keys,
-            &application.known_grants,
-        ) {
+        for (label, resource) in
+            candidates(experiment, call, response, &application.known_keys, &application.known_grants)
+        {
             if !checked_labels.insert(label.clone()) {
                 continue;
             }
             let creator = application.take_creator(call, &resource);
-            let retry = creator.and_then(|creator| {
-                find_successful_retry(experiment, creator, &application.discarded_keys)
-            });
+            let retry =
+                creator.and_then(|creator| find_successful_retry(experiment, creator, &application.discarded_keys));
             if retry.is_none() && application.try_adopt(call, creator) {
                 continue;
             }
@@ -84,10 +74,7 @@ pub fn check(experiment: &Experiment) -> CheckResult {
             builder.set_offender(creator.or(Some(number)));
         }
     }
-    builder.add_remark(format!(
-        "{} with an unknown outcome",
-        count(builder.checked, "create call", "create calls")
-    ));
+    builder.add_remark(format!("{} with an unknown outcome", count(builder.checked, "create call", "create calls")));
     builder.finish()
 }
 
@@ -119,17 +106,10 @@ fn find_inspection_gap(
             return None;
         };
         let listed = array_field(response, "Keys").iter();
-        let key = listed
-            .filter_map(|key| key_in(key, "KeyId", call))
-            .find(|key| {
-                !described.contains(key)
-                    && !application.known_keys.contains(key)
-                    && !is_seeded(experiment, key)
-            })?;
-        Some(format!(
-            "key {key} in {} was listed but not inspected",
-            call.region
-        ))
+        let key = listed.filter_map(|key| key_in(key, "KeyId", call)).find(|key| {
+            !described.contains(key) && !application.known_keys.contains(key) && !is_seeded(experiment, key)
+        })?;
+        Some(format!("key {key} in {} was listed but not inspected", call.region))
     })
 }
 
@@ -162,10 +142,7 @@ impl<'e> Application<'e> {
         };
         let unknown_creations = calls().filter(|(_, call)| {
             matches!(call.outcome, Outcome::Unknown(_))
-                && matches!(
-                    call.kms_operation(),
-                    Some(Operation::CreateKey | Operation::CreateGrant)
-                )
+                && matches!(call.kms_operation(), Some(Operation::CreateKey | Operation::CreateGrant))
         });
         Self {
             calls: &experiment.calls,
@@ -184,8 +161,7 @@ impl<'e> Application<'e> {
     /// Matches the `resource` that `inspection` returned to a call with an unknown outcome, and returns the call's
     /// number. Each such call explains at most one orphan.
     fn take_creator(&mut self, inspection: &Call, resource: &Value) -> Option<usize> {
-        let is_creator =
-            |number: &usize| may_have_created(&self.calls[*number], inspection, resource);
+        let is_creator = |number: &usize| may_have_created(&self.calls[*number], inspection, resource);
         let position = self.unknown_creations.iter().position(is_creator)?;
         Some(self.unknown_creations.remove(position))
     }
@@ -213,12 +189,7 @@ impl<'e> Application<'e> {
 }
 
 /// Describes an orphan, with the call that created it and that call's successful retry, if they are known.
-fn orphan_message(
-    label: &str,
-    region: &str,
-    creator: Option<usize>,
-    retry: Option<&(usize, String)>,
-) -> String {
+fn orphan_message(label: &str, region: &str, creator: Option<usize>, retry: Option<&(usize, String)>) -> String {
     match (creator, retry) {
         (Some(creator), Some((retry, other))) => format!(
             "{label} in {region} was created by call #{creator}, whose client never learned \
@@ -250,12 +221,8 @@ fn candidates(
                 let state = string_field(key, "KeyState").unwrap_or_default();
                 key["KeyManager"] != "AWS" && !state.ends_with("Deletion")
             });
-            let id =
-                key_of(call).filter(|id| !known_keys.contains(id) && !is_seeded(experiment, id));
-            key.zip(id)
-                .map(|(key, id)| (format!("key {id}"), key.clone()))
-                .into_iter()
-                .collect()
+            let id = key_of(call).filter(|id| !known_keys.contains(id) && !is_seeded(experiment, id));
+            key.zip(id).map(|(key, id)| (format!("key {id}"), key.clone())).into_iter().collect()
         }
         Some(Operation::ListGrants) => array_field(response, "Grants")
             .iter()
@@ -284,13 +251,11 @@ fn may_have_created(creator: &Call, inspection: &Call, resource: &Value) -> bool
         let requested = &creator.input[field];
         requested.is_null() || *requested == resource[field]
     };
-    let same_scope =
-        creator.region == inspection.region && creator.account() == inspection.account();
+    let same_scope = creator.region == inspection.region && creator.account() == inspection.account();
     same_scope
         && match creator.kms_operation() {
             Some(Operation::CreateKey) => {
-                resource["GrantId"].is_null()
-                    && METADATA_FIELDS.iter().all(|field| field_matches(field))
+                resource["GrantId"].is_null() && METADATA_FIELDS.iter().all(|field| field_matches(field))
             }
             _ => {
                 let same_key = key_of(creator).is_some() && key_of(creator) == key_of(inspection);
@@ -302,18 +267,13 @@ fn may_have_created(creator: &Call, inspection: &Call, resource: &Value) -> bool
 /// Returns whether a call only reads a key's properties, or was rejected.
 fn is_read_or_rejected(call: &Call) -> bool {
     let prefixes = ["Describe", "List", "Get"];
-    matches!(call.outcome, Outcome::Refused { .. })
-        || prefixes
-            .iter()
-            .any(|prefix| call.operation.starts_with(prefix))
+    matches!(call.outcome, Outcome::Refused { .. }) || prefixes.iter().any(|prefix| call.operation.starts_with(prefix))
 }
 
 /// Returns whether one call repeats another. A retry may differ in a tag, so an equal description is enough.
 fn is_same_request(one: &Call, other: &Call) -> bool {
-    let description =
-        string_field(&one.input, "Description").filter(|description| !description.is_empty());
-    (&one.operation, &one.region, one.account())
-        == (&other.operation, &other.region, other.account())
+    let description = string_field(&one.input, "Description").filter(|description| !description.is_empty());
+    (&one.operation, &one.region, one.account()) == (&other.operation, &other.region, other.account())
         && (one.input == other.input
             || description.is_some() && description == string_field(&other.input, "Description"))
 }
@@ -328,14 +288,12 @@ fn find_successful_retry(
     let first = &experiment.calls[creator];
     let later = experiment.calls.iter().enumerate().skip(creator + 1);
     let mut retries = later.filter(|(_, call)| is_same_request(first, call));
-    retries.find_map(
-        |(number, call)| match (&call.outcome, call.kms_operation()) {
-            (Outcome::Done(_), Some(Operation::CreateKey)) => {
-                let key = key_of(call).filter(|key| !discarded.contains(key))?;
-                Some((number, format!("key {key}")))
-            }
-            (Outcome::Done(_), _) => Some((number, format!("grant {}", grant_of(call)?))),
-            _ => None,
-        },
-    )
+    retries.find_map(|(number, call)| match (&call.outcome, call.kms_operation()) {
+        (Outcome::Done(_), Some(Operation::CreateKey)) => {
+            let key = key_of(call).filter(|key| !discarded.contains(key))?;
+            Some((number, format!("key {key}")))
+        }
+        (Outcome::Done(_), _) => Some((number, format!("grant {}", grant_of(call)?))),
+        _ => None,
+    })
 }

@@ -43,9 +43,7 @@ pub(crate) fn check_linearizable(history: &History<'_>) -> CheckResult {
     let mut builder = ResultBuilder::new("linearizable");
     check_objects(&mut builder, history, |_, ops| {
         let strong = ops.iter().filter(|op| !op.is_weak);
-        strong
-            .map(|op| real_time_entry(op, &history.calls))
-            .collect()
+        strong.map(|op| real_time_entry(op, &history.calls)).collect()
     });
     primary_order::check(&mut builder, history, |op| !op.is_weak);
     builder.add_remark(history.model().summary());
@@ -55,11 +53,7 @@ pub(crate) fn check_linearizable(history: &History<'_>) -> CheckResult {
 /// Checks `linearizable-all`.
 pub(crate) fn check_linearizable_all(history: &History<'_>) -> CheckResult {
     let mut builder = ResultBuilder::new("linearizable-all");
-    check_objects(&mut builder, history, |_, ops| {
-        ops.iter()
-            .map(|op| real_time_entry(op, &history.calls))
-            .collect()
-    });
+    check_objects(&mut builder, history, |_, ops| ops.iter().map(|op| real_time_entry(op, &history.calls)).collect());
     primary_order::check(&mut builder, history, |_| true);
     builder.add_remark(history.model().summary());
     builder.finish()
@@ -72,17 +66,12 @@ pub(crate) fn check_durable(history: &History<'_>) -> CheckResult {
     check_objects(&mut builder, history, |_, ops| {
         let writes = || ops.iter().filter(|op| !op.effect.is_read_only());
         let acknowledged = writes().filter(|op| !op.is_pending);
-        let Some(last_acknowledged_us) = acknowledged.filter_map(|op| calls[op.call].end_us).max()
-        else {
+        let Some(last_acknowledged_us) = acknowledged.filter_map(|op| calls[op.call].end_us).max() else {
             return Vec::new();
         };
         let reads = ops
             .iter()
-            .filter(|op| {
-                op.effect.is_read_only()
-                    && !op.is_weak
-                    && calls[op.call].start_us > last_acknowledged_us
-            })
+            .filter(|op| op.effect.is_read_only() && !op.is_weak && calls[op.call].start_us > last_acknowledged_us)
             // A slow clock can make a lease read stale although no write is lost.
             .filter(|op| calls[op.call].reads.as_deref() != Some("lease"));
         let reads: Vec<&ObjectOp> = reads.collect();
@@ -91,16 +80,12 @@ pub(crate) fn check_durable(history: &History<'_>) -> CheckResult {
             return Vec::new();
         }
         let writes_and_reads = writes().chain(reads);
-        writes_and_reads
-            .map(|op| real_time_entry(op, calls))
-            .collect()
+        writes_and_reads.map(|op| real_time_entry(op, calls)).collect()
     });
     builder.add_remark(history.model().summary());
     if never_read > 0 {
-        builder.add_remark(format!(
-            "{} not read after the last write",
-            count(never_read, "object was", "objects were")
-        ));
+        builder
+            .add_remark(format!("{} not read after the last write", count(never_read, "object was", "objects were")));
     }
     builder.finish()
 }
@@ -132,8 +117,7 @@ pub(crate) fn check_objects(
         let message = describe_violation(object, &counterexample.entries, history);
         let calls = call_numbers(&counterexample.entries);
         let offender = counterexample.offender;
-        let mismatch =
-            offender.and_then(|call| Mismatch::of(history.model(), object, &entries, call));
+        let mismatch = offender.and_then(|call| Mismatch::of(history.model(), object, &entries, call));
         builder.report_stale_call(history, message, calls, offender, mismatch);
     }
 }
@@ -150,12 +134,7 @@ fn describe_violation(object: &Object, entries: &[SearchEntry], experiment: &Exp
     const SHOWN_MAX: usize = 8;
     let calls = call_numbers(entries);
     let shown = calls.iter().take(SHOWN_MAX);
-    let shown: Vec<_> = shown
-        .map(|number| format!("#{number} {}", experiment.calls[*number].operation))
-        .collect();
+    let shown: Vec<_> = shown.map(|number| format!("#{number} {}", experiment.calls[*number].operation)).collect();
     let more = if calls.len() > SHOWN_MAX { ", ..." } else { "" };
-    format!(
-        "{object}: no valid order explains the calls {}{more}",
-        shown.join(", ")
-    )
+    format!("{object}: no valid order explains the calls {}{more}", shown.join(", "))
 }

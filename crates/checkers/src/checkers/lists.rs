@@ -17,17 +17,11 @@ pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
     let mut builder = ResultBuilder::new("lists");
     let inventory = Inventory::of(experiment);
     let mut pages = 0;
-    for listing in completed_listings(experiment)
-        .iter()
-        .filter(|listing| listing.is_strong && !listing.is_filtered)
-    {
+    for listing in completed_listings(experiment).iter().filter(|listing| listing.is_strong && !listing.is_filtered) {
         builder.checked(1);
         pages += listing.pages.len();
         let first = &calls[listing.pages[0]];
-        let last = &calls[*listing
-            .pages
-            .last()
-            .expect("a listing has at least one page")];
+        let last = &calls[*listing.pages.last().expect("a listing has at least one page")];
         let (from, until) = (first.start_us, last.end_us.unwrap_or(u64::MAX));
         let returned: BTreeSet<&String> = listing.items.iter().collect();
         for (name, existence) in inventory.in_list(&listing.region, &listing.list) {
@@ -39,22 +33,15 @@ pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
             let description = format!("a paginated listing of {collection} in {}", listing.region);
             if returned.contains(name) {
                 if existence.certainly_absent(from, until) {
-                    let message = format_args!(
-                        "{description} returned {name}, which did not exist during the listing"
-                    );
+                    let message = format_args!("{description} returned {name}, which did not exist during the listing");
                     let changes = existence.calls();
-                    builder.report_violation(
-                        message,
-                        changes.chain(listing.pages.iter().copied()).collect(),
-                    );
+                    builder.report_violation(message, changes.chain(listing.pages.iter().copied()).collect());
                     builder.set_offender(listing.pages.last().copied());
                 }
             } else if let Some(creation) = existence.certainly_existed(from, until) {
                 let mut evidence = listing.pages.clone();
                 evidence.push(creation);
-                let message = format_args!(
-                    "{description} omitted {name}, which existed throughout the listing"
-                );
+                let message = format_args!("{description} omitted {name}, which existed throughout the listing");
                 builder.report_violation(message, evidence);
             }
         }

@@ -39,9 +39,7 @@ pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
             regions.remove(observation.region.as_str())
         };
         // Observations with the same time form one snapshot, so check only after the last of them.
-        let same_time = observations
-            .get(nth + 1)
-            .is_some_and(|next| next.at_us == observation.at_us);
+        let same_time = observations.get(nth + 1).is_some_and(|next| next.at_us == observation.at_us);
         if same_time {
             continue;
         }
@@ -51,10 +49,7 @@ pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
             } else if reported.insert((*key, regions.clone())) {
                 let at = observation.at_us;
                 builder.report_violation(
-                    format_args!(
-                        "multi-Region key {key} has primaries in {} at {at} \u{b5}s",
-                        join_regions(regions)
-                    ),
+                    format_args!("multi-Region key {key} has primaries in {} at {at} \u{b5}s", join_regions(regions)),
                     Vec::new(),
                 );
             }

@@ -23,41 +23,23 @@ struct Sighting {
 }
 
 /// Reports the first read of each shared property that goes back, among the reads that `is_checked` selects.
-pub(super) fn check(
-    builder: &mut ResultBuilder,
-    history: &History<'_>,
-    is_checked: impl Fn(&ObjectOp) -> bool,
-) {
+pub(super) fn check(builder: &mut ResultBuilder, history: &History<'_>, is_checked: impl Fn(&ObjectOp) -> bool) {
     let model = history.model();
     for (object, object_history) in &model.objects {
-        let is_shared = matches!(
-            object.id,
-            ObjectId::Key(_, Property::RotationPeriod | Property::PrimaryRegion)
-        );
+        let is_shared = matches!(object.id, ObjectId::Key(_, Property::RotationPeriod | Property::PrimaryRegion));
         if !is_shared || object_history.spec.initial() == UNOBSERVED {
             continue;
         }
-        let Some((newer, older)) = find_regression(object_history, &history.calls, &is_checked)
-        else {
+        let Some((newer, older)) = find_regression(object_history, &history.calls, &is_checked) else {
             continue;
         };
         // The search has already reported a violation that one Region's calls prove.
-        if builder
-            .findings
-            .iter()
-            .any(|violation| violation.offender == Some(older.read))
-        {
+        if builder.findings.iter().any(|violation| violation.offender == Some(older.read)) {
             continue;
         }
         let name = |value| format!("{:?}", model.values.text(value).unwrap_or_default());
-        let mismatch = Mismatch::stale(
-            name(older.value),
-            format!("{} or a newer value", name(newer.value)),
-        );
-        let message = format!(
-            "{object}: it went back from the value of #{} to that of #{}",
-            newer.write, older.write
-        );
+        let mismatch = Mismatch::stale(name(older.value), format!("{} or a newer value", name(newer.value)));
+        let message = format!("{object}: it went back from the value of #{} to that of #{}", newer.write, older.write);
         let calls = vec![older.write, newer.write, newer.read, older.read];
         builder.report_stale_call(history, message, calls, Some(older.read), Some(mismatch));
     }
@@ -69,12 +51,7 @@ fn find_regression(
     calls: &[Call],
     is_checked: impl Fn(&ObjectOp) -> bool,
 ) -> Option<(Sighting, Sighting)> {
-    let end_us = |call: usize| {
-        calls[call]
-            .end_us
-            .filter(|_| calls[call].outcome.is_definite())
-            .unwrap_or(u64::MAX)
-    };
+    let end_us = |call: usize| calls[call].end_us.filter(|_| calls[call].outcome.is_definite()).unwrap_or(u64::MAX);
     let mut writes = BTreeMap::<ObjectState, Vec<usize>>::new();
     for op in &object.ops {
         if let Effect::Access(_, Some(value)) = op.effect {
@@ -89,10 +66,8 @@ fn find_regression(
         };
         let (value, all_writes) = (*value, writes.get(value).into_iter().flatten().copied());
         let mut sources = all_writes.filter(|write| calls[*write].start_us <= end_us(read));
-        let (Some(write), Some(first_write)) = (
-            sources.clone().max_by_key(|write| end_us(*write)),
-            sources.next(),
-        ) else {
+        let (Some(write), Some(first_write)) = (sources.clone().max_by_key(|write| end_us(*write)), sources.next())
+        else {
             continue;
         };
         let is_newer = |other: &&Sighting| {
@@ -101,18 +76,9 @@ fn find_regression(
         if let Some(newer) = shown.values().find(is_newer) {
             return Some((*newer, Sighting { value, write, read }));
         }
-        let ends_first = shown
-            .get(&value)
-            .is_none_or(|known| end_us(read) < end_us(known.read));
+        let ends_first = shown.get(&value).is_none_or(|known| end_us(read) < end_us(known.read));
         if ends_first && value != object.spec.initial() {
-            shown.insert(
-                value,
-                Sighting {
-                    value,
-                    write: first_write,
-                    read,
-                },
-            );
+            shown.insert(value, Sighting { value, write: first_write, read });
         }
     }
     None

@@ -71,10 +71,7 @@ fn is_weak_read(op: &ObjectOp) -> bool {
 /// Returns whether a call falls back to the latest state if its node's view lacks the ciphertext's key or material. The
 /// session's next read may then return an older state.
 fn may_skip_ahead(call: &Call) -> bool {
-    matches!(
-        call.kms_operation(),
-        Some(Operation::Decrypt | Operation::ReEncrypt)
-    )
+    matches!(call.kms_operation(), Some(Operation::Decrypt | Operation::ReEncrypt))
 }
 
 /// Returns a search entry for an operation that may take effect at any time before its end, as a stale read does.
@@ -102,17 +99,12 @@ impl<K: Ord> Sessions<K> {
 fn possible_restarts(faults: &[FaultWindow], call: &Call) -> usize {
     let restarting_faults = faults.iter().filter(|fault| {
         let region = fault.region.as_ref();
-        FAULTS_WITHOUT_RESTART
-            .binary_search(&fault.kind.as_ref())
-            .is_err()
+        FAULTS_WITHOUT_RESTART.binary_search(&fault.kind.as_ref()).is_err()
             && region.is_none_or(|region| *region == call.region)
             && (fault.nodes.is_empty() || call.node.is_none_or(|node| fault.nodes.contains(&node)))
     });
     let moments = restarting_faults.flat_map(|fault| [Some(fault.from_us), fault.until_us]);
-    moments
-        .flatten()
-        .filter(|moment| *moment <= call.start_us)
-        .count()
+    moments.flatten().filter(|moment| *moment <= call.start_us).count()
 }
 
 /// Checks `monotonic-reads`.
@@ -132,12 +124,7 @@ pub(crate) fn check_monotonic_reads(experiment: &History<'_>) -> CheckResult {
                     reads_without_node += 1;
                     continue;
                 };
-                let session = sessions.number((
-                    call.client,
-                    node,
-                    call.reads.clone(),
-                    possible_restarts(faults, call),
-                ));
+                let session = sessions.number((call.client, node, call.reads.clone(), possible_restarts(faults, call)));
                 entries.push(stale_entry(op, calls, Some(session)));
             }
         }
@@ -182,13 +169,9 @@ pub(crate) fn check_read_your_writes(experiment: &History<'_>) -> CheckResult {
                 } else if is_weak_read(op) {
                     let session = reads_in_order.then_some(call.client);
                     let client_calls = own_writes.get(&call.client).into_iter().flatten().copied();
-                    let acknowledged = client_calls.filter(|write| {
-                        calls[*write].end_us.is_some_and(|end| end < call.start_us)
-                    });
-                    entries.push(SearchEntry {
-                        after: acknowledged.collect(),
-                        ..stale_entry(op, calls, session)
-                    });
+                    let acknowledged =
+                        client_calls.filter(|write| calls[*write].end_us.is_some_and(|end| end < call.start_us));
+                    entries.push(SearchEntry { after: acknowledged.collect(), ..stale_entry(op, calls, session) });
                 }
             }
             entries
@@ -208,11 +191,8 @@ pub(crate) fn check_monotonic_writes(experiment: &History<'_>) -> CheckResult {
         let ops = history.ops.iter().map(|op| {
             let call = &calls[op.call];
             // All writes of a client form one session. Its reads form separate sessions, by node and restart.
-            let node = if changes_state(op) {
-                None
-            } else {
-                Some((call.node, possible_restarts(&experiment.faults, call)))
-            };
+            let node =
+                if changes_state(op) { None } else { Some((call.node, possible_restarts(&experiment.faults, call))) };
             stale_entry(op, calls, Some(sessions.number((call.client, node))))
         });
         vec![ops.collect()]
@@ -231,12 +211,8 @@ pub(crate) fn check_writes_follow_reads(experiment: &History<'_>) -> CheckResult
             let call = &calls[op.call];
             if changes_state(op) {
                 let client_calls = reads.get(&call.client).into_iter().flatten().copied();
-                let before = client_calls
-                    .filter(|read| calls[*read].end_us.is_some_and(|end| end < call.start_us));
-                entries.push(SearchEntry {
-                    after: before.collect(),
-                    ..stale_entry(op, calls, None)
-                });
+                let before = client_calls.filter(|read| calls[*read].end_us.is_some_and(|end| end < call.start_us));
+                entries.push(SearchEntry { after: before.collect(), ..stale_entry(op, calls, None) });
             } else {
                 reads.entry(call.client).or_default().push(op.call);
                 let node = (call.node, possible_restarts(&experiment.faults, call));
@@ -262,13 +238,8 @@ fn check_objects(
     for (object, history) in &model.objects {
         let spec = &history.spec;
         let histories = entries(history, &experiment.calls);
-        let required = histories
-            .last()
-            .expect("every checker supplies at least one history");
-        let reads = required
-            .iter()
-            .filter(|entry| entry.effect.is_read_only())
-            .count();
+        let required = histories.last().expect("every checker supplies at least one history");
+        let reads = required.iter().filter(|entry| entry.effect.is_read_only()).count();
         if reads == 0 {
             continue;
         }
@@ -293,8 +264,7 @@ fn check_objects(
                 let calls = call_numbers(&counterexample.entries);
                 let message = format!("{object}: {}", describe_violation(&calls, experiment));
                 let offender = counterexample.offender;
-                let mismatch =
-                    offender.and_then(|call| Mismatch::of(model, object, required, call));
+                let mismatch = offender.and_then(|call| Mismatch::of(model, object, required, call));
                 builder.report_stale_call(experiment, message, calls, offender, mismatch);
             }
         }
@@ -310,20 +280,12 @@ fn check_objects(
 fn describe_violation(calls: &[usize], experiment: &Experiment) -> String {
     let shown = calls.iter().map(|number| {
         let call = &experiment.calls[*number];
-        let client = experiment
-            .clients
-            .get(call.client)
-            .map_or("?", String::as_str);
-        let node = call
-            .node
-            .map_or(String::new(), |node| format!(" at node {node}"));
+        let client = experiment.clients.get(call.client).map_or("?", String::as_str);
+        let node = call.node.map_or(String::new(), |node| format!(" at node {node}"));
         format!("#{number} {} by {client}{node}", call.operation)
     });
     let shown: Vec<String> = shown.collect();
-    format!(
-        "no order that satisfies this guarantee explains the calls {}",
-        shown.join(", ")
-    )
+    format!("no order that satisfies this guarantee explains the calls {}", shown.join(", "))
 }
 
 #[cfg(test)]

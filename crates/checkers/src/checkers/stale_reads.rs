@@ -46,17 +46,12 @@ pub fn stale_read_ages(experiment: &Experiment) -> Option<Vec<u64>> {
     builder.steps_left = MEASURING_STEPS_MAX;
     let shrunk_max = 0;
     let ages = find_stale(&mut builder, &History::of(&experiment), shrunk_max);
-    (builder.unknown.is_empty() && builder.undecided_objects.is_empty())
-        .then(|| ages.into_values().collect())
+    (builder.unknown.is_empty() && builder.undecided_objects.is_empty()).then(|| ages.into_values().collect())
 }
 
 /// Reports the stale reads, and returns their ages in microseconds by call number. Minimizes the counterexamples of up
 /// to `shrunk_max` reads per object.
-fn find_stale(
-    builder: &mut ResultBuilder,
-    experiment: &History<'_>,
-    shrunk_max: usize,
-) -> BTreeMap<usize, u64> {
+fn find_stale(builder: &mut ResultBuilder, experiment: &History<'_>, shrunk_max: usize) -> BTreeMap<usize, u64> {
     let calls = &experiment.calls;
     let (mut reads, mut stale_ages) = (BTreeSet::new(), BTreeMap::new());
     find_stale_values(builder, experiment, shrunk_max, &mut reads, &mut stale_ages);
@@ -73,9 +68,7 @@ fn find_stale(
         };
         let ends = changes.iter().filter_map(|change| calls[*change].end_us);
         let changed_us = ends.filter(|end| *end < calls[call].start_us).max();
-        stale_ages
-            .entry(call)
-            .or_insert(changed_us.map_or(0, |us| calls[call].start_us - us));
+        stale_ages.entry(call).or_insert(changed_us.map_or(0, |us| calls[call].start_us - us));
         reads.insert(call);
         let evidence = changes.iter().copied().chain([call]).collect();
         let mismatch = Mismatch::of_authorization(&calls[call]);
@@ -136,12 +129,9 @@ fn find_stale_values(
             let search = |entries: &[SearchEntry]| builder.search(spec, entries, object);
             let (age_us, message) = match measure_staleness(search, &strong, &read) {
                 Staleness::Fresh | Staleness::Unknown => continue,
-                Staleness::Stale(us) => (
-                    us,
-                    format!(
-                        "returned a value that was overwritten {us} \u{b5}s before the read started"
-                    ),
-                ),
+                Staleness::Stale(us) => {
+                    (us, format!("returned a value that was overwritten {us} \u{b5}s before the read started"))
+                }
                 Staleness::NeverExisted => (0, "returned a value that never existed".to_owned()),
             };
             let (number, operation) = (read.call, &calls[read.call].operation);
@@ -180,10 +170,7 @@ fn measure_staleness(
 ) -> Staleness {
     let mut search_with_start = |start: u64| {
         let mut entries = strong.to_vec();
-        entries.push(SearchEntry {
-            start,
-            ..read.clone()
-        });
+        entries.push(SearchEntry { start, ..read.clone() });
         search(&entries)
     };
     match search_with_start(read.start) {

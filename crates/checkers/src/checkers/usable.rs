@@ -23,16 +23,9 @@ pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
     // The uses of each new key, by its creator's client number, its Region and its ID.
     let mut created_keys: BTreeMap<(usize, &str, &str), KeyUses> = BTreeMap::new();
     for (number, call) in experiment.calls.iter().enumerate() {
-        if let (Some(Operation::CreateKey), Outcome::Done(response)) =
-            (call.kms_operation(), &call.outcome)
-        {
+        if let (Some(Operation::CreateKey), Outcome::Done(response)) = (call.kms_operation(), &call.outcome) {
             if let Some(key) = response["KeyMetadata"]["KeyId"].as_str() {
-                let uses = KeyUses {
-                    created: number,
-                    last_use: number,
-                    has_succeeded: false,
-                    was_not_found: false,
-                };
+                let uses = KeyUses { created: number, last_use: number, has_succeeded: false, was_not_found: false };
                 created_keys.insert((call.client, call.region.as_str(), key), uses);
             }
             continue;
@@ -56,19 +49,14 @@ pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
         }
         builder.checked(1);
         if !uses.has_succeeded {
-            let message = format_args!(
-                "key {key} was still reported as not found when its creator last tried to use it"
-            );
+            let message =
+                format_args!("key {key} was still reported as not found when its creator last tried to use it");
             builder.report_violation(message, vec![uses.created, uses.last_use]);
         }
     }
     builder.add_remark(format!(
         "{} tried to use",
-        count(
-            builder.checked,
-            "new key that its creator",
-            "new keys that their creators"
-        )
+        count(builder.checked, "new key that its creator", "new keys that their creators")
     ));
     builder.finish()
 }

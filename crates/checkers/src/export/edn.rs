@@ -36,25 +36,16 @@ use super::registers::{Completion, RegisterOperation, register_operations};
 use crate::experiment::Experiment;
 
 /// Writes a history for Knossos. Local and eventual reads are included if `include_weak` is set.
-pub fn knossos(
-    experiment: &Experiment,
-    include_weak: bool,
-    out: &mut impl Write,
-) -> io::Result<()> {
+pub fn knossos(experiment: &Experiment, include_weak: bool, out: &mut impl Write) -> io::Result<()> {
     let operations = register_operations(experiment, include_weak);
-    write_events(
-        experiment,
-        operations,
-        out,
-        |out, operation, is_completion| {
-            let f = if operation.is_write { "write" } else { "read" };
-            write!(out, ":f :{f}, :value [")?;
-            write_string(out, &operation.path)?;
-            write!(out, " ")?;
-            write_value(out, operation.event_value(is_completion))?;
-            write!(out, "]")
-        },
-    )
+    write_events(experiment, operations, out, |out, operation, is_completion| {
+        let f = if operation.is_write { "write" } else { "read" };
+        write!(out, ":f :{f}, :value [")?;
+        write_string(out, &operation.path)?;
+        write!(out, " ")?;
+        write_value(out, operation.event_value(is_completion))?;
+        write!(out, "]")
+    })
 }
 
 /// Writes a history for Elle's `rw-register`. Local and eventual reads are included if `include_weak` is set.
@@ -64,26 +55,20 @@ pub fn elle(experiment: &Experiment, include_weak: bool, out: &mut impl Write) -
     let mut non_unique_paths = BTreeSet::new();
     for operation in operations.iter().filter(|operation| operation.is_write) {
         // A deletion writes `nil`, which is never a unique value.
-        let is_unique = operation.value.is_some()
-            && written.insert((operation.path.clone(), operation.value.clone()));
+        let is_unique = operation.value.is_some() && written.insert((operation.path.clone(), operation.value.clone()));
         if !is_unique {
             non_unique_paths.insert(operation.path.clone());
         }
     }
     operations.retain(|operation| !non_unique_paths.contains(&operation.path));
-    write_events(
-        experiment,
-        operations,
-        out,
-        |out, operation, is_completion| {
-            let f = if operation.is_write { "w" } else { "r" };
-            write!(out, ":f :txn, :value [[:{f} ")?;
-            write_string(out, &operation.path)?;
-            write!(out, " ")?;
-            write_value(out, operation.event_value(is_completion))?;
-            write!(out, "]]")
-        },
-    )
+    write_events(experiment, operations, out, |out, operation, is_completion| {
+        let f = if operation.is_write { "w" } else { "r" };
+        write!(out, ":f :txn, :value [[:{f} ")?;
+        write_string(out, &operation.path)?;
+        write!(out, " ")?;
+        write_value(out, operation.event_value(is_completion))?;
+        write!(out, "]]")
+    })
 }
 
 /// Writes the invocation and the completion of each operation, ordered by time. `write_payload` writes an event's `:f`
@@ -100,9 +85,7 @@ fn write_events<W: Write>(
     for (nth, operation) in operations.iter().enumerate() {
         let call = &experiment.calls[operation.call];
         events.push((call.start_us, false, nth));
-        let end_us = call
-            .end_us
-            .unwrap_or(experiment.ended_us.max(call.start_us));
+        let end_us = call.end_us.unwrap_or(experiment.ended_us.max(call.start_us));
         events.push((end_us, true, nth));
     }
     events.sort_unstable();
@@ -118,11 +101,7 @@ fn write_events<W: Write>(
             "invoke"
         };
         let process = processes[nth];
-        write!(
-            out,
-            "{{:index {index}, :time {}, :type :{kind}, :process {process}, ",
-            at_us * 1000
-        )?;
+        write!(out, "{{:index {index}, :time {}, :type :{kind}, :process {process}, ", at_us * 1000)?;
         write_payload(out, operation, is_completion)?;
         writeln!(out, "}}")?;
     }
@@ -137,13 +116,10 @@ fn assign_processes(experiment: &Experiment, operations: &[RegisterOperation]) -
     let mut idle_from: BTreeMap<usize, Vec<Option<u64>>> = BTreeMap::new();
     let assign = |operation: &RegisterOperation| {
         let call = &experiment.calls[operation.call];
-        let until = call
-            .end_us
-            .filter(|_| operation.completion != Completion::Info);
+        let until = call.end_us.filter(|_| operation.completion != Completion::Info);
         let client_processes = idle_from.entry(call.client).or_default();
-        let first = client_processes
-            .iter()
-            .position(|idle_from| idle_from.is_some_and(|idle_from| idle_from < call.start_us));
+        let first =
+            client_processes.iter().position(|idle_from| idle_from.is_some_and(|idle_from| idle_from < call.start_us));
         let nth = first.unwrap_or(client_processes.len());
         if nth == client_processes.len() {
             client_processes.push(None);

@@ -47,11 +47,7 @@ pub fn porcupine(experiment: &Experiment, out: &mut impl Write) -> io::Result<()
         };
         let line = PorcupineOperation {
             object: operation.path,
-            client: if operation.is_spontaneous {
-                experiment.clients.len()
-            } else {
-                call.client
-            },
+            client: if operation.is_spontaneous { experiment.clients.len() } else { call.client },
             call: call.start_us * 1000,
             returned,
             write: operation.is_write,

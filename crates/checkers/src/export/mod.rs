@@ -29,11 +29,7 @@ pub fn read_json(reader: impl Read) -> io::Result<Experiment> {
 
 /// Writes an experiment in the format that the name of `file` selects: `.elle.edn` for Elle, any other `.edn` for
 /// Knossos, `.jsonl` for Porcupine, and the whole experiment as JSON otherwise.
-pub fn write_by_extension(
-    file: &Path,
-    experiment: &Experiment,
-    out: &mut impl Write,
-) -> io::Result<()> {
+pub fn write_by_extension(file: &Path, experiment: &Experiment, out: &mut impl Write) -> io::Result<()> {
     let name = file.to_string_lossy();
     let include_weak = true;
     match () {

@@ -57,29 +57,17 @@ impl RegisterOperation {
     /// Returns the value to export with the operation's invocation or completion. A read has no value until it
     /// completes.
     pub(super) fn event_value(&self, is_completion: bool) -> Option<&str> {
-        if self.is_write || is_completion {
-            self.value.as_deref()
-        } else {
-            None
-        }
+        if self.is_write || is_completion { self.value.as_deref() } else { None }
     }
 }
 
 /// Returns the register operations of all objects, ordered by call number.
-pub(super) fn register_operations(
-    experiment: &Experiment,
-    include_weak: bool,
-) -> Vec<RegisterOperation> {
+pub(super) fn register_operations(experiment: &Experiment, include_weak: bool) -> Vec<RegisterOperation> {
     let mut operations = failed_writes(experiment);
     let history = History::of(experiment);
     let model = history.model();
     for (object, history) in &model.objects {
-        let register = Register {
-            object,
-            history,
-            values: &model.values,
-            calls: &experiment.calls,
-        };
+        let register = Register { object, history, values: &model.values, calls: &experiment.calls };
         operations.extend(register.operations());
     }
     operations.retain(|operation| include_weak || !operation.is_weak);
@@ -100,12 +88,7 @@ fn failed_writes(experiment: &Experiment) -> Vec<RegisterOperation> {
     let mut writes = Vec::new();
     for (object, history) in &model.objects {
         let values = &model.values;
-        let register = Register {
-            object,
-            history,
-            values,
-            calls,
-        };
+        let register = Register { object, history, values, calls };
         let ops = register.own_ops();
         let failed = ops.filter(|op| matches!(calls[op.call].outcome, Outcome::NotDone(_)));
         writes.extend(failed.filter_map(|op| register.write(op)));
@@ -150,16 +133,13 @@ impl Register<'_> {
                 continue;
             }
             let required = self.required(op);
-            let is_specific = required.len() <= 2
-                && !matches!(op.effect, Effect::Access(Precondition::Not(_), _));
-            let value = only(required.intersection(&mentioned).cloned())
-                .filter(|_| is_specific)
-                .or_else(|| {
-                    let earlier = operations.iter().rev().map(|operation| &operation.value);
-                    let mut fitting = earlier.filter(|value| self.fits(op, value));
-                    let value = || fitting.next().or(required.first()).cloned();
-                    is_evidence(op.call).then(value).flatten()
-                });
+            let is_specific = required.len() <= 2 && !matches!(op.effect, Effect::Access(Precondition::Not(_), _));
+            let value = only(required.intersection(&mentioned).cloned()).filter(|_| is_specific).or_else(|| {
+                let earlier = operations.iter().rev().map(|operation| &operation.value);
+                let mut fitting = earlier.filter(|value| self.fits(op, value));
+                let value = || fitting.next().or(required.first()).cloned();
+                is_evidence(op.call).then(value).flatten()
+            });
             operations.extend(value.map(|value| self.operation(op, false, value)));
         }
         let end_us = |call: Option<usize>| self.calls[call?].end_us;
@@ -168,15 +148,10 @@ impl Register<'_> {
     }
 
     fn violation(&self, with_weak: bool) -> Option<Counterexample> {
-        let ops = self
-            .history
-            .ops
-            .iter()
-            .filter(|op| with_weak || !op.is_weak);
+        let ops = self.history.ops.iter().filter(|op| with_weak || !op.is_weak);
         let entries: Vec<SearchEntry> = ops.map(|op| real_time_entry(op, self.calls)).collect();
         let (spec, mut steps) = (&self.history.spec, STEPS_MAX);
-        (search(spec, &entries, &mut steps) == SearchResult::NoOrder)
-            .then(|| minimal_counterexample(spec, &entries))
+        (search(spec, &entries, &mut steps) == SearchResult::NoOrder).then(|| minimal_counterexample(spec, &entries))
     }
 
     fn operation(&self, op: &ObjectOp, is_write: bool, value: Value) -> RegisterOperation {
@@ -219,12 +194,7 @@ impl Register<'_> {
                 && call.region == self.object.region
                 && key_of(call).is_some_and(|created| created == *key)
         });
-        let creation = ObjectOp {
-            call: call?,
-            effect: Effect::UNKNOWN_WRITE,
-            is_weak: false,
-            is_pending: false,
-        };
+        let creation = ObjectOp { call: call?, effect: Effect::UNKNOWN_WRITE, is_weak: false, is_pending: false };
         Some(self.operation(&creation, true, Some(value)))
     }
 
@@ -233,9 +203,7 @@ impl Register<'_> {
         match &op.effect {
             effect if effect.is_read_only() => None,
             Effect::Transition(to) => Some(self.state_names(to.iter().fold(0, |all, to| all | to))),
-            Effect::Access(_, written) => {
-                Some(self.register_value((*written)?).into_iter().collect())
-            }
+            Effect::Access(_, written) => Some(self.register_value((*written)?).into_iter().collect()),
             Effect::Increment => Some(BTreeSet::new()),
         }
     }
@@ -244,9 +212,7 @@ impl Register<'_> {
     fn required(&self, op: &ObjectOp) -> BTreeSet<Value> {
         match op.effect.without_change() {
             Effect::Transition(to) => self.state_names(to.iter().fold(0, |all, to| all | to)),
-            Effect::Access(Precondition::Is(value), _) => {
-                self.register_value(value).into_iter().collect()
-            }
+            Effect::Access(Precondition::Is(value), _) => self.register_value(value).into_iter().collect(),
             Effect::Access(Precondition::Not(value), _) if value != EMPTY => [None].into(),
             Effect::Access(..) | Effect::Increment => BTreeSet::new(),
         }
@@ -255,9 +221,7 @@ impl Register<'_> {
     /// Returns whether an operation is possible while the register has a value.
     fn fits(&self, op: &ObjectOp, value: &Value) -> bool {
         match op.effect {
-            Effect::Access(Precondition::Not(excluded), _) => {
-                self.register_value(excluded).as_ref() != Some(value)
-            }
+            Effect::Access(Precondition::Not(excluded), _) => self.register_value(excluded).as_ref() != Some(value),
             _ => self.required(op).contains(value),
         }
     }
@@ -277,9 +241,7 @@ impl Register<'_> {
         };
         let names = names.iter().enumerate();
         let names = names.filter(|(bit, _)| states & (1 << bit) != 0);
-        names
-            .map(|(_, name)| (*name != "none").then(|| (*name).to_owned()))
-            .collect()
+        names.map(|(_, name)| (*name != "none").then(|| (*name).to_owned())).collect()
     }
 }
 

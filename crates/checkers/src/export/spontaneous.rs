@@ -30,17 +30,10 @@ pub(super) fn add_spontaneous_writes(
         let violation_us = violation_us.unwrap_or(u64::MAX);
         // Repeatedly find the first read that the plain register cannot explain, and add a write of the value that it
         // returned.
-        while let Some(at_us) = first_violation(
-            &register,
-            &search_entries(operations, with_weak, calls),
-            &mut steps,
-        ) {
+        while let Some(at_us) = first_violation(&register, &search_entries(operations, with_weak, calls), &mut steps) {
             let is_unexplained = |read: &&RegisterOperation| {
-                let has_write =
-                    |other: &RegisterOperation| other.is_spontaneous && other.call == read.call;
-                !read.is_write
-                    && calls[read.call].end_us == Some(at_us)
-                    && !operations.iter().any(has_write)
+                let has_write = |other: &RegisterOperation| other.is_spontaneous && other.call == read.call;
+                !read.is_write && calls[read.call].end_us == Some(at_us) && !operations.iter().any(has_write)
             };
             let read = operations.iter().find(is_unexplained);
             let Some(read) = read.filter(|_| at_us < violation_us) else {
@@ -65,15 +58,9 @@ fn first_violation(spec: &Spec, entries: &[SearchEntry], steps: &mut u64) -> Opt
 }
 
 /// Converts register operations into the input of a search.
-fn search_entries(
-    operations: &[RegisterOperation],
-    with_weak: bool,
-    calls: &[Call],
-) -> Vec<SearchEntry> {
+fn search_entries(operations: &[RegisterOperation], with_weak: bool, calls: &[Call]) -> Vec<SearchEntry> {
     let mut values: BTreeMap<&Option<String>, ObjectState> = BTreeMap::new();
-    let included = operations
-        .iter()
-        .filter(|operation| with_weak || !operation.is_weak);
+    let included = operations.iter().filter(|operation| with_weak || !operation.is_weak);
     included
         .map(|operation| {
             let next = values.len() as ObjectState;
@@ -82,9 +69,7 @@ fn search_entries(
             SearchEntry {
                 call: operation.call,
                 start: call.start_us,
-                end: call
-                    .end_us
-                    .filter(|_| operation.completion == Completion::Ok),
+                end: call.end_us.filter(|_| operation.completion == Completion::Ok),
                 effect: if operation.is_write {
                     Effect::Access(Precondition::Any, Some(value))
                 } else {

@@ -1,8 +1,7 @@
 //! Tests that the exports have the formats that the external tools expect.
 
 use super::super::tests::{
-    by_client, create_key, describe_key, experiment, list_tags, local_read, rejected, succeeded,
-    tag_key, unknown,
+    by_client, create_key, describe_key, experiment, list_tags, local_read, rejected, succeeded, tag_key, unknown,
 };
 use super::*;
 use crate::experiment::Outcome;
@@ -24,24 +23,12 @@ fn sample_experiment() -> Experiment {
         by_client(1, list_tags((13, 14), "k1", Some("a \"b\"\n"))),
         local_read(2, by_client(2, list_tags((15, 16), "k1", Some("1")))),
         not_done,
-        rejected(
-            describe_key((23, 24), "k1", ""),
-            "NotFoundException",
-            not_found,
-        ),
-        succeeded(
-            (25, 26),
-            "GenerateRandom",
-            serde_json::json!({}),
-            serde_json::json!({}),
-        ),
+        rejected(describe_key((23, 24), "k1", ""), "NotFoundException", not_found),
+        succeeded((25, 26), "GenerateRandom", serde_json::json!({}), serde_json::json!({})),
     ])
 }
 
-fn export_text(
-    export: impl Fn(&Experiment, bool, &mut Vec<u8>) -> io::Result<()>,
-    include_weak: bool,
-) -> String {
+fn export_text(export: impl Fn(&Experiment, bool, &mut Vec<u8>) -> io::Result<()>, include_weak: bool) -> String {
     let mut out = Vec::new();
     export(&sample_experiment(), include_weak, &mut out).unwrap();
     String::from_utf8(out).unwrap()
@@ -57,18 +44,10 @@ fn the_file_extension_selects_the_format() {
         String::from_utf8(out).unwrap()
     };
     assert_eq!(write("run.edn"), export_text(knossos, WITH_WEAK_READS));
-    assert_eq!(
-        write("a.b/run.elle.edn"),
-        export_text(elle, WITH_WEAK_READS)
-    );
-    assert_eq!(
-        read_json(write("run").as_bytes()).unwrap(),
-        sample_experiment()
-    );
+    assert_eq!(write("a.b/run.elle.edn"), export_text(elle, WITH_WEAK_READS));
+    assert_eq!(read_json(write("run").as_bytes()).unwrap(), sample_experiment());
     let lines = write("run.jsonl");
-    let lines: Vec<PorcupineOperation> = (lines.lines())
-        .map(|line| serde_json::from_str(line).unwrap())
-        .collect();
+    let lines: Vec<PorcupineOperation> = (lines.lines()).map(|line| serde_json::from_str(line).unwrap()).collect();
     let summarize = |line: &PorcupineOperation| {
         let value = line.value.clone().unwrap_or_default();
         (line.call, line.returned, line.write, line.weak, value)
@@ -124,67 +103,35 @@ fn exports_match_the_golden_files() {
 /// decrease.
 #[test]
 fn histories_are_well_formed() {
-    for history in [
-        export_text(knossos, WITH_WEAK_READS),
-        export_text(elle, WITH_WEAK_READS),
-    ] {
+    for history in [export_text(knossos, WITH_WEAK_READS), export_text(elle, WITH_WEAK_READS)] {
         let mut last_event = std::collections::BTreeMap::new();
         let mut last_time = 0;
         for (nth, line) in history.lines().enumerate() {
-            let Edn::Map(map) = parse_edn(line) else {
-                panic!("{line}")
-            };
-            let field = |name: &str| {
-                &map.iter()
-                    .find(|(key, _)| *key == Edn::Keyword(name.to_owned()))
-                    .unwrap()
-                    .1
-            };
+            let Edn::Map(map) = parse_edn(line) else { panic!("{line}") };
+            let field = |name: &str| &map.iter().find(|(key, _)| *key == Edn::Keyword(name.to_owned())).unwrap().1;
             // Times never decrease, and indexes count the lines.
-            let Edn::Number(time) = field("time") else {
-                panic!("{line}")
-            };
-            assert!(
-                *time >= last_time && *field("index") == Edn::Number(nth as i64),
-                "{line}"
-            );
+            let Edn::Number(time) = field("time") else { panic!("{line}") };
+            assert!(*time >= last_time && *field("index") == Edn::Number(nth as i64), "{line}");
             last_time = *time;
             // Each process alternates between an invocation and its completion, and stops after an `info`.
-            let Edn::Number(process) = field("process") else {
-                panic!("{line}")
-            };
-            let Edn::Keyword(kind) = field("type") else {
-                panic!("{line}")
-            };
+            let Edn::Number(process) = field("process") else { panic!("{line}") };
+            let Edn::Keyword(kind) = field("type") else { panic!("{line}") };
             let previous_event = last_event.insert(*process, (kind.clone(), field("f").clone()));
             match kind.as_str() {
-                "invoke" => assert!(
-                    previous_event.is_none_or(|(before, _)| before == "ok" || before == "fail"),
-                    "{line}"
-                ),
-                _ => assert_eq!(
-                    previous_event,
-                    Some(("invoke".to_owned(), field("f").clone())),
-                    "{line}"
-                ),
+                "invoke" => {
+                    assert!(previous_event.is_none_or(|(before, _)| before == "ok" || before == "fail"), "{line}")
+                }
+                _ => assert_eq!(previous_event, Some(("invoke".to_owned(), field("f").clone())), "{line}"),
             }
             // The value is `[path value]` for Knossos, and `[[:f path value]]` for Elle.
-            let Edn::Vector(value) = field("value") else {
-                panic!("{line}")
-            };
+            let Edn::Vector(value) = field("value") else { panic!("{line}") };
             let path_and_value = match &value[..] {
                 [Edn::Vector(path_and_value)] => &path_and_value[1..],
                 pair => pair,
             };
-            assert!(
-                matches!(path_and_value, [Edn::Text(_), Edn::Text(_) | Edn::Nil]),
-                "{line}"
-            );
+            assert!(matches!(path_and_value, [Edn::Text(_), Edn::Text(_) | Edn::Nil]), "{line}");
         }
-        assert!(
-            last_event.values().all(|(kind, _)| kind != "invoke"),
-            "an invocation has no completion"
-        );
+        assert!(last_event.values().all(|(kind, _)| kind != "invoke"), "an invocation has no completion");
     }
 }
 
@@ -224,19 +171,11 @@ fn parse_word(input: &mut Input<'_>) -> String {
 
 fn parse_value(input: &mut Input<'_>) -> Edn {
     skip_whitespace(input);
-    match *input
-        .peek()
-        .expect("the input should continue with a value")
-    {
+    match *input.peek().expect("the input should continue with a value") {
         '{' => {
             let items = parse_sequence(input, '}');
-            assert!(
-                items.len().is_multiple_of(2),
-                "a map has a key without a value"
-            );
-            let pairs = items
-                .chunks(2)
-                .map(|pair| (pair[0].clone(), pair[1].clone()));
+            assert!(items.len().is_multiple_of(2), "a map has a key without a value");
+            let pairs = items.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone()));
             Edn::Map(pairs.collect())
         }
         '[' => Edn::Vector(parse_sequence(input, ']')),

@@ -25,10 +25,7 @@ impl<'c> Scope<'c> {
     /// Returns the scope of a call: the caller's account, unless `KeyId` is an ARN in another account.
     pub(crate) fn of(call: &'c Call) -> Self {
         let arn_account = string_field(&call.input, "KeyId").and_then(account_of_arn);
-        Self {
-            region: &call.region,
-            account: arn_account.unwrap_or(call.account()),
-        }
+        Self { region: &call.region, account: arn_account.unwrap_or(call.account()) }
     }
 
     /// Returns the name by which the checkers know a key ID or alias of this account. Two accounts can use the same
@@ -43,8 +40,7 @@ impl<'c> Scope<'c> {
 
 /// Returns the account of a name that [`Scope::qualify`] returned.
 pub(crate) fn account_of_name(name: &str) -> &str {
-    name.rsplit_once('@')
-        .map_or(DEFAULT_ACCOUNT, |(_, account)| account)
+    name.rsplit_once('@').map_or(DEFAULT_ACCOUNT, |(_, account)| account)
 }
 
 /// Parses a key ID, an alias or the ARN of either. Returns `None` if the text is malformed, or an ARN in another
@@ -107,8 +103,7 @@ pub(crate) fn is_dry_run(call: &Call) -> bool {
 
 /// Returns whether a call is a successful dry run that ignored its ciphertext, and with it the state of its keys.
 pub(crate) fn is_partial_dry_run(call: &Call) -> bool {
-    call.outcome.error() == Some("DryRunOperationException")
-        && !array_field(&call.input, "DryRunModifiers").is_empty()
+    call.outcome.error() == Some("DryRunOperationException") && !array_field(&call.input, "DryRunModifiers").is_empty()
 }
 
 /// Returns a date of the API in milliseconds.
@@ -153,9 +148,7 @@ pub(crate) fn key_of(call: &Call) -> Option<String> {
         }
         Outcome::NotDone(_) | Outcome::Unknown(_) => None,
     };
-    returned
-        .or_else(|| key_in(&call.input, key_parameter(call), call))
-        .or_else(|| denied_key(call))
+    returned.or_else(|| key_in(&call.input, key_parameter(call), call)).or_else(|| denied_key(call))
 }
 
 /// Returns the key behind the alias of a denied call, which only the node knows.
@@ -212,28 +205,16 @@ mod tests {
         assert_eq!(parse("abc"), Some(KeyIdentifier::Key("abc".into())));
         let arn = "arn:aws:kms:us-east-1:000000000000:key/mrk-1";
         assert_eq!(parse(arn), Some(KeyIdentifier::Key("mrk-1".into())));
-        assert_eq!(
-            parse_identifier(arn, scope("eu-west-1", DEFAULT_ACCOUNT)),
-            None
-        );
+        assert_eq!(parse_identifier(arn, scope("eu-west-1", DEFAULT_ACCOUNT)), None);
         let other_account = scope("us-east-1", "111122223333");
         assert_eq!(parse_identifier(arn, other_account), parse(arn));
-        assert_eq!(
-            parse_identifier("abc", other_account),
-            Some(KeyIdentifier::Key("abc@111122223333".into()))
-        );
+        assert_eq!(parse_identifier("abc", other_account), Some(KeyIdentifier::Key("abc@111122223333".into())));
         let alias = "arn:aws:kms:us-east-1:000000000000:alias/a";
         assert_eq!(parse(alias), Some(KeyIdentifier::Alias("alias/a".into())));
         assert_eq!(account_of_arn(arn), Some("000000000000"));
         let extract_arn = |message: &str| arn_in(message).map(str::to_owned);
-        assert_eq!(
-            extract_arn(&format!("{arn} is disabled.")),
-            Some(arn.into())
-        );
-        assert_eq!(
-            extract_arn(&format!("Key '{arn}' does not exist")),
-            Some(arn.into())
-        );
+        assert_eq!(extract_arn(&format!("{arn} is disabled.")), Some(arn.into()));
+        assert_eq!(extract_arn(&format!("Key '{arn}' does not exist")), Some(arn.into()));
         assert_eq!(extract_arn("nothing"), None);
     }
 }

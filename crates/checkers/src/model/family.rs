@@ -31,11 +31,7 @@ impl Translator<'_> {
         // A key type that contradicts the primary Region becomes a value that no call writes.
         let is_primary = member == "KeyMetadata" && primary == key.region;
         let is_consistent = is_primary == (family["MultiRegionKeyType"] == "PRIMARY");
-        let value = if is_consistent {
-            primary
-        } else {
-            "contradictory"
-        };
+        let value = if is_consistent { primary } else { "contradictory" };
         self.read(key.object(Property::PrimaryRegion), Some(value));
         let replicas = array_field(family, "ReplicaKeys");
         for region in &key.facts.members {
@@ -58,10 +54,7 @@ impl Translator<'_> {
     pub(super) fn read_family_error(&mut self, key: Key<'_>, error: &str) {
         let region = string_field(&self.call.input, "ReplicaRegion");
         if let Some(region) = region.filter(|_| error == "AlreadyExistsException") {
-            self.read(
-                key.object(Property::Member(region.to_owned())),
-                Some(MEMBER),
-            );
+            self.read(key.object(Property::Member(region.to_owned())), Some(MEMBER));
         }
     }
 

@@ -68,9 +68,7 @@ impl Translator<'_> {
     /// are absent.
     pub(super) fn read_grants(&mut self, key: Key<'_>) {
         let listed = array_field(self.response, "Grants").iter();
-        let listed: BTreeSet<&str> = listed
-            .filter_map(|grant| string_field(grant, "GrantId"))
-            .collect();
+        let listed: BTreeSet<&str> = listed.filter_map(|grant| string_field(grant, "GrantId")).collect();
         let is_complete = is_complete_list(self.call, self.response);
         for (id, terms) in &key.regional.grants {
             let is_listed = listed.contains(id);
@@ -100,8 +98,7 @@ impl Translator<'_> {
         // calls. It also does not show who issued a grant, which decides who sees those that a service can retire.
         let mut principals = principals.iter().filter_map(|name| input[*name].as_str());
         let may_be_hidden = !input["RetiringServicePrincipal"].is_null()
-            || self.index.experiment.has_application()
-                && principals.any(|arn| !arn.ends_with(":root"));
+            || self.index.experiment.has_application() && principals.any(|arn| !arn.ends_with(":root"));
         if may_be_hidden {
             self.skip("omitted items");
         }
@@ -128,9 +125,7 @@ impl Translator<'_> {
         let Some(action) = action_on_key(call) else {
             return;
         };
-        let is_decisive = LazyCell::new(|| {
-            index.is_only_key(call, key.id) && !may_be_denied(key, caller, action)
-        });
+        let is_decisive = LazyCell::new(|| index.is_only_key(call, key.id) && !may_be_denied(key, caller, action));
         for (id, terms) in &key.regional.grants {
             match key_policy::match_grant(terms, caller, action, call) {
                 Match::No => {}
@@ -152,11 +147,7 @@ pub(crate) fn action_on_key(call: &Call) -> Option<&'static str> {
 
 /// Returns whether a key may at any time have had a policy that denies an action, which overrides a grant.
 fn may_be_denied(key: Key<'_>, caller: Caller<'_>, action: &str) -> bool {
-    let writes = [
-        Operation::CreateKey,
-        Operation::ReplicateKey,
-        Operation::PutKeyPolicy,
-    ];
+    let writes = [Operation::CreateKey, Operation::ReplicateKey, Operation::PutKeyPolicy];
     let writes = writes.iter().flat_map(|operation| key.calls(*operation));
     let mut policies = writes.filter_map(|call| string_field(&call.input, "Policy"));
     key.creation().is_none() || policies.any(|policy| key_policy::may_deny(policy, caller, action))

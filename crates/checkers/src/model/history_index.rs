@@ -7,8 +7,7 @@ use keyrum_types::Operation;
 use serde_json::Value;
 
 use super::call_fields::{
-    Scope, account_of_name, alias_in, array_field, is_dry_run, key_in, key_of, metadata, name_in,
-    string_field, time_ms,
+    Scope, account_of_name, alias_in, array_field, is_dry_run, key_in, key_of, metadata, name_in, string_field, time_ms,
 };
 use super::named_grants::NamedGrants;
 use crate::experiment::MATERIAL_TAG;
@@ -111,9 +110,7 @@ impl<'e> HistoryIndex<'e> {
         self.experiment.faults.iter().any(|fault| {
             fault.kind == "hold"
                 && end_us.is_none_or(|end_us| end_us >= fault.from_us)
-                && fault
-                    .until_us
-                    .is_none_or(|until_us| call.start_us <= until_us)
+                && fault.until_us.is_none_or(|until_us| call.start_us <= until_us)
         })
     }
 
@@ -140,10 +137,8 @@ impl<'e> HistoryIndex<'e> {
                 grants.entry(id).or_insert(grant);
             }
         }
-        let version = string_field(response, "KeyMaterialId")
-            .or_else(|| string_field(response, "SourceKeyMaterialId"));
-        self.ciphertext_versions
-            .extend(string_field(input, "CiphertextBlob").zip(version));
+        let version = string_field(response, "KeyMaterialId").or_else(|| string_field(response, "SourceKeyMaterialId"));
+        self.ciphertext_versions.extend(string_field(input, "CiphertextBlob").zip(version));
     }
 
     /// Indexes what a call reveals about its key.
@@ -202,19 +197,14 @@ impl<'e> HistoryIndex<'e> {
 
     /// Returns the ID of the source key of ReEncrypt.
     pub(crate) fn source_key(&self, call: &Call) -> Option<String> {
-        let returned = call
-            .outcome
-            .response()
-            .and_then(|response| key_in(response, "SourceKeyId", call));
+        let returned = call.outcome.response().and_then(|response| key_in(response, "SourceKeyId", call));
         returned.or_else(|| self.ciphertext_key(call))
     }
 
     /// Returns whether `key` is the only key whose policy and grants can have denied a call.
     pub(crate) fn is_only_key(&self, call: &Call, key: &str) -> bool {
         match call.kms_operation() {
-            Some(
-                Operation::ReEncrypt | Operation::UpdateAlias | Operation::UpdatePrimaryRegion,
-            ) => false,
+            Some(Operation::ReEncrypt | Operation::UpdateAlias | Operation::UpdatePrimaryRegion) => false,
             Some(Operation::Decrypt) => self.ciphertext_key(call).is_some_and(|used| used == key),
             _ => true,
         }
@@ -271,12 +261,9 @@ impl<'e> KeyFacts<'e> {
         let family = &key["MultiRegionConfiguration"];
         let members = array_field(family, "ReplicaKeys").iter();
         let members = members.chain([&family["PrimaryKey"]]);
-        self.members
-            .extend(members.filter_map(|member| string_field(member, "Region")));
-        self.members
-            .extend(string_field(&call.input, "ReplicaRegion"));
-        self.uses
-            .extend(time_ms(&response["KeyLastUsage"]["Timestamp"]));
+        self.members.extend(members.filter_map(|member| string_field(member, "Region")));
+        self.members.extend(string_field(&call.input, "ReplicaRegion"));
+        self.uses.extend(time_ms(&response["KeyLastUsage"]["Timestamp"]));
     }
 }
 
@@ -324,8 +311,7 @@ impl<'i> Key<'i> {
     /// Returns whether the key may have been part of a family of several Regions before a time.
     pub(super) fn may_have_replicas_by(self, at_us: u64) -> bool {
         let mut replications = self.calls(Operation::ReplicateKey).iter();
-        self.id.starts_with("mrk-")
-            && (self.creation().is_none() || replications.any(|call| call.start_us <= at_us))
+        self.id.starts_with("mrk-") && (self.creation().is_none() || replications.any(|call| call.start_us <= at_us))
     }
 
     pub(super) fn may_have_replicas(self) -> bool {
@@ -351,10 +337,7 @@ impl<'i> Key<'i> {
 /// Returns the IDs of the material versions in a response, each with whether it is or was the current one.
 fn versions_in(operation: Operation, response: &Value) -> impl Iterator<Item = (&str, bool)> {
     let listed = array_field(response, "Rotations").iter().map(|version| {
-        let was_used = matches!(
-            string_field(version, "KeyMaterialState"),
-            Some("CURRENT" | "NON_CURRENT")
-        );
+        let was_used = matches!(string_field(version, "KeyMaterialState"), Some("CURRENT" | "NON_CURRENT"));
         (&version["KeyMaterialId"], was_used)
     });
     let named = [
@@ -378,10 +361,7 @@ fn tag_keys<'e>(input: &'e Value, response: &'e Value) -> impl Iterator<Item = &
 }
 
 /// Returns the names that belong to the scope's account.
-fn owned_by<'n>(
-    names: Option<&'n BTreeSet<String>>,
-    scope: Scope<'_>,
-) -> impl Iterator<Item = &'n String> {
+fn owned_by<'n>(names: Option<&'n BTreeSet<String>>, scope: Scope<'_>) -> impl Iterator<Item = &'n String> {
     let names = names.into_iter().flatten();
     names.filter(move |name| account_of_name(name) == scope.account)
 }

@@ -23,9 +23,7 @@ pub(super) fn spec(key: Key<'_>, values: &mut Values) -> Spec {
     let vanishing = imports.filter(|input| may_be_withdrawn || may_expire(key, input));
     Spec::Register {
         initial: UNOBSERVED,
-        vanishing: vanishing
-            .map(|input| values.number(Some(&expiry(input))))
-            .collect(),
+        vanishing: vanishing.map(|input| values.number(Some(&expiry(input)))).collect(),
     }
 }
 
@@ -40,15 +38,11 @@ fn may_expire(key: Key<'_>, import: &Value) -> bool {
 
 /// Returns whether the history shows that a key never had a second version.
 fn has_one_version(key: Key<'_>) -> bool {
-    let may_add_unseen_version = |call: &&Call| {
-        !call.outcome.is_definite() && call.input["ImportType"] == "NEW_KEY_MATERIAL"
-    };
+    let may_add_unseen_version =
+        |call: &&Call| !call.outcome.is_definite() && call.input["ImportType"] == "NEW_KEY_MATERIAL";
     key.creation().is_some()
         && key.facts.versions.len() <= 1
-        && !key
-            .calls(ImportKeyMaterial)
-            .iter()
-            .any(may_add_unseen_version)
+        && !key.calls(ImportKeyMaterial).iter().any(may_add_unseen_version)
 }
 
 /// Returns whether a key may come to lack material without a call in its Region: an import expires, or the primary
@@ -67,8 +61,7 @@ pub(super) fn may_lack_other_version(key: Key<'_>, response: &Value) -> bool {
         deleted.is_none_or(|deleted| deleted["KeyMaterialId"] != response["KeyMaterialId"])
     };
     let mut deletions = key.local_calls(DeleteImportedKeyMaterial);
-    !has_one_version(key)
-        && (key.may_have_replicas() || may_lose_material(key) || deletions.any(is_of_other_version))
+    !has_one_version(key) && (key.may_have_replicas() || may_lose_material(key) || deletions.any(is_of_other_version))
 }
 
 /// Returns the ID of the version that a key got with its first import, if the history shows it.
@@ -92,11 +85,7 @@ pub(super) fn may_delete_pending_version(key: Key<'_>, deletion: &Call) -> bool 
 
 /// Returns the IDs of a key's known versions.
 fn versions(key: Key<'_>) -> BTreeSet<&str> {
-    if key.facts.versions.is_empty() {
-        [UNNAMED_VERSION].into()
-    } else {
-        key.facts.versions.clone()
-    }
+    if key.facts.versions.is_empty() { [UNNAMED_VERSION].into() } else { key.facts.versions.clone() }
 }
 
 impl Translator<'_> {
@@ -105,17 +94,13 @@ impl Translator<'_> {
     pub(super) fn write_import(&mut self, key: Key<'_>) {
         let input = &self.call.input;
         let is_import = self.call.is(ImportKeyMaterial);
-        let named = string_field(self.response, "KeyMaterialId")
-            .or_else(|| string_field(input, "KeyMaterialId"));
+        let named = string_field(self.response, "KeyMaterialId").or_else(|| string_field(input, "KeyMaterialId"));
         if let Some(id) = named.filter(|id| is_import && first_version(key) == Some(id)) {
             self.import_first_version(key, id);
         }
         for id in named.map_or_else(|| versions(key), |id| [id].into()) {
             let expiry = is_import.then(|| expiry(input));
-            self.write(
-                key.object(Property::Import(id.to_owned())),
-                expiry.as_deref(),
-            );
+            self.write(key.object(Property::Import(id.to_owned())), expiry.as_deref());
             let property = Property::VersionDescription(id.to_owned());
             if let Some(description) = string_field(input, "KeyMaterialDescription") {
                 let effect = self.write_of(Some(description));
@@ -132,9 +117,7 @@ impl Translator<'_> {
     pub(super) fn read_missing_material(&mut self, key: Key<'_>) {
         match versions(key).first() {
             _ if !may_lose_material(key) => {}
-            Some(id) if has_one_version(key) => {
-                self.read(key.object(Property::Import((*id).to_owned())), None)
-            }
+            Some(id) if has_one_version(key) => self.read(key.object(Property::Import((*id).to_owned())), None),
             _ => self.skip("PendingImport"),
         }
     }
@@ -154,18 +137,15 @@ impl Translator<'_> {
         // A response without an expiry may be due to an import that the history does not show.
         if is_imported || !may_lose_material(key) {
             let expiry = is_imported.then(|| expiry(metadata));
-            self.read(
-                key.object(Property::Import(id.to_owned())),
-                expiry.as_deref(),
-            );
+            self.read(key.object(Property::Import(id.to_owned())), expiry.as_deref());
         }
     }
 
     /// Adds the reads of ListKeyRotations for a key with imported material.
     pub(super) fn read_imports(&mut self, key: Key<'_>) {
         let listed = array_field(self.response, "Rotations");
-        let lists_all = self.call.input["IncludeKeyMaterial"] == "ALL_KEY_MATERIAL"
-            && is_complete_list(self.call, self.response);
+        let lists_all =
+            self.call.input["IncludeKeyMaterial"] == "ALL_KEY_MATERIAL" && is_complete_list(self.call, self.response);
         for id in key.facts.versions.iter().filter(|_| key.facts.is_imported) {
             let import = key.object(Property::Import((*id).to_owned()));
             match listed.iter().find(|entry| entry["KeyMaterialId"] == *id) {

@@ -135,8 +135,7 @@ impl Translator<'_> {
             ImportKeyMaterial => {
                 let may_lack_other = imports::may_lack_other_version(key, self.response);
                 let imported = ENABLED | only_if(may_lack_other, PENDING_IMPORT);
-                Effect::transitions(&[(ENABLED | DISABLED, ENABLED), (PENDING_IMPORT, imported)])
-                    .or_stay(UPDATING)
+                Effect::transitions(&[(ENABLED | DISABLED, ENABLED), (PENDING_IMPORT, imported)]).or_stay(UPDATING)
             }
             DeleteImportedKeyMaterial => {
                 // Deleting a version that waits for a rotation leaves the state as it is.
@@ -148,9 +147,7 @@ impl Translator<'_> {
                     .or_stay(DELETION_SCHEDULED | only_if(may_be_pending, ENABLED | DISABLED))
             }
             // The remaining operations leave the state unchanged. Their success shows which states the key can be in.
-            CreateGrant => {
-                Effect::observe(USABLE | only_if(key.facts.store.is_some(), UNAVAILABLE))
-            }
+            CreateGrant => Effect::observe(USABLE | only_if(key.facts.store.is_some(), UNAVAILABLE)),
             // Naming the current primary Region succeeds in any state.
             UpdatePrimaryRegion if self.call.input["PrimaryRegion"] == key.region => return None,
             ReplicateKey | UpdatePrimaryRegion => Effect::observe(ENABLED),
@@ -159,9 +156,8 @@ impl Translator<'_> {
             TagResource | UntagResource | UpdateKeyDescription | CreateAlias | UpdateAlias => {
                 Effect::observe(EXISTING & !DELETION_SCHEDULED)
             }
-            GetKeyPolicy | PutKeyPolicy | ListKeyPolicies | ListAliases | ListGrants
-            | RetireGrant | RevokeGrant | ListResourceTags | GetKeyRotationStatus
-            | ListKeyRotations | GetKeyLastUsage => Effect::observe(EXISTING),
+            GetKeyPolicy | PutKeyPolicy | ListKeyPolicies | ListAliases | ListGrants | RetireGrant | RevokeGrant
+            | ListResourceTags | GetKeyRotationStatus | ListKeyRotations | GetKeyLastUsage => Effect::observe(EXISTING),
             Decapsulate
             | Decrypt
             | DeriveSharedSecret
@@ -259,18 +255,10 @@ mod tests {
     #[test]
     fn messages_and_responses_map_to_states() {
         let states = |message: &str| states_in_error("KMSInvalidStateException", message);
-        assert_eq!(
-            states("a is not pending deletion."),
-            Some(EXISTING & !DELETION_SCHEDULED)
-        );
-        assert_eq!(
-            states("a is pending replica deletion."),
-            Some(PENDING_REPLICA_DELETION)
-        );
+        assert_eq!(states("a is not pending deletion."), Some(EXISTING & !DELETION_SCHEDULED));
+        assert_eq!(states("a is pending replica deletion."), Some(PENDING_REPLICA_DELETION));
         assert_eq!(states("a waits."), None);
-        let reported = |state: &str, enabled: bool| {
-            reported_states(&json!({ "KeyState": state, "Enabled": enabled }))
-        };
+        let reported = |state: &str, enabled: bool| reported_states(&json!({ "KeyState": state, "Enabled": enabled }));
         assert_eq!(reported("Updating", false), Some(UPDATING));
         assert_eq!(reported("Disabled", true), Some(0));
         assert_eq!(reported("Frozen", false), Some(0));

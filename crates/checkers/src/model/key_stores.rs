@@ -17,15 +17,7 @@ const CONNECTED: u16 = 1 << 3;
 const FAILED: u16 = 1 << 4;
 const DISCONNECTING: u16 = 1 << 5;
 const DELETED: u16 = 1 << 6;
-const NAMES: [&str; 7] = [
-    "none",
-    "DISCONNECTED",
-    "CONNECTING",
-    "CONNECTED",
-    "FAILED",
-    "DISCONNECTING",
-    "none",
-];
+const NAMES: [&str; 7] = ["none", "DISCONNECTED", "CONNECTING", "CONNECTED", "FAILED", "DISCONNECTING", "none"];
 const MISSING: u16 = ABSENT | DELETED;
 const EXISTING: u16 = DISCONNECTED | CONNECTING | CONNECTED | FAILED | DISCONNECTING;
 
@@ -42,24 +34,14 @@ const SETTINGS: [(&str, &[&str]); 6] = [
     ("Connectivity", &["/XksProxyConnectivity"]),
     ("UriEndpoint", &["/XksProxyUriEndpoint"]),
     ("UriPath", &["/XksProxyUriPath"]),
-    (
-        "AccessKeyId",
-        &["/XksProxyAuthenticationCredential/AccessKeyId"],
-    ),
+    ("AccessKeyId", &["/XksProxyAuthenticationCredential/AccessKeyId"]),
 ];
 
 pub(super) fn spec(index: &HistoryIndex<'_>) -> Spec {
-    let mut steps = vec![
-        (CONNECTING, CONNECTED | FAILED),
-        (DISCONNECTING, DISCONNECTED),
-    ];
+    let mut steps = vec![(CONNECTING, CONNECTED | FAILED), (DISCONNECTING, DISCONNECTED)];
     // A creation with an unknown outcome does not name its store.
     let mut calls = index.experiment.calls.iter();
-    if calls.any(|call| {
-        call.is(CreateCustomKeyStore)
-            && call.outcome.may_be_applied()
-            && !call.outcome.is_definite()
-    }) {
+    if calls.any(|call| call.is(CreateCustomKeyStore) && call.outcome.may_be_applied() && !call.outcome.is_definite()) {
         steps.push((ABSENT, DISCONNECTED));
     }
     Spec::machine(&NAMES, ABSENT | EXISTING, &steps)
@@ -85,12 +67,8 @@ impl Translator<'_> {
         let effect = match operation {
             // Repeating the request returns the existing store.
             CreateCustomKeyStore => Effect::transition(ABSENT, DISCONNECTED).or_stay(EXISTING),
-            ConnectCustomKeyStore => {
-                Effect::transition(DISCONNECTED, CONNECTING).or_stay(CONNECTING | CONNECTED)
-            }
-            DisconnectCustomKeyStore => {
-                Effect::transition(CONNECTING | CONNECTED | FAILED, DISCONNECTING)
-            }
+            ConnectCustomKeyStore => Effect::transition(DISCONNECTED, CONNECTING).or_stay(CONNECTING | CONNECTED),
+            DisconnectCustomKeyStore => Effect::transition(CONNECTING | CONNECTED | FAILED, DISCONNECTING),
             DeleteCustomKeyStore => {
                 self.write(ObjectId::StoreSetting(store.clone(), NAME), None);
                 Effect::transition(DISCONNECTED, DELETED)
@@ -124,8 +102,7 @@ impl Translator<'_> {
             && call.input[NAME].is_null();
         let listed = array_field(self.response, "CustomKeyStores");
         for store in index.stores(Scope::of(call)) {
-            let is_store =
-                |entry: &&Value| name_in(entry, "CustomKeyStoreId", call).as_ref() == Some(store);
+            let is_store = |entry: &&Value| name_in(entry, "CustomKeyStoreId", call).as_ref() == Some(store);
             let Some(entry) = listed.iter().find(is_store) else {
                 if is_complete {
                     self.add(ObjectId::Store(store.clone()), Effect::observe(MISSING));
@@ -134,13 +111,9 @@ impl Translator<'_> {
             };
             let state = state_named(string_field(entry, "ConnectionState").unwrap_or_default());
             self.add(ObjectId::Store(store.clone()), Effect::observe(state));
-            for member in SETTINGS
-                .map(|(member, _)| member)
-                .into_iter()
-                .chain([VPC_SERVICE, VPC_OWNER])
-            {
-                let value = string_field(entry, member)
-                    .or_else(|| string_field(&entry["XksProxyConfiguration"], member));
+            for member in SETTINGS.map(|(member, _)| member).into_iter().chain([VPC_SERVICE, VPC_OWNER]) {
+                let value =
+                    string_field(entry, member).or_else(|| string_field(&entry["XksProxyConfiguration"], member));
                 self.read(ObjectId::StoreSetting(store.clone(), member), value);
             }
         }
@@ -155,19 +128,12 @@ impl Translator<'_> {
 
     /// Adds whether the store of a key was connected, if the key is in one, and the cluster that the key's metadata names.
     pub(super) fn read_store_of_key(&mut self, key: Key<'_>, is_connected: bool) {
-        let states = if is_connected {
-            CONNECTED
-        } else {
-            EXISTING & !CONNECTED
-        };
+        let states = if is_connected { CONNECTED } else { EXISTING & !CONNECTED };
         match &key.facts.store {
             Some(store) => {
                 self.add(ObjectId::Store(store.clone()), Effect::observe(states));
                 if let Some(cluster) = string_field(&self.response["KeyMetadata"], CLUSTER) {
-                    self.read(
-                        ObjectId::StoreSetting(store.clone(), CLUSTER),
-                        Some(cluster),
-                    );
+                    self.read(ObjectId::StoreSetting(store.clone(), CLUSTER), Some(cluster));
                 }
             }
             None if is_connected => {}

@@ -31,8 +31,7 @@ impl Translator<'_> {
         let operation = string_field(last, "Operation").and_then(Operation::from_name);
         let is_from_log = node.is_some()
             && operation.is_some_and(|operation| {
-                operation != Operation::ReEncrypt
-                    && !key.local_calls(operation).any(may_have_served)
+                operation != Operation::ReEncrypt && !key.local_calls(operation).any(may_have_served)
             });
         for at_ms in &key.facts.uses {
             let object = key.object(Property::Use(*at_ms));

@@ -9,8 +9,8 @@ use serde_json::Value;
 use super::super::spec::{EMPTY, Effect, Precondition, Spec, UNOBSERVED};
 use super::call_fields::KeyIdentifier;
 use super::call_fields::{
-    Scope, account_of_name, alias_in, arn_in, array_field, canonical_policy, is_complete_list,
-    key_in, name_in, number_text, parse_identifier, string_field,
+    Scope, account_of_name, alias_in, arn_in, array_field, canonical_policy, is_complete_list, key_in, name_in,
+    number_text, parse_identifier, string_field,
 };
 use super::history_index::{HistoryIndex, Key};
 use super::translator::Translator;
@@ -37,10 +37,7 @@ pub(super) fn tag_spec(key: Key<'_>, name: &str, values: &mut Values) -> Spec {
 /// An alias vanishes without a call if its key is deleted.
 pub(super) fn alias_spec(index: &HistoryIndex<'_>, region: &str, values: &mut Values) -> Spec {
     let deleted = index.keys(region).filter(|key| key.may_be_deleted());
-    Spec::Register {
-        initial: UNOBSERVED,
-        vanishing: deleted.map(|key| values.number(Some(key.id))).collect(),
-    }
+    Spec::Register { initial: UNOBSERVED, vanishing: deleted.map(|key| values.number(Some(key.id))).collect() }
 }
 
 fn description(value: &Value) -> &str {
@@ -54,8 +51,7 @@ fn policy(value: &Value) -> Option<String> {
 /// Returns the tags of a request or response.
 fn tags(value: &Value) -> BTreeMap<&str, &str> {
     let tags = array_field(value, "Tags").iter();
-    tags.filter_map(|tag| string_field(tag, "TagKey").zip(string_field(tag, "TagValue")))
-        .collect()
+    tags.filter_map(|tag| string_field(tag, "TagKey").zip(string_field(tag, "TagValue"))).collect()
 }
 
 impl Translator<'_> {
@@ -64,10 +60,9 @@ impl Translator<'_> {
         let metadata = &self.response["KeyMetadata"];
         let description = Some(description(metadata));
         self.read(key.object(Property::Description), description);
-        for (property, member) in [
-            (Property::DeletionDate, "DeletionDate"),
-            (Property::WaitingPeriod, "PendingDeletionWindowInDays"),
-        ] {
+        for (property, member) in
+            [(Property::DeletionDate, "DeletionDate"), (Property::WaitingPeriod, "PendingDeletionWindowInDays")]
+        {
             if let Some(value) = number_text(&metadata[member]) {
                 self.read(key.object(property), Some(&value));
             }
@@ -124,11 +119,8 @@ impl Translator<'_> {
     }
 
     pub(super) fn write_alias(&mut self, key: Key<'_>) {
-        let precondition = if self.call.is(Operation::CreateAlias) {
-            Precondition::Is(EMPTY)
-        } else {
-            Precondition::Not(EMPTY)
-        };
+        let precondition =
+            if self.call.is(Operation::CreateAlias) { Precondition::Is(EMPTY) } else { Precondition::Not(EMPTY) };
         let target = self.value(Some(key.id));
         self.add_to_named_alias(Effect::Access(precondition, Some(target)));
     }
@@ -149,9 +141,7 @@ impl Translator<'_> {
         let (call, index) = (self.call, self.index);
         let listed = array_field(self.response, "Aliases").iter();
         let listed: BTreeMap<String, String> = listed
-            .filter_map(|alias| {
-                name_in(alias, "AliasName", call).zip(key_in(alias, "TargetKeyId", call))
-            })
+            .filter_map(|alias| name_in(alias, "AliasName", call).zip(key_in(alias, "TargetKeyId", call)))
             .collect();
         let unlisted = match key_in(&call.input, "KeyId", call) {
             _ if !is_complete_list(call, self.response) => None,
@@ -174,8 +164,7 @@ impl Translator<'_> {
         if error == "AlreadyExistsException" && call.is(Operation::CreateAlias) {
             self.add_to_named_alias(Effect::Access(Precondition::Not(EMPTY), None));
         } else if error == "NotFoundException" && message.starts_with("Alias ") {
-            let alias = match arn_in(message).and_then(|arn| parse_identifier(arn, Scope::of(call)))
-            {
+            let alias = match arn_in(message).and_then(|arn| parse_identifier(arn, Scope::of(call))) {
                 Some(KeyIdentifier::Alias(alias)) => Some(alias),
                 _ => name_in(&call.input, "AliasName", call).or_else(|| alias_in(call, "KeyId")),
             };
@@ -190,12 +179,10 @@ impl Translator<'_> {
     pub(super) fn read_keys(&mut self) {
         let (call, index) = (self.call, self.index);
         let listed = array_field(self.response, "Keys").iter();
-        let listed: BTreeSet<String> = listed
-            .filter_map(|key| name_in(key, "KeyId", call))
-            .collect();
+        let listed: BTreeSet<String> = listed.filter_map(|key| name_in(key, "KeyId", call)).collect();
         let owners = array_field(&call.input, "ResourceOwners");
-        let is_complete = is_complete_list(call, self.response)
-            && (owners.is_empty() || owners.iter().any(|owner| owner == "SELF"));
+        let is_complete =
+            is_complete_list(call, self.response) && (owners.is_empty() || owners.iter().any(|owner| owner == "SELF"));
         for key in index.keys(&call.region) {
             let states = if listed.contains(key.id) {
                 key_state::EXISTING

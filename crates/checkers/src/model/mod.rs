@@ -73,8 +73,8 @@ impl Values {
             return *number;
         }
         self.texts.push(value.to_owned());
-        let number = ObjectState::try_from(self.texts.len())
-            .expect("a history has far fewer than 2^32 distinct values");
+        let number =
+            ObjectState::try_from(self.texts.len()).expect("a history has far fewer than 2^32 distinct values");
         self.numbers.insert(value.to_owned(), number);
         number
     }
@@ -101,14 +101,9 @@ pub(super) struct ObjectModel {
 /// request with a grant token see the latest state, unless the node reports that it rejected them on an old one.
 pub(super) fn is_weak(call: &Call) -> bool {
     let is_weak_mode = |mode: Option<&str>| matches!(mode, Some("local" | "eventual"));
-    let is_plain_read =
-        || !is_write(&call.operation) && array_field(&call.input, "GrantTokens").is_empty();
-    let reported = call
-        .decision
-        .as_ref()
-        .and_then(|decision| decision.read_mode.as_deref());
-    let is_stale_rejection =
-        reported == Some("eventual") && matches!(call.outcome, Outcome::Refused { .. });
+    let is_plain_read = || !is_write(&call.operation) && array_field(&call.input, "GrantTokens").is_empty();
+    let reported = call.decision.as_ref().and_then(|decision| decision.read_mode.as_deref());
+    let is_stale_rejection = reported == Some("eventual") && matches!(call.outcome, Outcome::Refused { .. });
     is_weak_mode(call.reads.as_deref()) && (is_stale_rejection || is_plain_read())
 }
 
@@ -124,10 +119,6 @@ impl ObjectModel {
 
     /// Returns a one-line summary of how many calls and objects the model covers.
     pub(super) fn summary(&self) -> String {
-        format!(
-            "{} on {}",
-            count(self.modeled_calls, "call", "calls"),
-            count(self.objects.len(), "object", "objects")
-        )
+        format!("{} on {}", count(self.modeled_calls, "call", "calls"), count(self.objects.len(), "object", "objects"))
     }
 }

@@ -87,12 +87,9 @@ impl Property {
     pub(super) fn is_reset(&self, key: Key<'_>) -> bool {
         match self {
             Self::State | Self::DeletionDate | Self::WaitingPeriod => false,
-            Self::Description
-            | Self::Policy
-            | Self::Tag(_)
-            | Self::Grant(_)
-            | Self::Import(_)
-            | Self::Use(_) => key.incarnations() > 1,
+            Self::Description | Self::Policy | Self::Tag(_) | Self::Grant(_) | Self::Import(_) | Self::Use(_) => {
+                key.incarnations() > 1
+            }
             // A replica that is created again continues with its family's values.
             Self::Rotation
             | Self::RotationPeriod
@@ -111,9 +108,7 @@ impl Property {
             Self::Policy => metadata::policy_spec(key, values),
             Self::Tag(name) => metadata::tag_spec(key, name, values),
             Self::Grant(id) => grants::spec(key, id),
-            Self::DeletionDate | Self::WaitingPeriod | Self::VersionDescription(_) => {
-                Spec::register(UNOBSERVED)
-            }
+            Self::DeletionDate | Self::WaitingPeriod | Self::VersionDescription(_) => Spec::register(UNOBSERVED),
             Self::Rotation => rotation::status_spec(key),
             Self::RotationPeriod => rotation::period_spec(key, values),
             Self::RotationCount => rotation::count_spec(key),

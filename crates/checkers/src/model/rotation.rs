@@ -86,17 +86,10 @@ fn has_call(key: Key<'_>, operations: &[Operation]) -> bool {
 impl Translator<'_> {
     pub(super) fn write_rotation_status(&mut self, key: Key<'_>) {
         let is_enabling = self.call.is(EnableKeyRotation);
-        let phases = [
-            (OFF, ON),
-            (OFF_WAITING, ON_WAITING),
-            (OFF_SUSPENDED, ON_SUSPENDED),
-        ];
+        let phases = [(OFF, ON), (OFF_WAITING, ON_WAITING), (OFF_SUSPENDED, ON_SUSPENDED)];
         let steps = phases.map(|(off, on)| (off | on, if is_enabling { on } else { off }));
         // The call itself needs a key whose deletion is not scheduled, but a replica follows in any state.
-        self.add(
-            key.object(Property::Rotation),
-            Effect::transitions(&steps[..1]),
-        );
+        self.add(key.object(Property::Rotation), Effect::transitions(&steps[..1]));
         self.add_shared(key, Property::Rotation, Effect::transitions(&steps));
         let period = if is_enabling {
             number_text(&self.call.input["RotationPeriodInDays"])
@@ -120,10 +113,7 @@ impl Translator<'_> {
 
     /// Adds the effect of CancelKeyDeletion on the rotation status.
     pub(super) fn resume_rotation(&mut self, key: Key<'_>) {
-        let steps = [
-            (OFF_WAITING | OFF_SUSPENDED, OFF),
-            (ON_WAITING | ON_SUSPENDED, ON),
-        ];
+        let steps = [(OFF_WAITING | OFF_SUSPENDED, OFF), (ON_WAITING | ON_SUSPENDED, ON)];
         self.add_to_status(key, Effect::transitions(&steps));
     }
 
@@ -139,11 +129,7 @@ impl Translator<'_> {
         if key.creation().is_none() && !has_call(key, &writes) {
             return;
         }
-        let states = if self.response["KeyRotationEnabled"] == true {
-            REPORTED_ON
-        } else {
-            ANY_STATUS & !REPORTED_ON
-        };
+        let states = if self.response["KeyRotationEnabled"] == true { REPORTED_ON } else { ANY_STATUS & !REPORTED_ON };
         self.add(key.object(Property::Rotation), Effect::observe(states));
         if let Some(period) = number_text(&self.response["RotationPeriodInDays"]) {
             self.read(key.object(Property::RotationPeriod), Some(&period));
@@ -164,10 +150,7 @@ impl Translator<'_> {
         self.add(count, Effect::Increment);
         let effect = Effect::transitions(&[(FUTURE, FUTURE | CURRENT), (CURRENT | PAST, PAST)]);
         for id in &key.facts.versions {
-            self.add(
-                key.object(Property::Version((*id).to_owned())),
-                effect.clone(),
-            );
+            self.add(key.object(Property::Version((*id).to_owned())), effect.clone());
         }
     }
 
@@ -181,12 +164,7 @@ impl Translator<'_> {
 
     /// Adds a read of each known version, whose possible states `states_of` returns.
     fn read_versions(&mut self, key: Key<'_>, states_of: impl Fn(&str) -> Option<u16>) {
-        for id in key
-            .facts
-            .versions
-            .iter()
-            .filter(|_| has_several_versions(key))
-        {
+        for id in key.facts.versions.iter().filter(|_| has_several_versions(key)) {
             if let Some(states) = states_of(id) {
                 let version = key.object(Property::Version((*id).to_owned()));
                 self.add(version, Effect::observe(states));
@@ -200,13 +178,7 @@ impl Translator<'_> {
         if earlier.count() >= key.facts.versions.len() {
             self.skip("the material after a rotation whose version no response names");
         }
-        self.read_versions(key, |id| {
-            Some(if id == current {
-                CURRENT
-            } else {
-                FUTURE | PAST
-            })
-        });
+        self.read_versions(key, |id| Some(if id == current { CURRENT } else { FUTURE | PAST }));
     }
 
     pub(super) fn read_described_material(&mut self, key: Key<'_>) {
@@ -246,20 +218,16 @@ impl Translator<'_> {
         } else {
             FUTURE | PAST
         };
-        self.read_versions(key, |id| {
-            match listed.iter().find(|entry| entry["KeyMaterialId"] == id) {
-                Some(entry) => Some(match string_field(entry, "KeyMaterialState")? {
-                    "CURRENT" => CURRENT,
-                    "NON_CURRENT" => PAST,
-                    _ => FUTURE,
-                }),
-                None => is_complete.then_some(unlisted),
-            }
+        self.read_versions(key, |id| match listed.iter().find(|entry| entry["KeyMaterialId"] == id) {
+            Some(entry) => Some(match string_field(entry, "KeyMaterialState")? {
+                "CURRENT" => CURRENT,
+                "NON_CURRENT" => PAST,
+                _ => FUTURE,
+            }),
+            None => is_complete.then_some(unlisted),
         });
         if is_complete {
-            let on_demand = listed
-                .iter()
-                .filter(|entry| entry["RotationType"] == "ON_DEMAND");
+            let on_demand = listed.iter().filter(|entry| entry["RotationType"] == "ON_DEMAND");
             let count = ObjectState::try_from(on_demand.count()).expect("a page is short");
             let effect = Effect::Access(Precondition::Is(count), None);
             self.add(key.object(Property::RotationCount), effect);

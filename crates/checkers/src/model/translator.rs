@@ -11,11 +11,8 @@ use super::{Object, ObjectHistory, ObjectId, ObjectModel, ObjectOp, Property, is
 use crate::experiment::{Call, Outcome};
 
 /// The errors that show that a request passed every check of the state. The request then changed nothing.
-const ERRORS_AFTER_ALL_CHECKS: [&str; 3] = [
-    "DryRunOperationException",
-    "KMSInvalidMacException",
-    "KMSInvalidSignatureException",
-];
+const ERRORS_AFTER_ALL_CHECKS: [&str; 3] =
+    ["DryRunOperationException", "KMSInvalidMacException", "KMSInvalidSignatureException"];
 
 /// The errors that need no operation on an object. `authorization-order` checks denials, `decryptable` checks invalid
 /// ciphertexts, and the others follow from the request, from fixed properties of its key or from the load.
@@ -46,12 +43,7 @@ pub(super) struct Translator<'t> {
 
 impl<'t> Translator<'t> {
     /// Adds to the model all operations that a call's outcome implies.
-    pub(super) fn translate(
-        model: &'t mut ObjectModel,
-        index: &'t HistoryIndex<'t>,
-        number: usize,
-        call: &'t Call,
-    ) {
+    pub(super) fn translate(model: &'t mut ObjectModel, index: &'t HistoryIndex<'t>, number: usize, call: &'t Call) {
         let key_id = index.key_of(call);
         let key = key_id.as_deref().map(|id| index.key(&call.region, id));
         let mut translator = Translator {
@@ -63,12 +55,8 @@ impl<'t> Translator<'t> {
             has_touched_object: false,
         };
         match (&call.outcome, call.kms_operation()) {
-            (Outcome::Refused { .. }, _) if is_partial_dry_run(call) => {
-                translator.skip("DryRunModifiers")
-            }
-            (Outcome::Refused { error, .. }, Some(operation))
-                if ERRORS_AFTER_ALL_CHECKS.contains(&error.as_str()) =>
-            {
+            (Outcome::Refused { .. }, _) if is_partial_dry_run(call) => translator.skip("DryRunModifiers"),
+            (Outcome::Refused { error, .. }, Some(operation)) if ERRORS_AFTER_ALL_CHECKS.contains(&error.as_str()) => {
                 translator.add_execution(operation, key);
             }
             (Outcome::Refused { error, message }, _) => {
@@ -177,8 +165,8 @@ impl<'t> Translator<'t> {
         self.read_store_error(error, message);
         // A ciphertext's key never changes, but the key behind an alias does.
         let mut parameters = ["KeyId", "SourceKeyId"].into_iter();
-        let is_timeless = error == "IncorrectKeyException"
-            && parameters.all(|name| alias_in(self.call, name).is_none());
+        let is_timeless =
+            error == "IncorrectKeyException" && parameters.all(|name| alias_in(self.call, name).is_none());
         if !self.has_touched_object && !is_timeless && !ERRORS_WITHOUT_OBJECT.contains(&error) {
             self.skip(error);
         }
@@ -260,25 +248,16 @@ impl<'t> Translator<'t> {
             ObjectId::Alias(alias) if alias.starts_with("alias/aws/") => return,
             _ => {}
         }
-        let ObjectModel {
-            objects, values, ..
-        } = &mut *self.model;
+        let ObjectModel { objects, values, .. } = &mut *self.model;
         let region = region.to_owned();
         let history = objects.entry(Object { region, id });
-        let history = history.or_insert_with_key(|object| ObjectHistory {
-            spec: object.spec(self.index, values),
-            ops: Vec::new(),
-        });
+        let history = history
+            .or_insert_with_key(|object| ObjectHistory { spec: object.spec(self.index, values), ops: Vec::new() });
         self.has_touched_object = true;
         // A call has at most one operation per object, even if it names the object twice.
         let last = history.ops.last();
         if last.is_none_or(|last| last.call != self.number) {
-            history.ops.push(ObjectOp {
-                call: self.number,
-                effect,
-                is_weak: is_weak(self.call),
-                is_pending,
-            });
+            history.ops.push(ObjectOp { call: self.number, effect, is_weak: is_weak(self.call), is_pending });
         }
     }
 }

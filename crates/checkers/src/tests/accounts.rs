@@ -14,19 +14,11 @@ const OTHER_ACCOUNT: &str = "222222222222";
 fn as_other_account(call: Call) -> Call {
     let text = serde_json::to_string(&call).unwrap();
     let call = serde_json::from_str(&text.replace("000000000000", OTHER_ACCOUNT)).unwrap();
-    Call {
-        caller: Some(OTHER_ACCOUNT.to_owned()),
-        ..call
-    }
+    Call { caller: Some(OTHER_ACCOUNT.to_owned()), ..call }
 }
 
 fn create_alias(span: (u64, u64), key: &str) -> Call {
-    succeeded(
-        span,
-        "CreateAlias",
-        json!({ "AliasName": "alias/app", "TargetKeyId": key }),
-        Value::Null,
-    )
+    succeeded(span, "CreateAlias", json!({ "AliasName": "alias/app", "TargetKeyId": key }), Value::Null)
 }
 
 /// Catches aliases and listings that are shared between accounts, and an account that is not checked at all.
@@ -39,11 +31,7 @@ fn accounts_have_their_own_aliases_and_keys() {
         as_other_account(create_key((5, 6), "b")),
         as_other_account(create_alias((7, 8), "b")),
         as_other_account(list_keys((9, 10), &["b"])),
-        as_other_account(rejected(
-            key_call((11, 12), "DescribeKey", "a"),
-            "NotFoundException",
-            &missing,
-        )),
+        as_other_account(rejected(key_call((11, 12), "DescribeKey", "a"), "NotFoundException", &missing)),
         list_keys((13, 14), &["a"]),
     ];
     for checker in ["linearizable", "durable", "lists"] {
@@ -63,14 +51,7 @@ fn a_rejected_write_is_not_a_weak_read() {
     let calls = vec![
         create_key((1, 2), "k"),
         key_call((3, 4), "ScheduleKeyDeletion", "k"),
-        local_read(
-            node,
-            rejected(
-                key_call((5, 6), "EnableKey", "k"),
-                "KMSInvalidStateException",
-                &message,
-            ),
-        ),
+        local_read(node, rejected(key_call((5, 6), "EnableKey", "k"), "KMSInvalidStateException", &message)),
         local_read(node, describe_key((7, 8), "k", "Enabled")),
     ];
     assert_holds("monotonic-reads", calls.clone());
@@ -84,10 +65,7 @@ fn a_rejected_write_is_not_a_weak_read() {
 #[test]
 fn listing_a_duplicate_key_does_not_remove_it() {
     // Both CreateKey calls get the same input, so that the second looks like a retry of the first.
-    let with_same_input = |call: Call| Call {
-        input: json!({}),
-        ..call
-    };
+    let with_same_input = |call: Call| Call { input: json!({}), ..call };
     let verdict = |cleanup: Option<Call>| {
         let mut calls = vec![
             with_same_input(unknown(create_key((1, 2), "first"))),
@@ -98,26 +76,14 @@ fn listing_a_duplicate_key_does_not_remove_it() {
         calls.extend(cleanup);
         // After the run, the lab's inspector client finds that the first key still exists.
         let inspector = 2;
-        calls.push(by_client(
-            inspector,
-            describe_key((20, 21), "first", "Enabled"),
-        ));
+        calls.push(by_client(inspector, describe_key((20, 21), "first", "Enabled")));
         let mut experiment = experiment(calls);
         experiment.clients[inspector] = INSPECTOR_CLIENT.to_owned();
-        checker_by_name("left-behind")
-            .unwrap()
-            .check(&experiment)
-            .verdict
+        checker_by_name("left-behind").unwrap().check(&experiment).verdict
     };
     assert_eq!(verdict(None), CheckVerdict::False);
-    assert_eq!(
-        verdict(Some(key_call((9, 10), "ScheduleKeyDeletion", "second"))),
-        CheckVerdict::True
-    );
-    assert_eq!(
-        verdict(Some(key_call((9, 10), "Encrypt", "first"))),
-        CheckVerdict::True
-    );
+    assert_eq!(verdict(Some(key_call((9, 10), "ScheduleKeyDeletion", "second"))), CheckVerdict::True);
+    assert_eq!(verdict(Some(key_call((9, 10), "Encrypt", "first"))), CheckVerdict::True);
 }
 
 /// Catches an export that lacks a replica's arrival, and an export that hides a stale read by inventing a write.
@@ -127,25 +93,13 @@ fn only_permitted_changes_are_exported_without_a_call() {
     let spontaneous = |calls: Vec<Call>| {
         let mut lines = Vec::new();
         crate::export::porcupine(&experiment(calls), &mut lines).unwrap();
-        let lines = serde_json::Deserializer::from_slice(&lines)
-            .into_iter::<Value>()
-            .map(Result::unwrap);
-        Vec::from_iter(
-            lines
-                .filter(|line| line["spontaneous"] == true)
-                .map(|line| line["value"].clone()),
-        )
+        let lines = serde_json::Deserializer::from_slice(&lines).into_iter::<Value>().map(Result::unwrap);
+        Vec::from_iter(lines.filter(|line| line["spontaneous"] == true).map(|line| line["value"].clone()))
     };
-    let mut calls = vec![
-        describe_key((1, 2), "mrk-1", "Creating"),
-        describe_key((3, 4), "mrk-1", "Enabled"),
-    ];
+    let mut calls = vec![describe_key((1, 2), "mrk-1", "Creating"), describe_key((3, 4), "mrk-1", "Enabled")];
     assert_eq!(spontaneous(calls.clone()), ["Enabled"]);
     // A disabled key cannot become enabled without a call, so this stale read adds no write.
-    calls.extend([
-        key_call((5, 6), "DisableKey", "mrk-1"),
-        describe_key((7, 8), "mrk-1", "Enabled"),
-    ]);
+    calls.extend([key_call((5, 6), "DisableKey", "mrk-1"), describe_key((7, 8), "mrk-1", "Enabled")]);
     assert_eq!(spontaneous(calls), ["Enabled"]);
 }
 
@@ -156,12 +110,7 @@ fn destination_keys_and_managed_aliases_are_not_violations() {
     let encrypted = json!({ "KeyId": arn("key-1"), "CiphertextBlob": "#1" });
     let reencrypt = json!({ "CiphertextBlob": "#1", "DestinationKeyId": "alias/none" });
     let calls = vec![
-        succeeded(
-            (1, 2),
-            "Encrypt",
-            json!({ "KeyId": "key-1", "Plaintext": "#0" }),
-            encrypted,
-        ),
+        succeeded((1, 2), "Encrypt", json!({ "KeyId": "key-1", "Plaintext": "#0" }), encrypted),
         rejected(
             succeeded((3, 4), "ReEncrypt", reencrypt, Value::Null),
             "NotFoundException",
@@ -170,15 +119,6 @@ fn destination_keys_and_managed_aliases_are_not_violations() {
     ];
     assert_holds("decryptable", calls);
     let aliases = json!({ "Aliases": [{ "AliasName": "alias/aws/s3" }], "Truncated": false });
-    let first_use = Call {
-        input: json!({ "KeyId": "alias/aws/s3" }),
-        ..describe_key((3, 4), "k", "Enabled")
-    };
-    assert_holds(
-        "linearizable",
-        vec![
-            succeeded((1, 2), "ListAliases", json!({}), aliases),
-            first_use,
-        ],
-    );
+    let first_use = Call { input: json!({ "KeyId": "alias/aws/s3" }), ..describe_key((3, 4), "k", "Enabled") };
+    assert_holds("linearizable", vec![succeeded((1, 2), "ListAliases", json!({}), aliases), first_use]);
 }

@@ -39,36 +39,20 @@ fn put_policy(span: (u64, u64), allows_guest: bool) -> Call {
         statements.push(allow(GUEST, "kms:Encrypt"));
     }
     let policy = json!({ "Version": "2012-10-17", "Statement": statements }).to_string();
-    succeeded(
-        span,
-        "PutKeyPolicy",
-        json!({ "KeyId": KEY, "Policy": policy }),
-        Value::Null,
-    )
+    succeeded(span, "PutKeyPolicy", json!({ "KeyId": KEY, "Policy": policy }), Value::Null)
 }
 
 fn create_grant(span: (u64, u64), grant: &str) -> Call {
-    let input =
-        json!({ "KeyId": KEY, "GranteePrincipal": root_arn(GUEST), "Operations": ["Encrypt"] });
+    let input = json!({ "KeyId": KEY, "GranteePrincipal": root_arn(GUEST), "Operations": ["Encrypt"] });
     succeeded(span, "CreateGrant", input, json!({ "GrantId": grant }))
 }
 
 fn revoke_grant(span: (u64, u64), grant: &str) -> Call {
-    succeeded(
-        span,
-        "RevokeGrant",
-        json!({ "KeyId": KEY, "GrantId": grant }),
-        Value::Null,
-    )
+    succeeded(span, "RevokeGrant", json!({ "KeyId": KEY, "GrantId": grant }), Value::Null)
 }
 
 fn guest_encrypt(span: (u64, u64)) -> Call {
-    let mut call = succeeded(
-        span,
-        "Encrypt",
-        json!({ "KeyId": arn(KEY) }),
-        json!({ "KeyId": arn(KEY) }),
-    );
+    let mut call = succeeded(span, "Encrypt", json!({ "KeyId": arn(KEY) }), json!({ "KeyId": arn(KEY) }));
     call.caller = Some(GUEST.to_owned());
     by_client(1, call)
 }
@@ -79,103 +63,41 @@ const CHECKER: &str = "authorization-order";
 /// change.
 #[test]
 fn a_replaced_policy_no_longer_authorizes() {
-    let calls = |later_calls: Vec<Call>| {
-        [
-            vec![create_key((1, 2), KEY), open_policy((3, 4))],
-            later_calls,
-        ]
-        .concat()
-    };
+    let calls = |later_calls: Vec<Call>| [vec![create_key((1, 2), KEY), open_policy((3, 4))], later_calls].concat();
     assert_holds(CHECKER, calls(vec![guest_encrypt((5, 6))]));
     // The policy change overlaps the guest's call, so the call may have come first.
-    assert_holds(
-        CHECKER,
-        calls(vec![owner_only_policy((5, 9)), guest_encrypt((8, 10))]),
-    );
-    assert_fails(
-        CHECKER,
-        calls(vec![owner_only_policy((5, 6)), guest_encrypt((7, 8))]),
-        &[0, 2, 3],
-    );
-    assert_holds(
-        CHECKER,
-        calls(vec![
-            unknown(owner_only_policy((5, 6))),
-            guest_encrypt((7, 8)),
-        ]),
-    );
+    assert_holds(CHECKER, calls(vec![owner_only_policy((5, 9)), guest_encrypt((8, 10))]));
+    assert_fails(CHECKER, calls(vec![owner_only_policy((5, 6)), guest_encrypt((7, 8))]), &[0, 2, 3]);
+    assert_holds(CHECKER, calls(vec![unknown(owner_only_policy((5, 6))), guest_encrypt((7, 8))]));
     // The policy that allows the guest again has an unknown outcome, so it may be active.
-    assert_holds(
-        CHECKER,
-        calls(vec![
-            owner_only_policy((5, 6)),
-            unknown(open_policy((7, 8))),
-            guest_encrypt((9, 10)),
-        ]),
-    );
+    assert_holds(CHECKER, calls(vec![owner_only_policy((5, 6)), unknown(open_policy((7, 8))), guest_encrypt((9, 10))]));
     let denied = rejected(guest_encrypt((7, 8)), "AccessDeniedException", "no");
     assert_holds(CHECKER, calls(vec![owner_only_policy((5, 6)), denied]));
     // A local read may be authorized by a stale policy, so this checker ignores it.
     let weak_read = local_read(2, guest_encrypt((7, 8)));
-    assert_eq!(
-        run_checker(CHECKER, calls(vec![owner_only_policy((5, 6)), weak_read])).verdict,
-        CheckVerdict::Unknown
-    );
+    assert_eq!(run_checker(CHECKER, calls(vec![owner_only_policy((5, 6)), weak_read])).verdict, CheckVerdict::Unknown);
 }
 
 /// Catches an undetected call after the only grant was revoked, and a reported call that another grant still allows.
 #[test]
 fn a_revoked_grant_no_longer_authorizes() {
-    let calls = |later_calls: Vec<Call>| {
-        [
-            vec![create_key((1, 2), KEY), create_grant((3, 4), "g1")],
-            later_calls,
-        ]
-        .concat()
-    };
+    let calls =
+        |later_calls: Vec<Call>| [vec![create_key((1, 2), KEY), create_grant((3, 4), "g1")], later_calls].concat();
     assert_holds(CHECKER, calls(vec![guest_encrypt((5, 6))]));
     // The revocation overlaps the guest's call, so the call may have come first.
-    assert_holds(
-        CHECKER,
-        calls(vec![revoke_grant((5, 7), "g1"), guest_encrypt((6, 8))]),
-    );
-    assert_fails(
-        CHECKER,
-        calls(vec![revoke_grant((5, 6), "g1"), guest_encrypt((7, 8))]),
-        &[0, 2, 3],
-    );
+    assert_holds(CHECKER, calls(vec![revoke_grant((5, 7), "g1"), guest_encrypt((6, 8))]));
+    assert_fails(CHECKER, calls(vec![revoke_grant((5, 6), "g1"), guest_encrypt((7, 8))]), &[0, 2, 3]);
     // Another grant allows the call, or may allow it.
+    assert_holds(CHECKER, calls(vec![create_grant((5, 6), "g2"), revoke_grant((7, 8), "g1"), guest_encrypt((9, 10))]));
     assert_holds(
         CHECKER,
-        calls(vec![
-            create_grant((5, 6), "g2"),
-            revoke_grant((7, 8), "g1"),
-            guest_encrypt((9, 10)),
-        ]),
-    );
-    assert_holds(
-        CHECKER,
-        calls(vec![
-            revoke_grant((5, 6), "g1"),
-            unknown(create_grant((7, 8), "g2")),
-            guest_encrypt((9, 10)),
-        ]),
+        calls(vec![revoke_grant((5, 6), "g1"), unknown(create_grant((7, 8), "g2")), guest_encrypt((9, 10))]),
     );
     // A revocation with an unknown outcome may not have happened.
-    assert_holds(
-        CHECKER,
-        calls(vec![
-            unknown(revoke_grant((5, 6), "g1")),
-            guest_encrypt((7, 8)),
-        ]),
-    );
+    assert_holds(CHECKER, calls(vec![unknown(revoke_grant((5, 6), "g1")), guest_encrypt((7, 8))]));
     // The history lacks the key's creation, so the key may have other grants.
-    let calls = vec![
-        owner_only_policy((1, 2)),
-        create_grant((3, 4), "g1"),
-        revoke_grant((5, 6), "g1"),
-        guest_encrypt((7, 8)),
-    ];
+    let calls =
+        vec![owner_only_policy((1, 2)), create_grant((3, 4), "g1"), revoke_grant((5, 6), "g1"), guest_encrypt((7, 8))];
     assert_ne!(run_checker(CHECKER, calls).verdict, CheckVerdict::False);
 }
 
@@ -202,8 +124,7 @@ fn a_deny_for_everybody_applies_to_the_owner() {
 fn a_denied_role_is_reported_by_the_checker_of_its_read_mode() {
     let deny = json!({ "Effect": "Deny", "Principal": { "AWS": "arn:aws:iam::000000000000:role/app" }, "Action": "kms:*", "Resource": "*" });
     let allow = json!({ "Effect": "Allow", "Principal": "*", "Action": "kms:*", "Resource": "*" });
-    let input =
-        json!({ "KeyId": KEY, "Policy": json!({ "Statement": [allow, deny] }).to_string() });
+    let input = json!({ "KeyId": KEY, "Policy": json!({ "Statement": [allow, deny] }).to_string() });
     let history = |role: &str, read_mode: &'static str| Experiment {
         calls: vec![
             create_key((0, 1), KEY),
@@ -218,20 +139,9 @@ fn a_denied_role_is_reported_by_the_checker_of_its_read_mode() {
         ..Experiment::default()
     };
     let violations = |role, read_mode| {
-        checker_by_name("authorization-order")
-            .unwrap()
-            .check(&history(role, read_mode))
-            .findings
-            .len()
+        checker_by_name("authorization-order").unwrap().check(&history(role, read_mode)).findings.len()
     };
-    assert_eq!(
-        [
-            violations("app", "lease"),
-            violations("other", "lease"),
-            violations("app", "local")
-        ],
-        [1, 0, 0]
-    );
+    assert_eq!([violations("app", "lease"), violations("other", "lease"), violations("app", "local")], [1, 0, 0]);
     // A local read counts as stale instead. Its age is the time from the end of PutKeyPolicy (20) to its start (50).
     let ages = |role| crate::stale_read_ages(&history(role, "local"));
     assert_eq!([ages("app"), ages("other")], [Some(vec![30]), Some(vec![])]);

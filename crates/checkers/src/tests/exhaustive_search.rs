@@ -24,10 +24,7 @@ fn random_spec(rng: &mut TestRng) -> Spec {
     match rng.below(4) {
         0 => Spec::register(UNOBSERVED),
         3 => Spec::register(EMPTY),
-        1 => Spec::Register {
-            initial: EMPTY,
-            vanishing: [1].into(),
-        },
+        1 => Spec::Register { initial: EMPTY, vanishing: [1].into() },
         _ => Spec::machine(&["a", "b", "c"], 0b1, &[(0b10, 0b100)]),
     }
 }
@@ -36,12 +33,10 @@ fn random_spec(rng: &mut TestRng) -> Spec {
 fn random_effect(rng: &mut TestRng, spec: &Spec) -> Effect {
     match spec {
         // This register has only the operations for which the search has shortcuts.
-        _ if *spec == Spec::register(EMPTY) => {
-            match (rng.below(2), ObjectState::try_from(rng.below(4)).unwrap()) {
-                (0, value) => Effect::Access(Precondition::Is(value), None),
-                (_, value) => Effect::Access(Precondition::Any, Some(value)),
-            }
-        }
+        _ if *spec == Spec::register(EMPTY) => match (rng.below(2), ObjectState::try_from(rng.below(4)).unwrap()) {
+            (0, value) => Effect::Access(Precondition::Is(value), None),
+            (_, value) => Effect::Access(Precondition::Any, Some(value)),
+        },
         Spec::Register { .. } if rng.below(20) == 0 => Effect::UNKNOWN_WRITE,
         Spec::Machine { .. } => {
             let random_states = |rng: &mut TestRng| u16::try_from(1 + rng.below(7)).unwrap();
@@ -76,8 +71,7 @@ fn random_history(rng: &mut TestRng, spec: &Spec) -> Vec<SearchEntry> {
         // Session 0 stands for no session.
         let session = usize::try_from(rng.below(4)).unwrap();
         let weak = effect.is_read_only() && rng.below(3) == 0;
-        let after = (call > 0 && rng.below(6) == 0)
-            .then(|| usize::try_from(rng.below(call as u64)).unwrap());
+        let after = (call > 0 && rng.below(6) == 0).then(|| usize::try_from(rng.below(call as u64)).unwrap());
         SearchEntry {
             call,
             start: if weak { 0 } else { start },
@@ -95,9 +89,7 @@ fn random_history(rng: &mut TestRng, spec: &Spec) -> Vec<SearchEntry> {
 fn must_precede(first: &SearchEntry, second: &SearchEntry) -> bool {
     let Some(end) = first.end else { return false };
     let in_session = match (first.session, second.session) {
-        (Some((session, _)), Some((other_session, called))) => {
-            session == other_session && end < called
-        }
+        (Some((session, _)), Some((other_session, called))) => session == other_session && end < called,
         _ => false,
     };
     end < second.start || in_session || second.after.contains(&first.call)
@@ -105,12 +97,7 @@ fn must_precede(first: &SearchEntry, second: &SearchEntry) -> bool {
 
 /// Returns whether a valid order exists, by trying every order of every subset of the pending operations together with
 /// the completed ones.
-fn has_order(
-    spec: &Spec,
-    entries: &[SearchEntry],
-    ordered: &mut Vec<usize>,
-    state: ObjectState,
-) -> bool {
+fn has_order(spec: &Spec, entries: &[SearchEntry], ordered: &mut Vec<usize>, state: ObjectState) -> bool {
     let remaining = || (0..entries.len()).filter(|number| !ordered.contains(number));
     if remaining().all(|number| entries[number].end.is_none()) {
         return true;
@@ -118,8 +105,7 @@ fn has_order(
     let next: Vec<usize> = remaining()
         .filter(|number| {
             let mut others = remaining();
-            others
-                .all(|other| other == *number || !must_precede(&entries[other], &entries[*number]))
+            others.all(|other| other == *number || !must_precede(&entries[other], &entries[*number]))
         })
         .collect();
     next.into_iter().any(|number| {
@@ -178,15 +164,8 @@ fn the_search_agrees_with_an_exhaustive_search() {
         }
         let order_exists = has_order(&spec, &entries, &mut Vec::new(), spec.initial());
         let result = search(&spec, &entries, &mut STEPS_MAX.clone());
-        let expected_result = if order_exists {
-            SearchResult::OrderFound
-        } else {
-            SearchResult::NoOrder
-        };
-        assert_eq!(
-            result, expected_result,
-            "seed {seed}: {spec:?} {entries:#?}"
-        );
+        let expected_result = if order_exists { SearchResult::OrderFound } else { SearchResult::NoOrder };
+        assert_eq!(result, expected_result, "seed {seed}: {spec:?} {entries:#?}");
         counts[usize::from(order_exists)] += 1;
         if !order_exists {
             // The shrunk history must still be a counterexample.
@@ -208,11 +187,7 @@ fn the_search_agrees_with_an_exhaustive_search() {
             };
             let mut reads = subset.iter().filter(|entry| entry.effect.is_read_only());
             // Several reads that end at the same time may be wrong only in combination.
-            assert!(
-                !reads.any(|read| has_unique_end(read) && unneeded(read)),
-                "{}",
-                context()
-            );
+            assert!(!reads.any(|read| has_unique_end(read) && unneeded(read)), "{}", context());
         }
     }
     assert!(counts.iter().all(|count| *count > 5_000), "{counts:?}");
@@ -240,8 +215,5 @@ fn a_search_stops_at_its_step_limit() {
     let mut entries: Vec<SearchEntry> = (0..12).map(write).collect();
     entries.push(entry(12, Effect::Access(Precondition::Is(99), None)));
     assert_eq!(search(&spec, &entries, &mut 1_000), SearchResult::GaveUp);
-    assert_eq!(
-        search(&spec, &entries, &mut STEPS_MAX.clone()),
-        SearchResult::NoOrder
-    );
+    assert_eq!(search(&spec, &entries, &mut STEPS_MAX.clone()), SearchResult::NoOrder);
 }

@@ -26,12 +26,7 @@ struct PlannedCall {
 }
 
 /// Returns the calls of [`calls_in_effect_order`], ordered by start time.
-pub(super) fn history(
-    seed: u64,
-    call_count: usize,
-    key_count: usize,
-    unknown_percent: u64,
-) -> Vec<Call> {
+pub(super) fn history(seed: u64, call_count: usize, key_count: usize, unknown_percent: u64) -> Vec<Call> {
     let mut calls = calls_in_effect_order(seed, call_count, key_count, unknown_percent);
     calls.sort_by_key(|call| call.start_us);
     calls
@@ -39,19 +34,13 @@ pub(super) fn history(
 
 /// Returns random calls to a service that executes each call at one instant, in the order in which they take effect.
 /// `unknown_percent` of them have an unknown outcome, and take effect immediately, late or never.
-fn calls_in_effect_order(
-    seed: u64,
-    call_count: usize,
-    key_count: usize,
-    unknown_percent: u64,
-) -> Vec<Call> {
+fn calls_in_effect_order(seed: u64, call_count: usize, key_count: usize, unknown_percent: u64) -> Vec<Call> {
     const CLIENTS: usize = 8;
     let mut rng = TestRng::new(seed);
     let mut idle_from = [0_u64; CLIENTS];
     // Create the keys first, one after another.
-    let mut calls: Vec<Call> = (0..key_count)
-        .map(|key| create_key((2 * key as u64, 2 * key as u64 + 1), &format!("k{key}")))
-        .collect();
+    let mut calls: Vec<Call> =
+        (0..key_count).map(|key| create_key((2 * key as u64, 2 * key as u64 + 1), &format!("k{key}"))).collect();
     let keys_created_at = 2 * key_count as u64;
     idle_from.fill(keys_created_at);
     let mut planned = Vec::new();
@@ -89,21 +78,12 @@ fn calls_in_effect_order(
             let delays = [0, rng.below(2_000), NEVER];
             delay = delays[usize::try_from(rng.below(3)).unwrap()];
         }
-        planned.push(PlannedCall {
-            call,
-            at: effect_at + delay,
-        });
+        planned.push(PlannedCall { call, at: effect_at + delay });
     }
     planned.sort_by_key(|planned| planned.at);
     // Execute the calls in the order in which they take effect, to obtain their responses.
-    let new_key = |key: usize| Key {
-        state: "Enabled",
-        description: format!("k{key}"),
-        tag: None,
-    };
-    let mut service: BTreeMap<String, Key> = (0..key_count)
-        .map(|key| (format!("k{key}"), new_key(key)))
-        .collect();
+    let new_key = |key: usize| Key { state: "Enabled", description: format!("k{key}"), tag: None };
+    let mut service: BTreeMap<String, Key> = (0..key_count).map(|key| (format!("k{key}"), new_key(key))).collect();
     for PlannedCall { mut call, at } in planned {
         if at < NEVER {
             take_effect(&mut service, &mut call);
@@ -122,11 +102,7 @@ fn take_effect(service: &mut BTreeMap<String, Key>, call: &mut Call) {
     match call.operation.as_str() {
         "DisableKey" => key.state = "Disabled",
         "EnableKey" => key.state = "Enabled",
-        "TagResource" => {
-            key.tag = call.input["Tags"][0]["TagValue"]
-                .as_str()
-                .map(str::to_owned)
-        }
+        "TagResource" => key.tag = call.input["Tags"][0]["TagValue"].as_str().map(str::to_owned),
         "UpdateKeyDescription" => {
             key.description = call.input["Description"].as_str().unwrap().to_owned();
         }
@@ -181,35 +157,21 @@ fn the_counterexample_includes_the_wrong_read() {
         let (call_count, key_count, unknown_percent) = (120, 1, seed % 10);
         let mut calls = history(seed, call_count, key_count, unknown_percent);
         // Flip the key state that one read returned.
-        let is_read = |call: &Call| {
-            call.operation == "DescribeKey" && matches!(call.outcome, Outcome::Done(_))
-        };
-        let reads: Vec<usize> = (0..calls.len())
-            .filter(|index| is_read(&calls[*index]))
-            .collect();
+        let is_read = |call: &Call| call.operation == "DescribeKey" && matches!(call.outcome, Outcome::Done(_));
+        let reads: Vec<usize> = (0..calls.len()).filter(|index| is_read(&calls[*index])).collect();
         let corrupted = reads[reads.len() * 2 / 3];
         let Outcome::Done(response) = &mut calls[corrupted].outcome else {
             unreachable!("`reads` has only successful calls")
         };
         let state = &mut response["KeyMetadata"]["KeyState"];
-        *state = json!(if state == "Enabled" {
-            "Disabled"
-        } else {
-            "Enabled"
-        });
+        *state = json!(if state == "Enabled" { "Disabled" } else { "Enabled" });
         // A concurrent write may explain the flipped state, so not every seed has a violation.
         let experiment = experiment(calls);
         for checker in ["linearizable", "linearizable-all", "durable"] {
             let result = checker_by_name(checker).unwrap().check(&experiment);
             for violation in &result.findings {
-                assert!(
-                    violation.calls.contains(&corrupted),
-                    "seed {seed}: {violation:#?}"
-                );
-                assert!(
-                    super::super::is_self_contained(&experiment, violation),
-                    "{violation:#?}"
-                );
+                assert!(violation.calls.contains(&corrupted), "seed {seed}: {violation:#?}");
+                assert!(super::super::is_self_contained(&experiment, violation), "{violation:#?}");
                 assert!(violation.calls.len() < 9, "{violation:#?}");
                 violation_count += 1;
             }
@@ -227,9 +189,9 @@ fn a_lagging_node_passes_unless_its_reads_go_back() {
         let mut calls = calls_in_effect_order(seed, call_count, key_count, unknown_percent);
         let ended_us = calls.iter().filter_map(|call| call.end_us).max().unwrap();
         // After all calls have ended, a lagging node returns the result of each read again, in the same order.
-        let reads = calls.iter().filter(|call| {
-            call.operation == "ListResourceTags" && matches!(call.outcome, Outcome::Done(_))
-        });
+        let reads = calls
+            .iter()
+            .filter(|call| call.operation == "ListResourceTags" && matches!(call.outcome, Outcome::Done(_)));
         let replay = |(at, call): (u64, &Call)| Call {
             start_us: ended_us + 10 * at,
             end_us: Some(ended_us + 10 * at + 1),
@@ -248,11 +210,7 @@ fn a_lagging_node_passes_unless_its_reads_go_back() {
         calls.push(read(end + 2, Some("new")));
         assert_holds("monotonic-reads", calls.clone());
         calls.push(read(end + 4, None));
-        assert_eq!(
-            run_checker("monotonic-reads", calls).verdict,
-            CheckVerdict::False,
-            "seed {seed}"
-        );
+        assert_eq!(run_checker("monotonic-reads", calls).verdict, CheckVerdict::False, "seed {seed}");
     }
 }
 
@@ -280,22 +238,10 @@ fn a_violation_after_an_undecided_window_is_found() {
     calls.extend((1..=40).map(|key| alias_call((10, 100), "UpdateAlias", key)));
     calls.push(alias_call((200, 201), "UpdateAlias", 41));
     let response = json!({ "KeyId": arn("k1") });
-    calls.push(succeeded(
-        (202, 203),
-        "Encrypt",
-        json!({ "KeyId": "alias/a" }),
-        response,
-    ));
-    calls.extend([
-        tag_key((204, 205), "k", "new"),
-        list_tags((206, 207), "k", None),
-    ]);
+    calls.push(succeeded((202, 203), "Encrypt", json!({ "KeyId": "alias/a" }), response));
+    calls.extend([tag_key((204, 205), "k", "new"), list_tags((206, 207), "k", None)]);
     let result = run_checker("linearizable", calls);
     let offenders = result.findings.iter().map(|violation| violation.offender);
-    assert_eq!(
-        Vec::from_iter(offenders),
-        [Some(44), Some(42)],
-        "{result:#?}"
-    );
+    assert_eq!(Vec::from_iter(offenders), [Some(44), Some(42)], "{result:#?}");
     assert!(result.about.contains("step limit"), "{}", result.about);
 }

@@ -34,11 +34,7 @@ fn key_state_changes_are_checked() {
     let mut deleted = lifecycle();
     deleted.push(key_call((15, 16), "ScheduleKeyDeletion", KEY));
     let not_found = format!("Key '{}' does not exist", arn(KEY));
-    deleted.push(rejected(
-        key_call((17, 18), "DescribeKey", KEY),
-        "NotFoundException",
-        &not_found,
-    ));
+    deleted.push(rejected(key_call((17, 18), "DescribeKey", KEY), "NotFoundException", &not_found));
     assert_holds("linearizable", deleted.clone());
     deleted.push(describe_key((19, 20), KEY, "PendingDeletion"));
     assert_eq!(
@@ -68,10 +64,7 @@ fn concurrent_calls_may_take_effect_in_either_order() {
 #[test]
 fn a_call_with_an_unknown_outcome_takes_effect_late_or_never() {
     let calls = |states: &[&str]| {
-        let mut calls = vec![
-            create_key((1, 2), KEY),
-            unknown(by_client(1, key_call((3, 4), "DisableKey", KEY))),
-        ];
+        let mut calls = vec![create_key((1, 2), KEY), unknown(by_client(1, key_call((3, 4), "DisableKey", KEY)))];
         for (nth, state) in (5..).zip(states) {
             calls.push(describe_key((nth * 10, nth * 10 + 1), KEY, state));
         }
@@ -79,11 +72,7 @@ fn a_call_with_an_unknown_outcome_takes_effect_late_or_never() {
     };
     assert_holds("linearizable", calls(&["Enabled", "Enabled"]));
     assert_holds("linearizable", calls(&["Enabled", "Disabled", "Disabled"]));
-    assert_fails(
-        "linearizable",
-        calls(&["Disabled", "Enabled"]),
-        &[0, 1, 2, 3],
-    );
+    assert_fails("linearizable", calls(&["Disabled", "Enabled"]), &[0, 1, 2, 3]);
 }
 
 /// Catches errors that are not treated as reads of the state that caused them.
@@ -92,20 +81,10 @@ fn errors_count_as_reads() {
     let message = format!("{} is disabled.", arn(KEY));
     let encrypt = |span| key_call(span, "Encrypt", KEY);
     let rejection = |span| rejected(encrypt(span), "DisabledException", &message);
-    let calls = |last: Call| {
-        vec![
-            create_key((1, 2), KEY),
-            key_call((3, 4), "DisableKey", KEY),
-            last,
-        ]
-    };
+    let calls = |last: Call| vec![create_key((1, 2), KEY), key_call((3, 4), "DisableKey", KEY), last];
     assert_holds("linearizable", calls(rejection((5, 6))));
     assert_fails("linearizable", calls(encrypt((5, 6))), &[0, 1, 2]);
-    assert_fails(
-        "linearizable",
-        vec![create_key((1, 2), KEY), rejection((5, 6))],
-        &[0, 1],
-    );
+    assert_fails("linearizable", vec![create_key((1, 2), KEY), rejection((5, 6))], &[0, 1]);
     // This error reveals nothing about the key's state.
     let denied = rejected(encrypt((5, 6)), "AccessDeniedException", "no");
     assert_holds("linearizable", calls(denied));
@@ -135,11 +114,7 @@ fn registers_hold_what_was_written() {
             unreachable!("`describe_key` returns a successful call")
         };
         response["KeyMetadata"]["Description"] = json!(observed);
-        vec![
-            create_key((1, 2), KEY),
-            succeeded((3, 4), "UpdateKeyDescription", input, Value::Null),
-            read,
-        ]
+        vec![create_key((1, 2), KEY), succeeded((3, 4), "UpdateKeyDescription", input, Value::Null), read]
     };
     assert_holds("linearizable", describing("new"));
     // `create_key` uses the key ID as the initial description.
@@ -150,21 +125,11 @@ fn registers_hold_what_was_written() {
 #[test]
 fn alias_targets_and_existence_are_checked() {
     let set_alias = |span, operation: &str, target: &str| {
-        succeeded(
-            span,
-            operation,
-            json!({ "AliasName": "alias/a", "TargetKeyId": target }),
-            Value::Null,
-        )
+        succeeded(span, operation, json!({ "AliasName": "alias/a", "TargetKeyId": target }), Value::Null)
     };
     let resolve_alias = |span, target: &str| {
         let metadata = json!({ "KeyId": target, "KeyState": "Enabled", "Description": target });
-        succeeded(
-            span,
-            "DescribeKey",
-            json!({ "KeyId": "alias/a" }),
-            json!({ "KeyMetadata": metadata }),
-        )
+        succeeded(span, "DescribeKey", json!({ "KeyId": "alias/a" }), json!({ "KeyMetadata": metadata }))
     };
     let after_alias_update = |last: Call| {
         vec![
@@ -176,85 +141,37 @@ fn alias_targets_and_existence_are_checked() {
         ]
     };
     // The alias must resolve to its new target.
-    assert_holds(
-        "linearizable",
-        after_alias_update(resolve_alias((9, 10), "k2")),
-    );
-    assert_fails(
-        "linearizable",
-        after_alias_update(resolve_alias((9, 10), KEY)),
-        &[2, 3, 4],
-    );
+    assert_holds("linearizable", after_alias_update(resolve_alias((9, 10), "k2")));
+    assert_fails("linearizable", after_alias_update(resolve_alias((9, 10), KEY)), &[2, 3, 4]);
     // Creating the alias again must fail.
-    let already_exists = format!(
-        "An alias with the name {} already exists",
-        "arn:aws:kms:us-east-1:0:alias/a"
-    );
+    let already_exists = format!("An alias with the name {} already exists", "arn:aws:kms:us-east-1:0:alias/a");
     let create_again = |span| set_alias(span, "CreateAlias", KEY);
     assert_holds(
         "linearizable",
-        after_alias_update(rejected(
-            create_again((9, 10)),
-            "AlreadyExistsException",
-            &already_exists,
-        )),
+        after_alias_update(rejected(create_again((9, 10)), "AlreadyExistsException", &already_exists)),
     );
-    assert_fails(
-        "linearizable",
-        after_alias_update(create_again((9, 10))),
-        &[3, 4],
-    );
+    assert_fails("linearizable", after_alias_update(create_again((9, 10))), &[3, 4]);
     // A complete listing must include the alias.
     let listed = |aliases: Value| {
-        succeeded(
-            (9, 10),
-            "ListAliases",
-            json!({}),
-            json!({ "Aliases": aliases, "Truncated": false }),
-        )
+        succeeded((9, 10), "ListAliases", json!({}), json!({ "Aliases": aliases, "Truncated": false }))
     };
     let entry = |target: &str| json!([{ "AliasName": "alias/a", "TargetKeyId": target }]);
     assert_holds("linearizable", after_alias_update(listed(entry("k2"))));
-    assert_fails(
-        "linearizable",
-        after_alias_update(listed(json!([]))),
-        &[3, 4],
-    );
+    assert_fails("linearizable", after_alias_update(listed(json!([]))), &[3, 4]);
 }
 
 /// Catches grants that are not modeled.
 #[test]
 fn a_revoked_grant_must_not_be_listed() {
-    let granted = succeeded(
-        (3, 4),
-        "CreateGrant",
-        json!({ "KeyId": KEY }),
-        json!({ "GrantId": "g" }),
-    );
-    let revoked = succeeded(
-        (5, 6),
-        "RevokeGrant",
-        json!({ "KeyId": KEY, "GrantId": "g" }),
-        Value::Null,
-    );
+    let granted = succeeded((3, 4), "CreateGrant", json!({ "KeyId": KEY }), json!({ "GrantId": "g" }));
+    let revoked = succeeded((5, 6), "RevokeGrant", json!({ "KeyId": KEY, "GrantId": "g" }), Value::Null);
     let listed = |grants: Value| {
         let response = json!({ "Grants": grants, "Truncated": false });
         succeeded((7, 8), "ListGrants", json!({ "KeyId": KEY }), response)
     };
-    let calls = |last: Call| {
-        vec![
-            create_key((1, 2), KEY),
-            granted.clone(),
-            revoked.clone(),
-            last,
-        ]
-    };
+    let calls = |last: Call| vec![create_key((1, 2), KEY), granted.clone(), revoked.clone(), last];
     assert_holds("linearizable", calls(listed(json!([]))));
-    assert_fails(
-        "linearizable",
-        calls(listed(json!([{ "GrantId": "g" }]))),
-        &[1, 2, 3],
-    );
+    assert_fails("linearizable", calls(listed(json!([{ "GrantId": "g" }]))), &[1, 2, 3]);
 }
 
 /// Catches a `linearizable` checker that includes weak reads, and a `linearizable-all` checker that omits them.
@@ -280,10 +197,7 @@ fn acknowledged_writes_must_be_visible_at_the_end() {
     };
     assert_holds("durable", calls("2"));
     assert_fails("durable", calls("1"), &[1, 3, 4]);
-    assert_eq!(
-        run_checker("durable", vec![tag_key((3, 4), KEY, "1")]).verdict,
-        CheckVerdict::Unknown
-    );
+    assert_eq!(run_checker("durable", vec![tag_key((3, 4), KEY, "1")]).verdict, CheckVerdict::Unknown);
 }
 
 /// Catches a checker that expects an order across Regions. A primary and its replica have independent states, which can
@@ -291,19 +205,11 @@ fn acknowledged_writes_must_be_visible_at_the_end() {
 #[test]
 fn a_primary_and_its_replica_have_independent_states() {
     let key = "mrk-1";
-    let describe_replica = |span, state| Call {
-        region: "eu-west-1".to_owned(),
-        ..describe_key(span, key, state)
-    };
+    let describe_replica = |span, state| Call { region: "eu-west-1".to_owned(), ..describe_key(span, key, state) };
     let calls = |last: Call| {
         vec![
             create_key((1, 2), key),
-            succeeded(
-                (3, 4),
-                "ReplicateKey",
-                json!({ "KeyId": key, "ReplicaRegion": "eu-west-1" }),
-                Value::Null,
-            ),
+            succeeded((3, 4), "ReplicateKey", json!({ "KeyId": key, "ReplicaRegion": "eu-west-1" }), Value::Null),
             describe_replica((5, 6), "Creating"),
             describe_replica((7, 8), "Enabled"),
             key_call((9, 10), "DisableKey", key),
@@ -313,15 +219,8 @@ fn a_primary_and_its_replica_have_independent_states() {
     assert_holds("linearizable", calls(describe_replica((11, 12), "Enabled")));
     // Only a move of the primary makes a key `Updating`.
     let updating = calls(describe_replica((11, 12), "Updating"));
-    assert_eq!(
-        run_checker("linearizable", updating).verdict,
-        CheckVerdict::False
-    );
-    assert_fails(
-        "linearizable",
-        calls(describe_replica((11, 12), "Creating")),
-        &[3, 5],
-    );
+    assert_eq!(run_checker("linearizable", updating).verdict, CheckVerdict::False);
+    assert_fails("linearizable", calls(describe_replica((11, 12), "Creating")), &[3, 5]);
 }
 
 /// Catches an unknown operation, member or error that passes as checked, and a checked response that is counted.
@@ -329,24 +228,11 @@ fn a_primary_and_its_replica_have_independent_states() {
 fn unchecked_responses_are_counted() {
     let mut experiment = experiment(vec![
         create_key((1, 2), KEY),
-        succeeded(
-            (3, 4),
-            "GenerateRandom",
-            json!({}),
-            json!({ "Plaintext": "#1" }),
-        ),
+        succeeded((3, 4), "GenerateRandom", json!({}), json!({ "Plaintext": "#1" })),
         succeeded((5, 6), "GenerateRandom", json!({}), json!({ "Luck": 7 })),
         succeeded((7, 8), "Teleport", json!({}), json!({})),
-        rejected(
-            key_call((9, 10), "RotateKeyOnDemand", KEY),
-            "ConflictException",
-            "",
-        ),
-        rejected(
-            key_call((11, 12), "RotateKeyOnDemand", KEY),
-            "NewException",
-            "",
-        ),
+        rejected(key_call((9, 10), "RotateKeyOnDemand", KEY), "ConflictException", ""),
+        rejected(key_call((11, 12), "RotateKeyOnDemand", KEY), "NewException", ""),
         key_call((13, 14), "Encrypt", "alias/app"),
     ]);
     crate::run_checkers(&crate::CHECKERS, &mut experiment, Default::default());
@@ -360,10 +246,7 @@ fn unchecked_responses_are_counted() {
 /// Catches a violation that does not begin with its plain sentence, or that names the wrong write, time or fault.
 #[test]
 fn a_violation_begins_with_a_plain_sentence() {
-    let stale = Call {
-        node: Some(1),
-        ..key_call((4_100_000, 4_200_000), "Decrypt", KEY)
-    };
+    let stale = Call { node: Some(1), ..key_call((4_100_000, 4_200_000), "Decrypt", KEY) };
     let disable = key_call((3_800_000, 3_900_000), "DisableKey", KEY);
     let mut experiment = experiment(vec![create_key((1, 2), KEY), disable, stale]);
     experiment.faults.push(crate::experiment::FaultWindow {
@@ -385,34 +268,15 @@ fn a_violation_begins_with_a_plain_sentence() {
 #[test]
 fn nothing_happens_before_its_date() {
     let response = json!({ "KeyState": "PendingDeletion", "DeletionDate": 2_000 });
-    let deletion = succeeded(
-        (3, 4),
-        "ScheduleKeyDeletion",
-        json!({ "KeyId": KEY }),
-        response,
-    );
-    let import = succeeded(
-        (3, 4),
-        "ImportKeyMaterial",
-        json!({ "KeyId": KEY, "ValidTo": 2_000 }),
-        json!({}),
-    );
-    for (write, read) in [
-        (deletion, list_keys((5, 6), &[])),
-        (import, describe_key((5, 6), KEY, "PendingImport")),
-    ] {
+    let deletion = succeeded((3, 4), "ScheduleKeyDeletion", json!({ "KeyId": KEY }), response);
+    let import = succeeded((3, 4), "ImportKeyMaterial", json!({ "KeyId": KEY, "ValidTo": 2_000 }), json!({}));
+    for (write, read) in [(deletion, list_keys((5, 6), &[])), (import, describe_key((5, 6), KEY, "PendingImport"))] {
         let mut experiment = experiment(vec![create_key((1, 2), KEY), write, read]);
         let verdicts = [Some(1_999_999), Some(2_000_000), None].map(|clock_reached_ms| {
             experiment.clock_reached_ms = clock_reached_ms;
-            checker_by_name("linearizable")
-                .unwrap()
-                .check(&experiment)
-                .verdict
+            checker_by_name("linearizable").unwrap().check(&experiment).verdict
         });
-        assert_eq!(
-            verdicts,
-            [CheckVerdict::False, CheckVerdict::True, CheckVerdict::True]
-        );
+        assert_eq!(verdicts, [CheckVerdict::False, CheckVerdict::True, CheckVerdict::True]);
     }
 }
 
@@ -420,33 +284,20 @@ fn nothing_happens_before_its_date() {
 /// only the serving node may know.
 #[test]
 fn a_committed_use_is_never_forgotten() {
-    let on_node = |node, call| Call {
-        node: Some(node),
-        ..call
-    };
+    let on_node = |node, call| Call { node: Some(node), ..call };
     let last_use = |span, node, usage: Value| {
         let response = json!({ "KeyLastUsage": usage });
-        on_node(
-            node,
-            succeeded(span, "GetKeyLastUsage", json!({ "KeyId": KEY }), response),
-        )
+        on_node(node, succeeded(span, "GetKeyLastUsage", json!({ "KeyId": KEY }), response))
     };
     let calls = |reporter| {
         vec![
             on_node(1, key_call((1, 2), "Encrypt", KEY)),
-            last_use(
-                (3, 4),
-                reporter,
-                json!({ "Operation": "Encrypt", "Timestamp": 1.5 }),
-            ),
+            last_use((3, 4), reporter, json!({ "Operation": "Encrypt", "Timestamp": 1.5 })),
             last_use((5, 6), 3, json!({})),
         ]
     };
     assert_holds("linearizable", calls(1));
-    assert_eq!(
-        run_checker("linearizable", calls(2)).verdict,
-        CheckVerdict::False
-    );
+    assert_eq!(run_checker("linearizable", calls(2)).verdict, CheckVerdict::False);
 }
 
 fn create_named_grant(span: (u64, u64), name: &str, operation: &str) -> Call {
@@ -508,8 +359,5 @@ fn material_without_an_expiry_never_expires() {
     ];
     assert_holds("linearizable", calls.clone());
     calls.push(describe_key((9, 10), KEY, "PendingImport"));
-    assert_eq!(
-        run_checker("linearizable", calls).verdict,
-        CheckVerdict::False
-    );
+    assert_eq!(run_checker("linearizable", calls).verdict, CheckVerdict::False);
 }

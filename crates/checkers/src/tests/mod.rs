@@ -22,17 +22,9 @@ pub(super) const REGION: &str = "us-east-1";
 pub(super) fn experiment(calls: Vec<Call>) -> Experiment {
     Experiment {
         simulated: true,
-        regions: vec![RegionMembers {
-            name: REGION.to_owned(),
-            nodes: vec![1, 2, 3],
-        }],
+        regions: vec![RegionMembers { name: REGION.to_owned(), nodes: vec![1, 2, 3] }],
         clients: vec!["a".to_owned(), "b".to_owned(), "c".to_owned()],
-        ended_us: calls
-            .iter()
-            .filter_map(|call| call.end_us)
-            .max()
-            .unwrap_or_default()
-            + 1,
+        ended_us: calls.iter().filter_map(|call| call.end_us).max().unwrap_or_default() + 1,
         calls,
         ..Experiment::default()
     }
@@ -59,17 +51,11 @@ pub(super) fn succeeded(span: (u64, u64), operation: &str, input: Value, respons
 
 pub(super) fn rejected(call: Call, error: &str, message: &str) -> Call {
     let (error, message) = (error.to_owned(), message.to_owned());
-    Call {
-        outcome: Outcome::Refused { error, message },
-        ..call
-    }
+    Call { outcome: Outcome::Refused { error, message }, ..call }
 }
 
 pub(super) fn unknown(call: Call) -> Call {
-    Call {
-        outcome: Outcome::Unknown("no response in time".to_owned()),
-        ..call
-    }
+    Call { outcome: Outcome::Unknown("no response in time".to_owned()), ..call }
 }
 
 /// Returns the call as one by another client.
@@ -79,11 +65,7 @@ pub(super) fn by_client(client: usize, call: Call) -> Call {
 
 /// Returns the call as a `local` read from a node.
 pub(super) fn local_read(node: u64, call: Call) -> Call {
-    Call {
-        node: Some(node),
-        reads: Some("local".into()),
-        ..call
-    }
+    Call { node: Some(node), reads: Some("local".into()), ..call }
 }
 
 pub(super) fn arn(key: &str) -> String {
@@ -91,36 +73,20 @@ pub(super) fn arn(key: &str) -> String {
 }
 
 pub(super) fn create_key(span: (u64, u64), key: &str) -> Call {
-    let metadata =
-        json!({ "KeyId": key, "Arn": arn(key), "KeyState": "Enabled", "Description": key });
-    succeeded(
-        span,
-        "CreateKey",
-        json!({ "Description": key }),
-        json!({ "KeyMetadata": metadata }),
-    )
+    let metadata = json!({ "KeyId": key, "Arn": arn(key), "KeyState": "Enabled", "Description": key });
+    succeeded(span, "CreateKey", json!({ "Description": key }), json!({ "KeyMetadata": metadata }))
 }
 
 /// Returns a ListKeys call whose only page has these keys.
 pub(super) fn list_keys(span: (u64, u64), keys: &[&str]) -> Call {
     let keys: Vec<Value> = keys.iter().map(|key| json!({ "KeyId": key })).collect();
-    succeeded(
-        span,
-        "ListKeys",
-        json!({}),
-        json!({ "Keys": keys, "Truncated": false }),
-    )
+    succeeded(span, "ListKeys", json!({}), json!({ "Keys": keys, "Truncated": false }))
 }
 
 /// Returns a DescribeKey call whose response has this state, and the description that [`create_key`] sets.
 pub(super) fn describe_key(span: (u64, u64), key: &str, state: &str) -> Call {
     let metadata = json!({ "KeyId": key, "Arn": arn(key), "KeyState": state, "Description": key });
-    succeeded(
-        span,
-        "DescribeKey",
-        json!({ "KeyId": key }),
-        json!({ "KeyMetadata": metadata }),
-    )
+    succeeded(span, "DescribeKey", json!({ "KeyId": key }), json!({ "KeyMetadata": metadata }))
 }
 
 /// Returns a successful call on a key, with an empty response.
@@ -131,29 +97,19 @@ pub(super) fn key_call(span: (u64, u64), operation: &str, key: &str) -> Call {
 /// Returns a TagResource call that sets the tag `lab`.
 pub(super) fn tag_key(span: (u64, u64), key: &str, value: &str) -> Call {
     let tags = json!([{ "TagKey": "lab", "TagValue": value }]);
-    succeeded(
-        span,
-        "TagResource",
-        json!({ "KeyId": key, "Tags": tags }),
-        Value::Null,
-    )
+    succeeded(span, "TagResource", json!({ "KeyId": key, "Tags": tags }), Value::Null)
 }
 
 /// Returns a ListResourceTags call whose response has this value for the tag `lab`, or no tags.
 pub(super) fn list_tags(span: (u64, u64), key: &str, value: Option<&str>) -> Call {
-    let tags: Vec<_> = value
-        .iter()
-        .map(|value| json!({ "TagKey": "lab", "TagValue": value }))
-        .collect();
+    let tags: Vec<_> = value.iter().map(|value| json!({ "TagKey": "lab", "TagValue": value })).collect();
     let response = json!({ "Tags": tags, "Truncated": false });
     succeeded(span, "ListResourceTags", json!({ "KeyId": key }), response)
 }
 
 /// Runs the named checker on these calls.
 pub(super) fn run_checker(checker: &str, calls: Vec<Call>) -> CheckResult {
-    checker_by_name(checker)
-        .expect("the test names an existing checker")
-        .check(&experiment(calls))
+    checker_by_name(checker).expect("the test names an existing checker").check(&experiment(calls))
 }
 
 #[track_caller]
@@ -169,17 +125,10 @@ pub(super) fn assert_fails(checker: &str, calls: Vec<Call>, evidence: &[usize]) 
     let experiment = experiment(calls);
     let result = checker_by_name(checker).unwrap().check(&experiment);
     for violation in &result.findings {
-        assert!(
-            super::is_self_contained(&experiment, violation),
-            "{violation:#?}"
-        );
+        assert!(super::is_self_contained(&experiment, violation), "{violation:#?}");
     }
     assert_eq!(result.verdict, CheckVerdict::False, "{result:#?}");
-    let actual: Vec<_> = result
-        .findings
-        .iter()
-        .map(|violation| violation.calls.as_slice())
-        .collect();
+    let actual: Vec<_> = result.findings.iter().map(|violation| violation.calls.as_slice()).collect();
     assert_eq!(actual, [evidence], "{result:#?}");
 }
 
@@ -191,11 +140,7 @@ fn checkers_are_found_by_name() {
         assert_eq!(found.description, checker.description);
         let result = checker.check(&Experiment::default());
         assert_eq!(result.checker, checker.name);
-        assert_eq!(
-            result.verdict,
-            CheckVerdict::Unknown,
-            "an empty history must have an unknown verdict: {result:?}"
-        );
+        assert_eq!(result.verdict, CheckVerdict::Unknown, "an empty history must have an unknown verdict: {result:?}");
     }
     assert!(checker_by_name("linear").is_none());
     assert!(super::check_guarantees(&Experiment::default()).is_empty());
@@ -206,12 +151,6 @@ fn checkers_are_found_by_name() {
 fn findings_become_a_check_result() {
     let finding = crate::finding::Finding::new("replicas", "two digests");
     let result = CheckResult::from_findings("digests", vec![finding.clone()]);
-    assert_eq!(
-        (result.verdict, &result.findings[0].finding),
-        (CheckVerdict::False, &finding)
-    );
-    assert_eq!(
-        CheckResult::from_findings("digests", Vec::new()).verdict,
-        CheckVerdict::True
-    );
+    assert_eq!((result.verdict, &result.findings[0].finding), (CheckVerdict::False, &finding));
+    assert_eq!(CheckResult::from_findings("digests", Vec::new()).verdict, CheckVerdict::True);
 }

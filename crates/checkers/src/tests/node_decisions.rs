@@ -16,11 +16,7 @@ fn reported(principal: &str, mode: &'static str, call: Call) -> Call {
         read_mode: Some(mode.into()),
         ..NodeDecision::default()
     };
-    Call {
-        reads: Some(mode.into()),
-        decision: Some(Box::new(decision)),
-        ..call
-    }
+    Call { reads: Some(mode.into()), decision: Some(Box::new(decision)), ..call }
 }
 
 /// Catches a service that is judged as the account of its credentials, or that is not judged at all.
@@ -28,20 +24,10 @@ fn reported(principal: &str, mode: &'static str, call: Call) -> Call {
 fn a_service_is_judged_by_the_statements_that_name_it() {
     let history = |allowed: Value, principal: &str, is_denied: bool| {
         let statement = json!({ "Effect": "Allow", "Principal": allowed, "Action": "kms:Encrypt", "Resource": "*" });
-        let input =
-            json!({ "KeyId": KEY, "Policy": json!({ "Statement": statement }).to_string() });
-        let mut call = succeeded(
-            (5, 6),
-            "Encrypt",
-            json!({ "KeyId": "alias/a" }),
-            json!({ "KeyId": arn(KEY) }),
-        );
+        let input = json!({ "KeyId": KEY, "Policy": json!({ "Statement": statement }).to_string() });
+        let mut call = succeeded((5, 6), "Encrypt", json!({ "KeyId": "alias/a" }), json!({ "KeyId": arn(KEY) }));
         if is_denied {
-            call = rejected(
-                call,
-                "AccessDeniedException",
-                "no resource-based policy allows it",
-            );
+            call = rejected(call, "AccessDeniedException", "no resource-based policy allows it");
         }
         vec![
             create_key((1, 2), KEY),
@@ -69,11 +55,7 @@ fn a_service_is_judged_by_the_statements_that_name_it() {
 fn only_a_rejection_on_an_old_state_may_be_stale() {
     let history = |mode| {
         let message = format!("Key '{}' does not exist", arn(KEY));
-        let write = rejected(
-            key_call((3, 4), "DisableKey", KEY),
-            "NotFoundException",
-            &message,
-        );
+        let write = rejected(key_call((3, 4), "DisableKey", KEY), "NotFoundException", &message);
         let mut write = reported(ROOT, mode, write);
         write.reads = Some("eventual".into());
         vec![create_key((1, 2), KEY), write]
@@ -86,8 +68,7 @@ fn only_a_rejection_on_an_old_state_may_be_stale() {
 #[test]
 fn only_a_symmetric_ciphertext_decrypts_on_an_old_state() {
     let history = |algorithm: &str| {
-        let fields =
-            json!({ "KeyId": arn(KEY), "EncryptionAlgorithm": algorithm, "CiphertextBlob": "#1" });
+        let fields = json!({ "KeyId": arn(KEY), "EncryptionAlgorithm": algorithm, "CiphertextBlob": "#1" });
         let call = |span, operation| succeeded(span, operation, fields.clone(), fields.clone());
         let decrypt = rejected(call((3, 4), "Decrypt"), "NotFoundException", "");
         vec![call((1, 2), "Encrypt"), reported(ROOT, "eventual", decrypt)]

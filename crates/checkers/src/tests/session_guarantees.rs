@@ -13,11 +13,7 @@ const KEY: &str = "k1";
 /// Returns a history with two writes by the first client, followed by local reads by the second. Each read is given as
 /// its node and the value that it returns.
 fn writes_then_reads(observed: &[(u64, &str)]) -> Vec<Call> {
-    let mut calls = vec![
-        create_key((1, 2), KEY),
-        tag_key((3, 4), KEY, "1"),
-        tag_key((5, 6), KEY, "2"),
-    ];
+    let mut calls = vec![create_key((1, 2), KEY), tag_key((3, 4), KEY, "1"), tag_key((5, 6), KEY, "2")];
     for (nth, (node, value)) in (1..).zip(observed) {
         let read = list_tags((nth * 10, nth * 10 + 1), KEY, Some(value));
         calls.push(by_client(1, local_read(*node, read)));
@@ -28,24 +24,13 @@ fn writes_then_reads(observed: &[(u64, &str)]) -> Vec<Call> {
 /// Catches undetected reads from one node that go back in time, and a lagging second node that is mistaken for that.
 #[test]
 fn reads_of_one_node_do_not_go_back() {
-    assert_holds(
-        "monotonic-reads",
-        writes_then_reads(&[(1, "1"), (1, "1"), (1, "2")]),
-    );
-    assert_fails(
-        "monotonic-reads",
-        writes_then_reads(&[(1, "2"), (1, "1")]),
-        &[0, 1, 2, 3, 4],
-    );
+    assert_holds("monotonic-reads", writes_then_reads(&[(1, "1"), (1, "1"), (1, "2")]));
+    assert_fails("monotonic-reads", writes_then_reads(&[(1, "2"), (1, "1")]), &[0, 1, 2, 3, 4]);
     let two_nodes = writes_then_reads(&[(1, "2"), (2, "1")]);
     assert_holds("monotonic-reads", two_nodes.clone());
     assert_fails("monotonic-reads-anywhere", two_nodes, &[0, 1, 2, 3, 4]);
     let result = run_checker("monotonic-reads", writes_then_reads(&[]));
-    assert_eq!(
-        result.verdict,
-        CheckVerdict::Unknown,
-        "a history without weak reads must have an unknown verdict"
-    );
+    assert_eq!(result.verdict, CheckVerdict::Unknown, "a history without weak reads must have an unknown verdict");
 }
 
 /// Catches a guarantee that is enforced across a node's restart, or that is waived for a fault that restarts no node.
@@ -64,10 +49,7 @@ fn a_restart_ends_a_session() {
             effects: None,
             ..FaultWindow::default()
         });
-        checker_by_name("monotonic-reads")
-            .unwrap()
-            .check(&experiment)
-            .verdict
+        checker_by_name("monotonic-reads").unwrap().check(&experiment).verdict
     };
     assert_eq!(verdict_with_fault("crash", 1), CheckVerdict::True);
     assert_eq!(verdict_with_fault("crash", 2), CheckVerdict::False);
@@ -87,10 +69,7 @@ fn no_read_returns_a_future_write() {
 fn a_client_reads_its_own_writes() {
     let read_by = |client, value| {
         let mut calls = writes_then_reads(&[]);
-        calls.push(by_client(
-            client,
-            local_read(3, list_tags((10, 11), KEY, Some(value))),
-        ));
+        calls.push(by_client(client, local_read(3, list_tags((10, 11), KEY, Some(value)))));
         calls
     };
     let (writer, other_client) = (0, 1);
@@ -98,16 +77,9 @@ fn a_client_reads_its_own_writes() {
     assert_holds("read-your-writes", read_by(other_client, "1"));
     assert_fails("read-your-writes", read_by(writer, "1"), &[1, 2, 3]);
     // The reads go back and forth, but never to a state before the client's own write.
-    let mut calls = vec![
-        create_key((1, 2), KEY),
-        by_client(1, tag_key((3, 4), KEY, "1")),
-        tag_key((5, 6), KEY, "2"),
-    ];
+    let mut calls = vec![create_key((1, 2), KEY), by_client(1, tag_key((3, 4), KEY, "1")), tag_key((5, 6), KEY, "2")];
     for (at, value) in [(10, "2"), (20, "1"), (30, "2")] {
-        calls.push(by_client(
-            1,
-            local_read(3, list_tags((at, at + 1), KEY, Some(value))),
-        ));
+        calls.push(by_client(1, local_read(3, list_tags((at, at + 1), KEY, Some(value)))));
     }
     assert_holds("read-your-writes", calls);
 }
@@ -116,11 +88,7 @@ fn a_client_reads_its_own_writes() {
 #[test]
 fn a_clients_writes_keep_their_order() {
     assert_holds("monotonic-writes", writes_then_reads(&[(1, "1"), (1, "2")]));
-    assert_fails(
-        "monotonic-writes",
-        writes_then_reads(&[(1, "2"), (1, "1")]),
-        &[0, 1, 2, 3, 4],
-    );
+    assert_fails("monotonic-writes", writes_then_reads(&[(1, "2"), (1, "1")]), &[0, 1, 2, 3, 4]);
     // Concurrent writes of two different clients may become visible in either order.
     let mut calls = writes_then_reads(&[(1, "2"), (1, "1")]);
     calls[2].client = 2;
@@ -150,36 +118,16 @@ fn writes_follow_earlier_reads() {
 #[test]
 fn stale_reads_are_counted() {
     assert_holds("stale-reads", writes_then_reads(&[(1, "2")]));
-    let result = run_checker(
-        "stale-reads",
-        writes_then_reads(&[(1, "2"), (1, "1"), (2, "1")]),
-    );
+    let result = run_checker("stale-reads", writes_then_reads(&[(1, "2"), (1, "1"), (2, "1")]));
     assert_eq!(result.verdict, CheckVerdict::False);
-    let violations: Vec<_> = result
-        .findings
-        .iter()
-        .map(|violation| violation.calls.clone())
-        .collect();
+    let violations: Vec<_> = result.findings.iter().map(|violation| violation.calls.clone()).collect();
     assert_eq!(violations, [[1, 2, 4], [1, 2, 5]]);
     // The second write ended at 6, and the stale reads started at 20 and 30.
-    assert!(
-        result
-            .about
-            .starts_with("2 of 3 local or eventual reads were stale, by up to 24"),
-        "{result:#?}"
-    );
+    assert!(result.about.starts_with("2 of 3 local or eventual reads were stale, by up to 24"), "{result:#?}");
     let invented = run_checker("stale-reads", writes_then_reads(&[(1, "7")]));
-    assert!(
-        invented.findings[0]
-            .finding
-            .message
-            .contains("returned a value that never existed")
-    );
+    assert!(invented.findings[0].finding.message.contains("returned a value that never existed"));
     // The verdict is unknown if the linearizable calls themselves have no valid order.
     let mut broken = writes_then_reads(&[(1, "1")]);
     broken.push(list_tags((40, 41), KEY, Some("1")));
-    assert_eq!(
-        run_checker("stale-reads", broken).verdict,
-        CheckVerdict::Unknown
-    );
+    assert_eq!(run_checker("stale-reads", broken).verdict, CheckVerdict::Unknown);
 }

@@ -16,10 +16,7 @@ pub(crate) struct Bootstrap {
 
 impl Bootstrap {
     pub(crate) fn new(is_newcomer: bool) -> Self {
-        Self {
-            is_newcomer: AtomicBool::new(is_newcomer),
-            peer_start_numbers: Mutex::default(),
-        }
+        Self { is_newcomer: AtomicBool::new(is_newcomer), peer_start_numbers: Mutex::default() }
     }
 
     /// Returns whether this node is a *newcomer*: it has no data, and its peers have yet to confirm that it never had

@@ -36,27 +36,14 @@ async fn follower(timing: Timing) -> Group {
         snapshot_every: 1000,
         timing,
     };
-    let store = Store::open(
-        SimDisk::new().shared(),
-        Path::new("node"),
-        StoreConfig::default(),
-    );
-    let group = Group::start(config, World::real(), store.unwrap(), links)
-        .await
-        .unwrap();
-    group
-        .inner
-        .directory
-        .learn_addr(NODE, &group.peer_addr().to_string());
+    let store = Store::open(SimDisk::new().shared(), Path::new("node"), StoreConfig::default());
+    let group = Group::start(config, World::real(), store.unwrap(), links).await.unwrap();
+    group.inner.directory.learn_addr(NODE, &group.peer_addr().to_string());
     group
 }
 
 /// Sends a Raft RPC to the node, as a peer would.
-async fn call<A: Format>(
-    group: &Group,
-    kind: RpcKind,
-    request: impl Format,
-) -> Result<A, CallError> {
+async fn call<A: Format>(group: &Group, kind: RpcKind, request: impl Format) -> Result<A, CallError> {
     let peer = group.inner.directory.request_client(NODE);
     let response = peer.call(kind, &request.to_layout(), TIMEOUT).await?;
     Ok(A::from_layout(response).unwrap())
@@ -84,10 +71,7 @@ async fn leaders_of_one_term_are_ordered_by_node() {
     let term = 5;
     let (earlier_leader, leader, later_leader) = (2, 3, 4);
     append(&group, term, leader).await.unwrap();
-    timeout(TIMEOUT, group.applied().wait_for(|index| *index == 1))
-        .await
-        .unwrap()
-        .unwrap();
+    timeout(TIMEOUT, group.applied().wait_for(|index| *index == 1)).await.unwrap().unwrap();
 
     // A late append from an earlier leader is merely rejected.
     let late = append(&group, term, earlier_leader).await.unwrap();
@@ -96,14 +80,7 @@ async fn leaders_of_one_term_are_ordered_by_node() {
 
     // A later leader has other entries at the committed indexes, so the node stops permanently.
     append(&group, term, later_leader).await.unwrap_err();
-    assert!(
-        group
-            .inner
-            .shutdown
-            .stop_reason()
-            .unwrap()
-            .contains("diverged")
-    );
+    assert!(group.inner.shutdown.stop_reason().unwrap().contains("diverged"));
     assert!(crate::clear_unreliable_marker(&group.inner.store).is_err());
 }
 
@@ -118,16 +95,12 @@ async fn a_short_election_timeout_respects_the_leaders_lease() {
     let last_log_id = LogId::new(Vote::new(term, leader).leader_id, 1);
     // Request a vote for the next term until the follower grants it.
     loop {
-        let request =
-            VoteRequest::<TypeConfig>::new(Vote::new(term + 1, candidate), Some(last_log_id));
+        let request = VoteRequest::<TypeConfig>::new(Vote::new(term + 1, candidate), Some(last_log_id));
         let response = call::<VoteResponse<TypeConfig>>(&group, RpcKind::Vote, request).await;
         if response.is_ok_and(|response| response.vote_granted) {
             break;
         }
-        assert!(
-            sent.elapsed() < TIMEOUT,
-            "the follower never granted its vote"
-        );
+        assert!(sent.elapsed() < TIMEOUT, "the follower never granted its vote");
         sleep(Duration::from_millis(10)).await;
     }
     assert!(sent.elapsed() > Timing::default().lease());

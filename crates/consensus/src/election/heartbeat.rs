@@ -42,11 +42,7 @@ pub(crate) async fn watch(inner: Arc<Inner>, mut closing: watch::Receiver<bool>)
                 && !inner.world.switches().skips(Mechanism::QuorumCheck)
                 && inner.pause_heartbeats(pause_periods).await;
             // Double the pause, because a follower with a longer election timeout withholds its vote for longer.
-            pause_periods = if still_lacks_quorum {
-                pause_periods.saturating_mul(2)
-            } else {
-                1
-            };
+            pause_periods = if still_lacks_quorum { pause_periods.saturating_mul(2) } else { 1 };
         }
     };
     tokio::select! {
@@ -103,19 +99,14 @@ impl Inner {
             let metrics = self.metrics.borrow_watched();
             (metrics.current_term, metrics.last_quorum_acked)
         };
-        let has_recent_quorum_ack =
-            acked.is_some_and(|acked| acked.elapsed() < timing.election_timeout());
+        let has_recent_quorum_ack = acked.is_some_and(|acked| acked.elapsed() < timing.election_timeout());
         // This future sends requests only if it is awaited below.
         let is_followed = async {
             let confirmed = timeout(timing.response_timeout(), self.confirm_leadership(term));
             confirmed.await == Ok(true)
         };
         // Check the role again at the end, because this node may have been deposed during the wait.
-        self.leads()
-            && !has_recent_quorum_ack
-            && self.voters().len() > 1
-            && !is_followed.await
-            && self.leads()
+        self.leads() && !has_recent_quorum_ack && self.voters().len() > 1 && !is_followed.await && self.leads()
     }
 
     /// Pauses heartbeats for up to `periods` times three election timeouts, and returns whether the quorum is still
@@ -153,10 +144,7 @@ impl Inner {
             let peer = self.directory.request_client(node);
             let request = ReadRequest::Follows(term, me);
             let limit = self.config.timing.response_timeout();
-            match peer
-                .call::<_, ReadResponse>(RpcKind::ReadIndex, &request, limit)
-                .await
-            {
+            match peer.call::<_, ReadResponse>(RpcKind::ReadIndex, &request, limit).await {
                 Ok(response) => response != ReadResponse::Follows(true),
                 Err(error) => matches!(error, CallError::Failed { .. }),
             }

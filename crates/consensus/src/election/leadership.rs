@@ -112,8 +112,6 @@ impl Leadership {
     /// Returns whether a leader's lease may depend on a promise that this node made before its restart.
     pub(crate) fn may_owe_earlier_lease(&self) -> bool {
         !self.is_full_restart.load(Ordering::Acquire)
-            && self
-                .restarted_at
-                .is_some_and(|restarted| restarted.elapsed() < self.restart_hold)
+            && self.restarted_at.is_some_and(|restarted| restarted.elapsed() < self.restart_hold)
     }
 }

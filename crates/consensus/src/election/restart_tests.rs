@@ -45,10 +45,7 @@ async fn a_restarted_node_withholds_its_vote_until_leases_expire() {
     let restarted = start(dir.path()).await;
     let deadline = Instant::now() + Duration::from_secs(10);
     while restarted.inner.check_may_vote().is_err() {
-        assert!(
-            Instant::now() < deadline,
-            "the restarted node never became able to vote"
-        );
+        assert!(Instant::now() < deadline, "the restarted node never became able to vote");
         sleep(Duration::from_millis(10)).await;
     }
     assert!(before.elapsed() > crate::Timing::default().lease());

@@ -49,19 +49,13 @@ pub enum TimingError {
 
 impl Default for Timing {
     fn default() -> Self {
-        Self {
-            heartbeat: HEARTBEAT_DEFAULT,
-            election_timeout: VOTE_HOLD_MAX,
-        }
+        Self { heartbeat: HEARTBEAT_DEFAULT, election_timeout: VOTE_HOLD_MAX }
     }
 }
 
 impl Timing {
     /// Validates the settings. The default heartbeat interval shrinks with a short election timeout.
-    pub fn new(
-        heartbeat: Option<Duration>,
-        election_timeout: Option<Duration>,
-    ) -> Result<Self, TimingError> {
+    pub fn new(heartbeat: Option<Duration>, election_timeout: Option<Duration>) -> Result<Self, TimingError> {
         let election_timeout = election_timeout.unwrap_or(VOTE_HOLD_MAX);
         if !(ELECTION_TIMEOUT_MIN..=ELECTION_TIMEOUT_MAX).contains(&election_timeout) {
             return Err(TimingError::ElectionTimeout);
@@ -74,10 +68,7 @@ impl Timing {
         if heartbeat > election_timeout / 3 {
             return Err(TimingError::HeartbeatTooLong(election_timeout));
         }
-        Ok(Self {
-            heartbeat,
-            election_timeout,
-        })
+        Ok(Self { heartbeat, election_timeout })
     }
 
     /// Returns the interval between a leader's heartbeats.
@@ -107,10 +98,7 @@ impl Timing {
     pub(crate) fn lease(self) -> Duration {
         let vote_hold = self.vote_hold();
         let lease = vote_hold * 6 / 7;
-        assert!(
-            lease < vote_hold,
-            "a lease must expire before followers may vote"
-        );
+        assert!(lease < vote_hold, "a lease must expire before followers may vote");
         lease
     }
 }
@@ -134,10 +122,7 @@ mod tests {
             assert!(Timing::new(heartbeat, timeout).is_err());
         }
         for (timeout, lease) in [(140, 120), (700, 600), (30_000, 600)] {
-            assert_eq!(
-                Some(Timing::new(None, ms(timeout)).unwrap().lease()),
-                ms(lease)
-            );
+            assert_eq!(Some(Timing::new(None, ms(timeout)).unwrap().lease()), ms(lease));
         }
     }
 }

@@ -57,8 +57,7 @@ impl Inner {
                     // rank first, and the most recent acknowledged heartbeat breaks ties.
                     let ranked = candidates.iter().filter_map(|node| {
                         let heartbeat_sent_at = **acknowledged.get(node)?.as_ref()?;
-                        let is_caught_up =
-                            replicated.get(node)?.map(|id| id.index) >= last_log_index;
+                        let is_caught_up = replicated.get(node)?.map(|id| id.index) >= last_log_index;
                         let is_ready = heartbeat_sent_at >= started && is_caught_up;
                         Some((is_ready, heartbeat_sent_at, *node))
                     });
@@ -81,9 +80,7 @@ impl Inner {
                 // slow disk. Keep waiting, because a second candidate would depose it.
                 let peer = self.directory.request_client(successor);
                 let request = ReadRequest::Follows(term, me);
-                if let Ok(ReadResponse::Follows(false)) = peer
-                    .call(RpcKind::ReadIndex, &request, HEARTBEAT_WAIT)
-                    .await
+                if let Ok(ReadResponse::Follows(false)) = peer.call(RpcKind::ReadIndex, &request, HEARTBEAT_WAIT).await
                 {
                     return pending().await;
                 }

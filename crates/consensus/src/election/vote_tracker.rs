@@ -52,8 +52,7 @@ impl VoteTracker {
             return None;
         }
         // `read_vote` hides a restarted follower's leader from openraft.
-        let is_restored =
-            state.had_won && state.vote == Some((term, node_id)) && node_id != metrics.id;
+        let is_restored = state.had_won && state.vote == Some((term, node_id)) && node_id != metrics.id;
         metrics.current_leader.or(is_restored.then_some(node_id))
     }
 

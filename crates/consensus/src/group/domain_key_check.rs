@@ -30,30 +30,20 @@ pub fn is_new(store: &Store) -> bool {
 }
 
 /// Connects to the running peers before a new node takes part in Raft, and fails if any of them has another domain key.
-pub(crate) async fn check_peers(
-    config: &GroupConfig,
-    world: &World,
-    links: &Links,
-) -> Result<(), StartError> {
+pub(crate) async fn check_peers(config: &GroupConfig, world: &World, links: &Links) -> Result<(), StartError> {
     let Some(checker) = links.domain_key_checker() else {
         return Ok(());
     };
     let handshake = |(&peer, addr): (&NodeId, &String)| {
         let addr = addr.clone();
-        let peer = NodeName {
-            region: config.region.clone(),
-            id: peer,
-        };
+        let peer = NodeName { region: config.region.clone(), id: peer };
         async move {
             let dialing = links.dial(&*world.network, &addr, &peer, Purpose::Requests);
             // Ignore errors: an unreachable peer is checked by the handshake of a later connection.
             let _ = tokio::time::timeout(STARTUP_CHECK_TIMEOUT, dialing).await;
         }
     };
-    let peers = config
-        .peers
-        .iter()
-        .filter(|(peer, _)| **peer != config.node);
+    let peers = config.peers.iter().filter(|(peer, _)| **peer != config.node);
     join_all(peers.map(handshake)).await;
     match checker.mismatch() {
         Some(mismatch) => Err(StartError::DomainKeyMismatch(mismatch)),
@@ -62,12 +52,7 @@ pub(crate) async fn check_peers(
 }
 
 /// Stops a new node if it connects to a peer that has data and another domain key. Ends once this node has data itself.
-pub(crate) async fn watch(
-    inner: Arc<Inner>,
-    links: Links,
-    is_new: bool,
-    mut closing: watch::Receiver<bool>,
-) {
+pub(crate) async fn watch(inner: Arc<Inner>, links: Links, is_new: bool, mut closing: watch::Receiver<bool>) {
     let Some(checker) = links.domain_key_checker() else {
         return;
     };
@@ -77,8 +62,7 @@ pub(crate) async fn watch(
     }
     let mut mismatch = checker.watch_mismatch();
     let mut applied = inner.shared.applied.subscribe();
-    let is_conclusive =
-        |mismatch: &Option<DomainKeyMismatch>| mismatch.as_ref().is_some_and(|peer| peer.has_data);
+    let is_conclusive = |mismatch: &Option<DomainKeyMismatch>| mismatch.as_ref().is_some_and(|peer| peer.has_data);
     tokio::select! {
         biased;
         _ = closing.wait_for(|closing| *closing) => {}

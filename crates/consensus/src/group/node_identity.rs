@@ -26,12 +26,7 @@ fn owner(region: &Region, node: NodeId, cluster_id: &str) -> String {
 }
 
 /// Fails if the store belongs to another node or cluster. A fresh store has no owner and passes.
-pub fn check_owner(
-    store: &Store,
-    region: &Region,
-    node: NodeId,
-    cluster_id: &str,
-) -> Result<(), StartError> {
+pub fn check_owner(store: &Store, region: &Region, node: NodeId, cluster_id: &str) -> Result<(), StartError> {
     let expected = owner(region, node, cluster_id);
     match store.meta(OWNER_KEY)? {
         Some(found) if found != expected.as_bytes() => {
@@ -43,13 +38,7 @@ pub fn check_owner(
 }
 
 /// Transfers a store from the cluster `from` to its copy, the cluster `to`. The node ID and Region stay the same.
-pub fn move_to_cluster(
-    store: &Store,
-    region: &Region,
-    node: NodeId,
-    from: &str,
-    to: &str,
-) -> Result<(), StartError> {
+pub fn move_to_cluster(store: &Store, region: &Region, node: NodeId, from: &str, to: &str) -> Result<(), StartError> {
     check_owner(store, region, node, from)?;
     Ok(store.put_meta(OWNER_KEY, owner(region, node, to).as_bytes())?)
 }
@@ -61,11 +50,7 @@ const START_NUMBER_SPREAD: u64 = 60_000;
 ///
 /// The number exceeds that of every earlier start. A store that was restored from a backup has forgotten some starts,
 /// so the number is also derived from the clock.
-pub(crate) fn register_start(
-    config: &GroupConfig,
-    store: &Store,
-    now: UnixMillis,
-) -> Result<u64, StartError> {
+pub(crate) fn register_start(config: &GroupConfig, store: &Store, now: UnixMillis) -> Result<u64, StartError> {
     let (region, node, cluster) = (&config.region, config.node, &*config.cluster_id);
     check_owner(store, region, node, cluster)?;
     if store.meta(OWNER_KEY)?.is_none() {
@@ -87,9 +72,7 @@ pub(crate) fn register_start(
 pub fn last_start(store: &Store) -> Result<u64, StartError> {
     match store.meta(START_NUMBER_KEY)? {
         None => Ok(0),
-        Some(bytes) => {
-            codec::decode(&bytes).map_err(|error| StartError::Storage(error.to_string()))
-        }
+        Some(bytes) => codec::decode(&bytes).map_err(|error| StartError::Storage(error.to_string())),
     }
 }
 
@@ -99,11 +82,7 @@ pub(crate) struct RequestIdGenerator(Mutex<RequestId>);
 
 impl RequestIdGenerator {
     pub(crate) fn new(node: NodeId, boot: u64) -> Self {
-        Self(Mutex::new(RequestId {
-            node,
-            boot,
-            sequence: 0,
-        }))
+        Self(Mutex::new(RequestId { node, boot, sequence: 0 }))
     }
 
     /// Returns a new ID. `newest_start_number` is this node's highest start number in the Region's state. It can exceed
@@ -131,14 +110,8 @@ mod tests {
         let mut seen = Vec::new();
         for newest_start_number in [0, 9, 10, 10, 25, 26, 26] {
             let request = requests.generate(newest_start_number);
-            assert!(
-                request.node == node && seen.last() < Some(&request),
-                "{seen:?}"
-            );
-            assert!(
-                request.boot >= newest_start_number,
-                "{request:?} would be too old"
-            );
+            assert!(request.node == node && seen.last() < Some(&request), "{seen:?}");
+            assert!(request.boot >= newest_start_number, "{request:?} would be too old");
             seen.push(request);
         }
         // Once the state reports 25, the generator moves to start number 26 and counts from 0 again.

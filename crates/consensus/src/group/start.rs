@@ -120,29 +120,12 @@ impl Group {
     /// Starts a node of a single-host group: checks the store's owner, replays its log, listens for peers, and
     /// bootstraps the group if the configuration says so.
     pub fn start(config: GroupConfig, world: World, store: Store, links: Links) -> StartFuture {
-        Box::pin(Self::start_on(
-            Deployment::SingleHost,
-            config,
-            world,
-            store,
-            links,
-        ))
+        Box::pin(Self::start_on(Deployment::SingleHost, config, world, store, links))
     }
 
     /// Starts a node whose peers run on other hosts. Such a group bootstraps only once all initial members are online.
-    pub fn start_multi_host(
-        config: GroupConfig,
-        world: World,
-        store: Store,
-        links: Links,
-    ) -> StartFuture {
-        Box::pin(Self::start_on(
-            Deployment::MultiHost,
-            config,
-            world,
-            store,
-            links,
-        ))
+    pub fn start_multi_host(config: GroupConfig, world: World, store: Store, links: Links) -> StartFuture {
+        Box::pin(Self::start_on(Deployment::MultiHost, config, world, store, links))
     }
 
     /// Starts a node, in this order: checks the store and the domain key, opens the peer port and the state machine,
@@ -158,20 +141,11 @@ impl Group {
         if plan.is_new {
             domain_key_check::check_peers(&config, &world, &links).await?;
         }
-        let listen_error = |source| StartError::Listen {
-            addr: config.listen.clone(),
-            source,
-        };
-        let listener = world
-            .network
-            .listen(&config.listen)
-            .await
-            .map_err(listen_error)?;
+        let listen_error = |source| StartError::Listen { addr: config.listen.clone(), source };
+        let listener = world.network.listen(&config.listen).await.map_err(listen_error)?;
         let peer_addr = listener.local_addr().map_err(listen_error)?;
         let inner = Inner::open(config, world, store, &links, peer_addr, &plan).await?;
-        let group = Self {
-            inner: Arc::new(inner),
-        };
+        let group = Self { inner: Arc::new(inner) };
         group.inner.start_tasks(listener, links, &plan);
         group.set_remote_regions(&group.inner.config.remote_regions);
         if let Err(error) = group.join(&plan).await {
@@ -186,15 +160,12 @@ impl Group {
     async fn join(&self, plan: &StartPlan) -> Result<(), StartError> {
         let inner = &self.inner;
         if plan.is_multi_host {
-            inner
-                .world
-                .tasks
-                .spawn_background(inner.clone().run_multi_host(
-                    plan.start_number,
-                    plan.bootstraps_with_peers,
-                    plan.is_multi_host_restore,
-                    inner.shutdown.watch_closing(),
-                ));
+            inner.world.tasks.spawn_background(inner.clone().run_multi_host(
+                plan.start_number,
+                plan.bootstraps_with_peers,
+                plan.is_multi_host_restore,
+                inner.shutdown.watch_closing(),
+            ));
         }
         if plan.is_newcomer && !plan.bootstraps_with_peers && !inner.resolve_newcomer().await {
             let (inner, closing) = (inner.clone(), inner.shutdown.watch_closing());
@@ -213,13 +184,7 @@ impl Group {
         // Only a voter whose log is as recent as the others' can win. Prefer the lowest ID, as a new group does.
         let statuses = nodes.iter().map(|node| (node.status(), node));
         let voters = statuses.filter(|(status, _)| status.voters.contains(&status.node));
-        let best = voters.max_by_key(|(status, _)| {
-            (
-                status.last_log_leader,
-                status.last_log,
-                Reverse(status.node),
-            )
-        });
+        let best = voters.max_by_key(|(status, _)| (status.last_log_leader, status.last_log, Reverse(status.node)));
         if let Some((status, node)) = best
             && status.voters.len() > 1
             && node.inner.leadership.has_restarted()
@@ -237,9 +202,7 @@ impl Group {
         let voters = match self.inner.config.peers.len() {
             // Right after a restart, the metrics may not show the membership yet.
             ..=1 => {
-                let stored = |state: &RaftState<TypeConfig>| {
-                    state.membership_state.effective().voter_ids().collect()
-                };
+                let stored = |state: &RaftState<TypeConfig>| state.membership_state.effective().voter_ids().collect();
                 let stored = self.inner.raft.with_raft_state(stored).await;
                 stored.map_err(|error| StartError::Raft(error.to_string()))?
             }
@@ -258,25 +221,13 @@ impl Group {
         let Inner { config, raft, .. } = &*self.inner;
         let has_lowest_id = config.peers.keys().next() == Some(&config.node);
         let start_error = |error: &dyn std::fmt::Display| StartError::Raft(error.to_string());
-        if !has_lowest_id
-            || raft
-                .is_initialized()
-                .await
-                .map_err(|error| start_error(&error))?
-        {
+        if !has_lowest_id || raft.is_initialized().await.map_err(|error| start_error(&error))? {
             return Ok(());
         }
         let member = |(node, addr): (&NodeId, &String)| (*node, Peer { addr: addr.clone() });
         let mut members: BTreeMap<_, _> = config.peers.iter().map(member).collect();
-        members.insert(
-            config.node,
-            Peer {
-                addr: self.inner.peer_addr.to_string(),
-            },
-        );
-        raft.initialize(members)
-            .await
-            .map_err(|error| start_error(&error))
+        members.insert(config.node, Peer { addr: self.inner.peer_addr.to_string() });
+        raft.initialize(members).await.map_err(|error| start_error(&error))
     }
 }
 
@@ -303,13 +254,9 @@ impl Inner {
         let directory = PeerDirectory::new(&config, links.clone(), world.clone());
         // A restarted node must not stand for election yet.
         let enable_elections = !plan.has_voted;
-        let restart_hold = if plan.has_voted && world.switches().skips(Mechanism::VoteHold) {
-            Duration::ZERO
-        } else {
-            VOTE_HOLD_MAX
-        };
-        let raft_config =
-            raft_config(&config, world.switches(), enable_elections).map_err(StartError::Raft)?;
+        let restart_hold =
+            if plan.has_voted && world.switches().skips(Mechanism::VoteHold) { Duration::ZERO } else { VOTE_HOLD_MAX };
+        let raft_config = raft_config(&config, world.switches(), enable_elections).map_err(StartError::Raft)?;
         let mut seed = [0; 8];
         world.entropy.fill(&mut seed);
         let factory = RaftClientFactory {
@@ -344,28 +291,14 @@ impl Inner {
     }
 
     /// Starts the peer listener and the background tasks.
-    fn start_tasks(
-        self: &Arc<Self>,
-        mut listener: Box<dyn Listener>,
-        links: Links,
-        plan: &StartPlan,
-    ) {
+    fn start_tasks(self: &Arc<Self>, mut listener: Box<dyn Listener>, links: Links, plan: &StartPlan) {
         let (tasks, closing) = (&self.world.tasks, || self.shutdown.watch_closing());
         let handler = Arc::new(NodeHandler::new(Arc::downgrade(self)));
         if let Some(credentials) = links.credentials() {
             let (credentials, world) = (credentials.clone(), self.world.clone());
-            spawn(keyrum_peers::watch_credentials(
-                credentials,
-                world,
-                closing(),
-            ));
+            spawn(keyrum_peers::watch_credentials(credentials, world, closing()));
         }
-        spawn(domain_key_check::watch(
-            self.clone(),
-            links.clone(),
-            plan.is_new,
-            closing(),
-        ));
+        spawn(domain_key_check::watch(self.clone(), links.clone(), plan.is_new, closing()));
         let (connection_tasks, closed) = (tasks.clone(), closing());
         spawn(async move {
             accept_peers(&mut *listener, links, handler, connection_tasks, closed).await;
@@ -386,9 +319,7 @@ impl Inner {
     /// Starts the task that enables elections on this node once no read lease from its previous run can remain.
     pub(crate) fn allow_elections_later(self: &Arc<Self>) {
         let (inner, closing) = (self.clone(), self.shutdown.watch_closing());
-        self.world
-            .tasks
-            .spawn_background(async move { inner.allow_elections_after_hold(closing).await });
+        self.world.tasks.spawn_background(async move { inner.allow_elections_after_hold(closing).await });
     }
 
     /// Lets this node stand for election once it may vote, plus a random delay. All nodes of a Region may have
@@ -399,10 +330,7 @@ impl Inner {
         let spread_ms = self.config.timing.vote_hold().as_millis() as u64 / 2;
         let jitter = Duration::from_millis(u64::from_le_bytes(random_bytes) % spread_ms);
         let closed = closing.wait_for(|closing| *closing);
-        if tokio::time::timeout(self.leadership.restart_hold() + jitter, closed)
-            .await
-            .is_err()
-        {
+        if tokio::time::timeout(self.leadership.restart_hold() + jitter, closed).await.is_err() {
             // The hold has passed and the node is not closing, so enable elections.
             self.raft.runtime_config().elect(true);
             // The pre-vote has no effect if there is a leader.
@@ -412,11 +340,7 @@ impl Inner {
 }
 
 /// Returns openraft's configuration. `enable_elections` is whether the node may start an election right away.
-fn raft_config(
-    config: &GroupConfig,
-    switches: Switches,
-    enable_elections: bool,
-) -> Result<openraft::Config, String> {
+fn raft_config(config: &GroupConfig, switches: Switches, enable_elections: bool) -> Result<openraft::Config, String> {
     let timeout_ms = config.timing.election_timeout().as_millis() as u64;
     let default = openraft::Config::default();
     openraft::Config {
@@ -436,8 +360,7 @@ fn raft_config(
         snapshot_policy: SnapshotPolicy::Never,
         // That module also purges the log, because openraft cannot limit the log's size in bytes.
         max_in_snapshot_log_to_keep: u64::MAX,
-        max_payload_entries: switches.batch_max(Batch::Append, default.max_payload_entries as usize)
-            as u64,
+        max_payload_entries: switches.batch_max(Batch::Append, default.max_payload_entries as usize) as u64,
         ..default
     }
     .validate()

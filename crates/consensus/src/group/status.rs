@@ -158,8 +158,7 @@ impl NodeStatus {
     pub fn with_audit_error(mut self, error: Option<String>) -> Self {
         if let Some(error) = &error {
             self.ready = Some(false);
-            self.not_ready
-                .get_or_insert_with(|| Cause::Audit.because(error));
+            self.not_ready.get_or_insert_with(|| Cause::Audit.because(error));
         }
         self.audit_trouble = error;
         self
@@ -179,8 +178,7 @@ impl NodeStatus {
     /// Returns the leader that the node knows of, unless the node has stopped or lost quorum contact.
     pub fn leader_with_quorum(&self) -> Option<NodeId> {
         let cause = self.not_ready.as_ref().map(|why| why.cause);
-        self.leader
-            .filter(|_| self.stopped.is_none() && cause != Some(Cause::Quorum))
+        self.leader.filter(|_| self.stopped.is_none() && cause != Some(Cause::Quorum))
     }
 
     /// Returns whether the node is a leader that a quorum follows.
@@ -234,10 +232,7 @@ impl Group {
     pub fn ballot(&self) -> Ballot {
         let metrics = self.inner.raft.metrics();
         let vote = &metrics.borrow_watched().vote;
-        Ballot {
-            term: vote.leader_id().term,
-            candidate: vote.leader_id().node_id,
-        }
+        Ballot { term: vote.leader_id().term, candidate: vote.leader_id().node_id }
     }
 
     /// Returns this node's status. The fields that only higher layers know, such as `process`, are left empty.
@@ -254,9 +249,7 @@ impl Group {
             not_ready,
             clock_skew_ms: inner.readiness.clock_skew_ms(),
             oldest_unsynced_ms: inner.pending_writes.oldest_age().as_millis() as u64,
-            unconfirmed_clock_jump_ms: self
-                .unconfirmed_clock_jump()
-                .map(|jump| jump.as_millis() as u64),
+            unconfirmed_clock_jump_ms: self.unconfirmed_clock_jump().map(|jump| jump.as_millis() as u64),
             version: Some(env!("CARGO_PKG_VERSION").to_owned()),
             supported_feature_level: Some(keyrum_state::FEATURE_LEVEL_SUPPORTED),
             election_timeout_ms: Some(inner.config.timing.election_timeout().as_millis() as u64),
@@ -285,24 +278,14 @@ impl Group {
             keys: view.state.total_keys(),
             keys_by_state: {
                 let nonempty = view.state.keys_by_state().filter(|(_, count)| *count > 0);
-                nonempty
-                    .map(|(state, count)| (state.name().to_owned(), count))
-                    .collect()
+                nonempty.map(|(state, count)| (state.name().to_owned(), count)).collect()
             },
             proposing: inner.proposer.pending(),
             leader_changes: inner.leadership.leader_changes(),
             region_clock: view.state.clock(),
             clock_offset_ms: view.state.clock_offset_ms(),
-            channels: self
-                .remote_regions()
-                .iter()
-                .map(|to| channel_status(&view.state, to))
-                .collect(),
-            tls: inner
-                .directory
-                .links
-                .credentials()
-                .map(|credentials| credentials.status()),
+            channels: self.remote_regions().iter().map(|to| channel_status(&view.state, to)).collect(),
+            tls: inner.directory.links.credentials().map(|credentials| credentials.status()),
             keys_trouble: None,
             audit_trouble: None,
             process: None,

@@ -27,8 +27,7 @@ impl Shutdown {
 
     /// Records that the node was killed, whether or not it had stopped before.
     pub(crate) fn kill(&self) {
-        self.stop
-            .send_replace(Some(StopReason("the node was killed".to_owned())));
+        self.stop.send_replace(Some(StopReason("the node was killed".to_owned())));
     }
 
     /// Returns why the node stopped itself, if it did.
@@ -55,10 +54,7 @@ impl Shutdown {
 
     /// Returns why the node can no longer change the log, if it has stopped itself or is shutting down.
     pub(crate) fn reason(&self) -> Option<String> {
-        let shutdown = || {
-            self.is_closing()
-                .then(|| "the node is shutting down".to_owned())
-        };
+        let shutdown = || self.is_closing().then(|| "the node is shutting down".to_owned());
         self.stop_reason().or_else(shutdown)
     }
 }

@@ -30,41 +30,21 @@ impl Group {
     ///
     /// Entries that this node lacks are reported as lost if no responding peer has them. With `wait_for_peers`, they
     /// are lost only once every peer has responded, and the batch is marked as blocked until then.
-    pub async fn audit_batch_after(
-        &self,
-        after: LogIndex,
-        wait_for_peers: bool,
-    ) -> Result<AuditBatch, StopReason> {
+    pub async fn audit_batch_after(&self, after: LogIndex, wait_for_peers: bool) -> Result<AuditBatch, StopReason> {
         let first_index = after + 1;
-        let mut part = self
-            .inner
-            .history_part(first_index, PEER_PART_BYTES)
-            .await
-            .map_err(StopReason)?;
+        let mut part = self.inner.history_part(first_index, PEER_PART_BYTES).await.map_err(StopReason)?;
         let mut lost = None;
         // This node's history has a gap at `first_index`, so query the peers for it.
         if part.begins > first_index {
-            let fetched = self
-                .inner
-                .history_from_peers(first_index, part.begins - 1, None)
-                .await;
+            let fetched = self.inner.history_from_peers(first_index, part.begins - 1, None).await;
             if !fetched.is_final && wait_for_peers {
-                return Ok(AuditBatch {
-                    through: after,
-                    is_blocked: true,
-                    ..AuditBatch::default()
-                });
+                return Ok(AuditBatch { through: after, is_blocked: true, ..AuditBatch::default() });
             }
             // Continue with the peers' entries if they have any, and otherwise with the local ones after the gap.
             part = fetched.part.unwrap_or(part);
             lost = (part.begins > first_index).then_some((first_index, part.begins));
         }
-        let mut batch = AuditBatch {
-            entries: Vec::new(),
-            through: part.through.max(after),
-            is_blocked: false,
-            lost,
-        };
+        let mut batch = AuditBatch { entries: Vec::new(), through: part.through.max(after), is_blocked: false, lost };
         for row in part.rows {
             let entry = HistoryEntry::from_row_if_received_by(&row.into(), Some(self.node()));
             let entry = entry.map_err(|error| StopReason(error.to_string()))?;

@@ -58,31 +58,17 @@ async fn fill_gaps(inner: &Inner, lost: &mut Ranges) -> bool {
     let mut postponed = Ranges::default();
     let mut preferred_peer = None;
     // Each round fetches and stores one patch from the start of the first remaining gap.
-    while let Some((from, through)) = inner
-        .store
-        .history_missing()
-        .without(lost)
-        .without(&postponed)
-        .first()
-    {
-        let mut patch = Patch {
-            range: None,
-            rows: Vec::new(),
-        };
+    while let Some((from, through)) = inner.store.history_missing().without(lost).without(&postponed).first() {
+        let mut patch = Patch { range: None, rows: Vec::new() };
         let mut next = from;
         while next <= through && patch.bytes() < PATCH_BYTES {
-            let fetched = inner
-                .history_from_peers(next, through, preferred_peer)
-                .await;
+            let fetched = inner.history_from_peers(next, through, preferred_peer).await;
             if let Some((node, response_time)) = fetched.source {
                 preferred_peer = Some(node);
                 sleep(response_time * IDLE_FACTOR).await;
             }
             // The first index of the gap that any peer has, or the index after the gap if none has any.
-            let available_from = fetched
-                .part
-                .as_ref()
-                .map_or(through + 1, |part| part.begins);
+            let available_from = fetched.part.as_ref().map_or(through + 1, |part| part.begins);
             if let Some(part) = fetched.part.filter(|_| available_from == next) {
                 patch.range = Some((from, part.through));
                 patch.rows.extend(part.rows.into_iter().map(LogRow::from));
@@ -131,9 +117,7 @@ impl Patch {
             return true;
         };
         // The error needs no handling here, because a storage failure stops the node.
-        let write = move || {
-            store.spare_bytes() >= SPARE_BYTES_MIN && store.fill_history(range, &self.rows).is_ok()
-        };
+        let write = move || store.spare_bytes() >= SPARE_BYTES_MIN && store.fill_history(range, &self.rows).is_ok();
         inner.world.blocking.run(write).await
     }
 }

@@ -46,10 +46,7 @@ pub struct PartRow {
 
 impl From<PartRow> for LogRow {
     fn from(row: PartRow) -> Self {
-        Self {
-            index: row.index,
-            bytes: row.bytes.into(),
-        }
+        Self { index: row.index, bytes: row.bytes.into() }
     }
 }
 
@@ -77,58 +74,39 @@ pub(crate) struct FetchedHistory {
 impl Group {
     /// Returns as much of this node's history, starting at the log index `from`, as fits in one response.
     pub async fn history_part(&self, from: LogIndex) -> Result<HistoryPart, StopReason> {
-        self.inner
-            .history_part(from, OPERATOR_PART_BYTES)
-            .await
-            .map_err(StopReason)
+        self.inner.history_part(from, OPERATOR_PART_BYTES).await.map_err(StopReason)
     }
 
     /// Returns the fingerprints of the current state, once the history has reached it.
     pub async fn checkpoint(&self) -> Checkpoint {
         let view = self.inner.shared.view();
         let (index, level) = (view.index, view.state.feature_level());
-        let fingerprints = self
-            .inner
-            .world
-            .blocking
-            .run(move || view.state.replay_digests())
-            .await;
+        let fingerprints = self.inner.world.blocking.run(move || view.state.replay_digests()).await;
         let (mut applied, mut stop) = (self.applied(), self.inner.shutdown.watch_stop());
         tokio::select! {
             () = async { drop(applied.wait_for(|applied| *applied >= index).await) } => {}
             () = async { drop(stop.wait_for(Option::is_some).await) } => {}
         }
-        Checkpoint {
-            index,
-            level,
-            fingerprints,
-        }
+        Checkpoint { index, level, fingerprints }
     }
 }
 
 impl Inner {
     /// Returns the next gapless part of this node's history at or after `from`. The part ends once it has `bytes_max`
     /// bytes.
-    pub(crate) async fn history_part(
-        &self,
-        from: LogIndex,
-        bytes_max: usize,
-    ) -> Result<HistoryPart, String> {
+    pub(crate) async fn history_part(&self, from: LogIndex, bytes_max: usize) -> Result<HistoryPart, String> {
         // Read the applied index before the rows, so that all rows through that index are already stored.
         let applied = *self.shared.applied.borrow();
         let store = self.store.clone();
         let read = move || {
             let ranges = store.history_ranges();
             let next_range = ranges.as_slice().iter().find(|(_, last)| from <= *last);
-            let &(begins, end) = next_range
-                .expect("the history's last range is open-ended, so it covers every later index");
+            let &(begins, end) =
+                next_range.expect("the history's last range is open-ended, so it covers every later index");
             let (mut rows, mut bytes, mut through) = (Vec::new(), 0, end.min(applied));
             store.visit_history((from.max(begins), through), &mut |row| {
                 bytes += row.bytes.len();
-                rows.push(PartRow {
-                    index: row.index,
-                    bytes: row.bytes.to_vec(),
-                });
+                rows.push(PartRow { index: row.index, bytes: row.bytes.to_vec() });
                 let is_full = bytes >= bytes_max;
                 if is_full {
                     through = row.index;
@@ -137,17 +115,9 @@ impl Inner {
             })?;
             // Rows may have been trimmed meanwhile.
             let begins = begins.max(store.history_begins());
-            Ok::<_, StoreError>(HistoryPart {
-                begins,
-                through,
-                rows,
-            })
+            Ok::<_, StoreError>(HistoryPart { begins, through, rows })
         };
-        self.world
-            .blocking
-            .run(read)
-            .await
-            .map_err(|error| error.to_string())
+        self.world.blocking.run(read).await.map_err(|error| error.to_string())
     }
 
     /// Queries the other members for the entries from `from` through `through`, until one has the first of them. Starts
@@ -163,11 +133,7 @@ impl Inner {
         members.sort_by_key(|node| Some(*node) != preferred);
         // A new node learns the members only from its first snapshot, so an empty member list does not make the result
         // final.
-        let mut fetched = FetchedHistory {
-            part: None,
-            is_final: !members.is_empty(),
-            source: None,
-        };
+        let mut fetched = FetchedHistory { part: None, is_final: !members.is_empty(), source: None };
         for node in members.into_iter().filter(|node| *node != self.config.node) {
             let (peer, sent_at) = (self.directory.request_client(node), Instant::now());
             let timeouts = &self.directory.history_timeouts;
@@ -184,20 +150,12 @@ impl Inner {
             // Clip the part to the requested range.
             part.begins = part.begins.max(from);
             part.through = part.through.min(through);
-            part.rows
-                .retain(|row| (part.begins..=part.through).contains(&row.index));
+            part.rows.retain(|row| (part.begins..=part.through).contains(&row.index));
             if part.begins == from {
-                return FetchedHistory {
-                    part: Some(part),
-                    is_final: true,
-                    source: Some((node, sent_at.elapsed())),
-                };
+                return FetchedHistory { part: Some(part), is_final: true, source: Some((node, sent_at.elapsed())) };
             }
             // This peer lacks the start of the range. Keep its part if no other peer's part begins earlier.
-            let is_earliest = fetched
-                .part
-                .as_ref()
-                .is_none_or(|best| part.begins < best.begins);
+            let is_earliest = fetched.part.as_ref().is_none_or(|best| part.begins < best.begins);
             if part.begins <= part.through && is_earliest {
                 fetched.part = Some(part);
             }

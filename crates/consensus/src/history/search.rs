@@ -16,10 +16,7 @@ use crate::group::Group;
 use crate::group::config::StopReason;
 
 /// The schema of the index. Raise its version whenever `index_terms` changes the terms of a row.
-const SCHEMA: Schema = Schema {
-    version: 1,
-    describe: index_terms,
-};
+const SCHEMA: Schema = Schema { version: 1, describe: index_terms };
 /// The tags that identify which field a term belongs to.
 const KEY_TAG: u8 = 0;
 const ALIAS_TAG: u8 = 1;
@@ -97,55 +94,34 @@ impl HistoryFilter {
         let any_event = |test: &dyn Fn(&Event) -> bool| entry.events.iter().any(test);
         let is_caller = |text: &str| {
             let name = text.parse::<PrincipalName>().ok();
-            name.zip(entry.caller.as_deref())
-                .is_some_and(|(name, caller)| name.matches(caller))
+            name.zip(entry.caller.as_deref()).is_some_and(|(name, caller)| name.matches(caller))
         };
         let times = self.since_ms.unwrap_or(0)..=self.until_ms.unwrap_or(u64::MAX);
         times.contains(&entry.at.0)
-            && self
-                .operation
-                .as_ref()
-                .is_none_or(|name| *name == entry.command)
+            && self.operation.as_ref().is_none_or(|name| *name == entry.command)
             && self.principal.as_deref().is_none_or(is_caller)
-            && self
-                .key_id
-                .is_none_or(|id| any_event(&|event| concerns_key(event, id)))
-            && self
-                .alias
-                .as_ref()
-                .is_none_or(|name| any_event(&|event| aliases(event).contains(name)))
+            && self.key_id.is_none_or(|id| any_event(&|event| concerns_key(event, id)))
+            && self.alias.as_ref().is_none_or(|name| any_event(&|event| aliases(event).contains(name)))
     }
 
     /// Returns whether an event of a matching entry concerns the filter's key and alias.
     pub fn matches_event(&self, event: &Event) -> bool {
         self.key_id.is_none_or(|id| concerns_key(event, id))
-            && self
-                .alias
-                .as_ref()
-                .is_none_or(|name| aliases(event).contains(name))
+            && self.alias.as_ref().is_none_or(|name| aliases(event).contains(name))
     }
 
     /// Returns the terms that every matching row has, the most selective first.
     fn terms(&self) -> Vec<Term> {
         let key = self.key_id.map(|id| Term::new(KEY_TAG, &id.to_bytes()));
-        let alias = self
-            .alias
-            .as_ref()
-            .map(|name| Term::new(ALIAS_TAG, name.as_str().as_bytes()));
-        let operation = self
-            .operation
-            .as_ref()
-            .map(|name| Term::new(OPERATION_TAG, name.as_bytes()));
+        let alias = self.alias.as_ref().map(|name| Term::new(ALIAS_TAG, name.as_str().as_bytes()));
+        let operation = self.operation.as_ref().map(|name| Term::new(OPERATION_TAG, name.as_bytes()));
         let principal = self
             .principal
             .as_ref()
             .and_then(|text| text.parse::<PrincipalName>().ok())
             .filter(|name| name.account().is_some())
             .map(|name| Term::new(PRINCIPAL_TAG, name.to_string().as_bytes()));
-        [key, alias, operation, principal]
-            .into_iter()
-            .flatten()
-            .collect()
+        [key, alias, operation, principal].into_iter().flatten().collect()
     }
 }
 
@@ -155,9 +131,9 @@ fn concerns_key(event: &Event, id: KeyId) -> bool {
 
 fn aliases(event: &Event) -> &[AliasName] {
     match event {
-        Event::AliasCreated { alias, .. }
-        | Event::AliasUpdated { alias, .. }
-        | Event::AliasDeleted { alias, .. } => std::slice::from_ref(alias),
+        Event::AliasCreated { alias, .. } | Event::AliasUpdated { alias, .. } | Event::AliasDeleted { alias, .. } => {
+            std::slice::from_ref(alias)
+        }
         Event::KeyDeleted { aliases, .. } => aliases,
         _ => &[],
     }
@@ -180,67 +156,32 @@ fn caller_names(entry: &HistoryEntry) -> Vec<String> {
 fn index_terms(row: &LogRow, terms: &mut Vec<Term>) -> io::Result<u64> {
     let entry = HistoryEntry::from_row(row)?;
     terms.push(Term::new(OPERATION_TAG, entry.command.as_bytes()));
-    terms.extend(
-        caller_names(&entry)
-            .iter()
-            .map(|name| Term::new(PRINCIPAL_TAG, name.as_bytes())),
-    );
+    terms.extend(caller_names(&entry).iter().map(|name| Term::new(PRINCIPAL_TAG, name.as_bytes())));
     for event in &entry.events {
-        terms.extend(
-            event
-                .keys()
-                .iter()
-                .map(|key| Term::new(KEY_TAG, &key.id.to_bytes())),
-        );
-        terms.extend(
-            aliases(event)
-                .iter()
-                .map(|name| Term::new(ALIAS_TAG, name.as_str().as_bytes())),
-        );
+        terms.extend(event.keys().iter().map(|key| Term::new(KEY_TAG, &key.id.to_bytes())));
+        terms.extend(aliases(event).iter().map(|name| Term::new(ALIAS_TAG, name.as_str().as_bytes())));
     }
     Ok(entry.at.0)
 }
 
 /// Returns one page of search results from a store. Blocks on disk I/O.
-pub(crate) fn search(
-    store: &Store,
-    request: &HistorySearch,
-) -> io::Result<HistoryMatches<HistoryEntry>> {
-    let HistorySearch {
-        filter,
-        range,
-        newest_first,
-        limit,
-    } = request;
+pub(crate) fn search(store: &Store, request: &HistorySearch) -> io::Result<HistoryMatches<HistoryEntry>> {
+    let HistorySearch { filter, range, newest_first, limit } = request;
     let rest = (range.0 <= range.1).then_some(*range);
-    let mut matches = HistoryMatches {
-        entries: Vec::new(),
-        bytes: 0,
-        rest,
-        indexing: None,
-    };
+    let mut matches = HistoryMatches { entries: Vec::new(), bytes: 0, rest, indexing: None };
     for _ in 0..STORE_QUERIES_MAX {
         let remaining = limit.saturating_sub(matches.entries.len());
-        let Some(range) = matches
-            .rest
-            .filter(|_| remaining > 0 && matches.bytes < PAGE_BYTES_MAX)
-        else {
+        let Some(range) = matches.rest.filter(|_| remaining > 0 && matches.bytes < PAGE_BYTES_MAX) else {
             break;
         };
         let query = Search {
             terms: filter.terms(),
-            times: (
-                filter.since_ms.unwrap_or(0),
-                filter.until_ms.unwrap_or(u64::MAX),
-            ),
+            times: (filter.since_ms.unwrap_or(0), filter.until_ms.unwrap_or(u64::MAX)),
             range,
             newest_first: *newest_first,
             limit: remaining,
         };
-        let (rows, rest) = match store
-            .search_history(&SCHEMA, &query)
-            .map_err(io::Error::other)?
-        {
+        let (rows, rest) = match store.search_history(&SCHEMA, &query).map_err(io::Error::other)? {
             SearchResult::Rows { rows, rest } => (rows, rest),
             SearchResult::Indexing { done, total } => {
                 matches.indexing = Some((done, total));
@@ -251,11 +192,7 @@ pub(crate) fn search(
         for row in rows {
             // If the page is full, the next one resumes at this row.
             if matches.entries.len() == *limit || matches.bytes >= PAGE_BYTES_MAX {
-                matches.rest = Some(if *newest_first {
-                    (range.0, row.index)
-                } else {
-                    (row.index, range.1)
-                });
+                matches.rest = Some(if *newest_first { (range.0, row.index) } else { (row.index, range.1) });
                 break;
             }
             let entry = HistoryEntry::from_row(&row)?;
@@ -270,18 +207,10 @@ pub(crate) fn search(
 
 impl Group {
     /// Searches the entries of a range that this node has applied. Repeat the call with the returned `rest` for more.
-    pub async fn search_history(
-        &self,
-        mut request: HistorySearch,
-    ) -> Result<HistoryMatches<HistoryEntry>, StopReason> {
+    pub async fn search_history(&self, mut request: HistorySearch) -> Result<HistoryMatches<HistoryEntry>, StopReason> {
         request.range.1 = request.range.1.min(*self.inner.shared.applied.borrow());
         let store = self.inner.store.clone();
-        let page = self
-            .inner
-            .world
-            .blocking
-            .run(move || search(&store, &request))
-            .await;
+        let page = self.inner.world.blocking.run(move || search(&store, &request)).await;
         page.map_err(|error| StopReason(error.to_string()))
     }
 
@@ -289,11 +218,7 @@ impl Group {
     pub fn history_status(&self) -> HistoryStatus {
         let (store, through) = (&self.inner.store, *self.inner.shared.applied.borrow());
         HistoryStatus {
-            ranges: store
-                .history_ranges()
-                .within(0, through)
-                .as_slice()
-                .to_vec(),
+            ranges: store.history_ranges().within(0, through).as_slice().to_vec(),
             through,
             index_bytes: store.history_index_bytes(),
         }

@@ -62,12 +62,7 @@ async fn a_learner_is_promoted_before_the_metrics_show_it() {
         let learners_in_metrics = group.status().learners;
         let mut promoting = Box::pin(async move { group.promote(2).await });
         let first_poll = promoting.as_mut().now_or_never();
-        drop(sender.send((
-            learners_in_state,
-            learners_in_metrics,
-            first_poll,
-            promoting,
-        )));
+        drop(sender.send((learners_in_state, learners_in_metrics, first_poll, promoting)));
     };
     leader.inner.raft.external_request(promote).await.unwrap();
 
@@ -81,13 +76,8 @@ async fn a_learner_is_promoted_before_the_metrics_show_it() {
     assert_eq!(first_poll, None);
     assert_eq!(timeout(TIMEOUT, adding).await.unwrap(), Ok(()));
     assert_eq!(timeout(TIMEOUT, promoting).await.unwrap(), Ok(()));
-    let voters = |state: &RaftState<TypeConfig>| {
-        Vec::from_iter(state.membership_state.effective().voter_ids())
-    };
-    assert_eq!(
-        leader.inner.raft.with_raft_state(voters).await,
-        Ok(vec![1, 2])
-    );
+    let voters = |state: &RaftState<TypeConfig>| Vec::from_iter(state.membership_state.effective().voter_ids());
+    assert_eq!(leader.inner.raft.with_raft_state(voters).await, Ok(vec![1, 2]));
     learner.shutdown_without_handover().await;
     leader.shutdown_without_handover().await;
 }
@@ -104,23 +94,17 @@ async fn a_new_leader_finishes_an_interrupted_removal() {
     }
     // End the leader's own tasks, so that it writes only the first entry of its removal.
     leader.inner.shutdown.close();
-    let nodes = groups
-        .iter()
-        .map(|group| (group.node(), Peer { addr: addr(group) }));
+    let nodes = groups.iter().map(|group| (group.node(), Peer { addr: addr(group) }));
     let sets = vec![[1, 2, 3].into(), [2, 3].into()];
     let joint = Membership::new(sets, BTreeMap::from_iter(nodes)).unwrap();
     let raft = &leader.inner.raft;
-    raft.append_membership(joint.clone(), EntryPayload::Blank, [])
-        .await
-        .unwrap();
+    raft.append_membership(joint.clone(), EntryPayload::Blank, []).await.unwrap();
     assert_eq!(leader.status().voter_sets(), Voters::of(&joint));
     leader.crash().await;
 
     for group in followers {
         let wait = group.inner.raft.wait(Some(TIMEOUT));
-        wait.voter_ids([2, 3], "the removal finishes")
-            .await
-            .unwrap();
+        wait.voter_ids([2, 3], "the removal finishes").await.unwrap();
         assert_eq!(group.status().voter_sets(), Voters::from_iter([2, 3]));
         assert_eq!(group.members(), [2, 3].into());
     }

@@ -23,9 +23,8 @@ impl Voters {
 
     /// Returns whether the voters that satisfy `is_present` form a quorum. Unknown voters never do.
     pub fn is_quorum(&self, is_present: impl Fn(NodeId) -> bool) -> bool {
-        let has_majority = |set: &BTreeSet<NodeId>| {
-            set.iter().filter(|node| is_present(**node)).count() > set.len() / 2
-        };
+        let has_majority =
+            |set: &BTreeSet<NodeId>| set.iter().filter(|node| is_present(**node)).count() > set.len() / 2;
         !self.0.is_empty() && self.0.iter().all(has_majority)
     }
 

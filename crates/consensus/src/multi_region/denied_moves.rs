@@ -39,46 +39,27 @@ struct DeniedMove {
 impl DeniedMoves {
     /// Keeps the last denied check of a delivery.
     pub(crate) fn record(&mut self, index: LogIndex, applied: &Applied, check: DeniedCheck) {
-        let sent = applied
-            .outcome
-            .iter()
-            .flatten()
-            .flat_map(|event| match event {
-                Event::MessagesSent { sent } => &sent[..],
-                _ => &[],
-            });
+        let sent = applied.outcome.iter().flatten().flat_map(|event| match event {
+            Event::MessagesSent { sent } => &sent[..],
+            _ => &[],
+        });
         let last = sent.rev().find_map(|(to, message)| match *message {
-            Message::MoveResponse {
-                key,
-                at,
-                refusal: Some(Refusal::NotAuthorized(_)),
-            } => Some((to.clone(), MoveId { key, at })),
+            Message::MoveResponse { key, at, refusal: Some(Refusal::NotAuthorized(_)) } => {
+                Some((to.clone(), MoveId { key, at }))
+            }
             _ => None,
         });
-        self.recent.extend(last.map(|(from, id)| DeniedMove {
-            index,
-            from,
-            id,
-            check,
-        }));
+        self.recent.extend(last.map(|(from, id)| DeniedMove { index, from, id, check }));
     }
 
     /// Forgets the denials that are too far behind the applied `index`.
     pub(crate) fn expire(&mut self, index: LogIndex) {
-        self.recent
-            .retain(|denied| denied.index + KEPT_FOR_ENTRIES >= index);
+        self.recent.retain(|denied| denied.index + KEPT_FOR_ENTRIES >= index);
     }
 
     /// Removes the check that denied a request of the Region `from`, and returns it with its describing function.
-    pub(crate) fn take(
-        &mut self,
-        from: &Region,
-        id: MoveId,
-    ) -> Option<(DeniedCheck, DescribeDenial)> {
-        let position = self
-            .recent
-            .iter()
-            .position(|denied| denied.from == *from && denied.id == id)?;
+    pub(crate) fn take(&mut self, from: &Region, id: MoveId) -> Option<(DeniedCheck, DescribeDenial)> {
+        let position = self.recent.iter().position(|denied| denied.from == *from && denied.id == id)?;
         Some((self.recent.remove(position)?.check, self.describe?))
     }
 }

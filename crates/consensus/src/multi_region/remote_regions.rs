@@ -27,12 +27,7 @@ impl RemoteRegions {
 
     pub(crate) fn nodes_of(&self, region: &Region) -> Vec<NodeId> {
         let regions = lock(&self.regions);
-        regions
-            .get(region)
-            .into_iter()
-            .flat_map(Nodes::keys)
-            .copied()
-            .collect()
+        regions.get(region).into_iter().flat_map(Nodes::keys).copied().collect()
     }
 
     pub(crate) fn client(&self, region: &Region, node: NodeId) -> Option<PeerClient> {
@@ -40,11 +35,7 @@ impl RemoteRegions {
     }
 
     /// Updates the nodes of the given Regions. A node whose address is unchanged keeps its connection.
-    pub(crate) fn update(
-        &self,
-        addresses: &BTreeMap<Region, BTreeMap<NodeId, String>>,
-        directory: &PeerDirectory,
-    ) {
+    pub(crate) fn update(&self, addresses: &BTreeMap<Region, BTreeMap<NodeId, String>>, directory: &PeerDirectory) {
         let mut regions = lock(&self.regions);
         for (region, addresses) in addresses {
             let known = regions.entry(region.clone()).or_default();

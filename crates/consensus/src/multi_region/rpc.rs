@@ -21,9 +21,7 @@ use tokio::sync::watch;
 use crate::ReadMode;
 use crate::group::{Group, Inner};
 use crate::multi_region::denied_moves::{DescribeDenial, MoveId};
-use crate::multi_region::wire_types::{
-    Delivery, Extension, IdentityProgress, Receipt, Receiver, Undelivered,
-};
+use crate::multi_region::wire_types::{Delivery, Extension, IdentityProgress, Receipt, Receiver, Undelivered};
 use crate::rpc::pacer::transmit_allowance;
 
 impl Group {
@@ -56,9 +54,7 @@ impl Group {
     /// Updates the peer addresses of the nodes of the given Regions. A node whose address is unchanged keeps its
     /// connection.
     pub fn set_remote_regions(&self, addresses: &BTreeMap<Region, BTreeMap<NodeId, String>>) {
-        self.inner
-            .remote_regions
-            .update(addresses, &self.inner.directory);
+        self.inner.remote_regions.update(addresses, &self.inner.directory);
     }
 
     /// Closes the connections to another Region's nodes, once their calls have ended.
@@ -86,8 +82,7 @@ impl Group {
                 result => return result,
             }
         }
-        self.call_region(region, node, RpcKind::Deliver, delivery, writes, timeout)
-            .await
+        self.call_region(region, node, RpcKind::Deliver, delivery, writes, timeout).await
     }
 
     /// Queries one node of another Region for its progress in sending the identities to this Region.
@@ -98,20 +93,13 @@ impl Group {
         timeout: Duration,
     ) -> Result<IdentityProgress, Undelivered> {
         let writes = 0;
-        self.call_region(region, node, RpcKind::Identities, &(), writes, timeout)
-            .await
+        self.call_region(region, node, RpcKind::Identities, &(), writes, timeout).await
     }
 
     /// Queries one node of another Region for that Region's feature level.
-    pub async fn feature_level_of(
-        &self,
-        region: &Region,
-        node: NodeId,
-        timeout: Duration,
-    ) -> Result<u32, Undelivered> {
+    pub async fn feature_level_of(&self, region: &Region, node: NodeId, timeout: Duration) -> Result<u32, Undelivered> {
         let (request, writes) = ((Delivery::probe(0), Extension::LevelQuery), 0);
-        self.call_region(region, node, RpcKind::Deliver, &request, writes, timeout)
-            .await
+        self.call_region(region, node, RpcKind::Deliver, &request, writes, timeout).await
     }
 
     /// Lets other Regions query why this Region denied their primary moves.
@@ -130,17 +118,12 @@ impl Group {
         let query = Extension::DenialQuery(id, Box::new((caller.clone(), caller.details.clone())));
         let (request, writes) = ((Delivery::probe(0), query), 0);
         // The node that sent the response has applied the request, but others may not have yet.
-        let call = |node| {
-            Box::pin(self.call_region(region, node, RpcKind::Deliver, &request, writes, timeout))
-        };
+        let call = |node| Box::pin(self.call_region(region, node, RpcKind::Deliver, &request, writes, timeout));
         let calls = Vec::from_iter(self.nodes_of(region).into_iter().map(call));
         if calls.is_empty() {
             return None;
         }
-        select_ok(calls)
-            .await
-            .ok()
-            .map(|(description, _)| description)
+        select_ok(calls).await.ok().map(|(description, _)| description)
     }
 
     /// Sends an RPC to one node of another Region, and returns its response. Until then, its `writes` count as
@@ -154,14 +137,9 @@ impl Group {
         writes: u64,
         timeout: Duration,
     ) -> Result<A, Undelivered> {
-        let undelivered = |reason, timed_out_after| Undelivered {
-            timed_out_after,
-            region: region.clone(),
-            reason,
-        };
+        let undelivered = |reason, timed_out_after| Undelivered { timed_out_after, region: region.clone(), reason };
         let peer = self.inner.remote_regions.client(region, node);
-        let peer =
-            peer.ok_or_else(|| undelivered(format!("the Region has no node {node}"), None))?;
+        let peer = peer.ok_or_else(|| undelivered(format!("the Region has no node {node}"), None))?;
         self.inner.proposer.record_sent(writes);
         let response = peer.call_with_slack(kind, request, timeout).await;
         self.inner.proposer.record_result(writes, &response);
@@ -185,7 +163,8 @@ pub(crate) async fn handle_cross_region_rpc(
         tracing::warn!(%from, "rejected a request from a node of another Region, which may only deliver replication \
             messages");
         return Err("a node of another Region may only deliver replication messages, and may not send other \
-            requests".to_owned());
+            requests"
+            .to_owned());
     }
     let receiver = inner.remote_regions.receiver();
     let receiver = receiver.ok_or("the node is still starting")?;
@@ -200,21 +179,14 @@ pub(crate) async fn handle_cross_region_rpc(
             let denied = lock(&inner.shared.denied_moves).take(&from, id);
             let (check, describe) = denied.ok_or("this node has no record of that denial")?;
             let (caller, details) = *caller;
-            return Ok(codec::encode(&describe(
-                check,
-                &Caller { details, ..caller },
-            )));
+            return Ok(codec::encode(&describe(check, &Caller { details, ..caller })));
         }
         Some(Extension::LevelQuery) => {
             let state = Group { inner }.read(ReadMode::Linearizable).await;
             let state = state.map_err(|error| error.to_string())?;
             // A Region that has just been created is about to raise its level.
             let is_new = !state.has(Feature::Authorization);
-            let level = if is_new {
-                FEATURE_LEVEL_SUPPORTED
-            } else {
-                state.feature_level()
-            };
+            let level = if is_new { FEATURE_LEVEL_SUPPORTED } else { state.feature_level() };
             return Ok(codec::encode(&level));
         }
     }
@@ -245,19 +217,12 @@ mod tests {
     struct RecordingReceiver(Mutex<Vec<(Region, Delivery)>>);
 
     impl Receiver for RecordingReceiver {
-        fn receive(
-            self: Arc<Self>,
-            from: Region,
-            delivery: Delivery,
-        ) -> BoxFuture<'static, Result<Receipt, String>> {
+        fn receive(self: Arc<Self>, from: Region, delivery: Delivery) -> BoxFuture<'static, Result<Receipt, String>> {
             self.0.lock().unwrap().push((from, delivery));
             Box::pin(async { Ok(Receipt::Committed(7)) })
         }
 
-        fn identity_progress(
-            self: Arc<Self>,
-            _: Region,
-        ) -> BoxFuture<'static, Result<IdentityProgress, String>> {
+        fn identity_progress(self: Arc<Self>, _: Region) -> BoxFuture<'static, Result<IdentityProgress, String>> {
             Box::pin(async { Ok(IdentityProgress::NotSent) })
         }
 
@@ -268,20 +233,12 @@ mod tests {
 
     fn links(dir: &Path, region: &str) -> Links {
         let region = region.parse().unwrap();
-        Links::mutual_tls(
-            &dir.join("certs"),
-            CLUSTER_ID,
-            &region,
-            1,
-            World::real().clock,
-        )
-        .unwrap()
+        Links::mutual_tls(&dir.join("certs"), CLUSTER_ID, &region, 1, World::real().clock).unwrap()
     }
 
     /// Starts node 1, the only node of a Region. `remote` is another Region and the address of its node 1.
     async fn start(dir: &Path, region: &str, remote: Option<(&str, String)>) -> Group {
-        let remote =
-            remote.map(|(region, addr)| (region.parse().unwrap(), BTreeMap::from([(1, addr)])));
+        let remote = remote.map(|(region, addr)| (region.parse().unwrap(), BTreeMap::from([(1, addr)])));
         let config = GroupConfig {
             cluster_id: CLUSTER_ID.to_owned(),
             region: region.parse().unwrap(),
@@ -310,12 +267,7 @@ mod tests {
         let local = start(dir.path(), LOCAL_REGION, None).await;
         local.ready().await.unwrap();
         let addr = local.peer_addr().to_string();
-        let remote = start(
-            dir.path(),
-            REMOTE_REGION,
-            Some((LOCAL_REGION, addr.clone())),
-        )
-        .await;
+        let remote = start(dir.path(), REMOTE_REGION, Some((LOCAL_REGION, addr.clone()))).await;
         let region: Region = LOCAL_REGION.parse().unwrap();
 
         let empty_delivery = Delivery::probe(3);
@@ -327,27 +279,14 @@ mod tests {
         let receipt = remote.deliver(&region, 1, &empty_delivery, TIMEOUT).await;
         assert_eq!(receipt, Ok(Receipt::Committed(7)));
         let received = recorder.0.lock().unwrap().clone();
-        assert_eq!(
-            received,
-            [(REMOTE_REGION.parse().unwrap(), empty_delivery.clone())]
-        );
+        assert_eq!(received, [(REMOTE_REGION.parse().unwrap(), empty_delivery.clone())]);
         let unknown_node = 2;
-        assert!(
-            remote
-                .deliver(&region, unknown_node, &empty_delivery, TIMEOUT)
-                .await
-                .is_err()
-        );
+        assert!(remote.deliver(&region, unknown_node, &empty_delivery, TIMEOUT).await.is_err());
         // Once node 3 has replaced node 1 as the remote Region's node, a delivery to node 1 fails.
         let others = BTreeMap::from([(region.clone(), BTreeMap::from([(3, addr.clone())]))]);
         remote.set_remote_regions(&others);
         assert_eq!(remote.nodes_of(&region), [3]);
-        assert!(
-            remote
-                .deliver(&region, 1, &empty_delivery, TIMEOUT)
-                .await
-                .is_err()
-        );
+        assert!(remote.deliver(&region, 1, &empty_delivery, TIMEOUT).await.is_err());
 
         // Connects to the local node with a certificate of the Region `from`.
         let client = |from: &str, purpose| {
@@ -364,10 +303,7 @@ mod tests {
         let remote_courier = client(REMOTE_REGION, Purpose::Courier);
         let kinds: Vec<_> = (1..=u8::MAX).filter_map(RpcKind::from_byte).collect();
         assert_eq!(kinds.len(), 20, "the number of RPC kinds has changed");
-        for kind in kinds
-            .into_iter()
-            .filter(|kind| !matches!(kind, RpcKind::Deliver | RpcKind::Identities))
-        {
+        for kind in kinds.into_iter().filter(|kind| !matches!(kind, RpcKind::Deliver | RpcKind::Identities)) {
             let response: Result<(), _> = remote_courier.call(kind, &(), TIMEOUT).await;
             let Err(CallError::Failed { reason, .. }) = response else {
                 panic!("{kind:?} was not rejected: {response:?}");
@@ -375,21 +311,13 @@ mod tests {
             assert!(reason.contains("may only deliver"), "{kind:?}: {reason}");
         }
         // A node of another Region also cannot open a connection for any other purpose.
-        let other_purpose_response: Result<(), _> = client(REMOTE_REGION, Purpose::Requests)
-            .call(RpcKind::Clock, &(), TIMEOUT)
-            .await;
-        assert!(matches!(
-            other_purpose_response,
-            Err(CallError::Unreachable { .. })
-        ));
+        let other_purpose_response: Result<(), _> =
+            client(REMOTE_REGION, Purpose::Requests).call(RpcKind::Clock, &(), TIMEOUT).await;
+        assert!(matches!(other_purpose_response, Err(CallError::Unreachable { .. })));
         // A node of the same Region cannot deliver.
-        let same_region_response: Result<Receipt, _> = client(LOCAL_REGION, Purpose::Requests)
-            .call(RpcKind::Deliver, &empty_delivery, TIMEOUT)
-            .await;
-        assert!(matches!(
-            same_region_response,
-            Err(CallError::Failed { .. })
-        ));
+        let same_region_response: Result<Receipt, _> =
+            client(LOCAL_REGION, Purpose::Requests).call(RpcKind::Deliver, &empty_delivery, TIMEOUT).await;
+        assert!(matches!(same_region_response, Err(CallError::Failed { .. })));
         assert_eq!(recorder.0.lock().unwrap().len(), 1);
         local.shutdown().await;
         remote.shutdown().await;

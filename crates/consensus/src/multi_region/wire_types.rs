@@ -47,11 +47,7 @@ pub(crate) enum Extension {
 impl Delivery {
     /// Returns a delivery without messages.
     pub fn probe(after: u64) -> Self {
-        Self {
-            after,
-            messages: Vec::new(),
-            backlog: None,
-        }
+        Self { after, messages: Vec::new(), backlog: None }
     }
 
     /// Decodes a request with or without an extension.
@@ -93,17 +89,10 @@ pub trait Receiver: Send + Sync + 'static {
     /// Handles a delivery from the Region `from`, which is read from the sending node's certificate.
     ///
     /// After an error, the messages may or may not have been committed, and the courier retries.
-    fn receive(
-        self: Arc<Self>,
-        from: Region,
-        delivery: Delivery,
-    ) -> BoxFuture<'static, Result<Receipt, String>>;
+    fn receive(self: Arc<Self>, from: Region, delivery: Delivery) -> BoxFuture<'static, Result<Receipt, String>>;
 
     /// Returns this Region's progress in sending the identities to the new Region `to`.
-    fn identity_progress(
-        self: Arc<Self>,
-        to: Region,
-    ) -> BoxFuture<'static, Result<IdentityProgress, String>>;
+    fn identity_progress(self: Arc<Self>, to: Region) -> BoxFuture<'static, Result<IdentityProgress, String>>;
 
     /// Returns a version of the domain key, wrapped for this Region, for another node of the Region. Returns `None` if
     /// this node lacks the version. Domain keys never enter the log, so a node without the key file gets them this way.
@@ -126,8 +115,6 @@ impl Undelivered {
     /// Returns whether the node could not decode the request, because it runs an older release. Released nodes report
     /// that only as text, in one of two wordings.
     pub fn is_undecodable(&self) -> bool {
-        ["failed: corrupt record: ", "failed: a damaged record: "]
-            .iter()
-            .any(|wording| self.reason.contains(wording))
+        ["failed: corrupt record: ", "failed: a damaged record: "].iter().any(|wording| self.reason.contains(wording))
     }
 }

@@ -9,15 +9,14 @@ use keyrum_peers::codec::{self, CodecError};
 use keyrum_types::{LogIndex, NodeId};
 use openraft::EntryPayload;
 use openraft::raft::{
-    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::raft::types::{
-    EncodedProposal, Entry, LeaderId, LogId, Membership, Peer, SnapshotMeta, StoredMembership,
-    TypeConfig, Vote,
+    EncodedProposal, Entry, LeaderId, LogId, Membership, Peer, SnapshotMeta, StoredMembership, TypeConfig, Vote,
 };
 
 /// A type with a fixed serialized layout.
@@ -173,12 +172,7 @@ impl Format for Payload {
 
 impl Format for SnapshotMeta {
     /// The last entry, the last membership entry, that membership, and an unused snapshot id.
-    type Layout = (
-        Layout<Option<LogId>>,
-        Layout<Option<LogId>>,
-        Layout<Membership>,
-        String,
-    );
+    type Layout = (Layout<Option<LogId>>, Layout<Option<LogId>>, Layout<Membership>, String);
 
     fn to_layout(&self) -> Self::Layout {
         (
@@ -189,13 +183,8 @@ impl Format for SnapshotMeta {
         )
     }
 
-    fn from_layout(
-        (last, membership_log_id, members, _): Self::Layout,
-    ) -> Result<Self, CodecError> {
-        let (membership_log_id, members) = (
-            Format::from_layout(membership_log_id)?,
-            Format::from_layout(members)?,
-        );
+    fn from_layout((last, membership_log_id, members, _): Self::Layout) -> Result<Self, CodecError> {
+        let (membership_log_id, members) = (Format::from_layout(membership_log_id)?, Format::from_layout(members)?);
         Ok(Self {
             last_log_id: Format::from_layout(last)?,
             last_membership: StoredMembership::new(membership_log_id, members),
@@ -209,11 +198,7 @@ impl Format for VoteRequest<TypeConfig> {
 
     fn to_layout(&self) -> Self::Layout {
         let is_transfer = self.leadership_transfer_from.is_some();
-        (
-            self.vote.to_layout(),
-            self.last_log_id.to_layout(),
-            is_transfer,
-        )
+        (self.vote.to_layout(), self.last_log_id.to_layout(), is_transfer)
     }
 
     fn from_layout((vote, last, is_transfer): Self::Layout) -> Result<Self, CodecError> {
@@ -256,11 +241,7 @@ impl Format for TransferLeaderRequest<TypeConfig> {
     }
 
     fn from_layout((from, to, last): Self::Layout) -> Result<Self, CodecError> {
-        Ok(Self::new(
-            Format::from_layout(from)?,
-            to,
-            Format::from_layout(last)?,
-        ))
+        Ok(Self::new(Format::from_layout(from)?, to, Format::from_layout(last)?))
     }
 }
 
@@ -290,18 +271,14 @@ impl Format for TransferLeaderResponse<TypeConfig> {
             return Ok(Ok(()));
         };
         Ok(Err(match error {
-            TransferErrorLayout::VoteChanged(expected, actual) => {
-                TransferLeaderError::VoteChanged {
-                    expected: Format::from_layout(expected)?,
-                    actual: Format::from_layout(actual)?,
-                }
-            }
-            TransferErrorLayout::LogNotFlushed(expected, actual) => {
-                TransferLeaderError::LogNotFlushed {
-                    expected: Format::from_layout(expected)?,
-                    actual: Format::from_layout(actual)?,
-                }
-            }
+            TransferErrorLayout::VoteChanged(expected, actual) => TransferLeaderError::VoteChanged {
+                expected: Format::from_layout(expected)?,
+                actual: Format::from_layout(actual)?,
+            },
+            TransferErrorLayout::LogNotFlushed(expected, actual) => TransferLeaderError::LogNotFlushed {
+                expected: Format::from_layout(expected)?,
+                actual: Format::from_layout(actual)?,
+            },
         }))
     }
 }

@@ -54,23 +54,13 @@ impl LogStorage {
 
     /// Returns the entries in `from..to`, as far as they fit in `bytes_max`. Only cached entries are read on the
     /// calling thread, because that thread also sends the heartbeats.
-    async fn read_entries(
-        &self,
-        from: u64,
-        to: u64,
-        bytes_max: usize,
-    ) -> Result<Vec<Entry>, io::Error> {
+    async fn read_entries(&self, from: u64, to: u64, bytes_max: usize) -> Result<Vec<Entry>, io::Error> {
         let cached = self.store.read_cached_log(from, to, bytes_max);
         let rows = match cached.map_err(io::Error::other)? {
             Some(rows) => rows,
-            None => {
-                self.blocking(move |store| store.read_log(from, to, bytes_max))
-                    .await?
-            }
+            None => self.blocking(move |store| store.read_log(from, to, bytes_max)).await?,
         };
-        rows.iter()
-            .map(|row| format::decode(&row.bytes).map_err(io::Error::from))
-            .collect()
+        rows.iter().map(|row| format::decode(&row.bytes).map_err(io::Error::from)).collect()
     }
 
     /// Runs a store operation that waits for a sync.
@@ -88,10 +78,7 @@ impl LogStorage {
         call: impl FnOnce(&Store) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, io::Error> {
         let store = self.store.clone();
-        self.blocking
-            .run(move || call(&store))
-            .await
-            .map_err(io::Error::other)
+        self.blocking.run(move || call(&store)).await.map_err(io::Error::other)
     }
 }
 
@@ -130,11 +117,7 @@ impl RaftLogReader<TypeConfig> for LogStorage {
         Ok(vote)
     }
 
-    async fn limited_get_log_entries(
-        &mut self,
-        start: u64,
-        end: u64,
-    ) -> Result<Vec<Entry>, io::Error> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         self.read_entries(start, end, BATCH_BYTES_MAX).await
     }
 }
@@ -146,10 +129,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         self.purges.finished().await;
         let purged = decode_id(self.store.purged_id())?;
         let last = decode_id(self.store.last_id())?;
-        Ok(LogState {
-            last_purged_log_id: purged,
-            last_log_id: last.max(purged),
-        })
+        Ok(LogState { last_purged_log_id: purged, last_log_id: last.max(purged) })
     }
 
     async fn get_log_reader(&mut self) -> Self::LogReader {
@@ -182,10 +162,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
             .map(|entry| {
                 let id = entry.log_id();
                 last = Some(id);
-                LogRow {
-                    index: id.index,
-                    bytes: format::encode(&entry).into(),
-                }
+                LogRow { index: id.index, bytes: format::encode(&entry).into() }
             })
             .collect();
         let Some(last) = last else {
@@ -205,8 +182,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         let index = last.map(|id| id.index);
         let id = last.map(|id| format::encode(&id));
         self.purges.finished().await;
-        self.write(move |store| store.truncate_after(index, id))
-            .await
+        self.write(move |store| store.truncate_after(index, id)).await
     }
 
     async fn purge(&mut self, through: LogId) -> Result<(), io::Error> {
@@ -214,9 +190,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         if Some(through.index) > self.store.log_range().last {
             // A snapshot that is ahead of the log was installed, and the next append follows it.
             self.purges.finished().await;
-            return self
-                .write(move |store| store.reset_log_to_snapshot(through.index, id))
-                .await;
+            return self.write(move |store| store.reset_log_to_snapshot(through.index, id)).await;
         }
         let log = self.clone();
         self.purges.enqueue(async move {

@@ -26,16 +26,8 @@ pub(crate) async fn monitor(inner: Arc<Inner>, mut closing: watch::Receiver<bool
                     inner.directory.learn_addr(*node, &peer.addr);
                 }
             }
-            let fatal = metrics
-                .running_state
-                .as_ref()
-                .err()
-                .map(ToString::to_string);
-            (
-                inner.leadership.votes().leader(&metrics),
-                fatal,
-                metrics.snapshot.map(|id| id.index),
-            )
+            let fatal = metrics.running_state.as_ref().err().map(ToString::to_string);
+            (inner.leadership.votes().leader(&metrics), fatal, metrics.snapshot.map(|id| id.index))
         };
         inner.leadership.set_leader(leader);
         if let Some(fatal) = fatal {

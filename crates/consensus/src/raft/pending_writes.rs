@@ -40,18 +40,13 @@ impl PendingWrites {
     /// Returns the age of the oldest write, or zero if there is none.
     pub(crate) fn oldest_age(&self) -> Duration {
         let queue = lock(&self.0);
-        queue
-            .began
-            .values()
-            .next()
-            .map_or(Duration::ZERO, Instant::elapsed)
+        queue.began.values().next().map_or(Duration::ZERO, Instant::elapsed)
     }
 
     /// Returns for how long writes have been waiting while none has ended.
     pub(crate) fn stalled_for(&self) -> Duration {
         let last_ended = lock(&self.0).last_ended;
-        self.oldest_age()
-            .min(last_ended.map_or(Duration::MAX, |ended| ended.elapsed()))
+        self.oldest_age().min(last_ended.map_or(Duration::MAX, |ended| ended.elapsed()))
     }
 }
 

@@ -13,21 +13,13 @@ use crate::state_machine::StateMachine;
 struct RealStore;
 
 impl StoreBuilder<TypeConfig, LogStorage, StateMachine, tempfile::TempDir> for RealStore {
-    async fn build(
-        &self,
-    ) -> Result<(tempfile::TempDir, LogStorage, StateMachine), StorageError<TypeConfig>> {
+    async fn build(&self) -> Result<(tempfile::TempDir, LogStorage, StateMachine), StorageError<TypeConfig>> {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(RealDisk::shared(), dir.path(), StoreConfig::default()).unwrap();
         let region: Region = "us-east-1".parse().unwrap();
         let node = 1;
-        let (machine, _) = StateMachine::open(
-            &region,
-            node,
-            store.clone(),
-            Blocking::Threads,
-            keyrum_types::Switches::NONE,
-        )
-        .unwrap();
+        let (machine, _) =
+            StateMachine::open(&region, node, store.clone(), Blocking::Threads, keyrum_types::Switches::NONE).unwrap();
         Ok((dir, LogStorage::new(store, Blocking::Threads), machine))
     }
 }
@@ -36,7 +28,5 @@ impl StoreBuilder<TypeConfig, LogStorage, StateMachine, tempfile::TempDir> for R
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_store_passes_openrafts_storage_suite() {
     let seed = 1;
-    Runtime::scope(seed, Suite::test_all(RealStore))
-        .await
-        .unwrap();
+    Runtime::scope(seed, Suite::test_all(RealStore)).await.unwrap();
 }

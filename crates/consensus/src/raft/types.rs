@@ -34,8 +34,7 @@ pub(crate) type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
 pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
 /// A receiver for openraft's most recently published metrics.
-pub(crate) type Metrics =
-    openraft::type_config::alias::WatchReceiverOf<TypeConfig, openraft::RaftMetrics<TypeConfig>>;
+pub(crate) type Metrics = openraft::type_config::alias::WatchReceiverOf<TypeConfig, openraft::RaftMetrics<TypeConfig>>;
 
 /// A proposal as `keyrum_state::codec` encodes it.
 ///
@@ -68,9 +67,7 @@ impl fmt::Display for ApplyResult {
         f.write_str(match &self.0 {
             None => "nothing",
             Some(Applied { outcome: Ok(_), .. }) => "done",
-            Some(Applied {
-                outcome: Err(_), ..
-            }) => "refused",
+            Some(Applied { outcome: Err(_), .. }) => "refused",
         })
     }
 }

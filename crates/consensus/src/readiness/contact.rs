@@ -40,11 +40,7 @@ pub(super) async fn watch(inner: &Inner) {
     let mut is_first_success = true;
     loop {
         // The store also writes in the background. openraft would notice such a failure only at the next log entry.
-        if let Some(failure) = inner
-            .store
-            .failure()
-            .filter(|_| !inner.shutdown.is_closing())
-        {
+        if let Some(failure) = inner.store.failure().filter(|_| !inner.shutdown.is_closing()) {
             return inner.stop(failure.to_string());
         }
         let leader = *leaders.borrow_and_update();
@@ -117,18 +113,12 @@ async fn read_index(inner: &Inner, leader: NodeId) -> Result<LogIndex, String> {
     // A node whose peer port is blocked can still call out, but would never see the next write.
     let last_message_at = *lock(&inner.readiness.last_leader_message_at);
     if last_message_at.is_none_or(|at| at.elapsed() > inner.config.timing.election_timeout()) {
-        return Err(format!(
-            "the node receives no heartbeats from its leader, node {leader}"
-        ));
+        return Err(format!("the node receives no heartbeats from its leader, node {leader}"));
     }
     let peer = inner.directory.request_client(leader);
     match peer.call(RpcKind::ReadIndex, &request, limit).await {
         Ok(ReadResponse::Index(index)) => Ok(index),
-        Ok(_) => Err(format!(
-            "the Region's leader, node {leader}, has too few followers"
-        )),
-        Err(_) => Err(format!(
-            "the Region's leader, node {leader}, does not respond to read index requests"
-        )),
+        Ok(_) => Err(format!("the Region's leader, node {leader}, has too few followers")),
+        Err(_) => Err(format!("the Region's leader, node {leader}, does not respond to read index requests")),
     }
 }

@@ -92,11 +92,7 @@ mod tests {
             (&[0, 600, 600, 600], 5, 0, 600),
             (&[], 0, 0, 0),
         ] {
-            assert_eq!(
-                estimate(offsets.to_vec(), voters, previous),
-                expected,
-                "{offsets:?} of {voters}"
-            );
+            assert_eq!(estimate(offsets.to_vec(), voters, previous), expected, "{offsets:?} of {voters}");
         }
     }
 }

@@ -34,9 +34,7 @@ impl SharedState {
         };
         // Hold the lock, so that no entry is applied between the lookup and the fallback to the current view.
         let live = self.live();
-        recent_views
-            .lagging_view()
-            .unwrap_or_else(|| self.view_of(&live))
+        recent_views.lagging_view().unwrap_or_else(|| self.view_of(&live))
     }
 }
 

@@ -49,11 +49,7 @@ impl RecentViews {
             lag: random_duration(delay, &*entropy),
             lag_drawn_at: Instant::now(),
         };
-        Self {
-            delay,
-            entropy,
-            queue: Mutex::new(queue),
-        }
+        Self { delay, entropy, queue: Mutex::new(queue) }
     }
 
     /// Keeps the view that is about to be superseded, unless another view was kept very recently.
@@ -97,11 +93,7 @@ impl RecentViews {
 impl ViewQueue {
     /// Drops the views that were superseded at least `age` ago.
     fn drop_older_than(&mut self, now: Instant, age: Duration) {
-        while self
-            .superseded
-            .front()
-            .is_some_and(|(superseded_at, _)| *superseded_at + age <= now)
-        {
+        while self.superseded.front().is_some_and(|(superseded_at, _)| *superseded_at + age <= now) {
             self.superseded.pop_front();
         }
     }

@@ -31,11 +31,7 @@ pub(crate) struct Reads {
 impl Reads {
     /// Returns the queue of the lease reads, or of the linearizable reads.
     pub(crate) fn rounds(&self, use_lease: bool) -> &Arc<ReadRounds> {
-        if use_lease {
-            &self.lease_rounds
-        } else {
-            &self.linearizable_rounds
-        }
+        if use_lease { &self.lease_rounds } else { &self.linearizable_rounds }
     }
 
     /// Returns the latest term in which this node, as leader, has applied the term's first entry; 0 if there is none.

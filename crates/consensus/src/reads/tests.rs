@@ -21,20 +21,11 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Starts a node on a simulated disk, which does not need a thread.
 async fn start(node: NodeId, peers: &BTreeMap<NodeId, String>, world: World) -> Group {
-    let store = Store::open(
-        SimDisk::new().shared(),
-        Path::new("node"),
-        StoreConfig::default(),
-    );
+    let store = Store::open(SimDisk::new().shared(), Path::new("node"), StoreConfig::default());
     start_on(store.unwrap(), node, peers, world).await
 }
 
-async fn start_on(
-    store: Store,
-    node: NodeId,
-    peers: &BTreeMap<NodeId, String>,
-    world: World,
-) -> Group {
+async fn start_on(store: Store, node: NodeId, peers: &BTreeMap<NodeId, String>, world: World) -> Group {
     let region: keyrum_types::Region = "us-east-1".parse().unwrap();
     let config = GroupConfig {
         cluster_id: "reads".to_owned(),
@@ -72,9 +63,7 @@ async fn a_node_follows_one_leader() {
     assert!(inner.index_by_quorum_check().await.is_some());
     let term = group.term();
     let follows = async |term, leader| {
-        let response = inner
-            .handle_read_request(ReadRequest::Follows(term, leader))
-            .await;
+        let response = inner.handle_read_request(ReadRequest::Follows(term, leader)).await;
         response == ReadResponse::Follows(true)
     };
     // The node confirms only its current leader, which is itself, and only in the current term.
@@ -84,17 +73,11 @@ async fn a_node_follows_one_leader() {
     assert!(!follows(term - 1, me).await);
     // A follower may have applied every entry through the commit index that it was sent, so reads wait for that index.
     let sent_commit_index = inner.shared.view().index + 5;
-    inner
-        .directory
-        .sent_commit_index
-        .store(sent_commit_index, Ordering::SeqCst);
+    inner.directory.sent_commit_index.store(sent_commit_index, Ordering::SeqCst);
     assert_eq!(inner.index_by_quorum_check().await, Some(sent_commit_index));
     for mode in [ReadMode::Linearizable, ReadMode::Lease] {
         let read = timeout(Duration::from_millis(50), group.read(mode)).await;
-        assert!(
-            read.is_err(),
-            "{mode:?}: the read completed before its read index was applied"
-        );
+        assert!(read.is_err(), "{mode:?}: the read completed before its read index was applied");
     }
     // Depose the node with a heartbeat from a later term. Disable elections first, because the only voter would elect
     // itself again.
@@ -105,12 +88,7 @@ async fn a_node_follows_one_leader() {
         leader_commit: None,
         entries: Vec::new(),
     };
-    inner
-        .raft
-        .append_entries(later_heartbeat)
-        .await
-        .unwrap()
-        .unwrap();
+    inner.raft.append_entries(later_heartbeat).await.unwrap().unwrap();
     assert!(!follows(term, me).await);
     assert!(follows(term + 1, other_node).await);
     assert_eq!(inner.index_by_quorum_check().await, None);
@@ -120,28 +98,16 @@ async fn a_node_follows_one_leader() {
 /// Catches a linearizable read that waits until the followers have synced earlier entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_do_not_wait_for_disks() {
-    let (dir, faults) = (
-        tempfile::tempdir().unwrap(),
-        Arc::new(DiskFaults::default()),
-    );
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "only the operating system can choose free ports"
-    )]
+    let (dir, faults) = (tempfile::tempdir().unwrap(), Arc::new(DiskFaults::default()));
+    #[expect(clippy::disallowed_methods, reason = "only the operating system can choose free ports")]
     let listeners = [(); 3].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
-    let addrs = listeners
-        .iter()
-        .map(|listener| listener.local_addr().unwrap().to_string());
+    let addrs = listeners.iter().map(|listener| listener.local_addr().unwrap().to_string());
     let peers: BTreeMap<NodeId, String> = (1..).zip(addrs).collect();
     drop(listeners);
     let mut groups = Vec::new();
     for node in peers.keys() {
         let disk = FailingDisk::wrap(RealDisk::shared(), faults.clone());
-        let store = Store::open(
-            disk,
-            &dir.path().join(node.to_string()),
-            StoreConfig::default(),
-        );
+        let store = Store::open(disk, &dir.path().join(node.to_string()), StoreConfig::default());
         groups.push(start_on(store.unwrap(), *node, &peers, World::real()).await);
     }
     for group in &groups {
@@ -160,14 +126,9 @@ async fn reads_do_not_wait_for_disks() {
         let region = proposer.region().clone();
         let caller = Caller::root(&region, "000000000000".parse().unwrap());
         let now = proposer.inner.world.clock.now();
-        proposer
-            .propose(Some(caller), now, Command::Tick(command::Tick))
-            .await
+        proposer.propose(Some(caller), now, Command::Tick(command::Tick)).await
     });
-    eventually("the write is in every log", || {
-        groups.iter().all(|group| group.status().last_log > before)
-    })
-    .await;
+    eventually("the write is in every log", || groups.iter().all(|group| group.status().last_log > before)).await;
     leader.read(ReadMode::Linearizable).await.unwrap();
     // A read that had waited for the disks would complete together with the write.
     sleep(Duration::from_millis(100)).await;
@@ -175,17 +136,8 @@ async fn reads_do_not_wait_for_disks() {
     // Let the write finish. The leader then records the commit index that it sends.
     faults.clear(1);
     let write_result = timeout(TIMEOUT, write).await.unwrap().unwrap().unwrap();
-    let sent_commit_index = || {
-        leader
-            .inner
-            .directory
-            .sent_commit_index
-            .load(Ordering::SeqCst)
-    };
-    eventually("the commit index is sent to a follower", || {
-        sent_commit_index() >= write_result.index
-    })
-    .await;
+    let sent_commit_index = || leader.inner.directory.sent_commit_index.load(Ordering::SeqCst);
+    eventually("the commit index is sent to a follower", || sent_commit_index() >= write_result.index).await;
     for group in &groups {
         group.shutdown().await;
     }
@@ -228,10 +180,7 @@ async fn a_read_does_not_block_its_thread_while_entries_are_applied() {
         locked.await.unwrap();
         let mut read = std::pin::pin!(group.read(mode));
         let early = timeout(Duration::from_millis(50), &mut read).await;
-        assert!(
-            early.is_err(),
-            "{mode:?}: the read completed while entries were being applied"
-        );
+        assert!(early.is_err(), "{mode:?}: the read completed while entries were being applied");
         release.send(()).unwrap();
         let released_in_time = applying.unwrap().join().unwrap();
         assert!(released_in_time, "{mode:?}: the read blocked its thread");

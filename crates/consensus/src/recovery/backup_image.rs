@@ -39,11 +39,7 @@ pub struct StateSummary {
 impl StateSummary {
     /// Summarizes the state that results from the log through `index`.
     pub fn of(state: &State, index: LogIndex) -> Self {
-        Self {
-            index,
-            digest: state.digest(),
-            keys: state.total_keys(),
-        }
+        Self { index, digest: state.digest(), keys: state.total_keys() }
     }
 }
 
@@ -70,9 +66,7 @@ fn replay(store: &Store, region: &Region) -> Result<(State, LogIndex), StartErro
         }
         for row in rows {
             if row.index != next_index {
-                return Err(storage_error(format_args!(
-                    "the log lacks entry {next_index}"
-                )));
+                return Err(storage_error(format_args!("the log lacks entry {next_index}")));
             }
             let entry: Entry = format::decode(&row.bytes).map_err(storage_error)?;
             if let EntryPayload::Normal(proposal) = entry.payload {
@@ -89,11 +83,7 @@ impl Group {
     /// be committed. Needs no quorum.
     pub async fn replay_log(&self) -> Result<(State, LogIndex), StartError> {
         let (store, region) = (self.inner.store.clone(), self.region().clone());
-        self.inner
-            .world
-            .blocking
-            .run(move || replay(&store, &region))
-            .await
+        self.inner.world.blocking.run(move || replay(&store, &region)).await
     }
 }
 
@@ -105,10 +95,7 @@ impl StateImage {
     }
 
     fn of(state: &State, index: LogIndex) -> Self {
-        Self {
-            summary: StateSummary::of(state, index),
-            chunks: encode_state(state).collect(),
-        }
+        Self { summary: StateSummary::of(state, index), chunks: encode_state(state).collect() }
     }
 
     /// Returns this image with a record of log loss: the state may lack writes that the Regions in `others` have seen.
@@ -128,9 +115,7 @@ impl StateImage {
     fn decode(&self, region: &Region) -> Result<State, String> {
         let mut decoder = StateDecoder::new();
         let decoded = self.chunks.iter().try_for_each(|chunk| decoder.push(chunk));
-        let state = decoded
-            .and_then(|()| decoder.finish())
-            .map_err(|error| error.to_string())?;
+        let state = decoded.and_then(|()| decoder.finish()).map_err(|error| error.to_string())?;
         self.check(region, &state, state.digest())?;
         Ok(state)
     }
@@ -157,40 +142,22 @@ impl StateImage {
     /// Writes this image as the first snapshot of a node that has never run, in a group with these voters.
     ///
     /// The call is idempotent. It writes the vote last, and does nothing if the store already has a vote.
-    pub fn install(
-        self,
-        store: &Store,
-        voters: BTreeMap<NodeId, String>,
-    ) -> Result<(), StartError> {
+    pub fn install(self, store: &Store, voters: BTreeMap<NodeId, String>) -> Result<(), StartError> {
         if store.vote()?.is_some() {
             return Ok(());
         }
         // No leader wrote this snapshot, so attribute it to the voter with the lowest ID.
-        let vote = Vote::new(
-            data_loss::RESTORED_TERM,
-            voters.keys().next().copied().unwrap_or_default(),
-        );
+        let vote = Vote::new(data_loss::RESTORED_TERM, voters.keys().next().copied().unwrap_or_default());
         // Index 0 would mean a node without data.
         let id = LogId::new(vote.leader_id.to_committed(), self.summary.index.max(1));
-        let members: BTreeMap<_, _> = voters
-            .into_iter()
-            .map(|(node, addr)| (node, Peer { addr }))
-            .collect();
-        let membership = Membership::new(vec![members.keys().copied().collect()], members)
-            .map_err(storage_error)?;
+        let members: BTreeMap<_, _> = voters.into_iter().map(|(node, addr)| (node, Peer { addr })).collect();
+        let membership = Membership::new(vec![members.keys().copied().collect()], members).map_err(storage_error)?;
         let header = SnapshotHeader {
-            meta: SnapshotMeta {
-                last_log_id: Some(id),
-                last_membership: StoredMembership::new(Some(id), membership),
-            },
+            meta: SnapshotMeta { last_log_id: Some(id), last_membership: StoredMembership::new(Some(id), membership) },
             digest: self.summary.digest,
             received: true,
         };
-        store.write_snapshot(
-            id.index,
-            &codec::encode(&header),
-            &mut self.chunks.into_iter(),
-        )?;
+        store.write_snapshot(id.index, &codec::encode(&header), &mut self.chunks.into_iter())?;
         store.reset_log_to_snapshot(id.index, format::encode(&id))?;
         // No node has the history before a restore.
         store.trim_history_before(id.index + 1)?;

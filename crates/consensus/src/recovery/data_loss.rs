@@ -63,9 +63,7 @@ const UNRELIABLE_MARKER: &str = "has carried out the log through";
 
 /// Returns the reason why the node must not start on this store, if one is recorded.
 fn data_loss_marker(store: &Store) -> Result<Option<String>, StartError> {
-    Ok(store
-        .meta(DATA_LOSS_KEY)?
-        .map(|reason| String::from_utf8_lossy(&reason).into_owned()))
+    Ok(store.meta(DATA_LOSS_KEY)?.map(|reason| String::from_utf8_lossy(&reason).into_owned()))
 }
 
 /// Fails if the store is marked as having lost data or diverged.
@@ -114,10 +112,7 @@ pub(crate) fn mark_restored(store: &Store) -> Result<(), StartError> {
 /// Returns whether the store has a state from a backup and has never seen an election. A host that is set up from the
 /// backup a second time gets the same store, so it is treated like a store without data.
 pub(crate) fn is_unused_restore(store: &Store) -> Result<bool, StartError> {
-    let vote = store
-        .vote()?
-        .map(|bytes| format::decode::<Vote>(&bytes))
-        .transpose();
+    let vote = store.vote()?.map(|bytes| format::decode::<Vote>(&bytes)).transpose();
     let term = vote.map_err(storage_error)?.map(|vote| vote.leader_id.term);
     Ok(term == Some(RESTORED_TERM) && store.meta(RESTORED_KEY)?.is_some())
 }
@@ -150,8 +145,7 @@ impl Inner {
             return;
         }
         let me = self.config.node;
-        let log_extent =
-            last.map_or_else(|| "is empty".to_owned(), |last| format!("ends at {last}"));
+        let log_extent = last.map_or_else(|| "is empty".to_owned(), |last| format!("ends at {last}"));
         self.stop_permanently(format!(
             "the data of node {me} is older than the node's last acknowledged write: its log {log_extent}, but it had \
              acknowledged entries through {through} to the leader, node {leader}. The data was restored from a \
@@ -177,9 +171,7 @@ impl Inner {
         };
         // Only a leader at least as recent as this node's vote must have every entry that this node applied. The vote
         // is read after the applied entry, and from openraft itself, because the stored vote can lag behind.
-        let own_leader = self
-            .raft
-            .with_raft_state(|state| state.vote_ref().leader_id);
+        let own_leader = self.raft.with_raft_state(|state| state.vote_ref().leader_id);
         let own_leader = own_leader.await.map_err(|error| error.to_string())?;
         let deposed = if planted::is(Bug::TermsCompared) {
             vote.leader_id.term < own_leader.term
@@ -204,10 +196,9 @@ impl Inner {
     /// Fails while this node is a newcomer, because it may be a voter that lost its data.
     pub(crate) fn check_admitted(&self) -> Result<(), String> {
         if self.bootstrap.is_newcomer() {
-            Err(
-                "this node has no data, so it rejects Raft requests until its peers confirm that it is a new node \
-                 and not a voter that lost its data".to_owned(),
-            )
+            Err("this node has no data, so it rejects Raft requests until its peers confirm that it is a new node \
+                 and not a voter that lost its data"
+                .to_owned())
         } else {
             Ok(())
         }
@@ -220,10 +211,7 @@ impl Inner {
         let other_nodes = self.config.peers.keys().filter(|node| **node != me);
         let query = |node: NodeId| async move {
             let peer = self.directory.request_client(node);
-            match peer
-                .call_with_slack(RpcKind::Voters, &(), VOTERS_QUERY_TIMEOUT)
-                .await
-            {
+            match peer.call_with_slack(RpcKind::Voters, &(), VOTERS_QUERY_TIMEOUT).await {
                 Ok(voters) => Some(voters),
                 // An older version does not support this RPC.
                 Err(CallError::Failed { .. }) => Some(BTreeSet::new()),

@@ -52,9 +52,7 @@ pub fn read_group_info(store: &Store) -> Result<StoredGroupInfo, StartError> {
         voters = Voters::of(header.meta.last_membership.membership());
     }
     let mut committed_voters = voters.clone();
-    let committed = store
-        .committed()?
-        .map(|bytes| format::decode::<LogId>(&bytes));
+    let committed = store.committed()?.map(|bytes| format::decode::<LogId>(&bytes));
     let committed = committed.transpose().map_err(storage_error)?;
     for row in store.read_log(0, u64::MAX, usize::MAX)? {
         let entry: Entry = format::decode(&row.bytes).map_err(storage_error)?;
@@ -90,13 +88,10 @@ pub fn force_single_member(
     addr: &str,
     other_regions: BTreeSet<Region>,
 ) -> Result<(), StartError> {
-    let no_data =
-        || StartError::Storage("the node has no data to recover the Region from".to_owned());
+    let no_data = || StartError::Storage("the node has no data to recover the Region from".to_owned());
     let last = last_log_id(store)?.ok_or_else(no_data)?;
-    let stored_vote: Option<Vote> = store
-        .vote()?
-        .map(|bytes| format::decode(&bytes).map_err(storage_error))
-        .transpose()?;
+    let stored_vote: Option<Vote> =
+        store.vote()?.map(|bytes| format::decode(&bytes).map_err(storage_error)).transpose()?;
     let voted_term = stored_vote.map_or(0, |vote| vote.leader_id.term);
     let vote = Vote::new(last.leader_id.term.max(voted_term) + 1, node);
     // Save the vote first, because no log entry may have a later term than the vote.
@@ -109,31 +104,20 @@ pub fn force_single_member(
         let proposal = Proposal {
             // No node has ID 0, and the log index in place of a start number (`boot`) makes the request ID unique. Time
             // 0 leaves the Region's clock unchanged.
-            request: RequestId {
-                node: 0,
-                boot: index,
-                sequence: 1,
-            },
+            request: RequestId { node: 0, boot: index, sequence: 1 },
             caller: None,
             now: UnixMillis(0),
             command,
         };
-        entries.push(Entry::new_normal(
-            log_id(index),
-            EncodedProposal(encode_proposal(&proposal).into()),
-        ));
+        entries.push(Entry::new_normal(log_id(index), EncodedProposal(encode_proposal(&proposal).into())));
     }
     // The last entry makes this node the only member.
     let membership_id = log_id(last.index + entries.len() as u64 + 1);
     let addr = addr.to_owned();
     let members = BTreeMap::from([(node, Peer { addr })]);
-    let membership =
-        Membership::new(vec![BTreeSet::from([node])], members).map_err(storage_error)?;
+    let membership = Membership::new(vec![BTreeSet::from([node])], members).map_err(storage_error)?;
     entries.push(Entry::new_membership(membership_id, membership));
-    let rows = entries.iter().map(|entry| LogRow {
-        index: entry.log_id.index,
-        bytes: format::encode(entry).into(),
-    });
+    let rows = entries.iter().map(|entry| LogRow { index: entry.log_id.index, bytes: format::encode(entry).into() });
     // Append the entries, and wait until they are on disk.
     let (sender, receiver) = mpsc::channel();
     let on_written = Box::new(move |result| drop(sender.send(result)));

@@ -14,14 +14,9 @@ use crate::rpc::handler::NodeHandler;
 /// Returns whether an error means that the peer disconnected or is unreachable, as opposed to failing a handshake
 /// check.
 fn is_disconnect(error: &std::io::Error) -> bool {
-    use std::io::ErrorKind::{
-        BrokenPipe, ConnectionAborted, ConnectionReset, NetworkUnreachable, UnexpectedEof,
-    };
+    use std::io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, NetworkUnreachable, UnexpectedEof};
     // An injected network partition is reported as `NetworkUnreachable`.
-    matches!(
-        error.kind(),
-        BrokenPipe | ConnectionAborted | ConnectionReset | NetworkUnreachable | UnexpectedEof
-    )
+    matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset | NetworkUnreachable | UnexpectedEof)
 }
 
 /// How long a repeated rejection is kept out of the log. A rejected peer retries several times per second.
@@ -97,12 +92,7 @@ pub(crate) async fn accept_peers(
                             _ => handler,
                         };
                         let in_order = matches!(purpose, Purpose::Replication | Purpose::Snapshot);
-                        let serve_rpcs = keyrum_peers::serve(
-                            stream,
-                            in_order,
-                            handler.clone(),
-                            credentials_changed,
-                        );
+                        let serve_rpcs = keyrum_peers::serve(stream, in_order, handler.clone(), credentials_changed);
                         // Clients wait for forwarded requests, so only those run on the request threads.
                         match purpose {
                             Purpose::Requests => serve_rpcs.await,

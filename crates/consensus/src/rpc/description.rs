@@ -31,31 +31,20 @@ pub fn describe_request(kind: RpcKind, body: &[u8]) -> Option<(RpcTopic, String)
         RpcKind::PreVote => Some((RpcTopic::PreVote, format!("pre-vote for term {}?", term()?))),
         RpcKind::Vote => Some((RpcTopic::Vote, format!("vote in term {}?", term()?))),
         RpcKind::ReadIndex => match codec::decode(body).ok()? {
-            ReadRequest::Follows(..) => {
-                Some((RpcTopic::LeadershipCheck, "still leader?".to_owned()))
-            }
+            ReadRequest::Follows(..) => Some((RpcTopic::LeadershipCheck, "still leader?".to_owned())),
             ReadRequest::Index | ReadRequest::LeaseIndex | ReadRequest::VoteHold => None,
         },
         RpcKind::Propose => {
             let encoded: EncodedProposal = codec::decode(body).ok()?;
             let proposal = keyrum_state::codec::decode_proposal(&encoded.0).ok()?;
             let (command, request) = (proposal.command.name(), proposal.request.sequence);
-            Some((
-                RpcTopic::Proposal,
-                format!("forward {command}, request {request}"),
-            ))
+            Some((RpcTopic::Proposal, format!("forward {command}, request {request}")))
         }
         RpcKind::Deliver => {
             let (delivery, _) = Delivery::decode(body).ok()?;
-            let describe = |(number, message): &(u64, Message)| {
-                format!("#{number} {}", describe_message(message))
-            };
+            let describe = |(number, message): &(u64, Message)| format!("#{number} {}", describe_message(message));
             let shown: Vec<_> = delivery.messages.iter().take(2).map(describe).collect();
-            let more = if delivery.messages.len() > shown.len() {
-                ", …"
-            } else {
-                ""
-            };
+            let more = if delivery.messages.len() > shown.len() { ", …" } else { "" };
             (!shown.is_empty()).then(|| (RpcTopic::Delivery, shown.join(", ") + more))
         }
         RpcKind::TransferLeader
@@ -79,15 +68,13 @@ pub fn describe_request(kind: RpcKind, body: &[u8]) -> Option<(RpcTopic, String)
 pub fn describe_response(topic: RpcTopic, body: &[u8]) -> Option<String> {
     let yes_or_no = |is_yes| if is_yes { "yes" } else { "no" }.to_owned();
     Some(match topic {
-        RpcTopic::Entries | RpcTopic::Heartbeat => {
-            match format::decode::<AppendResponse>(body).ok()? {
-                AppendResponse::Success | AppendResponse::PartialSuccess(_) => String::new(),
-                AppendResponse::Conflict => "no: log differs".to_owned(),
-                AppendResponse::HigherVote(vote) => {
-                    format!("no: in term {}", vote.leader_id.term)
-                }
+        RpcTopic::Entries | RpcTopic::Heartbeat => match format::decode::<AppendResponse>(body).ok()? {
+            AppendResponse::Success | AppendResponse::PartialSuccess(_) => String::new(),
+            AppendResponse::Conflict => "no: log differs".to_owned(),
+            AppendResponse::HigherVote(vote) => {
+                format!("no: in term {}", vote.leader_id.term)
             }
-        }
+        },
         RpcTopic::PreVote | RpcTopic::Vote => {
             let response: VoteResponse<TypeConfig> = format::decode(body).ok()?;
             yes_or_no(response.vote_granted)
@@ -103,9 +90,7 @@ pub fn describe_response(topic: RpcTopic, body: &[u8]) -> Option<String> {
                 Err(Refusal::KeyExists { .. }) => format!("entry {index}: key ID is taken"),
                 Err(_) => format!("entry {index} rejected"),
             },
-            ProposeResponse::NotLeader | ProposeResponse::MutationsStopped { .. } => {
-                "no".to_owned()
-            }
+            ProposeResponse::NotLeader | ProposeResponse::MutationsStopped { .. } => "no".to_owned(),
             ProposeResponse::Unknown => "outcome unknown".to_owned(),
         },
         RpcTopic::Delivery => match codec::decode(body).ok()? {
@@ -119,19 +104,13 @@ fn describe_message(message: &Message) -> String {
     match message {
         Message::Record { record, .. }
         | Message::FirstRecord { record, .. }
-        | Message::ImportedRecord {
-            record,
-            request: None,
-            ..
-        } => format!("key update, epoch {}", record.stamp.primary_number()),
-        Message::MoveRequest { .. } | Message::ImportedRecord { .. } => {
-            "become primary?".to_owned()
+        | Message::ImportedRecord { record, request: None, .. } => {
+            format!("key update, epoch {}", record.stamp.primary_number())
         }
+        Message::MoveRequest { .. } | Message::ImportedRecord { .. } => "become primary?".to_owned(),
         Message::MoveResponse { refusal: None, .. } => "ready to be primary".to_owned(),
         Message::MoveResponse { .. } => "cannot be primary".to_owned(),
-        Message::Confirmation { .. } | Message::ImportReport { .. } => {
-            "material confirmed".to_owned()
-        }
+        Message::Confirmation { .. } | Message::ImportReport { .. } => "material confirmed".to_owned(),
         Message::Tombstone { .. } | Message::Ended { .. } => "replica deleted".to_owned(),
         Message::Identity(_) => "identity".to_owned(),
         Message::Contribution { .. } => "reconciliation".to_owned(),

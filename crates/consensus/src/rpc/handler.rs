@@ -51,10 +51,7 @@ pub(crate) struct ConnectionState {
 impl NodeHandler {
     /// Returns a handler for connections from nodes of the same Region.
     pub(crate) fn new(node: Weak<Inner>) -> Self {
-        Self {
-            node,
-            remote_region: None,
-        }
+        Self { node, remote_region: None }
     }
 
     /// Reports that a connection for a leader's heartbeats or log entries has closed.
@@ -66,10 +63,7 @@ impl NodeHandler {
 
     /// Returns a handler for a connection from another Region, which may only deliver messages.
     pub(crate) fn for_courier(&self, region: Region) -> Self {
-        Self {
-            node: self.node.clone(),
-            remote_region: Some(region),
-        }
+        Self { node: self.node.clone(), remote_region: Some(region) }
     }
 }
 
@@ -136,19 +130,11 @@ async fn handle_rpc(
         }
         RpcKind::ChangeMembership => {
             let change: MembershipChange = decode_request(body)?;
-            let group = Group {
-                inner: inner.clone(),
-            };
-            Ok(codec::encode(
-                &group.change_membership_as_leader(change).await,
-            ))
+            let group = Group { inner: inner.clone() };
+            Ok(codec::encode(&group.change_membership_as_leader(change).await))
         }
         RpcKind::SupportedFeatureLevel => Ok(codec::encode(&FEATURE_LEVEL_SUPPORTED)),
-        RpcKind::History => Ok(codec::encode(
-            &inner
-                .history_part(decode_request(body)?, PEER_PART_BYTES)
-                .await?,
-        )),
+        RpcKind::History => Ok(codec::encode(&inner.history_part(decode_request(body)?, PEER_PART_BYTES).await?)),
         RpcKind::DomainKey => {
             let version: u32 = decode_request(body)?;
             let receiver = inner.remote_regions.receiver();
@@ -215,39 +201,26 @@ async fn handle_pre_vote(inner: &Arc<Inner>, body: &[u8]) -> Result<Vec<u8>, Str
     encode_raft_response(response)
 }
 
-async fn begin_snapshot(
-    inner: &Arc<Inner>,
-    session: &Mutex<ConnectionState>,
-    body: &[u8],
-) -> Result<Vec<u8>, String> {
+async fn begin_snapshot(inner: &Arc<Inner>, session: &Mutex<ConnectionState>, body: &[u8]) -> Result<Vec<u8>, String> {
     inner.check_admitted()?;
     let incoming = IncomingSnapshot::begin(inner, body).await;
     session.lock().await.incoming_snapshot = Some(incoming.map_err(|error| error.to_string())?);
     Ok(codec::encode(&()))
 }
 
-async fn receive_chunk(
-    inner: &Arc<Inner>,
-    session: &Mutex<ConnectionState>,
-    body: &[u8],
-) -> Result<Vec<u8>, String> {
+async fn receive_chunk(inner: &Arc<Inner>, session: &Mutex<ConnectionState>, body: &[u8]) -> Result<Vec<u8>, String> {
     inner.readiness.record_leader_message();
     let mut session = session.lock().await;
-    let incoming = session
-        .incoming_snapshot
-        .as_mut()
-        .ok_or("received a snapshot chunk before the start of the snapshot")?;
-    incoming
-        .push(body, &*inner.world.entropy)
-        .map_err(|error| error.to_string())?;
+    let incoming =
+        session.incoming_snapshot.as_mut().ok_or("received a snapshot chunk before the start of the snapshot")?;
+    incoming.push(body, &*inner.world.entropy).map_err(|error| error.to_string())?;
     Ok(codec::encode(&()))
 }
 
 /// Proposes a command that another node has forwarded to this leader.
 async fn handle_propose(inner: &Arc<Inner>, body: &[u8]) -> Result<Vec<u8>, String> {
     // The body also carries a `traceparent` if the forwarding node records spans.
-    let untraced =
-        decode_request(body).map(|proposal: EncodedProposal| (proposal, Span::default()));
+    let untraced = decode_request(body).map(|proposal: EncodedProposal| (proposal, Span::default()));
     let (proposal, span) = untraced.or_else(|_| {
         let (proposal, traceparent): (EncodedProposal, String) = decode_request(body)?;
         Ok::<_, String>((proposal, Span::from_peer(&traceparent)))
@@ -261,16 +234,10 @@ async fn handle_propose(inner: &Arc<Inner>, body: &[u8]) -> Result<Vec<u8>, Stri
 async fn digest_at(inner: &Inner, index: LogIndex) -> DigestResponse {
     let mut applied = inner.shared.applied.subscribe();
     let caught_up = applied.wait_for(|applied| *applied >= index);
-    if !matches!(
-        tokio::time::timeout(DIGEST_WAIT, caught_up).await,
-        Ok(Ok(_))
-    ) {
+    if !matches!(tokio::time::timeout(DIGEST_WAIT, caught_up).await, Ok(Ok(_))) {
         return DigestResponse::Behind;
     }
-    inner
-        .shared
-        .digest_at(index)
-        .map_or(DigestResponse::Forgotten, DigestResponse::Digest)
+    inner.shared.digest_at(index).map_or(DigestResponse::Forgotten, DigestResponse::Digest)
 }
 
 fn decode_request<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
@@ -281,10 +248,6 @@ fn decode_raft_request<T: Format>(body: &[u8]) -> Result<T, String> {
     format::decode(body).map_err(|error| error.to_string())
 }
 
-fn encode_raft_response<T: Format, E: std::fmt::Display>(
-    result: Result<T, E>,
-) -> Result<Vec<u8>, String> {
-    result
-        .map(|value| format::encode(&value))
-        .map_err(|error| error.to_string())
+fn encode_raft_response<T: Format, E: std::fmt::Display>(result: Result<T, E>) -> Result<Vec<u8>, String> {
+    result.map(|value| format::encode(&value)).map_err(|error| error.to_string())
 }

@@ -39,11 +39,7 @@ pub(crate) struct Pacer {
 
 impl Pacer {
     pub(crate) fn new() -> Self {
-        Self {
-            batch_bytes: BATCH_BYTES_MIN,
-            latency: Duration::MAX,
-            timeout_factor: 1,
-        }
+        Self { batch_bytes: BATCH_BYTES_MIN, latency: Duration::MAX, timeout_factor: 1 }
     }
 
     /// Returns how many bytes the next batch should have.
@@ -85,11 +81,7 @@ impl Pacer {
             return;
         }
         // A minimal batch resets the latency estimate. A larger one can only lower the estimate.
-        self.latency = if bytes.min(self.batch_bytes) <= BATCH_BYTES_MIN {
-            elapsed
-        } else {
-            self.latency.min(elapsed)
-        };
+        self.latency = if bytes.min(self.batch_bytes) <= BATCH_BYTES_MIN { elapsed } else { self.latency.min(elapsed) };
         let transmit = elapsed - self.latency;
         // If the batch was too slow, shrink to the size that fits the target, and at least by half. If it was fast,
         // double.
@@ -116,10 +108,7 @@ mod tests {
         let mut settle = |latency_ms: usize, bytes_per_ms: usize| {
             for _ in 0..20 {
                 let bytes = pacer.batch_bytes();
-                pacer.adapt(
-                    bytes,
-                    Duration::from_millis((latency_ms + bytes / bytes_per_ms) as u64),
-                );
+                pacer.adapt(bytes, Duration::from_millis((latency_ms + bytes / bytes_per_ms) as u64));
             }
             pacer.batch_bytes()
         };

@@ -31,8 +31,7 @@ impl FollowerAcks {
     /// Returns whether a follower has acknowledged this entry in this term.
     pub(crate) fn has(&self, node: NodeId, term: u64, id: LogId) -> bool {
         let all = lock(&self.0);
-        all.get(&node)
-            .is_some_and(|&(in_term, index)| in_term == term && id.index <= index)
+        all.get(&node).is_some_and(|&(in_term, index)| in_term == term && id.index <= index)
     }
 }
 
@@ -47,18 +46,12 @@ impl TransferTimeouts {
     }
 
     pub(crate) fn record_success(&self, node: NodeId, elapsed: Duration) {
-        lock(&self.0)
-            .entry(node)
-            .or_default()
-            .record_success(elapsed);
+        lock(&self.0).entry(node).or_default().record_success(elapsed);
     }
 
     pub(crate) fn record_failure(&self, node: NodeId, error: &CallError) {
         if let Some(waited) = error.timed_out_after() {
-            lock(&self.0)
-                .entry(node)
-                .or_default()
-                .record_timeout(waited);
+            lock(&self.0).entry(node).or_default().record_timeout(waited);
         }
     }
 }
@@ -123,10 +116,7 @@ impl PeerDirectory {
         if self.closed.load(Ordering::Acquire) {
             return None;
         }
-        self.configured_addrs
-            .get(&node)
-            .cloned()
-            .or_else(|| lock(&self.learned_addrs).get(&node).cloned())
+        self.configured_addrs.get(&node).cloned().or_else(|| lock(&self.learned_addrs).get(&node).cloned())
     }
 
     /// Returns a new client for one purpose, with a connection of its own.
@@ -135,13 +125,7 @@ impl PeerDirectory {
         let addr = move || me.upgrade().and_then(|directory| directory.addr(node));
         let region = self.region.clone();
         let target = NodeName { region, id: node };
-        PeerClient::new(
-            target,
-            addr,
-            purpose,
-            self.links.clone(),
-            self.world.clone(),
-        )
+        PeerClient::new(target, addr, purpose, self.links.clone(), self.world.clone())
     }
 
     /// Returns a new client for deliveries to a node of another Region.
@@ -159,9 +143,6 @@ impl PeerDirectory {
     /// Returns the shared client for one purpose. Its connection outlives calls and terms.
     pub(crate) fn shared_client(&self, node: NodeId, purpose: Purpose) -> PeerClient {
         let mut clients = lock(&self.clients);
-        clients
-            .entry((node, purpose))
-            .or_insert_with(|| self.dedicated_client(node, purpose))
-            .clone()
+        clients.entry((node, purpose)).or_insert_with(|| self.dedicated_client(node, purpose)).clone()
     }
 }

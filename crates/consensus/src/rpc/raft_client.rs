@@ -16,8 +16,8 @@ use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError
 use openraft::network::v2::RaftNetworkV2;
 use openraft::network::{RPCOption, RaftNetworkFactory};
 use openraft::raft::{
-    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::{EntryPayload, OptionalSend};
 
@@ -102,9 +102,7 @@ fn decode<A: Format>(response: Result<A::Layout, CallError>) -> Result<A, RPCErr
         tracing::debug!(%error, "a call to a peer failed");
         match error {
             CallError::Unreachable { .. } => RPCError::Unreachable(Unreachable::new(&error)),
-            CallError::NoResponse { .. } | CallError::Failed { .. } => {
-                RPCError::Network(NetworkError::new(&error))
-            }
+            CallError::NoResponse { .. } | CallError::Failed { .. } => RPCError::Network(NetworkError::new(&error)),
         }
     })?;
     A::from_layout(layout).map_err(|error| RPCError::Network(NetworkError::new(&error)))
@@ -148,32 +146,18 @@ impl RaftClient {
         timeout: Duration,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         if request.leadership_transfer_from.is_none() {
-            self.directory
-                .vote_hold
-                .check()
-                .map_err(unreachable_error)?;
+            self.directory.vote_hold.check().map_err(unreachable_error)?;
         }
         // The winner's first heartbeat must arrive before its voters start an election of their own.
-        self.directory
-            .shared_client(self.target, Purpose::Heartbeat)
-            .connect_in_background();
+        self.directory.shared_client(self.target, Purpose::Heartbeat).connect_in_background();
         self.election_call(kind, request, timeout).await
     }
 
     /// Notifies a follower that it has lost an entry that it had acknowledged. openraft assumes that this cannot
     /// happen, so the returned error reports the follower as unreachable.
-    async fn notify_log_loss(
-        &self,
-        me: NodeId,
-        lost_entry: LogId,
-        timeout: Duration,
-    ) -> RPCError<TypeConfig> {
+    async fn notify_log_loss(&self, me: NodeId, lost_entry: LogId, timeout: Duration) -> RPCError<TypeConfig> {
         let (node, index) = (self.target, lost_entry.index);
-        tracing::error!(
-            node,
-            index,
-            "a node has lost log entries that it had acknowledged"
-        );
+        tracing::error!(node, index, "a node has lost log entries that it had acknowledged");
         let notice = (me, index);
         let notifying = self.peer.call::<_, ()>(RpcKind::LogLoss, &notice, timeout);
         if let Err(error) = notifying.await {
@@ -208,9 +192,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         // sending, because a later acknowledgment could be recorded before this response arrives.
         let acknowledged_prev = prev.filter(|prev| acknowledged.has(node, term, *prev));
         let request = rpc.to_layout();
-        let call = self
-            .pacer
-            .call(&self.peer, RpcKind::Append, &request, bytes, timeout);
+        let call = self.pacer.call(&self.peer, RpcKind::Append, &request, bytes, timeout);
         let response = if self.purpose == Purpose::Heartbeat {
             // openraft sends the next heartbeat only after this one, which must therefore end before the follower's
             // election timeout.
@@ -227,8 +209,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
                     let me = rpc.vote.leader_id.node_id;
                     return Err(self.notify_log_loss(me, lost, timeout).await);
                 }
-                let log_id = prev
-                    .ok_or_else(|| unreachable_error("the node rejected the start of the log"))?;
+                let log_id = prev.ok_or_else(|| unreachable_error("the node rejected the start of the log"))?;
                 return Ok(Err(AppendError::Conflict { log_id, hint: None }));
             }
             AppendResponse::HigherVote(vote) => return Ok(Err(AppendError::HigherVote(vote))),
@@ -255,9 +236,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.vote_tracker
-            .check_no_election()
-            .map_err(unreachable_error)?;
+        self.vote_tracker.check_no_election().map_err(unreachable_error)?;
         if self.directory.world.switches().skips(Mechanism::PreVote) {
             let (last_log_id, is_granted) = (None, true);
             return Ok(VoteResponse::new(rpc.vote, last_log_id, is_granted));
@@ -271,8 +250,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.election_call(RpcKind::TransferLeader, request, option.hard_ttl())
-            .await
+        self.election_call(RpcKind::TransferLeader, request, option.hard_ttl()).await
     }
 
     async fn full_snapshot(
@@ -283,13 +261,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let last = snapshot.meta.last_log_id;
-        let send = transfer::send(
-            &self.directory,
-            self.target,
-            &self.peer,
-            vote,
-            snapshot.snapshot,
-        );
+        let send = transfer::send(&self.directory, self.target, &self.peer, vote, snapshot.snapshot);
         let sent = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
             sent = send => sent,

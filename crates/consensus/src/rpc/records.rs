@@ -5,9 +5,7 @@ use std::collections::BTreeSet;
 use keyrum_peers::{Handshake, codec};
 use keyrum_store::LogRow;
 use keyrum_types::{NodeId, SealedMaterial};
-use openraft::raft::{
-    AppendEntriesRequest, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse};
 
 use crate::bootstrap::{PresenceRequest, PresenceResponse};
 use crate::membership::{MembershipChange, MembershipResponse};

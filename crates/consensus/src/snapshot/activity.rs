@@ -15,8 +15,7 @@ pub(crate) struct Snapshots {
 impl Snapshots {
     /// Requests a snapshot that includes the entry at `index`.
     pub(crate) fn request(&self, index: LogIndex) {
-        self.requested
-            .send_modify(|requested| *requested = index.max(*requested));
+        self.requested.send_modify(|requested| *requested = index.max(*requested));
     }
 
     /// Returns the highest log index for which a caller has requested a snapshot.

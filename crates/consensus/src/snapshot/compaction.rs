@@ -47,11 +47,7 @@ pub(crate) struct Compaction {
 impl Compaction {
     /// Triggers a snapshot if one is due, and purges the log behind `latest`, the snapshot that openraft knows. Returns
     /// when to call this again even if nothing changes.
-    pub(crate) async fn step(
-        &mut self,
-        inner: &Inner,
-        latest: Option<LogIndex>,
-    ) -> Option<Instant> {
+    pub(crate) async fn step(&mut self, inner: &Inner, latest: Option<LogIndex>) -> Option<Instant> {
         let is_due = inner.is_snapshot_due();
         if is_due && self.next_trigger <= Some(Instant::now()) {
             self.next_trigger = Some(Instant::now() + TRIGGER_INTERVAL);
@@ -60,10 +56,9 @@ impl Compaction {
         if let Some(snapshot) = latest.filter(|_| latest != self.purged_for_snapshot) {
             self.purged_for_snapshot = latest;
             // Keep the last entries that the snapshot covers, as far as they fit the disk budget.
-            let first_kept_by_count = (snapshot + 1)
-                .saturating_sub(LOG_KEPT_BEHIND_SNAPSHOT.min(inner.config.snapshot_every));
-            let first_kept =
-                first_kept_by_count.max(inner.store.first_log_index_within_budget(snapshot));
+            let first_kept_by_count =
+                (snapshot + 1).saturating_sub(LOG_KEPT_BEHIND_SNAPSHOT.min(inner.config.snapshot_every));
+            let first_kept = first_kept_by_count.max(inner.store.first_log_index_within_budget(snapshot));
             if let Some(through) = first_kept.checked_sub(1) {
                 // A leader postpones this while it sends those entries to a follower.
                 let _ = inner.raft.trigger().purge_log(through).await;
@@ -93,8 +88,7 @@ impl Inner {
             || pressure == LogPressure::Critical;
         let has_many_entries = entries_since_snapshot >= interval;
         let has_many_bytes = entries_since_snapshot > 0 && pressure >= LogPressure::High;
-        (has_many_entries || has_many_bytes)
-            && (is_urgent || !self.directory.snapshot_transfers.follower_needs_log())
+        (has_many_entries || has_many_bytes) && (is_urgent || !self.directory.snapshot_transfers.follower_needs_log())
     }
 }
 
@@ -113,9 +107,7 @@ impl Group {
             _ = closing.wait_for(|closing| *closing) => "the node is shutting down".to_owned(),
             () = tokio::time::sleep(SNAPSHOT_TIMEOUT) => "it timed out; check the node's disk".to_owned(),
         };
-        Err(StopReason(format!(
-            "the snapshot was not created: {reason}"
-        )))
+        Err(StopReason(format!("the snapshot was not created: {reason}")))
     }
 
     /// Takes a snapshot and purges the whole log that it covers, so that a restart reads only the current state and
@@ -129,11 +121,7 @@ impl Group {
         if !lagging.is_empty() {
             return Err(StopReason(format!(
                 "the Raft log cannot be purged until these nodes respond and have caught up: {}",
-                lagging
-                    .iter()
-                    .map(ToString::to_string)
-                    .collect::<Vec<_>>()
-                    .join(", ")
+                lagging.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
             )));
         }
         self.snapshot().await?;

@@ -86,15 +86,10 @@ async fn send_steps(
     let (SnapshotHeader { meta, digest, .. }, mut reader) = source.open(blocking).await?;
     let header = TransferHeader { vote, meta, digest };
     // Offer to send pieces. An older version rejects the extra `true`, so begin again without it.
-    let in_pieces = match peer
-        .call(RpcKind::SnapshotBegin, &(&header, true), step_timeout)
-        .await
-    {
+    let in_pieces = match peer.call(RpcKind::SnapshotBegin, &(&header, true), step_timeout).await {
         Ok(()) => true,
         Err(CallError::Failed { .. }) => {
-            () = peer
-                .call(RpcKind::SnapshotBegin, &header, step_timeout)
-                .await?;
+            () = peer.call(RpcKind::SnapshotBegin, &header, step_timeout).await?;
             false
         }
         Err(error) => return Err(error.into()),
@@ -107,22 +102,15 @@ async fn send_steps(
         (chunk, reader) = blocking.run(move || (reader.next_chunk(), reader)).await;
         let Some(chunk) = chunk? else { break };
         if !in_pieces {
-            () = pacer
-                .call(peer, kind, &chunk, chunk.len(), long_timeout)
-                .await?;
+            () = pacer.call(peer, kind, &chunk, chunk.len(), long_timeout).await?;
             continue;
         }
         let mut rest = &chunk[..];
         while !rest.is_empty() {
             let bytes;
             (bytes, rest) = rest.split_at(pacer.batch_bytes().min(rest.len()));
-            let piece = Piece {
-                bytes: bytes.into(),
-                ends_chunk: rest.is_empty(),
-            };
-            () = pacer
-                .call(peer, kind, &piece, bytes.len(), step_timeout)
-                .await?;
+            let piece = Piece { bytes: bytes.into(), ends_chunk: rest.is_empty() };
+            () = pacer.call(peer, kind, &piece, bytes.len(), step_timeout).await?;
         }
     }
     let response = peer.call(RpcKind::SnapshotEnd, &(), long_timeout).await?;
@@ -146,12 +134,7 @@ impl IncomingSnapshot {
         let last = header.meta.last_log_id.into_iter();
         inner.check_log_not_diverged(&header.vote, last).await?;
         inner.snapshots.begin_transfer();
-        Ok(Self {
-            header,
-            in_pieces,
-            chunk: Vec::new(),
-            decoder: StateDecoder::new(),
-        })
+        Ok(Self { header, in_pieces, chunk: Vec::new(), decoder: StateDecoder::new() })
     }
 
     /// Adds the next piece or chunk.
@@ -174,25 +157,15 @@ impl IncomingSnapshot {
     }
 
     /// Verifies and installs the snapshot.
-    pub(crate) async fn install(
-        self,
-        inner: &Inner,
-    ) -> Result<SnapshotResponse<TypeConfig>, TransferError> {
+    pub(crate) async fn install(self, inner: &Inner) -> Result<SnapshotResponse<TypeConfig>, TransferError> {
         let TransferHeader { vote, meta, digest } = self.header;
         let state = self.decoder.finish()?;
         if state.digest() != digest && !planted::is(Bug::DigestSkipped) {
-            return Err(format!(
-                "the snapshot has digest {}, but the sender announced {digest}",
-                state.digest()
-            )
-            .into());
+            return Err(format!("the snapshot has digest {}, but the sender announced {digest}", state.digest()).into());
         }
         let snapshot = SnapshotSource::Received(Box::new(state));
         inner.hold_vote_for(vote.leader_id);
-        let response = inner
-            .raft
-            .install_full_snapshot(vote, Snapshot { meta, snapshot })
-            .await?;
+        let response = inner.raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await?;
         Ok(response)
     }
 }

@@ -36,10 +36,7 @@ impl SnapshotTransferTracker {
     /// Returns whether a follower needs the log after the current snapshot.
     pub(crate) fn follower_needs_log(&self) -> bool {
         let transfers = lock(&self.0);
-        transfers.running > 0
-            || transfers
-                .last_ended
-                .is_some_and(|at| at.elapsed() < CATCH_UP_GRACE)
+        transfers.running > 0 || transfers.last_ended.is_some_and(|at| at.elapsed() < CATCH_UP_GRACE)
     }
 }
 

@@ -28,40 +28,24 @@ pub(crate) struct DeniedWrite {
 
 impl RecentDenials {
     /// Keeps an entry that this node proposed, if it was denied.
-    pub(crate) fn record(
-        &mut self,
-        index: LogIndex,
-        proposal: &Proposal,
-        applied: &Applied,
-        state: &State,
-    ) {
+    pub(crate) fn record(&mut self, index: LogIndex, proposal: &Proposal, applied: &Applied, state: &State) {
         if !matches!(applied.outcome, Err(Refusal::NotAuthorized(_))) {
             return;
         }
         let state = if applied.repeated {
             // A retry has the result of the first entry, whatever the policies are by now.
             let mut earlier = self.0.iter();
-            earlier
-                .find(|denied| denied.proposal.request == proposal.request)
-                .map(|first| first.state.clone())
+            earlier.find(|denied| denied.proposal.request == proposal.request).map(|first| first.state.clone())
         } else {
             Some(state.clone())
         };
         let proposal = proposal.clone();
-        self.0.extend(state.map(|state| DeniedWrite {
-            index,
-            proposal,
-            state,
-        }));
+        self.0.extend(state.map(|state| DeniedWrite { index, proposal, state }));
     }
 
     /// Forgets the denials that are too far behind the applied `index`.
     pub(crate) fn expire(&mut self, index: LogIndex) {
-        while self
-            .0
-            .front()
-            .is_some_and(|oldest| oldest.index + KEPT_FOR_ENTRIES < index)
-        {
+        while self.0.front().is_some_and(|oldest| oldest.index + KEPT_FOR_ENTRIES < index) {
             self.0.pop_front();
         }
     }
@@ -75,12 +59,7 @@ impl RecentDenials {
 impl DeniedWrite {
     /// Repeats the decision, and returns its trace.
     pub(crate) fn trace(&self) -> AuthorizationTrace {
-        let Proposal {
-            caller,
-            now,
-            command,
-            ..
-        } = &self.proposal;
+        let Proposal { caller, now, command, .. } = &self.proposal;
         let mut trace = AuthorizationTrace::default();
         let _denied = trace.observe(|| decide(&self.state, caller.as_ref(), *now, command));
         trace

@@ -89,13 +89,7 @@ async fn compare(inner: &Inner, voters: impl Iterator<Item = NodeId>) -> Option<
             digests.insert(me, own_digest);
         } else {
             let peer = inner.directory.request_client(node);
-            requests.push(async move {
-                (
-                    node,
-                    peer.call_with_slack(RpcKind::Digest, &index, RESPONSE_TIMEOUT)
-                        .await,
-                )
-            });
+            requests.push(async move { (node, peer.call_with_slack(RpcKind::Digest, &index, RESPONSE_TIMEOUT).await) });
         }
     }
     for (node, response) in futures_util::future::join_all(requests).await {
@@ -135,19 +129,12 @@ async fn compare(inner: &Inner, voters: impl Iterator<Item = NodeId>) -> Option<
 
 /// Returns the verdict on this node's digest, given the digests of the voters that responded and the number of all
 /// voters.
-fn check_digests(
-    own_digest: Digest,
-    digests: impl Iterator<Item = Digest>,
-    voters: usize,
-) -> Verdict {
+fn check_digests(own_digest: Digest, digests: impl Iterator<Item = Digest>, voters: usize) -> Verdict {
     let mut counts: BTreeMap<u128, usize> = BTreeMap::new();
     for digest in digests {
         *counts.entry(digest.0).or_default() += 1;
     }
-    let majority = counts
-        .iter()
-        .find(|(_, count)| **count > voters / 2)
-        .map(|(digest, _)| *digest);
+    let majority = counts.iter().find(|(_, count)| **count > voters / 2).map(|(digest, _)| *digest);
     match majority {
         Some(digest) if digest == own_digest.0 => Verdict::Agreed,
         Some(_) => Verdict::Diverged,
@@ -158,11 +145,7 @@ fn check_digests(
 
 fn format_digests(digests: &BTreeMap<NodeId, Digest>) -> String {
     let format_entry = |(node, digest): (&NodeId, &Digest)| format!("node {node}: {digest}");
-    digests
-        .iter()
-        .map(format_entry)
-        .collect::<Vec<_>>()
-        .join(", ")
+    digests.iter().map(format_entry).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]
@@ -173,9 +156,7 @@ mod tests {
     #[test]
     fn a_verdict_needs_a_majority() {
         let [a, b, c] = [Digest(1), Digest(2), Digest(3)];
-        let check = |own_digest, all: &[Digest], voters| {
-            check_digests(own_digest, all.iter().copied(), voters)
-        };
+        let check = |own_digest, all: &[Digest], voters| check_digests(own_digest, all.iter().copied(), voters);
         // This node's digest, the digests of the voters that responded, and the number of voters.
         assert_eq!(check(a, &[a, a, b], 3), Verdict::Agreed);
         assert_eq!(check(b, &[a, a, b], 3), Verdict::Diverged);

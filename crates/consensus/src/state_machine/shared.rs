@@ -191,10 +191,7 @@ impl SharedState {
         if let Some(view) = self.view.load_full() {
             return view;
         }
-        let view = Arc::new(View {
-            state: Arc::new(live.state.clone()),
-            index: live.index(),
-        });
+        let view = Arc::new(View { state: Arc::new(live.state.clone()), index: live.index() });
         self.view.store(Some(view.clone()));
         view
     }
@@ -216,20 +213,15 @@ impl SharedState {
         let digests = lock(&self.digests);
         let first = digests.front()?.0;
         let offset = usize::try_from(index.checked_sub(first)?).ok()?;
-        digests
-            .get(offset)
-            .filter(|(at, _)| *at == index)
-            .map(|(_, digest)| *digest)
+        digests.get(offset).filter(|(at, _)| *at == index).map(|(_, digest)| *digest)
     }
 
     /// Copies the frequently read values from the state to their atomics.
     pub(crate) fn update_cached_values(&self, live: &LiveState) {
         let state = &live.state;
         self.key_count.store(state.total_keys(), Ordering::Relaxed);
-        self.clock_offset_ms
-            .store(state.clock_offset_ms(), Ordering::Relaxed);
-        self.newest_start_number
-            .store(state.newest_boot(self.node), Ordering::Relaxed);
+        self.clock_offset_ms.store(state.clock_offset_ms(), Ordering::Relaxed);
+        self.newest_start_number.store(state.newest_boot(self.node), Ordering::Relaxed);
     }
 
     /// Records the state's digest right after the entry at `index`, and discards the oldest digest if there are too

@@ -4,10 +4,7 @@ use super::*;
 
 impl Cluster {
     fn multi_host(nodes: u64) -> Self {
-        Self {
-            is_multi_host: true,
-            ..Self::with_nodes(nodes)
-        }
+        Self { is_multi_host: true, ..Self::with_nodes(nodes) }
     }
 }
 
@@ -19,10 +16,7 @@ async fn a_group_bootstraps_once_all_nodes_are_online() {
     let first = cluster.start(1).await;
     let second = cluster.start(2).await;
     let ready = timeout(Duration::from_millis(1500), first.ready()).await;
-    assert!(
-        ready.is_err(),
-        "the group bootstrapped with only two of its three nodes"
-    );
+    assert!(ready.is_err(), "the group bootstrapped with only two of its three nodes");
     // Restart node 2 while the group does not exist yet.
     second.shutdown().await;
     let second = cluster.start(2).await;
@@ -40,13 +34,8 @@ async fn a_group_bootstraps_once_all_nodes_are_online() {
     let first = cluster.start(1).await;
     let second = cluster.start(2).await;
     let stopped = timeout(Duration::from_secs(20), first.stopped()).await;
-    let reason = stopped
-        .expect("the node that lost its data stops")
-        .to_string();
-    assert!(
-        reason.contains("is a voter in its Region but has no data"),
-        "{reason}"
-    );
+    let reason = stopped.expect("the node that lost its data stops").to_string();
+    assert!(reason.contains("is a voter in its Region but has no data"), "{reason}");
     // Nodes 2 and 3 form a quorum that has both keys.
     let third = cluster.start(3).await;
     second.ready().await.unwrap();

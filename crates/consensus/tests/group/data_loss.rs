@@ -24,9 +24,7 @@ impl Cluster {
 
     /// Returns the error with which a node fails to start. Panics if the node starts.
     async fn start_error(&self, node: NodeId) -> String {
-        let started = self
-            .start_with_domain_key(self.config(node), DOMAIN_KEY)
-            .await;
+        let started = self.start_with_domain_key(self.config(node), DOMAIN_KEY).await;
         match started {
             Ok(_) => panic!("node {node} started, but should have failed"),
             Err(error) => error.to_string(),
@@ -50,9 +48,7 @@ fn copy_dir(from: &Path, to: &Path) {
 /// Waits until the node stops itself, and returns the reason.
 async fn wait_for_stop_reason(group: &Group) -> String {
     let stopped = timeout(Duration::from_secs(20), group.stopped()).await;
-    stopped
-        .expect("the node stops itself within 20 s")
-        .to_string()
+    stopped.expect("the node stops itself within 20 s").to_string()
 }
 
 /// Catches a follower that keeps running on an older copy of its disk. The next failure could then lose acknowledged
@@ -80,10 +76,7 @@ async fn a_follower_on_an_older_disk_is_notified_and_stops() {
     cluster.restore(node, &copy);
     groups[follower_index] = cluster.start(node).await;
     let reason = wait_for_stop_reason(&groups[follower_index]).await;
-    for part in [
-        &format!("the data of node {node} is older than the node"),
-        "another id",
-    ] {
+    for part in [&format!("the data of node {node} is older than the node"), "another id"] {
         assert!(reason.contains(part), "{reason}");
     }
     assert_eq!(groups[follower_index].status().role, Role::Stopped);
@@ -121,10 +114,7 @@ async fn a_node_on_an_older_disk_does_not_reuse_request_ids() {
     for number in 10..15 {
         create_key(&third, number).await.unwrap();
         let state = groups[0].read(ReadMode::Linearizable).await.unwrap();
-        assert!(
-            has_key(&state, number),
-            "key {number} was acknowledged but never created"
-        );
+        assert!(has_key(&state, number), "key {number} was acknowledged but never created");
     }
 }
 
@@ -156,10 +146,7 @@ async fn a_node_with_entries_that_its_leader_lost_stops_and_keeps_them() {
     for part in ["node 2 has applied", "keep a copy of its directory"] {
         assert!(reason.contains(part), "{reason}");
     }
-    assert!(
-        has_key(&second.state(), 9),
-        "node 2 discarded the entries that only it has"
-    );
+    assert!(has_key(&second.state(), 9), "node 2 discarded the entries that only it has");
     create_key(&others[1], 10).await.unwrap();
     second.shutdown().await;
     assert_eq!(cluster.start_error(2).await, reason);
@@ -180,10 +167,7 @@ async fn a_voter_without_data_stops() {
     std::fs::remove_dir_all(cluster.data_dir(4)).unwrap();
     let fourth = cluster.start(4).await;
     let reason = wait_for_stop_reason(&fourth).await;
-    assert!(
-        reason.contains("node 4 is a voter in its Region but has no data"),
-        "{reason}"
-    );
+    assert!(reason.contains("node 4 is a voter in its Region but has no data"), "{reason}");
     fourth.shutdown().await;
 
     // This time node 4 starts before its peers, and stops once they respond.

@@ -2,10 +2,7 @@
 
 use super::*;
 
-const ISOLATE: Fault = Fault::Cut {
-    with: FaultScope::Nodes,
-    direction: Direction::Both,
-};
+const ISOLATE: Fault = Fault::Cut { with: FaultScope::Nodes, direction: Direction::Both };
 
 /// Saving a vote on this disk takes longer than the election timeout.
 const SLOW_DISK: Fault = Fault::SlowDisk { by_ms: 500 };
@@ -78,12 +75,7 @@ async fn a_candidate_and_a_voter_with_slow_disks_elect_a_leader() {
 /// Catches votes and heartbeats that are dropped because their round trip exceeds half the election timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_voter_behind_a_slow_link_elects_a_leader() {
-    let delay = Fault::Delay {
-        with: FaultScope::Nodes,
-        direction: Direction::Both,
-        by_ms: 190,
-        jitter_ms: 0,
-    };
+    let delay = Fault::Delay { with: FaultScope::Nodes, direction: Direction::Both, by_ms: 190, jitter_ms: 0 };
     fail_over(None, Some(delay)).await;
 }
 
@@ -106,10 +98,7 @@ async fn requests_move_to_the_new_leader() {
     let cluster = Cluster::with_nodes(3);
     let (old_leader, followers) = start(&cluster).await;
     // The old leader still receives the requests but cannot replicate them, until the partition ends.
-    let block_outbound = Fault::Cut {
-        with: FaultScope::Nodes,
-        direction: Direction::Out,
-    };
+    let block_outbound = Fault::Cut { with: FaultScope::Nodes, direction: Direction::Out };
     cluster.inject(old_leader.node(), block_outbound);
     let follower = &followers[0];
     let add = follower.add_learner(4, free_addrs(1).remove(0));
@@ -120,16 +109,11 @@ async fn requests_move_to_the_new_leader() {
     );
     created.unwrap();
     assert!(has_key(&read.unwrap(), 1));
-    added
-        .expect("the membership change moves to the new leader in time")
-        .unwrap();
+    added.expect("the membership change moves to the new leader in time").unwrap();
 
     // End the partition. The resubmitted write must have been applied only once.
     cluster.faults[&old_leader.node()].clear(None);
-    eventually("the old leader has caught up", async || {
-        has_key(&old_leader.state(), 2)
-    })
-    .await;
+    eventually("the old leader has caught up", async || has_key(&old_leader.state(), 2)).await;
     assert_eq!(old_leader.state().total_keys(), 2);
 }
 
@@ -137,17 +121,13 @@ async fn requests_move_to_the_new_leader() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_is_handed_to_a_follower_that_responds() {
     // One follower is isolated or else crashes, and the leader is removed or else shuts down.
-    for (is_follower_isolated, is_leader_removed) in [(false, false), (true, false), (false, true)]
-    {
+    for (is_follower_isolated, is_leader_removed) in [(false, false), (true, false), (false, true)] {
         let mut cluster = Cluster::with_nodes(5);
         cluster.timing = Timing::new(None, Some(LONG_ELECTION_TIMEOUT)).unwrap();
         let (old_leader, mut followers) = start(&cluster).await;
         // A choice by log length alone would pick this follower, because it has the highest ID.
         let absent = followers.pop().unwrap();
-        eventually("the log is replicated", async || {
-            absent.status().last_log == old_leader.status().last_log
-        })
-        .await;
+        eventually("the log is replicated", async || absent.status().last_log == old_leader.status().last_log).await;
         if is_follower_isolated {
             cluster.inject(absent.node(), ISOLATE);
         } else {
@@ -169,12 +149,7 @@ async fn leadership_is_handed_over_on_slow_links() {
     cluster.timing = Timing::new(None, Some(LONG_ELECTION_TIMEOUT)).unwrap();
     let (old_leader, followers) = start(&cluster).await;
     // Only the acknowledgements are slow, and they take longer than the whole handover.
-    let delay = Fault::Delay {
-        with: FaultScope::Nodes,
-        direction: Direction::In,
-        by_ms: 1000,
-        jitter_ms: 0,
-    };
+    let delay = Fault::Delay { with: FaultScope::Nodes, direction: Direction::In, by_ms: 1000, jitter_ms: 0 };
     cluster.inject(old_leader.node(), delay);
     old_leader.shutdown().await;
     wait_for_successor(&followers).await;
@@ -189,8 +164,5 @@ async fn a_node_that_has_shut_down_rejects_changes() {
     let reason = "the node is shutting down".to_owned();
     let removal = group.remove(ABSENT_NODE).await.unwrap_err();
     assert!(removal.to_string().contains(&reason), "{removal}");
-    assert_eq!(
-        create_key(&group, 1).await,
-        Err(ProposeError::Stopped { reason })
-    );
+    assert_eq!(create_key(&group, 1).await, Err(ProposeError::Stopped { reason }));
 }

@@ -1,28 +1,19 @@
 //! Tests of Raft groups whose nodes run in one process, with real sockets, mutual TLS and real files.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "tests get free ports from the operating system"
-)]
+#![allow(clippy::disallowed_methods, reason = "tests get free ports from the operating system")]
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyrum_consensus::{
-    Group, GroupConfig, ProposeError, ReadError, ReadMode, Role, StartError, Timing,
-};
+use keyrum_consensus::{Group, GroupConfig, ProposeError, ReadError, ReadMode, Role, StartError, Timing};
 use keyrum_peers::faults::{Direction, Fault, FaultScope, Faults, NodeFaultRequest};
 use keyrum_peers::{DomainKeyIdentity, Links, certs};
 use keyrum_runtime::{World, with_request_deadline};
-use keyrum_state::{
-    Caller, Command, Event, FEATURE_LEVEL_SUPPORTED, KeyRef, MaterialVersion, command,
-};
+use keyrum_state::{Caller, Command, Event, FEATURE_LEVEL_SUPPORTED, KeyRef, MaterialVersion, command};
 use keyrum_store::{FailingDisk, RealDisk, Store, StoreConfig};
-use keyrum_types::{
-    AccountId, KeyId, KeySpec, KeyUsage, MaterialId, NodeId, Origin, Region, SealedMaterial,
-};
+use keyrum_types::{AccountId, KeyId, KeySpec, KeyUsage, MaterialId, NodeId, Origin, Region, SealedMaterial};
 use tokio::time::{Instant, sleep, timeout};
 
 mod bootstrap;
@@ -67,10 +58,7 @@ fn create_key_command(number: u64) -> Command {
         policy: None,
         bypass_lockout_check: false,
         tags: Vec::new(),
-        material: Some(MaterialVersion {
-            id: MaterialId([7; 32]),
-            sealed: SealedMaterial(vec![1; 76].into()),
-        }),
+        material: Some(MaterialVersion { id: MaterialId([7; 32]), sealed: SealedMaterial(vec![1; 76].into()) }),
     })
 }
 
@@ -78,18 +66,10 @@ fn create_key_command(number: u64) -> Command {
 /// process takes a port before it is used, or while its node is stopped.
 fn free_addrs(count: usize) -> Vec<String> {
     let [_, high, middle, low] = std::process::id().to_be_bytes();
-    let host = if cfg!(target_os = "linux") {
-        Ipv4Addr::new(127, 128 | high, middle, low)
-    } else {
-        Ipv4Addr::LOCALHOST
-    };
-    let listeners: Vec<_> = (0..count)
-        .map(|_| std::net::TcpListener::bind((host, 0)).unwrap())
-        .collect();
-    listeners
-        .iter()
-        .map(|listener| listener.local_addr().unwrap().to_string())
-        .collect()
+    let host =
+        if cfg!(target_os = "linux") { Ipv4Addr::new(127, 128 | high, middle, low) } else { Ipv4Addr::LOCALHOST };
+    let listeners: Vec<_> = (0..count).map(|_| std::net::TcpListener::bind((host, 0)).unwrap()).collect();
+    listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect()
 }
 
 /// The directory, addresses and settings from which a test starts the nodes of one Region.
@@ -115,9 +95,7 @@ impl Cluster {
             snapshot_every,
             is_multi_host: false,
             timing: Timing::default(),
-            faults: (1..=nodes + 2)
-                .map(|node| (node, Faults::new(&region(), World::real().entropy)))
-                .collect(),
+            faults: (1..=nodes + 2).map(|node| (node, Faults::new(&region(), World::real().entropy))).collect(),
         };
         let names: Vec<_> = (1..=nodes + 2).map(|node| (region(), node)).collect();
         certs::ensure(&cluster.certs(), CLUSTER, &names).unwrap();
@@ -135,11 +113,7 @@ impl Cluster {
     }
 
     fn config(&self, node: NodeId) -> GroupConfig {
-        let listen = self
-            .peers
-            .get(&node)
-            .cloned()
-            .unwrap_or("127.0.0.1:0".to_owned());
+        let listen = self.peers.get(&node).cloned().unwrap_or("127.0.0.1:0".to_owned());
         GroupConfig {
             cluster_id: CLUSTER.to_owned(),
             region: region(),
@@ -155,17 +129,11 @@ impl Cluster {
 
     async fn start(&self, node: NodeId) -> Group {
         let config = self.config(node);
-        self.start_with_domain_key(config, DOMAIN_KEY)
-            .await
-            .unwrap()
+        self.start_with_domain_key(config, DOMAIN_KEY).await.unwrap()
     }
 
     /// Starts a node whose domain key has this fingerprint.
-    async fn start_with_domain_key(
-        &self,
-        config: GroupConfig,
-        fingerprint: [u8; 8],
-    ) -> Result<Group, StartError> {
+    async fn start_with_domain_key(&self, config: GroupConfig, fingerprint: [u8; 8]) -> Result<Group, StartError> {
         let node = config.node;
         let dir = self.dir.path().join(format!("node-{node}"));
         let faults = self.faults[&node].clone();
@@ -175,8 +143,7 @@ impl Cluster {
             fingerprint: keyrum_types::Fingerprint(fingerprint),
             file: format!("key-of-{node}").into(),
         };
-        let links = Links::mutual_tls(&self.certs(), CLUSTER, &region(), node, World::real().clock)
-            .unwrap();
+        let links = Links::mutual_tls(&self.certs(), CLUSTER, &region(), node, World::real().clock).unwrap();
         let links = links.with_domain_key(domain_key).with_faults(faults);
         if self.is_multi_host {
             Group::start_multi_host(config, World::real(), store, links).await
@@ -187,11 +154,7 @@ impl Cluster {
 
     /// Injects a fault on a node, and returns the fault's number.
     fn inject(&self, node: NodeId, fault: Fault) -> u64 {
-        let request = NodeFaultRequest {
-            number: None,
-            fault,
-            for_ms: None,
-        };
+        let request = NodeFaultRequest { number: None, fault, for_ms: None };
         self.faults[&node].inject(request).unwrap()
     }
 
@@ -210,20 +173,13 @@ impl Cluster {
 /// Creates the key with this number, and returns the log index of its entry.
 async fn create_key(group: &Group, number: u64) -> Result<u64, ProposeError> {
     let now = World::real().clock.now();
-    let result = group
-        .propose(Some(caller()), now, create_key_command(number))
-        .await?;
+    let result = group.propose(Some(caller()), now, create_key_command(number)).await?;
     result.outcome.unwrap();
     Ok(result.index)
 }
 
 fn has_key(state: &keyrum_state::State, number: u64) -> bool {
-    state
-        .key(KeyRef {
-            account: account(),
-            id: key_id(number),
-        })
-        .is_some()
+    state.key(KeyRef { account: account(), id: key_id(number) }).is_some()
 }
 
 /// Waits until `condition` holds, and panics after 20 seconds.
@@ -237,10 +193,7 @@ async fn eventually(description: &str, mut condition: impl AsyncFnMut() -> bool)
 
 /// Returns the position of the leader in `groups`.
 fn leader(groups: &[Group]) -> usize {
-    groups
-        .iter()
-        .position(Group::is_leader)
-        .expect("one of the nodes is the leader")
+    groups.iter().position(Group::is_leader).expect("one of the nodes is the leader")
 }
 
 /// Catches a lost command or a stale linearizable read on any node, and data that a restart loses.
@@ -254,18 +207,11 @@ async fn any_node_serves_writes_and_reads_and_data_survives_a_restart() {
         // Read from the other two nodes, each in one mode.
         for (mode, offset) in [(ReadMode::Linearizable, 1), (ReadMode::Lease, 2)] {
             let reader = &groups[(number as usize + offset) % 3];
-            assert!(
-                has_key(&reader.read(mode).await.unwrap(), number),
-                "{mode:?} key {number}"
-            );
+            assert!(has_key(&reader.read(mode).await.unwrap(), number), "{mode:?} key {number}");
         }
     }
     // All nodes have the same state.
-    let digest = groups[0]
-        .read(ReadMode::Linearizable)
-        .await
-        .unwrap()
-        .digest();
+    let digest = groups[0].read(ReadMode::Linearizable).await.unwrap().digest();
     for group in &groups {
         let state = group.read(ReadMode::Linearizable).await.unwrap();
         assert_eq!(state.digest(), digest);
@@ -296,16 +242,9 @@ async fn leadership_is_handed_over_on_shutdown() {
     create_key(&groups[0], 1).await.unwrap();
     let old_leader = groups.remove(leader(&groups));
     old_leader.shutdown().await;
-    assert!(
-        groups
-            .iter()
-            .any(|group| *group.leader().borrow() != Some(old_leader.node()))
-    );
+    assert!(groups.iter().any(|group| *group.leader().borrow() != Some(old_leader.node())));
     create_key(&groups[0], 2).await.unwrap();
-    assert!(has_key(
-        &groups[1].read(ReadMode::Linearizable).await.unwrap(),
-        2
-    ));
+    assert!(has_key(&groups[1].read(ReadMode::Linearizable).await.unwrap(), 2));
 }
 
 /// Catches a request that succeeds without a quorum, and one that ignores its caller's earlier deadline.
@@ -323,11 +262,7 @@ async fn without_a_quorum_requests_fail_at_their_deadline() {
         let deadline = || Instant::now() + Duration::from_millis(300);
         let read = with_request_deadline(deadline(), leading.read(ReadMode::Linearizable)).await;
         assert_eq!(read.unwrap_err(), ReadError::NoQuorum);
-        assert!(
-            with_request_deadline(deadline(), create_key(&leading, 3))
-                .await
-                .is_err()
-        );
+        assert!(with_request_deadline(deadline(), create_key(&leading, 3)).await.is_err());
     };
     let mut with_default_deadline = std::pin::pin!(leading.read(ReadMode::Linearizable));
     tokio::select! {
@@ -340,10 +275,7 @@ async fn without_a_quorum_requests_fail_at_their_deadline() {
     let (read, proposed) = tokio::join!(with_default_deadline, create_key(&leading, 2));
     assert_eq!(read.unwrap_err(), ReadError::NoQuorum);
     let error = proposed.unwrap_err();
-    assert!(
-        matches!(error, ProposeError::OutcomeUnknown | ProposeError::NoQuorum),
-        "{error}"
-    );
+    assert!(matches!(error, ProposeError::OutcomeUnknown | ProposeError::NoQuorum), "{error}");
     assert!(has_key(&leading.read(ReadMode::Local).await.unwrap(), 1));
 }
 
@@ -369,9 +301,7 @@ async fn snapshots_compact_the_log_and_install_on_a_lagging_node() {
         group.snapshot().await.unwrap();
     }
     eventually("the log is compacted", async || {
-        groups
-            .iter()
-            .all(|group| group.status().purged.is_some_and(|purged| purged > 100))
+        groups.iter().all(|group| group.status().purged.is_some_and(|purged| purged > 100))
     })
     .await;
     // The follower catches up from a snapshot, and then fetches the history that it skipped.
@@ -379,28 +309,12 @@ async fn snapshots_compact_the_log_and_install_on_a_lagging_node() {
     restarted.ready().await.unwrap();
     let state = restarted.read(ReadMode::Linearizable).await.unwrap();
     assert!((0..300).all(|number| has_key(&state, number)));
-    assert_eq!(
-        state.digest(),
-        groups[0]
-            .read(ReadMode::Linearizable)
-            .await
-            .unwrap()
-            .digest()
-    );
+    assert_eq!(state.digest(), groups[0].read(ReadMode::Linearizable).await.unwrap().digest());
     assert!(restarted.snapshots_begun() > 0);
-    eventually("the gap in the history is filled", async || {
-        restarted.history_begins() == 0
-    })
-    .await;
+    eventually("the gap in the history is filled", async || restarted.history_begins() == 0).await;
     let rows_max = 10_000;
     let history = restarted.history(0, rows_max).await.unwrap();
-    assert_eq!(
-        history
-            .iter()
-            .filter(|entry| entry.command == "CreateKey")
-            .count(),
-        300
-    );
+    assert_eq!(history.iter().filter(|entry| entry.command == "CreateKey").count(), 300);
 }
 
 /// Catches a Region that grows faster than its snapshot interval, so that a restart has to replay almost its whole log.
@@ -413,10 +327,7 @@ async fn a_growing_region_takes_snapshots() {
     for number in 0..400 {
         create_key(&group, number).await.unwrap();
     }
-    eventually("a snapshot covers most of the log", async || {
-        group.status().snapshot > Some(300)
-    })
-    .await;
+    eventually("a snapshot covers most of the log", async || group.status().snapshot > Some(300)).await;
 }
 
 /// Catches a node that cannot join or leave a running group.
@@ -428,41 +339,19 @@ async fn nodes_join_as_learners_are_promoted_and_removed() {
     // Add and promote node 4 through a follower, which forwards the changes.
     let new_node = cluster.start(4).await;
     let receiving_node = &groups[(leader(&groups) + 1) % 3];
-    receiving_node
-        .add_learner(4, new_node.peer_addr().to_string())
-        .await
-        .unwrap();
-    eventually("the learner has the key", async || {
-        has_key(&new_node.state(), 1)
-    })
-    .await;
+    receiving_node.add_learner(4, new_node.peer_addr().to_string()).await.unwrap();
+    eventually("the learner has the key", async || has_key(&new_node.state(), 1)).await;
     assert_eq!(new_node.status().role, Role::Learner);
     receiving_node.promote(4).await.unwrap();
     eventually("every node lists four voters", async || {
-        groups
-            .iter()
-            .chain([&new_node])
-            .all(|group| group.status().voters == [1, 2, 3, 4])
+        groups.iter().chain([&new_node]).all(|group| group.status().voters == [1, 2, 3, 4])
     })
     .await;
     // The leader removes itself.
     let removed = leader(&groups);
-    groups[removed]
-        .remove(groups[removed].node())
-        .await
-        .unwrap();
-    let rest: Vec<_> = groups
-        .iter()
-        .enumerate()
-        .filter(|(at, _)| *at != removed)
-        .map(|(_, group)| group)
-        .collect();
-    eventually("another node leads", async || {
-        rest.iter()
-            .chain([&&new_node])
-            .any(|group| group.is_leader())
-    })
-    .await;
+    groups[removed].remove(groups[removed].node()).await.unwrap();
+    let rest: Vec<_> = groups.iter().enumerate().filter(|(at, _)| *at != removed).map(|(_, group)| group).collect();
+    eventually("another node leads", async || rest.iter().chain([&&new_node]).any(|group| group.is_leader())).await;
     create_key(rest[0], 2).await.unwrap();
     assert_eq!(rest[0].status().voters.len(), 3);
 }
@@ -480,20 +369,12 @@ async fn a_node_that_does_not_catch_up_is_not_promoted() {
             let receiving_node = &groups[receiving_node];
             let addr = free_addrs(1).remove(0);
             receiving_node.add_learner(ABSENT_NODE, addr).await.unwrap();
-            let promoted =
-                timeout(Duration::from_secs(1), receiving_node.promote(ABSENT_NODE)).await;
+            let promoted = timeout(Duration::from_secs(1), receiving_node.promote(ABSENT_NODE)).await;
             assert!(promoted.is_err(), "{nodes} nodes: {promoted:?}");
             let status = groups[leader(&groups)].status();
-            assert_eq!(
-                (status.voters.len() as u64, status.learners),
-                (nodes, vec![ABSENT_NODE])
-            );
+            assert_eq!((status.voters.len() as u64, status.learners), (nodes, vec![ABSENT_NODE]));
             receiving_node.remove(ABSENT_NODE).await.unwrap();
-            let rejected = receiving_node
-                .promote(ABSENT_NODE)
-                .await
-                .unwrap_err()
-                .to_string();
+            let rejected = receiving_node.promote(ABSENT_NODE).await.unwrap_err().to_string();
             assert!(rejected.contains("not a member"), "{rejected}");
         }
         create_key(&groups[0], 2).await.unwrap();
@@ -513,33 +394,20 @@ async fn a_node_with_another_domain_key_does_not_join() {
     };
     // A node with the wrong key fails to start if it reaches a peer.
     let config = cluster.config(4);
-    let rejected = cluster
-        .start_with_domain_key(config.clone(), WRONG_DOMAIN_KEY)
-        .await;
+    let rejected = cluster.start_with_domain_key(config.clone(), WRONG_DOMAIN_KEY).await;
     assert_names_both_keys(
-        &rejected
-            .err()
-            .expect("the start fails, because a peer has another domain key")
-            .to_string(),
+        &rejected.err().expect("the start fails, because a peer has another domain key").to_string(),
     );
 
     // If neither node has data, neither knows which key is right, so the node that starts later fails.
     let mut waiting = cluster.config(5);
     waiting.peers.clear();
-    let waiting = cluster
-        .start_with_domain_key(waiting, DOMAIN_KEY)
-        .await
-        .unwrap();
+    let waiting = cluster.start_with_domain_key(waiting, DOMAIN_KEY).await.unwrap();
     let mut with_one_peer = config.clone();
     with_one_peer.peers = BTreeMap::from([(5, waiting.peer_addr().to_string())]);
-    let rejected = cluster
-        .start_with_domain_key(with_one_peer, WRONG_DOMAIN_KEY)
-        .await;
+    let rejected = cluster.start_with_domain_key(with_one_peer, WRONG_DOMAIN_KEY).await;
     assert_names_both_keys(
-        &rejected
-            .err()
-            .expect("the start fails, because a peer has another domain key")
-            .to_string(),
+        &rejected.err().expect("the start fails, because a peer has another domain key").to_string(),
     );
     assert_eq!(waiting.status().stopped, None);
 
@@ -547,19 +415,13 @@ async fn a_node_with_another_domain_key_does_not_join() {
     let mut without_peers = config;
     without_peers.listen = free_addrs(1).remove(0);
     without_peers.peers.clear();
-    let mismatched = cluster
-        .start_with_domain_key(without_peers.clone(), WRONG_DOMAIN_KEY)
-        .await;
+    let mismatched = cluster.start_with_domain_key(without_peers.clone(), WRONG_DOMAIN_KEY).await;
     let mismatched = mismatched.unwrap();
     let receiving_node = &groups[(leader(&groups) + 1) % 3];
     let addr = mismatched.peer_addr().to_string();
     receiving_node.add_learner(4, addr.clone()).await.unwrap();
     let stopped = timeout(Duration::from_secs(10), mismatched.stopped()).await;
-    assert_names_both_keys(
-        &stopped
-            .expect("the node stops once the leader connects to it")
-            .to_string(),
-    );
+    assert_names_both_keys(&stopped.expect("the node stops once the leader connects to it").to_string());
     assert_eq!(mismatched.state().total_keys(), 0);
     mismatched.shutdown().await;
     drop(mismatched);
@@ -569,16 +431,11 @@ async fn a_node_with_another_domain_key_does_not_join() {
     create_key(&groups[1], 2).await.unwrap();
 
     // With the Region's domain key, the same node joins normally.
-    let corrected = cluster
-        .start_with_domain_key(without_peers, DOMAIN_KEY)
-        .await
-        .unwrap();
+    let corrected = cluster.start_with_domain_key(without_peers, DOMAIN_KEY).await.unwrap();
     receiving_node.add_learner(4, addr).await.unwrap();
     receiving_node.promote(4).await.unwrap();
-    eventually("the node has the keys", async || {
-        has_key(&corrected.state(), 1) && has_key(&corrected.state(), 2)
-    })
-    .await;
+    eventually("the node has the keys", async || has_key(&corrected.state(), 1) && has_key(&corrected.state(), 2))
+        .await;
 }
 
 /// Catches a leader that raises the feature level while a voter is down or a learner is unreachable, and a leader that

@@ -34,25 +34,17 @@ async fn only_the_node_with_the_wrong_clock_is_not_ready() {
     // Start node 3 with a clock that the test controls.
     let mut world = World::real();
     let links = Links::mutual_tls(&cluster.certs(), CLUSTER, &region(), 3, world.clock.clone());
-    let links = links.unwrap().with_domain_key(DomainKeyIdentity {
-        fingerprint: keyrum_types::Fingerprint(DOMAIN_KEY),
-        file: "key".into(),
-    });
-    let clock = Arc::new(SkewedClock {
-        system: world.clock,
-        offset_ms: AtomicI64::new(TEN_MINUTES_MS),
-    });
+    let links = links
+        .unwrap()
+        .with_domain_key(DomainKeyIdentity { fingerprint: keyrum_types::Fingerprint(DOMAIN_KEY), file: "key".into() });
+    let clock = Arc::new(SkewedClock { system: world.clock, offset_ms: AtomicI64::new(TEN_MINUTES_MS) });
     world.clock = clock.clone();
     let directory = cluster.dir.path().join("node-3");
     let store = Store::open(RealDisk::shared(), &directory, StoreConfig::default()).unwrap();
-    let skewed = Group::start(cluster.config(3), world, store, links)
-        .await
-        .unwrap();
-    for (offset, expected) in [
-        (TEN_MINUTES_MS, Some(Cause::Clock)),
-        (5_000, None),
-        (-TEN_MINUTES_MS, Some(Cause::Clock)),
-    ] {
+    let skewed = Group::start(cluster.config(3), world, store, links).await.unwrap();
+    for (offset, expected) in
+        [(TEN_MINUTES_MS, Some(Cause::Clock)), (5_000, None), (-TEN_MINUTES_MS, Some(Cause::Clock))]
+    {
         clock.offset_ms.store(offset, Ordering::Relaxed);
         eventually("the skew is measured", async || {
             cause(&skewed) == expected
@@ -74,14 +66,9 @@ async fn a_follower_needs_inbound_connections() {
     drop(follower);
     // Restart the follower on another port, so that the leader cannot reach it.
     config.listen = "127.0.0.1:0".to_owned();
-    let follower = cluster
-        .start_with_domain_key(config, DOMAIN_KEY)
-        .await
-        .unwrap();
+    let follower = cluster.start_with_domain_key(config, DOMAIN_KEY).await.unwrap();
     eventually("missing heartbeats are reported", async || {
-        follower
-            .not_ready()
-            .is_some_and(|why| why.reason.contains("no heartbeats"))
+        follower.not_ready().is_some_and(|why| why.reason.contains("no heartbeats"))
     })
     .await;
 }
@@ -108,10 +95,7 @@ async fn extended_a_hung_disk_ends_readiness_and_leadership() {
     let hung = others.remove(leader(&others));
     cluster.inject(hung.node(), Fault::SlowDisk { by_ms: 300_000 });
     create_key(&hung, 1).await.unwrap();
-    eventually("the disk is reported", async || {
-        cause(&hung) == Some(Cause::Disk)
-    })
-    .await;
+    eventually("the disk is reported", async || cause(&hung) == Some(Cause::Disk)).await;
     assert!(!hung.status().can_acknowledge());
     eventually("only another node leads", async || {
         others.iter().any(Group::is_leader) && !hung.is_leader() && !hung.status().leads_quorum()
@@ -121,8 +105,5 @@ async fn extended_a_hung_disk_ends_readiness_and_leadership() {
     assert_eq!(cause(&hung), Some(Cause::Disk));
 
     cluster.faults[&hung.node()].clear(None);
-    eventually("the node recovers", async || {
-        cause(&hung).is_none() && has_key(&hung.state(), 2)
-    })
-    .await;
+    eventually("the node recovers", async || cause(&hung).is_none() && has_key(&hung.state(), 2)).await;
 }

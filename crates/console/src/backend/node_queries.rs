@@ -43,18 +43,12 @@ pub(super) async fn recent_calls(
         node_query.insert("after".to_owned(), cursor_of(node_index).to_owned());
         // If the query selects a single request, the other nodes get number 0, which no request has.
         if let Some((node, number)) = selected_request {
-            let number = if node == node_index.to_string() {
-                number
-            } else {
-                "0"
-            };
+            let number = if node == node_index.to_string() { number } else { "0" };
             node_query.insert("number".to_owned(), number.to_owned());
         }
         node_query
     };
-    let queries = (1..)
-        .zip(&nodes)
-        .map(async |(index, admin)| admin.calls(&query_of(index)).await.ok());
+    let queries = (1..).zip(&nodes).map(async |(index, admin)| admin.calls(&query_of(index)).await.ok());
     let mut pages = join_all(queries).await;
     pages.insert(0, proxy_page(query_of(0)));
     // Merge the nodes' pages, and add up their counts of all requests, of matching requests and of evicted requests.
@@ -73,15 +67,11 @@ pub(super) async fn recent_calls(
         calls.extend(page.calls.into_iter().map(|call| (node_index, call)));
     }
     calls.sort_by_key(|(_, call)| call.at_ms);
-    let newest = calls[calls.len().saturating_sub(CALLS_MAX)..]
-        .iter()
-        .map(|(node_index, call)| {
-            let mut row = json!(call);
-            row["number"] = format!("{node_index}.{}", call.number).into();
-            row
-        });
+    let newest = calls[calls.len().saturating_sub(CALLS_MAX)..].iter().map(|(node_index, call)| {
+        let mut row = json!(call);
+        row["number"] = format!("{node_index}.{}", call.number).into();
+        row
+    });
     let newest: Vec<_> = newest.collect();
-    Ok(
-        json!({ "last": next_cursors.join("."), "calls": newest, "all": all, "found": found, "gone": gone }),
-    )
+    Ok(json!({ "last": next_cursors.join("."), "calls": newest, "all": all, "found": found, "gone": gone }))
 }

@@ -102,8 +102,7 @@ pub async fn advance_in_steps(moves: Vec<ClockMove>, rotation_time_limit: Durati
         // Returns the due dates of one kind that the Regions' clocks will reach.
         let due_in = |kind: fn(&ClockOutlook) -> Option<u64>| -> Vec<u64> {
             let due = moving().map(|clock| (clock.outlook.as_ref().and_then(kind), clock));
-            due.filter_map(|(ms, clock)| ms.filter(|ms| *ms < clock.remaining_ms))
-                .collect()
+            due.filter_map(|(ms, clock)| ms.filter(|ms| *ms < clock.remaining_ms)).collect()
         };
         let deletions = due_in(|outlook| outlook.deletions_in_ms);
         let rotations = due_in(|outlook| outlook.rotations_in_ms);
@@ -154,9 +153,7 @@ async fn wait_for_messages(clocks: &mut [RegionClock], timeout: Duration) -> boo
         if waiting.is_empty() {
             return true;
         }
-        let progress = waiting
-            .into_iter()
-            .map(|busy| (busy.from, busy.to, busy.received));
+        let progress = waiting.into_iter().map(|busy| (busy.from, busy.to, busy.received));
         let progress: Vec<_> = progress.collect();
         if progress != previous {
             (previous, deadline) = (progress, Instant::now() + timeout);
@@ -182,18 +179,10 @@ fn busy_channels(clocks: &[RegionClock]) -> Vec<BusyChannel> {
     let channel = |from: usize, receiver: &RegionClock| {
         let (sender, to) = (&clocks[from], &receiver.plan.region);
         let sent = *sender.connected_outlook()?.sent.get(to)?;
-        let received = receiver
-            .connected_outlook()?
-            .received
-            .get(&sender.plan.region);
+        let received = receiver.connected_outlook()?.received.get(&sender.plan.region);
         let received = received.copied().unwrap_or(0);
         let abandoned = sender.abandoned.get(to).copied().unwrap_or(0);
-        (sent > received.max(abandoned)).then(|| BusyChannel {
-            from,
-            to: to.clone(),
-            sent,
-            received,
-        })
+        (sent > received.max(abandoned)).then(|| BusyChannel { from, to: to.clone(), sent, received })
     };
     let pairs = (0..clocks.len()).flat_map(|from| clocks.iter().map(move |to| (from, to)));
     pairs.filter_map(|(from, to)| channel(from, to)).collect()
@@ -202,9 +191,7 @@ fn busy_channels(clocks: &[RegionClock]) -> Vec<BusyChannel> {
 /// Stops waiting for the busy channels, up to the message number that `through` derives from the last one sent.
 fn abandon_messages(clocks: &mut [RegionClock], through: fn(u64) -> u64) {
     for busy in busy_channels(clocks) {
-        clocks[busy.from]
-            .abandoned
-            .insert(busy.to, through(busy.sent));
+        clocks[busy.from].abandoned.insert(busy.to, through(busy.sent));
     }
 }
 
@@ -252,10 +239,7 @@ impl RegionClock {
         let (Ok(admin), 1..) = (&self.plan.admin, by_ms) else {
             return;
         };
-        let request = AdvanceClockRequest {
-            by_ms,
-            is_step: true,
-        };
+        let request = AdvanceClockRequest { by_ms, is_step: true };
         match admin.advance_clock(request).await {
             Ok(step) => {
                 self.remaining_ms -= by_ms;
@@ -273,10 +257,7 @@ impl RegionClock {
         self.outlook = None;
         self.plan.admin = Err(match self.plan.by_ms - self.remaining_ms {
             0 => error.to_string(),
-            ms => format!(
-                "{error} (earlier steps had already moved it by {} hours)",
-                ms / 3_600_000
-            ),
+            ms => format!("{error} (earlier steps had already moved it by {} hours)", ms / 3_600_000),
         });
     }
 
@@ -318,17 +299,10 @@ mod tests {
                 has_outage,
                 ..ClockOutlook::default()
             }),
-            ..RegionClock::new(ClockMove {
-                region: region.parse().unwrap(),
-                admin: Err(String::new()),
-                by_ms: 0,
-            })
+            ..RegionClock::new(ClockMove { region: region.parse().unwrap(), admin: Err(String::new()), by_ms: 0 })
         };
         for (has_outage, busy_count) in [(false, 2), (true, 0)] {
-            let clocks = [
-                sender("us-east-1", "eu-west-1", false),
-                sender("eu-west-1", "us-east-1", has_outage),
-            ];
+            let clocks = [sender("us-east-1", "eu-west-1", false), sender("eu-west-1", "us-east-1", has_outage)];
             assert_eq!(busy_channels(&clocks).len(), busy_count);
         }
     }

@@ -43,8 +43,7 @@ impl ClientEnvironment {
     /// Adds the Regions of the caller's environment that start on first use, which are those that `admit` returns.
     #[must_use]
     pub fn with_first_use(mut self, admit: impl Fn(&str) -> Option<Region>) -> Self {
-        self.regions
-            .extend(named_regions().iter().filter_map(|name| admit(name)));
+        self.regions.extend(named_regions().iter().filter_map(|name| admit(name)));
         self
     }
 
@@ -74,8 +73,7 @@ impl ClientEnvironment {
         let value_of = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
         // The user may have pointed other AWS services, including IAM, at another emulator. The endpoint of a cluster
         // that was selected earlier is not one.
-        let is_elsewhere =
-            |name: &str| value_of(name).is_some() && value_of(name) != value_of(ENDPOINT_VARIABLE);
+        let is_elsewhere = |name: &str| value_of(name).is_some() && value_of(name) != value_of(ENDPOINT_VARIABLE);
         let mut urls = vec!["AWS_ENDPOINT_URL_KMS", "AWS_ENDPOINT_URL_STS"];
         if !is_elsewhere("AWS_ENDPOINT_URL") {
             urls.extend(Some("AWS_ENDPOINT_URL_IAM").filter(|name| !is_elsewhere(name)));
@@ -83,8 +81,7 @@ impl ClientEnvironment {
         }
         urls.push(ENDPOINT_VARIABLE);
         let urls = urls.into_iter();
-        let mut variables =
-            Vec::from_iter(urls.map(|name| (name, Some(OsString::from(&self.endpoint)))));
+        let mut variables = Vec::from_iter(urls.map(|name| (name, Some(OsString::from(&self.endpoint)))));
         variables.push((DATA_VARIABLE, self.data.clone().map(OsString::from)));
         for name in REGION_VARIABLES {
             // A variable that is not set follows the other one, so that all clients use the same Region.
@@ -97,26 +94,11 @@ impl ClientEnvironment {
             variables.push((name, Some(kept.unwrap_or(&self.regions[0]).as_str().into())));
         }
         let credentials = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
-        let has_earlier_session =
-            value_of(SESSION_VARIABLE).is_some_and(|key| value_of(credentials[0]) == Some(key));
+        let has_earlier_session = value_of(SESSION_VARIABLE).is_some_and(|key| value_of(credentials[0]) == Some(key));
         if let Some(session) = &self.session {
-            let names = [
-                credentials[0],
-                credentials[1],
-                "AWS_SESSION_TOKEN",
-                SESSION_VARIABLE,
-            ];
-            let values = [
-                &session.access_key,
-                &session.secret,
-                &session.token,
-                &session.access_key,
-            ];
-            variables.extend(
-                names
-                    .into_iter()
-                    .zip(values.map(|value| Some(value.into()))),
-            );
+            let names = [credentials[0], credentials[1], "AWS_SESSION_TOKEN", SESSION_VARIABLE];
+            let values = [&session.access_key, &session.secret, &session.token, &session.access_key];
+            variables.extend(names.into_iter().zip(values.map(|value| Some(value.into()))));
         } else if has_earlier_session || credentials.iter().any(|name| value_of(name).is_none()) {
             variables.extend(credentials.map(|name| (name, Some("test".into()))));
             variables.push(("AWS_SESSION_TOKEN", None));
@@ -130,8 +112,6 @@ impl ClientEnvironment {
 
 /// Returns the names of the Regions in this process's environment.
 fn named_regions() -> Vec<String> {
-    let values = REGION_VARIABLES
-        .iter()
-        .filter_map(|name| std::env::var(name).ok());
+    let values = REGION_VARIABLES.iter().filter_map(|name| std::env::var(name).ok());
     values.filter(|value| !value.is_empty()).collect()
 }

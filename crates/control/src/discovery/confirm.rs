@@ -34,17 +34,10 @@ pub enum Listener {
 /// Finds out which cluster responds at the endpoint in `run`.
 pub async fn listener(run: &RunFile) -> Listener {
     // The liveness route accepts plain HTTP from its own machine.
-    let Ok(url) = run
-        .endpoint
-        .replacen("https://", "http://", 1)
-        .parse::<EndpointUrl>()
-    else {
+    let Ok(url) = run.endpoint.replacen("https://", "http://", 1).parse::<EndpointUrl>() else {
         return Listener::Unknown;
     };
-    let Ok(response) = url
-        .send(Method::GET, LIVENESS_PATH, Bytes::new(), RESPONSE_TIMEOUT)
-        .await
-    else {
+    let Ok(response) = url.send(Method::GET, LIVENESS_PATH, Bytes::new(), RESPONSE_TIMEOUT).await else {
         return Listener::Unknown;
     };
     match response.headers().get(RUN_ID_HEADER) {
@@ -57,21 +50,12 @@ pub async fn listener(run: &RunFile) -> Listener {
 /// Identifies a server before version 1.5, which reports no ID: by a node that accepts this cluster's admin token, or
 /// else by the nodes' directories.
 async fn listener_without_id(url: &EndpointUrl, run: &RunFile) -> Listener {
-    let (world, nodes) = (World::real(), || {
-        run.regions.iter().flat_map(|(_, region)| &region.nodes)
-    });
+    let (world, nodes) = (World::real(), || run.regions.iter().flat_map(|(_, region)| &region.nodes));
     let admins = Vec::from_iter(nodes().map(|node| AdminClient::for_node(&world, node)));
-    if join_all(admins.iter().map(AdminClient::status))
-        .await
-        .iter()
-        .any(Result::is_ok)
-    {
+    if join_all(admins.iter().map(AdminClient::status)).await.iter().any(Result::is_ok) {
         return Listener::Same;
     }
-    let report: Value = url
-        .call(Method::GET, "nodes", None)
-        .await
-        .unwrap_or_default();
+    let report: Value = url.call(Method::GET, "nodes", None).await.unwrap_or_default();
     match report["nodes"][0]["data"].as_str() {
         Some(data) if nodes().any(|node| node.data == Path::new(data)) => Listener::Same,
         Some(_) => Listener::Other,

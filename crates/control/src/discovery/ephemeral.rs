@@ -24,11 +24,7 @@ pub struct AmbiguousCluster(String);
 
 /// Creates a temporary data directory. The private cluster of a test fixture must not be `discoverable`.
 pub fn create(discoverable: bool) -> io::Result<TempDir> {
-    if discoverable {
-        TempDir::with_prefix(PREFIX)
-    } else {
-        TempDir::new()
-    }
+    if discoverable { TempDir::with_prefix(PREFIX) } else { TempDir::new() }
 }
 
 /// Returns the data directory of this user's ephemeral cluster that was started in the working directory. If there is
@@ -69,15 +65,8 @@ fn running_in(parent: &Path) -> Vec<(PathBuf, RunFile)> {
         .collect()
 }
 
-fn choose(
-    running: &[(PathBuf, RunFile)],
-    working_dir: &Path,
-    port: u16,
-) -> Result<Option<PathBuf>, AmbiguousCluster> {
-    let local: Vec<_> = running
-        .iter()
-        .filter(|(_, run)| is_started_in(run, working_dir))
-        .collect();
+fn choose(running: &[(PathBuf, RunFile)], working_dir: &Path, port: u16) -> Result<Option<PathBuf>, AmbiguousCluster> {
+    let local: Vec<_> = running.iter().filter(|(_, run)| is_started_in(run, working_dir)).collect();
     match &local[..] {
         [(directory, _)] => Ok(Some(directory.clone())),
         [] => {
@@ -85,9 +74,8 @@ fn choose(
             Ok(found.map(|(directory, _)| directory.clone()))
         }
         several => {
-            let describe = |(directory, run): &&(PathBuf, RunFile)| {
-                format!("{} ({})", directory.display(), run.endpoint)
-            };
+            let describe =
+                |(directory, run): &&(PathBuf, RunFile)| format!("{} ({})", directory.display(), run.endpoint);
             let choices: Vec<_> = several.iter().map(describe).collect();
             Err(AmbiguousCluster(choices.join(", ")))
         }
@@ -115,13 +103,7 @@ mod tests {
             Some(directory)
         };
         let default_port = 4599;
-        let find = || {
-            choose(
-                &running_in(parent.path()),
-                Path::new("/project"),
-                default_port,
-            )
-        };
+        let find = || choose(&running_in(parent.path()), Path::new("/project"), default_port);
 
         // A private cluster is ignored, and so is a port that merely ends in the default port's digits.
         add_cluster(".tmp-private", "/project", 1);

@@ -17,10 +17,7 @@ const REGION_TIMEOUT: Duration = Duration::from_secs(2);
 impl RunningCluster {
     /// Returns the resources that templates have created. There are none if no Region responds.
     pub async fn stacks(&self) -> Stacks {
-        self.identities()
-            .await
-            .map(|list| list.stacks)
-            .unwrap_or_default()
+        self.identities().await.map(|list| list.stacks).unwrap_or_default()
     }
 
     /// Returns the identities of the first Region that responds, starting with the home Region.
@@ -30,12 +27,7 @@ impl RunningCluster {
             let mut requests = FuturesUnordered::new();
             for node in self.nodes_of(region) {
                 let admin = self.admin(&world, &node);
-                requests.push(async move {
-                    timeout(REGION_TIMEOUT, admin?.identities())
-                        .await
-                        .ok()?
-                        .ok()
-                });
+                requests.push(async move { timeout(REGION_TIMEOUT, admin?.identities()).await.ok()?.ok() });
             }
             while let Some(identities) = requests.next().await {
                 if identities.is_some() {

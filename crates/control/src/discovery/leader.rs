@@ -63,9 +63,7 @@ impl FromStr for NodeChoice {
             (_, Some(nth)) => nth.parse().ok().filter(|nth| *nth > 0).map(Self::Follower),
             (_, None) => text.parse().ok().map(Self::Number),
         };
-        choice.ok_or_else(|| {
-            format!("{text:?} is not a node; use leader, follower, follower2 or a node ID")
-        })
+        choice.ok_or_else(|| format!("{text:?} is not a node; use leader, follower, follower2 or a node ID"))
     }
 }
 
@@ -103,10 +101,7 @@ impl<T: FromStr> FromStr for OrLeader<T> {
     type Err = T::Err;
 
     fn from_str(text: &str) -> Result<Self, T::Err> {
-        match text
-            .split_once('/')
-            .map(|(region, role)| (region.parse(), role.parse()))
-        {
+        match text.split_once('/').map(|(region, role)| (region.parse(), role.parse())) {
             Some((Ok(region), Ok(role @ (NodeChoice::Leader | NodeChoice::Follower(_))))) => {
                 Ok(Self::Role(region, role))
             }
@@ -159,9 +154,7 @@ impl<T: From<NodeName> + Clone> OrLeader<T> {
                         "nothing was changed: {region} has too few nodes to have a {role}; list them with `keyrum cluster status`"
                     )));
                 }
-                let id = role
-                    .select_from(&ids, Some(leader.id))
-                    .map_err(ControlError::Conflict)?;
+                let id = role.select_from(&ids, Some(leader.id)).map_err(ControlError::Conflict)?;
                 Ok(NodeName { id, ..leader }.into())
             }
         }

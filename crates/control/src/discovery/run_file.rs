@@ -72,10 +72,7 @@ pub struct NodeAddresses {
 impl NodeAddresses {
     /// Returns the node's name, given its Region.
     pub fn name(&self, region: &Region) -> NodeName {
-        NodeName {
-            region: region.clone(),
-            id: self.id,
-        }
+        NodeName { region: region.clone(), id: self.id }
     }
 }
 
@@ -102,10 +99,7 @@ pub struct RunFile {
 }
 
 /// Serializes the Regions as a JSON object, preserving their order.
-fn as_map<S: Serializer>(
-    regions: &[(Region, RegionAddresses)],
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
+fn as_map<S: Serializer>(regions: &[(Region, RegionAddresses)], serializer: S) -> Result<S::Ok, S::Error> {
     let mut map = serializer.serialize_map(Some(regions.len()))?;
     for (name, nodes) in regions {
         map.serialize_entry(name, nodes)?;
@@ -114,9 +108,7 @@ fn as_map<S: Serializer>(
 }
 
 /// Deserializes a JSON object of Regions, preserving their order.
-fn from_map<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<Vec<(Region, RegionAddresses)>, D::Error> {
+fn from_map<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<(Region, RegionAddresses)>, D::Error> {
     struct InOrder;
 
     impl<'de> Visitor<'de> for InOrder {
@@ -144,10 +136,7 @@ impl ClusterAddresses {
     ) -> Self {
         let regions = data_dir.record().regions.iter().map(|region| {
             let nodes = region.nodes.iter().map(|node| {
-                let name = NodeName {
-                    region: region.name.clone(),
-                    id: node.id,
-                };
+                let name = NodeName { region: region.name.clone(), id: node.id };
                 NodeAddresses {
                     id: node.id,
                     api: format!("{scheme}://{}", node.api_address()),
@@ -158,17 +147,9 @@ impl ClusterAddresses {
                     mutual_tls: None,
                 }
             });
-            (
-                region.name.clone(),
-                RegionAddresses {
-                    nodes: nodes.collect(),
-                },
-            )
+            (region.name.clone(), RegionAddresses { nodes: nodes.collect() })
         });
-        Self {
-            regions: regions.collect(),
-            endpoint,
-        }
+        Self { regions: regions.collect(), endpoint }
     }
 
     /// Writes the ready file as one line of JSON. The write is atomic, so readers never see a partial file.
@@ -180,10 +161,7 @@ impl ClusterAddresses {
             #[serde(skip_serializing_if = "Vec::is_empty")]
             stacks: Vec<serde_json::Value>,
         }
-        let mut line = serde_json::to_vec(&Ready {
-            addresses: self,
-            stacks,
-        })?;
+        let mut line = serde_json::to_vec(&Ready { addresses: self, stacks })?;
         line.push(b'\n');
         let written = if is_stream(file) {
             // Opening a pipe only for writing would wait for a reader.
@@ -195,21 +173,13 @@ impl ClusterAddresses {
         written.map_err(|error| {
             io::Error::new(
                 error.kind(),
-                format!(
-                    "--ready-file {} cannot be written: {error}; choose another file",
-                    file.display()
-                ),
+                format!("--ready-file {} cannot be written: {error}; choose another file", file.display()),
             )
         })
     }
 
     /// Writes `run.json` atomically. `control` is the path of the control socket.
-    pub fn write_run_file(
-        &self,
-        file: &Path,
-        control: Option<&Path>,
-        first_use: bool,
-    ) -> io::Result<()> {
+    pub fn write_run_file(&self, file: &Path, control: Option<&Path>, first_use: bool) -> io::Result<()> {
         #[derive(Serialize)]
         struct Run<'a> {
             pid: u32,
@@ -231,12 +201,8 @@ impl ClusterAddresses {
         };
         let mut text = serde_json::to_vec_pretty(&run)?;
         text.push(b'\n');
-        files::replace(file, &text).map_err(|error| {
-            io::Error::new(
-                error.kind(),
-                format!("{} cannot be written: {error}", file.display()),
-            )
-        })
+        files::replace(file, &text)
+            .map_err(|error| io::Error::new(error.kind(), format!("{} cannot be written: {error}", file.display())))
     }
 
     /// Returns the first Region, which serves unsigned requests.
@@ -305,9 +271,7 @@ pub enum NotRunning {
 impl From<NotRunning> for ControlError {
     fn from(error: NotRunning) -> Self {
         match error {
-            NotRunning::NoRunFile { .. } | NotRunning::Exited { .. } => {
-                Self::NotRunning(error.to_string())
-            }
+            NotRunning::NoRunFile { .. } | NotRunning::Exited { .. } => Self::NotRunning(error.to_string()),
             NotRunning::Unreadable { .. } => Self::Unavailable(error.to_string()),
         }
     }
@@ -328,17 +292,10 @@ impl RunFile {
 
     /// Returns whether the file's paths lead to another cluster's directory, as they do in a copy of that directory.
     fn describes_another_directory(&self, data_dir: &Path) -> bool {
-        let identity = |root: &Path| {
-            root.join("lock")
-                .metadata()
-                .ok()
-                .map(|lock| (lock.dev(), lock.ino()))
-        };
+        let identity = |root: &Path| root.join("lock").metadata().ok().map(|lock| (lock.dev(), lock.ino()));
         // A node's directory is REGION/node-ID in the data directory.
         let mut nodes = self.regions.iter().flat_map(|(_, region)| &region.nodes);
-        let recorded = nodes
-            .next()
-            .and_then(|node| identity(node.data.ancestors().nth(2)?));
+        let recorded = nodes.next().and_then(|node| identity(node.data.ancestors().nth(2)?));
         recorded.is_some() && recorded != identity(data_dir)
     }
 
@@ -348,11 +305,8 @@ impl RunFile {
         let file = data_dir.join("run.json");
         match std::fs::read(&file) {
             Ok(text) => {
-                let run: Self =
-                    serde_json::from_slice(&text).map_err(|error| NotRunning::Unreadable {
-                        file,
-                        cause: error.into(),
-                    })?;
+                let run: Self = serde_json::from_slice(&text)
+                    .map_err(|error| NotRunning::Unreadable { file, cause: error.into() })?;
                 // A supervisor in another container has no visible process, but it holds the data directory's lock.
                 if !run.is_alive() && !data::is_locked(&data_dir) {
                     let pid = run.pid;
@@ -363,12 +317,7 @@ impl RunFile {
                 }
                 Ok(run)
             }
-            Err(cause)
-                if matches!(
-                    cause.kind(),
-                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-                ) =>
-            {
+            Err(cause) if matches!(cause.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
                 Err(NotRunning::NoRunFile { data_dir })
             }
             Err(cause) => Err(NotRunning::Unreadable { file, cause }),
@@ -394,14 +343,7 @@ mod tests {
             pid: 7,
             mutual_tls: None,
         };
-        let region = |name: &str| {
-            (
-                name.parse().unwrap(),
-                RegionAddresses {
-                    nodes: vec![node.clone()],
-                },
-            )
-        };
+        let region = |name: &str| (name.parse().unwrap(), RegionAddresses { nodes: vec![node.clone()] });
         let addresses = ClusterAddresses {
             endpoint: "http://127.0.0.1:4599".to_owned(),
             regions: vec![region("us-east-1"), region("eu-west-1")],

@@ -28,17 +28,11 @@ pub(super) fn parts(parts: impl Iterator<Item = (String, String)>, nodes: &[Node
     }
     let describe_group = |(holders, description): &(Vec<String>, String)| {
         let mut names = Vec::from_iter(holders.iter().map(|holder| {
-            let Some(NodeName { region, .. }) =
-                nodes.iter().find(|node| node.to_string() == *holder)
-            else {
+            let Some(NodeName { region, .. }) = nodes.iter().find(|node| node.to_string() == *holder) else {
                 return holder.as_str();
             };
             let in_region = Vec::from_iter(nodes.iter().filter(|node| node.region == *region));
-            if in_region.len() > 1
-                && in_region
-                    .iter()
-                    .all(|node| holders.contains(&node.to_string()))
-            {
+            if in_region.len() > 1 && in_region.iter().all(|node| holders.contains(&node.to_string())) {
                 region.as_str()
             } else {
                 holder.as_str()
@@ -73,16 +67,9 @@ pub(super) fn node_effects(effects: &Effects) -> String {
         (effects.disk_operations, "disk operations affected"),
         (effects.operations_delayed, "operations delayed"),
     ];
-    let counters: Vec<_> = counters
-        .iter()
-        .filter(|(count, _)| *count > 0)
-        .map(|(count, label)| format!("{count} {label}"))
-        .collect();
-    if counters.is_empty() {
-        "no effect yet".to_owned()
-    } else {
-        counters.join(", ")
-    }
+    let counters: Vec<_> =
+        counters.iter().filter(|(count, _)| *count > 0).map(|(count, label)| format!("{count} {label}")).collect();
+    if counters.is_empty() { "no effect yet".to_owned() } else { counters.join(", ") }
 }
 
 pub(super) fn cleared_on_nodes(number: u64, parts: &[(NodeName, ActiveNodeFault)]) -> String {
@@ -106,11 +93,7 @@ pub(super) fn cleared_in_stores(parts: &[StoreFault]) -> String {
     let calls: u64 = parts.iter().map(StoreFault::calls).sum();
     let stores = Vec::from_iter(parts.iter().map(|part| part.store.name()));
     let effects = (calls > 0).then(|| store_effects(calls));
-    cleared(
-        parts[0].number(),
-        &format!("on {}", stores.join(", ")),
-        effects,
-    )
+    cleared(parts[0].number(), &format!("on {}", stores.join(", ")), effects)
 }
 
 /// Returns the message for a cleared fault. `location` is a phrase such as `on API responses`, and `effects` is `None`
@@ -202,10 +185,7 @@ pub(super) fn store_fault(fault: &KeyStoreFault) -> String {
         KeyStoreFault::StoreWrongIntegrity => "corrupts ciphertexts in transit".to_owned(),
         KeyStoreFault::StoreForgets { key } => format!("reports {} as not found", keys(key)),
         KeyStoreFault::StoreRotates { key } => {
-            format!(
-                "replaces the material of {}, so older ciphertexts cannot be decrypted",
-                keys(key)
-            )
+            format!("replaces the material of {}, so older ciphertexts cannot be decrypted", keys(key))
         }
         KeyStoreFault::StoreLocksOut => "the crypto user cannot log in".to_owned(),
         KeyStoreFault::StoreDies => "crashes in the middle of every request".to_owned(),

@@ -187,58 +187,22 @@ impl Inject {
                 };
                 (spec, args.common)
             }
-            Kind::Outage(Outage {
-                region,
-                mode,
-                kms_only,
-                common,
-            }) => (
-                FaultSpec::Outage {
-                    region,
-                    mode,
-                    kms_only: kms_only.then_some(true),
-                },
-                common,
-            ),
+            Kind::Outage(Outage { region, mode, kms_only, common }) => {
+                (FaultSpec::Outage { region, mode, kms_only: kms_only.then_some(true) }, common)
+            }
             Kind::Lag(Lag { region, common }) => (FaultSpec::Lag { region }, common),
-            Kind::Hold(Hold {
-                key,
-                pending_rotations,
-                common,
-            }) => (
-                FaultSpec::Hold {
-                    key,
-                    pending_rotations,
-                },
-                common,
-            ),
+            Kind::Hold(Hold { key, pending_rotations, common }) => (FaultSpec::Hold { key, pending_rotations }, common),
             Kind::Kill(args) => (FaultSpec::Kill { node: args.node }, args.common),
             Kind::Pause(args) => (FaultSpec::Pause { node: args.node }, args.common),
-            Kind::SyncFails(FailingDisk {
-                node,
-                after,
-                common,
-            }) => (FaultSpec::SyncFails { node, after }, common),
-            Kind::DiskFull(FailingDisk {
-                node,
-                after,
-                common,
-            }) => (FaultSpec::DiskFull { node, after }, common),
-            Kind::ReadFails(FailingDisk {
-                node,
-                after,
-                common,
-            }) => (FaultSpec::ReadFails { node, after }, common),
+            Kind::SyncFails(FailingDisk { node, after, common }) => (FaultSpec::SyncFails { node, after }, common),
+            Kind::DiskFull(FailingDisk { node, after, common }) => (FaultSpec::DiskFull { node, after }, common),
+            Kind::ReadFails(FailingDisk { node, after, common }) => (FaultSpec::ReadFails { node, after }, common),
             Kind::SlowDisk(SlowDisk { by, node, common }) => {
                 let by_ms = to_millis(by);
                 (FaultSpec::SlowDisk { node, by_ms }, common)
             }
-            Kind::Flip(CorruptFile { node, file }) => {
-                (FaultSpec::Flip { node, file }, CommonFaultArgs::default())
-            }
-            Kind::Tear(CorruptFile { node, file }) => {
-                (FaultSpec::Tear { node, file }, CommonFaultArgs::default())
-            }
+            Kind::Flip(CorruptFile { node, file }) => (FaultSpec::Flip { node, file }, CommonFaultArgs::default()),
+            Kind::Tear(CorruptFile { node, file }) => (FaultSpec::Tear { node, file }, CommonFaultArgs::default()),
             Kind::MockStore(fault) => fault.into_spec(),
             Kind::Error(args) => (disk_fault(&args)?, args.common),
             Kind::Store(args) => args.stores.into_fault_spec(args.fault),
@@ -401,9 +365,7 @@ struct ProcessFault {
 
 fn outage_mode_parser() -> impl TypedValueParser<Value = OutageMode> {
     let modes = [
-        PossibleValue::new("unavailable")
-            .alias("503")
-            .help("Respond with status 503"),
+        PossibleValue::new("unavailable").alias("503").help("Respond with status 503"),
         PossibleValue::new("refused").help("Reset the connection"),
         PossibleValue::new("hanging").help("Do not respond"),
     ];
@@ -434,9 +396,7 @@ fn shape_parser() -> impl TypedValueParser<Value = PartitionShape> {
         })
     });
     PossibleValuesParser::new(values).map(|name| {
-        let shape = PartitionShape::ALL
-            .into_iter()
-            .find(|shape| shape.name() == name);
+        let shape = PartitionShape::ALL.into_iter().find(|shape| shape.name() == name);
         shape.expect("clap accepts only the names of partition shapes")
     })
 }
@@ -454,10 +414,7 @@ fn parse_millis(text: &str) -> Result<Duration, String> {
 fn parse_delay(text: &str) -> Result<Duration, String> {
     let delay = parse_millis(text)?;
     if delay > DELAY_MAX {
-        return Err(format!(
-            "expected a duration of at most {} s",
-            DELAY_MAX.as_secs()
-        ));
+        return Err(format!("expected a duration of at most {} s", DELAY_MAX.as_secs()));
     }
     Ok(delay)
 }

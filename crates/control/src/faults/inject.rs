@@ -54,62 +54,33 @@ pub struct InjectionResult {
 }
 
 /// Injects a fault on all of its targets, or on none.
-pub async fn inject(
-    injector: &FaultInjector,
-    mut request: FaultRequest,
-) -> Result<InjectionResult, ControlError> {
+pub async fn inject(injector: &FaultInjector, mut request: FaultRequest) -> Result<InjectionResult, ControlError> {
     request.validate()?;
     request.spec.resolve_names_in(&injector.cluster).await?;
-    if let FaultSpec::Outage {
-        kms_only: kms_only @ None,
-        ..
-    } = &mut request.spec
-    {
+    if let FaultSpec::Outage { kms_only: kms_only @ None, .. } = &mut request.spec {
         *kms_only = injector.outage_default().await?;
     }
     let warnings = [
         unknown_key::warning(injector, &request.spec).await,
         unknown_caller::warning(&injector.cluster, &request.spec).await?,
     ];
-    let warning = warnings
-        .into_iter()
-        .flatten()
-        .reduce(|first, second| format!("{first}; {second}"));
+    let warning = warnings.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"));
     let injected = execute(injector, request).await?;
-    Ok(InjectionResult {
-        warning,
-        ..injected
-    })
+    Ok(InjectionResult { warning, ..injected })
 }
 
-async fn execute(
-    injector: &FaultInjector,
-    request: FaultRequest,
-) -> Result<InjectionResult, ControlError> {
-    let injection = Injection {
-        injector,
-        for_ms: request.for_ms,
-    };
+async fn execute(injector: &FaultInjector, request: FaultRequest) -> Result<InjectionResult, ControlError> {
+    let injection = Injection { injector, for_ms: request.for_ms };
     let mut nodes: Vec<NodeName> = injector.nodes.keys().cloned().collect();
     match request.into_action()? {
-        FaultAction::Links {
-            targets,
-            direction,
-            clients,
-            fault,
-        } => {
+        FaultAction::Links { targets, direction, clients, fault } => {
             let resolved_targets = injection.resolve_targets(&targets).await?;
-            let links = AffectedLinks {
-                targets: resolved_targets,
-                direction,
-                clients,
-            };
+            let links = AffectedLinks { targets: resolved_targets, direction, clients };
             let parts = plan::link_faults(&nodes, &links, &*fault)?;
             // Between Regions, all nodes of the first Region have the same part.
             let names_node = links.targets.iter().any(|target| target.node.is_some());
             let rule_parts = parts.first().filter(|_| !names_node);
-            let rule_parts =
-                rule_parts.map(|(_, fault)| vec![(links.targets.first().cloned(), fault.clone())]);
+            let rule_parts = rule_parts.map(|(_, fault)| vec![(links.targets.first().cloned(), fault.clone())]);
             injection.inject_into_nodes(parts, rule_parts).await
         }
         FaultAction::Shape(targets, shape) => {
@@ -126,9 +97,7 @@ async fn execute(
             }
             let parts = plan::partition_faults(&nodes, &resolved_targets, shape)?;
             let rule_parts = parts.iter().cloned();
-            let rule_parts = rule_parts
-                .map(|(node, fault)| (Some(node.into()), fault))
-                .collect();
+            let rule_parts = rule_parts.map(|(node, fault)| (Some(node.into()), fault)).collect();
             injection.inject_into_nodes(parts, Some(rule_parts)).await
         }
         FaultAction::Node(node, fault) => {
@@ -136,33 +105,22 @@ async fn execute(
             injection.inject_into_nodes(vec![(node, fault)], None).await
         }
         FaultAction::Regions(region, fault, api_effect) => {
-            injection
-                .inject_into_regions(region, fault, api_effect)
-                .await
+            injection.inject_into_regions(region, fault, api_effect).await
         }
         FaultAction::Api(fault, times) => injection.inject_into_api(fault, times).await,
         FaultAction::Process(node, build_request) => {
             let node = injection.resolve_node(&node).await?;
-            let injected = injection
-                .inject_into_process(build_request(node.clone()))
-                .await?;
-            Ok(InjectionResult {
-                node: Some(node),
-                ..injected
-            })
+            let injected = injection.inject_into_process(build_request(node.clone())).await?;
+            Ok(InjectionResult { node: Some(node), ..injected })
         }
         FaultAction::Stores(fault, only_store) => {
             let number = injector.allocate_number(NO_NODE_PARTS).await?;
-            let stores = injector
-                .stores
-                .inject(number, &fault, only_store, injection.for_ms)?;
+            let stores = injector.stores.inject(number, &fault, only_store, injection.for_ms)?;
             let part = |store: &MockStore| (store.name().to_owned(), describe::store_fault(&fault));
             let message = describe::parts(stores.iter().map(part), &[]);
             Ok(injection.numbered_result(number, &message))
         }
-        FaultAction::File(node, corruption, file) => {
-            injection.inject_into_file(&node, corruption, file).await
-        }
+        FaultAction::File(node, corruption, file) => injection.inject_into_file(&node, corruption, file).await,
     }
 }
 
@@ -182,10 +140,7 @@ impl Injection<'_> {
     }
 
     /// Resolves the targets of a network fault, and checks that they exist.
-    async fn resolve_targets(
-        &self,
-        targets: &[OrLeader<NodeOrRegion>],
-    ) -> Result<Vec<NodeOrRegion>, ControlError> {
+    async fn resolve_targets(&self, targets: &[OrLeader<NodeOrRegion>]) -> Result<Vec<NodeOrRegion>, ControlError> {
         let (cluster, mut resolved_targets) = (&self.injector.cluster, Vec::new());
         for target in targets {
             let resolved = target.resolve(cluster).await?;
@@ -202,20 +157,13 @@ impl Injection<'_> {
     /// Describes the parts of a fault on nodes.
     fn describe(&self, parts: &[(NodeName, Fault)]) -> String {
         let nodes = Vec::from_iter(self.injector.nodes.keys().cloned());
-        let parts = parts
-            .iter()
-            .map(|(node, fault)| (node.to_string(), fault.describe()));
+        let parts = parts.iter().map(|(node, fault)| (node.to_string(), fault.describe()));
         describe::parts(parts, &nodes)
     }
 
     /// Returns the rule of a fault that is injected now.
     fn rule(&self, number: u64, parts: RuleParts) -> FaultRule {
-        FaultRule {
-            number,
-            parts,
-            since: World::real().clock.now(),
-            for_ms: self.for_ms,
-        }
+        FaultRule { number, parts, since: World::real().clock.now(), for_ms: self.for_ms }
     }
 
     /// Injects each node's part of a fault. With `rule_parts`, the fault also applies to nodes that start later.
@@ -240,11 +188,7 @@ impl Injection<'_> {
         let number = injector.allocate_number(&parts_now).await?;
         match rule_parts.map(|rule_parts| self.rule(number, rule_parts)) {
             Some(rule) => injector.inject_rule(&rule, &parts_now).await?,
-            None => {
-                injector
-                    .inject_parts(number, &parts_now, self.for_ms)
-                    .await?
-            }
+            None => injector.inject_parts(number, &parts_now, self.for_ms).await?,
         }
         Ok(self.numbered_result(number, &self.describe(&parts)))
     }
@@ -272,9 +216,7 @@ impl Injection<'_> {
         let number = self.injector.allocate_number(&parts).await?;
         self.injector.reserve(number).await;
         let mut description = self.describe(&all_parts);
-        let target = region
-            .clone()
-            .map(|region| NodeOrRegion { region, node: None });
+        let target = region.clone().map(|region| NodeOrRegion { region, node: None });
         // A fault without operations affects all those of KMS.
         let operations = match fault {
             Fault::Outage { kms_only: true } => Vec::new(),
@@ -285,36 +227,24 @@ impl Injection<'_> {
         if let Some(api_effect) = api_effect {
             let api_injection = ApiFaultInjection {
                 number,
-                fault: ApiFault {
-                    operations,
-                    ..ApiFault::for_region(api_effect, region)
-                },
+                fault: ApiFault { operations, ..ApiFault::for_region(api_effect, region) },
                 times: None,
                 for_ms: self.for_ms,
             };
-            let active = self
-                .injector
-                .api_faults(ApiFaultRequest::Inject(api_injection))
-                .await?;
+            let active = self.injector.api_faults(ApiFaultRequest::Inject(api_injection)).await?;
             if let Some(active) = active.first() {
                 description = describe::outage(&describe::api_fault(active));
             }
         }
         if let Err(error) = self.injector.inject_rule(&rule, &parts).await {
-            self.injector
-                .api_faults(ApiFaultRequest::Clear(Some(number)))
-                .await?;
+            self.injector.api_faults(ApiFaultRequest::Clear(Some(number))).await?;
             return Err(error.into());
         }
         Ok(self.numbered_result(number, &description))
     }
 
     /// Injects an API fault at the endpoint. `times` limits how many requests the fault affects.
-    async fn inject_into_api(
-        &self,
-        fault: ApiFault,
-        times: Option<u64>,
-    ) -> Result<InjectionResult, ControlError> {
+    async fn inject_into_api(&self, fault: ApiFault, times: Option<u64>) -> Result<InjectionResult, ControlError> {
         if let Some(region) = &fault.region {
             self.injector.cluster.check_region(region)?;
         }
@@ -326,15 +256,10 @@ impl Injection<'_> {
         };
         let checked = api_injection.check();
         checked.map_err(|error| FaultError::Invalid(error.to_string()))?;
-        let active = self
-            .injector
-            .api_faults(ApiFaultRequest::Inject(api_injection))
-            .await?;
-        let active = active.first().ok_or_else(|| {
-            ControlError::conflict(
-                "the fault expired immediately; inject it with a longer duration",
-            )
-        })?;
+        let active = self.injector.api_faults(ApiFaultRequest::Inject(api_injection)).await?;
+        let active = active
+            .first()
+            .ok_or_else(|| ControlError::conflict("the fault expired immediately; inject it with a longer duration"))?;
         Ok(self.numbered_result(active.number, &describe::api_fault(active)))
     }
 
@@ -345,12 +270,7 @@ impl Injection<'_> {
             None => "until `keyrum fault heal`".to_owned(),
             Some(ms) => format!("for {}", describe::duration(ms)),
         };
-        Ok(InjectionResult {
-            number: None,
-            message: format!("{message} {until}"),
-            warning: None,
-            node: None,
-        })
+        Ok(InjectionResult { number: None, message: format!("{message} {until}"), warning: None, node: None })
     }
 
     /// Makes the supervisor corrupt a file of a killed node.
@@ -362,11 +282,7 @@ impl Injection<'_> {
     ) -> Result<InjectionResult, ControlError> {
         let node = self.resolve_node(node).await?;
         let file = file.unwrap_or_else(|| DEFAULT_FILE.to_owned());
-        let request = Request::Damage {
-            node,
-            corruption,
-            file,
-        };
+        let request = Request::Damage { node, corruption, file };
         Ok(InjectionResult {
             number: None,
             message: self.injector.cluster.execute(request).await?,

@@ -93,16 +93,8 @@ impl FaultInjector {
         // Find the greatest number in use, ignoring an endpoint or node whose faults could not be listed.
         let api_faults = self.api_faults(ApiFaultRequest::List).await;
         let api_numbers = api_faults.iter().flatten().map(|fault| fault.number);
-        let node_numbers = listed
-            .values()
-            .flatten()
-            .flatten()
-            .map(|fault| fault.number);
-        let store_numbers = self
-            .stores
-            .active()?
-            .into_iter()
-            .map(|fault| fault.number());
+        let node_numbers = listed.values().flatten().flatten().map(|fault| fault.number);
+        let store_numbers = self.stores.active()?.into_iter().map(|fault| fault.number());
         let rules = self.rules.active(World::real().clock.now());
         let greatest_active = api_numbers
             .chain(rules.iter().map(|rule| rule.number))
@@ -144,55 +136,31 @@ impl FaultInjector {
         for_ms: Option<u64>,
     ) -> Result<(), FaultError> {
         let injections = parts.iter().map(|(node, fault)| async move {
-            let request = NodeFaultRequest {
-                number: Some(number),
-                fault: fault.clone(),
-                for_ms,
-            };
+            let request = NodeFaultRequest { number: Some(number), fault: fault.clone(), for_ms };
             let result = self.nodes[node].inject_fault(&request).await;
-            result
-                .map(|()| node)
-                .map_err(|error| format!("{node}: {error}"))
+            result.map(|()| node).map_err(|error| format!("{node}: {error}"))
         });
         let results = join_all(injections).await;
-        let failures: Vec<_> = results
-            .iter()
-            .filter_map(|result| result.clone().err())
-            .collect();
+        let failures: Vec<_> = results.iter().filter_map(|result| result.clone().err()).collect();
         if failures.is_empty() {
             return Ok(());
         }
         // Roll back only where the injection succeeded. On the other nodes, the number may belong to another fault.
         let injected = results.iter().flatten().map(|node| &self.nodes[*node]);
-        let rollbacks: Vec<_> = injected
-            .map(|admin| admin.clear_faults(Some(number)))
-            .collect();
+        let rollbacks: Vec<_> = injected.map(|admin| admin.clear_faults(Some(number))).collect();
         join_all(rollbacks).await;
         let failures = failures.join("; ");
         Err(FaultError::NotInjected { failures })
     }
 
     /// Injects the `parts` of a fault into the running nodes, and stores its `rule` for the nodes that start later.
-    pub async fn inject_rule(
-        &self,
-        rule: &FaultRule,
-        parts: &[(NodeName, Fault)],
-    ) -> Result<(), FaultError> {
+    pub async fn inject_rule(&self, rule: &FaultRule, parts: &[(NodeName, Fault)]) -> Result<(), FaultError> {
         let admins = || parts.iter().map(|(node, _)| &self.nodes[node]);
         // A node of an older version rejects this request. It knows no rules, and would ignore the key of a hold.
         let probes = join_all(admins().map(AdminClient::apply_fault_rules)).await;
         let mut probed = parts.iter().zip(&probes);
         let outdated = probed.find(|(_, probe)| rejection(probe).is_some());
-        if let Some((
-            (
-                node,
-                Fault::Hold {
-                    key,
-                    pending_rotations,
-                },
-            ),
-            _,
-        )) = outdated
+        if let Some(((node, Fault::Hold { key, pending_rotations }), _)) = outdated
             && (key.is_some() || *pending_rotations)
         {
             return Err(FaultError::Invalid(format!(
@@ -220,21 +188,13 @@ impl FaultInjector {
 
     /// Sends a request about the endpoint's API faults, and returns the faults in the reply. A cluster without a
     /// supervisor has no API faults, so there only an injection fails.
-    pub(super) async fn api_faults(
-        &self,
-        request: ApiFaultRequest,
-    ) -> Result<Vec<ActiveApiFault>, ControlError> {
-        if !self.cluster.has_reachable_supervisor()
-            && !matches!(request, ApiFaultRequest::Inject(_))
-        {
+    pub(super) async fn api_faults(&self, request: ApiFaultRequest) -> Result<Vec<ActiveApiFault>, ControlError> {
+        if !self.cluster.has_reachable_supervisor() && !matches!(request, ApiFaultRequest::Inject(_)) {
             return Ok(Vec::new());
         }
         match self.cluster.request(Request::ApiFaults { request }).await? {
             Reply::ApiFaults(faults) => Ok(faults),
-            other => other
-                .into_message()
-                .map(|_| Vec::new())
-                .map_err(ControlError::Conflict),
+            other => other.into_message().map(|_| Vec::new()).map_err(ControlError::Conflict),
         }
     }
 }

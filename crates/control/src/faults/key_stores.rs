@@ -51,17 +51,10 @@ impl MockStores {
     pub(super) fn find(world: &World, cluster: &RunningCluster) -> Result<Self, FaultError> {
         // Nodes that were started individually with `keyrum node` do not run the mocks, even if an earlier `cluster up`
         // left the mocks' files.
-        let found = if cluster.is_standalone() {
-            None
-        } else {
-            MockKeyStores::find(world, cluster.directory())?
-        };
+        let found = if cluster.is_standalone() { None } else { MockKeyStores::find(world, cluster.directory())? };
         // `MockKeyStores::find` returns the mocks in this order.
         let mocks = [MockStore::Proxy, MockStore::Hsm].into_iter();
-        Ok(Self {
-            mocks: mocks.zip(found.into_iter().flatten()).collect(),
-            now: world.clock.now(),
-        })
+        Ok(Self { mocks: mocks.zip(found.into_iter().flatten()).collect(), now: world.clock.now() })
     }
 
     /// Injects a fault into each store to which it applies, and returns those stores. `only` restricts it to one store.

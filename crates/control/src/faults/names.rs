@@ -26,18 +26,13 @@ impl FaultSpec {
 
     /// Resolves the fault's key and caller. A key's logical ID stands for its key ID, and so includes its replicas.
     pub fn resolve_names(&mut self, known: &IdentityList) -> Result<(), String> {
-        let found = self
-            .take_logical_key()
-            .map(|lookup| lookup.find_in(&known.stacks));
+        let found = self.take_logical_key().map(|lookup| lookup.find_in(&known.stacks));
         match (&mut *self, found.transpose()?) {
             (Self::Answer { key, .. }, Some(found)) => *key = found.key_id,
             (Self::Hold { key, .. }, Some(found)) => *key = Some(found.arn.parse()?),
             _ => {}
         }
-        if let Self::Answer {
-            caller: Some(caller),
-            ..
-        } = self
+        if let Self::Answer { caller: Some(caller), .. } = self
             && let Some(full_name) = logical_ids::principal(known, caller)?
         {
             *caller = full_name;
@@ -47,13 +42,7 @@ impl FaultSpec {
 
     /// Does the same with the names of a running cluster. Without any quorum, the names stay as they are.
     pub async fn resolve_names_in(&mut self, cluster: &RunningCluster) -> Result<(), ControlError> {
-        let has_caller = matches!(
-            self,
-            Self::Answer {
-                caller: Some(_),
-                ..
-            }
-        );
+        let has_caller = matches!(self, Self::Answer { caller: Some(_), .. });
         if (has_caller || self.clone().take_logical_key().is_some())
             && let Some(known) = cluster.identities().await
         {

@@ -23,9 +23,7 @@ pub(super) struct AffectedLinks {
 
 /// Returns the nodes that a target stands for: a single node, or all nodes of a Region.
 fn target_nodes(nodes: &[NodeName], target: &NodeOrRegion) -> Vec<NodeName> {
-    let is_member = |node: &&NodeName| {
-        node.region == target.region && target.node.is_none_or(|id| id == node.id)
-    };
+    let is_member = |node: &&NodeName| node.region == target.region && target.node.is_none_or(|id| id == node.id);
     nodes.iter().filter(is_member).cloned().collect()
 }
 
@@ -38,30 +36,15 @@ pub fn node_faults(spec: FaultSpec, nodes: &[NodeName]) -> Result<FaultParts, Fa
             OrLeader::Role(region, role) => invalid(format!("the {role} of {region} is not known")),
         }
     }
-    let resolve_targets = |targets: Vec<_>| {
-        targets
-            .into_iter()
-            .map(require_named)
-            .collect::<Result<Vec<NodeOrRegion>, _>>()
-    };
+    let resolve_targets =
+        |targets: Vec<_>| targets.into_iter().map(require_named).collect::<Result<Vec<NodeOrRegion>, _>>();
     let request = FaultRequest { spec, for_ms: None };
     match request.into_action()? {
-        FaultAction::Links {
-            targets,
-            direction,
-            clients,
-            fault,
-        } => {
-            let links = AffectedLinks {
-                targets: resolve_targets(targets)?,
-                direction,
-                clients,
-            };
+        FaultAction::Links { targets, direction, clients, fault } => {
+            let links = AffectedLinks { targets: resolve_targets(targets)?, direction, clients };
             link_faults(nodes, &links, &*fault)
         }
-        FaultAction::Shape(targets, shape) => {
-            partition_faults(nodes, &resolve_targets(targets)?, shape)
-        }
+        FaultAction::Shape(targets, shape) => partition_faults(nodes, &resolve_targets(targets)?, shape),
         FaultAction::Node(node, fault) => Ok(vec![(require_named(node)?, fault)]),
         _ => invalid("this is not a network or disk fault"),
     }
@@ -89,9 +72,7 @@ pub(super) fn link_faults(
     };
     if let Some(other) = second {
         if links.clients {
-            return invalid(
-                "--clients applies to the clients of a single node or Region; specify only one",
-            );
+            return invalid("--clients applies to the clients of a single node or Region; specify only one");
         }
         // Between a Region and a node, inject the fault into the single node. This needs only one part, and also works
         // when the node belongs to that Region.
@@ -108,9 +89,7 @@ pub(super) fn link_faults(
     let nodes = target_nodes(all_nodes, first);
     let scope = match second {
         Some(other) if other == first => {
-            return invalid(format!(
-                "both targets are {first}; specify two different nodes or Regions"
-            ));
+            return invalid(format!("both targets are {first}; specify two different nodes or Regions"));
         }
         Some(other) => FaultScope::These(BTreeSet::from([other.clone()])),
         None if links.clients => FaultScope::Clients,
@@ -144,33 +123,22 @@ pub(super) fn partition_faults(
         return invalid("--shape partitions the nodes of a single Region; specify only one Region");
     };
     if target.node.is_some() {
-        return invalid(format!(
-            "--shape applies to a Region, not to a node; specify {}",
-            target.region
-        ));
+        return invalid(format!("--shape applies to a Region, not to a node; specify {}", target.region));
     }
     let nodes = target_nodes(all_nodes, target);
     // Each item holds the position of a node in `nodes`, and the positions of the nodes that it must not reach.
     let blocked = shape.blocked_pairs(nodes.len()).map_err(|required| {
         let actual = nodes.len();
-        FaultError::Invalid(format!(
-            "this partition shape requires {required} nodes, but the Region has {actual}"
-        ))
+        FaultError::Invalid(format!("this partition shape requires {required} nodes, but the Region has {actual}"))
     })?;
     Ok(blocked
         .into_iter()
         .map(|(position, others)| {
             let others = others.into_iter().map(|other| {
                 let NodeName { region, id } = nodes[other].clone();
-                NodeOrRegion {
-                    region,
-                    node: Some(id),
-                }
+                NodeOrRegion { region, node: Some(id) }
             });
-            let cut = Fault::Cut {
-                with: FaultScope::These(others.collect()),
-                direction: Direction::Both,
-            };
+            let cut = Fault::Cut { with: FaultScope::These(others.collect()), direction: Direction::Both };
             (nodes[position].clone(), cut)
         })
         .collect())

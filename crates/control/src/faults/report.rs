@@ -54,33 +54,22 @@ impl FaultReport {
         all_parts.sort_by_key(|part| (part.number, part.holder != ActiveFault::ENDPOINT));
         let summarize = |parts: &[&ActiveFault]| {
             let first = parts[0];
-            let labelled = parts
-                .iter()
-                .map(|part| (part.holder.clone(), part.description.clone()));
-            let on_nodes = parts
-                .iter()
-                .map(|part| ActiveNodeFault::deserialize(&part.details));
+            let labelled = parts.iter().map(|part| (part.holder.clone(), part.description.clone()));
+            let on_nodes = parts.iter().map(|part| ActiveNodeFault::deserialize(&part.details));
             let on_nodes = Vec::from_iter(on_nodes.flatten().map(|part| part.effects));
             // Only an outage has parts at the endpoint and on nodes. The endpoint's part counts its requests.
-            let (description, effects) =
-                match (first.holder == ActiveFault::ENDPOINT, &on_nodes[..]) {
-                    (true, []) => (first.description.clone(), first.effects.clone()),
-                    (true, _) => (describe::outage(&first.description), first.effects.clone()),
-                    (false, []) => {
-                        let calls = parts.iter().map(|part| part.effect_count).sum();
-                        (
-                            describe::parts(labelled, &nodes),
-                            describe::store_effects(calls),
-                        )
-                    }
-                    (false, effects) => {
-                        let sum = describe::sum_effects(effects.iter());
-                        (
-                            describe::parts(labelled, &nodes),
-                            describe::node_effects(&sum),
-                        )
-                    }
-                };
+            let (description, effects) = match (first.holder == ActiveFault::ENDPOINT, &on_nodes[..]) {
+                (true, []) => (first.description.clone(), first.effects.clone()),
+                (true, _) => (describe::outage(&first.description), first.effects.clone()),
+                (false, []) => {
+                    let calls = parts.iter().map(|part| part.effect_count).sum();
+                    (describe::parts(labelled, &nodes), describe::store_effects(calls))
+                }
+                (false, effects) => {
+                    let sum = describe::sum_effects(effects.iter());
+                    (describe::parts(labelled, &nodes), describe::node_effects(&sum))
+                }
+            };
             FaultSummary {
                 number: first.number,
                 description,
@@ -236,13 +225,7 @@ pub async fn list(injector: &FaultInjector) -> Result<FaultReport, ControlError>
     }
     let api_faults = injector.api_faults(ApiFaultRequest::List).await?;
     faults.extend(api_faults.iter().map(ActiveFault::from_api));
-    faults.extend(
-        injector
-            .stores
-            .active()?
-            .iter()
-            .map(ActiveFault::from_store),
-    );
+    faults.extend(injector.stores.active()?.iter().map(ActiveFault::from_store));
     let now = World::real().clock.now();
     for rule in injector.rules.active(now) {
         if faults.iter().all(|fault| fault.number != rule.number) {
@@ -253,10 +236,7 @@ pub async fn list(injector: &FaultInjector) -> Result<FaultReport, ControlError>
 }
 
 /// Clears one fault. Without a number, clears all faults, restarts killed nodes and resumes paused ones.
-pub async fn heal(
-    injector: &FaultInjector,
-    number: Option<u64>,
-) -> Result<HealReport, ControlError> {
+pub async fn heal(injector: &FaultInjector, number: Option<u64>) -> Result<HealReport, ControlError> {
     let mut report = HealReport::default();
     // Delete the rules first, so that nodes that start from here on do not inject them.
     let mut rules = injector.rules.active(World::real().clock.now());
@@ -265,26 +245,19 @@ pub async fn heal(
     if number.is_none() && injector.cluster.has_reachable_supervisor() {
         match injector.cluster.request(Request::Heal).await? {
             Reply::Healed(healed) => report = healed,
-            other => report
-                .done
-                .push(other.into_message().map_err(ControlError::Conflict)?),
+            other => report.done.push(other.into_message().map_err(ControlError::Conflict)?),
         }
     }
     let (mut node_parts, unreachable) = clear_on_nodes(injector, number).await?;
     let api_faults = injector.api_faults(ApiFaultRequest::Clear(number)).await?;
     rules.retain(|rule| {
-        !node_parts.contains_key(&rule.number)
-            && api_faults.iter().all(|fault| fault.number != rule.number)
+        !node_parts.contains_key(&rule.number) && api_faults.iter().all(|fault| fault.number != rule.number)
     });
     // An outage has parts on the nodes and a part at the endpoint. Report only the endpoint's, which counts requests.
     node_parts.retain(|number, _| api_faults.iter().all(|fault| fault.number != *number));
     // Describe each cleared fault. The mock key stores are cleared last.
     let done = &mut report.done;
-    done.extend(
-        node_parts
-            .iter()
-            .map(|(number, parts)| describe::cleared_on_nodes(*number, parts)),
-    );
+    done.extend(node_parts.iter().map(|(number, parts)| describe::cleared_on_nodes(*number, parts)));
     done.extend(rules.iter().map(|rule| describe::cleared_rule(rule.number)));
     done.extend(api_faults.iter().map(describe::cleared_in_api));
     let mut store_parts = injector.stores.clear(number)?;
@@ -317,11 +290,7 @@ async fn clear_on_nodes(
     let mut unreachable = Vec::new();
     let processes = injector.cluster.processes().await?;
     // A node without a process has lost its faults, so failing to reach it is not an error.
-    let is_down = |node: &NodeName| {
-        processes
-            .get(node)
-            .is_some_and(|process| process.pid.is_none())
-    };
+    let is_down = |node: &NodeName| processes.get(node).is_some_and(|process| process.pid.is_none());
     for (node, cleared) in injector.clear(number).await {
         match cleared {
             Ok(faults) => {
@@ -347,8 +316,5 @@ fn no_such_fault(number: u64, active: &[ActiveFault], unreachable: Vec<String>) 
         format!("the active faults are {}", numbers.join(", "))
     };
     let active_faults = [vec![active_faults], unreachable].concat().join("; ");
-    FaultError::NoSuchFault {
-        number,
-        active_faults,
-    }
+    FaultError::NoSuchFault { number, active_faults }
 }

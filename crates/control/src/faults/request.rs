@@ -4,9 +4,7 @@
 
 use keyrum_endpoint::api_faults::{ApiFault, ApiFaultEffect};
 use keyrum_peers::NodeName;
-use keyrum_peers::faults::{
-    DELAY_MAX, Direction, Fault, FaultScope, HeldKey, NodeOrRegion, PartitionShape, Rate,
-};
+use keyrum_peers::faults::{DELAY_MAX, Direction, Fault, FaultScope, HeldKey, NodeOrRegion, PartitionShape, Rate};
 use keyrum_runtime::World;
 use keyrum_types::{Region, UnixMillis};
 use keyrum_xks::KeyStoreFault;
@@ -141,26 +139,14 @@ pub enum FaultSpec {
         after: u64,
     },
     /// Slows a node's syncs.
-    SlowDisk {
-        node: OrLeader<NodeName>,
-        by_ms: u64,
-    },
+    SlowDisk { node: OrLeader<NodeName>, by_ms: u64 },
     /// Flips a bit in a file of a killed node.
-    Flip {
-        node: OrLeader<NodeName>,
-        file: Option<String>,
-    },
+    Flip { node: OrLeader<NodeName>, file: Option<String> },
     /// Removes the last bytes written to a file of a killed node.
-    Tear {
-        node: OrLeader<NodeName>,
-        file: Option<String>,
-    },
+    Tear { node: OrLeader<NodeName>, file: Option<String> },
     /// Injects a fault into the mock key stores. In JSON, this variant has the name and the fields of `fault`.
     #[serde(skip)]
-    Store {
-        fault: KeyStoreFault,
-        only: Option<MockStore>,
-    },
+    Store { fault: KeyStoreFault, only: Option<MockStore> },
 }
 
 impl FaultSpec {
@@ -227,9 +213,7 @@ impl FaultRequest {
         // Reject unknown fields, which are those that are absent when the parsed fault is serialized again.
         let known = json!(fault);
         if let Some(unknown) = fields.keys().find(|name| known.get(name).is_none()) {
-            return Err(serde_json::Error::custom(format!(
-                "unknown field `{unknown}`"
-            )));
+            return Err(serde_json::Error::custom(format!("unknown field `{unknown}`")));
         }
         let spec = FaultSpec::Store { fault, only };
         Ok(Self { spec, for_ms })
@@ -252,27 +236,18 @@ impl FaultRequest {
     /// Rejects the invalid values and combinations that the node, endpoint or mock key store does not check itself.
     pub(super) fn validate(&self) -> Result<(), FaultError> {
         let problem = match &self.spec {
-            _ if self
-                .for_ms
-                .is_some_and(|ms| !(1..=FOR_MS_MAX).contains(&ms)) =>
-            {
+            _ if self.for_ms.is_some_and(|ms| !(1..=FOR_MS_MAX).contains(&ms)) => {
                 "the duration of a fault must be between 1 ms and 100 years"
             }
             FaultSpec::Flip { .. } | FaultSpec::Tear { .. } if self.for_ms.is_some() => {
                 "file corruption is permanent; omit the duration of this fault"
             }
-            FaultSpec::Cut {
-                shape: Some(_),
-                direction,
-                clients,
-                ..
-            } if *clients || *direction != Direction::Both => {
+            FaultSpec::Cut { shape: Some(_), direction, clients, .. } if *clients || *direction != Direction::Both => {
                 "`shape` partitions nodes from each other in both directions; omit `clients` and `direction`"
             }
-            FaultSpec::Store {
-                fault: KeyStoreFault::StoreSlow { by_ms },
-                ..
-            } if !(1..=DELAY_MAX.as_millis()).contains(&u128::from(*by_ms)) => {
+            FaultSpec::Store { fault: KeyStoreFault::StoreSlow { by_ms }, .. }
+                if !(1..=DELAY_MAX.as_millis()).contains(&u128::from(*by_ms)) =>
+            {
                 "the delay of a fault must be above 0 and at most 5 minutes"
             }
             _ => return Ok(()),
@@ -299,10 +274,7 @@ pub(super) enum FaultAction {
     /// At the endpoint, for a limited number of requests, or for all requests with `None`.
     Api(ApiFault, Option<u64>),
     /// On a node's process. The function builds the supervisor request from the node's name.
-    Process(
-        OrLeader<NodeName>,
-        Box<dyn FnOnce(NodeName) -> Request + Send>,
-    ),
+    Process(OrLeader<NodeName>, Box<dyn FnOnce(NodeName) -> Request + Send>),
     /// On a file of a killed node.
     File(OrLeader<NodeName>, Corruption, Option<String>),
     /// In the mock key stores.
@@ -314,83 +286,32 @@ impl FaultRequest {
     pub(super) fn into_action(self) -> Result<FaultAction, FaultError> {
         let for_ms = self.for_ms;
         Ok(match self.spec {
-            FaultSpec::Cut {
-                targets,
-                shape: Some(shape),
-                ..
-            } => FaultAction::Shape(targets, shape),
-            FaultSpec::Cut {
+            FaultSpec::Cut { targets, shape: Some(shape), .. } => FaultAction::Shape(targets, shape),
+            FaultSpec::Cut { targets, direction, clients, shape: None } => FaultAction::Links {
                 targets,
                 direction,
                 clients,
-                shape: None,
-            } => FaultAction::Links {
-                targets,
-                direction,
-                clients,
-                fault: Box::new(move |scope, direction| Fault::Cut {
-                    with: scope,
-                    direction,
-                }),
+                fault: Box::new(move |scope, direction| Fault::Cut { with: scope, direction }),
             },
-            FaultSpec::Delay {
+            FaultSpec::Delay { targets, direction, clients, by_ms, jitter_ms } => FaultAction::Links {
                 targets,
                 direction,
                 clients,
-                by_ms,
-                jitter_ms,
-            } => FaultAction::Links {
-                targets,
-                direction,
-                clients,
-                fault: Box::new(move |scope, direction| Fault::Delay {
-                    with: scope,
-                    direction,
-                    by_ms,
-                    jitter_ms,
-                }),
+                fault: Box::new(move |scope, direction| Fault::Delay { with: scope, direction, by_ms, jitter_ms }),
             },
-            FaultSpec::Lose {
+            FaultSpec::Lose { targets, direction, clients, share } => FaultAction::Links {
                 targets,
                 direction,
                 clients,
-                share,
-            } => FaultAction::Links {
-                targets,
-                direction,
-                clients,
-                fault: Box::new(move |scope, direction| Fault::Lose {
-                    with: scope,
-                    direction,
-                    share,
-                }),
+                fault: Box::new(move |scope, direction| Fault::Lose { with: scope, direction, share }),
             },
-            FaultSpec::Bandwidth {
+            FaultSpec::Bandwidth { targets, direction, clients, bits_per_second } => FaultAction::Links {
                 targets,
                 direction,
                 clients,
-                bits_per_second,
-            } => FaultAction::Links {
-                targets,
-                direction,
-                clients,
-                fault: Box::new(move |scope, direction| Fault::Bandwidth {
-                    with: scope,
-                    direction,
-                    bits_per_second,
-                }),
+                fault: Box::new(move |scope, direction| Fault::Bandwidth { with: scope, direction, bits_per_second }),
             },
-            FaultSpec::Answer {
-                answer,
-                operations,
-                region,
-                key,
-                caller,
-                share,
-                seed,
-                times,
-                after_change,
-            } => {
+            FaultSpec::Answer { answer, operations, region, key, caller, share, seed, times, after_change } => {
                 let fault = ApiFault {
                     answer,
                     after_change,
@@ -403,27 +324,15 @@ impl FaultRequest {
                 };
                 FaultAction::Api(fault, times)
             }
-            FaultSpec::Outage {
-                region,
-                mode,
-                kms_only,
-            } => {
-                let fault = Fault::Outage {
-                    kms_only: kms_only.unwrap_or(false),
-                };
+            FaultSpec::Outage { region, mode, kms_only } => {
+                let fault = Fault::Outage { kms_only: kms_only.unwrap_or(false) };
                 FaultAction::Regions(Some(region), fault, Some(mode.api_effect()))
             }
             FaultSpec::Lag { region } => FaultAction::Regions(region, Fault::Lag, None),
-            FaultSpec::Hold {
-                key,
-                pending_rotations,
-            } => FaultAction::Regions(
+            FaultSpec::Hold { key, pending_rotations } => FaultAction::Regions(
                 None,
                 Fault::Hold {
-                    key: key
-                        .map(KeyName::into_real)
-                        .transpose()
-                        .map_err(FaultError::Invalid)?,
+                    key: key.map(KeyName::into_real).transpose().map_err(FaultError::Invalid)?,
                     pending_rotations,
                 },
                 None,
@@ -434,18 +343,10 @@ impl FaultRequest {
             FaultSpec::Pause { node } => {
                 FaultAction::Process(node, Box::new(move |node| Request::Pause { node, for_ms }))
             }
-            FaultSpec::SyncFails { node, after } => {
-                FaultAction::Node(node, Fault::SyncFails { after })
-            }
-            FaultSpec::DiskFull { node, after } => {
-                FaultAction::Node(node, Fault::DiskFull { after })
-            }
-            FaultSpec::ReadFails { node, after } => {
-                FaultAction::Node(node, Fault::ReadFails { after })
-            }
-            FaultSpec::SlowDisk { node, by_ms } => {
-                FaultAction::Node(node, Fault::SlowDisk { by_ms })
-            }
+            FaultSpec::SyncFails { node, after } => FaultAction::Node(node, Fault::SyncFails { after }),
+            FaultSpec::DiskFull { node, after } => FaultAction::Node(node, Fault::DiskFull { after }),
+            FaultSpec::ReadFails { node, after } => FaultAction::Node(node, Fault::ReadFails { after }),
+            FaultSpec::SlowDisk { node, by_ms } => FaultAction::Node(node, Fault::SlowDisk { by_ms }),
             FaultSpec::Flip { node, file } => FaultAction::File(node, Corruption::Flip, file),
             FaultSpec::Tear { node, file } => FaultAction::File(node, Corruption::Tear, file),
             FaultSpec::Store { fault, only } => FaultAction::Stores(fault, only),
@@ -460,10 +361,7 @@ fn random_seed() -> u64 {
 }
 
 /// Removes an optional field and parses it.
-fn take_field<T: DeserializeOwned>(
-    fields: &mut Map<String, Value>,
-    name: &str,
-) -> serde_json::Result<Option<T>> {
+fn take_field<T: DeserializeOwned>(fields: &mut Map<String, Value>, name: &str) -> serde_json::Result<Option<T>> {
     let parsed = serde_json::from_value(fields.remove(name).unwrap_or_default());
     parsed.map_err(|error| serde_json::Error::custom(format!("`{name}`: {error}")))
 }

@@ -20,18 +20,12 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Returns a warning if the fault selects a key that is known not to exist, or that the fault cannot affect.
 pub(super) async fn warning(injector: &FaultInjector, spec: &FaultSpec) -> Option<String> {
     let (key, region) = match spec {
-        FaultSpec::Answer {
-            key,
-            region,
-            operations,
-            ..
-        } => {
+        FaultSpec::Answer { key, region, operations, .. } => {
             if let Some(warning) = iam_elsewhere(injector, operations, region.as_ref()) {
                 return Some(warning);
             }
             let key = key.clone()?;
-            let has_no_key =
-                |name: &&String| operation_named(name).is_ok_and(|known| !can_name_key(known));
+            let has_no_key = |name: &&String| operation_named(name).is_ok_and(|known| !can_name_key(known));
             if let Some(operation) = operations.iter().find(has_no_key) {
                 return Some(format!(
                     "{operation} names no key, so the fault never affects it; use a fault without a key for it"
@@ -41,8 +35,7 @@ pub(super) async fn warning(injector: &FaultInjector, spec: &FaultSpec) -> Optio
         }
         FaultSpec::Hold { key, .. } => (key.clone()?.into_real().ok()?.into(), None),
         FaultSpec::Store {
-            fault: KeyStoreFault::StoreForgets { key } | KeyStoreFault::StoreRotates { key },
-            ..
+            fault: KeyStoreFault::StoreForgets { key } | KeyStoreFault::StoreRotates { key }, ..
         } => {
             let key = key.as_ref().filter(|key| !injector.stores.may_have(key))?;
             return Some(format!(
@@ -61,23 +54,13 @@ pub(super) async fn warning(injector: &FaultInjector, spec: &FaultSpec) -> Optio
 }
 
 /// Returns a warning if a fault selects IAM operations in a Region that does not serve IAM.
-fn iam_elsewhere(
-    injector: &FaultInjector,
-    operations: &[String],
-    region: Option<&Region>,
-) -> Option<String> {
-    let first = injector
-        .cluster
-        .order
-        .first()
-        .filter(|first| region.is_some_and(|region| region != *first))?;
+fn iam_elsewhere(injector: &FaultInjector, operations: &[String], region: Option<&Region>) -> Option<String> {
+    let first = injector.cluster.order.first().filter(|first| region.is_some_and(|region| region != *first))?;
     let is_iam = |selector: &&String| {
         operations_selected_by(selector).is_ok_and(|all| all.iter().all(|one| one.service == "iam"))
     };
     let selector = operations.iter().find(is_iam)?;
-    Some(format!(
-        "{first} serves all IAM requests, so the fault never affects {selector}; omit the Region"
-    ))
+    Some(format!("{first} serves all IAM requests, so the fault never affects {selector}; omit the Region"))
 }
 
 /// Returns whether a name or an ARN is the alias of an AWS managed key.
@@ -100,8 +83,7 @@ async fn may_exist(injector: &FaultInjector, key: &str, region: Option<&Region>)
                 || rows.any(|row| {
                     let mut aliases = row.details["aliases"].as_array().into_iter().flatten();
                     key.ends_with(&row.id)
-                        || aliases
-                            .any(|alias| alias.as_str().is_some_and(|alias| key.ends_with(alias)))
+                        || aliases.any(|alias| alias.as_str().is_some_and(|alias| key.ends_with(alias)))
                 })
         });
         (&node.region, has_key)

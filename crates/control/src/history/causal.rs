@@ -109,19 +109,15 @@ type Channels<'a> = BTreeMap<(&'a Region, &'a Region), Vec<ChannelMessage<'a>>>;
 /// Returns the entries to show, in causal order. Raises each lane's `through` to its last shown entry, so that every
 /// shown entry has its causes.
 pub(super) fn merge(lanes: &mut BTreeMap<Region, Lane>) -> Vec<RegionEntry> {
-    let mut last_shown: BTreeMap<Region, LogIndex> = lanes
-        .iter()
-        .map(|(region, lane)| (region.clone(), lane.through))
-        .collect();
+    let mut last_shown: BTreeMap<Region, LogIndex> =
+        lanes.iter().map(|(region, lane)| (region.clone(), lane.through)).collect();
     let mut merged = sort_causally(link_entries(lanes));
     // Extend the range of shown entries to the senders of their messages. Going backwards also covers the senders' own
     // causes.
     for (entry, _) in merged.iter().rev() {
         if entry.logged.index <= last_shown[&entry.region] {
             for (from, sent_at) in senders(entry) {
-                last_shown
-                    .entry(from.clone())
-                    .and_modify(|through| *through = sent_at.max(*through));
+                last_shown.entry(from.clone()).and_modify(|through| *through = sent_at.max(*through));
             }
         }
     }
@@ -135,10 +131,7 @@ pub(super) fn merge(lanes: &mut BTreeMap<Region, Lane>) -> Vec<RegionEntry> {
             // If the sending exchange received no message itself, its entry starts the chain.
             let (sent_at, _) = origin.sent;
             let root = roots.get(&(origin.from.clone(), origin.sent)).cloned();
-            let root = root.unwrap_or(EntryRef {
-                region: origin.from,
-                index: sent_at,
-            });
+            let root = root.unwrap_or(EntryRef { region: origin.from, index: sent_at });
             roots.insert((entry.region.clone(), origin.received), root.clone());
             links.cause = Some(root);
         }
@@ -146,16 +139,14 @@ pub(super) fn merge(lanes: &mut BTreeMap<Region, Lane>) -> Vec<RegionEntry> {
             // A message whose receiving entry is not shown counts as pending.
             let is_receipt_hidden = sent.received_at > last_shown.get(&sent.to).copied();
             // The message was sent after the undelivered messages were listed, so it may still be pending.
-            let may_be_pending = sent.state == DeliveryStatus::NoEffect
-                && entry.logged.index > lanes[&entry.region].through;
+            let may_be_pending =
+                sent.state == DeliveryStatus::NoEffect && entry.logged.index > lanes[&entry.region].through;
             if is_receipt_hidden || may_be_pending {
                 (sent.state, sent.number, sent.received_at) = (DeliveryStatus::Pending, None, None);
             }
         }
     }
-    lanes
-        .iter_mut()
-        .for_each(|(region, lane)| lane.through = last_shown[region]);
+    lanes.iter_mut().for_each(|(region, lane)| lane.through = last_shown[region]);
     merged.into_iter().map(|(entry, _)| entry).collect()
 }
 
@@ -187,23 +178,16 @@ fn link_entries(lanes: &BTreeMap<Region, Lane>) -> Vec<Vec<LinkedEntry>> {
     }
     // Add each sent message to its sending entry, and record that entry as the sender in the receiving entry.
     for (&(from, to), messages) in &channels {
-        let mut undelivered: Vec<_> = lanes[from]
-            .undelivered
-            .iter()
-            .filter(|undelivered| undelivered.to == *to)
-            .collect();
+        let mut undelivered: Vec<_> =
+            lanes[from].undelivered.iter().filter(|undelivered| undelivered.to == *to).collect();
         // Go from newest to oldest, because an undelivered message is the latest one with its tag.
         for message in messages.iter().rev() {
-            let position = undelivered
-                .iter()
-                .position(|undelivered| undelivered.tag == message.outgoing.tag);
+            let position = undelivered.iter().position(|undelivered| undelivered.tag == message.outgoing.tag);
             let still_queued = position.map(|position| undelivered.remove(position));
             let state = match (message.received, still_queued) {
                 (Some(_), _) => DeliveryStatus::Received,
                 (None, Some(_)) => DeliveryStatus::Pending,
-                (None, None) if lanes.get(to).is_some_and(|lane| lane.is_complete) => {
-                    DeliveryStatus::NoEffect
-                }
+                (None, None) if lanes.get(to).is_some_and(|lane| lane.is_complete) => DeliveryStatus::NoEffect,
                 (None, None) => DeliveryStatus::Unknown,
             };
             let sent = SentLink {
@@ -224,16 +208,10 @@ fn link_entries(lanes: &BTreeMap<Region, Lane>) -> Vec<Vec<LinkedEntry>> {
             let (receiver, origins) = linked
                 .get_mut(&(to, index))
                 .expect("every message refers to entries of the lanes, which are all in `linked`");
-            let origin = Origin {
-                from: from.clone(),
-                sent: message.sent,
-                received: (index, exchange),
-            };
+            let origin = Origin { from: from.clone(), sent: message.sent, received: (index, exchange) };
             origins.insert(0, origin);
             let received = receiver.links.get_or_insert_default().received.iter_mut();
-            for received in
-                received.filter(|received| received.from == *from && received.number == number)
-            {
+            for received in received.filter(|received| received.from == *from && received.number == number) {
                 received.sent_at = Some(sent_at);
             }
         }
@@ -247,37 +225,19 @@ fn link_entries(lanes: &BTreeMap<Region, Lane>) -> Vec<Vec<LinkedEntry>> {
 
 /// Copies an entry, with its received messages but without their senders.
 fn unlinked_entry(region: &Region, logged: &LogEntry) -> RegionEntry {
-    let received = logged
-        .exchanges
-        .iter()
-        .filter_map(|exchange| exchange.received.as_ref());
-    let received = received.map(|incoming| ReceivedLink {
-        from: incoming.from.clone(),
-        number: incoming.number,
-        sent_at: None,
-    });
-    let links = Some(CausalLinks {
-        received: received.collect(),
-        ..CausalLinks::default()
-    });
-    let logged = LogEntry {
-        exchanges: Vec::new(),
-        ..logged.clone()
-    };
-    RegionEntry {
-        region: region.clone(),
-        logged,
-        links,
-    }
+    let received = logged.exchanges.iter().filter_map(|exchange| exchange.received.as_ref());
+    let received =
+        received.map(|incoming| ReceivedLink { from: incoming.from.clone(), number: incoming.number, sent_at: None });
+    let links = Some(CausalLinks { received: received.collect(), ..CausalLinks::default() });
+    let logged = LogEntry { exchanges: Vec::new(), ..logged.clone() };
+    RegionEntry { region: region.clone(), logged, links }
 }
 
 /// Pairs sent messages with received ones. A channel preserves their order, but may drop a message that a newer one
 /// replaces.
 fn pair_messages(lanes: &BTreeMap<Region, Lane>) -> Channels<'_> {
     let exchanges = || {
-        let entries = lanes
-            .iter()
-            .flat_map(|(region, lane)| lane.entries.iter().map(move |entry| (region, entry)));
+        let entries = lanes.iter().flat_map(|(region, lane)| lane.entries.iter().map(move |entry| (region, entry)));
         entries.flat_map(|(region, entry)| {
             let numbered = entry.exchanges.iter().enumerate();
             numbered.map(move |(offset, exchange)| (region, (entry.index, offset), exchange))
@@ -286,14 +246,7 @@ fn pair_messages(lanes: &BTreeMap<Region, Lane>) -> Channels<'_> {
     let mut channels = Channels::new();
     for (region, sent, exchange) in exchanges() {
         for outgoing in &exchange.sent {
-            channels
-                .entry((region, &outgoing.to))
-                .or_default()
-                .push(ChannelMessage {
-                    outgoing,
-                    sent,
-                    received: None,
-                });
+            channels.entry((region, &outgoing.to)).or_default().push(ChannelMessage { outgoing, sent, received: None });
         }
     }
     // For each channel, the position of the first message that can still be paired.
@@ -309,11 +262,9 @@ fn pair_messages(lanes: &BTreeMap<Region, Lane>) -> Channels<'_> {
         // Try the tags in reverse, because the last is the most specific. Of several equal messages, choose the
         // earliest, which cannot be later than the true sender.
         let mut tags = incoming.tags.iter().rev();
-        if let Some(offset) = tags.find_map(|tag| {
-            messages[*next..]
-                .iter()
-                .position(|message| message.outgoing.tag == *tag)
-        }) {
+        if let Some(offset) =
+            tags.find_map(|tag| messages[*next..].iter().position(|message| message.outgoing.tag == *tag))
+        {
             messages[*next + offset].received = Some((position, incoming.number));
             *next += offset + 1;
         }
@@ -323,27 +274,16 @@ fn pair_messages(lanes: &BTreeMap<Region, Lane>) -> Channels<'_> {
 
 /// Interleaves the lanes by timestamp, except that an entry always follows the entries that sent its messages.
 fn sort_causally(lanes: Vec<Vec<LinkedEntry>>) -> Vec<LinkedEntry> {
-    let mut lanes: Vec<_> = lanes
-        .into_iter()
-        .map(std::collections::VecDeque::from)
-        .collect();
+    let mut lanes: Vec<_> = lanes.into_iter().map(std::collections::VecDeque::from).collect();
     let mut merged = Vec::new();
     loop {
-        let heads = || {
-            lanes
-                .iter()
-                .enumerate()
-                .filter_map(|(lane, entries)| Some((lane, &entries.front()?.0)))
-        };
+        let heads = || lanes.iter().enumerate().filter_map(|(lane, entries)| Some((lane, &entries.front()?.0)));
         let is_blocked = |entry: &RegionEntry| {
-            senders(entry).any(|(from, sent_at)| {
-                heads().any(|(_, head)| head.region == *from && head.logged.index <= sent_at)
-            })
+            senders(entry)
+                .any(|(from, sent_at)| heads().any(|(_, head)| head.region == *from && head.logged.index <= sent_at))
         };
         // Every lane is blocked only if a trimmed or lost history caused messages to be paired wrongly.
-        let Some((lane, _)) =
-            heads().min_by_key(|(_, entry)| (is_blocked(entry), entry.logged.at_ms))
-        else {
+        let Some((lane, _)) = heads().min_by_key(|(_, entry)| (is_blocked(entry), entry.logged.at_ms)) else {
             return merged;
         };
         merged.extend(lanes[lane].pop_front());
@@ -360,38 +300,18 @@ mod tests {
     const WEST: &str = "eu-west-1";
 
     fn message(to: &str, tag: &str) -> SentMessage {
-        SentMessage {
-            to: to.parse().unwrap(),
-            what: tag.to_owned(),
-            tag: tag.to_owned(),
-        }
+        SentMessage { to: to.parse().unwrap(), what: tag.to_owned(), tag: tag.to_owned() }
     }
 
     /// Returns an entry with one exchange with the Region `peer`. `received` and `sent` are the tags of its messages.
-    fn entry(
-        index: LogIndex,
-        at_ms: u64,
-        peer: &str,
-        received: Option<&str>,
-        sent: Option<&str>,
-    ) -> LogEntry {
+    fn entry(index: LogIndex, at_ms: u64, peer: &str, received: Option<&str>, sent: Option<&str>) -> LogEntry {
         let received = received.map(|tag| ReceivedMessage {
             from: peer.parse().unwrap(),
             number: index,
             tags: vec![tag.to_owned()],
         });
-        let exchange = Exchange {
-            received,
-            sent: sent.map(|tag| message(peer, tag)).into_iter().collect(),
-        };
-        LogEntry {
-            index,
-            at_ms,
-            caller: None,
-            command: String::new(),
-            events: Vec::new(),
-            exchanges: vec![exchange],
-        }
+        let exchange = Exchange { received, sent: sent.map(|tag| message(peer, tag)).into_iter().collect() };
+        LogEntry { index, at_ms, caller: None, command: String::new(), events: Vec::new(), exchanges: vec![exchange] }
     }
 
     /// Returns two lanes, of which the west one has a clock that is far behind. The east lane sends four records. The
@@ -408,27 +328,15 @@ mod tests {
             entry(11, 1, EAST, Some("record 2"), Some("confirmation")),
             entry(12, 2, EAST, Some("record 3"), None),
         ];
-        let lane = |entries, through, undelivered| Lane {
-            entries,
-            through,
-            undelivered,
-            is_complete: true,
-        };
+        let lane = |entries, through, undelivered| Lane { entries, through, undelivered, is_complete: true };
         BTreeMap::from([
-            (
-                EAST.parse().unwrap(),
-                lane(east, east_through, vec![message(WEST, "record 4")]),
-            ),
+            (EAST.parse().unwrap(), lane(east, east_through, vec![message(WEST, "record 4")])),
             (WEST.parse().unwrap(), lane(west, west_through, Vec::new())),
         ])
     }
 
     fn states(merged: &[RegionEntry]) -> Vec<DeliveryStatus> {
-        merged
-            .iter()
-            .flat_map(|entry| &entry.links.as_ref().unwrap().sent)
-            .map(|sent| sent.state)
-            .collect()
+        merged.iter().flat_map(|entry| &entry.links.as_ref().unwrap().sent).map(|sent| sent.state).collect()
     }
 
     /// Catches entries that are ordered by clocks instead of causes, and a replaced message that is paired with a later
@@ -439,19 +347,11 @@ mod tests {
         let merged = merge(&mut lanes(east_through, west_through));
         let indexes: Vec<_> = merged.iter().map(|entry| entry.logged.index).collect();
         assert_eq!(indexes, [1, 2, 11, 3, 12, 4]);
-        let causes = merged
-            .iter()
-            .map(|entry| Some(entry.links.as_ref()?.cause.as_ref()?.index));
+        let causes = merged.iter().map(|entry| Some(entry.links.as_ref()?.cause.as_ref()?.index));
         assert!(causes.eq([None, None, Some(2), Some(2), Some(2), None]));
-        let [no_effect, received, pending] = [
-            DeliveryStatus::NoEffect,
-            DeliveryStatus::Received,
-            DeliveryStatus::Pending,
-        ];
-        assert_eq!(
-            states(&merged),
-            [no_effect, received, received, received, pending]
-        );
+        let [no_effect, received, pending] =
+            [DeliveryStatus::NoEffect, DeliveryStatus::Received, DeliveryStatus::Pending];
+        assert_eq!(states(&merged), [no_effect, received, received, received, pending]);
     }
 
     /// Catches an entry that is shown without its cause, because the Regions were read at different moments.

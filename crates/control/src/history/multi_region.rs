@@ -46,8 +46,7 @@ pub(super) async fn page(
             Ok(history) => {
                 // Report which part of the history was searched, if the key may have entries in this Region or the
                 // query names the Region.
-                let may_have_entries =
-                    !history.lane.entries.is_empty() || !history.coverage.is_complete();
+                let may_have_entries = !history.lane.entries.is_empty() || !history.coverage.is_complete();
                 if may_have_entries || query.region.as_ref() == Some(region) {
                     coverages.push(history.coverage);
                 }
@@ -59,10 +58,7 @@ pub(super) async fn page(
         }
     }
     if lanes.is_empty() {
-        let errors: Vec<_> = coverages
-            .into_iter()
-            .filter_map(|coverage| coverage.error)
-            .collect();
+        let errors: Vec<_> = coverages.into_iter().filter_map(|coverage| coverage.error).collect();
         return Err(ControlError::Unavailable(errors.join("; ")));
     }
     // Merge the lanes, and keep the entries that lie beyond the query's cursor and match its filters.
@@ -71,19 +67,13 @@ pub(super) async fn page(
         let (from, through) = query.range(&entry.region, LogIndex::MAX);
         let index = entry.logged.index;
         (from..=through).contains(&index)
-            && selected[&entry.region]
-                .as_ref()
-                .is_none_or(|selected| selected.contains(&index))
+            && selected[&entry.region].as_ref().is_none_or(|selected| selected.contains(&index))
     });
     if !query.oldest_first {
         entries.reverse();
     }
     // Build the `end` cursor. When going forwards, a Region that lags or does not respond keeps its position.
-    let mut end = query
-        .cursor
-        .clone()
-        .filter(|_| query.oldest_first)
-        .unwrap_or_default();
+    let mut end = query.cursor.clone().filter(|_| query.oldest_first).unwrap_or_default();
     end.clocks = reference_times;
     for (region, lane) in &lanes {
         let position = end.positions.entry(region.clone()).or_default();
@@ -93,13 +83,7 @@ pub(super) async fn page(
         entries.truncate(query.limit);
         next_cursor(query, &entries, &end, &lanes)
     });
-    Ok(HistoryPage {
-        entries,
-        next,
-        end,
-        regions: coverages,
-        warning: None,
-    })
+    Ok(HistoryPage { entries, next, end, regions: coverages, warning: None })
 }
 
 /// Reads the key's entries from every Region, and returns the results in the order of the cluster's Regions.
@@ -108,37 +92,20 @@ async fn read_all(
     query: &HistoryQuery,
     progress: IndexProgress<'_>,
 ) -> Vec<Result<RegionHistory, ControlError>> {
-    let first_round = join_all(
-        cluster
-            .order
-            .iter()
-            .map(|region| read(cluster, region, query, None, progress)),
-    )
-    .await;
+    let first_round = join_all(cluster.order.iter().map(|region| read(cluster, region, query, None, progress))).await;
     // The Regions are not read at the same instant, so the first round may contain an entry but miss its cause in
     // another Region. A second round finds all such causes.
     let second_round = cluster
         .order
         .iter()
         .zip(first_round)
-        .map(|(region, earlier)| async move {
-            read(cluster, region, query, Some(earlier?), progress).await
-        });
+        .map(|(region, earlier)| async move { read(cluster, region, query, Some(earlier?), progress).await });
     join_all(second_round).await
 }
 
 /// Returns the cursor of the page that follows the `returned` entries.
-fn next_cursor(
-    query: &HistoryQuery,
-    returned: &[RegionEntry],
-    end: &Cursor,
-    lanes: &BTreeMap<Region, Lane>,
-) -> Cursor {
-    let start = if query.oldest_first {
-        Cursor::default()
-    } else {
-        end.clone()
-    };
+fn next_cursor(query: &HistoryQuery, returned: &[RegionEntry], end: &Cursor, lanes: &BTreeMap<Region, Lane>) -> Cursor {
+    let start = if query.oldest_first { Cursor::default() } else { end.clone() };
     let mut next = query.cursor.clone().unwrap_or(start);
     // Move each Region's position past its last returned entry: to the following index when going forwards, and to the
     // entry's own index when going backwards.
@@ -176,20 +143,12 @@ async fn read(
     progress: IndexProgress<'_>,
 ) -> Result<RegionHistory, ControlError> {
     let mut nodes = RegionNodes::find(cluster, region).await?;
-    let reference_ms = earlier
-        .as_ref()
-        .map_or(query.reference_ms(region, nodes.now_ms()), |earlier| {
-            earlier.reference_ms
-        });
+    let reference_ms =
+        earlier.as_ref().map_or(query.reference_ms(region, nodes.now_ms()), |earlier| earlier.reference_ms);
     let (filter, through) = (query.filter(reference_ms), nodes.last_index());
-    let from = earlier
-        .as_ref()
-        .map_or(0, |earlier| earlier.lane.through + 1);
+    let from = earlier.as_ref().map_or(0, |earlier| earlier.lane.through + 1);
     let mut request = SearchRequest {
-        filter: HistoryFilter {
-            key_id: query.key_id,
-            ..HistoryFilter::default()
-        },
+        filter: HistoryFilter { key_id: query.key_id, ..HistoryFilter::default() },
         range: (from, through),
         newest_first: true,
         limit: ENTRIES_MAX,
@@ -201,32 +160,17 @@ async fn read(
     let mut history = earlier.unwrap_or_else(|| {
         let mut coverage = nodes.coverage();
         // If the search stopped at a limit, the older entries are not covered.
-        coverage.begins = result
-            .unsearched
-            .map_or(coverage.begins, |(_, last)| last + 1);
+        coverage.begins = result.unsearched.map_or(coverage.begins, |(_, last)| last + 1);
         let undelivered = result.undelivered.unwrap_or_default();
-        let lane = Lane {
-            entries: Vec::new(),
-            through,
-            undelivered,
-            is_complete: coverage.is_complete(),
-        };
-        RegionHistory {
-            lane,
-            coverage,
-            selected: None,
-            reference_ms,
-        }
+        let lane = Lane { entries: Vec::new(), through, undelivered, is_complete: coverage.is_complete() };
+        RegionHistory { lane, coverage, selected: None, reference_ms }
     });
     history.lane.entries.append(&mut result.entries);
     // The merge needs all of the key's entries, so a second search finds those that also match the other filters.
     if filter != request.filter {
         (request.filter, request.with_messages) = (filter, false);
         let matching = nodes.search(&request, progress).await?.entries;
-        history
-            .selected
-            .get_or_insert_default()
-            .extend(matching.iter().map(|entry| entry.index));
+        history.selected.get_or_insert_default().extend(matching.iter().map(|entry| entry.index));
     }
     Ok(history)
 }

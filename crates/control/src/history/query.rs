@@ -75,28 +75,18 @@ impl Default for HistoryQuery {
 
 impl HistoryQuery {
     /// Parses the query parameters of a URL.
-    pub fn from_pairs(
-        pairs: impl IntoIterator<Item = (String, String)>,
-    ) -> Result<Self, ControlError> {
+    pub fn from_pairs(pairs: impl IntoIterator<Item = (String, String)>) -> Result<Self, ControlError> {
         let mut query = Self::default();
         for (name, value) in pairs {
             let set = query.set(&name, &value);
-            set.map_err(|cause| {
-                ControlError::Invalid(format!("invalid query parameter {name}={value:?}: {cause}"))
-            })?;
+            set.map_err(|cause| ControlError::Invalid(format!("invalid query parameter {name}={value:?}: {cause}")))?;
         }
         Ok(query)
     }
 
     fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
         match name {
-            "region" => {
-                self.region = Some(
-                    value
-                        .parse()
-                        .map_err(|_| "expected a Region name, such as us-east-1")?,
-                )
-            }
+            "region" => self.region = Some(value.parse().map_err(|_| "expected a Region name, such as us-east-1")?),
             "key_id" => self.key_id = Some(parse_key(value)?),
             "alias" => self.alias = Some(parse_alias(value)?),
             "principal" => self.principal = Some(parse_principal(value)?),
@@ -104,23 +94,16 @@ impl HistoryQuery {
             "since" => self.since = Some(value.parse()?),
             "until" => self.until = Some(value.parse()?),
             "cursor" => self.cursor = Some(value.to_owned().try_into()?),
-            "all_regions" => {
-                self.all_regions = value.parse().map_err(|_| "expected true or false")?
-            }
-            "order" if value == "newest" || value == "oldest" => {
-                self.oldest_first = value == "oldest"
-            }
+            "all_regions" => self.all_regions = value.parse().map_err(|_| "expected true or false")?,
+            "order" if value == "newest" || value == "oldest" => self.oldest_first = value == "oldest",
             "order" => return Err("expected newest or oldest".to_owned()),
             "limit" => {
-                let limit = value
-                    .parse()
-                    .ok()
-                    .filter(|limit| (1..=LIMIT_MAX).contains(limit));
-                self.limit =
-                    limit.ok_or_else(|| format!("expected a number from 1 to {LIMIT_MAX}"))?;
+                let limit = value.parse().ok().filter(|limit| (1..=LIMIT_MAX).contains(limit));
+                self.limit = limit.ok_or_else(|| format!("expected a number from 1 to {LIMIT_MAX}"))?;
             }
             _ => {
-                let known = "region, key_id, alias, principal, operation, since, until, all_regions, order, limit and cursor";
+                let known =
+                    "region, key_id, alias, principal, operation, since, until, all_regions, order, limit and cursor";
                 return Err(format!("the parameters are {known}"));
             }
         }
@@ -132,15 +115,8 @@ impl HistoryQuery {
         fn text(value: Option<&impl ToString>) -> Option<String> {
             value.map(ToString::to_string)
         }
-        let order = if self.oldest_first {
-            "oldest"
-        } else {
-            "newest"
-        };
-        let mut url = format!(
-            "order={order}&limit={}&all_regions={}",
-            self.limit, self.all_regions
-        );
+        let order = if self.oldest_first { "oldest" } else { "newest" };
+        let mut url = format!("order={order}&limit={}&all_regions={}", self.limit, self.all_regions);
         for (name, value) in [
             ("region", text(self.region.as_ref())),
             ("key_id", text(self.key_id.as_ref())),
@@ -164,10 +140,7 @@ impl HistoryQuery {
             Some((TimeBound::Ago(since), TimeBound::Ago(until))) => since < until,
             _ => false,
         };
-        let cursor_regions = self
-            .cursor
-            .iter()
-            .flat_map(|cursor| cursor.positions.keys());
+        let cursor_regions = self.cursor.iter().flat_map(|cursor| cursor.positions.keys());
         let problem = if self.all_regions && !self.key_id.is_some_and(|id| id.is_multi_region()) {
             "a query of all Regions needs the ID of a multi-Region key, which starts with mrk-"
         } else if !self.all_regions && self.region.is_none() {
@@ -185,13 +158,8 @@ impl HistoryQuery {
     /// Returns the time that counts as "now" for relative times, or `None` if the query has none. This is the Region's
     /// current time, `now_ms`, on the first page, and the time stored in the cursor on later pages.
     pub(super) fn reference_ms(&self, region: &Region, now_ms: u64) -> Option<u64> {
-        let is_relative = [self.since, self.until]
-            .iter()
-            .any(|bound| matches!(bound, Some(TimeBound::Ago(_))));
-        let first_page = self
-            .cursor
-            .as_ref()
-            .and_then(|cursor| cursor.clocks.get(region));
+        let is_relative = [self.since, self.until].iter().any(|bound| matches!(bound, Some(TimeBound::Ago(_))));
+        let first_page = self.cursor.as_ref().and_then(|cursor| cursor.clocks.get(region));
         is_relative.then(|| first_page.copied().unwrap_or(now_ms))
     }
 
@@ -248,23 +216,16 @@ impl Cursor {
 
 impl FromIterator<(Region, LogIndex)> for Cursor {
     fn from_iter<I: IntoIterator<Item = (Region, LogIndex)>>(positions: I) -> Self {
-        Self {
-            positions: positions.into_iter().collect(),
-            clocks: BTreeMap::new(),
-        }
+        Self { positions: positions.into_iter().collect(), clocks: BTreeMap::new() }
     }
 }
 
 impl From<Cursor> for String {
     fn from(cursor: Cursor) -> Self {
-        let positions =
-            cursor
-                .positions
-                .iter()
-                .map(|(region, index)| match cursor.clocks.get(region) {
-                    Some(now_ms) => format!("{region}.{index}.{now_ms}"),
-                    None => format!("{region}.{index}"),
-                });
+        let positions = cursor.positions.iter().map(|(region, index)| match cursor.clocks.get(region) {
+            Some(now_ms) => format!("{region}.{index}.{now_ms}"),
+            None => format!("{region}.{index}"),
+        });
         positions.collect::<Vec<_>>().join("_")
     }
 }
@@ -277,16 +238,13 @@ impl TryFrom<String> for Cursor {
         let read = text.split('_').try_for_each(|part| {
             let mut fields = part.splitn(3, '.');
             let region: Region = fields.next()?.parse().ok()?;
-            cursor
-                .positions
-                .insert(region.clone(), fields.next()?.parse().ok()?);
+            cursor.positions.insert(region.clone(), fields.next()?.parse().ok()?);
             if let Some(now_ms) = fields.next() {
                 cursor.clocks.insert(region, now_ms.parse().ok()?);
             }
             Some(())
         });
-        read.map(|()| cursor)
-            .ok_or_else(|| "expected the `next` or `end` value of an earlier response".to_owned())
+        read.map(|()| cursor).ok_or_else(|| "expected the `next` or `end` value of an earlier response".to_owned())
     }
 }
 
@@ -306,17 +264,9 @@ impl FromStr for TimeBound {
         let text = text.trim();
         let to_ms = |duration: Duration| u64::try_from(duration.as_millis()).ok();
         let unix_time_to_ms = |number: u64| {
-            if number < UNIX_SECONDS_MAX {
-                number * 1000
-            } else {
-                number
-            }
+            if number < UNIX_SECONDS_MAX { number * 1000 } else { number }
         };
-        let ago = || {
-            humantime::parse_duration(text.strip_suffix("ago").unwrap_or(text))
-                .ok()
-                .and_then(to_ms)
-        };
+        let ago = || humantime::parse_duration(text.strip_suffix("ago").unwrap_or(text)).ok().and_then(to_ms);
         // Try a Unix time, then a date, and then a duration before now.
         let at = text
             .parse()
@@ -337,11 +287,7 @@ impl FromStr for TimeBound {
 fn parse_date_time(text: &str) -> Option<Duration> {
     let (date, time) = text.split_once(['T', ' ']).unwrap_or((text, "00:00"));
     let (time, zone) = time.split_at(time.find(['+', '-', 'Z']).unwrap_or(time.len()));
-    let seconds = if time.len() == "00:00".len() {
-        ":00"
-    } else {
-        ""
-    };
+    let seconds = if time.len() == "00:00".len() { ":00" } else { "" };
     let local = humantime::parse_rfc3339(&format!("{date}T{time}{seconds}Z")).ok()?;
     let local = local.duration_since(UNIX_EPOCH).ok()?;
     if zone.is_empty() || zone == "Z" {
@@ -351,11 +297,7 @@ fn parse_date_time(text: &str) -> Option<Duration> {
     let hhmm: u64 = digits.parse().ok().filter(|_| digits.len() == 4)?;
     let (hours, minutes) = (hhmm / 100, hhmm % 100);
     let offset = Duration::from_secs(hours * 3600 + minutes * 60);
-    if zone.starts_with('-') {
-        local.checked_add(offset)
-    } else {
-        local.checked_sub(offset)
-    }
+    if zone.starts_with('-') { local.checked_add(offset) } else { local.checked_sub(offset) }
 }
 
 impl fmt::Display for TimeBound {
@@ -376,8 +318,7 @@ pub fn parse_key(text: &str) -> Result<KeyId, String> {
     let id = text.split_once(":key/").map_or(text, |(_, id)| id);
     id.parse().map_err(|_| {
         if text.contains("alias/") {
-            "this is an alias; use the alias filter, or the ID of the key that it points to"
-                .to_owned()
+            "this is an alias; use the alias filter, or the ID of the key that it points to".to_owned()
         } else {
             "expected a key ID or a key ARN".to_owned()
         }
@@ -386,17 +327,14 @@ pub fn parse_key(text: &str) -> Result<KeyId, String> {
 
 /// Parses an alias name, with or without its prefix, or an alias ARN.
 pub fn parse_alias(text: &str) -> Result<AliasName, String> {
-    let name = text
-        .strip_prefix("alias/")
-        .or(text.split_once(":alias/").map(|(_, name)| name));
+    let name = text.strip_prefix("alias/").or(text.split_once(":alias/").map(|(_, name)| name));
     AliasName::new(&format!("alias/{}", name.unwrap_or(text))).map_err(|error| error.to_string())
 }
 
 /// Checks a principal filter. Besides a [`PrincipalName`], it may name a kind of principal that never calls Keyrum, such
 /// as a federated user, and then matches no entry.
 pub fn parse_principal(text: &str) -> Result<String, String> {
-    let has_kind =
-        PrincipalName::split_account(text).is_some_and(|(_, resource)| resource.contains('/'));
+    let has_kind = PrincipalName::split_account(text).is_some_and(|(_, resource)| resource.contains('/'));
     match text.parse::<PrincipalName>() {
         Ok(name) => Ok(name.to_string()),
         Err(_) if has_kind => Ok(text.to_owned()),
@@ -407,10 +345,7 @@ pub fn parse_principal(text: &str) -> Result<String, String> {
 /// Returns the name under which the history records an operation.
 pub fn parse_operation(text: &str) -> Result<String, String> {
     let plain = text.strip_prefix("kms:").unwrap_or(text).replace('-', "");
-    if let Some(name) = Command::names()
-        .into_iter()
-        .find(|name| name.eq_ignore_ascii_case(&plain))
-    {
+    if let Some(name) = Command::names().into_iter().find(|name| name.eq_ignore_ascii_case(&plain)) {
         return Ok(name.to_owned());
     }
     Err(match operation_named(text) {
@@ -443,15 +378,7 @@ mod tests {
         }
         assert_eq!("2026-03-01".parse(), Ok(TimeBound::At(1_772_323_200_000)));
         assert_eq!("1h 30m ago".parse(), Ok(TimeBound::Ago(5_400_000)));
-        for text in [
-            "",
-            "yesterday",
-            "2026",
-            "2026-13-01",
-            "2026-03-01T12:00+2",
-            "-5m",
-            "2026-03-01T12:00+ü",
-        ] {
+        for text in ["", "yesterday", "2026", "2026-13-01", "2026-03-01T12:00+2", "-5m", "2026-03-01T12:00+ü"] {
             assert!(text.parse::<TimeBound>().is_err(), "{text}");
         }
     }

@@ -55,26 +55,16 @@ pub(super) struct SearchResult {
 
 impl RegionNodes {
     /// Queries each node for the log indexes that its history covers. Fails if no node responds.
-    pub(super) async fn find(
-        cluster: &RunningCluster,
-        region: &Region,
-    ) -> Result<Self, ControlError> {
+    pub(super) async fn find(cluster: &RunningCluster, region: &Region) -> Result<Self, ControlError> {
         // Skip paused nodes, because requests to them would only time out.
         let (running, world) = (cluster.running_nodes().await.ok(), &World::real());
-        let is_running = |name: &NodeName| {
-            running
-                .as_ref()
-                .is_none_or(|running| running.contains(name))
-        };
+        let is_running = |name: &NodeName| running.as_ref().is_none_or(|running| running.contains(name));
         // Start with all nodes. Those that respond are removed from this list at the end.
         let mut unreachable = cluster.nodes_of(region);
-        let queries = unreachable
-            .iter()
-            .filter(|name| is_running(name))
-            .map(|name| async move {
-                let admin = cluster.admin(world, name)?;
-                Some((name.clone(), admin.status().await, admin))
-            });
+        let queries = unreachable.iter().filter(|name| is_running(name)).map(|name| async move {
+            let admin = cluster.admin(world, name)?;
+            Some((name.clone(), admin.status().await, admin))
+        });
         let (mut sources, mut cause) = (Vec::new(), None);
         for (name, response, admin) in join_all(queries).await.into_iter().flatten() {
             let status = match response {
@@ -85,17 +75,9 @@ impl RegionNodes {
                     continue;
                 }
             };
-            let available = status
-                .history
-                .as_ref()
-                .map(|history| history.covered_ranges());
+            let available = status.history.as_ref().map(|history| history.covered_ranges());
             match available {
-                Some(available) => sources.push(HistorySource {
-                    name,
-                    admin,
-                    available,
-                    status,
-                }),
+                Some(available) => sources.push(HistorySource { name, admin, available, status }),
                 None => {
                     cause = Some(format!(
                         "node {name} runs an older version of Keyrum; upgrade it, or use that version's command"
@@ -105,9 +87,7 @@ impl RegionNodes {
         }
         if sources.is_empty() {
             let message = cause.unwrap_or_else(|| {
-                format!(
-                    "no node of {region} responds; check the nodes with `keyrum cluster status`"
-                )
+                format!("no node of {region} responds; check the nodes with `keyrum cluster status`")
             });
             return Err(ControlError::Unavailable(message));
         }
@@ -115,73 +95,43 @@ impl RegionNodes {
         // order is the same for every query.
         sources.sort_by_key(|source| {
             let leader_term = source.status.leads_quorum().then_some(source.status.term);
-            (
-                std::cmp::Reverse(leader_term),
-                source.status.stopped.is_some(),
-                source.name.id,
-            )
+            (std::cmp::Reverse(leader_term), source.status.stopped.is_some(), source.name.id)
         });
         unreachable.retain(|name| sources.iter().all(|source| source.name != *name));
-        Ok(Self {
-            region: region.clone(),
-            sources,
-            unreachable,
-        })
+        Ok(Self { region: region.clone(), sources, unreachable })
     }
 
     /// Returns the log index of the last entry to search. This is the leader's last entry, because a leader has applied
     /// every write that it acknowledged in its term. Without a leader, it is the last entry of any node.
     pub(super) fn last_index(&self) -> LogIndex {
-        let applied = |source: &HistorySource| {
-            source
-                .status
-                .history
-                .as_ref()
-                .map_or(0, |history| history.through)
-        };
+        let applied = |source: &HistorySource| source.status.history.as_ref().map_or(0, |history| history.through);
         let first = &self.sources[0];
-        if first.status.leads_quorum() {
-            applied(first)
-        } else {
-            self.sources.iter().map(applied).max().unwrap_or(0)
-        }
+        if first.status.leads_quorum() { applied(first) } else { self.sources.iter().map(applied).max().unwrap_or(0) }
     }
 
     /// Returns the current time on the Region's clock: the first source's system time plus any manual advance, but no
     /// earlier than the time that the Region has already reached.
     pub(super) fn now_ms(&self) -> u64 {
         let status = &self.sources[0].status;
-        let machine = status
-            .machine_clock
-            .map_or(0, |clock| clock.0 + status.clock_offset_ms);
+        let machine = status.machine_clock.map_or(0, |clock| clock.0 + status.clock_offset_ms);
         machine.max(status.region_clock.0)
     }
 
     /// Returns the log indexes that at least one responding node has.
     pub(super) fn available(&self) -> Ranges {
-        self.sources
-            .iter()
-            .flat_map(|source| source.available.as_slice())
-            .copied()
-            .collect()
+        self.sources.iter().flat_map(|source| source.available.as_slice()).copied().collect()
     }
 
     /// Returns which log indexes the responding nodes have, and which are missing.
     pub(super) fn coverage(&self) -> Coverage {
         let (available, through) = (self.available(), self.last_index());
-        let missing = available
-            .first()
-            .map(|(begins, _)| Ranges::of(begins, through).without(&available))
-            .unwrap_or_default();
+        let missing =
+            available.first().map(|(begins, _)| Ranges::of(begins, through).without(&available)).unwrap_or_default();
         Coverage {
             region: self.region.clone(),
             begins: available.first().map_or(through + 1, |(begins, _)| begins),
             through,
-            gaps: missing
-                .as_slice()
-                .iter()
-                .map(|&(from, through)| Gap { from, through })
-                .collect(),
+            gaps: missing.as_slice().iter().map(|&(from, through)| Gap { from, through }).collect(),
             unreachable: self.unreachable.iter().map(ToString::to_string).collect(),
             has_quorum: self.sources[0].status.leads_quorum(),
             error: None,
@@ -199,8 +149,7 @@ impl RegionNodes {
         let mut remaining = Ranges::of(request.range.0, request.range.1);
         let (mut failed_nodes, mut last_error) = (Vec::new(), None);
         loop {
-            let (Some((from, _)), Some((_, through))) = (remaining.first(), remaining.last())
-            else {
+            let (Some((from, _)), Some((_, through))) = (remaining.first(), remaining.last()) else {
                 return Ok(result);
             };
             // Find the next log index to search, skipping the indexes that no node has.
@@ -218,16 +167,11 @@ impl RegionNodes {
                 return Ok(result);
             }
             // Search on the first node that has this index, as far as that node's history is gapless.
-            let mut usable = self
-                .sources
-                .iter_mut()
-                .filter(|source| !failed_nodes.contains(&source.name));
+            let mut usable = self.sources.iter_mut().filter(|source| !failed_nodes.contains(&source.name));
             let Some((range, source)) =
                 usable.find_map(|source| Some((source.available.range_containing(next)?, source)))
             else {
-                return Err(last_error.expect(
-                    "some node has this entry, so that node must have failed with an error",
-                ));
+                return Err(last_error.expect("some node has this entry, so that node must have failed with an error"));
             };
             let range = (range.0.max(from), range.1.min(through));
             let search = HistorySearch {
@@ -236,15 +180,11 @@ impl RegionNodes {
                 newest_first: request.newest_first,
                 limit: request.limit - result.entries.len(),
             };
-            let log_request = LogRequest {
-                search,
-                with_messages: request.with_messages,
-            };
+            let log_request = LogRequest { search, with_messages: request.with_messages };
             let response = match source.admin.search_log(&log_request).await {
                 Ok(response) => response,
                 Err(error) => {
-                    let message =
-                        format!("cannot read the history of node {}: {error}", source.name);
+                    let message = format!("cannot read the history of node {}: {error}", source.name);
                     last_error = Some(ControlError::Unavailable(message));
                     failed_nodes.push(source.name.clone());
                     continue;
@@ -261,9 +201,7 @@ impl RegionNodes {
             let searched = Ranges::of(range.0, range.1).without(&unsearched);
             remaining = match (request.newest_first, searched.first()) {
                 (_, None) => remaining,
-                (true, Some((first, _))) => {
-                    remaining.without(&Ranges::of(first.max(response.begins), through))
-                }
+                (true, Some((first, _))) => remaining.without(&Ranges::of(first.max(response.begins), through)),
                 (false, Some((_, last))) => remaining.without(&Ranges::of(from, last)),
             };
             bytes += response.matches.bytes;

@@ -64,22 +64,14 @@ pub async fn verify(
     let mut nodes = RegionNodes::find(cluster, region).await?;
     let mut report = Verification {
         region: region.clone(),
-        nodes: nodes
-            .sources
-            .iter()
-            .map(|source| source.name.to_string())
-            .collect(),
+        nodes: nodes.sources.iter().map(|source| source.name.to_string()).collect(),
         entries: 0,
         replayed: None,
         is_whole_state: false,
         keys_compared: 0,
         differences: Vec::new(),
         read_errors: Vec::new(),
-        not_covered: nodes
-            .unreachable
-            .iter()
-            .map(|name| format!("node {name}, which does not respond"))
-            .collect(),
+        not_covered: nodes.unreachable.iter().map(|name| format!("node {name}, which does not respond")).collect(),
     };
     report.nodes.sort();
     // Fetch each node's checkpoint, and limit the node's history to the entries up to it.
@@ -88,16 +80,12 @@ pub async fn verify(
         let checkpoint = source.admin.log_checkpoint().await?;
         // Read the status after the checkpoint, so that the reported history reaches the checkpoint.
         let history = source.admin.status().await?.history;
-        source.available = history
-            .map(|history| history.covered_ranges().within(0, checkpoint.index))
-            .unwrap_or_default();
+        source.available =
+            history.map(|history| history.covered_ranges().within(0, checkpoint.index)).unwrap_or_default();
         checkpoints.push((source.name.clone(), checkpoint));
     }
     checkpoints.sort_by_key(|(_, checkpoint)| std::cmp::Reverse(checkpoint.index));
-    let mut replayer = Replayer {
-        checkpoints,
-        current: None,
-    };
+    let mut replayer = Replayer { checkpoints, current: None };
     // Read, compare and replay the history in batches, oldest first.
     let (total, mut next) = (nodes.available().count(), 0);
     while let Some((from, _)) = nodes.available().within(next, LogIndex::MAX).first() {
@@ -118,9 +106,7 @@ pub async fn verify(
         report.skip_state(name, checkpoint);
     }
     report.describe_coverage(&nodes, next);
-    report
-        .differences
-        .sort_by_key(|difference| difference.index);
+    report.differences.sort_by_key(|difference| difference.index);
     Ok(report)
 }
 
@@ -132,18 +118,15 @@ impl Verification {
     /// Records that a node's state could not be compared with the replay.
     fn skip_state(&mut self, name: &NodeName, checkpoint: &Checkpoint) {
         let index = checkpoint.index;
-        self.not_covered.push(format!(
-            "the state of node {name}, because the history cannot be replayed to its entry {index}"
-        ));
+        self.not_covered
+            .push(format!("the state of node {name}, because the history cannot be replayed to its entry {index}"));
     }
 
     /// Records which entries before `end` could not be compared, because no node or only one node has them.
     fn describe_coverage(&mut self, nodes: &RegionNodes, end: LogIndex) {
         let (available, all) = (nodes.available(), Ranges::of(1, end.saturating_sub(1)));
         for (from, through) in all.without(&available).as_slice() {
-            self.not_covered.push(format!(
-                "entries {from} to {through}, which no responding node has"
-            ));
+            self.not_covered.push(format!("entries {from} to {through}, which no responding node has"));
         }
         // Collect the log indexes that at least two nodes have.
         let mut shared = Ranges::default();
@@ -157,20 +140,13 @@ impl Verification {
             }
         }
         // Ignore the newest entries, which in a busy Region reach one node before the others.
-        let compared_through = nodes
-            .sources
-            .iter()
-            .filter_map(|source| source.available.last())
-            .map(|(_, through)| through)
-            .min();
-        let unshared = available
-            .without(&shared)
-            .within(1, compared_through.unwrap_or(0));
+        let compared_through =
+            nodes.sources.iter().filter_map(|source| source.available.last()).map(|(_, through)| through).min();
+        let unshared = available.without(&shared).within(1, compared_through.unwrap_or(0));
         if nodes.sources.len() > 1 {
             for (from, through) in unshared.as_slice() {
-                self.not_covered.push(format!(
-                    "agreement between nodes on entries {from} to {through}, which only one node has"
-                ));
+                self.not_covered
+                    .push(format!("agreement between nodes on entries {from} to {through}, which only one node has"));
             }
         }
     }
@@ -187,82 +163,52 @@ async fn read_batch(
     report: &mut Verification,
 ) -> Option<(LogIndex, Vec<PartRow>)> {
     // The batch ends where the set of nodes that have the rows changes.
-    let boundaries = sources
-        .iter()
-        .filter_map(|source| source.available.within(from, LogIndex::MAX).first());
-    let mut through = boundaries
-        .map(|(start, end)| if start > from { start - 1 } else { end })
-        .min()?;
-    let mut sources_with_rows: Vec<_> = sources
-        .iter_mut()
-        .filter(|source| source.available.range_containing(from).is_some())
-        .collect();
-    let responses = join_all(
-        sources_with_rows
-            .iter()
-            .map(|source| source.admin.log_rows(from)),
-    )
-    .await;
+    let boundaries = sources.iter().filter_map(|source| source.available.within(from, LogIndex::MAX).first());
+    let mut through = boundaries.map(|(start, end)| if start > from { start - 1 } else { end }).min()?;
+    let mut sources_with_rows: Vec<_> =
+        sources.iter_mut().filter(|source| source.available.range_containing(from).is_some()).collect();
+    let responses = join_all(sources_with_rows.iter().map(|source| source.admin.log_rows(from))).await;
     let mut batches = Vec::new();
     for (source, response) in sources_with_rows.iter_mut().zip(responses) {
         let name = source.name.clone();
         match response {
             // The node has trimmed its history since it reported its status.
-            Ok(batch) if batch.begins > from => {
-                source.available = source.available.within(batch.begins, LogIndex::MAX)
-            }
+            Ok(batch) if batch.begins > from => source.available = source.available.within(batch.begins, LogIndex::MAX),
             Ok(batch) if batch.through >= from => {
                 through = through.min(batch.through);
                 batches.push((name, batch.rows));
             }
             Err(error @ AdminError::NoResponse { .. }) => {
-                report.not_covered.push(format!(
-                    "the history of node {name} from entry {from} on: {error}"
-                ));
+                report.not_covered.push(format!("the history of node {name} from entry {from} on: {error}"));
                 source.available = source.available.without(&Ranges::of(from, LogIndex::MAX));
             }
             failed => {
-                let cause = failed.map_or_else(
-                    |error| error.to_string(),
-                    |_| "its history ends there".to_owned(),
-                );
-                report.read_errors.push(format!(
-                    "the history of node {name} cannot be read from entry {from} on: {cause}"
-                ));
+                let cause = failed.map_or_else(|error| error.to_string(), |_| "its history ends there".to_owned());
+                report
+                    .read_errors
+                    .push(format!("the history of node {name} cannot be read from entry {from} on: {cause}"));
                 source.available = source.available.without(&Ranges::of(from, LogIndex::MAX));
             }
         }
     }
-    batches
-        .iter_mut()
-        .for_each(|(_, rows)| rows.retain(|row| row.index <= through));
+    batches.iter_mut().for_each(|(_, rows)| rows.retain(|row| row.index <= through));
     Some((through, compare_batches(&batches, report)?))
 }
 
 /// Returns the rows that most nodes have, and reports only each node's first difference from them. Returns `None` if
 /// there are no batches.
-fn compare_batches(
-    batches: &[(NodeName, Vec<PartRow>)],
-    report: &mut Verification,
-) -> Option<Vec<PartRow>> {
+fn compare_batches(batches: &[(NodeName, Vec<PartRow>)], report: &mut Verification) -> Option<Vec<PartRow>> {
     let votes = |rows: &Vec<PartRow>| batches.iter().filter(|(_, other)| other == rows).count();
-    let (reference_node, reference_rows) = batches
-        .iter()
-        .min_by_key(|(_, rows)| std::cmp::Reverse(votes(rows)))?;
+    let (reference_node, reference_rows) = batches.iter().min_by_key(|(_, rows)| std::cmp::Reverse(votes(rows)))?;
     for (name, rows) in batches {
         let prefix = format!("the history of node {name} differs");
-        let is_reported = report
-            .differences
-            .iter()
-            .any(|difference| difference.message.starts_with(&prefix));
+        let is_reported = report.differences.iter().any(|difference| difference.message.starts_with(&prefix));
         if let Some((index, description)) = first_difference(rows, reference_rows)
             && !is_reported
         {
             report.add_difference(
                 index,
-                format!(
-                    "{prefix} from that of node {reference_node}, first at entry {index}: {description}"
-                ),
+                format!("{prefix} from that of node {reference_node}, first at entry {index}: {description}"),
             );
         }
     }
@@ -272,33 +218,18 @@ fn compare_batches(
 /// Returns the first log index at which `rows` differ from `reference`, and a description of the difference.
 fn first_difference(rows: &[PartRow], reference: &[PartRow]) -> Option<(LogIndex, String)> {
     let decode = |row: &PartRow| HistoryEntry::from_row(&row.clone().into()).ok();
-    let command = |row: &PartRow| {
-        decode(row).map_or_else(|| "an unreadable entry".to_owned(), |entry| entry.command)
-    };
-    (0..rows.len().max(reference.len())).find_map(|position| {
-        match (rows.get(position), reference.get(position)) {
-            (Some(own_row), Some(other)) if own_row.index == other.index => {
-                let is_same = own_row == other
-                    || decode(own_row).is_some_and(|own_row| Some(own_row) == decode(other));
-                (!is_same).then(|| {
-                    (
-                        own_row.index,
-                        format!(
-                            "it has {} with other content than {}",
-                            command(own_row),
-                            command(other)
-                        ),
-                    )
-                })
-            }
-            (Some(own_row), other) if other.is_none_or(|other| own_row.index < other.index) => {
-                Some((
-                    own_row.index,
-                    format!("it has an extra {}", command(own_row)),
-                ))
-            }
-            (_, other) => other.map(|other| (other.index, format!("it lacks {}", command(other)))),
+    let command = |row: &PartRow| decode(row).map_or_else(|| "an unreadable entry".to_owned(), |entry| entry.command);
+    (0..rows.len().max(reference.len())).find_map(|position| match (rows.get(position), reference.get(position)) {
+        (Some(own_row), Some(other)) if own_row.index == other.index => {
+            let is_same = own_row == other || decode(own_row).is_some_and(|own_row| Some(own_row) == decode(other));
+            (!is_same).then(|| {
+                (own_row.index, format!("it has {} with other content than {}", command(own_row), command(other)))
+            })
         }
+        (Some(own_row), other) if other.is_none_or(|other| own_row.index < other.index) => {
+            Some((own_row.index, format!("it has an extra {}", command(own_row))))
+        }
+        (_, other) => other.map(|other| (other.index, format!("it lacks {}", command(other)))),
     })
 }
 
@@ -323,39 +254,20 @@ struct RangeReplay {
 impl Replayer {
     /// Starts a new replay, unless the current one ended just before `from`.
     fn continue_at(&mut self, from: LogIndex, report: &mut Verification) {
-        if self
-            .current
-            .as_ref()
-            .is_some_and(|range| range.next == from)
-        {
+        if self.current.as_ref().is_some_and(|range| range.next == from) {
             return;
         }
-        while let Some((name, checkpoint)) = self
-            .checkpoints
-            .pop_if(|(_, checkpoint)| checkpoint.index < from)
-        {
+        while let Some((name, checkpoint)) = self.checkpoints.pop_if(|(_, checkpoint)| checkpoint.index < from) {
             report.skip_state(&name, &checkpoint);
         }
         // A replay that starts in mid-history cannot derive the Region's feature level, which selects the state
         // machine's rules, so it takes the level of the latest checkpoint.
-        let level = self
-            .checkpoints
-            .first()
-            .map_or(1, |(_, latest)| latest.level);
+        let level = self.checkpoints.first().map_or(1, |(_, latest)| latest.level);
         let region = report.region.clone();
         // Entry 0 has no events, so a replay from entry 1 sees every event.
         report.is_whole_state = from <= 1;
-        let replay = if report.is_whole_state {
-            Replay::of_region(region)
-        } else {
-            Replay::of_new_keys(region, level)
-        };
-        self.current = Some(RangeReplay {
-            replay: Some(replay),
-            from,
-            next: from,
-            last_entries: BTreeMap::new(),
-        });
+        let replay = if report.is_whole_state { Replay::of_region(region) } else { Replay::of_new_keys(region, level) };
+        self.current = Some(RangeReplay { replay: Some(replay), from, next: from, last_entries: BTreeMap::new() });
     }
 
     /// Applies the events of one row to the replayed state.
@@ -364,17 +276,10 @@ impl Replayer {
         if let Some(before) = index.checked_sub(1) {
             self.advance_to(before, report);
         }
-        let Some(RangeReplay {
-            replay: slot @ Some(_),
-            last_entries,
-            ..
-        }) = &mut self.current
-        else {
+        let Some(RangeReplay { replay: slot @ Some(_), last_entries, .. }) = &mut self.current else {
             return;
         };
-        let replay = slot
-            .as_mut()
-            .expect("the pattern above matches only `Some`");
+        let replay = slot.as_mut().expect("the pattern above matches only `Some`");
         let apply = || -> Result<(), Failure> {
             for event in HistoryEntry::from_row(&row.into())?.events {
                 replay.add(&event)?;
@@ -401,10 +306,7 @@ impl Replayer {
         range.next = through + 1;
         let Some(replay) = &range.replay else { return };
         report.replayed = Some((range.from, through));
-        while let Some((name, checkpoint)) = self
-            .checkpoints
-            .pop_if(|(_, checkpoint)| checkpoint.index <= through)
-        {
+        while let Some((name, checkpoint)) = self.checkpoints.pop_if(|(_, checkpoint)| checkpoint.index <= through) {
             // `live` holds the digests of the node's state, and `replayed` those of the replayed state.
             let (index, live) = (checkpoint.index, checkpoint.fingerprints);
             let replayed = replay.state().replay_digests();
@@ -412,26 +314,18 @@ impl Replayer {
                 let position = digests.binary_search_by_key(key, |entry| entry.0).ok()?;
                 Some(digests[position].1)
             };
-            let differing = range
-                .last_entries
-                .keys()
-                .filter(|key| digest(&live.keys, key) != digest(&replayed.keys, key));
+            let differing =
+                range.last_entries.keys().filter(|key| digest(&live.keys, key) != digest(&replayed.keys, key));
             // The node's keys that no replayed entry created.
-            let mut unrecorded = live
-                .keys
-                .iter()
-                .filter(|(key, _)| !range.last_entries.contains_key(key))
-                .map(|(key, _)| key);
+            let mut unrecorded =
+                live.keys.iter().filter(|(key, _)| !range.last_entries.contains_key(key)).map(|(key, _)| key);
             let state = format!("the state of node {name} at entry {index}");
             // Report only the most specific finding: a key that differs, a key that no entry created, or else a
             // different digest of the whole state. The last two checks need a replay from the first entry.
-            if let Some((last, key)) = differing.map(|key| (range.last_entries[key], key.id)).min()
-            {
+            if let Some((last, key)) = differing.map(|key| (range.last_entries[key], key.id)).min() {
                 report.add_difference(
                     last,
-                    format!(
-                        "{state} differs from the replay in key {key}, whose last entry is {last}"
-                    ),
+                    format!("{state} differs from the replay in key {key}, whose last entry is {last}"),
                 );
             } else if range.from > 1 {
                 let older = unrecorded.count();
@@ -444,16 +338,10 @@ impl Replayer {
                     report.not_covered.push(message);
                 }
             } else if let Some(key) = unrecorded.next() {
-                report.add_difference(
-                    index,
-                    format!("{state} has key {}, which no entry created", key.id),
-                );
+                report.add_difference(index, format!("{state} has key {}, which no entry created", key.id));
             } else if live.contents != replayed.contents {
                 let (actual, expected) = (live.contents, replayed.contents);
-                report.add_difference(
-                    index,
-                    format!("{state} has digest {actual}, but the replay has {expected}"),
-                );
+                report.add_difference(index, format!("{state} has digest {actual}, but the replay has {expected}"));
             }
             report.keys_compared = replayed.keys.len();
         }

@@ -74,13 +74,7 @@ impl NodeHost for ChildHost {
             unlock: self.unlock.clone(),
             power: power.map(|library| PowerSwitch::new(library, data_dir.root(), &node_dir, node)),
         };
-        Box::new(ChildNode {
-            launch,
-            child: None,
-            last_pid: None,
-            stdin_pipe: None,
-            exit: None,
-        })
+        Box::new(ChildNode { launch, child: None, last_pid: None, stdin_pipe: None, exit: None })
     }
 
     fn update_routes(&self, data_dir: &DataDir) {
@@ -140,9 +134,7 @@ impl HostedNode for ChildNode {
     fn drain(&mut self, admin: AdminClient) -> BoxFuture<'_, ()> {
         // Commit the node's records of when keys were last used. Errors are ignored, because the node retries when it
         // stops and logs any failure then.
-        Box::pin(
-            async move { drop(timeout(LAST_USE_COMMIT_TIMEOUT, admin.commit_last_uses()).await) },
-        )
+        Box::pin(async move { drop(timeout(LAST_USE_COMMIT_TIMEOUT, admin.commit_last_uses()).await) })
     }
 
     fn stop(&mut self) -> BoxFuture<'_, io::Result<()>> {
@@ -180,9 +172,7 @@ impl HostedNode for ChildNode {
             while waitid(WaitId::Pid(pid), stopped)?.is_none() {
                 if Instant::now() > deadline {
                     let limit = PAUSE_TIMEOUT.as_secs();
-                    return Err(io::Error::other(format!(
-                        "the node's process had not paused {limit} s after SIGSTOP"
-                    )));
+                    return Err(io::Error::other(format!("the node's process had not paused {limit} s after SIGSTOP")));
                 }
                 sleep(Duration::from_millis(1)).await;
             }
@@ -219,11 +209,7 @@ impl HostedNode for ChildNode {
 impl ChildNode {
     /// Triggers an emulated power loss, either immediately or at a later sync.
     pub(crate) fn cut_power(&self, loss: PowerLoss) -> io::Result<()> {
-        let power = self
-            .launch
-            .power
-            .as_ref()
-            .ok_or_else(power_loss_unavailable)?;
+        let power = self.launch.power.as_ref().ok_or_else(power_loss_unavailable)?;
         match self.child {
             Some(_) => power.turn_off(loss),
             None => Ok(()),
@@ -239,16 +225,10 @@ impl ChildNode {
     /// Waits until the process has exited after a power loss, and returns how many of its unsynced file changes were
     /// undone.
     pub(crate) async fn wait_for_power_loss(&mut self) -> io::Result<u64> {
-        let power = self
-            .launch
-            .power
-            .clone()
-            .ok_or_else(power_loss_unavailable)?;
+        let power = self.launch.power.clone().ok_or_else(power_loss_unavailable)?;
         self.exit = None;
         if let Some(mut child) = self.child.take()
-            && timeout(POWER_LOSS_EXIT_TIMEOUT, child.wait())
-                .await
-                .is_err()
+            && timeout(POWER_LOSS_EXIT_TIMEOUT, child.wait()).await.is_err()
         {
             child.kill().await?;
             let limit = POWER_LOSS_EXIT_TIMEOUT.as_secs();
@@ -258,19 +238,13 @@ impl ChildNode {
                  keyrum-powerloss`"
             )));
         }
-        Ok(self
-            .last_pid
-            .and_then(|pid| power.undone_changes(pid))
-            .unwrap_or(0))
+        Ok(self.last_pid.and_then(|pid| power.undone_changes(pid)).unwrap_or(0))
     }
 
     fn signal(&self, signal: Signal) -> io::Result<Pid> {
         let no_process = || io::Error::other("the node is not running");
         // tokio returns an ID only until the process has been reaped, so the ID cannot belong to another process.
-        let pid = self
-            .pid()
-            .and_then(|pid| i32::try_from(pid).ok())
-            .ok_or_else(no_process)?;
+        let pid = self.pid().and_then(|pid| i32::try_from(pid).ok()).ok_or_else(no_process)?;
         let pid = Pid::from_raw(pid).ok_or_else(no_process)?;
         kill_process(pid, signal)?;
         Ok(pid)
@@ -319,9 +293,7 @@ fn spawn(launch: &LaunchConfig) -> io::Result<(Child, PipeWriter)> {
 }
 
 pub(crate) fn power_loss_unavailable() -> io::Error {
-    io::Error::other(
-        "the nodes were not started with the power-loss library; use `keyrum lab run --power-loss`",
-    )
+    io::Error::other("the nodes were not started with the power-loss library; use `keyrum lab run --power-loss`")
 }
 
 /// Returns a function that prefixes an I/O error with `path`.
@@ -341,13 +313,9 @@ fn open_output(path: &Path) -> io::Result<File> {
 fn last_line(path: &Path) -> Option<String> {
     let mut file = File::open(path).ok()?;
     let length = file.metadata().ok()?.len();
-    file.seek(SeekFrom::Start(length.saturating_sub(4096)))
-        .ok()?;
+    file.seek(SeekFrom::Start(length.saturating_sub(4096))).ok()?;
     let mut bytes = Vec::new();
     file.read_to_end(&mut bytes).ok()?;
     let text = String::from_utf8_lossy(&bytes);
-    text.lines()
-        .map(str::trim)
-        .rfind(|line| !line.is_empty())
-        .map(str::to_owned)
+    text.lines().map(str::trim).rfind(|line| !line.is_empty()).map(str::to_owned)
 }

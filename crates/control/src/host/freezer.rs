@@ -37,10 +37,7 @@ impl Freezer {
     /// Returns a copy of `world` whose network is controlled by this freezer.
     pub(super) fn wrap_world(self: &Arc<Self>, world: &World) -> World {
         let mut world = world.clone();
-        world.network = Arc::new(Freezable {
-            inner: world.network,
-            freezer: self.clone(),
-        });
+        world.network = Arc::new(Freezable { inner: world.network, freezer: self.clone() });
         world
     }
 
@@ -54,11 +51,7 @@ impl Freezer {
         }
         drop(waiting);
         // Check again, because the node may have been unfrozen before the waker was registered.
-        if self.is_frozen.load(Ordering::SeqCst) {
-            Poll::Pending
-        } else {
-            Poll::Ready(())
-        }
+        if self.is_frozen.load(Ordering::SeqCst) { Poll::Pending } else { Poll::Ready(()) }
     }
 
     async fn wait_until_unfrozen(&self) {
@@ -112,22 +105,14 @@ impl Listener for Freezable<Box<dyn Listener>> {
 }
 
 impl AsyncRead for Freezable<BoxStream> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         ready!(self.freezer.poll_unfrozen(cx));
         Pin::new(&mut self.inner).poll_read(cx, buf)
     }
 }
 
 impl AsyncWrite for Freezable<BoxStream> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &[u8],
-    ) -> Poll<io::Result<usize>> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.freezer.poll_unfrozen(cx));
         Pin::new(&mut self.inner).poll_write(cx, buf)
     }

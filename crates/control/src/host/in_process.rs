@@ -99,9 +99,7 @@ impl InProcessHost {
     pub fn services(&self) -> Vec<(Region, Service)> {
         let table = lock(&self.table);
         let nodes = table.running();
-        nodes
-            .map(|(name, node)| (name.region.clone(), node.served_node().service))
-            .collect()
+        nodes.map(|(name, node)| (name.region.clone(), node.served_node().service)).collect()
     }
 
     /// Returns whether the cluster is healthy, and the report of each Region.
@@ -178,10 +176,7 @@ impl NodeHost for InProcessHost {
             let services = self.services();
             // The services are ordered by Region, so each chunk holds the nodes of one Raft group.
             for region_services in services.chunk_by(|a, b| a.0 == b.0) {
-                let groups: Vec<_> = region_services
-                    .iter()
-                    .map(|(_, service)| service.group().clone())
-                    .collect();
+                let groups: Vec<_> = region_services.iter().map(|(_, service)| service.group().clone()).collect();
                 Group::elect_after_full_restart(&groups).await;
             }
             let ready = services.iter().map(|(_, service)| async move {
@@ -189,12 +184,7 @@ impl NodeHost for InProcessHost {
                 service.group().ready().await
             });
             try_join_all(ready).await?;
-            join_all(
-                services
-                    .iter()
-                    .map(|(_, service)| service.scheduler().wait_for_latest_feature_level()),
-            )
-            .await;
+            join_all(services.iter().map(|(_, service)| service.scheduler().wait_for_latest_feature_level())).await;
             Ok(())
         })
     }
@@ -235,10 +225,7 @@ impl NodeHost for InProcessHost {
     }
 
     fn local_services(&self) -> Vec<Service> {
-        self.services()
-            .into_iter()
-            .map(|(_, service)| service)
-            .collect()
+        self.services().into_iter().map(|(_, service)| service).collect()
     }
 
     fn is_in_process(&self) -> bool {
@@ -304,35 +291,26 @@ impl NodeInstance {
 
     /// Starts the node. A restart after a full disk passes the previous `storage`, so that injected disk faults
     /// persist.
-    async fn start(
-        self: &Arc<Self>,
-        storage: Option<&Arc<Storage>>,
-    ) -> Result<InstanceState, StartError> {
+    async fn start(self: &Arc<Self>, storage: Option<&Arc<Storage>>) -> Result<InstanceState, StartError> {
         let started = async {
             let data_dir = DataDir::read_for_node(&self.root, &self.name)?;
             let world = self.freezer.wrap_world(&self.host.world);
             let (topology, name, unlock) = (&self.host.topology, &self.name, &*self.host.unlock);
             let starting = match storage {
                 None => RunningNode::start(&world, &data_dir, topology, name, unlock),
-                Some(previous) => {
-                    RunningNode::restart(previous, &world, &data_dir, topology, name, unlock)
-                }
+                Some(previous) => RunningNode::restart(previous, &world, &data_dir, topology, name, unlock),
             };
             starting.await.map_err(StartError::Node)
         };
         let started = started.await;
-        let node = started
-            .inspect_err(|error| self.publish(NodeEntry::FailedToStart(error.to_string())))?;
+        let node = started.inspect_err(|error| self.publish(NodeEntry::FailedToStart(error.to_string())))?;
         Ok(self.adopt(node))
     }
 
     /// Watches a node that has just been assembled, and routes requests to it.
     fn adopt(self: &Arc<Self>, mut node: RunningNode) -> InstanceState {
         self.watch_for_stop(&mut node);
-        self.publish(NodeEntry::Up {
-            node: node.metrics_source(),
-            is_paused: self.freezer.is_frozen(),
-        });
+        self.publish(NodeEntry::Up { node: node.metrics_source(), is_paused: self.freezer.is_frozen() });
         InstanceState::Running(Box::new(node))
     }
 

@@ -86,18 +86,13 @@ impl PowerSwitch {
     /// Cuts the power of the running process, immediately or after `loss.after_syncs` syncs. The process exits once it
     /// notices the cut: at its next write or sync, or after at most 5 ms.
     pub(super) fn turn_off(&self, loss: PowerLoss) -> io::Result<()> {
-        let control_file = std::fs::File::options()
-            .write(true)
-            .open(&self.control_file)?;
+        let control_file = std::fs::File::options().write(true).open(&self.control_file)?;
         let set = |offset, value: u32| control_file.write_all_at(&value.to_ne_bytes(), offset);
         set(TEAR_SEED_OFFSET, loss.torn_by.unwrap_or(0))?;
         // The sync that ends the countdown does not happen, so the countdown is one more than the syncs that succeed.
         match loss.after_syncs {
             None => set(POWER_OFF_OFFSET, 1),
-            Some(syncs) => set(
-                SYNC_COUNTDOWN_OFFSET,
-                u32::try_from(syncs).unwrap_or(u32::MAX - 1) + 1,
-            ),
+            Some(syncs) => set(SYNC_COUNTDOWN_OFFSET, u32::try_from(syncs).unwrap_or(u32::MAX - 1) + 1),
         }
     }
 
@@ -105,8 +100,7 @@ impl PowerSwitch {
     pub(super) fn is_off(&self) -> bool {
         let mut flag = [0; 4];
         let control_file = std::fs::File::open(&self.control_file);
-        let read = control_file
-            .and_then(|control_file| control_file.read_exact_at(&mut flag, POWER_OFF_OFFSET));
+        let read = control_file.and_then(|control_file| control_file.read_exact_at(&mut flag, POWER_OFF_OFFSET));
         read.is_ok() && u32::from_ne_bytes(flag) != 0
     }
 
@@ -114,9 +108,7 @@ impl PowerSwitch {
     /// power.
     pub(super) fn undone_changes(&self, pid: u32) -> Option<u64> {
         let text = std::fs::read_to_string(self.sibling_path(".report")).ok()?;
-        let mut reports = text
-            .lines()
-            .filter_map(|line| serde_json::from_str(line).ok());
+        let mut reports = text.lines().filter_map(|line| serde_json::from_str(line).ok());
         let report: UndoReport = reports.find(|report: &UndoReport| report.pid == pid)?;
         Some(report.writes + report.names)
     }

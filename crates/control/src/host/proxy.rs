@@ -82,12 +82,9 @@ impl ProxyEndpoint {
         let no_hooks = None;
         // Use the cluster's default consistency for reads. A node's own default may differ, but applies only to clients
         // that call it directly.
-        let proxy = Proxy::new(self.nodes.clone(), ProxyTimeouts::default(), no_hooks)
-            .with_default_read_mode(topology.reads());
-        let tls = api_tls(topology).map_err(|cause| ProxyEndpointError::Tls {
-            config: config.to_owned(),
-            cause,
-        })?;
+        let proxy =
+            Proxy::new(self.nodes.clone(), ProxyTimeouts::default(), no_hooks).with_default_read_mode(topology.reads());
+        let tls = api_tls(topology).map_err(|cause| ProxyEndpointError::Tls { config: config.to_owned(), cause })?;
         let proxy = proxy.with_console(console).with_control(control);
         let proxy = proxy.with_tls_metrics(tls.clone());
         let proxy = match &self.api_faults {
@@ -96,18 +93,10 @@ impl ProxyEndpoint {
         };
         // Each node enforces request quotas separately, so a quota holds only if one node receives all of a Region's
         // requests.
-        let proxy = if topology.request_quotas {
-            proxy.with_single_node_routing()
-        } else {
-            proxy
-        };
+        let proxy = if topology.request_quotas { proxy.with_single_node_routing() } else { proxy };
         Server::start(world, &addr.to_string(), proxy, api_options(topology, tls))
             .await
-            .map_err(|cause| ProxyEndpointError::CannotListen {
-                addr,
-                config: config.to_owned(),
-                cause,
-            })
+            .map_err(|cause| ProxyEndpointError::CannotListen { addr, config: config.to_owned(), cause })
     }
 
     /// Updates the routes to match the nodes that the data directory currently lists.
@@ -137,25 +126,16 @@ impl ProxyEndpoint {
 }
 
 /// Returns the routes to the nodes that a data directory records.
-pub fn routes(
-    data_dir: &DataDir,
-    operator: Option<&Arc<OperatorConnector>>,
-) -> Vec<(Region, Vec<ProxyTarget>)> {
+pub fn routes(data_dir: &DataDir, operator: Option<&Arc<OperatorConnector>>) -> Vec<(Region, Vec<ProxyTarget>)> {
     let regions = data_dir.record().regions.iter().map(|region| {
         let nodes = region.nodes.iter().map(|node| {
-            let name = NodeName {
-                region: region.name.clone(),
-                id: node.id,
-            };
+            let name = NodeName { region: region.name.clone(), id: node.id };
             // A missing token is harmless, because a node whose token cannot be read does not start either.
             let token = std::fs::read_to_string(data_dir.admin_token_file(&name));
             ProxyTarget {
                 addr: node.api_address(),
                 token: token.ok().map(|token| ProxyToken::from_admin_token(&token)),
-                mutual_tls: operator.cloned().map(|operator| MutualTls {
-                    operator,
-                    node: name,
-                }),
+                mutual_tls: operator.cloned().map(|operator| MutualTls { operator, node: name }),
             }
         });
         (region.name.clone(), nodes.collect())

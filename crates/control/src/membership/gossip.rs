@@ -56,12 +56,7 @@ pub async fn refresh(root: &Path) -> Result<(), DataError> {
             break;
         }
         let local_gossip = data_dir.gossip();
-        let responses = join_all(
-            admins
-                .values()
-                .map(|admin| admin.exchange_gossip(&local_gossip)),
-        )
-        .await;
+        let responses = join_all(admins.values().map(|admin| admin.exchange_gossip(&local_gossip))).await;
         for received in responses.iter().flatten() {
             DataDir::receive_gossip(root, received)?;
         }
@@ -110,9 +105,7 @@ async fn exchange_with(world: &World, root: &Path, peer: &AdminClient) -> bool {
         }
     };
     let root = root.to_owned();
-    let merged = world
-        .blocking
-        .run(move || DataDir::receive_gossip(&root, &received));
+    let merged = world.blocking.run(move || DataDir::receive_gossip(&root, &received));
     if let Err(error) = merged.await {
         tracing::warn!(%error, "cannot save the list of nodes received from another machine");
     }
@@ -155,10 +148,7 @@ pub async fn watch_cluster_record(world: &World, root: &Path, node: &NodeName) {
             ));
             return;
         }
-        let regions_and_revoked_nodes = (
-            data_dir.remote_regions(&node.region),
-            data_dir.revoked_nodes(),
-        );
+        let regions_and_revoked_nodes = (data_dir.remote_regions(&node.region), data_dir.revoked_nodes());
         let is_joining = data_dir.is_joining(&node.region);
         if !is_joining && last_loaded.as_ref() == Some(&regions_and_revoked_nodes) {
             continue;

@@ -45,23 +45,14 @@ async fn group_with_quorum(
     change: Change,
 ) -> Result<GroupStatus, SupervisorError> {
     let (world, nodes) = (World::real(), cluster.nodes_of(&node.region));
-    let admins = || {
-        nodes
-            .iter()
-            .filter_map(|node| cluster.admin(&world, node))
-            .collect()
-    };
+    let admins = || nodes.iter().filter_map(|node| cluster.admin(&world, node)).collect();
     let leaving = (change == Change::Leave).then_some(node);
     GroupStatus::with_quorum(&node.region, admins, leaving).await
 }
 
 /// Registers a node, and adds it to its Raft group if it is running. Returns a message with the result or the next
 /// steps.
-pub async fn add(
-    root: &Path,
-    node: &NodeName,
-    placement: Option<NodePlacement>,
-) -> Result<String, Failure> {
+pub async fn add(root: &Path, node: &NodeName, placement: Option<NodePlacement>) -> Result<String, Failure> {
     let mut data_dir = DataDir::read(root)?;
     if data_dir.node(node).is_none() {
         data_dir.check_unused(node)?;
@@ -85,9 +76,7 @@ pub async fn add(
 
 /// Returns the instructions for starting a node that has been registered.
 fn next_steps(data_dir: &DataDir, node: &NodeName) -> String {
-    let record = data_dir
-        .node(node)
-        .expect("the caller has registered the node");
+    let record = data_dir.node(node).expect("the caller has registered the node");
     let signing_host = if certs::can_sign(&data_dir.certs()) {
         "on this machine"
     } else {
@@ -123,10 +112,9 @@ pub async fn remove(root: &Path, node: &NodeName) -> Result<String, Failure> {
     let unreachable = broadcast_nodes(&cluster, &data_dir).await;
     text += &match remaining_on_host.as_slice() {
         [] => format!("\n{ACCESS_REVOKED_MESSAGE}"),
-        remaining_on_host => format!(
-            "\nIts host remains an operator of the cluster while it runs {}",
-            format_nodes(remaining_on_host)
-        ),
+        remaining_on_host => {
+            format!("\nIts host remains an operator of the cluster while it runs {}", format_nodes(remaining_on_host))
+        }
     };
     if !unreachable.is_empty() {
         text += &format!(
@@ -144,11 +132,7 @@ pub const ACCESS_REVOKED_MESSAGE: &str = "A host without nodes is no longer an o
 
 /// Returns the names of nodes, separated by commas.
 pub fn format_nodes(nodes: &[NodeName]) -> String {
-    nodes
-        .iter()
-        .map(NodeName::to_string)
-        .collect::<Vec<_>>()
-        .join(", ")
+    nodes.iter().map(NodeName::to_string).collect::<Vec<_>>().join(", ")
 }
 
 /// Sends this host's list of nodes to every node of `cluster`. Returns the current nodes that did not respond, which
@@ -157,11 +141,8 @@ pub async fn broadcast_nodes(cluster: &RunningCluster, data_dir: &DataDir) -> Ve
     let (admins, gossip) = (cluster.admins(&World::real()), &data_dir.gossip());
     // A node that receives the list may revoke this host's certificate, so contact all nodes concurrently and only
     // once.
-    let exchanges = admins
-        .into_iter()
-        .map(async |(node, admin)| admin.exchange_gossip(gossip).await.is_err().then_some(node));
+    let exchanges =
+        admins.into_iter().map(async |(node, admin)| admin.exchange_gossip(gossip).await.is_err().then_some(node));
     let unreachable = join_all(exchanges).await.into_iter().flatten();
-    unreachable
-        .filter(|node| data_dir.node(node).is_some())
-        .collect()
+    unreachable.filter(|node| data_dir.node(node).is_some()).collect()
 }

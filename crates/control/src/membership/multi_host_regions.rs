@@ -36,18 +36,11 @@ enum AddRegionError {
 
 /// Registers a Region, or checks on one that is already registered. Returns a message with the result or the next
 /// steps.
-pub async fn add_region(
-    root: &Path,
-    region: &Region,
-    placements: &[NodePlacement],
-) -> Result<String, Failure> {
+pub async fn add_region(root: &Path, region: &Region, placements: &[NodePlacement]) -> Result<String, Failure> {
     let world = World::real();
     let mut data_dir = DataDir::read(root)?;
     // `joined` marks a Region that was added later. One of the cluster's original Regions cannot be added again.
-    if data_dir
-        .region(region)
-        .is_some_and(|known| !known.is_added_later)
-    {
+    if data_dir.region(region).is_some_and(|known| !known.is_added_later) {
         let existing = data_dir.record().describe_current();
         let region = region.clone();
         return Err(DataError::RegionExists { region, existing }.into());
@@ -58,11 +51,7 @@ pub async fn add_region(
     }
     // Record the addresses of a Region that is new or has not bootstrapped yet. This needs the key of the certificate
     // authority.
-    if !placements.is_empty()
-        && data_dir
-            .region(region)
-            .is_none_or(|_| data_dir.is_joining(region))
-    {
+    if !placements.is_empty() && data_dir.region(region).is_none_or(|_| data_dir.is_joining(region)) {
         if !certs::can_sign(&data_dir.certs()) {
             let dir = data_dir.certs();
             return Err(DataError::CannotSign { dir }.into());
@@ -79,8 +68,7 @@ pub async fn add_region(
         (node, status)
     });
     let statuses = join_all(statuses).await;
-    let has_bootstrapped =
-        |(_, status): &(_, Option<NodeStatus>)| status.as_ref().is_some_and(is_bootstrapped);
+    let has_bootstrapped = |(_, status): &(_, Option<NodeStatus>)| status.as_ref().is_some_and(is_bootstrapped);
     if !statuses.iter().any(has_bootstrapped) {
         let missing = statuses.into_iter().filter(|(_, status)| status.is_none());
         let missing: Vec<_> = missing.map(|(node, _)| node).collect();
@@ -92,12 +80,7 @@ pub async fn add_region(
     let clock_warning = align_clock(&cluster, region).await;
     let unaware = unaware_nodes(&world, &cluster, region).await;
     let nodes = cluster.nodes_of(region);
-    let admins = || {
-        nodes
-            .iter()
-            .filter_map(|node| cluster.admin(&world, node))
-            .collect()
-    };
+    let admins = || nodes.iter().filter_map(|node| cluster.admin(&world, node)).collect();
     let admission_warning = super::describe_admission(region, admins, ADMISSION_WAIT).await;
     let node_count = nodes.len();
     let awareness = if unaware.is_empty() {
@@ -109,9 +92,7 @@ pub async fn add_region(
             unaware.join(", ")
         )
     };
-    Ok(format!(
-        "{region} has joined with {node_count} nodes; {awareness}{clock_warning}{admission_warning}"
-    ))
+    Ok(format!("{region} has joined with {node_count} nodes; {awareness}{clock_warning}{admission_warning}"))
 }
 
 /// Returns the instructions for starting a registered Region. `missing` are its nodes that do not respond.
@@ -123,9 +104,7 @@ fn next_steps(data_dir: &DataDir, region: &Region, missing: &[NodeName]) -> Stri
         );
     }
     let local_node = missing.iter().find(|node| data_dir.is_own(node));
-    let example = missing
-        .last()
-        .expect("`missing` was checked to be non-empty");
+    let example = missing.last().expect("`missing` was checked to be non-empty");
     let root = data_dir.root().display();
     let signing_host = if certs::can_sign(&data_dir.certs()) {
         "on this machine"

@@ -29,17 +29,9 @@ async fn respond(node: NodeId, removals: Removals, request: Request<Incoming>) -
         }
         return json!({});
     }
-    let (leader, term) = if node == 1 || lock(&removals).is_empty() {
-        (1, 1)
-    } else {
-        (3, 2)
-    };
+    let (leader, term) = if node == 1 || lock(&removals).is_empty() { (1, 1) } else { (3, 2) };
     let role = if node == leader { "leader" } else { "follower" };
-    json!(NodeStatus {
-        term,
-        leader: Some(leader),
-        ..status(node, role, &[1, 2, 3])
-    })
+    json!(NodeStatus { term, leader: Some(leader), ..status(node, role, &[1, 2, 3]) })
 }
 
 async fn mock_node(node: NodeId, removals: Removals) -> AdminClient {
@@ -70,9 +62,7 @@ async fn the_removal_of_a_deposed_leader_is_repeated_on_its_successor() {
     let group = GroupStatus::query(&region, admins).await;
     let leader = NodeName { region, id: 1 };
     let removed = tokio::time::timeout(Duration::from_secs(20), group.remove(&leader)).await;
-    removed
-        .expect("the removal finishes without a response from the deposed leader")
-        .unwrap();
+    removed.expect("the removal finishes without a response from the deposed leader").unwrap();
     let body = json!({ "id": 1 });
     assert_eq!(*lock(&removals), [(1, body.clone()), (3, body)]);
 }

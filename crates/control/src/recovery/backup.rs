@@ -12,9 +12,7 @@ use std::collections::BTreeMap;
 use futures_util::future::{join_all, try_join_all};
 use keyrum_consensus::StateImage;
 use keyrum_crypto::RegionKey;
-use keyrum_node::data::{
-    ClusterImage, DataDir, FileList, KeyProof, Requirements, SecretFiles, SecretFilesRequest,
-};
+use keyrum_node::data::{ClusterImage, DataDir, FileList, KeyProof, Requirements, SecretFiles, SecretFilesRequest};
 use keyrum_node::progress::Progress;
 use keyrum_peers::NodeName;
 use keyrum_runtime::World;
@@ -34,8 +32,7 @@ const CUT_ATTEMPTS_MAX: usize = 5;
 /// Returns a client for each node that responds.
 pub async fn responding_nodes(cluster: &RunningCluster) -> BTreeMap<NodeName, AdminClient> {
     let admins = cluster.admins(&World::real()).into_iter();
-    let responding =
-        admins.map(async |(node, admin)| admin.status().await.is_ok().then_some((node, admin)));
+    let responding = admins.map(async |(node, admin)| admin.status().await.is_ok().then_some((node, admin)));
     join_all(responding).await.into_iter().flatten().collect()
 }
 
@@ -50,11 +47,8 @@ pub async fn read(
     nodes: &BTreeMap<NodeName, AdminClient>,
     may_be_partial: bool,
 ) -> Result<ClusterImage, Failure> {
-    let mut image = ClusterImage {
-        record: data_dir.record().clone(),
-        files: data_dir.shared_files()?,
-        states: BTreeMap::new(),
-    };
+    let mut image =
+        ClusterImage { record: data_dir.record().clone(), files: data_dir.shared_files()?, states: BTreeMap::new() };
     // Find the leaders, and pin their states. For a partial backup, a Region without a leader is read further below.
     let mut leaders_by_region = BTreeMap::new();
     for (region, leader) in leaders(cluster, |_| true).await {
@@ -94,10 +88,7 @@ pub async fn read(
             }
             None => match read_without_quorum(data_dir, nodes, region).await? {
                 Some((node, state)) => image.add_minority_state(&node, state)?,
-                None => image.omit_region(
-                    region,
-                    "no node of it responds or has usable data on this host",
-                ),
+                None => image.omit_region(region, "no node of it responds or has usable data on this host"),
             },
         }
         add_key_files(&mut image, data_dir, nodes, region, may_be_partial).await?;
@@ -107,18 +98,12 @@ pub async fn read(
 }
 
 /// Records `problem` as a gap of a partial backup, or fails with it if the backup must be complete.
-fn record_gap_or_fail(
-    image: &mut ClusterImage,
-    may_be_partial: bool,
-    problem: String,
-) -> Result<(), String> {
+fn record_gap_or_fail(image: &mut ClusterImage, may_be_partial: bool, problem: String) -> Result<(), String> {
     if may_be_partial {
         image.add_gap(&problem);
         Ok(())
     } else {
-        Err(format!(
-            "{problem}. To back up what remains, pass --partial"
-        ))
+        Err(format!("{problem}. To back up what remains, pass --partial"))
     }
 }
 
@@ -130,10 +115,7 @@ async fn download_all(
     let progress = Progress::new(leaders_by_region.len(), "Regions read".to_owned());
     let downloads = pinned.iter().map(async |(region, pinned)| {
         let state = download(&leaders_by_region[region], pinned, region, &progress).await;
-        Ok::<_, Failure>((
-            region.clone(),
-            state.map_err(|error| format!("{region}: {error}"))?,
-        ))
+        Ok::<_, Failure>((region.clone(), state.map_err(|error| format!("{region}: {error}"))?))
     });
     let states = progress.report_during(try_join_all(downloads)).await?;
     Ok(states.into_iter().collect())
@@ -156,11 +138,7 @@ async fn add_key_files(
     let decode = move || Requirements::of(&name, &state).map(|requirements| (requirements, state));
     let (requirements, state) = World::real().blocking.run(decode).await?;
     if let Err(problem) = requirements.check_regions(data_dir.record()) {
-        record_gap_or_fail(
-            image,
-            may_be_partial,
-            format!("{problem}, and no node that responds knows its addresses"),
-        )?;
+        record_gap_or_fail(image, may_be_partial, format!("{problem}, and no node that responds knows its addresses"))?;
     }
     let (files, problem) = key_files(data_dir, nodes, region, &requirements).await;
     if let Some(problem) = problem {
@@ -182,13 +160,8 @@ async fn read_without_quorum(
     let (mut log_ends, _) = data_dir.stored_logs(region);
     for (node, admin) in nodes.iter().filter(|(node, _)| node.region == *region) {
         // A node that has stopped itself may have a corrupt log.
-        let status = admin
-            .status()
-            .await
-            .ok()
-            .filter(|status| status.stopped.is_none() && status.last_log.is_some());
-        log_ends
-            .extend(status.map(|status| ((status.last_log_leader, status.last_log), node.clone())));
+        let status = admin.status().await.ok().filter(|status| status.stopped.is_none() && status.last_log.is_some());
+        log_ends.extend(status.map(|status| ((status.last_log_leader, status.last_log), node.clone())));
     }
     let Some((_, node)) = log_ends.into_iter().max() else {
         return Ok(None);
@@ -201,10 +174,7 @@ async fn read_without_quorum(
                 let pinned: PinnedState = admin.recovery(&RecoveryRequest::PinLog).await?;
                 download(admin, &pinned, region, &progress).await
             };
-            progress
-                .report_during(read)
-                .await
-                .map_err(|error| format!("{node}: {error}"))?
+            progress.report_during(read).await.map_err(|error| format!("{node}: {error}"))?
         }
     };
     Ok(Some((node, state)))
@@ -225,10 +195,7 @@ async fn pin_consistent_cut(
         set_paused(true).await;
         let pins = leaders_by_region.iter().map(|(region, admin)| async move {
             let pinned = admin.recovery(&RecoveryRequest::Pin).await;
-            Ok::<_, String>((
-                region.clone(),
-                pinned.map_err(|error| format!("{region}: {error}"))?,
-            ))
+            Ok::<_, String>((region.clone(), pinned.map_err(|error| format!("{region}: {error}"))?))
         });
         let pins = try_join_all(pins).await;
         set_paused(false).await;
@@ -244,16 +211,8 @@ async fn pin_consistent_cut(
 /// receiver's `cursor`, the number of the last message that it applied, must lie between the sender's `delivered` and
 /// `sent`.
 fn inconsistent_channel(pinned: &BTreeMap<Region, PinnedState>) -> Option<(&Region, &Region)> {
-    let channel = |region: &Region, peer: &Region| {
-        pinned[region]
-            .channels
-            .get(peer)
-            .copied()
-            .unwrap_or_default()
-    };
-    let mut pairs = pinned
-        .keys()
-        .flat_map(|from| pinned.keys().map(move |to| (from, to)));
+    let channel = |region: &Region, peer: &Region| pinned[region].channels.get(peer).copied().unwrap_or_default();
+    let mut pairs = pinned.keys().flat_map(|from| pinned.keys().map(move |to| (from, to)));
     pairs.find(|(from, to)| {
         let (sender, received) = (channel(from, to), channel(to, from).cursor);
         !(sender.delivered..=sender.sent).contains(&received)
@@ -268,19 +227,13 @@ async fn download(
     progress: &Progress,
 ) -> Result<StateImage, AdminError> {
     let (mut chunks, mut bytes) = (Vec::new(), 0);
-    while let Some(Chunk(chunk)) = admin
-        .recovery(&RecoveryRequest::Chunk(pinned.handle))
-        .await?
-    {
+    while let Some(Chunk(chunk)) = admin.recovery(&RecoveryRequest::Chunk(pinned.handle)).await? {
         bytes += chunk.len();
         chunks.push(chunk.to_vec());
         progress.working_on(format!("{} MiB of {region}", bytes >> 20));
     }
     progress.step();
-    Ok(StateImage {
-        summary: pinned.summary,
-        chunks,
-    })
+    Ok(StateImage { summary: pinned.summary, chunks })
 }
 
 /// Returns a Region's key files from the first host whose files can decrypt (*unseal*) the secrets in the Region's
@@ -294,10 +247,7 @@ async fn key_files(
 ) -> (FileList, Option<String>) {
     // Each host may lock (encrypt) its key files differently, and the operator expects this host's files, so its nodes
     // come first.
-    let mut sources: Vec<_> = nodes
-        .iter()
-        .filter(|(node, _)| node.region == *region)
-        .collect();
+    let mut sources: Vec<_> = nodes.iter().filter(|(node, _)| node.region == *region).collect();
     sources.sort_by_key(|(node, _)| !data_dir.store_marker_file(node).exists());
     let (mut fallback, mut first_problem) = (FileList::default(), None);
     // `None` stands for this host's data directory, in case none of the Region's nodes on this host responds.
@@ -315,8 +265,7 @@ async fn key_files(
             }
             _ => data_dir.key_files(region).map_err(Failure::from),
         };
-        let checked =
-            files.map(|files| (requirements.check_keys(data_dir.record(), &files), files));
+        let checked = files.map(|files| (requirements.check_keys(data_dir.record(), &files), files));
         let problem = match checked {
             Ok((Ok(KeyProof::Unsealed), files)) => return (files, None),
             // Locked files cannot be tested against the state. Accept a node's files if that node reports no problem,
@@ -341,39 +290,22 @@ async fn key_files(
 
 /// Returns the files of the certificate authority (CA). The list is empty if the cluster has one host, or if the CA's
 /// host does not respond.
-async fn ca_files(
-    data_dir: &DataDir,
-    nodes: &BTreeMap<NodeName, AdminClient>,
-) -> Result<FileList, Failure> {
+async fn ca_files(data_dir: &DataDir, nodes: &BTreeMap<NodeName, AdminClient>) -> Result<FileList, Failure> {
     let mut files = data_dir.authority_files()?;
     for (node, admin) in nodes.iter().filter(|_| data_dir.record().is_multi_host()) {
         if files.is_empty() {
-            files = fetch_secret_files(node, admin, SecretFiles::Authority)
-                .await
-                .unwrap_or_default();
+            files = fetch_secret_files(node, admin, SecretFiles::Authority).await.unwrap_or_default();
         }
     }
     Ok(files)
 }
 
 /// Fetches secret files from a node's host. The host wraps them for a key pair that is generated for this request.
-async fn fetch_secret_files(
-    node: &NodeName,
-    admin: &AdminClient,
-    files: SecretFiles,
-) -> Result<FileList, Failure> {
+async fn fetch_secret_files(node: &NodeName, admin: &AdminClient, files: SecretFiles) -> Result<FileList, Failure> {
     let key = RegionKey::generate(&*World::real().entropy);
-    let request = SecretFilesRequest {
-        files,
-        to: key.public().to_string(),
-    };
-    let wrapped = admin
-        .secret_files(&request)
-        .await
-        .map_err(|error| format!("{node}: {error}"))?;
-    Ok(wrapped
-        .open(&node.region, &key)
-        .ok_or_else(|| format!("{node} sent files that cannot be decrypted"))?)
+    let request = SecretFilesRequest { files, to: key.public().to_string() };
+    let wrapped = admin.secret_files(&request).await.map_err(|error| format!("{node}: {error}"))?;
+    Ok(wrapped.open(&node.region, &key).ok_or_else(|| format!("{node} sent files that cannot be decrypted"))?)
 }
 
 #[cfg(test)]
@@ -390,30 +322,13 @@ mod tests {
         let [from, to] = ["us-east-1", "eu-west-1"].map(|name| name.parse::<Region>().unwrap());
         let pinned = |peer: &Region, channel| PinnedState {
             handle: 0,
-            summary: StateSummary {
-                index: 1,
-                digest: Digest(0),
-                keys: 0,
-            },
+            summary: StateSummary { index: 1, digest: Digest(0), keys: 0 },
             channels: [(peer.clone(), channel)].into(),
         };
         // The sender has sent 7 messages and dequeued 5, so the receiver must have applied between 5 and 7.
         for (cursor, is_consistent) in [(4, false), (5, true), (7, true), (8, false)] {
-            let sender = pinned(
-                &to,
-                Channel {
-                    sent: 7,
-                    delivered: 5,
-                    cursor: 0,
-                },
-            );
-            let receiver = pinned(
-                &from,
-                Channel {
-                    cursor,
-                    ..Channel::default()
-                },
-            );
+            let sender = pinned(&to, Channel { sent: 7, delivered: 5, cursor: 0 });
+            let receiver = pinned(&from, Channel { cursor, ..Channel::default() });
             let cut = [(from.clone(), sender), (to.clone(), receiver)].into();
             assert_eq!(
                 inconsistent_channel(&cut).is_none(),

@@ -29,9 +29,7 @@ pub(super) async fn find(leaders: &BTreeMap<Region, AdminClient>) -> Vec<String>
 }
 
 /// Describes the channels whose last delivery failed, by sender, receiver and the last delivered message.
-async fn failing_channels(
-    leaders: &BTreeMap<Region, AdminClient>,
-) -> BTreeMap<(String, Region, u64), String> {
+async fn failing_channels(leaders: &BTreeMap<Region, AdminClient>) -> BTreeMap<(String, Region, u64), String> {
     // The rest of the comparison reports a leader that does not respond.
     let statuses = join_all(leaders.values().map(AdminClient::status)).await;
     let statuses: Vec<NodeStatus> = statuses.into_iter().flatten().collect();
@@ -41,9 +39,7 @@ async fn failing_channels(
             let Some(error) = &channel.last_error else {
                 continue;
             };
-            let receiver = statuses
-                .iter()
-                .find(|status| status.region == channel.to.as_str());
+            let receiver = statuses.iter().find(|status| status.region == channel.to.as_str());
             let position = (sender.region.clone(), channel.to.clone(), channel.delivered);
             failing.insert(position, describe(sender, receiver, channel, error));
         }
@@ -51,24 +47,14 @@ async fn failing_channels(
     failing
 }
 
-fn describe(
-    sender: &NodeStatus,
-    receiver: Option<&NodeStatus>,
-    channel: &ChannelStatus,
-    error: &str,
-) -> String {
+fn describe(sender: &NodeStatus, receiver: Option<&NodeStatus>, channel: &ChannelStatus, error: &str) -> String {
     let (from, to) = (&sender.region, &channel.to);
-    let remedy = match (
-        sender.feature_level,
-        receiver.map(|status| status.feature_level),
-    ) {
+    let remedy = match (sender.feature_level, receiver.map(|status| status.feature_level)) {
         (_, None) => format!("Start the nodes of {to}, or remove that Region if it is lost"),
         (Some(own), Some(Some(level))) if level < own => format!(
             "{to} is at feature level {level} and {from} at {own}, so upgrade all nodes of {to}, and check the network"
         ),
-        _ => {
-            "Check the network between them, and `keyrum fault status` on a test cluster".to_owned()
-        }
+        _ => "Check the network between them, and `keyrum fault status` on a test cluster".to_owned(),
     };
     format!(
         "replication from {from} to {to} is blocked, so changes to identities and multi-Region keys do not arrive \

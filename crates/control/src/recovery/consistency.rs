@@ -28,36 +28,22 @@ pub struct ConsistencyReport {
 ///
 /// It checks, in this order, for blocked channels, for Regions that have *diverged* (one has lost writes that another
 /// has seen), for frozen IAM writes, for unfinished Region removals, and for identities and multi-Region keys that differ.
-pub async fn compare(
-    cluster: &RunningCluster,
-    nodes: &[NodeReport],
-) -> Result<ConsistencyReport, Failure> {
+pub async fn compare(cluster: &RunningCluster, nodes: &[NodeReport]) -> Result<ConsistencyReport, Failure> {
     // The reconciler compares the Regions through their leaders, so give it a client for each leader.
     let mut reconciler = Reconciler::default();
     let mut has_broken_channel = false;
     let mut has_identity_versions = true;
     for report in nodes {
         // Skip the leaders of old binaries, which report no version.
-        let leader = report
-            .status
-            .as_ref()
-            .filter(|status| status.leads_quorum() && status.version.is_some());
+        let leader = report.status.as_ref().filter(|status| status.leads_quorum() && status.version.is_some());
         let Some(leader) = leader else { continue };
         let node = report.node.clone();
-        reconciler.regions.extend(
-            cluster
-                .admin(&World::real(), &node)
-                .map(|admin| (node.region, admin)),
-        );
+        reconciler.regions.extend(cluster.admin(&World::real(), &node).map(|admin| (node.region, admin)));
         // A channel, which carries the messages between two Regions, breaks when those Regions have diverged.
-        has_broken_channel |= leader
-            .channels
-            .iter()
-            .any(|channel| channel.broken.is_some());
+        has_broken_channel |= leader.channels.iter().any(|channel| channel.broken.is_some());
         // Identities can be compared only if every leader's binary supports the feature level that added their
         // versions.
-        has_identity_versions &=
-            leader.supported_feature_level >= Some(Feature::IdentityMerge.level());
+        has_identity_versions &= leader.supported_feature_level >= Some(Feature::IdentityMerge.level());
     }
     if let Ok(data_dir) = DataDir::read(cluster.directory()) {
         reconciler.removed = data_dir.record().removed_regions.clone();
@@ -65,12 +51,7 @@ pub async fn compare(
     let mut problems = add_elected_leaders(&mut reconciler, cluster, nodes).await;
     let (blocked, differences) = tokio::join!(
         blocked_channels::find(&reconciler.regions),
-        differences(
-            cluster,
-            &reconciler,
-            has_broken_channel,
-            has_identity_versions
-        )
+        differences(cluster, &reconciler, has_broken_channel, has_identity_versions)
     );
     problems.extend(blocked.into_iter().chain(differences?));
     Ok(ConsistencyReport { problems })
@@ -91,7 +72,10 @@ async fn differences(
     }
     // Report a broken channel in general terms if no Region was named above.
     if has_broken_channel && problems.is_empty() {
-        problems.push("two Regions have diverged; run `keyrum cluster reconcile REGION` with the Region that lost data".to_owned());
+        problems.push(
+            "two Regions have diverged; run `keyrum cluster reconcile REGION` with the Region that lost data"
+                .to_owned(),
+        );
     }
     let is_diverged = !problems.is_empty();
     if has_identity_versions && let Some(first) = cluster.order.first() {
@@ -125,9 +109,7 @@ async fn add_elected_leaders(
     for (region, leader) in leaders(cluster, is_electing).await {
         match leader {
             Ok(leader) => drop(reconciler.regions.insert(region, leader)),
-            Err(cause) => problems.push(format!(
-                "{region} was not compared with the other Regions: {cause}"
-            )),
+            Err(cause) => problems.push(format!("{region} was not compared with the other Regions: {cause}")),
         }
     }
     problems
@@ -138,10 +120,7 @@ async fn key_problems(reconciler: &Reconciler, is_diverged: bool) -> Result<Vec<
     let keys = reconciler.inspect(is_diverged).await?;
     let mut problems = Vec::new();
     problems.extend(keys.iter().take(KEYS_SHOWN_MAX).map(|(key, problem)| {
-        format!(
-            "multi-Region key {} of account {} needs repair: {problem}",
-            key.id, key.account
-        )
+        format!("multi-Region key {} of account {} needs repair: {problem}", key.id, key.account)
     }));
     if !keys.is_empty() {
         problems.push(format!(
@@ -159,22 +138,15 @@ async fn key_problems(reconciler: &Reconciler, is_diverged: bool) -> Result<Vec<
 /// unfinished if the Region is fenced but still in the cluster. It is also unfinished if the Region is recorded as
 /// removed, but another Region has not fenced it or still treats it as the *home*, the Region that manages the
 /// identities.
-async fn unfinished_removal(
-    cluster: &RunningCluster,
-    reconciler: &Reconciler,
-) -> Result<Option<String>, Failure> {
+async fn unfinished_removal(cluster: &RunningCluster, reconciler: &Reconciler) -> Result<Option<String>, Failure> {
     let views = reconciler.views().await?;
     // A view's `removed` lists the Regions that its Region has fenced.
     let mut all_fenced = views.values().flat_map(|view| &view.removed);
     let fenced = all_fenced.find(|region| cluster.regions.contains_key(region));
     let unfenced = reconciler.removed.iter().find(|region| {
         views.values().any(|view| {
-            let is_home = view
-                .identities
-                .as_ref()
-                .is_some_and(|identities| identities.home == **region);
-            let has_open_channel =
-                !view.removed.contains(region) && view.channels.contains_key(region);
+            let is_home = view.identities.as_ref().is_some_and(|identities| identities.home == **region);
+            let has_open_channel = !view.removed.contains(region) && view.channels.contains_key(region);
             is_home || has_open_channel
         })
     });
@@ -184,11 +156,8 @@ async fn unfinished_removal(
         (None, None) => return Ok(None),
     };
     let mut homes = views.values().filter_map(|view| view.identities.as_ref());
-    let effect = if homes.any(|identities| identities.home == *region) {
-        ". Until then, IAM writes are frozen"
-    } else {
-        ""
-    };
+    let effect =
+        if homes.any(|identities| identities.home == *region) { ". Until then, IAM writes are frozen" } else { "" };
     Ok(Some(format!(
         "{region}: its removal is unfinished; run `keyrum cluster remove-region {region}{flag}`{hint}{effect}"
     )))

@@ -14,8 +14,8 @@ use keyrum_node::progress::Progress;
 use keyrum_server::RecoveryRequest;
 use keyrum_state::KeyRef;
 use keyrum_state::recovery::{
-    FAMILY_STEPS_MAX, FamilyProblem, FamilyStep, KEY_VIEWS_MAX, KeyQuery, KeyView, RecoveryStep,
-    RegionView, RepairPlan, RepairPlanner,
+    FAMILY_STEPS_MAX, FamilyProblem, FamilyStep, KEY_VIEWS_MAX, KeyQuery, KeyView, RecoveryStep, RegionView,
+    RepairPlan, RepairPlanner,
 };
 use keyrum_types::Region;
 use serde::de::DeserializeOwned;
@@ -74,34 +74,21 @@ impl Reconciler {
     }
 
     /// Sends a request to every Region, and fails if any Region fails.
-    async fn request_all<T: DeserializeOwned>(
-        &self,
-        request: &RecoveryRequest,
-    ) -> Result<Vec<(Region, T)>, Failure> {
-        let responses = self.regions.keys().map(|region| async move {
-            Ok::<_, Failure>((region.clone(), self.request(region, request).await?))
-        });
+    async fn request_all<T: DeserializeOwned>(&self, request: &RecoveryRequest) -> Result<Vec<(Region, T)>, Failure> {
+        let responses = self
+            .regions
+            .keys()
+            .map(|region| async move { Ok::<_, Failure>((region.clone(), self.request(region, request).await?)) });
         try_join_all(responses).await
     }
 
     /// Returns the view of each Region.
     pub async fn views(&self) -> Result<BTreeMap<Region, RegionView>, Failure> {
-        Ok(self
-            .request_all(&RecoveryRequest::Region)
-            .await?
-            .into_iter()
-            .collect())
+        Ok(self.request_all(&RecoveryRequest::Region).await?.into_iter().collect())
     }
 
-    async fn request<T: DeserializeOwned>(
-        &self,
-        region: &Region,
-        request: &RecoveryRequest,
-    ) -> Result<T, Failure> {
-        let admin = self
-            .regions
-            .get(region)
-            .ok_or_else(|| format!("{region} is unreachable"))?;
+    async fn request<T: DeserializeOwned>(&self, region: &Region, request: &RecoveryRequest) -> Result<T, Failure> {
+        let admin = self.regions.get(region).ok_or_else(|| format!("{region} is unreachable"))?;
         let response = admin.recovery(request).await;
         Ok(response.map_err(|error| format!("{region}: {error}"))?)
     }
@@ -116,10 +103,7 @@ impl Reconciler {
     pub async fn fence(&self, first: &Region) -> Result<(), Failure> {
         for remaining in self.regions.keys() {
             for region in &self.removed {
-                let step = RecoveryStep::RemoveRegion {
-                    region: region.clone(),
-                    first: first.clone(),
-                };
+                let step = RecoveryStep::RemoveRegion { region: region.clone(), first: first.clone() };
                 self.commit_step(remaining, step).await?;
             }
         }
@@ -128,12 +112,7 @@ impl Reconciler {
 
     /// Renumbers the messages between two Regions, so that they accept each other's messages again after one has lost
     /// part of its log. With `resend`, `other` then resends the records of the keys that both Regions have.
-    pub async fn reconnect(
-        &self,
-        region: &Region,
-        other: &Region,
-        resend: bool,
-    ) -> Result<(), AdminError> {
+    pub async fn reconnect(&self, region: &Region, other: &Region, resend: bool) -> Result<(), AdminError> {
         // The modes of `AdminClient::resume_channel`.
         const RENUMBER: bool = false;
         const RESEND: bool = true;
@@ -155,22 +134,14 @@ impl Reconciler {
         loop {
             let current = self.views().await?;
             let channels = current.iter().filter(|(from, _)| is_sender(from));
-            let channels = channels.flat_map(|(from, view)| {
-                view.channels
-                    .iter()
-                    .map(move |(to, channel)| (from, to, channel))
-            });
+            let channels =
+                channels.flat_map(|(from, view)| view.channels.iter().map(move |(to, channel)| (from, to, channel)));
             // A channel carries the messages from one Region to another. Its backlog counts only the undelivered
             // messages that were sent before this call.
-            let backlogs = channels
-                .filter(|(_, to, _)| self.regions.contains_key(to))
-                .map(|(from, to, channel)| {
-                    let sent = before[from]
-                        .channels
-                        .get(to)
-                        .map_or(0, |channel| channel.sent);
-                    (sent.saturating_sub(channel.delivered), from, to)
-                });
+            let backlogs = channels.filter(|(_, to, _)| self.regions.contains_key(to)).map(|(from, to, channel)| {
+                let sent = before[from].channels.get(to).map_or(0, |channel| channel.sent);
+                (sent.saturating_sub(channel.delivered), from, to)
+            });
             let Some((count, from, to)) = backlogs.max().filter(|(count, ..)| *count > 0) else {
                 return Ok(());
             };
@@ -180,7 +151,9 @@ impl Reconciler {
             if remaining < least_remaining {
                 (least_remaining, last_progress) = (remaining, Instant::now());
             } else if last_progress.elapsed() > STALL_TIMEOUT {
-                return Err(format!("messages from {from} do not reach {to}; `keyrum cluster status` shows the cause").into());
+                return Err(
+                    format!("messages from {from} do not reach {to}; `keyrum cluster status` shows the cause").into()
+                );
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -189,31 +162,17 @@ impl Reconciler {
     /// Reads a page of key views from every Region. If more keys remain, also returns the last key that all Regions'
     /// pages cover.
     async fn read_key_views(&self, query: KeyQuery) -> Result<(KeyViews, Option<KeyRef>), Failure> {
-        let pages: Vec<(Region, BTreeMap<KeyRef, KeyView>)> =
-            self.request_all(&RecoveryRequest::Keys(query)).await?;
+        let pages: Vec<(Region, BTreeMap<KeyRef, KeyView>)> = self.request_all(&RecoveryRequest::Keys(query)).await?;
         // A full page may be followed by more keys, so the combined result is complete only up to the earliest end of
         // such a page.
         let full = pages.iter().filter(|(_, page)| page.len() == KEY_VIEWS_MAX);
-        let end = full
-            .filter_map(|(_, page)| page.keys().next_back().copied())
-            .min();
+        let end = full.filter_map(|(_, page)| page.keys().next_back().copied()).min();
         // A Region that does not list a key gets an empty view of it.
-        let empty_views = || {
-            self.regions
-                .keys()
-                .map(|region| (region.clone(), KeyView::default()))
-                .collect()
-        };
+        let empty_views = || self.regions.keys().map(|region| (region.clone(), KeyView::default())).collect();
         let mut views = KeyViews::new();
         for (region, page) in pages {
-            for (key, view) in page
-                .into_iter()
-                .filter(|(key, _)| end.is_none_or(|end| *key <= end))
-            {
-                views
-                    .entry(key)
-                    .or_insert_with(empty_views)
-                    .insert(region.clone(), view);
+            for (key, view) in page.into_iter().filter(|(key, _)| end.is_none_or(|end| *key <= end)) {
+                views.entry(key).or_insert_with(empty_views).insert(region.clone(), view);
             }
         }
         Ok((views, end))
@@ -222,13 +181,7 @@ impl Reconciler {
     /// Returns the planner's verdict on one key. `is_steady` is whether two successive readings of its views were
     /// equal.
     fn plan(&self, views: &BTreeMap<Region, KeyView>, is_steady: bool) -> RepairPlan {
-        RepairPlanner {
-            views,
-            removed: &self.removed,
-            preferred: self.preferred.as_ref(),
-            is_steady,
-        }
-        .plan()
+        RepairPlanner { views, removed: &self.removed, preferred: self.preferred.as_ref(), is_steady }.plan()
     }
 
     /// Returns the keys that appear inconsistent, with their views. Most of them usually just have a message in flight.
@@ -243,9 +196,7 @@ impl Reconciler {
                 // One reading cannot show that the views are steady.
                 let is_steady = false;
                 suspects.extend(
-                    views
-                        .into_iter()
-                        .filter(|(_, views)| self.plan(views, is_steady) != RepairPlan::Consistent),
+                    views.into_iter().filter(|(_, views)| self.plan(views, is_steady) != RepairPlan::Consistent),
                 );
             }
             match end {
@@ -257,11 +208,7 @@ impl Reconciler {
 
     /// Reads the keys twice, and returns the plan for each. `is_diverged` means that queued messages will never be
     /// delivered.
-    async fn plans(
-        &self,
-        keys: &[KeyRef],
-        is_diverged: bool,
-    ) -> Result<Vec<(KeyRef, RepairPlan)>, Failure> {
+    async fn plans(&self, keys: &[KeyRef], is_diverged: bool) -> Result<Vec<(KeyRef, RepairPlan)>, Failure> {
         let (first, _) = self.read_key_views(KeyQuery::These(keys.to_vec())).await?;
         let (second, _) = self.read_key_views(KeyQuery::These(keys.to_vec())).await?;
         let plans = second.into_iter().map(|(key, mut views)| {
@@ -277,20 +224,12 @@ impl Reconciler {
     }
 
     async fn suspect_keys(&self) -> Result<Vec<KeyRef>, Failure> {
-        Ok(self
-            .suspects()
-            .await?
-            .into_iter()
-            .map(|(key, _)| key)
-            .collect())
+        Ok(self.suspects().await?.into_iter().map(|(key, _)| key).collect())
     }
 
     /// Returns the keys that need repair, and changes nothing. `is_diverged` means that queued messages will never be
     /// delivered.
-    pub async fn inspect(
-        &self,
-        is_diverged: bool,
-    ) -> Result<Vec<(KeyRef, FamilyProblem)>, Failure> {
+    pub async fn inspect(&self, is_diverged: bool) -> Result<Vec<(KeyRef, FamilyProblem)>, Failure> {
         let mut needing_repair = Vec::new();
         for keys in self.suspect_keys().await?.chunks(KEY_VIEWS_MAX) {
             for (key, plan) in self.plans(keys, is_diverged).await? {
@@ -308,8 +247,7 @@ impl Reconciler {
         let progress = Progress::new(suspects.len(), "multi-Region keys reconciled".to_owned());
         let all = async {
             for batch in suspects.chunks(REPAIR_BATCH) {
-                self.reconcile_batch(batch.to_vec(), &mut outcome, &progress)
-                    .await?;
+                self.reconcile_batch(batch.to_vec(), &mut outcome, &progress).await?;
             }
             Ok::<_, Failure>(())
         };

@@ -21,11 +21,7 @@ use crate::host::ProcessState;
 
 impl Supervisor {
     /// Copies the cluster to the new directory `to`, and returns a message for the user.
-    pub(super) async fn copy(
-        &self,
-        to: &Path,
-        cancelled: &CancelFlag,
-    ) -> Result<String, SupervisorError> {
+    pub(super) async fn copy(&self, to: &Path, cancelled: &CancelFlag) -> Result<String, SupervisorError> {
         // Pausing an in-process node freezes only its connections, not its disk writes.
         if self.host.is_in_process() {
             return Err(SupervisorError::CopyInProcess);
@@ -90,9 +86,7 @@ impl Drop for PausedNodes {
             if slot.state == ProcessState::Running
                 && let Err(error) = slot.node.resume()
             {
-                output::print_stderr(&format!(
-                    "keyrum: cannot resume a node after the copy: {error}"
-                ));
+                output::print_stderr(&format!("keyrum: cannot resume a node after the copy: {error}"));
             }
         }
     }

@@ -68,18 +68,14 @@ pub enum SupervisorError {
     SnapshotsTooLarge,
     #[error("{}", crate::supervisor::protocol::NO_SUCH_SNAPSHOT)]
     NoSuchSnapshot,
-    #[error(
-        "nothing was changed: nodes were added or removed after this snapshot; take a new snapshot"
-    )]
+    #[error("nothing was changed: nodes were added or removed after this snapshot; take a new snapshot")]
     SnapshotOfOtherNodes,
     #[error(
         "nothing was changed: a reset or restore is unfinished, because the disk is full; free some space, and it \
          finishes automatically"
     )]
     ResetAwaitsSpace,
-    #[error(
-        "no snapshot was taken: {0}; the nodes restart automatically once their disk has free space"
-    )]
+    #[error("no snapshot was taken: {0}; the nodes restart automatically once their disk has free space")]
     SnapshotFailed(Failure),
     #[error("the reset failed: {0}")]
     Reset(Failure),
@@ -92,45 +88,24 @@ pub enum SupervisorError {
     MembershipFixed,
     #[error("{region} cannot elect a leader, because {exited} of its {nodes} nodes exited; see the `output` file in \
              each node's directory under {} for the cause", dir.display())]
-    TooManyExited {
-        region: Region,
-        exited: usize,
-        nodes: usize,
-        dir: PathBuf,
-    },
+    TooManyExited { region: Region, exited: usize, nodes: usize, dir: PathBuf },
     #[error("there is no node {node}; the cluster has {existing}")]
     NoSuchNode { node: String, existing: String },
     #[error("node {node} is {condition}")]
-    UnexpectedProcessState {
-        node: NodeName,
-        condition: ProcessState,
-    },
+    UnexpectedProcessState { node: NodeName, condition: ProcessState },
     #[error("node {node} is {condition}; start it first with `keyrum cluster restart {node}`")]
-    NodeDown {
-        node: NodeName,
-        condition: ProcessState,
-    },
+    NodeDown { node: NodeName, condition: ProcessState },
     #[error(
         "nothing was corrupted: node {node} is {condition}, and could overwrite the corruption; kill it first with \
          `keyrum fault kill {node}`"
     )]
-    NodeStillUp {
-        node: NodeName,
-        condition: ProcessState,
-    },
+    NodeStillUp { node: NodeName, condition: ProcessState },
     #[error("nothing was corrupted on {node}: {error}")]
     CorruptionFailed { node: NodeName, error: StoreError },
     #[error("node {node}: {error}")]
-    PowerLossFailed {
-        node: NodeName,
-        error: std::io::Error,
-    },
+    PowerLossFailed { node: NodeName, error: std::io::Error },
     #[error("node {node} exited ({status}){message}")]
-    Exited {
-        node: NodeName,
-        status: String,
-        message: String,
-    },
+    Exited { node: NodeName, status: String, message: String },
     #[error("node {node} did not respond within {} s of starting; see {}", START_TIMEOUT.as_secs(), output.display())]
     StartTimedOut { node: NodeName, output: PathBuf },
     #[error("no node of {region} responds; check the nodes with `keyrum cluster status`")]
@@ -142,32 +117,18 @@ pub enum SupervisorError {
         voters.all().len(),
         format_nodes(region, down)
     )]
-    NoQuorum {
-        region: Region,
-        voters: Voters,
-        down: Vec<NodeId>,
-    },
+    NoQuorum { region: Region, voters: Voters, down: Vec<NodeId> },
     #[error(
         "nothing was changed: {region} has no quorum, because the data of {missing} of its {voters} voters is missing. \
          Move the data back if it was moved, or stop the cluster and restore all Regions from a backup"
     )]
-    QuorumDataMissing {
-        region: Region,
-        missing: usize,
-        voters: usize,
-    },
-    #[error(
-        "nothing was changed: {region} has no leader; check the nodes with `keyrum cluster status`"
-    )]
+    QuorumDataMissing { region: Region, missing: usize, voters: usize },
+    #[error("nothing was changed: {region} has no leader; check the nodes with `keyrum cluster status`")]
     NoLeader { region: Region },
     #[error("nothing was changed: without {node}, {region} would have no quorum, because {} would be needed but {} \
              not respond; start the unreachable nodes first (under `keyrum cluster up`, use `keyrum cluster \
              restart` or `keyrum cluster resume`)", format_nodes(region, down), if down.len() == 1 { "does" } else { "do" })]
-    WouldLoseQuorum {
-        region: Region,
-        node: NodeName,
-        down: Vec<NodeId>,
-    },
+    WouldLoseQuorum { region: Region, node: NodeName, down: Vec<NodeId> },
     #[error("{}", crate::supervisor::protocol::BUSY)]
     Busy,
     #[error("{0:?} is not a valid Region name; use a name such as ap-south-1")]
@@ -179,14 +140,8 @@ pub enum SupervisorError {
         "{cause}. Removing the partly added Region {region} also failed ({removal}); run the command again to \
          finish adding it"
     )]
-    RegionRollbackFailed {
-        region: Region,
-        cause: Box<SupervisorError>,
-        removal: Box<SupervisorError>,
-    },
-    #[error(
-        "{node} is the last node of its Region, and cannot be removed; stop the cluster instead"
-    )]
+    RegionRollbackFailed { region: Region, cause: Box<SupervisorError>, removal: Box<SupervisorError> },
+    #[error("{node} is the last node of its Region, and cannot be removed; stop the cluster instead")]
     LastNode { node: NodeName },
     #[error(
         "nothing was changed: {node} is already a voter in its Region's Raft group; choose an ID that has never \
@@ -197,15 +152,9 @@ pub enum SupervisorError {
         "{cause}. {node} is only partly added; run `keyrum cluster add {node}` to finish adding it, or `keyrum \
          cluster remove {node}` to remove it"
     )]
-    PartlyAdded {
-        node: NodeName,
-        cause: Box<SupervisorError>,
-    },
+    PartlyAdded { node: NodeName, cause: Box<SupervisorError> },
     #[error("nothing was stopped: {message}. To proceed anyway, {override_hint}")]
-    KeysOnlyInMemory {
-        message: String,
-        override_hint: &'static str,
-    },
+    KeysOnlyInMemory { message: String, override_hint: &'static str },
     #[error("nothing was stopped, because {node} would fail to start again: {error}")]
     WouldNotStart { node: NodeName, error: String },
     #[error(
@@ -213,22 +162,13 @@ pub enum SupervisorError {
          cluster remove {node}`, and add a node with a new ID"
     )]
     HasLeft { node: NodeName },
-    #[error(
-        "nothing was copied: {node} could not be paused ({error}); check the node with `keyrum cluster status`"
-    )]
-    PauseFailed {
-        node: NodeName,
-        error: std::io::Error,
-    },
+    #[error("nothing was copied: {node} could not be paused ({error}); check the node with `keyrum cluster status`")]
+    PauseFailed { node: NodeName, error: std::io::Error },
     #[error(
         "{cause}. The attempt to remove {node} from its Raft group also failed ({removal}); run `keyrum cluster \
          remove {node}` when the Region has a quorum"
     )]
-    NodeRollbackFailed {
-        node: NodeName,
-        cause: Box<SupervisorError>,
-        removal: Box<SupervisorError>,
-    },
+    NodeRollbackFailed { node: NodeName, cause: Box<SupervisorError>, removal: Box<SupervisorError> },
     #[error(transparent)]
     Admin(#[from] AdminError),
     #[error(transparent)]

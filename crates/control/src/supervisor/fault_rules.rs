@@ -39,10 +39,7 @@ impl Supervisor {
 
     /// Exempts a Region from all faults while it is being added. `None` ends the exemption, which gives the Region's
     /// nodes the faults of the rules.
-    pub(super) async fn set_joining_region(
-        &self,
-        region: Option<&Region>,
-    ) -> Result<(), SupervisorError> {
+    pub(super) async fn set_joining_region(&self, region: Option<&Region>) -> Result<(), SupervisorError> {
         // Only a test cluster has faults.
         if self.settings.api_faults.is_none() {
             return Ok(());

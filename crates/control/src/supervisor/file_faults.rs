@@ -37,10 +37,7 @@ impl Supervisor {
             locked.push((node.clone(), slot.lock_owned().await));
         }
         // Schedule the cut on every node: for its next sync, unless the request allows more syncs.
-        let at_sync = PowerLoss {
-            after_syncs: Some(loss.after_syncs.unwrap_or(0)),
-            ..loss
-        };
+        let at_sync = PowerLoss { after_syncs: Some(loss.after_syncs.unwrap_or(0)), ..loss };
         for (_, node_slot) in &mut locked {
             node_slot.cut_power(at_sync)?;
         }
@@ -48,11 +45,7 @@ impl Supervisor {
             return Ok(Reply::Done("the power loss is scheduled".to_owned()));
         }
         let deadline = Instant::now() + SYNC_TIMEOUT;
-        while !locked
-            .iter_mut()
-            .any(|(_, node_slot)| node_slot.has_lost_power())
-            && Instant::now() < deadline
-        {
+        while !locked.iter_mut().any(|(_, node_slot)| node_slot.has_lost_power()) && Instant::now() < deadline {
             tokio::time::sleep(POWER_POLL_INTERVAL).await;
         }
         // One node has lost power, or the wait timed out. Cut the power of the others immediately.
@@ -85,10 +78,7 @@ impl Supervisor {
         let mut slot = self.slot(node)?.lock_owned().await;
         slot.poll_exit();
         if slot.state.is_up() {
-            return Err(SupervisorError::NodeStillUp {
-                node: node.clone(),
-                condition: slot.state.clone(),
-            });
+            return Err(SupervisorError::NodeStillUp { node: node.clone(), condition: slot.state.clone() });
         }
         let store_dir = self.data_dir().store(node);
         let (file, entropy) = (file.to_owned(), self.world.entropy.clone());
@@ -99,17 +89,12 @@ impl Supervisor {
         let dir = store_dir.clone();
         let work = move || store::corrupt_file(&dir, &file, kind, &*entropy);
         let outcome = self.world.blocking.run(work).await;
-        let outcome = outcome.map_err(|error: StoreError| SupervisorError::CorruptionFailed {
-            node: node.clone(),
-            error,
-        })?;
+        let outcome =
+            outcome.map_err(|error: StoreError| SupervisorError::CorruptionFailed { node: node.clone(), error })?;
         let path = store_dir.join(&outcome.file);
         let description = match corruption {
             Corruption::Flip => format!("flipped one bit of byte {}", outcome.offset),
-            Corruption::Tear => format!(
-                "discarded {} bytes starting at offset {}",
-                outcome.bytes, outcome.offset
-            ),
+            Corruption::Tear => format!("discarded {} bytes starting at offset {}", outcome.bytes, outcome.offset),
         };
         Ok(format!(
             "{}: {description}; the other nodes still have every acknowledged write. Run `keyrum cluster restart {node}` \

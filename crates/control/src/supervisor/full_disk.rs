@@ -53,9 +53,7 @@ impl Supervisor {
             }
             let mode = match &reset {
                 UnfinishedReset::Erase => RestartMode::Erase,
-                UnfinishedReset::Restore(handle, snapshot) => {
-                    RestartMode::Restore(handle, snapshot)
-                }
+                UnfinishedReset::Restore(handle, snapshot) => RestartMode::Restore(handle, snapshot),
             };
             self.restart_all(mode).await?;
         }
@@ -88,11 +86,7 @@ impl Supervisor {
 
     /// Arranges for the cluster to resume after a restart of all nodes, which may have failed. Returns the reset to
     /// repeat, if any.
-    pub(super) async fn plan_resumption(
-        &self,
-        mode: RestartMode<'_>,
-        has_failed: bool,
-    ) -> Option<UnfinishedReset> {
+    pub(super) async fn plan_resumption(&self, mode: RestartMode<'_>, has_failed: bool) -> Option<UnfinishedReset> {
         let reset = match mode {
             RestartMode::Keep | RestartMode::Save(_) => None,
             RestartMode::Erase => Some(UnfinishedReset::Erase),

@@ -15,10 +15,7 @@ use super::error::SupervisorError;
 use crate::membership::{GroupStatus, check_not_last};
 
 fn partly_added(node: &NodeName, cause: SupervisorError) -> SupervisorError {
-    SupervisorError::PartlyAdded {
-        node: node.clone(),
-        cause: Box::new(cause),
-    }
+    SupervisorError::PartlyAdded { node: node.clone(), cause: Box::new(cause) }
 }
 
 impl Supervisor {
@@ -73,11 +70,7 @@ impl Supervisor {
     }
 
     /// Resumes an interrupted addition of a node that is recorded.
-    async fn finish_adding(
-        &self,
-        node: &NodeName,
-        record: NodeRecord,
-    ) -> Result<(), SupervisorError> {
+    async fn finish_adding(&self, node: &NodeName, record: NodeRecord) -> Result<(), SupervisorError> {
         // A promotion may have taken effect, wholly or in part, although its command failed. Repeating it is harmless.
         let is_unfinished = lock(&self.unfinished_additions).contains(node);
         let check_can_join = |group: &GroupStatus| match group.check_can_join(node) {
@@ -98,15 +91,8 @@ impl Supervisor {
     }
 
     /// Adds a running node to its Raft group as a learner, promotes it once it has caught up, and updates the routes.
-    async fn join(
-        &self,
-        node: &NodeName,
-        record: NodeRecord,
-        group: &GroupStatus,
-    ) -> Result<(), SupervisorError> {
-        group
-            .join(node, record.peer_address(), self.wait_until_down(node))
-            .await?;
+    async fn join(&self, node: &NodeName, record: NodeRecord, group: &GroupStatus) -> Result<(), SupervisorError> {
+        group.join(node, record.peer_address(), self.wait_until_down(node)).await?;
         self.host.update_routes(&self.data_dir());
         Ok(())
     }
@@ -194,12 +180,7 @@ impl Supervisor {
         region: &Region,
         leaving: Option<&NodeName>,
     ) -> Result<GroupStatus, SupervisorError> {
-        let admins = || {
-            self.nodes_of(region)
-                .iter()
-                .map(|node| self.admin(node))
-                .collect()
-        };
+        let admins = || self.nodes_of(region).iter().map(|node| self.admin(node)).collect();
         let group = GroupStatus::with_quorum(region, admins, leaving).await;
         let missing = self.data_dir().nodes_with_lost_data(region);
         let has_data = |id| missing.iter().all(|node| node.id != id);
@@ -207,11 +188,7 @@ impl Supervisor {
             // A majority has lost its data, so the usual advice to restart the nodes would not help.
             Err(SupervisorError::NoQuorum { voters, .. }) if !voters.is_quorum(has_data) => {
                 let region = region.clone();
-                Err(SupervisorError::QuorumDataMissing {
-                    region,
-                    missing: missing.len(),
-                    voters: voters.all().len(),
-                })
+                Err(SupervisorError::QuorumDataMissing { region, missing: missing.len(), voters: voters.all().len() })
             }
             group => group,
         }

@@ -25,33 +25,16 @@ pub(super) struct PrivateNetwork {
 impl PrivateNetwork {
     /// Creates the network of the nodes in `data_dir`.
     pub(super) fn new(outside: &World, data_dir: &DataDir) -> Self {
-        let nodes = data_dir
-            .record()
-            .regions
-            .iter()
-            .flat_map(|region| &region.nodes);
-        let addresses = nodes.flat_map(|node| {
-            [
-                node.api_address(),
-                node.peer_address(),
-                node.admin_address(),
-            ]
-        });
+        let nodes = data_dir.record().regions.iter().flat_map(|region| &region.nodes);
+        let addresses = nodes.flat_map(|node| [node.api_address(), node.peer_address(), node.admin_address()]);
         let closed = addresses.map(|address| (address, unbounded_channel().0));
-        Self {
-            queues: Arc::new(Mutex::new(closed.collect())),
-            host: Address::LOCALHOST,
-            outside: outside.clone(),
-        }
+        Self { queues: Arc::new(Mutex::new(closed.collect())), host: Address::LOCALHOST, outside: outside.clone() }
     }
 
     /// Returns the `World` of a host on this network.
     pub(super) fn world_at(&self, host: Address) -> World {
         let mut world = self.outside.clone();
-        world.network = Arc::new(Self {
-            host,
-            ..self.clone()
-        });
+        world.network = Arc::new(Self { host, ..self.clone() });
         world
     }
 }
@@ -72,9 +55,7 @@ impl Network for PrivateNetwork {
         };
         Box::pin(async move {
             let (near, far) = tokio::io::duplex(CONNECTION_BUFFER_BYTES);
-            queue
-                .send(Box::new(far))
-                .map_err(|_| io::ErrorKind::ConnectionRefused)?;
+            queue.send(Box::new(far)).map_err(|_| io::ErrorKind::ConnectionRefused)?;
             Ok(Box::new(near) as BoxStream)
         })
     }

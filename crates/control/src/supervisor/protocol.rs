@@ -15,9 +15,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyrum_consensus::NodeStatus;
-use keyrum_endpoint::api_faults::{
-    ActiveApiFault, ApiFaultInjection, ApiFaults, CallFilter, CallList,
-};
+use keyrum_endpoint::api_faults::{ActiveApiFault, ApiFaultInjection, ApiFaults, CallFilter, CallList};
 use keyrum_node::data::CancelFlag;
 use keyrum_peers::NodeName;
 use keyrum_runtime::BoxFuture;
@@ -59,10 +57,7 @@ pub enum Request {
         for_ms: Option<u64>,
     },
     /// Cut the power of several nodes at once. They must have been started with the power-loss library.
-    CutPower {
-        nodes: BTreeSet<NodeName>,
-        loss: PowerLoss,
-    },
+    CutPower { nodes: BTreeSet<NodeName>, loss: PowerLoss },
     /// Start a node, after shutting it down gracefully if it is running.
     Restart { node: NodeName },
     /// Pause a node, and resume it after `for_ms` milliseconds if that is set.
@@ -216,11 +211,11 @@ pub enum Reply {
 }
 
 /// The message for [`Reply::Busy`].
-pub const BUSY: &str =
-    "nothing was changed: the cluster is starting or being reset; try again when it is ready";
+pub const BUSY: &str = "nothing was changed: the cluster is starting or being reset; try again when it is ready";
 
 /// The message for [`Reply::NoSuchSnapshot`].
-pub const NO_SUCH_SNAPSHOT: &str = "nothing was changed: there is no such snapshot; a snapshot lasts until it is discarded or its cluster stops";
+pub const NO_SUCH_SNAPSHOT: &str =
+    "nothing was changed: there is no such snapshot; a snapshot lasts until it is discarded or its cluster stops";
 
 impl Reply {
     /// Returns the message for the user, or the cause of the failure.
@@ -284,23 +279,15 @@ impl ProcessInfo {
 /// Executes the requests that arrive on a control socket.
 pub trait RequestHandler: Send + Sync + 'static {
     /// Executes one request. `abandoned` is set once the caller has stopped waiting for it.
-    fn handle(
-        self: Arc<Self>,
-        request: Request,
-        abandoned: CancelFlag,
-    ) -> BoxFuture<'static, Reply>;
+    fn handle(self: Arc<Self>, request: Request, abandoned: CancelFlag) -> BoxFuture<'static, Reply>;
 }
 
 /// Serves the lab's socket, to which the supervisor forwards API fault requests after [`Request::AttachLab`].
 impl RequestHandler for ApiFaults {
     fn handle(self: Arc<Self>, request: Request, _: CancelFlag) -> BoxFuture<'static, Reply> {
         Box::pin(std::future::ready(match request {
-            Request::ApiFaults {
-                request: fault_request,
-            } => fault_request.execute(Some(&self)),
-            _ => Reply::Failed(
-                "this control socket accepts only requests that manage API faults".to_owned(),
-            ),
+            Request::ApiFaults { request: fault_request } => fault_request.execute(Some(&self)),
+            _ => Reply::Failed("this control socket accepts only requests that manage API faults".to_owned()),
         }))
     }
 }
@@ -372,11 +359,7 @@ fn listen(path: &Path) -> io::Result<UnixListener> {
 
 /// Reads one request from a connection, executes it and writes the reply. Then notifies `stopped` if the request was an
 /// accepted [`Request::Stop`].
-async fn respond(
-    stream: UnixStream,
-    handler: Arc<dyn RequestHandler>,
-    stopped: &Notify,
-) -> io::Result<()> {
+async fn respond(stream: UnixStream, handler: Arc<dyn RequestHandler>, stopped: &Notify) -> io::Result<()> {
     let mut stream = BufReader::new(stream);
     let Some(request) = read_line::<Request>(&mut stream).await? else {
         return Ok(());
@@ -436,19 +419,14 @@ pub async fn send_interruptibly(
     reply?.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
 }
 
-async fn write_line<T: Serialize>(
-    stream: &mut BufReader<UnixStream>,
-    message: &T,
-) -> io::Result<()> {
+async fn write_line<T: Serialize>(stream: &mut BufReader<UnixStream>, message: &T) -> io::Result<()> {
     let mut line = serde_json::to_vec(message)?;
     line.push(b'\n');
     stream.write_all(&line).await
 }
 
 /// Reads one message; returns `None` at the end of the stream.
-async fn read_line<T: for<'de> Deserialize<'de>>(
-    stream: &mut (impl AsyncBufRead + Unpin),
-) -> io::Result<Option<T>> {
+async fn read_line<T: for<'de> Deserialize<'de>>(stream: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Option<T>> {
     let mut line = String::new();
     if stream.read_line(&mut line).await? == 0 {
         return Ok(None);

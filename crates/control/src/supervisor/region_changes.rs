@@ -30,11 +30,7 @@ const NOTIFY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Supervisor {
     /// Adds a Region with nodes 1 to `nodes`, and returns a message for the user.
-    pub(super) async fn add_region(
-        self: &Arc<Self>,
-        name: &str,
-        nodes: u64,
-    ) -> Result<String, SupervisorError> {
+    pub(super) async fn add_region(self: &Arc<Self>, name: &str, nodes: u64) -> Result<String, SupervisorError> {
         let invalid_name = |_| SupervisorError::InvalidRegionName(name.to_owned());
         let region: Region = name.parse().map_err(invalid_name)?;
         let _one_at_a_time = self.region_change_lock.lock().await;
@@ -52,8 +48,7 @@ impl Supervisor {
         if !is_recorded {
             let existing_nodes = 0;
             self.check_descriptors(ids.len(), existing_nodes)?;
-            self.data_dir()
-                .add_region(&region, ids, &*self.world.entropy)?;
+            self.data_dir().add_region(&region, ids, &*self.world.entropy)?;
         }
         let joined = self.join_region(&region).await;
         // Route requests to the Region only once it has the cluster's faults.
@@ -67,12 +62,7 @@ impl Supervisor {
             1 => "1 node".to_owned(),
             nodes => format!("{nodes} nodes"),
         };
-        let admins = || {
-            self.nodes_of(&region)
-                .iter()
-                .map(|node| self.admin(node))
-                .collect()
-        };
+        let admins = || self.nodes_of(&region).iter().map(|node| self.admin(node)).collect();
         let admission_warning = describe_admission(&region, admins, Duration::ZERO).await;
         let awareness = if unnotified.is_empty() {
             "every node of the other Regions knows about the new Region".to_owned()
@@ -82,17 +72,12 @@ impl Supervisor {
                 unnotified.join(", ")
             )
         };
-        Ok(format!(
-            "{region} has joined with {members}; {awareness}{admission_warning}"
-        ))
+        Ok(format!("{region} has joined with {members}; {awareness}{admission_warning}"))
     }
 
     /// Starts a recorded Region, introduces it to the others, and waits until it is ready. Returns the nodes that could
     /// not be notified.
-    async fn join_region(
-        self: &Arc<Self>,
-        region: &Region,
-    ) -> Result<Vec<String>, SupervisorError> {
+    async fn join_region(self: &Arc<Self>, region: &Region) -> Result<Vec<String>, SupervisorError> {
         let is_bootstrapped = !self.data_dir().is_joining(region);
         if !is_bootstrapped && let Err(cause) = self.bootstrap_region(region).await {
             return Err(self.roll_back_region(region.clone(), cause).await);
@@ -117,19 +102,12 @@ impl Supervisor {
     /// has received from the propagation delay, because they are not new.
     async fn provide_deployment(&self, region: &Region) -> Result<(), Failure> {
         let services = self.host.local_services();
-        let state = services
-            .iter()
-            .map(|node| node.group().state())
-            .find(|state| !state.stacks().is_empty());
-        if let Some((state, node)) = state.zip(services.iter().find(|node| node.region() == region))
-        {
+        let state = services.iter().map(|node| node.group().state()).find(|state| !state.stacks().is_empty());
+        if let Some((state, node)) = state.zip(services.iter().find(|node| node.region() == region)) {
             node.scheduler().wait_for_latest_feature_level().await;
             node.record_stacks(state.stacks()).await?;
         }
-        let query = PropagationQuery {
-            reveal: true,
-            ..PropagationQuery::default()
-        };
+        let query = PropagationQuery { reveal: true, ..PropagationQuery::default() };
         for node in self.nodes_of(region) {
             self.admin(&node).propagation(&query).await?;
         }
@@ -137,11 +115,7 @@ impl Supervisor {
     }
 
     /// Fails unless this process has the file descriptors to add `new_nodes` to a Region that has `existing_nodes`.
-    pub(super) fn check_descriptors(
-        &self,
-        new_nodes: usize,
-        existing_nodes: usize,
-    ) -> Result<(), SupervisorError> {
+    pub(super) fn check_descriptors(&self, new_nodes: usize, existing_nodes: usize) -> Result<(), SupervisorError> {
         let needed = if self.host.is_in_process() {
             // These are estimates. This process holds both ends of every connection.
             let files_and_listeners = 8;
@@ -173,19 +147,14 @@ impl Supervisor {
         self.set_joining_region(Some(region)).await?;
         let nodes = self.data_dir().nodes().into_iter();
         let nodes: Vec<_> = nodes.filter(|node| node.region == *region).collect();
-        self.data_dir()
-            .prepare_nodes(&nodes, &*self.world.entropy)?;
+        self.data_dir().prepare_nodes(&nodes, &*self.world.entropy)?;
         self.start_nodes(&nodes).await?;
         for node in &nodes {
-            self.wait_until_up(node)
-                .await
-                .map_err(|error| match error {
-                    // Report another error, because the rollback deletes the output file that this one refers to.
-                    SupervisorError::StartTimedOut { .. } => SupervisorError::BootstrapTimedOut {
-                        region: region.clone(),
-                    },
-                    other => other,
-                })?;
+            self.wait_until_up(node).await.map_err(|error| match error {
+                // Report another error, because the rollback deletes the output file that this one refers to.
+                SupervisorError::StartTimedOut { .. } => SupervisorError::BootstrapTimedOut { region: region.clone() },
+                other => other,
+            })?;
         }
         let deadline = Instant::now() + START_TIMEOUT;
         while !self.has_leader(region).await {
@@ -211,11 +180,9 @@ impl Supervisor {
         };
         match rollback.await {
             Ok(()) => cause,
-            Err(removal) => SupervisorError::RegionRollbackFailed {
-                region,
-                cause: Box::new(cause),
-                removal: Box::new(removal),
-            },
+            Err(removal) => {
+                SupervisorError::RegionRollbackFailed { region, cause: Box::new(cause), removal: Box::new(removal) }
+            }
         }
     }
 
@@ -229,10 +196,7 @@ impl Supervisor {
         let new_regions: Vec<Region> = {
             let data_dir = self.data_dir();
             let names = data_dir.record().regions.iter().map(|region| &region.name);
-            names
-                .filter(|name| data_dir.is_joining(name) || added == Some(name))
-                .cloned()
-                .collect()
+            names.filter(|name| data_dir.is_joining(name) || added == Some(name)).cloned().collect()
         };
         for region in &new_regions {
             self.align_clock(region).await;
@@ -242,18 +206,14 @@ impl Supervisor {
             return Ok(Vec::new());
         }
         let nodes = self.node_names();
-        let notifications = nodes
-            .iter()
-            .map(|node| self.notify_with_timeout(node, &new_regions));
+        let notifications = nodes.iter().map(|node| self.notify_with_timeout(node, &new_regions));
         let failures = join_all(notifications).await;
         let mut unnotified = Vec::new();
         for (node, reason) in nodes.into_iter().zip(failures) {
             if let Some(reason) = reason {
                 unnotified.push(format!("{node} ({reason})"));
                 let (this, new_regions) = (self.clone(), new_regions.clone());
-                keyrum_runtime::spawn(async move {
-                    this.notify_when_reachable(&node, &new_regions).await
-                });
+                keyrum_runtime::spawn(async move { this.notify_when_reachable(&node, &new_regions).await });
             }
         }
         Ok(unnotified)
@@ -265,10 +225,7 @@ impl Supervisor {
         let error = match RunningCluster::supervised(&root) {
             Ok(cluster) => {
                 let cluster = cluster.with_supervisor(self.clone());
-                clock::align(&cluster, Some(region))
-                    .await
-                    .failed
-                    .remove(region)
+                clock::align(&cluster, Some(region)).await.failed.remove(region)
             }
             Err(error) => Some(error.to_string()),
         };
@@ -319,9 +276,7 @@ impl Supervisor {
     async fn notify_of_regions(&self, node: &NodeName, new: &[Region]) -> bool {
         let known = self.admin(node).refresh_regions().await;
         let known = known.unwrap_or_default();
-        let knows = |region: &Region| {
-            *region == node.region || known.iter().any(|name| name == region.as_str())
-        };
+        let knows = |region: &Region| *region == node.region || known.iter().any(|name| name == region.as_str());
         new.iter().all(knows)
     }
 }

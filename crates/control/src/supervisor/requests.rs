@@ -17,16 +17,10 @@ use super::error::SupervisorError;
 use super::{SharedSlot, Supervisor};
 use crate::host::ProcessState;
 use crate::supervisor::protocol;
-use crate::supervisor::protocol::{
-    ApiFaultRequest, ControlSocket, HealReport, Reply, Request, RequestHandler,
-};
+use crate::supervisor::protocol::{ApiFaultRequest, ControlSocket, HealReport, Reply, Request, RequestHandler};
 
 impl RequestHandler for Supervisor {
-    fn handle(
-        self: Arc<Self>,
-        request: Request,
-        abandoned: CancelFlag,
-    ) -> BoxFuture<'static, Reply> {
+    fn handle(self: Arc<Self>, request: Request, abandoned: CancelFlag) -> BoxFuture<'static, Reply> {
         Box::pin(async move {
             match self.execute(request, &abandoned).await {
                 Ok(reply) => reply,
@@ -66,9 +60,7 @@ impl Supervisor {
                 let mut slot = slot.lock().await;
                 if let Some(status) = slot.poll_exit() {
                     let (node, message) = (&slot.name, slot.exit_message());
-                    output::print_stderr(&format!(
-                        "keyrum: node {node} exited unexpectedly ({status}){message}"
-                    ));
+                    output::print_stderr(&format!("keyrum: node {node} exited unexpectedly ({status}){message}"));
                 }
             }
             exited.recv().await;
@@ -76,15 +68,8 @@ impl Supervisor {
     }
 
     /// Executes one request. Requests that change nodes fail as busy during a reset.
-    async fn execute(
-        self: &Arc<Self>,
-        request: Request,
-        abandoned: &CancelFlag,
-    ) -> Result<Reply, SupervisorError> {
-        let changes_cluster = !matches!(
-            request,
-            Request::Processes | Request::Stop | Request::ApiFaults { .. }
-        );
+    async fn execute(self: &Arc<Self>, request: Request, abandoned: &CancelFlag) -> Result<Reply, SupervisorError> {
+        let changes_cluster = !matches!(request, Request::Processes | Request::Stop | Request::ApiFaults { .. });
         if changes_cluster {
             self.resume_after_full_disk().await?;
         }
@@ -97,11 +82,7 @@ impl Supervisor {
             | Request::Processes
             | Request::Stop
             | Request::ApiFaults { .. } => None,
-            _ => Some(
-                self.reset_lock
-                    .try_read()
-                    .map_err(|_| SupervisorError::Busy)?,
-            ),
+            _ => Some(self.reset_lock.try_read().map_err(|_| SupervisorError::Busy)?),
         };
         self.check_allowed(&request)?;
         self.dispatch(request, abandoned).await
@@ -110,10 +91,7 @@ impl Supervisor {
     /// Rejects a request that this cluster does not allow.
     fn check_allowed(&self, request: &Request) -> Result<(), SupervisorError> {
         match request {
-            Request::Add { .. }
-            | Request::Remove { .. }
-            | Request::AddRegion { .. }
-            | Request::RemoveRegion { .. }
+            Request::Add { .. } | Request::Remove { .. } | Request::AddRegion { .. } | Request::RemoveRegion { .. }
                 if self.host.has_fixed_nodes() =>
             {
                 Err(SupervisorError::MembershipFixed)
@@ -130,19 +108,13 @@ impl Supervisor {
             }
             Request::Stop if self.settings.runs_command => Err(SupervisorError::RunsCommand),
             // Only a test cluster has API faults.
-            Request::Reset if self.settings.api_faults.is_none() => {
-                Err(SupervisorError::NotATestCluster)
-            }
+            Request::Reset if self.settings.api_faults.is_none() => Err(SupervisorError::NotATestCluster),
             _ => Ok(()),
         }
     }
 
     /// Runs the operation of an allowed request. Most operations yield a message for the user.
-    async fn dispatch(
-        self: &Arc<Self>,
-        request: Request,
-        abandoned: &CancelFlag,
-    ) -> Result<Reply, SupervisorError> {
+    async fn dispatch(self: &Arc<Self>, request: Request, abandoned: &CancelFlag) -> Result<Reply, SupervisorError> {
         let message = match request {
             Request::Processes => {
                 let mut processes = Vec::new();
@@ -193,11 +165,7 @@ impl Supervisor {
                 format!("{region} is removed")
             }
             Request::Copy { to } => self.copy(&to, abandoned).await?,
-            Request::Damage {
-                node,
-                corruption,
-                file,
-            } => self.corrupt_file(&node, corruption, &file).await?,
+            Request::Damage { node, corruption, file } => self.corrupt_file(&node, corruption, &file).await?,
         };
         Ok(Reply::Done(message))
     }
@@ -210,11 +178,7 @@ impl Supervisor {
         Ok("stopping".to_owned())
     }
 
-    async fn handle_kill(
-        self: &Arc<Self>,
-        node: &NodeName,
-        for_ms: Option<u64>,
-    ) -> Result<String, SupervisorError> {
+    async fn handle_kill(self: &Arc<Self>, node: &NodeName, for_ms: Option<u64>) -> Result<String, SupervisorError> {
         let slot = self.slot(node)?;
         let generation = {
             let mut slot = slot.lock().await;
@@ -230,8 +194,7 @@ impl Supervisor {
         // A node that is down has no keys in memory to lose, so it needs no checks.
         if self.check_process(node).await.is_ok() {
             let override_hint = "kill the node with `keyrum cluster kill`";
-            self.check_keys_saved(Some(&node.region), override_hint)
-                .await?;
+            self.check_keys_saved(Some(&node.region), override_hint).await?;
             self.check_can_restart(node).await?;
         }
         self.slot(node)?.lock().await.restart().await?;
@@ -240,11 +203,7 @@ impl Supervisor {
         Ok(format!("{node} has restarted"))
     }
 
-    async fn handle_pause(
-        self: &Arc<Self>,
-        node: &NodeName,
-        for_ms: Option<u64>,
-    ) -> Result<String, SupervisorError> {
+    async fn handle_pause(self: &Arc<Self>, node: &NodeName, for_ms: Option<u64>) -> Result<String, SupervisorError> {
         let slot = self.slot(node)?;
         let mut locked = slot.lock().await;
         locked.pause().await?;
@@ -264,18 +223,12 @@ impl Supervisor {
         }
         self.remove_node(node).await?;
         let data = self.data_dir().node_dir(node);
-        Ok(format!(
-            "{node} is removed; its data remains in {}",
-            data.display()
-        ))
+        Ok(format!("{node} is removed; its data remains in {}", data.display()))
     }
 
     /// Executes a request on the API faults of the endpoint that clients use. While `keyrum lab run` is attached, that
     /// is the lab's own endpoint, so the request is forwarded to the lab.
-    pub(super) async fn api_faults(
-        &self,
-        fault_request: ApiFaultRequest,
-    ) -> Result<Reply, SupervisorError> {
+    pub(super) async fn api_faults(&self, fault_request: ApiFaultRequest) -> Result<Reply, SupervisorError> {
         // Every heal sends this request, also that of an older CLI, which does not know about rules.
         if let ApiFaultRequest::Clear(number) = fault_request {
             self.fault_rules().clear(number)?;
@@ -283,13 +236,7 @@ impl Supervisor {
         let Some(socket) = lock(&self.lab_socket).clone() else {
             return Ok(fault_request.execute(self.settings.api_faults.as_ref()));
         };
-        let reply = protocol::send(
-            &socket,
-            &Request::ApiFaults {
-                request: fault_request,
-            },
-        )
-        .await;
+        let reply = protocol::send(&socket, &Request::ApiFaults { request: fault_request }).await;
         reply.map_err(SupervisorError::Forward)
     }
 
@@ -308,11 +255,7 @@ impl Supervisor {
                 return;
             }
             let was_paused = slot.state == ProcessState::Paused;
-            let undone = if was_paused {
-                slot.resume()
-            } else {
-                slot.restart().await
-            };
+            let undone = if was_paused { slot.resume() } else { slot.restart().await };
             let node = slot.name.clone();
             drop(slot);
             if was_paused {
@@ -343,9 +286,7 @@ impl Supervisor {
                 | ProcessState::Silent
                 | ProcessState::Unknown(_) => continue,
                 ProcessState::Paused => slot.resume(),
-                ProcessState::Killed | ProcessState::Stopped | ProcessState::Exited(_) => {
-                    slot.restart().await
-                }
+                ProcessState::Killed | ProcessState::Stopped | ProcessState::Exited(_) => slot.restart().await,
             };
             let node = slot.name.clone();
             match healed {
@@ -362,9 +303,7 @@ impl Supervisor {
         }
         for (node, previous) in started {
             match self.wait_until_up(&node).await {
-                Ok(()) => report
-                    .done
-                    .push(format!("{node} has restarted; it was {previous}")),
+                Ok(()) => report.done.push(format!("{node} has restarted; it was {previous}")),
                 Err(error) => report.failed.push(error.to_string()),
             }
         }

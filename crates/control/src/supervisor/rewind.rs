@@ -28,9 +28,7 @@ impl RewindCache {
     /// Keeps `points` as the result of restoring `snapshot`, or of a reset.
     pub(super) fn insert(&self, snapshot: Option<&str>, points: RewindPoints, data_dir: &DataDir) {
         // A reset ends all sessions, so it must generate a new session key.
-        let has_session_key = points
-            .values()
-            .any(|point| point.state().newest_session_key().is_some());
+        let has_session_key = points.values().any(|point| point.state().newest_session_key().is_some());
         if snapshot.is_some() || !has_session_key {
             let (points, keys) = (Arc::new(points), data_dir.key_file_contents());
             lock(&self.0).insert(snapshot.map(str::to_owned), Entry { points, keys });
@@ -38,11 +36,7 @@ impl RewindCache {
     }
 
     /// Returns the result of restoring `snapshot`, or of a reset, unless the cluster's keys have changed since.
-    pub(super) fn get(
-        &self,
-        snapshot: Option<&str>,
-        data_dir: &DataDir,
-    ) -> Option<Arc<RewindPoints>> {
+    pub(super) fn get(&self, snapshot: Option<&str>, data_dir: &DataDir) -> Option<Arc<RewindPoints>> {
         let entries = lock(&self.0);
         let entry = entries.get(&snapshot.map(str::to_owned))?;
         (entry.keys == data_dir.key_file_contents()).then(|| entry.points.clone())

@@ -55,8 +55,7 @@ impl Supervisor {
         for name in data_dir.nodes().into_iter().rev() {
             let record = data_dir.node(&name).expect("a listed node has a record");
             let world = network.world_at(record.address);
-            match RunningNode::start_in_private(&world, &data_dir, &topology, &name, &unlock).await
-            {
+            match RunningNode::start_in_private(&world, &data_dir, &topology, &name, &unlock).await {
                 Ok(node) => nodes.push(node),
                 Err(error) => failures.push((name, error)),
             }
@@ -65,27 +64,18 @@ impl Supervisor {
         let seeding = async {
             check_quorums(&data_dir, failures)?;
             let ready = wait_for_ready_nodes(&nodes, patience).await?;
-            self.provision_through(&ready, &network.world_at(Address::LOCALHOST))
-                .await
+            self.provision_through(&ready, &network.world_at(Address::LOCALHOST)).await
         };
         let seeded = seeding.await;
         let drained = join_all(nodes.into_iter().map(RunningNode::drain)).await;
         join_all(drained.into_iter().map(DrainedNode::stop_with_cluster)).await;
         seeded?;
-        let regions = data_dir
-            .record()
-            .regions
-            .iter()
-            .map(|region| region.name.clone());
+        let regions = data_dir.record().regions.iter().map(|region| region.name.clone());
         Ok(regions.filter(|name| data_dir.is_joining(name)).collect())
     }
 
     /// Introduces the Regions to each other, provisions them, and waits for the messages that this has caused.
-    async fn provision_through(
-        &self,
-        nodes: &[&RunningNode],
-        world: &World,
-    ) -> Result<(), Failure> {
+    async fn provision_through(&self, nodes: &[&RunningNode], world: &World) -> Result<(), Failure> {
         self.data_dir().record_bootstrapped()?;
         let home_region = self.data_dir().record().regions[0].name.clone();
         let (mut home, mut services) = (Vec::new(), Vec::new());
@@ -111,11 +101,7 @@ impl Supervisor {
 fn check_quorums(data_dir: &DataDir, failures: Vec<(NodeName, NodeError)>) -> Result<(), Failure> {
     for (NodeName { region, .. }, error) in &failures {
         let voters: Voters = data_dir.peers(region).into_keys().collect();
-        let has_failed = |id| {
-            failures
-                .iter()
-                .any(|(name, _)| name.region == *region && name.id == id)
-        };
+        let has_failed = |id| failures.iter().any(|(name, _)| name.region == *region && name.id == id);
         if !voters.is_quorum(|id| !has_failed(id)) {
             return Err(format!("too few nodes of {region} can start: {error}").into());
         }
@@ -124,10 +110,7 @@ fn check_quorums(data_dir: &DataDir, failures: Vec<(NodeName, NodeError)>) -> Re
 }
 
 /// Elects a leader in each Region, and returns the nodes that can serve. `nodes` is ordered by Region.
-async fn wait_for_ready_nodes(
-    nodes: &[RunningNode],
-    patience: Duration,
-) -> Result<Vec<&RunningNode>, Failure> {
+async fn wait_for_ready_nodes(nodes: &[RunningNode], patience: Duration) -> Result<Vec<&RunningNode>, Failure> {
     let regions = Vec::from_iter(nodes.chunk_by(|one, next| one.name.region == next.name.region));
     let mut ready = Vec::new();
     for members in regions {
@@ -136,14 +119,8 @@ async fn wait_for_ready_nodes(
         let (mut waits, count_before) = (Vec::new(), ready.len());
         for node in members {
             waits.push(async move {
-                timeout(patience, node.service.group().ready())
-                    .await
-                    .ok()?
-                    .ok()?;
-                node.service
-                    .scheduler()
-                    .wait_for_latest_feature_level()
-                    .await;
+                timeout(patience, node.service.group().ready()).await.ok()?.ok()?;
+                node.service.scheduler().wait_for_latest_feature_level().await;
                 Some(node)
             });
         }
@@ -153,7 +130,8 @@ async fn wait_for_ready_nodes(
             return Err(format!(
                 "cannot load the seed files, because {region} has no quorum; start the cluster without them, and check \
                  its nodes with `keyrum cluster status`"
-            ).into());
+            )
+            .into());
         }
     }
     Ok(ready)

@@ -36,16 +36,7 @@ pub(super) fn has_free_space(dir: &Path) -> bool {
 
 impl NodeSlot {
     pub(super) fn new(name: NodeName, node: Box<dyn HostedNode>, dir: PathBuf) -> Self {
-        Self {
-            name,
-            node,
-            state: ProcessState::Stopped,
-            kills: 0,
-            pauses: 0,
-            generation: 0,
-            dir,
-            awaits_space: false,
-        }
+        Self { name, node, state: ProcessState::Stopped, kills: 0, pauses: 0, generation: 0, dir, awaits_space: false }
     }
 
     /// Returns the exit status if the node has exited on its own, and updates the state. Each exit is returned only
@@ -151,20 +142,14 @@ impl NodeSlot {
         if self.state.is_up() {
             Ok(())
         } else {
-            Err(SupervisorError::NodeDown {
-                node: self.name.clone(),
-                condition: self.state.clone(),
-            })
+            Err(SupervisorError::NodeDown { node: self.name.clone(), condition: self.state.clone() })
         }
     }
 
     /// Triggers an emulated power loss, either immediately or at a later sync.
     pub(super) fn cut_power(&mut self, loss: PowerLoss) -> Result<(), SupervisorError> {
         self.generation += 1;
-        self.node
-            .as_child()
-            .ok_or_else(power_loss_unavailable)?
-            .cut_power(loss)?;
+        self.node.as_child().ok_or_else(power_loss_unavailable)?.cut_power(loss)?;
         // Resume a paused node, because only a running process can undo its writes.
         if self.state == ProcessState::Paused {
             self.resume()?;
@@ -173,9 +158,7 @@ impl NodeSlot {
     }
 
     pub(super) fn has_lost_power(&mut self) -> bool {
-        self.node
-            .as_child()
-            .is_some_and(|child| child.has_lost_power())
+        self.node.as_child().is_some_and(|child| child.has_lost_power())
     }
 
     /// Waits until the node has exited after a power loss, and returns how many of its unsynced file changes were

@@ -46,10 +46,7 @@ pub(super) enum RestartMode<'a> {
 
 impl Supervisor {
     /// Starts every node, waits until each Region has a leader, and provisions the cluster.
-    pub async fn start(
-        self: &Arc<Self>,
-        listeners: Listeners,
-    ) -> Result<ClusterAddresses, Failure> {
+    pub async fn start(self: &Arc<Self>, listeners: Listeners) -> Result<ClusterAddresses, Failure> {
         self.listeners.get_or_init(|| listeners);
         let nodes = self.data_dir().nodes();
         let joined = self.seed_in_private().await?;
@@ -82,11 +79,7 @@ impl Supervisor {
             let (all_regions, hint) = (None, "stop the cluster with Ctrl-C, pressed twice");
             self.check_keys_saved(all_regions, hint).await?;
         }
-        let mode = if erase {
-            RestartMode::Erase
-        } else {
-            RestartMode::Keep
-        };
+        let mode = if erase { RestartMode::Erase } else { RestartMode::Keep };
         Ok(self.restart_all(mode).await?)
     }
 
@@ -97,10 +90,7 @@ impl Supervisor {
 
     /// Restarts the whole cluster, which is not ready in the meantime. Fails as busy if a start or restart is in
     /// progress.
-    pub(super) async fn restart_all(
-        self: &Arc<Self>,
-        mode: RestartMode<'_>,
-    ) -> Result<(), SupervisorError> {
+    pub(super) async fn restart_all(self: &Arc<Self>, mode: RestartMode<'_>) -> Result<(), SupervisorError> {
         if matches!(mode, RestartMode::Keep | RestartMode::Erase) {
             // A Region that the seeds need may have been removed. Find that out while the data is still there.
             let checked = self.settings.provision.check(&self.region_names());
@@ -145,14 +135,11 @@ impl Supervisor {
             return replaced;
         }
         let joined = match mode {
-            RestartMode::Keep | RestartMode::Erase => {
-                self.unless_shutting_down(self.seed_in_private()).await??
-            }
+            RestartMode::Keep | RestartMode::Erase => self.unless_shutting_down(self.seed_in_private()).await??,
             RestartMode::Save(_) | RestartMode::Restore(..) => Vec::new(),
         };
         self.start_nodes(&nodes).await?;
-        self.unless_shutting_down(self.become_ready(mode, &joined))
-            .await??;
+        self.unless_shutting_down(self.become_ready(mode, &joined)).await??;
         if matches!(mode, RestartMode::Erase | RestartMode::Restore(..)) {
             self.clear_calls();
         }
@@ -279,9 +266,7 @@ impl Supervisor {
         join_all(drains).await;
         let stops = slots.iter().map(|slot| async move {
             if let Err(error) = slot.lock().await.stop().await {
-                output::print_stderr(&format!(
-                    "keyrum: a node's process could not be stopped: {error}"
-                ));
+                output::print_stderr(&format!("keyrum: a node's process could not be stopped: {error}"));
             }
         });
         join_all(stops).await;
@@ -295,11 +280,7 @@ impl Supervisor {
 
     /// Waits for a leader in every Region, provisions the cluster if `mode` calls for it, and opens the endpoint.
     /// `joined` has the added Regions that seeding has bootstrapped.
-    async fn become_ready(
-        self: &Arc<Self>,
-        mode: RestartMode<'_>,
-        joined: &[Region],
-    ) -> Result<(), Failure> {
+    async fn become_ready(self: &Arc<Self>, mode: RestartMode<'_>, joined: &[Region]) -> Result<(), Failure> {
         self.host.wait_until_serving().await?;
         let regions = self.region_names();
         self.wait_for_leaders(&regions).await?;
@@ -313,11 +294,7 @@ impl Supervisor {
         if matches!(mode, RestartMode::Keep | RestartMode::Erase) && !self.seeds_in_private() {
             // Provisioning goes through the nodes of the first Region.
             let nodes = regions.first().map(|region| self.nodes_of(region));
-            let admins: Vec<_> = nodes
-                .iter()
-                .flatten()
-                .map(|node| self.admin(node))
-                .collect();
+            let admins: Vec<_> = nodes.iter().flatten().map(|node| self.admin(node)).collect();
             let services = self.host.local_services();
             self.settings.provision.install(&admins, &services).await?;
         }
@@ -391,20 +368,15 @@ impl Supervisor {
                 Ok(None) => return,
                 Ok(Some(not_ready)) => {
                     let deadline = *ready_by.get_or_insert_with(|| Instant::now() + READY_TIMEOUT);
-                    let is_transient =
-                        matches!(not_ready.cause, Cause::Quorum | Cause::Lag | Cause::Joining);
+                    let is_transient = matches!(not_ready.cause, Cause::Quorum | Cause::Lag | Cause::Joining);
                     if Instant::now() > deadline || !is_transient {
                         let reason = not_ready.reason;
-                        return output::print_stderr(&format!(
-                            "keyrum: node {node} is not ready: {reason}"
-                        ));
+                        return output::print_stderr(&format!("keyrum: node {node} is not ready: {reason}"));
                     }
                 }
                 Err(_) if Instant::now() > respond_by => {
                     let error = self.start_timeout_error(node);
-                    return output::print_stderr(&format!(
-                        "keyrum: {error}; other nodes of its Region respond"
-                    ));
+                    return output::print_stderr(&format!("keyrum: {error}; other nodes of its Region respond"));
                 }
                 Err(_) => {}
             }
@@ -423,10 +395,7 @@ impl Supervisor {
     }
 
     /// Fails if so many of a Region's nodes have exited that it can never elect a leader.
-    pub(super) async fn check_enough_nodes_alive(
-        &self,
-        region: &Region,
-    ) -> Result<(), SupervisorError> {
+    pub(super) async fn check_enough_nodes_alive(&self, region: &Region) -> Result<(), SupervisorError> {
         let nodes = self.nodes_of(region);
         let mut exited = Vec::new();
         for node in &nodes {
@@ -466,10 +435,7 @@ impl Supervisor {
     }
 
     fn start_timeout_error(&self, node: &NodeName) -> SupervisorError {
-        SupervisorError::StartTimedOut {
-            node: node.clone(),
-            output: self.output_file(node),
-        }
+        SupervisorError::StartTimedOut { node: node.clone(), output: self.output_file(node) }
     }
 
     /// Waits until a node is down, and returns the cause.
@@ -489,11 +455,7 @@ impl Supervisor {
         let node = node.clone();
         match slot.state.clone() {
             ProcessState::Running | ProcessState::Paused => Ok(()),
-            ProcessState::Exited(status) => Err(SupervisorError::Exited {
-                node,
-                status,
-                message: slot.exit_message(),
-            }),
+            ProcessState::Exited(status) => Err(SupervisorError::Exited { node, status, message: slot.exit_message() }),
             condition => Err(SupervisorError::UnexpectedProcessState { node, condition }),
         }
     }

@@ -54,8 +54,7 @@ impl Supervisor {
                 _ => {}
             }
             is_failing = saved.is_err();
-            let is_lost =
-                self.has_run_file.load(Ordering::SeqCst) && !self.data_dir().run_file().exists();
+            let is_lost = self.has_run_file.load(Ordering::SeqCst) && !self.data_dir().run_file().exists();
             if is_lost && self.write_run_file().is_ok() {
                 output::print_stderr(
                     "keyrum: rewrote run.json, which was missing; other commands use this file to find the \
@@ -85,10 +84,7 @@ impl Supervisor {
             Ok(())
         };
         let checked = self.world.blocking.run(check).await;
-        checked.map_err(|error| SupervisorError::WouldNotStart {
-            node: node.clone(),
-            error: error.to_string(),
-        })
+        checked.map_err(|error| SupervisorError::WouldNotStart { node: node.clone(), error: error.to_string() })
     }
 
     /// Waits for an interrupt. If stopping would lose keys, reports that and waits for a second one.
@@ -113,10 +109,7 @@ impl Supervisor {
     ) -> Result<(), SupervisorError> {
         match self.keys_at_risk(region).await {
             None => Ok(()),
-            Some(message) => Err(SupervisorError::KeysOnlyInMemory {
-                message,
-                override_hint,
-            }),
+            Some(message) => Err(SupervisorError::KeysOnlyInMemory { message, override_hint }),
         }
     }
 
@@ -139,10 +132,7 @@ impl Supervisor {
             };
             // A node that is down, does not respond in time or has saved its keys yields no message.
             let problem = timeout(KEY_FILES_TIMEOUT, ensure_saved).await.ok()??;
-            Some(keys_in_memory_message(
-                node.region.as_str(),
-                &problem.reason,
-            ))
+            Some(keys_in_memory_message(node.region.as_str(), &problem.reason))
         };
         let results = join_all(nodes.into_iter().filter(is_selected).map(check_node)).await;
         results.into_iter().flatten().next()

@@ -43,10 +43,7 @@ impl Supervisor {
         if let Some((node, _)) = checked.find(|(_, is_healthy)| !is_healthy) {
             return Err(SupervisorError::SnapshotWithFault { node: node.clone() });
         }
-        let saved_bytes: u64 = lock(&self.snapshots)
-            .values()
-            .map(|snapshot| snapshot.bytes())
-            .sum();
+        let saved_bytes: u64 = lock(&self.snapshots).values().map(|snapshot| snapshot.bytes()).sum();
         if saved_bytes + self.data_dir().snapshot_bytes() > SNAPSHOT_BYTES_MAX {
             return Err(SupervisorError::SnapshotsTooLarge);
         }
@@ -77,8 +74,7 @@ impl Supervisor {
         if !self.data_dir().has_nodes_of(&snapshot) {
             return Err(SupervisorError::SnapshotOfOtherNodes);
         }
-        self.restart_all(RestartMode::Restore(handle, &snapshot))
-            .await
+        self.restart_all(RestartMode::Restore(handle, &snapshot)).await
     }
 
     pub(super) fn discard(&self, handle: &str) -> Result<(), SupervisorError> {

@@ -181,8 +181,7 @@ impl<'a> Reader<'a> {
     fn read_header(&mut self) -> Result<Header, AttestationError> {
         let mut decoder = Decoder::from(self.0);
         let header = decoder.pull();
-        let header =
-            header.map_err(|_| malformed("the data is not valid CBOR, or is truncated"))?;
+        let header = header.map_err(|_| malformed("the data is not valid CBOR, or is truncated"))?;
         self.0 = &self.0[decoder.offset()..];
         Ok(header)
     }
@@ -216,8 +215,9 @@ impl<'a> Reader<'a> {
 
     fn text(&mut self, bytes_max: usize) -> Result<&'a str, AttestationError> {
         match self.read_header()? {
-            Header::Text(Some(length)) => str::from_utf8(self.take(length, bytes_max)?)
-                .map_err(|_| malformed("a CBOR text string is not UTF-8")),
+            Header::Text(Some(length)) => {
+                str::from_utf8(self.take(length, bytes_max)?).map_err(|_| malformed("a CBOR text string is not UTF-8"))
+            }
             _ => Err(malformed("expected a CBOR text string")),
         }
     }
@@ -234,9 +234,7 @@ impl<'a> Reader<'a> {
         let count = match self.read_header()? {
             Header::Map(Some(count @ 1..=PCRS_MAX)) => count,
             _ => {
-                return Err(malformed(
-                    "the measurements (PCRs) are not a map of 1 to 32 entries",
-                ));
+                return Err(malformed("the measurements (PCRs) are not a map of 1 to 32 entries"));
             }
         };
         let mut pcrs = BTreeMap::new();
@@ -257,12 +255,10 @@ impl<'a> Reader<'a> {
     /// Reads `cabundle`, the array of CA certificates.
     fn bundle(&mut self) -> Result<Vec<&'a [u8]>, AttestationError> {
         match self.read_header()? {
-            Header::Array(Some(count @ 1..=BUNDLE_MAX)) => (0..count)
-                .map(|_| self.bytes(CERTIFICATE_BYTES_MAX))
-                .collect(),
-            _ => Err(malformed(
-                "the cabundle field is not a list of 1 to 8 certificates",
-            )),
+            Header::Array(Some(count @ 1..=BUNDLE_MAX)) => {
+                (0..count).map(|_| self.bytes(CERTIFICATE_BYTES_MAX)).collect()
+            }
+            _ => Err(malformed("the cabundle field is not a list of 1 to 8 certificates")),
         }
     }
 

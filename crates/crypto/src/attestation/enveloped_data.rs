@@ -6,9 +6,7 @@
 //! version fields are 2. The encrypted content is a single octet string, whatever its length. Source:
 //! aws-nitro-enclaves-sdk-c, source/cms.c and tests/cms_test.c.
 
-use aws_lc_rs::cipher::{
-    AES_256, AES_256_KEY_LEN, EncryptionContext, PaddedBlockEncryptingKey, UnboundCipherKey,
-};
+use aws_lc_rs::cipher::{AES_256, AES_256_KEY_LEN, EncryptionContext, PaddedBlockEncryptingKey, UnboundCipherKey};
 use aws_lc_rs::iv::FixedLength;
 use aws_lc_rs::rsa::{OAEP_SHA256_MGF1SHA256, OaepPublicEncryptingKey};
 use der::{Encode, Length};
@@ -34,8 +32,7 @@ const KEY_ID: u8 = 0x80;
 
 /// The start of three indefinite-length structures: ContentInfo with id-envelopedData, its `[0]` content, and
 /// EnvelopedData with version 2.
-const ENVELOPE_START: &[u8] =
-    b"\x30\x80\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x07\x03\xa0\x80\x30\x80\x02\x01\x02";
+const ENVELOPE_START: &[u8] = b"\x30\x80\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x07\x03\xa0\x80\x30\x80\x02\x01\x02";
 
 /// Version 2 of KeyTransRecipientInfo, which identifies the recipient by key and not by certificate.
 const RECIPIENT_VERSION: &[u8] = b"\x02\x01\x02";
@@ -76,32 +73,18 @@ pub(crate) fn encrypt_enveloped_data(
     let mut content = Zeroizing::new(Vec::with_capacity(secret.len() + BLOCK_BYTES));
     content.extend_from_slice(secret);
     let with_iv = EncryptionContext::Iv128(FixedLength::from(iv));
-    aes.less_safe_encrypt(&mut *content, with_iv)
-        .map_err(failed)?;
+    aes.less_safe_encrypt(&mut *content, with_iv).map_err(failed)?;
     let mut encrypted_key = vec![0; key.ciphertext_size()];
     let oaep = &OAEP_SHA256_MGF1SHA256;
     let no_label = None;
-    key.encrypt(oaep, &*content_key, &mut encrypted_key, no_label)
-        .map_err(failed)?;
+    key.encrypt(oaep, &*content_key, &mut encrypted_key, no_label).map_err(failed)?;
 
-    let recipient = [
-        RECIPIENT_VERSION,
-        &der_element(KEY_ID, &[&key_id]),
-        OAEP,
-        &der_element(OCTET_STRING, &[&encrypted_key]),
-    ];
+    let recipient =
+        [RECIPIENT_VERSION, &der_element(KEY_ID, &[&key_id]), OAEP, &der_element(OCTET_STRING, &[&encrypted_key])];
     let recipients = der_element(SET, &[&der_element(SEQUENCE, &recipient)]);
     let content = der_element(OCTET_STRING, &[&content]);
-    Ok([
-        ENVELOPE_START,
-        &recipients,
-        CONTENT_INFO_START,
-        &iv,
-        ENCRYPTED_CONTENT_START,
-        &content,
-        END_OF_CONTENTS,
-    ]
-    .concat())
+    Ok([ENVELOPE_START, &recipients, CONTENT_INFO_START, &iv, ENCRYPTED_CONTENT_START, &content, END_OF_CONTENTS]
+        .concat())
 }
 
 /// Encodes a DER element: the tag, the length, and the concatenated parts.

@@ -7,13 +7,11 @@ use aws_lc_rs::cipher::{AES_256, DecryptionContext, PaddedBlockDecryptingKey, Un
 use aws_lc_rs::encoding::{AsDer, PublicKeyX509Der};
 use aws_lc_rs::iv::FixedLength;
 use aws_lc_rs::rand::SystemRandom;
-use aws_lc_rs::rsa::{
-    KeySize, OAEP_SHA256_MGF1SHA256, OaepPrivateDecryptingKey, PrivateDecryptingKey,
-};
+use aws_lc_rs::rsa::{KeySize, OAEP_SHA256_MGF1SHA256, OaepPrivateDecryptingKey, PrivateDecryptingKey};
 use aws_lc_rs::signature::{ECDSA_P384_SHA384_FIXED_SIGNING, EcdsaKeyPair};
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    PKCS_ECDSA_P384_SHA384, date_time_ymd,
+    BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P384_SHA384,
+    date_time_ymd,
 };
 
 /// A document's fields in order, each as a name and a CBOR-encoded value.
@@ -67,20 +65,13 @@ enum CertificateRole {
     Signer,
 }
 
-fn certificate_params(
-    name: &str,
-    role: CertificateRole,
-    [from, to]: ValidityPeriod,
-) -> CertificateParams {
+fn certificate_params(name: &str, role: CertificateRole, [from, to]: ValidityPeriod) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);
     params.not_before = date_time_ymd(from.0, from.1, from.2);
     params.not_after = date_time_ymd(to.0, to.1, to.2);
     (params.is_ca, params.key_usages) = match role {
-        CertificateRole::Ca => (
-            IsCa::Ca(BasicConstraints::Unconstrained),
-            vec![KeyUsagePurpose::KeyCertSign],
-        ),
+        CertificateRole::Ca => (IsCa::Ca(BasicConstraints::Unconstrained), vec![KeyUsagePurpose::KeyCertSign]),
         CertificateRole::Signer => (IsCa::ExplicitNoCa, vec![KeyUsagePurpose::DigitalSignature]),
     };
     params
@@ -108,9 +99,7 @@ impl Hypervisor {
         let signing = EcdsaKeyPair::from_pkcs8(&ECDSA_P384_SHA384_FIXED_SIGNING, &pkcs8);
         Self {
             root_pem: root_certificate.pem(),
-            bundle: [root_certificate.der(), intermediate_certificate.der()]
-                .map(|der| der.to_vec())
-                .to_vec(),
+            bundle: [root_certificate.der(), intermediate_certificate.der()].map(|der| der.to_vec()).to_vec(),
             certificate: certificate.der().to_vec(),
             signing_key: signing.unwrap(),
         }
@@ -152,25 +141,9 @@ impl Hypervisor {
     /// empty map, and `a1 01 38 22` is the protected header that selects ES384.
     pub fn sign_payload(&self, payload: &[u8]) -> Vec<u8> {
         let protected = bytes(b"\xa1\x01\x38\x22");
-        let signed = [
-            &b"\x84"[..],
-            &text("Signature1"),
-            &protected,
-            &bytes(b""),
-            &bytes(payload),
-        ]
-        .concat();
-        let signature = self
-            .signing_key
-            .sign(&SystemRandom::new(), &signed)
-            .unwrap();
-        let parts = [
-            b"\x84",
-            &protected[..],
-            b"\xa0",
-            &bytes(payload),
-            &bytes(signature.as_ref()),
-        ];
+        let signed = [&b"\x84"[..], &text("Signature1"), &protected, &bytes(b""), &bytes(payload)].concat();
+        let signature = self.signing_key.sign(&SystemRandom::new(), &signed).unwrap();
+        let parts = [b"\x84", &protected[..], b"\xa0", &bytes(payload), &bytes(signature.as_ref())];
         parts.concat()
     }
 
@@ -196,8 +169,7 @@ impl Enclave {
     /// Decrypts a `CiphertextForRecipient`, and panics if it is for another enclave. Like aws-nitro-enclaves-sdk-c, it
     /// requires exact versions and algorithms. It also checks the position of every byte.
     pub fn decrypt(&self, envelope: &[u8]) -> Vec<u8> {
-        self.try_decrypt(envelope)
-            .expect("the ciphertext was encrypted to this enclave's key")
+        self.try_decrypt(envelope).expect("the ciphertext was encrypted to this enclave's key")
     }
 
     /// Decrypts a `CiphertextForRecipient`, or returns `None` if it is for another enclave. The hex strings are the
@@ -221,10 +193,7 @@ impl Enclave {
         assert!(set.is_empty() && recipient.is_empty());
 
         // The content: its algorithm (AES-256-CBC), the IV, the ciphertext, and five end-of-contents markers.
-        expect_bytes(
-            &mut rest,
-            "308006092a864886f70d010701301d060960864801650304012a0410",
-        );
+        expect_bytes(&mut rest, "308006092a864886f70d010701301d060960864801650304012a0410");
         let (iv, mut rest) = rest.split_at(16);
         expect_bytes(&mut rest, "a080");
         let mut content = read_der_value(&mut rest, DER_OCTET_STRING).to_vec();
@@ -233,9 +202,7 @@ impl Enclave {
         // Decrypt the content key, and with it the content.
         let mut buffer = vec![0; self.decrypting_key.min_output_size()];
         let oaep = &OAEP_SHA256_MGF1SHA256;
-        let content_key = self
-            .decrypting_key
-            .decrypt(oaep, encrypted_key, &mut buffer, None);
+        let content_key = self.decrypting_key.decrypt(oaep, encrypted_key, &mut buffer, None);
         let aes = UnboundCipherKey::new(&AES_256, content_key.ok()?).unwrap();
         let aes = PaddedBlockDecryptingKey::cbc_pkcs7(aes).unwrap();
         let iv = FixedLength::from(<[u8; 16]>::try_from(iv).unwrap());

@@ -11,8 +11,8 @@ use proptest::prelude::*;
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData};
 
 use super::testing::{
-    ALWAYS_VALID, CBOR_ARRAY, CBOR_BYTES, CBOR_MAP, CBOR_NULL, CBOR_TEXT, CBOR_UNSIGNED, Enclave,
-    Fields, Hypervisor, bytes, cbor_header, text,
+    ALWAYS_VALID, CBOR_ARRAY, CBOR_BYTES, CBOR_MAP, CBOR_NULL, CBOR_TEXT, CBOR_UNSIGNED, Enclave, Fields, Hypervisor,
+    bytes, cbor_header, text,
 };
 use super::*;
 use crate::testing::CountingEntropy;
@@ -31,9 +31,7 @@ static HYPERVISOR: LazyLock<Hypervisor> = LazyLock::new(Hypervisor::generate);
 static ENCLAVE: LazyLock<Enclave> = LazyLock::new(|| Enclave::new(KeySize::Rsa2048));
 
 fn roots(hypervisor: &Hypervisor) -> AttestationRoots {
-    AttestationRoots::from_pem(hypervisor.root_pem.as_bytes())
-        .ok()
-        .unwrap()
+    AttestationRoots::from_pem(hypervisor.root_pem.as_bytes()).ok().unwrap()
 }
 
 fn fields() -> Fields {
@@ -85,15 +83,8 @@ fn trusted_enclave_can_decrypt_the_response() {
             assert_eq!(ENCLAVE.decrypt(&envelope), secret);
         }
         // A recorded response from AWS KMS with a 28-byte secret has this length.
-        assert_eq!(
-            attested
-                .encrypt_for_recipient(&[7; 28], &entropy)
-                .unwrap()
-                .len(),
-            477
-        );
-        let [one, other] =
-            [0, 1].map(|_| attested.encrypt_for_recipient(b"secret", &entropy).unwrap());
+        assert_eq!(attested.encrypt_for_recipient(&[7; 28], &entropy).unwrap().len(), 477);
+        let [one, other] = [0, 1].map(|_| attested.encrypt_for_recipient(b"secret", &entropy).unwrap());
         assert_ne!(one, other);
     }
 }
@@ -134,11 +125,7 @@ fn real_document_verifies_at_its_creation_time() {
     let at = |now: UnixMillis| AttestationRoots::default().verify(document, now);
     let attested = at(created_at).ok().unwrap();
     assert!(matches!(&attested.pcrs, Pcrs::Enclave(pcrs) if pcrs.len() == 16));
-    assert!(
-        attested
-            .encrypt_for_recipient(b"secret", &CountingEntropy(1.into()))
-            .is_ok()
-    );
+    assert!(attested.encrypt_for_recipient(b"secret", &CountingEntropy(1.into())).is_ok());
     let hours_later = created_at.plus_ms(2 * 60 * 60 * 1000);
     assert_eq!(at(hours_later).err(), Some(AttestationError::NotFresh));
     assert_eq!(at(NOW).err(), Some(AttestationError::Expired));
@@ -149,17 +136,10 @@ fn real_document_verifies_at_its_creation_time() {
 fn built_in_root_matches_the_published_fingerprint() {
     let real = AttestationRoots::default();
     let fingerprint = digest(&SHA256, &real.certificates[0]);
-    let hex: String = fingerprint
-        .as_ref()
-        .iter()
-        .map(|b| format!("{b:02x}"))
-        .collect();
+    let hex: String = fingerprint.as_ref().iter().map(|b| format!("{b:02x}")).collect();
     let published = "641a0321a3e244efe456463195d606317ed7cdcc3c1756e09893f3c68f79bb5b";
     assert_eq!((&*hex, real.anchors.len()), (published, 1));
-    assert_eq!(
-        real.verify(&document(), NOW).err(),
-        Some(AttestationError::Untrusted)
-    );
+    assert_eq!(real.verify(&document(), NOW).err(), Some(AttestationError::Untrusted));
 }
 
 /// Catches a file with several roots of which only one is trusted, and an unusable file that is accepted without an
@@ -212,10 +192,7 @@ fn untrusted_documents_are_rejected() {
     let mixed = bundle(&[&HYPERVISOR.bundle[0], &other.bundle[1]]);
     assert_eq!(verify_error_with("cabundle", Some(mixed)), untrusted);
     let without_intermediate = bundle(&[&HYPERVISOR.bundle[0]]);
-    assert_eq!(
-        verify_error_with("cabundle", Some(without_intermediate)),
-        untrusted
-    );
+    assert_eq!(verify_error_with("cabundle", Some(without_intermediate)), untrusted);
     let without_root = bundle(&[&HYPERVISOR.bundle[1]]);
     assert_eq!(verify_error_with("cabundle", Some(without_root)), None);
     // A CA certificate cannot act as the signing certificate.
@@ -225,10 +202,7 @@ fn untrusted_documents_are_rejected() {
     // An intermediate or a signer that is outside its validity period.
     let past = [(2020, 1, 1), (2025, 12, 31)];
     let future = [(2026, 1, 2), (2090, 1, 1)];
-    for (days, error) in [
-        (past, AttestationError::Expired),
-        (future, AttestationError::NotYetValid),
-    ] {
+    for (days, error) in [(past, AttestationError::Expired), (future, AttestationError::NotYetValid)] {
         for (authority, signer) in [(days, ALWAYS_VALID), (ALWAYS_VALID, days)] {
             let dated = Hypervisor::with_validity(authority, signer);
             let document = dated.attest(NOW.0, &ENCLAVE);
@@ -242,21 +216,13 @@ fn untrusted_documents_are_rejected() {
     *document.last_mut().unwrap() ^= 1;
     assert_eq!(verify_error(&document), wrong_signature);
     let foreign = other.document(&fields());
-    assert_eq!(
-        verify_error(&foreign),
-        wrong_signature,
-        "a signature by another key was not rejected"
-    );
+    assert_eq!(verify_error(&foreign), wrong_signature, "a signature by another key was not rejected");
 }
 
 /// Catches the acceptance of old or postdated documents, which could be replayed later.
 #[test]
 fn stale_and_future_documents_are_rejected() {
-    let at = |now: u64| {
-        roots(&HYPERVISOR)
-            .verify(&document(), UnixMillis(now))
-            .err()
-    };
+    let at = |now: u64| roots(&HYPERVISOR).verify(&document(), UnixMillis(now)).err();
     let stale = Some(AttestationError::NotFresh);
     assert_eq!(at(NOW.0 + TIMESTAMP_SKEW_MS_MAX), None);
     assert_eq!(at(NOW.0 + TIMESTAMP_SKEW_MS_MAX + 1), stale);
@@ -321,31 +287,19 @@ fn malformed_documents_are_rejected() {
             _ => assert_eq!(is_malformed(absent), !optional, "{name}"),
         }
         // A map, an indefinite-length array, a float, and an indefinite-length byte string.
-        for invalid_value in [
-            vec![0xa0],
-            vec![0x9f, 0xff],
-            vec![0xfb; 9],
-            vec![0x5f, 0xff],
-        ] {
-            assert!(
-                is_malformed(verify_error_with(name, Some(invalid_value))),
-                "{name}"
-            );
+        for invalid_value in [vec![0xa0], vec![0x9f, 0xff], vec![0xfb; 9], vec![0x5f, 0xff]] {
+            assert!(is_malformed(verify_error_with(name, Some(invalid_value))), "{name}");
         }
         let mut twice = fields();
         twice.push((name, fields().into_iter().find(|f| f.0 == name).unwrap().1));
-        assert!(
-            is_malformed(verify_error(&HYPERVISOR.document(&twice))),
-            "{name}"
-        );
+        assert!(is_malformed(verify_error(&HYPERVISOR.document(&twice))), "{name}");
     }
     let mut unknown = fields();
     unknown.push(("unknown", vec![0]));
     assert!(is_malformed(verify_error(&HYPERVISOR.document(&unknown))));
 
     // Fields whose value, size or number of items is just outside the limits. A document may have 32 PCRs.
-    let pcr =
-        |index: u64, length| [cbor_header(CBOR_UNSIGNED, index), bytes(&vec![1; length])].concat();
+    let pcr = |index: u64, length| [cbor_header(CBOR_UNSIGNED, index), bytes(&vec![1; length])].concat();
     let pcrs = |pcrs: &[Vec<u8>]| [cbor_header(CBOR_MAP, pcrs.len()), pcrs.concat()].concat();
     let many: Vec<_> = (0..33).map(|index| pcr(index, 48)).collect();
     assert_eq!(verify_error_with("pcrs", Some(pcrs(&many[..32]))), None);
@@ -360,10 +314,7 @@ fn malformed_documents_are_rejected() {
         ("pcrs", pcrs(&[pcr(3, 48), pcr(3, 48)])),
         ("certificate", bytes(&[1; 4097])),
         ("cabundle", cbor_header(CBOR_ARRAY, 0_u64)),
-        (
-            "cabundle",
-            [cbor_header(CBOR_ARRAY, 9_u64), bytes(b"x").repeat(9)].concat(),
-        ),
+        ("cabundle", [cbor_header(CBOR_ARRAY, 9_u64), bytes(b"x").repeat(9)].concat()),
         ("public_key", bytes(&[1; 1025])),
         ("user_data", bytes(&[1; 1025])),
         ("nonce", text("nonce")),
@@ -382,14 +333,8 @@ fn deep_nesting_and_huge_lengths_are_rejected() {
     for byte in [0x81, 0x9f, 0xa1, 0xbf, 0xc1, 0xd2, 0x5f, 0x7f] {
         let nested = vec![byte; DOCUMENT_BYTES_MAX];
         assert!(is_malformed(verify_error(&nested)), "{byte:#x}");
-        assert!(
-            is_malformed(verify_error(&with_cose_prefix(&nested))),
-            "{byte:#x}"
-        );
-        assert!(
-            is_malformed(verify_error(&HYPERVISOR.sign_payload(&nested))),
-            "{byte:#x}"
-        );
+        assert!(is_malformed(verify_error(&with_cose_prefix(&nested))), "{byte:#x}");
+        assert!(is_malformed(verify_error(&HYPERVISOR.sign_payload(&nested))), "{byte:#x}");
         let error = verify_error_with("user_data", Some(nested));
         assert!(is_malformed(error), "{byte:#x}");
     }
@@ -398,9 +343,7 @@ fn deep_nesting_and_huge_lengths_are_rejected() {
         for length in [u64::from(u32::MAX), u64::MAX / 2, u64::MAX] {
             let long = cbor_header(major_type, length);
             assert!(is_malformed(verify_error(&long)));
-            assert!(is_malformed(verify_error(&with_cose_prefix(
-                &[&b"\xa0"[..], &long].concat()
-            ))));
+            assert!(is_malformed(verify_error(&with_cose_prefix(&[&b"\xa0"[..], &long].concat()))));
             assert!(is_malformed(verify_error(&HYPERVISOR.sign_payload(&long))));
             for (name, _) in fields() {
                 let error = verify_error_with(name, Some(long.clone()));

@@ -16,9 +16,8 @@ use keyrum_types::{Entropy, MaterialId};
 use ring::digest::{SHA256, digest};
 
 use crate::ciphertext::{
-    CHECKSUM_AT, COMMITMENT_AT, CiphertextOrigin, EncryptionContext, InvalidCiphertext, LENGTH_AT,
-    NAME_AT, ParsedCiphertext, SALT_BYTES, TAG_BYTES, VERSION_AT, VERSION_CUSTOM_KEY_STORE,
-    associated_data, checksum,
+    CHECKSUM_AT, COMMITMENT_AT, CiphertextOrigin, EncryptionContext, InvalidCiphertext, LENGTH_AT, NAME_AT,
+    ParsedCiphertext, SALT_BYTES, TAG_BYTES, VERSION_AT, VERSION_CUSTOM_KEY_STORE, associated_data, checksum,
 };
 use crate::material::KeyName;
 
@@ -52,12 +51,7 @@ pub struct TwoLayerBlobBuilder {
 
 impl TwoLayerBlobBuilder {
     /// Starts a blob for one version of a key's material.
-    pub fn new(
-        material: MaterialId,
-        name: KeyName,
-        origin: CiphertextOrigin,
-        entropy: &dyn Entropy,
-    ) -> Self {
+    pub fn new(material: MaterialId, name: KeyName, origin: CiphertextOrigin, entropy: &dyn Entropy) -> Self {
         let mut salt = [0; SALT_BYTES];
         entropy.fill(&mut salt);
         let mut header = Vec::with_capacity(LENGTH_AT);
@@ -66,10 +60,7 @@ impl TwoLayerBlobBuilder {
         // The byte before the salt is always 1.
         header.push(1);
         header.extend_from_slice(&salt);
-        Self {
-            header,
-            name: name.to_bytes(),
-        }
+        Self { header, name: name.to_bytes() }
     }
 
     /// Returns the additional authenticated data for encrypting the outer layer.
@@ -80,8 +71,7 @@ impl TwoLayerBlobBuilder {
     /// Appends the outer layer and returns the complete blob.
     pub fn finish(self, outer: &OuterLayer<'_>) -> Vec<u8> {
         let length = |part: &[u8]| {
-            u8::try_from(part.len())
-                .expect("the length was checked when the key store's response was parsed")
+            u8::try_from(part.len()).expect("the length was checked when the key store's response was parsed")
         };
         let mut rest = vec![length(outer.metadata)];
         rest.extend_from_slice(outer.metadata);
@@ -104,11 +94,7 @@ impl TwoLayerBlobBuilder {
 /// Builds the outer layer's additional authenticated data, and hashes it if it is too long for a proxy.
 fn additional_data(header: &[u8], name: &[u8], context: &EncryptionContext) -> Vec<u8> {
     let data = associated_data(&[header, name].concat(), context);
-    if data.len() > ADDITIONAL_DATA_MAX {
-        digest(&SHA256, &data).as_ref().to_vec()
-    } else {
-        data
-    }
+    if data.len() > ADDITIONAL_DATA_MAX { digest(&SHA256, &data).as_ref().to_vec() } else { data }
 }
 
 impl ParsedCiphertext<'_> {
@@ -119,18 +105,12 @@ impl ParsedCiphertext<'_> {
         }
         fn split_length_prefixed(rest: &[u8]) -> Result<(&[u8], &[u8]), InvalidCiphertext> {
             let (length, rest) = rest.split_first().ok_or(InvalidCiphertext)?;
-            rest.split_at_checked((*length).into())
-                .ok_or(InvalidCiphertext)
+            rest.split_at_checked((*length).into()).ok_or(InvalidCiphertext)
         }
         let (metadata, rest) = split_length_prefixed(&self.blob[OUTER_LAYER_AT..])?;
         let (initialization_vector, rest) = split_length_prefixed(rest)?;
         let (tag, ciphertext) = rest.split_first_chunk().ok_or(InvalidCiphertext)?;
-        Ok(Some(OuterLayer {
-            metadata,
-            initialization_vector,
-            tag: *tag,
-            ciphertext,
-        }))
+        Ok(Some(OuterLayer { metadata, initialization_vector, tag: *tag, ciphertext }))
     }
 
     /// Returns the additional authenticated data for decrypting the outer layer.
@@ -150,17 +130,9 @@ mod tests {
 
     /// Returns a blob with this outer layer, and its additional data for an empty encryption context.
     fn blob(outer: &OuterLayer<'_>) -> (Vec<u8>, Vec<u8>) {
-        let name = KeyName {
-            account: "111122223333".parse().unwrap(),
-            key: KeyId::single_region([3; 16]),
-        };
+        let name = KeyName { account: "111122223333".parse().unwrap(), key: KeyId::single_region([3; 16]) };
         let entropy = CountingEntropy(1.into());
-        let builder = TwoLayerBlobBuilder::new(
-            MaterialId([7; 32]),
-            name,
-            CiphertextOrigin::Encrypt,
-            &entropy,
-        );
+        let builder = TwoLayerBlobBuilder::new(MaterialId([7; 32]), name, CiphertextOrigin::Encrypt, &entropy);
         let data = builder.additional_data(&EncryptionContext::new());
         (builder.finish(outer), data)
     }
@@ -170,12 +142,8 @@ mod tests {
     #[test]
     fn outer_layers_round_trip() {
         for (metadata, iv_bytes) in [(&b""[..], 12), (b"key_version=1", 16)] {
-            let outer = OuterLayer {
-                metadata,
-                initialization_vector: &vec![1; iv_bytes],
-                tag: [2; 16],
-                ciphertext: &[3; 160],
-            };
+            let outer =
+                OuterLayer { metadata, initialization_vector: &vec![1; iv_bytes], tag: [2; 16], ciphertext: &[3; 160] };
             let (blob, data) = blob(&outer);
             let parsed = parse_ciphertext(&blob).unwrap();
             assert_eq!(parsed.outer_layer(), Ok(Some(outer)));
@@ -191,12 +159,7 @@ mod tests {
     /// Catches a corrupt blob that causes a panic or is parsed as the original.
     #[test]
     fn corrupt_outer_layers_are_rejected() {
-        let outer = OuterLayer {
-            metadata: b"m",
-            initialization_vector: &[1; 12],
-            tag: [2; 16],
-            ciphertext: &[3; 160],
-        };
+        let outer = OuterLayer { metadata: b"m", initialization_vector: &[1; 12], tag: [2; 16], ciphertext: &[3; 160] };
         let (intact, _) = blob(&outer);
         let (metadata_length_at, iv_length_at) = (OUTER_LAYER_AT, OUTER_LAYER_AT + 2);
         for at in [metadata_length_at, iv_length_at] {
@@ -207,10 +170,7 @@ mod tests {
             assert_ne!(read, Ok(Some(outer)), "byte {at}");
         }
         for length in 0..intact.len() {
-            assert!(
-                parse_ciphertext(&intact[..length]).is_err(),
-                "a blob truncated to {length} bytes was accepted"
-            );
+            assert!(parse_ciphertext(&intact[..length]).is_err(), "a blob truncated to {length} bytes was accepted");
         }
     }
 }

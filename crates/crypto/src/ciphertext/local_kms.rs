@@ -61,8 +61,7 @@ impl<'a> LocalKmsBlob<'a> {
         let pairs = context.iter();
         let aad: String = pairs.flat_map(|(name, value)| [&**name, value]).collect();
         let mut buffer = Zeroizing::new(self.sealed.to_vec());
-        let opened =
-            aes_256_gcm(key).open_in_place(gcm_nonce(self.nonce), Aad::from(aad), &mut buffer);
+        let opened = aes_256_gcm(key).open_in_place(gcm_nonce(self.nonce), Aad::from(aad), &mut buffer);
         let length = opened.map_err(|_| InvalidCiphertext)?.len();
         buffer.truncate(length);
         Ok(buffer)
@@ -97,9 +96,7 @@ mod tests {
         assert!(blob.decrypt(&material(&[1; 16]), &context).is_err());
         for length in 0..bytes.len() {
             let truncated = LocalKmsBlob::parse(&bytes[..length]);
-            assert!(
-                truncated.is_none_or(|truncated| truncated.decrypt(&secret, &context).is_err())
-            );
+            assert!(truncated.is_none_or(|truncated| truncated.decrypt(&secret, &context).is_err()));
         }
     }
 }

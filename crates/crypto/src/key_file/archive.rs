@@ -41,8 +41,7 @@ impl ArchiveKey {
     /// Validates a passphrase and derives a new key from it.
     pub fn new(passphrase: &str, entropy: &dyn Entropy) -> Result<Self, InvalidLock> {
         let passphrase = check_passphrase(passphrase)?;
-        Ok(Self::derive(Lock::for_passphrase(entropy), &passphrase)
-            .expect("the default Argon2 parameters are valid"))
+        Ok(Self::derive(Lock::for_passphrase(entropy), &passphrase).expect("the default Argon2 parameters are valid"))
     }
 
     fn derive(lock: Lock, passphrase: &str) -> Option<Self> {
@@ -90,11 +89,7 @@ impl Archive {
             let mut bytes = Zeroizing::new(Vec::with_capacity(frame.len() + TAG_BYTES));
             bytes.extend_from_slice(frame);
             if let Some(key) = &key {
-                let sealed = key.cipher.seal_in_place_append_tag(
-                    nonce(number),
-                    Aad::from(&header),
-                    &mut *bytes,
-                );
+                let sealed = key.cipher.seal_in_place_append_tag(nonce(number), Aad::from(&header), &mut *bytes);
                 sealed.map_err(|_| io::Error::other("a frame is too large to encrypt"))?;
             }
             let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
@@ -110,10 +105,7 @@ impl Archive {
         let corrupt = |problem: &'static str| io::Error::new(io::ErrorKind::InvalidData, problem);
         let mut read_line = || {
             let mut bytes = Vec::new();
-            reader
-                .by_ref()
-                .take(LINE_BYTES_MAX)
-                .read_until(b'\n', &mut bytes)?;
+            reader.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes)?;
             io::Result::Ok(String::from_utf8_lossy(&bytes).into_owned())
         };
         let lock = match (read_line()?, read_line()?) {
@@ -121,30 +113,19 @@ impl Archive {
                 return Err(corrupt("it is not a backup file"));
             }
             (first, _) if first != FIRST_LINE => {
-                return Err(corrupt(
-                    "it is damaged, or a newer version of Keyrum wrote it",
-                ));
+                return Err(corrupt("it is damaged, or a newer version of Keyrum wrote it"));
             }
             (_, second) if second == NO_LOCK => None,
             (_, second) => {
-                let lock = second
-                    .strip_prefix("lock ")
-                    .and_then(|lock| lock.strip_suffix('\n'));
+                let lock = second.strip_prefix("lock ").and_then(|lock| lock.strip_suffix('\n'));
                 Some(Lock::parse(lock.unwrap_or_default()).map_err(corrupt)?)
             }
         };
         // A corrupt length could be huge, so preallocate at most 1 MiB.
         let mut read_exact = |length: u32| {
             let mut bytes = Vec::with_capacity(length.min(1 << 20) as usize);
-            reader
-                .by_ref()
-                .take(length.into())
-                .read_to_end(&mut bytes)?;
-            if bytes.len() == length as usize {
-                Ok(bytes)
-            } else {
-                Err(corrupt("it is truncated or damaged"))
-            }
+            reader.by_ref().take(length.into()).read_to_end(&mut bytes)?;
+            if bytes.len() == length as usize { Ok(bytes) } else { Err(corrupt("it is truncated or damaged")) }
         };
         // Read frames up to the end marker, and hash everything for the checksum that follows it.
         let (mut checksum, mut frames) = (Context::new(&SHA256), Vec::new());
@@ -178,11 +159,7 @@ impl Archive {
             let key = ArchiveKey::derive(lock, &passphrase::normalize(passphrase))?;
             let header = header(Some(&lock));
             for (number, frame) in (0..).zip(&mut self.frames) {
-                let length = key
-                    .cipher
-                    .open_in_place(nonce(number), Aad::from(&header), frame)
-                    .ok()?
-                    .len();
+                let length = key.cipher.open_in_place(nonce(number), Aad::from(&header), frame).ok()?.len();
                 frame.truncate(length);
             }
         }
@@ -207,17 +184,11 @@ mod tests {
     #[test]
     fn corruption_at_any_position_is_detected() {
         let bytes = write_archive(None);
-        assert_eq!(
-            Archive::read(&bytes[..]).unwrap().open("").unwrap().len(),
-            3
-        );
+        assert_eq!(Archive::read(&bytes[..]).unwrap().open("").unwrap().len(), 3);
         for at in 0..bytes.len() {
             let mut corrupted = bytes.clone();
             corrupted[at] ^= 1;
-            assert!(
-                Archive::read(&corrupted[..]).is_err() && Archive::read(&bytes[..at]).is_err(),
-                "{at}"
-            );
+            assert!(Archive::read(&corrupted[..]).is_err() && Archive::read(&bytes[..at]).is_err(), "{at}");
         }
     }
 

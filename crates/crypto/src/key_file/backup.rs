@@ -64,10 +64,7 @@ fn part_name(number: usize) -> String {
 
 /// Returns the route for secrets that a node sends to an operator: from the node's Region to the same Region.
 fn within_region(region: &Region) -> RegionRoute<'_> {
-    RegionRoute {
-        from: region,
-        to: region,
-    }
+    RegionRoute { from: region, to: region }
 }
 
 /// Wraps secrets of any length from a node of `region` for the holder of the private key of `to`.
@@ -80,26 +77,16 @@ pub fn wrap_for_operator(
     let wrapping = to.wrapper(within_region(region), entropy)?;
     // `wrap_identity` accepts any named secret, not only that of a user or role.
     let parts = secrets.chunks(PART_BYTES).enumerate();
-    Ok(parts
-        .map(|(index, text)| wrapping.wrap_identity(&part_name(index), text, entropy))
-        .collect())
+    Ok(parts.map(|(index, text)| wrapping.wrap_identity(&part_name(index), text, entropy)).collect())
 }
 
 /// Decrypts the result of [`wrap_for_operator`], or returns `None` if it was not wrapped for `key`.
-pub fn unwrap_from_node(
-    region: &Region,
-    key: &RegionKey,
-    parts: &[SealedMaterial],
-) -> Option<Zeroizing<Vec<u8>>> {
+pub fn unwrap_from_node(region: &Region, key: &RegionKey, parts: &[SealedMaterial]) -> Option<Zeroizing<Vec<u8>>> {
     let mut unwrapping = key.unwrapper(within_region(region));
     // Reserve the final size, so that no reallocation leaves a copy of the secrets in memory.
     let mut text = Zeroizing::new(Vec::with_capacity(parts.len() * PART_BYTES));
     for (index, wrapped) in parts.iter().enumerate() {
-        text.extend_from_slice(
-            &unwrapping
-                .unwrap_identity(&part_name(index), wrapped)
-                .ok()?,
-        );
+        text.extend_from_slice(&unwrapping.unwrap_identity(&part_name(index), wrapped).ok()?);
     }
     Some(text)
 }
@@ -124,21 +111,13 @@ impl Backup {
             versions: versions.collect(),
             lock: None,
         };
-        let backup = BackupContents {
-            region: region.clone(),
-            domain,
-            region_key: region_key.copy(),
-        };
+        let backup = BackupContents { region: region.clone(), domain, region_key: region_key.copy() };
         wrap_for_operator(region, &backup.render(entropy), to, entropy)
     }
 
     /// Decrypts the result of [`Backup::export_wrapped`]. Returns `None` if the parts were not wrapped for `key` or are
     /// not a backup of `region`.
-    pub fn import_wrapped(
-        region: &Region,
-        key: &RegionKey,
-        parts: &[SealedMaterial],
-    ) -> Option<Self> {
+    pub fn import_wrapped(region: &Region, key: &RegionKey, parts: &[SealedMaterial]) -> Option<Self> {
         let text = unwrap_from_node(region, key, parts)?;
         let backup = BackupContents::parse(&text, &Unlock::default()).ok()?;
         (backup.region == *region).then_some(Self(backup))
@@ -163,9 +142,7 @@ impl Backup {
     pub fn open(path: &Path, unlock: &Unlock) -> Result<Self, KeyFileError> {
         let location = KeyFilePath::new(path, SecretKind::Backup);
         let backup = BackupContents::parse(&location.read()?, unlock);
-        backup
-            .map(Self)
-            .map_err(|error| location.contents_error(error))
+        backup.map(Self).map_err(|error| location.contents_error(error))
     }
 
     /// Returns what is required to unlock a backup file. See [`DomainKeyFile::protection`].
@@ -191,9 +168,7 @@ impl Backup {
     /// Returns the fingerprint of each domain key version in the backup.
     pub fn versions(&self) -> BTreeMap<u32, Fingerprint> {
         let versions = self.0.domain.versions.iter();
-        versions
-            .map(|(&version, secret)| (version, secret.fingerprint()))
-            .collect()
+        versions.map(|(&version, secret)| (version, secret.fingerprint())).collect()
     }
 
     /// Returns whether the backup is locked. Key files that are created from a locked backup are locked too.
@@ -210,11 +185,7 @@ impl Backup {
         unlock: &Unlock,
         entropy: Arc<dyn Entropy>,
     ) -> Result<RestoredKeyFiles, KeyFileError> {
-        let BackupContents {
-            domain,
-            region_key: key,
-            ..
-        } = &self.0;
+        let BackupContents { domain, region_key: key, .. } = &self.0;
         let mut restored = RestoredKeyFiles {
             created_domain_key: false,
             created_region_key: false,
@@ -241,9 +212,7 @@ impl Backup {
                     }
                 }
                 let existing = file_versions.into_keys();
-                restored.only_in_file = existing
-                    .filter(|version| !domain.versions.contains_key(version))
-                    .collect();
+                restored.only_in_file = existing.filter(|version| !domain.versions.contains_key(version)).collect();
             }
             Err(KeyFileError::Missing { .. }) => {
                 let location = KeyFilePath::new(domain_key, SecretKind::DomainKey);
@@ -261,10 +230,7 @@ impl Backup {
         }
         // If the domain key file is locked, the Region key file is encrypted too, under a key derived from the domain
         // key's token key, a secret that stays the same across rotations.
-        let sealing_key = domain
-            .lock
-            .as_ref()
-            .map(|_| region::derive_sealing_key(&domain.token_key));
+        let sealing_key = domain.lock.as_ref().map(|_| region::derive_sealing_key(&domain.token_key));
         match region::write_new(region_key, key, sealing_key.as_ref(), &*entropy) {
             Ok(()) => restored.created_region_key = true,
             Err(KeyFileError::Exists { .. }) => {}

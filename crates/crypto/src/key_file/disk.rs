@@ -68,11 +68,7 @@ impl KeyFilePath {
     }
 
     pub(super) fn unusable(&self, problem: &'static str) -> KeyFileError {
-        KeyFileError::Unusable {
-            kind: self.kind,
-            path: self.path.clone(),
-            problem,
-        }
+        KeyFileError::Unusable { kind: self.kind, path: self.path.clone(), problem }
     }
 
     /// Returns a function that converts the I/O error of `action` to a [`KeyFileError`].
@@ -81,12 +77,7 @@ impl KeyFilePath {
         move |source| match source.kind() {
             ErrorKind::NotFound => KeyFileError::Missing { kind, path },
             ErrorKind::AlreadyExists => KeyFileError::Exists { kind, path },
-            _ => KeyFileError::Io {
-                kind,
-                path,
-                action,
-                source,
-            },
+            _ => KeyFileError::Io { kind, path, action, source },
         }
     }
 
@@ -101,13 +92,8 @@ impl KeyFilePath {
         let mode = metadata.permissions().mode() & 0o777;
         let others_have_access = mode & 0o007 != 0;
         let group_has_access = mode & 0o070 != 0;
-        if others_have_access || (group_has_access && !self.directory_assigns_group(metadata.gid()))
-        {
-            return Err(KeyFileError::InsecurePermissions {
-                kind: self.kind,
-                path: self.path.clone(),
-                mode,
-            });
+        if others_have_access || (group_has_access && !self.directory_assigns_group(metadata.gid())) {
+            return Err(KeyFileError::InsecurePermissions { kind: self.kind, path: self.path.clone(), mode });
         }
         // Allocate once, so that no reallocation leaves a copy of the secret in memory. Wiping the buffer takes time,
         // and every node reads its key files each second, so it has the maximum size only if the file's is unknown.
@@ -116,9 +102,7 @@ impl KeyFilePath {
             _ => FILE_BYTES_MAX,
         };
         let mut bytes = Zeroizing::new(Vec::with_capacity(limit + 1));
-        file.take(limit as u64 + 1)
-            .read_to_end(&mut bytes)
-            .map_err(self.io_error("read"))?;
+        file.take(limit as u64 + 1).read_to_end(&mut bytes).map_err(self.io_error("read"))?;
         if bytes.len() > limit {
             return Err(self.unusable("the file is too large for a key file"));
         }
@@ -139,12 +123,8 @@ impl KeyFilePath {
         // The draft's name is random, because other processes may be creating the file at the same time.
         let suffix = format!("-{:016x}.draft", u64::from_be_bytes(random));
         let draft = hidden_sibling(&self.path, &suffix);
-        let cannot_write = |source| KeyFileError::Io {
-            kind: self.kind,
-            path: self.path.clone(),
-            action: "write",
-            source,
-        };
+        let cannot_write =
+            |source| KeyFileError::Io { kind: self.kind, path: self.path.clone(), action: "write", source };
         let result = write_new(&draft, text)
             .map_err(cannot_write)
             .and_then(|()| publish(&draft, &self.path).map_err(self.io_error("create")));
@@ -160,10 +140,7 @@ impl KeyFilePath {
 
     /// Returns the path of the marker file, or `None` if the key file does not exist.
     pub(super) fn marker_path(&self) -> Option<PathBuf> {
-        Some(hidden_sibling(
-            &fs::canonicalize(&self.path).ok()?,
-            MARKER_SUFFIX,
-        ))
+        Some(hidden_sibling(&fs::canonicalize(&self.path).ok()?, MARKER_SUFFIX))
     }
 
     /// Removes the marker that an earlier key file at this path left behind.
@@ -179,18 +156,13 @@ impl KeyFilePath {
     /// Takes the advisory file lock, and blocks while another process or thread holds it.
     pub(super) fn lock_for_update(&self) -> Result<KeyFileGuard<'_>, KeyFileError> {
         let file = fs::canonicalize(&self.path).map_err(self.io_error("find"))?;
-        Ok(KeyFileGuard {
-            key_file: self,
-            _lock: lock(&file).map_err(self.io_error("lock"))?,
-            canonical_path: file,
-        })
+        Ok(KeyFileGuard { key_file: self, _lock: lock(&file).map_err(self.io_error("lock"))?, canonical_path: file })
     }
 
     /// Erases the temporary files that a crash left behind. Call this only after the key file was read successfully.
     pub(super) fn remove_leftovers(&self) -> Result<(), KeyFileError> {
         let file = fs::canonicalize(&self.path).map_err(self.io_error("find"))?;
-        let found =
-            leftovers(&file).map_err(self.io_error("list leftover temporary files next to"))?;
+        let found = leftovers(&file).map_err(self.io_error("list leftover temporary files next to"))?;
         if found.is_empty() {
             return Ok(());
         }
@@ -201,15 +173,9 @@ impl KeyFilePath {
 impl KeyFileGuard<'_> {
     /// See [`KeyFilePath::remove_leftovers`].
     pub(super) fn remove_leftovers(&self) -> Result<(), KeyFileError> {
-        let wipe_all = || {
-            leftovers(&self.canonical_path)?
-                .iter()
-                .try_for_each(|leftover| wipe(leftover, &self.canonical_path))
-        };
-        wipe_all().map_err(
-            self.key_file
-                .io_error("remove leftover temporary files next to"),
-        )
+        let wipe_all =
+            || leftovers(&self.canonical_path)?.iter().try_for_each(|leftover| wipe(leftover, &self.canonical_path));
+        wipe_all().map_err(self.key_file.io_error("remove leftover temporary files next to"))
     }
 
     /// Atomically replaces the marker file.
@@ -234,9 +200,7 @@ impl KeyFileGuard<'_> {
         after_step: &mut dyn FnMut() -> io::Result<()>,
     ) -> Result<(), KeyFileError> {
         if text.len() > FILE_BYTES_MAX {
-            return Err(self
-                .key_file
-                .unusable("the file would exceed the maximum size of a key file"));
+            return Err(self.key_file.unusable("the file would exceed the maximum size of a key file"));
         }
         let file = &self.canonical_path;
         let (draft, old_file) = (hidden_sibling(file, ".draft"), hidden_sibling(file, ".old"));
@@ -294,11 +258,7 @@ fn publish(draft: &Path, path: &Path) -> io::Result<()> {
         Err(error) if is_hard_link_unsupported(&error) => {
             // Without hard links, the file lock excludes other processes that are creating the file.
             let _lock = lock(path)?;
-            if path.try_exists()? {
-                Err(ErrorKind::AlreadyExists.into())
-            } else {
-                fs::rename(draft, path)
-            }
+            if path.try_exists()? { Err(ErrorKind::AlreadyExists.into()) } else { fs::rename(draft, path) }
         }
         linked => linked,
     }
@@ -307,10 +267,7 @@ fn publish(draft: &Path, path: &Path) -> io::Result<()> {
 /// Returns whether the error means that the file system does not support hard links. FAT, some FUSE file systems and
 /// some network shares do not.
 fn is_hard_link_unsupported(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        ErrorKind::PermissionDenied | ErrorKind::Unsupported | ErrorKind::TooManyLinks
-    )
+    matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::Unsupported | ErrorKind::TooManyLinks)
 }
 
 fn link(from: &Path, to: &Path) -> io::Result<()> {
@@ -323,12 +280,8 @@ fn link(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Takes the advisory lock for the key file at this path, and blocks until it is available.
 fn lock(file: &Path) -> io::Result<File> {
-    let lock = OpenOptions::new()
-        .create(true)
-        .truncate(false)
-        .write(true)
-        .mode(0o600)
-        .open(hidden_sibling(file, ".lock"))?;
+    let lock =
+        OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(hidden_sibling(file, ".lock"))?;
     lock.lock().map(|()| lock)
 }
 
@@ -363,11 +316,7 @@ fn parent_dir(path: &Path) -> &Path {
 }
 
 fn write_new(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)?;
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     file.write_all(bytes)?;
     durability::sync(|| file.sync_all())
 }

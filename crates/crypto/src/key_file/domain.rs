@@ -24,10 +24,7 @@ use crate::keyring::{DomainKeyring, DomainSecret, Fingerprint};
 use crate::region_key::RegionKey;
 
 /// Generates a new domain key and writes it to a new file. Fails if the file exists.
-pub fn create_domain_key(
-    path: &Path,
-    entropy: &dyn Entropy,
-) -> Result<DomainKeyring, KeyFileError> {
+pub fn create_domain_key(path: &Path, entropy: &dyn Entropy) -> Result<DomainKeyring, KeyFileError> {
     let contents = KeyFileContents::with_first_version(DomainSecret::generate(entropy));
     let location = KeyFilePath::new(path, SecretKind::DomainKey);
     if !path.exists() {
@@ -55,10 +52,7 @@ impl DomainKeyContents {
             Err(ContentsError::Locked(_)) => None,
             Err(ContentsError::Corrupt(problem)) => return Err(problem),
         };
-        let ListedFingerprints {
-            fingerprint,
-            versions,
-        } = listed_fingerprints(bytes)?;
+        let ListedFingerprints { fingerprint, versions } = listed_fingerprints(bytes)?;
         let marker = marker.and_then(|marker| parse_marker(&String::from_utf8_lossy(marker)));
         if marker.is_some_and(|marker| marker.domain_key_fingerprint != fingerprint) {
             Err("the file contains a different domain key than the Region uses")
@@ -100,9 +94,7 @@ pub struct DomainKeyFile {
 
 impl fmt::Debug for DomainKeyFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("DomainKeyFile")
-            .field(&self.location)
-            .finish()
+        f.debug_tuple("DomainKeyFile").field(&self.location).finish()
     }
 }
 
@@ -157,20 +149,12 @@ impl DomainKeyFile {
 
     /// Adds a version, which is durable on return. Does nothing if the file already has this secret under that number.
     /// If it has a different secret, replaces it if `replace` is set, and fails otherwise.
-    pub fn put(
-        &self,
-        version: u32,
-        secret: &DomainSecret,
-        replace: bool,
-    ) -> Result<(), KeyFileError> {
+    pub fn put(&self, version: u32, secret: &DomainSecret, replace: bool) -> Result<(), KeyFileError> {
         let (guard, mut contents) = self.begin_update()?;
         let old = match contents.versions.get(&version) {
             Some(existing) if secrets_equal(existing, secret) => return Ok(()),
             Some(_) if !replace => {
-                return Err(KeyFileError::VersionConflict {
-                    path: self.location.path.clone(),
-                    version,
-                });
+                return Err(KeyFileError::VersionConflict { path: self.location.path.clone(), version });
             }
             Some(_) => OldContents::Wipe,
             None => OldContents::Discard,
@@ -181,11 +165,7 @@ impl DomainKeyFile {
 
     /// Returns a version, and generates it first if the file lacks it. Nodes that share the file all get the same
     /// secret.
-    pub fn get_or_generate(
-        &self,
-        version: u32,
-        entropy: &dyn Entropy,
-    ) -> Result<DomainSecret, KeyFileError> {
+    pub fn get_or_generate(&self, version: u32, entropy: &dyn Entropy) -> Result<DomainSecret, KeyFileError> {
         let (guard, mut contents) = self.begin_update()?;
         if let Some(secret) = contents.versions.remove(&version) {
             return Ok(secret);
@@ -221,9 +201,7 @@ impl DomainKeyFile {
 
     /// Returns the state of the key files when this node last read them.
     pub(super) fn last_seen(&self) -> MutexGuard<'_, LastSeenFiles> {
-        self.last_seen
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.last_seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Encrypts the domain key file and the Region key file, replacing any previous lock. The old files are overwritten
@@ -279,9 +257,7 @@ impl DomainKeyFile {
         if fingerprint == self.fingerprint {
             Ok(())
         } else {
-            Err(KeyFileError::DifferentDomainKey {
-                path: self.location.path.clone(),
-            })
+            Err(KeyFileError::DifferentDomainKey { path: self.location.path.clone() })
         }
     }
 
@@ -308,9 +284,7 @@ impl DomainKeyFile {
 }
 
 /// Infers a file's protection from the result of opening it without a passphrase or shares.
-pub(super) fn protection_from(
-    open_result: Result<(), KeyFileError>,
-) -> Result<KeyFileProtection, KeyFileError> {
+pub(super) fn protection_from(open_result: Result<(), KeyFileError>) -> Result<KeyFileProtection, KeyFileError> {
     match open_result {
         Ok(()) => Ok(KeyFileProtection::Unprotected),
         Err(KeyFileError::Locked { why, .. }) => Ok(match why {
@@ -322,8 +296,7 @@ pub(super) fn protection_from(
 }
 
 fn read(location: &KeyFilePath, unlock: &Unlock) -> Result<KeyFileContents, KeyFileError> {
-    KeyFileContents::parse(&location.read()?, unlock)
-        .map_err(|error| location.contents_error(error))
+    KeyFileContents::parse(&location.read()?, unlock).map_err(|error| location.contents_error(error))
 }
 
 impl KeyFilePath {
@@ -331,11 +304,7 @@ impl KeyFilePath {
     pub(super) fn contents_error(&self, error: ContentsError) -> KeyFileError {
         match error {
             ContentsError::Corrupt(problem) => self.unusable(problem),
-            ContentsError::Locked(why) => KeyFileError::Locked {
-                kind: self.kind,
-                path: self.path.clone(),
-                why,
-            },
+            ContentsError::Locked(why) => KeyFileError::Locked { kind: self.kind, path: self.path.clone(), why },
         }
     }
 }
@@ -346,20 +315,11 @@ impl DomainKeyStore for DomainKeyFile {
         Ok(self.get(version)?)
     }
 
-    fn put(
-        &self,
-        version: u32,
-        secret: &DomainSecret,
-        replace: bool,
-    ) -> Result<(), DomainKeyStoreError> {
+    fn put(&self, version: u32, secret: &DomainSecret, replace: bool) -> Result<(), DomainKeyStoreError> {
         Ok(self.put(version, secret, replace)?)
     }
 
-    fn get_or_generate(
-        &self,
-        version: u32,
-        entropy: &dyn Entropy,
-    ) -> Result<DomainSecret, DomainKeyStoreError> {
+    fn get_or_generate(&self, version: u32, entropy: &dyn Entropy) -> Result<DomainSecret, DomainKeyStoreError> {
         Ok(self.get_or_generate(version, entropy)?)
     }
 
@@ -385,16 +345,8 @@ impl DomainKeyStore for DomainKeyFile {
     }
 
     fn files(&self) -> Vec<PathBuf> {
-        let region_key = self
-            .last_seen()
-            .region_key
-            .as_ref()
-            .map(|(path, _)| path.clone());
-        let files = [
-            Some(self.location.path.clone()),
-            self.location.marker_path(),
-            region_key,
-        ];
+        let region_key = self.last_seen().region_key.as_ref().map(|(path, _)| path.clone());
+        let files = [Some(self.location.path.clone()), self.location.marker_path(), region_key];
         files.into_iter().flatten().collect()
     }
 }

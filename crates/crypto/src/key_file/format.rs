@@ -37,9 +37,7 @@ use zeroize::Zeroizing;
 use super::error::SecretKind;
 use super::lock::{FileLock, Lock, LockKey, LockMethod, SEALED_BYTES};
 use super::unlock::{Unlock, UnlockFailure};
-use crate::keyring::{
-    DOMAIN_KEY_BYTES, DomainKeyring, DomainSecret, FIRST_DOMAIN_KEY_VERSION, Fingerprint,
-};
+use crate::keyring::{DOMAIN_KEY_BYTES, DomainKeyring, DomainSecret, FIRST_DOMAIN_KEY_VERSION, Fingerprint};
 use crate::region_key::RegionKey;
 
 // The first words of the lines that hold secrets.
@@ -107,11 +105,7 @@ impl<'t> BodyParser<'t> {
         let region = field(lines.peek().copied(), "region");
         let region: Option<Region> = match region {
             None => None,
-            Some(region) => Some(
-                region
-                    .parse()
-                    .map_err(|_| "the Region name in the file is corrupt")?,
-            ),
+            Some(region) => Some(region.parse().map_err(|_| "the Region name in the file is corrupt")?),
         };
         if region.is_some() {
             lines.next();
@@ -121,37 +115,21 @@ impl<'t> BodyParser<'t> {
             Some(lock) => {
                 lines.next();
                 let lock = Lock::parse(lock)?;
-                let region = region
-                    .clone()
-                    .ok_or("the Region name in the file is missing")?;
+                let region = region.clone().ok_or("the Region name in the file is missing")?;
                 // A candidate lock key is correct if it decrypts the first secret, the token key.
                 let token_key = field(lines.peek().copied(), TOKENS).and_then(decode_base64);
-                let file_lock_with = |key| FileLock {
-                    lock,
-                    key,
-                    region: region.clone(),
-                    fingerprint,
-                };
+                let file_lock_with = |key| FileLock { lock, key, region: region.clone(), fingerprint };
                 // If the token line is malformed, accept any key here, so that the error blames the file and not the
                 // passphrase.
                 let is_correct_key = |key: &LockKey| {
                     let lock = file_lock_with(key.copy());
-                    token_key
-                        .as_ref()
-                        .is_none_or(|sealed| lock.open(TOKENS, sealed).is_some())
+                    token_key.as_ref().is_none_or(|sealed| lock.open(TOKENS, sealed).is_some())
                 };
-                let key = unlock
-                    .key_for(&lock, fingerprint, is_correct_key)
-                    .map_err(ContentsError::Locked)?;
+                let key = unlock.key_for(&lock, fingerprint, is_correct_key).map_err(ContentsError::Locked)?;
                 Some(file_lock_with(key))
             }
         };
-        Ok(Self {
-            fingerprint,
-            region,
-            lock,
-            lines,
-        })
+        Ok(Self { fingerprint, region, lock, lines })
     }
 
     /// Decodes a secret, and decrypts it if the file is locked. `label` is the start of the secret's line.
@@ -164,26 +142,19 @@ impl<'t> BodyParser<'t> {
 
     /// Parses the `tokens` line. It holds the first secret, so a wrong lock key is detected here.
     fn parse_token_key(&mut self) -> Result<Secret, ContentsError> {
-        let encoded =
-            field(self.lines.next(), TOKENS).ok_or("the token key in the file is missing")?;
+        let encoded = field(self.lines.next(), TOKENS).ok_or("the token key in the file is missing")?;
         let lock_method = self.lock.as_ref().map(|lock| lock.lock.method);
-        self.decode_secret(TOKENS, encoded)
-            .ok_or(match lock_method {
-                None => ContentsError::Corrupt("the token key in the file is corrupt"),
-                // The checksum is valid, so the lock key must be wrong.
-                Some(LockMethod::Passphrase(_)) => {
-                    ContentsError::Locked(UnlockFailure::WrongPassphrase)
-                }
-                Some(LockMethod::Shares { .. }) => {
-                    ContentsError::Locked(UnlockFailure::ForgedShares)
-                }
-            })
+        self.decode_secret(TOKENS, encoded).ok_or(match lock_method {
+            None => ContentsError::Corrupt("the token key in the file is corrupt"),
+            // The checksum is valid, so the lock key must be wrong.
+            Some(LockMethod::Passphrase(_)) => ContentsError::Locked(UnlockFailure::WrongPassphrase),
+            Some(LockMethod::Shares { .. }) => ContentsError::Locked(UnlockFailure::ForgedShares),
+        })
     }
 
     fn parse_region_key(&mut self) -> Result<RegionKey, ContentsError> {
         const CORRUPT: &str = "the Region key in the file is corrupt";
-        let line =
-            field(self.lines.next(), REGION_KEY).ok_or("the Region key in the file is missing")?;
+        let line = field(self.lines.next(), REGION_KEY).ok_or("the Region key in the file is missing")?;
         let (public, encoded) = line.split_once(' ').ok_or(CORRUPT)?;
         let secret = self.decode_secret(&format!("{REGION_KEY} {public}"), encoded);
         let key = RegionKey::from_bytes(&*secret.ok_or(CORRUPT)?);
@@ -201,11 +172,7 @@ impl<'t> BodyParser<'t> {
         let version = version.ok_or(corrupt)?;
         let secret = self.decode_secret(&format!("{VERSION} {head}"), encoded);
         let secret = DomainSecret::from_bytes(secret.ok_or(CORRUPT_KEY)?);
-        if fingerprint.parse() == Ok(secret.fingerprint()) {
-            Ok((version, secret))
-        } else {
-            Err(KEY_MISMATCH)
-        }
+        if fingerprint.parse() == Ok(secret.fingerprint()) { Ok((version, secret)) } else { Err(KEY_MISMATCH) }
     }
 
     /// Parses the remaining lines, which must all be versions.
@@ -214,9 +181,7 @@ impl<'t> BodyParser<'t> {
         while let Some(line) = self.lines.next() {
             let (version, secret) = self.parse_version(line)?;
             if versions.insert(version, secret).is_some() {
-                return Err(ContentsError::Corrupt(
-                    "the file has two key versions with the same number",
-                ));
+                return Err(ContentsError::Corrupt("the file has two key versions with the same number"));
             }
         }
         let fingerprint = self.fingerprint;
@@ -225,16 +190,10 @@ impl<'t> BodyParser<'t> {
             Some((&FIRST_DOMAIN_KEY_VERSION, first))
                 if first.fingerprint() != fingerprint || first.derive_token_key() != token_key =>
             {
-                let problem =
-                    "the first key version in the file does not match the file's fingerprint";
+                let problem = "the first key version in the file does not match the file's fingerprint";
                 Err(ContentsError::Corrupt(problem))
             }
-            Some(_) => Ok(KeyFileContents {
-                fingerprint,
-                token_key,
-                versions,
-                lock: self.lock,
-            }),
+            Some(_) => Ok(KeyFileContents { fingerprint, token_key, versions, lock: self.lock }),
         }
     }
 }
@@ -271,11 +230,7 @@ impl KeyFileContents {
         let secret = field(lines.next(), "key").ok_or(MISSING_KEY)?;
         let secret = decode_base64(secret).ok_or(CORRUPT_KEY)?;
         let contents = Self::with_first_version(DomainSecret::from_bytes(secret));
-        if contents.fingerprint == fingerprint {
-            Ok(contents)
-        } else {
-            Err(KEY_MISMATCH)
-        }
+        if contents.fingerprint == fingerprint { Ok(contents) } else { Err(KEY_MISMATCH) }
     }
 
     /// Returns the file's text.
@@ -355,10 +310,7 @@ pub(super) fn listed_fingerprints(bytes: &[u8]) -> Result<ListedFingerprints, &'
         "2" => verify_checksum(text)?.lines().filter_map(version).collect(),
         _ => return Err(UNSUPPORTED_FORMAT),
     };
-    Ok(ListedFingerprints {
-        fingerprint,
-        versions,
-    })
+    Ok(ListedFingerprints { fingerprint, versions })
 }
 
 impl BackupContents {
@@ -371,25 +323,16 @@ impl BackupContents {
             None => return Err(ContentsError::Corrupt(MISSING_HEADER)),
         }
         let mut body = BodyParser::parse(text, unlock)?;
-        let region = body
-            .region
-            .clone()
-            .ok_or("the Region name in the file is missing")?;
+        let region = body.region.clone().ok_or("the Region name in the file is missing")?;
         let token_key = body.parse_token_key()?;
-        Ok(Self {
-            region,
-            region_key: body.parse_region_key()?,
-            domain: body.finish(token_key)?,
-        })
+        Ok(Self { region, region_key: body.parse_region_key()?, domain: body.finish(token_key)? })
     }
 
     /// Returns the backup's text.
     pub(super) fn render(&self, entropy: &dyn Entropy) -> Zeroizing<Vec<u8>> {
         let mut text = KeyFileWriter::new(SecretKind::Backup.header_prefix());
         let (fingerprint, region, domain) = (self.domain.fingerprint, &self.region, &self.domain);
-        text.append(format_args!(
-            "1\nfingerprint {fingerprint}\nregion {region}\n"
-        ));
+        text.append(format_args!("1\nfingerprint {fingerprint}\nregion {region}\n"));
         if let Some(lock) = &domain.lock {
             text.append(format_args!("lock {}\n", lock.lock));
         }
@@ -413,17 +356,14 @@ impl KeyFileWriter {
     }
 
     pub(super) fn append(&mut self, text: std::fmt::Arguments<'_>) {
-        self.0
-            .write_fmt(text)
-            .expect("writing to a Vec cannot fail");
+        self.0.write_fmt(text).expect("writing to a Vec cannot fail");
     }
 
     /// Appends a secret in base64, and ends the line.
     pub(super) fn append_secret(&mut self, secret: &[u8]) {
         let mut encoded = Zeroizing::new([0; SEALED_BYTES.div_ceil(3) * 4]);
-        let length = STANDARD
-            .encode_slice(secret, encoded.as_mut_slice())
-            .expect("the buffer has room for the whole encoding");
+        let length =
+            STANDARD.encode_slice(secret, encoded.as_mut_slice()).expect("the buffer has room for the whole encoding");
         self.0.extend_from_slice(&encoded[..length]);
         self.0.push(b'\n');
     }
@@ -453,18 +393,14 @@ pub(super) fn field<'t>(line: Option<&'t str>, name: &str) -> Option<&'t str> {
 }
 
 fn parse_fingerprint(line: Option<&str>) -> Result<Fingerprint, &'static str> {
-    field(line, "fingerprint")
-        .and_then(|value| value.parse().ok())
-        .ok_or("the key fingerprint in the file is corrupt")
+    field(line, "fingerprint").and_then(|value| value.parse().ok()).ok_or("the key fingerprint in the file is corrupt")
 }
 
 /// Decodes a plaintext or encrypted secret of exactly `N` bytes from base64.
 pub(super) fn decode_base64<const N: usize>(encoded: &str) -> Option<Zeroizing<[u8; N]>> {
     // The decoder requires a buffer of its estimated output size, which is rounded up.
     let mut decoded = Zeroizing::new([0; SEALED_BYTES.div_ceil(3) * 3]);
-    let length = STANDARD
-        .decode_slice(encoded, decoded.as_mut_slice())
-        .ok()?;
+    let length = STANDARD.decode_slice(encoded, decoded.as_mut_slice()).ok()?;
     let mut secret = Zeroizing::new([0; N]);
     if length != N {
         return None;

@@ -63,12 +63,7 @@ impl Argon2Params {
     pub(super) fn new(entropy: &dyn Entropy) -> Self {
         let mut salt = [0; SALT_BYTES];
         entropy.fill(&mut salt);
-        Self {
-            memory_kib: 64 << 10,
-            passes: 3,
-            lanes: 1,
-            salt,
-        }
+        Self { memory_kib: 64 << 10, passes: 3, lanes: 1, salt }
     }
 
     /// The highest memory (KiB), passes and lanes that a file may specify. Keyrum never writes higher values, and they
@@ -76,23 +71,13 @@ impl Argon2Params {
     const COSTS_MAX: (u32, u32, u32) = (256 << 10, 16, 8);
 
     fn derive_key(&self, passphrase: &str) -> Option<LockKey> {
-        let Self {
-            memory_kib,
-            passes,
-            lanes,
-            salt,
-        } = *self;
+        let Self { memory_kib, passes, lanes, salt } = *self;
         let length = Some(LOCK_KEY_BYTES);
         let params = Params::new(memory_kib, passes, lanes, length).ok()?;
         let mut memory = Zeroizing::new(vec![Block::default(); params.block_count()]);
         let mut key = Zeroizing::new([0; LOCK_KEY_BYTES]);
         Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
-            .hash_password_into_with_memory(
-                passphrase.as_bytes(),
-                &salt,
-                key.as_mut_slice(),
-                memory.as_mut_slice(),
-            )
+            .hash_password_into_with_memory(passphrase.as_bytes(), &salt, key.as_mut_slice(), memory.as_mut_slice())
             .ok()?;
         Some(LockKey(key))
     }
@@ -120,12 +105,7 @@ impl fmt::Display for Lock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.method {
             LockMethod::Passphrase(argon2) => {
-                let Argon2Params {
-                    memory_kib,
-                    passes,
-                    lanes,
-                    salt,
-                } = argon2;
+                let Argon2Params { memory_kib, passes, lanes, salt } = argon2;
                 let salt = u128::from_be_bytes(*salt);
                 let cost = format_args!("{memory_kib} {passes} {lanes} {salt:032x}").to_string();
                 write!(f, "{} passphrase argon2id {cost}", self.id)
@@ -140,37 +120,23 @@ impl Lock {
     pub(super) fn for_passphrase(entropy: &dyn Entropy) -> Self {
         let mut id = [0; 8];
         entropy.fill(&mut id);
-        Self {
-            id: LockId(u64::from_be_bytes(id)),
-            method: LockMethod::Passphrase(Argon2Params::new(entropy)),
-        }
+        Self { id: LockId(u64::from_be_bytes(id)), method: LockMethod::Passphrase(Argon2Params::new(entropy)) }
     }
 
     /// Parses the value of a file's `lock` line. Accepts only the exact text that `Display` writes, and rejects
     /// excessive Argon2 costs.
     pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
-        const CORRUPT: &str =
-            "the file's lock parameters (its passphrase or key share settings) are corrupt";
+        const CORRUPT: &str = "the file's lock parameters (its passphrase or key share settings) are corrupt";
         let parts: Vec<&str> = text.split(' ').collect();
         let id = |text| u64::from_str_radix(text, 16).map(LockId);
         let lock = match parts[..] {
-            [
-                lock_id,
-                "passphrase",
-                "argon2id",
-                memory_kib,
-                passes,
-                lanes,
-                salt,
-            ] => Self {
+            [lock_id, "passphrase", "argon2id", memory_kib, passes, lanes, salt] => Self {
                 id: id(lock_id).map_err(|_| CORRUPT)?,
                 method: LockMethod::Passphrase(Argon2Params {
                     memory_kib: memory_kib.parse().map_err(|_| CORRUPT)?,
                     passes: passes.parse().map_err(|_| CORRUPT)?,
                     lanes: lanes.parse().map_err(|_| CORRUPT)?,
-                    salt: u128::from_str_radix(salt, 16)
-                        .map_err(|_| CORRUPT)?
-                        .to_be_bytes(),
+                    salt: u128::from_str_radix(salt, 16).map_err(|_| CORRUPT)?.to_be_bytes(),
                 }),
             },
             [lock_id, "shares", needed, of] => Self {
@@ -215,11 +181,7 @@ impl LockKey {
 
     /// Returns the cipher of one secret, whose key is derived from the lock key and `salt`.
     pub(super) fn cipher(&self, salt: &[u8]) -> ring::aead::LessSafeKey {
-        let key: Zeroizing<[u8; 32]> = derive(
-            &prf_key(self.0.as_slice()),
-            "keyrum key file sealing 1",
-            &[salt],
-        );
+        let key: Zeroizing<[u8; 32]> = derive(&prf_key(self.0.as_slice()), "keyrum key file sealing 1", &[salt]);
         aes_256_gcm(key.as_slice())
     }
 
@@ -248,10 +210,8 @@ impl LockKey {
         let mut buffer = Zeroizing::new([0; SEALED_BYTES - SECRET_AT]);
         buffer.copy_from_slice(&sealed[SECRET_AT..]);
         let nonce = gcm_nonce(&sealed[NONCE_AT..SECRET_AT]);
-        let opened = self
-            .cipher(&sealed[..NONCE_AT])
-            .open_in_place(nonce, Aad::from(label), buffer.as_mut_slice())
-            .ok()?;
+        let opened =
+            self.cipher(&sealed[..NONCE_AT]).open_in_place(nonce, Aad::from(label), buffer.as_mut_slice()).ok()?;
         let mut secret = Zeroizing::new([0; DOMAIN_KEY_BYTES]);
         secret.copy_from_slice(opened);
         Some(secret)
@@ -274,9 +234,7 @@ pub enum InvalidLock {
     #[error("the passphrase starts or ends with whitespace: remove the whitespace")]
     SurroundingWhitespace,
     /// The passphrase contains an invisible character.
-    #[error(
-        "the passphrase contains an invisible character, such as a zero-width space: remove that character"
-    )]
+    #[error("the passphrase contains an invisible character, such as a zero-width space: remove that character")]
     InvisibleCharacter,
     /// The number of required shares is below 2 or above the total.
     #[error(
@@ -296,12 +254,7 @@ pub struct FileLock {
 
 impl FileLock {
     pub(super) fn copy(&self) -> Self {
-        Self {
-            lock: self.lock,
-            key: self.key.copy(),
-            region: self.region.clone(),
-            fingerprint: self.fingerprint,
-        }
+        Self { lock: self.lock, key: self.key.copy(), region: self.region.clone(), fingerprint: self.fingerprint }
     }
 
     /// Returns the associated data for the secret on the line that starts with `label`.
@@ -324,22 +277,11 @@ impl FileLock {
     }
 
     /// Creates a lock with a random ID, for the Region's domain key that has this `fingerprint`.
-    fn new(
-        method: LockMethod,
-        key: LockKey,
-        region: &Region,
-        fingerprint: Fingerprint,
-        entropy: &dyn Entropy,
-    ) -> Self {
+    fn new(method: LockMethod, key: LockKey, region: &Region, fingerprint: Fingerprint, entropy: &dyn Entropy) -> Self {
         let mut id = [0; 8];
         entropy.fill(&mut id);
         let id = LockId(u64::from_be_bytes(id));
-        Self {
-            lock: Lock { id, method },
-            key,
-            region: region.clone(),
-            fingerprint,
-        }
+        Self { lock: Lock { id, method }, key, region: region.clone(), fingerprint }
     }
 
     /// Creates a passphrase lock for a Region's domain key. This takes about 100 ms and 64 MiB of memory.
@@ -350,12 +292,7 @@ impl FileLock {
         entropy: &dyn Entropy,
     ) -> Result<Self, InvalidLock> {
         let normalized = check_passphrase(passphrase)?;
-        Ok(Self::with_raw_passphrase(
-            &normalized,
-            region,
-            fingerprint,
-            entropy,
-        ))
+        Ok(Self::with_raw_passphrase(&normalized, region, fingerprint, entropy))
     }
 
     /// Creates a passphrase lock from exactly this text, without validating or normalizing it.
@@ -367,8 +304,7 @@ impl FileLock {
     ) -> Self {
         let argon2 = Argon2Params::new(entropy);
         let key = argon2.derive_key(text);
-        let key =
-            key.expect("the default Argon2 parameters are valid for any passphrase of this size");
+        let key = key.expect("the default Argon2 parameters are valid for any passphrase of this size");
         let method = LockMethod::Passphrase(argon2);
         Self::new(method, key, region, fingerprint, entropy)
     }

@@ -54,8 +54,7 @@ impl ParcelCode {
         };
         let code: Zeroizing<String> = Zeroizing::new(letters.map(normalize).collect());
         let is_in_alphabet = |byte: &u8| ALPHABET.contains(byte);
-        (code.len() == CODE_LETTERS && code.as_bytes().iter().all(is_in_alphabet))
-            .then_some(Self(code))
+        (code.len() == CODE_LETTERS && code.as_bytes().iter().all(is_in_alphabet)).then_some(Self(code))
     }
 
     /// Formats the code for display, in groups separated by hyphens.
@@ -82,15 +81,10 @@ impl Parcel {
     /// Encrypts `content` under a new code, and returns the file's text and the code. The description `about` must be a
     /// single line.
     pub fn seal(about: &str, content: &[u8], entropy: &dyn Entropy) -> (String, ParcelCode) {
-        assert!(
-            !about.contains('\n'),
-            "the description contains a line break"
-        );
+        assert!(!about.contains('\n'), "the description contains a line break");
         let code = ParcelCode::generate(entropy);
         let lock = Lock::for_passphrase(entropy);
-        let key = lock
-            .derive_key(&code.0)
-            .expect("the default Argon2 parameters are valid");
+        let key = lock.derive_key(&code.0).expect("the default Argon2 parameters are valid");
         // The encrypted value starts with a random salt and nonce.
         let mut sealed = vec![0; SECRET_AT];
         entropy.fill(&mut sealed);
@@ -119,8 +113,7 @@ impl Parcel {
         if lines.next() != Some(FIRST_LINE) {
             return Err("the encrypted file was written by another version of Keyrum");
         }
-        let mut next =
-            |name| field(lines.next(), name).ok_or("a line of the encrypted file is missing");
+        let mut next = |name| field(lines.next(), name).ok_or("a line of the encrypted file is missing");
         let about = next("about")?.to_owned();
         let lock = Lock::parse(next("lock")?)?;
         let sealed = STANDARD.decode(next("sealed")?);
@@ -128,11 +121,7 @@ impl Parcel {
         if sealed.len() < SECRET_AT {
             return Err("the file's encrypted content is truncated");
         }
-        Ok(Self {
-            about,
-            lock,
-            sealed,
-        })
+        Ok(Self { about, lock, sealed })
     }
 
     /// Returns the sender's description. It is not authenticated until the parcel has been opened.
@@ -147,10 +136,7 @@ impl Parcel {
         let (salt, nonce) = head.split_at(NONCE_AT);
         let mut content = Zeroizing::new(sealed.to_vec());
         let aad = Aad::from(associated_data(&self.about, &self.lock));
-        let opened = key
-            .cipher(salt)
-            .open_in_place(gcm_nonce(nonce), aad, &mut content)
-            .ok()?;
+        let opened = key.cipher(salt).open_in_place(gcm_nonce(nonce), aad, &mut content).ok()?;
         let length = opened.len();
         content.truncate(length);
         Some(content)
@@ -176,10 +162,7 @@ mod tests {
         let parcel = Parcel::parse(text.as_bytes()).ok().unwrap();
         assert_eq!(parcel.about(), "for b");
         // The code works in lower case, with spaces for hyphens, and with the letter l for the digit 1.
-        let typed = format!(
-            " {} ",
-            code.to_display_string().to_lowercase().replace('-', " ")
-        );
+        let typed = format!(" {} ", code.to_display_string().to_lowercase().replace('-', " "));
         let typed = ParcelCode::parse(&typed.replace('1', "l")).unwrap();
         assert_eq!(**parcel.open(&typed).unwrap(), *b"content");
         assert_eq!(code.to_display_string().len(), CODE_LETTERS + 3);
@@ -193,10 +176,7 @@ mod tests {
         // A changed description fails the checksum. With a recomputed checksum, it fails decryption.
         let changed = text.replace("for b", "for c");
         let parse_error = Parcel::parse(changed.as_bytes()).err();
-        assert_eq!(
-            parse_error,
-            Some("the file is corrupt: its checksum does not match")
-        );
+        assert_eq!(parse_error, Some("the file is corrupt: its checksum does not match"));
         let lines = &changed[..changed.rfind("check").unwrap()];
         let forged = format!("{lines}check {}\n", checksum_hex(lines.as_bytes()));
         let forged = Parcel::parse(forged.as_bytes()).ok().unwrap();

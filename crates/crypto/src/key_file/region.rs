@@ -15,8 +15,8 @@ use zeroize::Zeroizing;
 use super::disk::{KeyFilePath, OldContents};
 use super::error::{KeyFileError, SecretKind};
 use super::format::{
-    CORRUPT_KEY, ContentsError, KEY_MISMATCH, KeyFileWriter, MISSING_HEADER, MISSING_KEY, Secret,
-    UNSUPPORTED_FORMAT, decode_base64, decode_text, field, format_of,
+    CORRUPT_KEY, ContentsError, KEY_MISMATCH, KeyFileWriter, MISSING_HEADER, MISSING_KEY, Secret, UNSUPPORTED_FORMAT,
+    decode_base64, decode_text, field, format_of,
 };
 use super::lock::LockKey;
 use super::unlock::UnlockFailure;
@@ -33,9 +33,7 @@ const _: () = assert!(DOMAIN_KEY_BYTES == REGION_KEY_BYTES);
 /// not exist.
 pub fn load_region_key(path: &Path) -> Result<RegionKey, KeyFileError> {
     let location = KeyFilePath::new(path, SecretKind::RegionKey);
-    read(&location, || {
-        Err(location.contents_error(ContentsError::Locked(UnlockFailure::NeedsDomainKey)))
-    })
+    read(&location, || Err(location.contents_error(ContentsError::Locked(UnlockFailure::NeedsDomainKey))))
 }
 
 /// Returns the public key in a Region key file, without unlocking the file.
@@ -66,11 +64,7 @@ pub fn create_region_key(path: &Path, entropy: &dyn Entropy) -> Result<RegionKey
 
 /// Derives the key that encrypts the Region key file while the domain key file is locked.
 pub(super) fn derive_sealing_key(token_key: &Secret) -> LockKey {
-    let key = derive(
-        &prf_key(token_key.as_slice()),
-        "keyrum Region key file 1",
-        &[],
-    );
+    let key = derive(&prf_key(token_key.as_slice()), "keyrum Region key file 1", &[]);
     LockKey(key)
 }
 
@@ -145,11 +139,7 @@ pub(super) fn rewrite(
     guard.replace(&render(&key, sealing_key, entropy), old)
 }
 
-fn render(
-    key: &RegionKey,
-    sealing_key: Option<&LockKey>,
-    entropy: &dyn Entropy,
-) -> Zeroizing<Vec<u8>> {
+fn render(key: &RegionKey, sealing_key: Option<&LockKey>, entropy: &dyn Entropy) -> Zeroizing<Vec<u8>> {
     let mut text = KeyFileWriter::new(SecretKind::RegionKey.header_prefix());
     let public = key.public().to_string();
     match sealing_key {
@@ -159,11 +149,7 @@ fn render(
         }
         Some(sealing_key) => {
             text.append(format_args!("2\npublic {public}\nkey "));
-            text.append_secret(&sealing_key.seal(
-                &associated_data(&public),
-                &key.expose(),
-                entropy,
-            ));
+            text.append_secret(&sealing_key.seal(&associated_data(&public), &key.expose(), entropy));
         }
     }
     text.0
@@ -173,18 +159,16 @@ fn associated_data(public: &str) -> String {
     format!("keyrum Region key\n{public}")
 }
 
-fn parse(
-    text: &str,
-    sealing_key: Option<&LockKey>,
-) -> Result<(RegionPublicKey, Secret), &'static str> {
+fn parse(text: &str, sealing_key: Option<&LockKey>) -> Result<(RegionPublicKey, Secret), &'static str> {
     let mut lines = text.lines().skip(1);
     let public_text = field(lines.next(), "public").unwrap_or_default();
     let public: RegionPublicKey = public_text.parse().map_err(|_| CORRUPT_PUBLIC_KEY)?;
     let secret = field(lines.next(), "key").ok_or(MISSING_KEY)?;
     let secret: Option<Secret> = match sealing_key {
         None => decode_base64(secret),
-        Some(sealing_key) => decode_base64(secret)
-            .and_then(|sealed| sealing_key.open(&associated_data(public_text), &sealed)),
+        Some(sealing_key) => {
+            decode_base64(secret).and_then(|sealed| sealing_key.open(&associated_data(public_text), &sealed))
+        }
     };
     Ok((public, secret.ok_or(CORRUPT_KEY)?))
 }

@@ -44,26 +44,15 @@ impl From<KeyFileError> for KeysNotPersisted {
             KeyFileError::Missing { kind, path } => {
                 format!("the {kind} file {} is missing", path.display())
             }
-            KeyFileError::Unusable {
-                kind,
-                path,
-                problem,
-            } => format!(
-                "the {kind} file {} cannot be used: {problem}",
-                path.display()
-            ),
+            KeyFileError::Unusable { kind, path, problem } => {
+                format!("the {kind} file {} cannot be used: {problem}", path.display())
+            }
             KeyFileError::DifferentDomainKey { path } => {
-                format!(
-                    "the domain key file {} contains a different domain key",
-                    path.display()
-                )
+                format!("the domain key file {} contains a different domain key", path.display())
             }
             other => other.to_string(),
         };
-        Self {
-            reason,
-            in_memory_only: !matches!(error, KeyFileError::InsecurePermissions { .. }),
-        }
+        Self { reason, in_memory_only: !matches!(error, KeyFileError::InsecurePermissions { .. }) }
     }
 }
 
@@ -83,15 +72,12 @@ pub(super) struct LastSeenFiles {
 /// file.
 pub fn missing_active_version(domain_key: &Path) -> Result<Option<u32>, KeyFileError> {
     let location = KeyFilePath::new(domain_key, SecretKind::DomainKey);
-    let in_file =
-        listed_fingerprints(&location.read()?).map_err(|problem| location.unusable(problem))?;
+    let in_file = listed_fingerprints(&location.read()?).map_err(|problem| location.unusable(problem))?;
     let Some(marker) = location.read_marker().and_then(|text| parse_marker(&text)) else {
         return Ok(None);
     };
     if marker.domain_key_fingerprint != in_file.fingerprint {
-        return Err(KeyFileError::DifferentDomainKey {
-            path: location.path,
-        });
+        return Err(KeyFileError::DifferentDomainKey { path: location.path });
     }
     let is_missing = in_file.versions.get(&marker.version) != Some(&marker.version_fingerprint);
     Ok(is_missing.then_some(marker.version))
@@ -100,8 +86,7 @@ pub fn missing_active_version(domain_key: &Path) -> Result<Option<u32>, KeyFileE
 /// Returns the fingerprint of the domain key in a file, without unlocking the file.
 pub fn read_domain_key_fingerprint(path: &Path) -> Result<Fingerprint, KeyFileError> {
     let location = KeyFilePath::new(path, SecretKind::DomainKey);
-    let in_file =
-        listed_fingerprints(&location.read()?).map_err(|problem| location.unusable(problem))?;
+    let in_file = listed_fingerprints(&location.read()?).map_err(|problem| location.unusable(problem))?;
     Ok(in_file.fingerprint)
 }
 
@@ -159,26 +144,16 @@ impl DomainKeyFile {
     }
 
     /// Adds the versions that the file lacks, and returns whether it wrote any.
-    fn add_missing_versions(
-        &self,
-        keyring: &DomainKeyring,
-        versions: &BTreeSet<u32>,
-    ) -> Result<bool, KeyFileError> {
+    fn add_missing_versions(&self, keyring: &DomainKeyring, versions: &BTreeSet<u32>) -> Result<bool, KeyFileError> {
         let (guard, mut contents) = self.begin_update()?;
         // Another node that shares the file may have added them already.
         let missing = missing_versions(&contents, keyring, versions);
         if missing.is_empty() {
             return Ok(false);
         }
-        let replaces = missing
-            .keys()
-            .any(|version| contents.versions.contains_key(version));
+        let replaces = missing.keys().any(|version| contents.versions.contains_key(version));
         contents.versions.extend(missing);
-        let old = if replaces {
-            OldContents::Wipe
-        } else {
-            OldContents::Discard
-        };
+        let old = if replaces { OldContents::Wipe } else { OldContents::Discard };
         self.write(&guard, &contents, old)?;
         Ok(true)
     }
@@ -217,23 +192,17 @@ impl DomainKeyFile {
     }
 
     /// Checks that a file which this node cannot unlock lists the fingerprints of all required versions.
-    fn check_listed_versions(
-        &self,
-        keyring: &DomainKeyring,
-        versions: &BTreeSet<u32>,
-    ) -> Result<(), KeyFileError> {
+    fn check_listed_versions(&self, keyring: &DomainKeyring, versions: &BTreeSet<u32>) -> Result<(), KeyFileError> {
         let in_file = self.read_listed_fingerprints()?;
         self.check_fingerprint(in_file.fingerprint)?;
         let in_memory = keyring.versions().into_iter();
         let mut needed = in_memory.filter(|(version, _)| versions.contains(version));
-        let missing = needed
-            .find(|(version, fingerprint)| in_file.versions.get(version) != Some(fingerprint));
+        let missing = needed.find(|(version, fingerprint)| in_file.versions.get(version) != Some(fingerprint));
         match missing {
             None => Ok(()),
-            Some((version, _)) => Err(KeyFileError::LockedAndMissingVersion {
-                path: self.location.path.clone(),
-                version,
-            }),
+            Some((version, _)) => {
+                Err(KeyFileError::LockedAndMissingVersion { path: self.location.path.clone(), version })
+            }
         }
     }
 
@@ -251,11 +220,7 @@ impl DomainKeyFile {
     }
 
     /// Recreates the Region key file if it is missing, and returns whether this node wrote it.
-    fn ensure_region_key_persisted(
-        &self,
-        seen: &LastSeenFiles,
-        keyring: &DomainKeyring,
-    ) -> Result<bool, KeyFileError> {
+    fn ensure_region_key_persisted(&self, seen: &LastSeenFiles, keyring: &DomainKeyring) -> Result<bool, KeyFileError> {
         let Some((path, key)) = &seen.region_key else {
             return Ok(false);
         };
@@ -280,18 +245,13 @@ impl DomainKeyFile {
     }
 
     /// Records the active version in the marker. For one domain key, the recorded version never decreases.
-    fn record_active_version(
-        &self,
-        version: u32,
-        version_fingerprint: Fingerprint,
-    ) -> Result<(), KeyFileError> {
+    fn record_active_version(&self, version: u32, version_fingerprint: Fingerprint) -> Result<(), KeyFileError> {
         let is_recorded = || {
             let marker = self.location.read_marker();
             let marker = marker.and_then(|text| parse_marker(&text));
             // Compare the fingerprint too, because a reset generates a new domain key that starts again at version 1.
-            marker.is_some_and(|marker| {
-                marker.domain_key_fingerprint == self.fingerprint() && marker.version >= version
-            })
+            marker
+                .is_some_and(|marker| marker.domain_key_fingerprint == self.fingerprint() && marker.version >= version)
         };
         if is_recorded() {
             return Ok(());
@@ -303,9 +263,7 @@ impl DomainKeyFile {
         }
         guard.remove_leftovers()?;
         let fingerprint = self.fingerprint();
-        guard.write_marker(&format!(
-            "{MARKER_PREFIX} {fingerprint} {version} {version_fingerprint}\n"
-        ))
+        guard.write_marker(&format!("{MARKER_PREFIX} {fingerprint} {version} {version_fingerprint}\n"))
     }
 }
 

@@ -81,15 +81,7 @@ impl Share {
 
     /// Returns the fields that precede the secret.
     fn header(&self) -> String {
-        let Self {
-            region,
-            fingerprint,
-            lock,
-            number,
-            needed,
-            of,
-            ..
-        } = self;
+        let Self { region, fingerprint, lock, number, needed, of, .. } = self;
         format!("{PREFIX} {FORMAT} {region} {fingerprint} {lock} {number} {needed}/{of} ")
     }
 
@@ -110,8 +102,7 @@ impl Share {
         if part()? != FORMAT {
             return Err(InvalidShare::UnsupportedFormat);
         }
-        let (region, fingerprint, lock, number, counts) =
-            (part()?, part()?, part()?, part()?, part()?);
+        let (region, fingerprint, lock, number, counts) = (part()?, part()?, part()?, part()?, part()?);
         let mistyped = InvalidShare::Mistyped;
         let (needed, of) = counts.split_once('/').ok_or(mistyped)?;
         let count = |text: &str| text.parse::<u8>().map_err(|_| mistyped);
@@ -121,9 +112,7 @@ impl Share {
             digits.extend(rest.chars().filter(|&digit| digit != '-'));
         }
         let secret_digits = 2 * LOCK_KEY_BYTES;
-        let (secret, checksum) = digits
-            .split_at_checked(secret_digits)
-            .ok_or(InvalidShare::Truncated)?;
+        let (secret, checksum) = digits.split_at_checked(secret_digits).ok_or(InvalidShare::Truncated)?;
         let share = Self {
             region: region.parse().map_err(|_| mistyped)?,
             fingerprint: fingerprint.parse().map_err(|_| mistyped)?,
@@ -133,11 +122,7 @@ impl Share {
             of: count(of)?,
             secret: unhex(secret).ok_or(mistyped)?,
         };
-        if share.checksum() == checksum {
-            Ok(share)
-        } else {
-            Err(mistyped)
-        }
+        if share.checksum() == checksum { Ok(share) } else { Err(mistyped) }
     }
 }
 

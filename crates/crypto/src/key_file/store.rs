@@ -22,20 +22,11 @@ pub trait DomainKeyStore: Send + Sync {
 
     /// Stores a version, which is durable on return. Does nothing if this secret is already stored under that number.
     /// If a different secret is stored, replaces it if `replace` is set, and fails otherwise.
-    fn put(
-        &self,
-        version: u32,
-        secret: &DomainSecret,
-        replace: bool,
-    ) -> Result<(), DomainKeyStoreError>;
+    fn put(&self, version: u32, secret: &DomainSecret, replace: bool) -> Result<(), DomainKeyStoreError>;
 
     /// Returns a version, and generates it first if it is not stored. All nodes that share the store get the same
     /// secret, which is durable on return.
-    fn get_or_generate(
-        &self,
-        version: u32,
-        entropy: &dyn Entropy,
-    ) -> Result<DomainSecret, DomainKeyStoreError>;
+    fn get_or_generate(&self, version: u32, entropy: &dyn Entropy) -> Result<DomainSecret, DomainKeyStoreError>;
 
     /// Permanently removes a version, if it is stored. Fails if it is the only version.
     fn remove(&self, version: u32) -> Result<(), DomainKeyStoreError>;
@@ -92,18 +83,12 @@ impl DomainKeyStore for MemoryDomainKeyStore {
         Ok(self.versions().get(&version).map(copy_secret))
     }
 
-    fn put(
-        &self,
-        version: u32,
-        secret: &DomainSecret,
-        replace: bool,
-    ) -> Result<(), DomainKeyStoreError> {
+    fn put(&self, version: u32, secret: &DomainSecret, replace: bool) -> Result<(), DomainKeyStoreError> {
         let mut versions = self.versions();
         match versions.get(&version) {
-            Some(existing) if !replace && !secrets_equal(existing, secret) => Err(format!(
-                "the domain key already has a version {version}, with a different secret"
-            )
-            .into()),
+            Some(existing) if !replace && !secrets_equal(existing, secret) => {
+                Err(format!("the domain key already has a version {version}, with a different secret").into())
+            }
             _ => {
                 versions.insert(version, copy_secret(secret));
                 Ok(())
@@ -111,25 +96,16 @@ impl DomainKeyStore for MemoryDomainKeyStore {
         }
     }
 
-    fn get_or_generate(
-        &self,
-        version: u32,
-        entropy: &dyn Entropy,
-    ) -> Result<DomainSecret, DomainKeyStoreError> {
+    fn get_or_generate(&self, version: u32, entropy: &dyn Entropy) -> Result<DomainSecret, DomainKeyStoreError> {
         let mut versions = self.versions();
-        let secret = versions
-            .entry(version)
-            .or_insert_with(|| DomainSecret::generate(entropy));
+        let secret = versions.entry(version).or_insert_with(|| DomainSecret::generate(entropy));
         Ok(copy_secret(secret))
     }
 
     fn remove(&self, version: u32) -> Result<(), DomainKeyStoreError> {
         let mut versions = self.versions();
         if versions.len() == 1 && versions.contains_key(&version) {
-            return Err(format!(
-                "version {version} is the only version of the domain key and cannot be removed"
-            )
-            .into());
+            return Err(format!("version {version} is the only version of the domain key and cannot be removed").into());
         }
         versions.remove(&version);
         Ok(())
@@ -138,9 +114,7 @@ impl DomainKeyStore for MemoryDomainKeyStore {
     fn stored_versions(&self) -> Result<BTreeMap<u32, Fingerprint>, DomainKeyStoreError> {
         let versions = self.versions();
         let entries = versions.iter();
-        Ok(entries
-            .map(|(&version, secret)| (version, secret.fingerprint()))
-            .collect())
+        Ok(entries.map(|(&version, secret)| (version, secret.fingerprint())).collect())
     }
 }
 

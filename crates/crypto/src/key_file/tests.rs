@@ -52,9 +52,8 @@ impl TestDir {
     fn other_files(&self) -> Vec<String> {
         let names = fs::read_dir(&self.0).unwrap();
         let names = names.map(|entry| entry.unwrap().file_name().into_string().unwrap());
-        let mut names: Vec<_> = names
-            .filter(|name| !["domain.key", ".domain.key.lock"].contains(&name.as_str()))
-            .collect();
+        let mut names: Vec<_> =
+            names.filter(|name| !["domain.key", ".domain.key.lock"].contains(&name.as_str())).collect();
         names.sort();
         names
     }
@@ -70,10 +69,7 @@ fn entropy() -> CountingEntropy {
     CountingEntropy(1.into())
 }
 
-fn open_with(
-    dir: &TestDir,
-    unlock: &Unlock,
-) -> Result<(DomainKeyFile, DomainKeyring), KeyFileError> {
+fn open_with(dir: &TestDir, unlock: &Unlock) -> Result<(DomainKeyFile, DomainKeyring), KeyFileError> {
     DomainKeyFile::open(&dir.file(), unlock, Arc::new(entropy()))
 }
 
@@ -88,9 +84,7 @@ fn open_error(dir: &TestDir) -> KeyFileError {
 /// Returns the number and secret of every version in a keyring.
 fn all_secrets(keyring: &DomainKeyring) -> Vec<(u32, [u8; 32])> {
     let versions = keyring.versions().into_keys();
-    versions
-        .map(|version| (version, *keyring.version(version).unwrap().expose()))
-        .collect()
+    versions.map(|version| (version, *keyring.version(version).unwrap().expose())).collect()
 }
 
 /// Catches a key that differs after a restart, a file that other users can access, a leftover temporary file, and a
@@ -127,10 +121,7 @@ fn a_file_with_insecure_permissions_is_rejected() {
     for mode in [0o640, 0o604, 0o660, 0o666, 0o620] {
         fs::set_permissions(dir.file(), Permissions::from_mode(mode)).unwrap();
         let error = open_error(&dir);
-        assert!(
-            matches!(error, KeyFileError::InsecurePermissions { mode: actual, .. } if actual == mode),
-            "{error}"
-        );
+        assert!(matches!(error, KeyFileError::InsecurePermissions { mode: actual, .. } if actual == mode), "{error}");
         assert!(error.to_string().contains(&format!("{mode:o}")), "{error}");
     }
 }
@@ -182,32 +173,17 @@ fn corrupt_files_are_rejected_without_revealing_the_key() {
     for (bad, expected) in [
         (String::new(), "does not start with the expected header"),
         (good.replacen("key 1", "key 3", 1), "another version"),
-        (
-            good.replacen("fingerprint ", "fingerprint x", 1),
-            "fingerprint in the file is corrupt",
-        ),
-        (
-            good.replace(key, &swapped),
-            "does not match the fingerprint or public key",
-        ),
-        (
-            good.replace(key, &key[4..]),
-            "the key in the file is corrupt",
-        ),
-        (
-            good.replace(&format!("key {key}\n"), ""),
-            "the key in the file is missing",
-        ),
+        (good.replacen("fingerprint ", "fingerprint x", 1), "fingerprint in the file is corrupt"),
+        (good.replace(key, &swapped), "does not match the fingerprint or public key"),
+        (good.replace(key, &key[4..]), "the key in the file is corrupt"),
+        (good.replace(&format!("key {key}\n"), ""), "the key in the file is missing"),
         ("x".repeat(70_000), "too large"),
     ] {
         fs::write(dir.file(), &bad).unwrap();
         let error = open_error(&dir);
         let text = error.to_string();
         assert!(matches!(error, KeyFileError::Unusable { .. }), "{text}");
-        assert!(
-            text.contains(expected),
-            "{text} does not contain {expected}"
-        );
+        assert!(text.contains(expected), "{text} does not contain {expected}");
         assert!(!format!("{error:?}{text}").contains(&key[..16]), "{text}");
     }
     let dir_as_file = DomainKeyFile::protection(&dir.0);
@@ -243,30 +219,21 @@ fn versions_can_be_added_and_removed() {
     // A different secret for an existing version is accepted only with `REPLACE`.
     let other = DomainSecret::generate(&entropy);
     let error = file.put(3, &other, NO_REPLACE).unwrap_err();
-    assert!(
-        matches!(error, KeyFileError::VersionConflict { version: 3, .. }),
-        "{error}"
-    );
+    assert!(matches!(error, KeyFileError::VersionConflict { version: 3, .. }), "{error}");
     assert_eq!(all_secrets(&open(&dir).1), three);
     file.put(3, &other, REPLACE).unwrap();
     // Removing version 1 is idempotent, and keeps the fingerprint and the token key.
     file.remove(1).unwrap();
     file.remove(1).unwrap();
     let remaining = open(&dir).1;
-    assert_eq!(
-        all_secrets(&remaining),
-        [secret_of(2, &second), secret_of(3, &other)]
-    );
+    assert_eq!(all_secrets(&remaining), [secret_of(2, &second), secret_of(3, &other)]);
     assert_eq!(remaining.fingerprint(), created.fingerprint());
     let token = created.token_key().issue(&[b"x"], b"payload");
     assert!(remaining.token_key().open(&[b"x"], &token).is_some());
     // The last remaining version cannot be removed.
     file.remove(2).unwrap();
     let error = file.remove(3).unwrap_err();
-    assert!(
-        matches!(error, KeyFileError::LastVersion { version: 3, .. }),
-        "{error}"
-    );
+    assert!(matches!(error, KeyFileError::LastVersion { version: 3, .. }), "{error}");
     assert_eq!(all_secrets(&open(&dir).1), [secret_of(3, &other)]);
 
     // With only version 1 in it again, the file returns to format 1.
@@ -295,10 +262,7 @@ fn corruption_of_format_2_is_detected() {
     assert_eq!(secrets.len(), 2);
     let check = |bytes: &[u8], what: &str| {
         let error = KeyFileContents::parse(bytes, &Unlock::default()).err();
-        let message = format!(
-            "{:?}",
-            error.unwrap_or_else(|| panic!("corruption was not detected: {what}"))
-        );
+        let message = format!("{:?}", error.unwrap_or_else(|| panic!("corruption was not detected: {what}")));
         assert!(!secrets.iter().any(|secret| message.contains(secret)));
     };
     for at in 0..good.len() {
@@ -308,14 +272,8 @@ fn corruption_of_format_2_is_detected() {
         check(&good[..at], &format!("truncation to {at} bytes"));
     }
     // Removing a whole line leaves only valid lines, so only the checksum can detect it.
-    let line = text
-        .lines()
-        .find(|line| line.starts_with("version"))
-        .unwrap();
-    check(
-        text.replace(&format!("{line}\n"), "").as_bytes(),
-        "a removed line",
-    );
+    let line = text.lines().find(|line| line.starts_with("version")).unwrap();
+    check(text.replace(&format!("{line}\n"), "").as_bytes(), "a removed line");
 }
 
 /// Catches a version that is written into the file of a different domain key.
@@ -328,10 +286,7 @@ fn a_file_with_a_different_domain_key_is_not_modified() {
     create_domain_key(&dir.file(), &entropy).ok().unwrap();
     let bytes = fs::read(dir.file()).unwrap();
     let error = file.get_or_generate(2, &entropy).err().unwrap();
-    assert!(
-        matches!(error, KeyFileError::DifferentDomainKey { .. }),
-        "{error}"
-    );
+    assert!(matches!(error, KeyFileError::DifferentDomainKey { .. }), "{error}");
     assert!(file.get(1).is_err());
     assert_eq!(fs::read(dir.file()).unwrap(), bytes);
 }
@@ -360,11 +315,7 @@ fn nodes_share_a_file() {
     });
     assert!(created.iter().all(|versions| *versions == created[0]));
     let stored = all_secrets(&open(&dir).1);
-    let stored: Vec<_> = stored
-        .into_iter()
-        .skip(1)
-        .map(|(_, secret)| secret)
-        .collect();
+    let stored: Vec<_> = stored.into_iter().skip(1).map(|(_, secret)| secret).collect();
     assert_eq!(stored, created[0]);
 }
 
@@ -379,9 +330,7 @@ fn an_interrupted_update_leaves_a_complete_file() {
             let (file, keyring) = open(&dir);
             // Prepare an update that replaces version 1 with version 2.
             let before = fs::read(dir.file()).unwrap();
-            let mut contents = KeyFileContents::parse(&before, &Unlock::default())
-                .ok()
-                .unwrap();
+            let mut contents = KeyFileContents::parse(&before, &Unlock::default()).ok().unwrap();
             let second = DomainSecret::generate(&entropy);
             contents.versions.insert(2, second);
             contents.versions.remove(&1);
@@ -390,23 +339,12 @@ fn an_interrupted_update_leaves_a_complete_file() {
             let location = KeyFilePath::new(&dir.file(), SecretKind::DomainKey);
             // Apply the update, and simulate a crash once more than `crash_step` steps are done.
             let mut steps = 0;
-            let replaced = location.lock_for_update().ok().unwrap().replace_in_steps(
-                &after,
-                old_contents,
-                &mut || {
-                    steps += 1;
-                    if steps > crash_step {
-                        Err(io::Error::other("simulated power failure"))
-                    } else {
-                        Ok(())
-                    }
-                },
-            );
+            let replaced = location.lock_for_update().ok().unwrap().replace_in_steps(&after, old_contents, &mut || {
+                steps += 1;
+                if steps > crash_step { Err(io::Error::other("simulated power failure")) } else { Ok(()) }
+            });
             let current = fs::read(dir.file()).unwrap();
-            assert!(
-                current == before || current == *after,
-                "{old_contents:?}, step {crash_step}"
-            );
+            assert!(current == before || current == *after, "{old_contents:?}, step {crash_step}");
             // Keep a hard link to the old contents, to check later that they were overwritten.
             let old = dir.0.join("old-contents");
             if old_contents == OldContents::Wipe && dir.0.join(".domain.key.old").exists() {
@@ -414,33 +352,18 @@ fn an_interrupted_update_leaves_a_complete_file() {
             }
             // Reopening keeps the current contents and cleans up. It wipes the old contents only if they were replaced.
             let reopened = open(&dir).1;
-            assert_eq!(
-                fs::read(dir.file()).unwrap(),
-                current,
-                "{old_contents:?}, {crash_step}"
-            );
+            assert_eq!(fs::read(dir.file()).unwrap(), current, "{old_contents:?}, {crash_step}");
             assert_eq!(reopened.fingerprint(), keyring.fingerprint());
             if old.exists() {
                 let wiped = fs::read(&old).unwrap().iter().all(|&byte| byte == 0);
-                assert_eq!(
-                    wiped,
-                    current == *after,
-                    "{old_contents:?}, step {crash_step}"
-                );
+                assert_eq!(wiped, current == *after, "{old_contents:?}, step {crash_step}");
                 fs::remove_file(&old).unwrap();
             }
-            assert_eq!(
-                dir.other_files(),
-                [""; 0],
-                "{old_contents:?}, step {crash_step}"
-            );
+            assert_eq!(dir.other_files(), [""; 0], "{old_contents:?}, step {crash_step}");
             file.get_or_generate(3, &entropy).ok().unwrap();
             // Stop once the update completes before the simulated crash.
             if replaced.is_ok() {
-                assert!(
-                    crash_step >= 3,
-                    "the update had too few steps at which to simulate a crash"
-                );
+                assert!(crash_step >= 3, "the update had too few steps at which to simulate a crash");
                 break;
             }
         }
@@ -485,20 +408,9 @@ fn memory_behaves_like_a_file() {
             keys.put(2, &other, REPLACE).is_ok(),
             secret_of(2) == Some(*other.expose()),
         ];
-        let created = *keys
-            .get_or_generate(3, &CountingEntropy(9.into()))
-            .ok()
-            .unwrap()
-            .expose();
+        let created = *keys.get_or_generate(3, &CountingEntropy(9.into())).ok().unwrap().expose();
         let removed = [1, 2, 7, 3].map(|version| keys.remove(version).is_ok());
-        (
-            first,
-            puts,
-            created,
-            removed,
-            secret_of(1),
-            secret_of(3) == Some(created),
-        )
+        (first, puts, created, removed, secret_of(1), secret_of(3) == Some(created))
     };
     let (as_file, as_memory) = (exercise(&file), exercise(&memory));
     assert_eq!(as_file, as_memory);
@@ -518,10 +430,7 @@ fn the_region_key_has_a_file_of_its_own() {
     let path = dir.0.join("region.key");
     let missing = load_region_key(&path).err().unwrap().to_string();
     assert!(missing.contains("the Region key file"), "{missing}");
-    assert!(
-        missing.contains("use that key to encrypt the key material"),
-        "{missing}"
-    );
+    assert!(missing.contains("use that key to encrypt the key material"), "{missing}");
     let created = create_region_key(&path, &entropy).ok().unwrap();
     let mode = fs::metadata(&path).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
@@ -539,8 +448,5 @@ fn the_region_key_has_a_file_of_its_own() {
     let mixed = text.replace(&created.public().to_string(), &other);
     fs::write(&path, mixed).unwrap();
     let error = load_region_key(&path).err().unwrap().to_string();
-    assert!(
-        error.contains("does not match the fingerprint or public key"),
-        "{error}"
-    );
+    assert!(error.contains("does not match the fingerprint or public key"), "{error}");
 }

@@ -106,17 +106,13 @@ pub enum UnlockFailure {
         lock: String,
     },
     /// The key that the shares reconstruct does not decrypt the file.
-    #[error(
-        "the key shares have valid checksums but do not unlock the file, so at least one of them is forged"
-    )]
+    #[error("the key shares have valid checksums but do not unlock the file, so at least one of them is forged")]
     ForgedShares,
 }
 
 /// Returns whether [`Unlock::parse`] would read this text as a single passphrase line.
 pub(super) fn is_passphrase(text: &str) -> bool {
-    !text.contains(char::is_control)
-        && kind_of(text) == LineKind::Passphrase
-        && !text.trim().is_empty()
+    !text.contains(char::is_control) && kind_of(text) == LineKind::Passphrase && !text.trim().is_empty()
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -157,11 +153,7 @@ impl Unlock {
                 LineKind::Passphrase => unlock.passphrase = Some(Zeroizing::new(text.to_owned())),
             }
         }
-        if unlock.is_empty() {
-            Err(InvalidUnlock::Empty)
-        } else {
-            Ok(unlock)
-        }
+        if unlock.is_empty() { Err(InvalidUnlock::Empty) } else { Ok(unlock) }
     }
 
     /// Returns whether there are no credentials.
@@ -176,8 +168,7 @@ impl Unlock {
 
     pub(super) fn add_keys_of(&mut self, other: &Self) {
         let keys = other.keys.iter();
-        self.keys
-            .extend(keys.map(|(&lock, key)| (lock, key.copy())));
+        self.keys.extend(keys.map(|(&lock, key)| (lock, key.copy())));
     }
 
     /// Returns the lock keys as text for another process. Send this text only through a pipe.
@@ -208,53 +199,34 @@ impl Unlock {
                 let passphrase = passphrase.ok_or(UnlockFailure::NoPassphrase)?;
                 let candidates = passphrase::candidate_forms(passphrase);
                 let mut keys = candidates.iter().filter_map(|text| lock.derive_key(text));
-                keys.find(is_correct_key)
-                    .ok_or(UnlockFailure::WrongPassphrase)
+                keys.find(is_correct_key).ok_or(UnlockFailure::WrongPassphrase)
             }
             LockMethod::Shares { needed, of } => {
-                let belongs_to_lock =
-                    |share: &&Share| share.fingerprint == fingerprint && share.lock == lock.id;
+                let belongs_to_lock = |share: &&Share| share.fingerprint == fingerprint && share.lock == lock.id;
                 let shares: Vec<_> = self.shares.iter().filter(belongs_to_lock).collect();
                 if shares.is_empty() {
                     return Err(self.no_matching_shares_error(lock, fingerprint, needed, of));
                 }
                 // A share that was given twice counts once.
-                let by_number: BTreeMap<u8, &Share> = shares
-                    .into_iter()
-                    .map(|share| (share.number, share))
-                    .collect();
+                let by_number: BTreeMap<u8, &Share> = shares.into_iter().map(|share| (share.number, share)).collect();
                 let shares: Vec<_> = by_number.values().copied().collect();
-                combine(needed, &shares).ok_or_else(|| UnlockFailure::TooFewShares {
-                    needed,
-                    numbers: by_number.into_keys().collect(),
-                })
+                combine(needed, &shares)
+                    .ok_or_else(|| UnlockFailure::TooFewShares { needed, numbers: by_number.into_keys().collect() })
             }
         }
     }
 
     /// Returns the error for the case that none of the given shares belongs to `lock`.
-    fn no_matching_shares_error(
-        &self,
-        lock: &Lock,
-        fingerprint: Fingerprint,
-        needed: u8,
-        of: u8,
-    ) -> UnlockFailure {
+    fn no_matching_shares_error(&self, lock: &Lock, fingerprint: Fingerprint, needed: u8, of: u8) -> UnlockFailure {
         if self.shares.is_empty() {
             return UnlockFailure::NoShares { needed, of };
         }
-        if self
-            .shares
-            .iter()
-            .any(|share| share.fingerprint == fingerprint)
-        {
+        if self.shares.iter().any(|share| share.fingerprint == fingerprint) {
             let lock = lock.id.to_string();
             return UnlockFailure::SharesOfOtherLock { lock };
         }
         let others = self.shares.iter();
-        let others: BTreeSet<_> = others
-            .map(|share| format!("{} ({})", share.region, share.fingerprint))
-            .collect();
+        let others: BTreeSet<_> = others.map(|share| format!("{} ({})", share.region, share.fingerprint)).collect();
         let of = others.into_iter().collect();
         UnlockFailure::SharesOfOtherDomainKey { of }
     }

@@ -5,17 +5,14 @@ use aws_lc_rs::digest::{self, Digest};
 use aws_lc_rs::encoding::{AsBigEndian, EcPrivateKeyBin};
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{
-    self, EcdsaKeyPair, EcdsaSigningAlgorithm, EcdsaVerificationAlgorithm, KeyPair as _,
-    ParsedPublicKey,
+    self, EcdsaKeyPair, EcdsaSigningAlgorithm, EcdsaVerificationAlgorithm, KeyPair as _, ParsedPublicKey,
 };
 use keyrum_types::{Entropy, KeySpec, MessageType};
 use pkcs8::ObjectIdentifier;
 use zeroize::Zeroizing;
 
 use super::agreement::PeerKeyError;
-use super::encoding::{
-    EcPublic, curve_oid, parse_ec_pkcs8, parse_ec_spki, point_spki, scalar_pkcs8,
-};
+use super::encoding::{EcPublic, curve_oid, parse_ec_pkcs8, parse_ec_spki, point_spki, scalar_pkcs8};
 use super::{KeyOperationError, generate_scalar};
 use crate::material::MaterialSecret;
 
@@ -108,8 +105,7 @@ impl EccKey {
         let (curve, oid) = (curve(spec)?, curve_oid(spec)?);
         let agreeing = PrivateKey::from_private_key(curve.agreement, scalar).ok()?;
         let point = agreeing.compute_public_key().ok()?;
-        let signing =
-            EcdsaKeyPair::from_private_key_and_public_key(curve.signing, scalar, point.as_ref());
+        let signing = EcdsaKeyPair::from_private_key_and_public_key(curve.signing, scalar, point.as_ref());
         Some(Self {
             curve,
             curve_oid: oid,
@@ -125,20 +121,13 @@ impl EccKey {
     }
 
     pub(super) fn private_key_der(&self) -> Zeroizing<Vec<u8>> {
-        let scalar: EcPrivateKeyBin<'_> = self
-            .signing
-            .private_key()
-            .as_be_bytes()
-            .expect("a parsed scalar can be encoded");
+        let scalar: EcPrivateKeyBin<'_> =
+            self.signing.private_key().as_be_bytes().expect("a parsed scalar can be encoded");
         let point = self.signing.public_key().as_ref();
         scalar_pkcs8(self.curve_oid, scalar.as_ref(), point)
     }
 
-    pub(super) fn sign(
-        &self,
-        message_type: MessageType,
-        message: &[u8],
-    ) -> Result<Vec<u8>, KeyOperationError> {
+    pub(super) fn sign(&self, message_type: MessageType, message: &[u8]) -> Result<Vec<u8>, KeyOperationError> {
         let signature = if message_type == MessageType::Digest {
             let digest = Digest::import_less_safe(message, self.curve.hash);
             self.signing.sign_digest(&digest.map_err(|_| FAILED)?)
@@ -159,9 +148,7 @@ impl EccKey {
             EcPublic::Other => return Err(PeerKeyError::OtherCurve),
         };
         let peer = UnparsedPublicKey::new(self.curve.agreement, point);
-        agree(&self.agreeing, peer, PeerKeyError::InvalidPoint, |secret| {
-            Ok(Zeroizing::new(secret.to_vec()))
-        })
+        agree(&self.agreeing, peer, PeerKeyError::InvalidPoint, |secret| Ok(Zeroizing::new(secret.to_vec())))
     }
 }
 
@@ -173,12 +160,7 @@ impl EccPublicKey {
         Some(Self { curve, verifying })
     }
 
-    pub(super) fn verify(
-        &self,
-        message_type: MessageType,
-        message: &[u8],
-        signature: &[u8],
-    ) -> bool {
+    pub(super) fn verify(&self, message_type: MessageType, message: &[u8], signature: &[u8]) -> bool {
         if message_type == MessageType::Digest {
             Digest::import_less_safe(message, self.curve.hash)
                 .is_ok_and(|digest| self.verifying.verify_digest_sig(&digest, signature).is_ok())

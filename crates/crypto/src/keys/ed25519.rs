@@ -71,12 +71,7 @@ impl Ed25519Key {
         let prehash = SigningKey::from_bytes(seed.try_into().ok()?);
         let pure = Ed25519KeyPair::from_seed_unchecked(seed).ok()?;
         let spki: PublicKeyX509Der<'_> = pure.public_key().as_der().ok()?;
-        Some(Self {
-            verifying: parse_public_key(spki.as_ref())?,
-            spki: spki.as_ref().to_vec(),
-            prehash,
-            pure,
-        })
+        Some(Self { verifying: parse_public_key(spki.as_ref())?, spki: spki.as_ref().to_vec(), prehash, pure })
     }
 
     pub(super) fn public_key_der(&self) -> &[u8] {

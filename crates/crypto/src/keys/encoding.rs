@@ -30,44 +30,29 @@ pub(super) fn curve_oid(spec: KeySpec) -> Option<ObjectIdentifier> {
 
 fn spki(algorithm: AlgorithmIdentifier<Any>, key: &[u8]) -> Vec<u8> {
     let subject_public_key = BitStringRef::from_bytes(key).expect(ENCODING_CANNOT_FAIL);
-    let info = SubjectPublicKeyInfo {
-        algorithm,
-        subject_public_key,
-    };
+    let info = SubjectPublicKeyInfo { algorithm, subject_public_key };
     info.to_der().expect(ENCODING_CANNOT_FAIL)
 }
 
 /// Encodes an uncompressed public point as a SubjectPublicKeyInfo.
 pub(super) fn point_spki(curve: ObjectIdentifier, point: &[u8]) -> Vec<u8> {
-    let algorithm = AlgorithmIdentifier {
-        oid: EC_PUBLIC_KEY,
-        parameters: Some(Any::from(curve)),
-    };
+    let algorithm = AlgorithmIdentifier { oid: EC_PUBLIC_KEY, parameters: Some(Any::from(curve)) };
     spki(algorithm, point)
 }
 
 /// Encodes a public key as a SubjectPublicKeyInfo, for an algorithm without parameters.
 pub(super) fn plain_spki(algorithm: ObjectIdentifier, key: &[u8]) -> Vec<u8> {
-    let algorithm = AlgorithmIdentifier {
-        oid: algorithm,
-        parameters: None,
-    };
+    let algorithm = AlgorithmIdentifier { oid: algorithm, parameters: None };
     spki(algorithm, key)
 }
 
 /// Returns the PKCS#8 algorithm identifier of an elliptic curve key on `curve`.
 pub(super) fn ec_algorithm_identifier(curve: &ObjectIdentifier) -> AlgorithmIdentifierRef<'_> {
-    AlgorithmIdentifierRef {
-        oid: EC_PUBLIC_KEY,
-        parameters: Some(curve.into()),
-    }
+    AlgorithmIdentifierRef { oid: EC_PUBLIC_KEY, parameters: Some(curve.into()) }
 }
 
 /// Wraps an algorithm-specific private key structure in PKCS#8.
-pub(super) fn wrap_in_pkcs8(
-    algorithm: AlgorithmIdentifierRef<'_>,
-    key: &[u8],
-) -> Zeroizing<Vec<u8>> {
+pub(super) fn wrap_in_pkcs8(algorithm: AlgorithmIdentifierRef<'_>, key: &[u8]) -> Zeroizing<Vec<u8>> {
     let key = OctetStringRef::new(key).expect(ENCODING_CANNOT_FAIL);
     let info = PrivateKeyInfoRef::new(algorithm, key);
     Zeroizing::new(info.to_der().expect(ENCODING_CANNOT_FAIL))
@@ -75,11 +60,7 @@ pub(super) fn wrap_in_pkcs8(
 
 /// Encodes a private scalar as PKCS#8. As in AWS KMS, the inner ECPrivateKey (RFC 5915) repeats the curve and includes
 /// the public point.
-pub(super) fn scalar_pkcs8(
-    curve: ObjectIdentifier,
-    scalar: &[u8],
-    point: &[u8],
-) -> Zeroizing<Vec<u8>> {
+pub(super) fn scalar_pkcs8(curve: ObjectIdentifier, scalar: &[u8], point: &[u8]) -> Zeroizing<Vec<u8>> {
     let inner = EcPrivateKey {
         private_key: scalar,
         parameters: Some(EcParameters::NamedCurve(curve)),
@@ -92,10 +73,7 @@ pub(super) fn scalar_pkcs8(
 /// Encodes a private key as PKCS#8, for an algorithm without parameters. `key` is the content of the inner octet
 /// string.
 pub(super) fn plain_pkcs8(algorithm: ObjectIdentifier, key: &[u8]) -> Zeroizing<Vec<u8>> {
-    let algorithm = AlgorithmIdentifierRef {
-        oid: algorithm,
-        parameters: None,
-    };
+    let algorithm = AlgorithmIdentifierRef { oid: algorithm, parameters: None };
     wrap_in_pkcs8(algorithm, key)
 }
 
@@ -167,10 +145,7 @@ pub(super) fn parse_ec_pkcs8(curve: ObjectIdentifier, der: &[u8]) -> Option<EcPr
     }
     let outer_point = info.public_key.and_then(|bits| bits.as_bytes());
     let points = [inner.public_key, outer_point].into_iter().flatten();
-    Some(EcPrivate {
-        scalar: Zeroizing::new(inner.private_key.to_vec()),
-        points: points.map(<[u8]>::to_vec).collect(),
-    })
+    Some(EcPrivate { scalar: Zeroizing::new(inner.private_key.to_vec()), points: points.map(<[u8]>::to_vec).collect() })
 }
 
 /// The result of parsing a SubjectPublicKeyInfo for an expected curve.
@@ -189,7 +164,5 @@ pub(super) fn parse_ec_spki(curve: ObjectIdentifier, der: &[u8]) -> Option<EcPub
     if info.algorithm.oid != EC_PUBLIC_KEY || named_curve != Some(curve) {
         return Some(EcPublic::Other);
     }
-    Some(EcPublic::Point(
-        info.subject_public_key.as_bytes()?.to_vec(),
-    ))
+    Some(EcPublic::Point(info.subject_public_key.as_bytes()?.to_vec()))
 }

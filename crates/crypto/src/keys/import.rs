@@ -22,11 +22,7 @@ pub struct InvalidMaterial {
 /// ML-DSA and ML-KEM keys cannot be imported.
 ///
 /// Deviation: the structure inside PKCS#8 (RSAPrivateKey, ECPrivateKey) must always be DER.
-pub fn import_material(
-    spec: KeySpec,
-    partition: &str,
-    bytes: &[u8],
-) -> Result<MaterialSecret, InvalidMaterial> {
+pub fn import_material(spec: KeySpec, partition: &str, bytes: &[u8]) -> Result<MaterialSecret, InvalidMaterial> {
     let material = match spec.family() {
         KeyFamily::Symmetric | KeyFamily::Hmac => spec
             .secret_bytes(partition)

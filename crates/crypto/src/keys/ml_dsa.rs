@@ -7,8 +7,8 @@ use std::sync::OnceLock;
 
 use aws_lc_rs::encoding::{AsDer, PublicKeyX509Der};
 use aws_lc_rs::signature::{
-    KeyPair as _, ML_DSA_44, ML_DSA_44_SIGNING, ML_DSA_65, ML_DSA_65_SIGNING, ML_DSA_87,
-    ML_DSA_87_SIGNING, ParsedPublicKey, PqdsaKeyPair,
+    KeyPair as _, ML_DSA_44, ML_DSA_44_SIGNING, ML_DSA_65, ML_DSA_65_SIGNING, ML_DSA_87, ML_DSA_87_SIGNING,
+    ParsedPublicKey, PqdsaKeyPair,
 };
 use keyrum_types::{Entropy, KeySpec, MessageType};
 use ml_dsa::signature::Keypair;
@@ -33,15 +33,12 @@ where
     Self: Send + Sync,
 {
     fn sign(&self, mu: &[u8; MU_BYTES], entropy: &dyn Entropy) -> Option<Vec<u8>> {
-        let signature = self
-            .expanded_key()
-            .sign_mu_randomized(mu.into(), &mut EntropyRng(entropy));
+        let signature = self.expanded_key().sign_mu_randomized(mu.into(), &mut EntropyRng(entropy));
         Some(signature.ok()?.encode().to_vec())
     }
 
     fn verify(&self, mu: &[u8; MU_BYTES], signature: &[u8]) -> bool {
-        Signature::<P>::try_from(signature)
-            .is_ok_and(|signature| self.verifying_key().verify_mu(mu.into(), &signature))
+        Signature::<P>::try_from(signature).is_ok_and(|signature| self.verifying_key().verify_mu(mu.into(), &signature))
     }
 }
 
@@ -120,23 +117,14 @@ impl MlDsaKey {
             self.mu_signer().sign(mu, entropy).ok_or(failed)
         } else {
             let mut signature = vec![0; self.signing.algorithm().signature_len()];
-            self.signing
-                .sign(message, &mut signature)
-                .map_err(|_| KeyOperationError::Library("aws-lc"))?;
+            self.signing.sign(message, &mut signature).map_err(|_| KeyOperationError::Library("aws-lc"))?;
             Ok(signature)
         }
     }
 
-    pub(super) fn verify(
-        &self,
-        message_type: MessageType,
-        message: &[u8],
-        signature: &[u8],
-    ) -> bool {
+    pub(super) fn verify(&self, message_type: MessageType, message: &[u8], signature: &[u8]) -> bool {
         if message_type == MessageType::ExternalMu {
-            message
-                .try_into()
-                .is_ok_and(|mu| self.mu_signer().verify(mu, signature))
+            message.try_into().is_ok_and(|mu| self.mu_signer().verify(mu, signature))
         } else {
             self.verifying.verify_sig(message, signature).is_ok()
         }

@@ -1,9 +1,7 @@
 //! ML-KEM (FIPS 203). The `ml-kem` crate expands keys from their seeds, because aws-lc-rs accepts only expanded keys.
 //! All other operations use aws-lc-rs, which is faster.
 
-use aws_lc_rs::kem::{
-    Algorithm, DecapsulationKey, EncapsulationKey, ML_KEM_512, ML_KEM_768, ML_KEM_1024,
-};
+use aws_lc_rs::kem::{Algorithm, DecapsulationKey, EncapsulationKey, ML_KEM_512, ML_KEM_768, ML_KEM_1024};
 use keyrum_types::KeySpec;
 use ml_kem::{KeyExport, MlKem512, MlKem768, MlKem1024};
 use zeroize::Zeroizing;
@@ -85,10 +83,7 @@ impl MlKemKey {
         })
     }
 
-    pub(super) fn decapsulate(
-        &self,
-        ciphertext: &[u8],
-    ) -> Result<Zeroizing<Vec<u8>>, KeyOperationError> {
+    pub(super) fn decapsulate(&self, ciphertext: &[u8]) -> Result<Zeroizing<Vec<u8>>, KeyOperationError> {
         if ciphertext.len() != self.ciphertext_bytes {
             return Err(KeyOperationError::InvalidCiphertext);
         }

@@ -7,15 +7,11 @@ use aws_lc_rs::encoding::{AsDer, Pkcs8V1Der, PublicKeyX509Der};
 use aws_lc_rs::key_wrap::{AES_256, AesKek, KeyWrapPadded};
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::rsa::{
-    KeyPair, KeySize, OAEP_SHA1_MGF1SHA1, OAEP_SHA256_MGF1SHA256, OaepAlgorithm,
-    OaepPrivateDecryptingKey, OaepPublicEncryptingKey, PrivateDecryptingKey, PublicEncryptingKey,
+    KeyPair, KeySize, OAEP_SHA1_MGF1SHA1, OAEP_SHA256_MGF1SHA256, OaepAlgorithm, OaepPrivateDecryptingKey,
+    OaepPublicEncryptingKey, PrivateDecryptingKey, PublicEncryptingKey,
 };
-use aws_lc_rs::signature::{
-    self, KeyPair as _, ParsedPublicKey, RsaEncoding, VerificationAlgorithm,
-};
-use keyrum_types::{
-    EncryptionAlgorithm, Entropy, KeySpec, MessageType, SigningAlgorithm, WrappingAlgorithm,
-};
+use aws_lc_rs::signature::{self, KeyPair as _, ParsedPublicKey, RsaEncoding, VerificationAlgorithm};
+use keyrum_types::{EncryptionAlgorithm, Entropy, KeySpec, MessageType, SigningAlgorithm, WrappingAlgorithm};
 use pkcs8::EncodePrivateKey;
 use zeroize::Zeroizing;
 
@@ -56,56 +52,28 @@ struct SigningParams {
 }
 
 fn signing_params(algorithm: SigningAlgorithm) -> Option<SigningParams> {
-    let (index, encoding, verification, hash): (
-        _,
-        &dyn RsaEncoding,
-        &dyn VerificationAlgorithm,
-        _,
-    ) = match algorithm {
-        SigningAlgorithm::RsassaPkcs1V15Sha256 => (
-            0,
-            &signature::RSA_PKCS1_SHA256,
-            &signature::RSA_PKCS1_2048_8192_SHA256,
-            &digest::SHA256,
-        ),
-        SigningAlgorithm::RsassaPkcs1V15Sha384 => (
-            1,
-            &signature::RSA_PKCS1_SHA384,
-            &signature::RSA_PKCS1_2048_8192_SHA384,
-            &digest::SHA384,
-        ),
-        SigningAlgorithm::RsassaPkcs1V15Sha512 => (
-            2,
-            &signature::RSA_PKCS1_SHA512,
-            &signature::RSA_PKCS1_2048_8192_SHA512,
-            &digest::SHA512,
-        ),
-        SigningAlgorithm::RsassaPssSha256 => (
-            3,
-            &signature::RSA_PSS_SHA256,
-            &signature::RSA_PSS_2048_8192_SHA256,
-            &digest::SHA256,
-        ),
-        SigningAlgorithm::RsassaPssSha384 => (
-            4,
-            &signature::RSA_PSS_SHA384,
-            &signature::RSA_PSS_2048_8192_SHA384,
-            &digest::SHA384,
-        ),
-        SigningAlgorithm::RsassaPssSha512 => (
-            5,
-            &signature::RSA_PSS_SHA512,
-            &signature::RSA_PSS_2048_8192_SHA512,
-            &digest::SHA512,
-        ),
+    let (index, encoding, verification, hash): (_, &dyn RsaEncoding, &dyn VerificationAlgorithm, _) = match algorithm {
+        SigningAlgorithm::RsassaPkcs1V15Sha256 => {
+            (0, &signature::RSA_PKCS1_SHA256, &signature::RSA_PKCS1_2048_8192_SHA256, &digest::SHA256)
+        }
+        SigningAlgorithm::RsassaPkcs1V15Sha384 => {
+            (1, &signature::RSA_PKCS1_SHA384, &signature::RSA_PKCS1_2048_8192_SHA384, &digest::SHA384)
+        }
+        SigningAlgorithm::RsassaPkcs1V15Sha512 => {
+            (2, &signature::RSA_PKCS1_SHA512, &signature::RSA_PKCS1_2048_8192_SHA512, &digest::SHA512)
+        }
+        SigningAlgorithm::RsassaPssSha256 => {
+            (3, &signature::RSA_PSS_SHA256, &signature::RSA_PSS_2048_8192_SHA256, &digest::SHA256)
+        }
+        SigningAlgorithm::RsassaPssSha384 => {
+            (4, &signature::RSA_PSS_SHA384, &signature::RSA_PSS_2048_8192_SHA384, &digest::SHA384)
+        }
+        SigningAlgorithm::RsassaPssSha512 => {
+            (5, &signature::RSA_PSS_SHA512, &signature::RSA_PSS_2048_8192_SHA512, &digest::SHA512)
+        }
         _ => return None,
     };
-    Some(SigningParams {
-        index,
-        encoding,
-        verification,
-        hash,
-    })
+    Some(SigningParams { index, encoding, verification, hash })
 }
 
 fn oaep(algorithm: EncryptionAlgorithm) -> Option<&'static OaepAlgorithm> {
@@ -117,10 +85,7 @@ fn oaep(algorithm: EncryptionAlgorithm) -> Option<&'static OaepAlgorithm> {
 }
 
 /// Generates a key pair from `entropy` if that is seeded, and otherwise with aws-lc's own randomness.
-pub(super) fn generate(
-    spec: KeySpec,
-    entropy: &dyn Entropy,
-) -> Result<MaterialSecret, KeyOperationError> {
+pub(super) fn generate(spec: KeySpec, entropy: &dyn Entropy) -> Result<MaterialSecret, KeyOperationError> {
     let size = match spec {
         KeySpec::Rsa2048 => KeySize::Rsa2048,
         KeySpec::Rsa3072 => KeySize::Rsa3072,
@@ -153,11 +118,7 @@ impl RsaKey {
     pub(super) fn new(spec: KeySpec, pkcs8: &[u8]) -> Option<Self> {
         let signing = KeyPair::from_pkcs8(pkcs8).ok()?;
         let spki: PublicKeyX509Der<'_> = signing.public_key().as_der().ok()?;
-        Some(Self {
-            public: RsaPublicKey::new(spec, spki.as_ref())?,
-            signing,
-            decrypting: OnceLock::new(),
-        })
+        Some(Self { public: RsaPublicKey::new(spec, spki.as_ref())?, signing, decrypting: OnceLock::new() })
     }
 
     pub(super) fn public(&self) -> &RsaPublicKey {
@@ -169,10 +130,7 @@ impl RsaKey {
     }
 
     pub(super) fn private_key_der(&self) -> Zeroizing<Vec<u8>> {
-        let pkcs8: Pkcs8V1Der<'_> = self
-            .signing
-            .as_der()
-            .expect("a parsed key pair can be encoded");
+        let pkcs8: Pkcs8V1Der<'_> = self.signing.as_der().expect("a parsed key pair can be encoded");
         Zeroizing::new(pkcs8.as_ref().to_vec())
     }
 
@@ -186,13 +144,11 @@ impl RsaKey {
         let mut signature = vec![0; self.signing.public_modulus_len()];
         let signed = if message_type == MessageType::Digest {
             let digest = Digest::import_less_safe(message, params.hash).map_err(|_| FAILED)?;
-            self.signing
-                .sign_digest(params.encoding, &digest, &mut signature)
+            self.signing.sign_digest(params.encoding, &digest, &mut signature)
         } else {
             // aws-lc ignores the random source that is passed to it.
             let random = SystemRandom::new();
-            self.signing
-                .sign(params.encoding, &random, message, &mut signature)
+            self.signing.sign(params.encoding, &random, message, &mut signature)
         };
         signed.map(|()| signature).map_err(|_| FAILED)
     }
@@ -226,9 +182,7 @@ impl RsaKey {
         wrapped: &[u8],
     ) -> Result<Zeroizing<Vec<u8>>, KeyOperationError> {
         let invalid = KeyOperationError::InvalidCiphertext;
-        let (key, material) = wrapped
-            .split_at_checked(self.signing.public_modulus_len())
-            .ok_or(invalid)?;
+        let (key, material) = wrapped.split_at_checked(self.signing.public_modulus_len()).ok_or(invalid)?;
         let key = self.decrypt(algorithm, key)?;
         if key.len() != WRAPPING_KEY_BYTES {
             return Err(invalid);
@@ -259,8 +213,7 @@ impl RsaPublicKey {
     ) -> Result<bool, KeyOperationError> {
         let params = signing_params(algorithm).ok_or(FAILED)?;
         let key = self.verifying[params.index].get_or_init(|| {
-            ParsedPublicKey::new(params.verification, &self.spki)
-                .expect("the public key was already parsed once")
+            ParsedPublicKey::new(params.verification, &self.spki).expect("the public key was already parsed once")
         });
         let verified = if message_type == MessageType::Digest {
             let digest = Digest::import_less_safe(message, params.hash).map_err(|_| FAILED)?;
@@ -278,9 +231,7 @@ impl RsaPublicKey {
     ) -> Result<Vec<u8>, KeyOperationError> {
         let algorithm = oaep(algorithm).ok_or(FAILED)?;
         let mut ciphertext = vec![0; self.encrypting.ciphertext_size()];
-        self.encrypting
-            .encrypt(algorithm, plaintext, &mut ciphertext, None)
-            .map_err(|_| FAILED)?;
+        self.encrypting.encrypt(algorithm, plaintext, &mut ciphertext, None).map_err(|_| FAILED)?;
         Ok(ciphertext)
     }
 }
@@ -303,10 +254,7 @@ pub fn wrap_for_import(
     entropy: &dyn Entropy,
 ) -> Result<Vec<u8>, KeyOperationError> {
     let specs = [KeySpec::Rsa2048, KeySpec::Rsa3072, KeySpec::Rsa4096];
-    let key = specs
-        .into_iter()
-        .find_map(|spec| RsaPublicKey::new(spec, public_key_der))
-        .ok_or(FAILED)?;
+    let key = specs.into_iter().find_map(|spec| RsaPublicKey::new(spec, public_key_der)).ok_or(FAILED)?;
     let with_aes_key = |algorithm| {
         let mut secret = Zeroizing::new([0; WRAPPING_KEY_BYTES]);
         entropy.fill(&mut *secret);
@@ -317,16 +265,10 @@ pub fn wrap_for_import(
         Ok([&key.encrypt(algorithm, &*secret)?, &*wrapped].concat())
     };
     match algorithm {
-        WrappingAlgorithm::RsaesOaepSha1 => {
-            key.encrypt(EncryptionAlgorithm::RsaesOaepSha1, material)
-        }
-        WrappingAlgorithm::RsaesOaepSha256 => {
-            key.encrypt(EncryptionAlgorithm::RsaesOaepSha256, material)
-        }
+        WrappingAlgorithm::RsaesOaepSha1 => key.encrypt(EncryptionAlgorithm::RsaesOaepSha1, material),
+        WrappingAlgorithm::RsaesOaepSha256 => key.encrypt(EncryptionAlgorithm::RsaesOaepSha256, material),
         WrappingAlgorithm::RsaAesKeyWrapSha1 => with_aes_key(EncryptionAlgorithm::RsaesOaepSha1),
-        WrappingAlgorithm::RsaAesKeyWrapSha256 => {
-            with_aes_key(EncryptionAlgorithm::RsaesOaepSha256)
-        }
+        WrappingAlgorithm::RsaAesKeyWrapSha256 => with_aes_key(EncryptionAlgorithm::RsaesOaepSha256),
         WrappingAlgorithm::RsaesPkcs1V15 | WrappingAlgorithm::Sm2Pke => Err(FAILED),
     }
 }

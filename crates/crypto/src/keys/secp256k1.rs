@@ -24,9 +24,7 @@ pub(super) struct Secp256k1Key {
 }
 
 pub(super) fn generate(entropy: &dyn Entropy) -> MaterialSecret {
-    generate_scalar(SCALAR_BYTES, TOP_MASK, entropy, |scalar| {
-        SigningKey::from_slice(scalar).is_ok()
-    })
+    generate_scalar(SCALAR_BYTES, TOP_MASK, entropy, |scalar| SigningKey::from_slice(scalar).is_ok())
 }
 
 /// Extracts the private scalar from PKCS#8. Returns `None` if the key is on another curve, or an included public key
@@ -35,8 +33,7 @@ pub(super) fn import(pkcs8: &[u8]) -> Option<MaterialSecret> {
     let parsed = parse_ec_pkcs8(curve_oid(SPEC)?, pkcs8)?;
     let key = Secp256k1Key::new(&parsed.scalar)?;
     let matches_public_key = |point: &Vec<u8>| {
-        VerifyingKey::from_sec1_bytes(point)
-            .is_ok_and(|included_key| included_key == *key.verifying())
+        VerifyingKey::from_sec1_bytes(point).is_ok_and(|included_key| included_key == *key.verifying())
     };
     if !parsed.points.iter().all(matches_public_key) {
         return None;
@@ -48,17 +45,11 @@ impl Secp256k1Key {
     pub(super) fn new(scalar: &[u8]) -> Option<Self> {
         // The library accepts shorter scalars, but the canonical encoding has a fixed length.
         let has_exact_length = scalar.len() == SCALAR_BYTES;
-        let signing = SigningKey::from_slice(scalar)
-            .ok()
-            .filter(|_| has_exact_length)?;
+        let signing = SigningKey::from_slice(scalar).ok().filter(|_| has_exact_length)?;
         let compress = false;
         let point = signing.verifying_key().to_sec1_point(compress);
         let point = point.as_bytes().to_vec();
-        Some(Self {
-            spki: point_spki(curve_oid(SPEC)?, &point),
-            signing,
-            point,
-        })
+        Some(Self { spki: point_spki(curve_oid(SPEC)?, &point), signing, point })
     }
 
     pub(super) fn verifying(&self) -> &VerifyingKey {
@@ -102,12 +93,7 @@ impl Secp256k1Key {
 }
 
 /// Returns whether `signature` is valid for the message under `key`.
-pub(super) fn verify(
-    key: &VerifyingKey,
-    message_type: MessageType,
-    message: &[u8],
-    signature: &[u8],
-) -> bool {
+pub(super) fn verify(key: &VerifyingKey, message_type: MessageType, message: &[u8], signature: &[u8]) -> bool {
     let Ok(signature) = Signature::from_der(signature) else {
         return false;
     };

@@ -11,9 +11,7 @@ use sm2::{PublicKey, SecretKey};
 use zeroize::Zeroizing;
 
 use super::agreement::PeerKeyError;
-use super::encoding::{
-    EcPublic, curve_oid, parse_ec_pkcs8, parse_ec_spki, point_spki, scalar_pkcs8,
-};
+use super::encoding::{EcPublic, curve_oid, parse_ec_pkcs8, parse_ec_spki, point_spki, scalar_pkcs8};
 use super::{KeyOperationError, generate_scalar};
 use crate::material::MaterialSecret;
 use crate::rng::EntropyRng;
@@ -36,9 +34,7 @@ pub(super) struct Sm2Key {
 }
 
 pub(super) fn generate(entropy: &dyn Entropy) -> MaterialSecret {
-    generate_scalar(SCALAR_BYTES, TOP_MASK, entropy, |scalar| {
-        Sm2Key::new(scalar).is_some()
-    })
+    generate_scalar(SCALAR_BYTES, TOP_MASK, entropy, |scalar| Sm2Key::new(scalar).is_some())
 }
 
 /// Extracts the private scalar from PKCS#8. Returns `None` if the key is on another curve, or an included public key
@@ -46,8 +42,7 @@ pub(super) fn generate(entropy: &dyn Entropy) -> MaterialSecret {
 pub(super) fn import(pkcs8: &[u8]) -> Option<MaterialSecret> {
     let parsed = parse_ec_pkcs8(curve_oid(SPEC)?, pkcs8)?;
     let public = Sm2Key::new(&parsed.scalar)?.secret.public_key();
-    let matches_public_key =
-        |point: &Vec<u8>| PublicKey::from_sec1_bytes(point).is_ok_and(|key| key == public);
+    let matches_public_key = |point: &Vec<u8>| PublicKey::from_sec1_bytes(point).is_ok_and(|key| key == public);
     if !parsed.points.iter().all(matches_public_key) {
         return None;
     }
@@ -58,9 +53,7 @@ impl Sm2Key {
     pub(super) fn new(scalar: &[u8]) -> Option<Self> {
         // The library accepts shorter scalars, but the canonical encoding has a fixed length.
         let has_exact_length = scalar.len() == SCALAR_BYTES;
-        let secret = SecretKey::from_slice(scalar)
-            .ok()
-            .filter(|_| has_exact_length)?;
+        let secret = SecretKey::from_slice(scalar).ok().filter(|_| has_exact_length)?;
         let compress = false;
         let point = secret.public_key().to_sec1_point(compress);
         let point = point.as_bytes().to_vec();
@@ -87,11 +80,7 @@ impl Sm2Key {
     }
 
     /// Returns a deterministic signature, because the library derives the nonce as in RFC 6979.
-    pub(super) fn sign(
-        &self,
-        message_type: MessageType,
-        message: &[u8],
-    ) -> Result<Vec<u8>, KeyOperationError> {
+    pub(super) fn sign(&self, message_type: MessageType, message: &[u8]) -> Result<Vec<u8>, KeyOperationError> {
         let signature = if message_type == MessageType::Digest {
             self.signing.sign_prehash(message)
         } else {
@@ -101,12 +90,7 @@ impl Sm2Key {
         Ok(signature.to_der().as_bytes().to_vec())
     }
 
-    pub(super) fn verify(
-        &self,
-        message_type: MessageType,
-        message: &[u8],
-        signature: &[u8],
-    ) -> bool {
+    pub(super) fn verify(&self, message_type: MessageType, message: &[u8], signature: &[u8]) -> bool {
         let Ok(signature) = Signature::from_der(signature) else {
             return false;
         };
@@ -119,21 +103,14 @@ impl Sm2Key {
         verified.is_ok()
     }
 
-    pub(super) fn encrypt(
-        &self,
-        plaintext: &[u8],
-        entropy: &dyn Entropy,
-    ) -> Result<Vec<u8>, KeyOperationError> {
+    pub(super) fn encrypt(&self, plaintext: &[u8], entropy: &dyn Entropy) -> Result<Vec<u8>, KeyOperationError> {
         self.decrypting
             .encrypting_key()
             .encrypt_der(&mut EntropyRng(entropy), plaintext)
             .map_err(|_| KeyOperationError::Library("sm2"))
     }
 
-    pub(super) fn decrypt(
-        &self,
-        ciphertext: &[u8],
-    ) -> Result<Zeroizing<Vec<u8>>, KeyOperationError> {
+    pub(super) fn decrypt(&self, ciphertext: &[u8]) -> Result<Zeroizing<Vec<u8>>, KeyOperationError> {
         match self.decrypting.decrypt_der(ciphertext) {
             Ok(plaintext) if !plaintext.is_empty() => Ok(Zeroizing::new(plaintext)),
             _ => Err(KeyOperationError::InvalidCiphertext),

@@ -14,8 +14,7 @@ use crate::MaterialSecret;
 
 /// Parses material in its canonical encoding.
 fn key(spec: KeySpec, bytes: &[u8]) -> UsableKey {
-    let secret =
-        MaterialSecret::from_slice(bytes).expect("the test material has a permitted length");
+    let secret = MaterialSecret::from_slice(bytes).expect("the test material has a permitted length");
     UsableKey::new(spec, &secret).expect("the test material is valid for the spec")
 }
 
@@ -27,13 +26,7 @@ fn padded(bytes: &[u8], length: usize) -> Vec<u8> {
 }
 
 fn unhex(text: &str) -> Vec<u8> {
-    let digit = |b: u8| {
-        (b as char)
-            .to_digit(16)
-            .expect("test vectors contain only hex digits") as u8
-    };
+    let digit = |b: u8| (b as char).to_digit(16).expect("test vectors contain only hex digits") as u8;
     let text: Vec<u8> = text.bytes().filter(|b| !b.is_ascii_whitespace()).collect();
-    text.chunks(2)
-        .map(|pair| digit(pair[0]) << 4 | digit(pair[1]))
-        .collect()
+    text.chunks(2).map(|pair| digit(pair[0]) << 4 | digit(pair[1])).collect()
 }

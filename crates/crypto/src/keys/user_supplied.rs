@@ -9,9 +9,7 @@ use pkcs8::{ObjectIdentifier, PrivateKeyInfoRef};
 use sec1::{EcParameters, EcPrivateKey};
 use zeroize::Zeroizing;
 
-use super::encoding::{
-    SEED_TAG, curve_oid, ec_algorithm_identifier, seed_algorithm, wrap_in_pkcs8,
-};
+use super::encoding::{SEED_TAG, curve_oid, ec_algorithm_identifier, seed_algorithm, wrap_in_pkcs8};
 use super::import::{InvalidMaterial, import_material};
 use super::{ml_dsa, ml_kem};
 use crate::material::MaterialSecret;
@@ -30,11 +28,10 @@ pub fn parse_supplied_material(
     let invalid = InvalidMaterial { spec };
     match spec.family() {
         KeyFamily::MlDsa | KeyFamily::MlKem => extract_seed(spec, bytes).ok_or(invalid),
-        KeyFamily::Rsa | KeyFamily::Ecc | KeyFamily::Sm2 => import_material(spec, partition, bytes)
-            .or_else(|_| {
-                let pkcs8 = to_pkcs8(spec, bytes).ok_or(invalid)?;
-                import_material(spec, partition, &pkcs8)
-            }),
+        KeyFamily::Rsa | KeyFamily::Ecc | KeyFamily::Sm2 => import_material(spec, partition, bytes).or_else(|_| {
+            let pkcs8 = to_pkcs8(spec, bytes).ok_or(invalid)?;
+            import_material(spec, partition, &pkcs8)
+        }),
         KeyFamily::Symmetric | KeyFamily::Hmac => import_material(spec, partition, bytes),
     }
 }
@@ -42,10 +39,7 @@ pub fn parse_supplied_material(
 /// Wraps a PKCS#1 or SEC 1 private key in PKCS#8.
 fn to_pkcs8(spec: KeySpec, bytes: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
     if spec.family() == KeyFamily::Rsa {
-        let algorithm = AlgorithmIdentifierRef {
-            oid: RSA,
-            parameters: Some(AnyRef::NULL),
-        };
+        let algorithm = AlgorithmIdentifierRef { oid: RSA, parameters: Some(AnyRef::NULL) };
         return Some(wrap_in_pkcs8(algorithm, bytes));
     }
     let curve = curve_oid(spec)?;
@@ -118,10 +112,7 @@ mod tests {
             }
             assert!(parse(&pkcs8[1..]).is_err(), "{spec}");
             for other in [KeySpec::Rsa3072, KeySpec::Sm2, KeySpec::MlDsa44] {
-                assert!(
-                    parse_supplied_material(other, "aws", &pkcs8).is_err(),
-                    "{spec} {other}"
-                );
+                assert!(parse_supplied_material(other, "aws", &pkcs8).is_err(), "{spec} {other}");
             }
         }
     }
@@ -130,13 +121,8 @@ mod tests {
     #[test]
     fn seeds_are_accepted_with_or_without_the_expanded_key() {
         for (spec, length) in [(KeySpec::MlDsa65, 32_u8), (KeySpec::MlKem768, 64)] {
-            let algorithm = AlgorithmIdentifierRef {
-                oid: seed_algorithm(spec).unwrap(),
-                parameters: None,
-            };
-            let parse = |inner: &[u8]| {
-                parse_supplied_material(spec, "aws", &wrap_in_pkcs8(algorithm, inner))
-            };
+            let algorithm = AlgorithmIdentifierRef { oid: seed_algorithm(spec).unwrap(), parameters: None };
+            let parse = |inner: &[u8]| parse_supplied_material(spec, "aws", &wrap_in_pkcs8(algorithm, inner));
             let seed = vec![7; length.into()];
             let alone = [&[SEED_TAG, length], &seed[..]].concat();
             let (octet_string_tag, sequence_tag) = (4, 0x30);

@@ -23,22 +23,13 @@ fn regions() -> [Region; 3] {
 fn fixture(entropy: &CountingEntropy) -> Fixture {
     let [from, to, _] = &regions();
     let key = RegionKey::generate(entropy);
-    let name = KeyName {
-        account: "111122223333".parse().unwrap(),
-        key: KeyId::multi_region([3; 16]),
-    };
+    let name = KeyName { account: "111122223333".parse().unwrap(), key: KeyId::multi_region([3; 16]) };
     let secret = MaterialSecret::generate(entropy);
     let material = secret.id(name.key);
     let route = RegionRoute { from, to };
     let wrapper = key.public().wrapper(route, entropy).unwrap();
     let wrapped = wrapper.wrap(name, material, &secret, entropy);
-    Fixture {
-        key,
-        name,
-        material,
-        secret,
-        wrapped,
-    }
+    Fixture { key, name, material, secret, wrapped }
 }
 
 /// Catches a wrapped domain key version that unwraps with another Region's key or route, as another version, or after
@@ -48,10 +39,7 @@ fn domain_key_versions_unwrap_only_in_their_own_region() {
     let entropy = CountingEntropy(1.into());
     let [own, other, _] = regions();
     let key = RegionKey::generate(&entropy);
-    let same_region = RegionRoute {
-        from: &own,
-        to: &own,
-    };
+    let same_region = RegionRoute { from: &own, to: &own };
     let secret = DomainSecret::generate(&entropy);
     let wrapper = key.public().wrapper(same_region, &entropy).unwrap();
     let wrapped = wrapper.wrap_domain_key(2, &secret, &entropy);
@@ -62,10 +50,7 @@ fn domain_key_versions_unwrap_only_in_their_own_region() {
     let expected = Some(secret.fingerprint());
     assert_eq!(open(&key, same_region, 2, &wrapped), expected);
     assert_eq!(open(&key, same_region, 3, &wrapped), None);
-    let from_other_region = RegionRoute {
-        from: &other,
-        to: &own,
-    };
+    let from_other_region = RegionRoute { from: &other, to: &own };
     assert_eq!(open(&key, from_other_region, 2, &wrapped), None);
     let foreign = RegionKey::generate(&entropy);
     assert_eq!(open(&foreign, same_region, 2, &wrapped), None);
@@ -74,11 +59,7 @@ fn domain_key_versions_unwrap_only_in_their_own_region() {
         Arc::make_mut(&mut changed.0)[at] ^= 1;
         assert_eq!(open(&key, same_region, 2, &changed), None, "byte {at}");
     }
-    assert!(
-        key.unwrapper(same_region)
-            .unwrap_identity("", &wrapped)
-            .is_err()
-    );
+    assert!(key.unwrapper(same_region).unwrap_identity("", &wrapped).is_err());
 }
 
 /// Catches material that does not round-trip, and two wrappings that are identical or reveal the material.
@@ -93,8 +74,7 @@ fn wrapped_material_round_trips() {
     let opened = opened.ok().unwrap();
     assert_eq!(opened.expose(), fixture.secret.expose());
     let wrapper = fixture.key.public().wrapper(route, &entropy).unwrap();
-    let [one, two] =
-        [(); 2].map(|()| wrapper.wrap(fixture.name, fixture.material, &opened, &entropy));
+    let [one, two] = [(); 2].map(|()| wrapper.wrap(fixture.name, fixture.material, &opened, &entropy));
     assert!(one != fixture.wrapped && one != two);
     let reveals_secret = |bytes: &[u8]| bytes.windows(8).any(|part| part == &opened.expose()[..8]);
     assert!(!reveals_secret(&one.0) && !reveals_secret(&two.0));
@@ -113,69 +93,21 @@ fn wrapped_material_is_bound_to_its_route_and_key() {
     let fixture = fixture(&entropy);
     let other_region_key = RegionKey::generate(&entropy);
     let right_route = RegionRoute { from, to };
-    let other_key = KeyName {
-        key: KeyId::multi_region([4; 16]),
-        ..fixture.name
-    };
-    let other_account = KeyName {
-        account: "444455556666".parse().unwrap(),
-        ..fixture.name
-    };
+    let other_key = KeyName { key: KeyId::multi_region([4; 16]), ..fixture.name };
+    let other_account = KeyName { account: "444455556666".parse().unwrap(), ..fixture.name };
     let (right_name, material) = (fixture.name, fixture.material);
     // Each row changes one input of the unwrapping, and starts with the name of that input.
     for (changed, key, route, name, material) in [
-        (
-            "key pair",
-            &other_region_key,
-            right_route,
-            right_name,
-            material,
-        ),
-        (
-            "sender",
-            &fixture.key,
-            RegionRoute { from: other, to },
-            right_name,
-            material,
-        ),
-        (
-            "receiver",
-            &fixture.key,
-            RegionRoute { from, to: other },
-            right_name,
-            material,
-        ),
-        (
-            "direction",
-            &fixture.key,
-            RegionRoute { from: to, to: from },
-            right_name,
-            material,
-        ),
+        ("key pair", &other_region_key, right_route, right_name, material),
+        ("sender", &fixture.key, RegionRoute { from: other, to }, right_name, material),
+        ("receiver", &fixture.key, RegionRoute { from, to: other }, right_name, material),
+        ("direction", &fixture.key, RegionRoute { from: to, to: from }, right_name, material),
         ("key", &fixture.key, right_route, other_key, material),
-        (
-            "account",
-            &fixture.key,
-            right_route,
-            other_account,
-            material,
-        ),
-        (
-            "material",
-            &fixture.key,
-            right_route,
-            right_name,
-            MaterialId([9; 32]),
-        ),
+        ("account", &fixture.key, right_route, other_account, material),
+        ("material", &fixture.key, right_route, right_name, MaterialId([9; 32])),
     ] {
-        let opened = key
-            .unwrapper(route)
-            .unwrap_material(name, material, &fixture.wrapped);
-        assert_eq!(
-            opened.err(),
-            Some(UnwrapError::Corrupt),
-            "another {changed}"
-        );
+        let opened = key.unwrapper(route).unwrap_material(name, material, &fixture.wrapped);
+        assert_eq!(opened.err(), Some(UnwrapError::Corrupt), "another {changed}");
     }
 }
 
@@ -212,10 +144,7 @@ fn tampering_is_rejected() {
 
     let keyring = crate::DomainKeyring::generate(&entropy);
     let sealed = keyring.seal(fixture.name, fixture.material, &fixture.secret, &entropy);
-    assert_eq!(
-        open(&sealed.0),
-        Some(UnwrapError::UnsupportedFormat { format: 1 })
-    );
+    assert_eq!(open(&sealed.0), Some(UnwrapError::UnsupportedFormat { format: 1 }));
     let unsealed = keyring.unseal(fixture.name, fixture.material, &fixture.wrapped);
     assert!(unsealed.is_err());
 }
@@ -238,21 +167,12 @@ fn identity_secrets_are_bound_to_their_name_and_route() {
     assert_eq!(open(route, "access key A"), Ok(b"a secret".to_vec()));
     let corrupt = Err(UnwrapError::Corrupt);
     assert_eq!(open(route, "access key B"), corrupt);
-    assert_eq!(
-        open(RegionRoute { from, to: other }, "access key A"),
-        corrupt
-    );
+    assert_eq!(open(RegionRoute { from, to: other }, "access key A"), corrupt);
     let mut unwrapper = fixture.key.unwrapper(route);
     let result = unwrapper.unwrap_material(fixture.name, fixture.material, &wrapped);
-    assert!(matches!(
-        result.err(),
-        Some(UnwrapError::UnsupportedFormat { format: 0x83 })
-    ));
+    assert!(matches!(result.err(), Some(UnwrapError::UnsupportedFormat { format: 0x83 })));
     let result = unwrapper.unwrap_identity("access key A", &fixture.wrapped);
-    assert!(matches!(
-        result.err(),
-        Some(UnwrapError::UnsupportedFormat { format: 0x82 })
-    ));
+    assert!(matches!(result.err(), Some(UnwrapError::UnsupportedFormat { format: 0x82 })));
 }
 
 /// Catches material of a length other than 32 bytes that does not round-trip, and oversized material that is accepted.

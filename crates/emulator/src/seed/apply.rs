@@ -56,18 +56,12 @@ impl<'s> RegionSeeds<'s> {
 }
 
 /// Groups keys by the Region that each is paired with. Each group keeps the file's order.
-pub(super) fn group_by_region<'s>(
-    keys: impl Iterator<Item = (&'s Region, &'s SeedFileKey)>,
-) -> Vec<RegionSeeds<'s>> {
+pub(super) fn group_by_region<'s>(keys: impl Iterator<Item = (&'s Region, &'s SeedFileKey)>) -> Vec<RegionSeeds<'s>> {
     let mut groups: Vec<RegionSeeds<'_>> = Vec::new();
     for (region, key) in keys {
         let index = groups.iter().position(|group| group.region == region);
         let index = index.unwrap_or_else(|| {
-            groups.push(RegionSeeds {
-                region,
-                keys: Vec::new(),
-                seeds: Vec::new(),
-            });
+            groups.push(RegionSeeds { region, keys: Vec::new(), seeds: Vec::new() });
             groups.len() - 1
         });
         groups[index].keys.push(key);
@@ -90,12 +84,7 @@ impl SeedFile {
     /// a replica has aliases or comes from a template, also waits until the replicas are usable.
     ///
     /// With `update`, the existing resources of templates are changed to match them.
-    pub async fn apply(
-        &self,
-        nodes: &RegionServices<'_>,
-        wait: bool,
-        update: bool,
-    ) -> Result<String, SeedFileError> {
+    pub async fn apply(&self, nodes: &RegionServices<'_>, wait: bool, update: bool) -> Result<String, SeedFileError> {
         let Some(contents) = &self.deployment else {
             return self.apply_keys(nodes, wait).await;
         };
@@ -104,13 +93,7 @@ impl SeedFile {
             line: LineNumber(at.line),
             cause: text,
         };
-        let (start, wait) = (
-            Position {
-                file: self.file.as_path().into(),
-                line: 1,
-            },
-            true,
-        );
+        let (start, wait) = (Position { file: self.file.as_path().into(), line: 1 }, true);
         let seeds = self.keys.iter().map(|key| &key.seed).collect();
         let begun = Installation::begin(contents, &self.stack_files, seeds, nodes, update).await;
         let mut installation = begun.map_err(|problem| SeedFileError::Stacks { problem })?;
@@ -127,12 +110,9 @@ impl SeedFile {
 
     /// Returns the ready file's entry for each stack that `apply` has installed.
     pub fn installed_stacks(&self) -> Vec<serde_json::Value> {
-        self.deployment.as_ref().map_or_else(Vec::new, |contents| {
-            lock(&contents.installed)
-                .iter()
-                .map(|stack| stack.to_json())
-                .collect()
-        })
+        self.deployment
+            .as_ref()
+            .map_or_else(Vec::new, |contents| lock(&contents.installed).iter().map(|stack| stack.to_json()).collect())
     }
 
     /// Returns whether the cluster may run after `apply` has failed. A template's keys get their policies last, and would
@@ -142,11 +122,7 @@ impl SeedFile {
     }
 
     /// Creates the missing keys, aliases and replicas.
-    async fn apply_keys(
-        &self,
-        nodes: &RegionServices<'_>,
-        wait: bool,
-    ) -> Result<String, SeedFileError> {
+    async fn apply_keys(&self, nodes: &RegionServices<'_>, wait: bool) -> Result<String, SeedFileError> {
         let read_failed = |error: ServiceError| SeedFileError::CreationFailed {
             file: self.file.clone(),
             line: LineNumber(1),
@@ -166,10 +142,7 @@ impl SeedFile {
         );
         // The Region to which a primary has moved creates that key's missing replicas.
         let in_new_primary = group_by_region(
-            self.keys
-                .iter()
-                .zip(&moved_to)
-                .filter_map(|(key, moved_to)| Some((moved_to.as_ref()?, key))),
+            self.keys.iter().zip(&moved_to).filter_map(|(key, moved_to)| Some((moved_to.as_ref()?, key))),
         );
         let groups: Vec<_> = in_own_region.iter().chain(&in_new_primary).collect();
 
@@ -214,11 +187,7 @@ impl SeedFile {
             rejected.extend(checked.err().map(|error| group.rejected(error)));
         }
         if let Some((key, problem)) = rejected.into_iter().min_by_key(|(key, _)| key.line) {
-            return Err(SeedFileError::Conflict {
-                file: key.file.clone(),
-                line: LineNumber(key.line),
-                problem,
-            });
+            return Err(SeedFileError::Conflict { file: key.file.clone(), line: LineNumber(key.line), problem });
         }
         Ok(())
     }
@@ -260,11 +229,7 @@ impl SeedFile {
 
     fn creation_failed(&self, group: &RegionSeeds<'_>, error: SeedError) -> SeedFileError {
         let (key, cause) = group.rejected(error);
-        SeedFileError::CreationFailed {
-            file: key.file.clone(),
-            line: LineNumber(key.line),
-            cause,
-        }
+        SeedFileError::CreationFailed { file: key.file.clone(), line: LineNumber(key.line), cause }
     }
 
     /// Returns the Region and the key of each replica that the file gives an alias.

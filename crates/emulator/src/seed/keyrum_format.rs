@@ -99,10 +99,7 @@ impl<'de> Visitor<'de> for ReplicaVisitor {
     }
 
     fn visit_str<E: de::Error>(self, name: &str) -> Result<Replica, E> {
-        Ok(Replica {
-            region: name.to_owned(),
-            ..Replica::default()
-        })
+        Ok(Replica { region: name.to_owned(), ..Replica::default() })
     }
 
     fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<Replica, A::Error> {
@@ -156,11 +153,7 @@ fn to_raw_key(key: Spanned<Key>) -> Result<RawKey, LineError> {
             );
             return Err(LineError(line, problem));
         }
-        key.material.push(Material {
-            hex: None,
-            base64: Some(text),
-            pem: None,
-        });
+        key.material.push(Material { hex: None, base64: Some(text), pem: None });
         field_name = |name| match name {
             "material" => CUSTOM_MATERIAL_TAG,
             other => other,
@@ -179,20 +172,13 @@ fn to_raw_key(key: Spanned<Key>) -> Result<RawKey, LineError> {
         (None, None, Some(text)) => Ok(EncodedMaterial::Pem(text)),
         _ => Err(LineError(
             line,
-            format!(
-                "key {}: each `material` entry must have exactly one of `hex`, `base64` and `pem`",
-                key.id
-            ),
+            format!("key {}: each `material` entry must have exactly one of `hex`, `base64` and `pem`", key.id),
         )),
     };
     Ok(RawKey {
         line,
         field_name,
-        material: key
-            .material
-            .into_iter()
-            .map(to_encoded)
-            .collect::<Result<_, _>>()?,
+        material: key.material.into_iter().map(to_encoded).collect::<Result<_, _>>()?,
         id: key.id,
         region: key.region,
         account: key.account,

@@ -134,12 +134,7 @@ struct Alias {
 
 // The key specs of each group, in the order in which they are tried against a key's material.
 const AES: &[KeySpec] = &[KeySpec::SymmetricDefault];
-const HMAC: &[KeySpec] = &[
-    KeySpec::Hmac256,
-    KeySpec::Hmac224,
-    KeySpec::Hmac384,
-    KeySpec::Hmac512,
-];
+const HMAC: &[KeySpec] = &[KeySpec::Hmac256, KeySpec::Hmac224, KeySpec::Hmac384, KeySpec::Hmac512];
 const RSA: &[KeySpec] = &[KeySpec::Rsa2048, KeySpec::Rsa3072, KeySpec::Rsa4096];
 const ECC: &[KeySpec] = &[
     KeySpec::EccNistP256,
@@ -175,12 +170,8 @@ pub(super) fn entries(text: &str, skipped: &mut Vec<LineError>) -> Result<Vec<Ra
         Some(Shape::Groups(_)) | None => {
             let Grouped { keys, aliases } = parse_yaml(text)?;
             let (symmetric, asymmetric) = (keys.symmetric, keys.asymmetric);
-            let groups = vec![
-                (AES, symmetric.aes),
-                (HMAC, symmetric.hmac),
-                (RSA, asymmetric.rsa),
-                (ECC, asymmetric.ecc),
-            ];
+            let groups =
+                vec![(AES, symmetric.aes), (HMAC, symmetric.hmac), (RSA, asymmetric.rsa), (ECC, asymmetric.ecc)];
             (groups, aliases)
         }
     };
@@ -192,26 +183,16 @@ pub(super) fn entries(text: &str, skipped: &mut Vec<LineError>) -> Result<Vec<Ra
     }
     // Attach each alias to its target key.
     let positions = entries.iter().zip(0..);
-    let positions: BTreeMap<String, usize> = positions
-        .map(|(entry, index)| (entry.id.clone(), index))
-        .collect();
+    let positions: BTreeMap<String, usize> = positions.map(|(entry, index)| (entry.id.clone(), index)).collect();
     let mut used_names = BTreeSet::new();
     for alias in aliases {
         let line = alias.referenced.line();
-        let Alias {
-            alias_name,
-            target_key_id,
-        } = alias.value;
+        let Alias { alias_name, target_key_id } = alias.value;
         let problem = match (AliasName::new(&alias_name), positions.get(&target_key_id)) {
             (Err(error), _) => format!("its `AliasName` is invalid: {error}"),
-            (Ok(name), _) if name.is_aws_reserved() => {
-                "its `AliasName` is reserved for AWS managed keys".to_owned()
-            }
+            (Ok(name), _) if name.is_aws_reserved() => "its `AliasName` is reserved for AWS managed keys".to_owned(),
             (_, None) if target_key_id.is_empty() => "it has no `TargetKeyId`".to_owned(),
-            (_, None) => format!(
-                "its `TargetKeyId` {} is not a key in the file",
-                escape_for_terminal(&target_key_id)
-            ),
+            (_, None) => format!("its `TargetKeyId` {} is not a key in the file", escape_for_terminal(&target_key_id)),
             (Ok(name), Some(&index)) => {
                 if used_names.insert(name) {
                     entries[index].aliases.push(alias_name);
@@ -221,10 +202,7 @@ pub(super) fn entries(text: &str, skipped: &mut Vec<LineError>) -> Result<Vec<Ra
             }
         };
         let name = escape_for_terminal(&alias_name);
-        skipped.push(LineError(
-            line,
-            format!("skipped the alias {name}, because {problem}"),
-        ));
+        skipped.push(LineError(line, format!("skipped the alias {name}, because {problem}")));
     }
     Ok(entries)
 }
@@ -248,18 +226,14 @@ fn to_raw_key(key: Spanned<Key>, candidate_specs: &'static [KeySpec]) -> Result<
     let key = key.value;
     let id = key.key_id.or(key.metadata.key_id);
     let id = id.ok_or_else(|| LineError(line, "a key lacks the field `KeyId`".to_owned()))?;
-    let material = key.material.unwrap_or(Material {
-        backing_keys: key.backing_keys,
-        private_key_pem: key.private_key_pem,
-    });
+    let material =
+        key.material.unwrap_or(Material { backing_keys: key.backing_keys, private_key_pem: key.private_key_pem });
     let field_name = match material.private_key_pem {
         Some(_) => |name| field_name(name, "PrivateKeyPem"),
         None => |name| field_name(name, "BackingKeys"),
     };
     let versions = material.backing_keys.into_iter().map(EncodedMaterial::Hex);
-    let material: Vec<_> = versions
-        .chain(material.private_key_pem.map(EncodedMaterial::Pem))
-        .collect();
+    let material: Vec<_> = versions.chain(material.private_key_pem.map(EncodedMaterial::Pem)).collect();
     let is_external = key.metadata.origin.as_deref() == Some("EXTERNAL");
     if material.is_empty() && !is_external {
         let problem = format!("key {id} lacks the field `BackingKeys` or `PrivateKeyPem`");

@@ -23,9 +23,7 @@ pub(super) fn decode_versions(
 ) -> Result<(KeySpec, Vec<MaterialSecret>), String> {
     let bytes = encoded.iter().map(decode).collect::<Result<Vec<_>, _>>()?;
     let try_spec = |spec: &KeySpec| {
-        let secrets = bytes
-            .iter()
-            .map(|bytes| parse_supplied_material(*spec, partition, bytes));
+        let secrets = bytes.iter().map(|bytes| parse_supplied_material(*spec, partition, bytes));
         Some((*spec, secrets.collect::<Result<Vec<_>, _>>().ok()?))
     };
     candidate_specs.iter().find_map(try_spec).ok_or_else(|| {
@@ -36,9 +34,7 @@ pub(super) fn decode_versions(
 
 fn decode(encoded: &EncodedMaterial) -> Result<Zeroizing<Vec<u8>>, String> {
     match encoded {
-        EncodedMaterial::Hex(text) => {
-            decode_hex(text).ok_or_else(|| "is not hexadecimal".to_owned())
-        }
+        EncodedMaterial::Hex(text) => decode_hex(text).ok_or_else(|| "is not hexadecimal".to_owned()),
         EncodedMaterial::Base64(text) => {
             let plain: Zeroizing<String> = Zeroizing::new(text.split_whitespace().collect());
             let bytes = STANDARD.decode(&*plain).map(Zeroizing::new);
@@ -47,8 +43,7 @@ fn decode(encoded: &EncodedMaterial) -> Result<Zeroizing<Vec<u8>>, String> {
         EncodedMaterial::Pem(text) => {
             let text = text::decode_pem(text.as_bytes()).map(Zeroizing::new);
             let text = text.map_err(|error| format!("is not valid PEM: its {error}"))?;
-            decode_private_key_pem(&text)
-                .ok_or_else(|| "is not an unencrypted private key in PEM format".to_owned())
+            decode_private_key_pem(&text).ok_or_else(|| "is not an unencrypted private key in PEM format".to_owned())
         }
     }
 }

@@ -51,17 +51,8 @@ impl Project {
         let text = self.read(files, &[]).map_or_else(
             |error| error,
             |seeds| {
-                let names = seeds
-                    .catalog()
-                    .unwrap()
-                    .stacks
-                    .iter()
-                    .map(|stack| stack.name.as_str());
-                format!(
-                    "<{}> {:?}",
-                    Vec::from_iter(names).join(" "),
-                    seeds.warnings(|_| false)
-                )
+                let names = seeds.catalog().unwrap().stacks.iter().map(|stack| stack.name.as_str());
+                format!("<{}> {:?}", Vec::from_iter(names).join(" "), seeds.warnings(|_| false))
             },
         );
         assert!(text.contains(expected), "{expected} is not in:\n{text}");
@@ -72,18 +63,11 @@ impl Project {
 #[test]
 fn files_of_one_name_have_separate_stacks() {
     let other = format!("{KEY}\nDescription: other");
-    let files = [
-        ("a/template.yaml", KEY),
-        ("b/template.yaml", &other),
-        ("a/.aws-sam/build/template.yaml", &other),
-    ];
+    let files = [("a/template.yaml", KEY), ("b/template.yaml", &other), ("a/.aws-sam/build/template.yaml", &other)];
     let project = Project::new(&files);
     project.check("a/template.yaml b/template.yaml", "<a-template b-template>");
     project.check("b/template.yaml", "<b-template> []");
-    project.check(
-        "x=a/template.yaml x=b/template.yaml",
-        "also defines the stack x",
-    );
+    project.check("x=a/template.yaml x=b/template.yaml", "also defines the stack x");
     project.check("x=a/template.yaml x@eu-west-1=a/template.yaml", "<x x> []");
 
     let project = Project::new(&files);
@@ -109,25 +93,13 @@ fn only_the_same_file_takes_over_a_stack() {
         ("moved/orders/template.yaml", true, true, true),
         ("orders/template.json", true, true, true),
     ] {
-        let text = KEY.to_owned()
-            + if is_edited {
-                "\nDescription: other"
-            } else {
-                ""
-            };
+        let text = KEY.to_owned() + if is_edited { "\nDescription: other" } else { "" };
         let project = Project::new(&[("orders/template.yaml", KEY), (file, &text)]);
         project.check("orders/template.yaml", "<template>");
         if is_gone {
             std::fs::remove_file(project.0.path().join("orders/template.yaml")).unwrap();
         }
-        project.check(
-            file,
-            if is_accepted {
-                "<template>"
-            } else {
-                "whose keys this file would share"
-            },
-        );
+        project.check(file, if is_accepted { "<template>" } else { "whose keys this file would share" });
     }
 }
 
@@ -139,9 +111,7 @@ Resources: {Key: {Type: AWS::KMS::Key, Properties: {Description: !Ref Service}}}
     let (first, second) = ("a/infra/template.yaml", "b/infra/template.yaml");
     let project = Project::new(&[(first, text), (second, text)]);
     project.check(first, "<template>");
-    let error = project
-        .read(second, &[("Service".into(), "b".into())])
-        .err();
+    let error = project.read(second, &[("Service".into(), "b".into())]).err();
     assert!(error.unwrap().contains("would share"));
     std::fs::create_dir(project.0.path().join(".git")).unwrap();
     project.check(second, "would share");
@@ -151,47 +121,41 @@ Resources: {Key: {Type: AWS::KMS::Key, Properties: {Description: !Ref Service}}}
 #[test]
 fn files_share_values_in_any_order() {
     let project = Project::new(&[
-        ("keys.yaml", "Outputs: {Arn: {Value: !GetAtt Key.Arn, Export: {Name: key}}}
+        (
+            "keys.yaml",
+            "Outputs: {Arn: {Value: !GetAtt Key.Arn, Export: {Name: key}}}
 Resources:
   Key: {Type: AWS::KMS::Key, Properties: {MultiRegion: true, KeySpec: ECC_NIST_P256, KeyUsage: SIGN_VERIFY}}
-  Name: {Type: AWS::SSM::Parameter, Properties: {Name: /alias, Value: alias/app}}"),
-        ("app.yaml", "Resources: {Alias: {Type: AWS::KMS::Alias, Properties: {AliasName: '{{resolve:ssm:/alias}}', TargetKeyId: !ImportValue key}}}"),
-        ("standby.yaml", "Parameters: {Primary: {Type: String}}
-Resources: {Key: {Type: AWS::KMS::ReplicaKey, Properties: {PrimaryKeyArn: !Ref Primary}}}"),
-        ("plain.yaml", "keys: [{id: mrk-1234abcd12ab34cd56ef1234567890ab, spec: ECC_NIST_P256, usage: SIGN_VERIFY, aliases: [alias/app]}]"),
+  Name: {Type: AWS::SSM::Parameter, Properties: {Name: /alias, Value: alias/app}}",
+        ),
+        (
+            "app.yaml",
+            "Resources: {Alias: {Type: AWS::KMS::Alias, Properties: {AliasName: '{{resolve:ssm:/alias}}', TargetKeyId: !ImportValue key}}}",
+        ),
+        (
+            "standby.yaml",
+            "Parameters: {Primary: {Type: String}}
+Resources: {Key: {Type: AWS::KMS::ReplicaKey, Properties: {PrimaryKeyArn: !Ref Primary}}}",
+        ),
+        (
+            "plain.yaml",
+            "keys: [{id: mrk-1234abcd12ab34cd56ef1234567890ab, spec: ECC_NIST_P256, usage: SIGN_VERIFY, aliases: [alias/app]}]",
+        ),
     ]);
     for (files, primary) in [
-        (
-            "keys.yaml app.yaml @eu-west-1=standby.yaml",
-            "{{resolve:output:keys.Arn}}",
-        ),
-        (
-            "@eu-west-1=standby.yaml app.yaml keys.yaml",
-            "{{resolve:output:keys@us-east-1.Arn}}",
-        ),
+        ("keys.yaml app.yaml @eu-west-1=standby.yaml", "{{resolve:output:keys.Arn}}"),
+        ("@eu-west-1=standby.yaml app.yaml keys.yaml", "{{resolve:output:keys@us-east-1.Arn}}"),
         (
             "@eu-west-1=standby.yaml plain.yaml",
             "arn:aws:kms:us-east-1:000000000000:key/mrk-1234abcd12ab34cd56ef1234567890ab",
         ),
     ] {
-        let keys = project
-            .read(files, &[("Primary".into(), primary.into())])
-            .unwrap()
-            .keys;
+        let keys = project.read(files, &[("Primary".into(), primary.into())]).unwrap().keys;
         let seed = &keys[0].seed;
-        assert_eq!(
-            (keys.len(), seed.spec.name(), seed.replicas.len()),
-            (1, "ECC_NIST_P256", 1)
-        );
-        assert_eq!(
-            seed.settings.aliases,
-            [AliasName::new("alias/app").unwrap()]
-        );
+        assert_eq!((keys.len(), seed.spec.name(), seed.replicas.len()), (1, "ECC_NIST_P256", 1));
+        assert_eq!(seed.settings.aliases, [AliasName::new("alias/app").unwrap()]);
     }
-    project.check(
-        "keys.yaml app.yaml plain.yaml",
-        "alias/app is assigned to two keys",
-    );
+    project.check("keys.yaml app.yaml plain.yaml", "alias/app is assigned to two keys");
     project.check("plain.yaml plain.yaml", "is defined twice");
     project.check("name=plain.yaml", "remove the stack name");
 }
@@ -206,9 +170,7 @@ Resources: {{Key: {{Type: AWS::KMS::Key, Properties: {{Description: !ImportValue
         )
     };
     let nest = |file| {
-        format!(
-            "Resources: {{Child: {{Type: AWS::CloudFormation::Stack, Properties: {{TemplateURL: {file}}}}}}}"
-        )
+        format!("Resources: {{Child: {{Type: AWS::CloudFormation::Stack, Properties: {{TemplateURL: {file}}}}}}}")
     };
     let project = Project::new(&[
         ("a", &stack("a", "b")),
@@ -227,17 +189,9 @@ Resources: {{Key: {{Type: AWS::KMS::Key, Properties: {{Description: !ImportValue
 fn state_machines_of_other_files_keep_their_roles() {
     let valid = "Transform: AWS::Serverless-2016-10-31
 Resources: {Flow: {Type: AWS::Serverless::StateMachine, Properties: {Policies: [KMSEncryptPolicy: {KeyId: abc}]}}}";
-    let project = Project::new(&[
-        ("a", valid),
-        ("b", &valid.replace("abc", "!ImportValue Key")),
-    ]);
+    let project = Project::new(&[("a", valid), ("b", &valid.replace("abc", "!ImportValue Key"))]);
     let seeds = project.read("a b", &[]).unwrap();
-    let counts = seeds
-        .catalog()
-        .unwrap()
-        .stacks
-        .iter()
-        .map(|stack| stack.resources.len());
+    let counts = seeds.catalog().unwrap().stacks.iter().map(|stack| stack.resources.len());
     assert_eq!(Vec::from_iter(counts), [1, 0]);
 }
 
@@ -245,14 +199,8 @@ Resources: {Flow: {Type: AWS::Serverless::StateMachine, Properties: {Policies: [
 #[test]
 fn errors_name_the_real_cause() {
     for (text, expected) in [
-        (
-            "Resources:\n  Key:\n    Type:\u{a0}AWS::KMS::Key",
-            "line 3: the line contains a non-ASCII space",
-        ),
-        (
-            "// Keys\n{\n\"Resources\": {\"Key\": {\"Type\": \"AWS::KMS::Key\"}}}",
-            "line 1: the line contains a comment",
-        ),
+        ("Resources:\n  Key:\n    Type:\u{a0}AWS::KMS::Key", "line 3: the line contains a non-ASCII space"),
+        ("// Keys\n{\n\"Resources\": {\"Key\": {\"Type\": \"AWS::KMS::Key\"}}}", "line 1: the line contains a comment"),
         ("\n", "the file is empty"),
     ] {
         Project::new(&[("file", text)]).check("app=file", expected);

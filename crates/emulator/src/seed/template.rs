@@ -53,46 +53,25 @@ const TYPES: [(&str, &str); 12] = [
         "AWS::KMS::Key",
         "BypassPolicyLockoutSafetyCheck Description Enabled EnableKeyRotation KeyPolicy KeySpec KeyUsage MultiRegion Origin PendingWindowInDays RotationPeriodInDays Tags",
     ),
-    (
-        "AWS::KMS::ReplicaKey",
-        "Description Enabled KeyPolicy PendingWindowInDays PrimaryKeyArn Tags",
-    ),
+    ("AWS::KMS::ReplicaKey", "Description Enabled KeyPolicy PendingWindowInDays PrimaryKeyArn Tags"),
     ("AWS::KMS::Alias", "AliasName TargetKeyId"),
     (
         "AWS::IAM::Role",
         "AssumeRolePolicyDocument Description ManagedPolicyArns MaxSessionDuration Path PermissionsBoundary Policies RoleName Tags",
     ),
-    (
-        "AWS::IAM::User",
-        "Groups LoginProfile ManagedPolicyArns Path PermissionsBoundary Policies Tags UserName",
-    ),
-    (
-        "AWS::IAM::Group",
-        "GroupName ManagedPolicyArns Path Policies",
-    ),
+    ("AWS::IAM::User", "Groups LoginProfile ManagedPolicyArns Path PermissionsBoundary Policies Tags UserName"),
+    ("AWS::IAM::Group", "GroupName ManagedPolicyArns Path Policies"),
     ("AWS::IAM::UserToGroupAddition", "GroupName Users"),
-    (
-        "AWS::IAM::ManagedPolicy",
-        "Description Groups ManagedPolicyName Path PolicyDocument Roles Users",
-    ),
-    (
-        "AWS::IAM::Policy",
-        "Groups PolicyDocument PolicyName Roles Users",
-    ),
+    ("AWS::IAM::ManagedPolicy", "Description Groups ManagedPolicyName Path PolicyDocument Roles Users"),
+    ("AWS::IAM::Policy", "Groups PolicyDocument PolicyName Roles Users"),
     ("AWS::IAM::RolePolicy", "PolicyDocument PolicyName RoleName"),
     ("AWS::IAM::UserPolicy", "PolicyDocument PolicyName UserName"),
-    (
-        "AWS::IAM::GroupPolicy",
-        "GroupName PolicyDocument PolicyName",
-    ),
+    ("AWS::IAM::GroupPolicy", "GroupName PolicyDocument PolicyName"),
 ];
 
 /// Returns the properties of a resource type, if Keyrum loads it.
 fn properties_of(kind: &str) -> Option<&'static str> {
-    TYPES
-        .iter()
-        .find(|(known, _)| *known == kind)
-        .map(|(_, properties)| *properties)
+    TYPES.iter().find(|(known, _)| *known == kind).map(|(_, properties)| *properties)
 }
 
 /// A seed file that is a template or a `cdk.out` directory.
@@ -106,12 +85,8 @@ type Translation = (Vec<(Position, KeySeed)>, StackContents);
 
 /// Returns whether the stacks had any such role.
 fn remove_state_machine_roles<'a>(stacks: impl Iterator<Item = &'a mut Stack>) -> bool {
-    let is_role =
-        |_: &String, resource: &mut Resource| resource.sam_owner == Some(SamOwner::StateMachine);
-    stacks
-        .flat_map(|stack| stack.resources.extract_if(.., is_role))
-        .count()
-        > 0
+    let is_role = |_: &String, resource: &mut Resource| resource.sam_owner == Some(SamOwner::StateMachine);
+    stacks.flat_map(|stack| stack.resources.extract_if(.., is_role)).count() > 0
 }
 
 /// Translates one or more templates. A stack that names no account or Region gets those of `home`.
@@ -130,9 +105,7 @@ pub(super) fn translate(
             Err(problem) => missing::list_all(&Evaluator::new(&stacks, &overrides), problem),
         };
         // Version 1.4 generated no roles for state machines, and the templates that it loaded must still load.
-        let in_file = stacks
-            .iter_mut()
-            .filter(|stack| stack.template.at.file == problem.at.file);
+        let in_file = stacks.iter_mut().filter(|stack| stack.template.at.file == problem.at.file);
         let whose = if remove_state_machine_roles(in_file) {
             "this file's"
         } else if remove_state_machine_roles(stacks.iter_mut()) {
@@ -140,10 +113,7 @@ pub(super) fn translate(
         } else {
             return Err(first_problem.unwrap_or(problem));
         };
-        let warning = format!(
-            "the roles of {whose} state machines are not loaded: {}",
-            problem.text
-        );
+        let warning = format!("the roles of {whose} state machines are not loaded: {}", problem.text);
         report.warn(&problem.at, warning.clone());
         report.catalog.unchecked.push((problem.at.clone(), warning));
         first_problem.get_or_insert(problem);
@@ -164,13 +134,7 @@ fn load_stacks(
     files: &mut StackFiles,
     report: &mut Report,
 ) -> Result<Vec<Stack>> {
-    let mut loader = Loader {
-        overrides,
-        stacks: Vec::new(),
-        files: 0,
-        reader: document::Reader::default(),
-        source: 0,
-    };
+    let mut loader = Loader { overrides, stacks: Vec::new(), files: 0, reader: document::Reader::default(), source: 0 };
     let mut claims = Vec::new();
     for TemplateSource { source, text } in sources {
         let (file, start) = (&source.path, position(&source.path, 1));
@@ -185,14 +149,11 @@ fn load_stacks(
             // A file's own name and Region are more specific than a pseudo parameter.
             target.name = source.stack.clone().unwrap_or(target.name);
             target.region = source.region.clone().unwrap_or(target.region);
-            claims.push(Claim {
-                file,
-                text,
-                target,
-                is_named,
-            });
+            claims.push(Claim { file, text, target, is_named });
         } else if let Some(stack) = &source.stack {
-            return Err(start.problem(format!("the directory's manifest names its stacks; remove the stack name {stack} from --seed-file")));
+            return Err(start.problem(format!(
+                "the directory's manifest names its stacks; remove the stack name {stack} from --seed-file"
+            )));
         } else {
             loader.add_assembly(file, &target, &start)?;
             loader.source += 1;
@@ -218,11 +179,7 @@ fn translate_stacks(
     let resources = evaluate_resources(&evaluator, &mut report)?;
     let keys = keys::translate(&resources, &mut report)?;
     let identities = identities::translate(&resources, &mut report)?;
-    policy_checks::check(
-        &resources,
-        &check_identities(home, &identities)?,
-        &mut report,
-    );
+    policy_checks::check(&resources, &check_identities(home, &identities)?, &mut report);
     // These steps ignore values that cannot be evaluated, so each gets its own budget.
     dependencies::check(&Evaluator::new(stacks, overrides), &mut report)?;
     list_stacks(&Evaluator::new(stacks, overrides), &mut report);
@@ -239,17 +196,11 @@ fn translate_stacks(
 /// Adds the stacks to the catalog, with their resources and outputs.
 fn list_stacks<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
     for (index, scope) in evaluator.scopes().enumerate() {
-        let Stack {
-            target, template, ..
-        } = scope.stack;
-        let outputs = template
-            .entries_of("Outputs")
-            .into_iter()
-            .flatten()
-            .filter_map(|(name, output)| {
-                let value = scope.output(name, &output.at).ok()?;
-                Some((name.clone(), value.text().ok()?.to_owned()))
-            });
+        let Stack { target, template, .. } = scope.stack;
+        let outputs = template.entries_of("Outputs").into_iter().flatten().filter_map(|(name, output)| {
+            let value = scope.output(name, &output.at).ok()?;
+            Some((name.clone(), value.text().ok()?.to_owned()))
+        });
         let root = match &scope.stack.parent {
             Some((parent, _)) => report.catalog.stacks[*parent].root.clone(),
             None => (target.name.clone(), target.region.clone(), target.account),
@@ -267,62 +218,43 @@ fn list_stacks<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
 }
 
 /// The IAM resource types that give and take no permissions in a test.
-const SKIPPED_IAM_TYPES: &str = "AccessKey InstanceProfile OIDCProvider SAMLProvider ServerCertificate ServiceLinkedRole VirtualMFADevice";
+const SKIPPED_IAM_TYPES: &str =
+    "AccessKey InstanceProfile OIDCProvider SAMLProvider ServerCertificate ServiceLinkedRole VirtualMFADevice";
 
 /// The skipped types that may hold policies: service control policies, and nested stacks that are not local files.
-const UNCHECKED_TYPES: &str = "AWS::Organizations::Policy AWS::CloudFormation::Stack AWS::CloudFormation::StackSet AWS::Serverless::Application";
+const UNCHECKED_TYPES: &str =
+    "AWS::Organizations::Policy AWS::CloudFormation::Stack AWS::CloudFormation::StackSet AWS::Serverless::Application";
 
 /// Returns whether a type that Keyrum does not load belongs to KMS or IAM, and might therefore change a decision.
 fn is_unknown_type(kind: &str) -> bool {
-    let is_skipped = kind
-        .strip_prefix("AWS::IAM::")
-        .is_some_and(|name| is_listed(SKIPPED_IAM_TYPES, name));
+    let is_skipped = kind.strip_prefix("AWS::IAM::").is_some_and(|name| is_listed(SKIPPED_IAM_TYPES, name));
     let kind = kind.to_ascii_uppercase();
     !is_skipped && (kind.starts_with("AWS::KMS::") || kind.starts_with("AWS::IAM::"))
 }
 
 /// Evaluates the resources that Keyrum loads, and reports the others.
-fn evaluate_resources<'a>(
-    evaluator: &'a Evaluator<'a>,
-    report: &mut Report,
-) -> Result<Vec<Evaluated<'a>>> {
+fn evaluate_resources<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> Result<Vec<Evaluated<'a>>> {
     let mut evaluated = Vec::new();
     for scope in evaluator.scopes() {
         // The user may set any declared parameter, even if only skipped resources use it.
         for (name, _) in scope.stack.template.entries_of("Parameters")? {
             scope.supplied(name);
         }
-        for resource in scope
-            .stack
-            .resources
-            .values()
-            .filter(|resource| resource.child.is_none())
-        {
+        for resource in scope.stack.resources.values().filter(|resource| resource.child.is_none()) {
             let kind = &resource.kind;
             match properties_of(kind) {
                 None if is_unknown_type(kind) => {
-                    return Err(resource
-                        .node
-                        .at
-                        .problem(format!("{kind} is not a resource type that Keyrum knows")));
+                    return Err(resource.node.at.problem(format!("{kind} is not a resource type that Keyrum knows")));
                 }
                 None if is_listed(UNCHECKED_TYPES, kind) => {
-                    report.skip(
-                        resource,
-                        &format!("{kind}; WARNING: it could deny what Keyrum allows"),
-                    );
+                    report.skip(resource, &format!("{kind}; WARNING: it could deny what Keyrum allows"));
                     if scope.is_deployed(&resource.node).unwrap_or(true) {
                         let text = format!("{} ({kind}) is not loaded", resource.id);
-                        report
-                            .catalog
-                            .unchecked
-                            .push((resource.node.at.clone(), text));
+                        report.catalog.unchecked.push((resource.node.at.clone(), text));
                     }
                 }
                 None => report.skip(resource, kind),
-                Some(_) if !scope.is_deployed(&resource.node)? => {
-                    report.skip(resource, "the condition is false")
-                }
+                Some(_) if !scope.is_deployed(&resource.node)? => report.skip(resource, "the condition is false"),
                 Some(_) => evaluated.extend(evaluate_resource(scope, resource, report)?),
             }
         }
@@ -340,9 +272,7 @@ fn evaluate_resource<'a>(
         return sam::role(scope, resource, owner, report);
     }
     resource::check_attributes(resource, report)?;
-    properties_of(&resource.kind)
-        .map(|known| Evaluated::new(scope, resource, known))
-        .transpose()
+    properties_of(&resource.kind).map(|known| Evaluated::new(scope, resource, known)).transpose()
 }
 
 /// As a dry run, creates the identities in an empty state.
@@ -350,18 +280,11 @@ fn check_identities(region: &Region, identities: &[(Position, Identity)]) -> Res
     let mut state = State::new(region.clone());
     let mut apply = |command| apply_command(&mut state, None, UnixMillis(0), &command);
     let level = FEATURE_LEVEL_SUPPORTED;
-    apply(Command::RaiseFeatureLevel(command::RaiseFeatureLevel {
-        level,
-    }))
-    .expect("a new Region accepts the latest feature level");
+    apply(Command::RaiseFeatureLevel(command::RaiseFeatureLevel { level }))
+        .expect("a new Region accepts the latest feature level");
     for (at, identity) in identities {
-        let change = command::ChangeIdentities {
-            based_on: Vec::new(),
-            delete: None,
-            put: Some(identity.clone()),
-        };
-        apply(Command::ChangeIdentities(change))
-            .map_err(|refusal| at.problem(refusal.to_string()))?;
+        let change = command::ChangeIdentities { based_on: Vec::new(), delete: None, put: Some(identity.clone()) };
+        apply(Command::ChangeIdentities(change)).map_err(|refusal| at.problem(refusal.to_string()))?;
     }
     Ok(state)
 }

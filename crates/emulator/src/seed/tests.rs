@@ -16,9 +16,7 @@ M7m7XZ2xlDK3wcEAs1QEIoQjjwnhcptQ6A==
 
 fn indented(by: usize, text: &str) -> String {
     let spaces = " ".repeat(by);
-    text.lines()
-        .map(|line| format!("{spaces}{line}\n"))
-        .collect()
+    text.lines().map(|line| format!("{spaces}{line}\n")).collect()
 }
 
 /// Parses a seed file, and returns a one-line summary of each key, or the error with its line number. A summary starts
@@ -28,12 +26,7 @@ fn parse_and_summarize(text: &str) -> Result<Vec<String>, String> {
     let defaults = SeedDefaults {
         region: &regions[0],
         regions: &regions,
-        policy: &FirstUsePolicy {
-            data: None,
-            is_enabled: false,
-            configured_region: None,
-            nodes: 1,
-        },
+        policy: &FirstUsePolicy { data: None, is_enabled: false, configured_region: None, nodes: 1 },
         account: "000000000000".parse().unwrap(),
         parameters: &[],
     };
@@ -63,9 +56,7 @@ fn parse_and_summarize(text: &str) -> Result<Vec<String>, String> {
         text
     };
     match parse(Path::new("seed.yaml"), text, &defaults, &mut Vec::new()) {
-        Ok(ref keys) if let Some((key, problem)) = first_rejected(keys) => {
-            Err(format!("{}: {problem}", key.line))
-        }
+        Ok(ref keys) if let Some((key, problem)) = first_rejected(keys) => Err(format!("{}: {problem}", key.line)),
         Ok(keys) => Ok(keys.iter().map(summarize).collect()),
         Err(LineError(line, problem)) => Err(format!("{line}: {problem}")),
     }
@@ -109,9 +100,7 @@ keys:
             format!(
                 "10: eu-west-1 111122223333 {MULTI_REGION} ECC_NIST_P256 SIGN_VERIFY AWS_KMS 1 versions +us-east-1 a=b"
             ),
-            format!(
-                "24: us-east-1 000000000000 {ECC} SYMMETRIC_DEFAULT ENCRYPT_DECRYPT EXTERNAL 0 versions"
-            ),
+            format!("24: us-east-1 000000000000 {ECC} SYMMETRIC_DEFAULT ENCRYPT_DECRYPT EXTERNAL 0 versions"),
         ]
     );
 }
@@ -123,13 +112,9 @@ fn replicas_have_their_own_settings() {
     let key = format!(
         "keys:\n  - id: {MULTI_REGION}\n    aliases: [alias/a]\n    tags: {{a: b, _custom_key_material_: {material}}}\n"
     );
-    for (replica, expected) in [
-        ("eu-west-1", "a=b"),
-        (
-            "{region: eu-west-1, aliases: [alias/a], tags: {c: 1}}",
-            "alias/a c=1",
-        ),
-    ] {
+    for (replica, expected) in
+        [("eu-west-1", "a=b"), ("{region: eu-west-1, aliases: [alias/a], tags: {c: 1}}", "alias/a c=1")]
+    {
         let summary = parse_and_summarize(&format!("{key}    replicas: [{replica}]\n")).unwrap();
         let expected = format!("1 versions alias/a +eu-west-1 {expected}");
         assert!(summary[0].ends_with(&expected), "{summary:?}");
@@ -137,10 +122,7 @@ fn replicas_have_their_own_settings() {
     for (replica, expected) in [
         ("{region: eu-west-1, alias: a}", "5: unknown field `alias`"),
         ("eu-west-1, {region: eu-west-1}", "names eu-west-1 twice"),
-        (
-            "{region: eu-west-1, tags: {_custom_key_material_: x}}",
-            "cannot have the tag",
-        ),
+        ("{region: eu-west-1, tags: {_custom_key_material_: x}}", "cannot have the tag"),
     ] {
         let error = parse_and_summarize(&format!("{key}    replicas: [{replica}]\n")).unwrap_err();
         assert!(error.contains(expected), "{error}");
@@ -161,24 +143,15 @@ fn only_the_expanded_size_of_anchors_is_limited() {
         exponential += &format!("l{level}: &l{level} [*l{0}, *l{0}]\n", level - 1);
     }
     let error = parse_and_summarize(&exponential).unwrap_err();
-    assert!(
-        error.contains("too large once its YAML anchors are expanded"),
-        "{error}"
-    );
+    assert!(error.contains("too large once its YAML anchors are expanded"), "{error}");
     let error = parse_and_summarize(&format!("keys:\n  - id: {AES}\n    id: {ECC}\n")).unwrap_err();
-    assert!(
-        error.contains("duplicate") && !error.contains("Options"),
-        "{error}"
-    );
+    assert!(error.contains("duplicate") && !error.contains("Options"), "{error}");
 }
 
 /// Catches a version of the local-kms format that is not parsed correctly.
 #[test]
 fn every_local_kms_format_is_parsed() {
-    let (hex, pem) = (
-        "5cdaead27fe7da2de47945d73cd6d79e36494e73802f3cd3869f1d2cb0b5d7a9",
-        PEM,
-    );
+    let (hex, pem) = ("5cdaead27fe7da2de47945d73cd6d79e36494e73802f3cd3869f1d2cb0b5d7a9", PEM);
     let upper = hex.to_uppercase();
     let grouped = format!(
         "Keys:
@@ -236,23 +209,18 @@ Aliases:
     );
     assert_eq!(
         parse_and_summarize(&legacy).unwrap(),
-        [format!(
-            "2: us-east-1 000000000000 {AES} SYMMETRIC_DEFAULT ENCRYPT_DECRYPT AWS_KMS 1 versions alias/x"
-        )]
+        [format!("2: us-east-1 000000000000 {AES} SYMMETRIC_DEFAULT ENCRYPT_DECRYPT AWS_KMS 1 versions alias/x")]
     );
     assert_eq!(
         parse_and_summarize(&listed).unwrap(),
-        [format!(
-            "3: us-east-1 000000000000 {ECC} ECC_NIST_P256 KEY_AGREEMENT AWS_KMS 1 versions"
-        )]
+        [format!("3: us-east-1 000000000000 {ECC} ECC_NIST_P256 KEY_AGREEMENT AWS_KMS 1 versions")]
     );
 }
 
 /// Catches a field without a value that causes an error, in either format.
 #[test]
 fn empty_fields_count_as_absent() {
-    let keyrum_format =
-        format!("keys:\n  - id: {AES}\n    description:\n    tags:\n    aliases:\n    material:\n");
+    let keyrum_format = format!("keys:\n  - id: {AES}\n    description:\n    tags:\n    aliases:\n    material:\n");
     assert!(parse_and_summarize(&keyrum_format).unwrap()[0].contains("AWS_KMS 0 versions"));
     let hex = "01".repeat(32);
     let local_kms_format = format!(
@@ -279,94 +247,32 @@ fn invalid_files_report_line_and_cause() {
         (key("material: [{hx: 00}]"), 3, "unknown field `hx`"),
         (key("material: x"), 3, "a list is expected here"),
         (key("rotation: {days: x}"), 3, "a whole number is expected"),
-        (
-            key(&format!("material: [{{hex: {secret}}}]")),
-            2,
-            "not valid material for a SYMMETRIC_DEFAULT key",
-        ),
-        (
-            key(&format!("material: [{{hex: {secret}x}}]")),
-            2,
-            "is not hexadecimal",
-        ),
-        (
-            key(&format!("material: [{{pem: {secret}}}]")),
-            2,
-            "not an unencrypted private key in PEM",
-        ),
-        (
-            key(&format!("material: [{{hex: {secret}, pem: x}}]")),
-            2,
-            "one of `hex`",
-        ),
-        (
-            key("region: mars-north-1"),
-            2,
-            "names mars-north-1, which is not listed in --regions",
-        ),
+        (key(&format!("material: [{{hex: {secret}}}]")), 2, "not valid material for a SYMMETRIC_DEFAULT key"),
+        (key(&format!("material: [{{hex: {secret}x}}]")), 2, "is not hexadecimal"),
+        (key(&format!("material: [{{pem: {secret}}}]")), 2, "not an unencrypted private key in PEM"),
+        (key(&format!("material: [{{hex: {secret}, pem: x}}]")), 2, "one of `hex`"),
+        (key("region: mars-north-1"), 2, "names mars-north-1, which is not listed in --regions"),
         (key("account: me"), 2, "must have 12 digits"),
         (key("spec: RSA_1024"), 2, "cannot be RSA_1024"),
         (key("spec: RSA_2048"), 2, "`usage` is required"),
-        (
-            key("usage: SIGN_VERIFY"),
-            2,
-            "cannot be SIGN_VERIFY for a SYMMETRIC_DEFAULT key",
-        ),
-        (
-            key("origin: AWS_CLOUDHSM"),
-            2,
-            "must be AWS_KMS or EXTERNAL",
-        ),
-        (
-            key("aliases: [a]"),
-            2,
-            "`aliases` contains the invalid alias a",
-        ),
-        (
-            key("aliases: [alias/aws/s3]"),
-            2,
-            "which is reserved for AWS",
-        ),
+        (key("usage: SIGN_VERIFY"), 2, "cannot be SIGN_VERIFY for a SYMMETRIC_DEFAULT key"),
+        (key("origin: AWS_CLOUDHSM"), 2, "must be AWS_KMS or EXTERNAL"),
+        (key("aliases: [a]"), 2, "`aliases` contains the invalid alias a"),
+        (key("aliases: [alias/aws/s3]"), 2, "which is reserved for AWS"),
         (key("replicas: [eu-west-1]"), 2, "begins with mrk-"),
         (key("rotation: {days: 7}"), 2, "90 to 2560 days"),
+        (key("rotation: {next: soon}"), 2, "contains the invalid date soon"),
+        (key("spec: HMAC_256\n    rotation: {days: 90}"), 2, "`rotation` applies only to"),
+        (format!("keys:\n  - id: {}\n", AES.to_uppercase()), 2, "a lowercase UUID"),
+        (format!("keys:\n  - id: {AES}\n  - id: {AES}\n"), 3, "defined twice"),
         (
-            key("rotation: {next: soon}"),
-            2,
-            "contains the invalid date soon",
-        ),
-        (
-            key("spec: HMAC_256\n    rotation: {days: 90}"),
-            2,
-            "`rotation` applies only to",
-        ),
-        (
-            format!("keys:\n  - id: {}\n", AES.to_uppercase()),
-            2,
-            "a lowercase UUID",
-        ),
-        (
-            format!("keys:\n  - id: {AES}\n  - id: {AES}\n"),
-            3,
-            "defined twice",
-        ),
-        (
-            format!(
-                "keys:\n  - id: {AES}\n    aliases: [alias/a]\n  - id: {ECC}\n    aliases: [alias/a]\n"
-            ),
+            format!("keys:\n  - id: {AES}\n    aliases: [alias/a]\n  - id: {ECC}\n    aliases: [alias/a]\n"),
             4,
             "is assigned to two keys",
         ),
-        (
-            "keys:\n  - description: x\n".to_owned(),
-            2,
-            "missing field `id`",
-        ),
+        ("keys:\n  - description: x\n".to_owned(), 2, "missing field `id`"),
         ("keys:\n\t- x".to_owned(), 2, ""),
-        (
-            format!("keys: []\nKeys: []\nx: {secret}"),
-            1,
-            "mixes Keyrum's format",
-        ),
+        (format!("keys: []\nKeys: []\nx: {secret}"), 1, "mixes Keyrum's format"),
         (
             format!("Keys:\n  - KeyId: {AES}\n    Metadata:\n      KeySpec: HMAC_256\n"),
             2,
@@ -379,11 +285,7 @@ fn invalid_files_report_line_and_cause() {
             4,
             "`BackingKeys` is not valid material for a SYMMETRIC_DEFAULT key",
         ),
-        (
-            format!("Keys:\n  Symmetric:\n    Aes:\n      - BackingKeys: [{secret}]\n"),
-            4,
-            "missing field `Metadata`",
-        ),
+        (format!("Keys:\n  Symmetric:\n    Aes:\n      - BackingKeys: [{secret}]\n"), 4, "missing field `Metadata`"),
     ] {
         let error = parse_and_summarize(&text).unwrap_err();
         assert!(error.starts_with(&format!("{line}: ")), "{text}: {error}");
@@ -398,15 +300,8 @@ fn invalid_aliases_of_local_kms_are_skipped() {
     let key = format!("Keys:\n  - KeyId: {AES}\n    Metadata: {{ Origin: EXTERNAL }}\nAliases:\n");
     // Only the first alias is valid. The others, on lines 6 to 9, have no `alias/` prefix, a reserved name, an unknown
     // target, and a duplicate name.
-    let aliases = [
-        ("alias/a", AES),
-        ("a", AES),
-        ("alias/aws/s3", AES),
-        ("alias/b", ECC),
-        ("alias/a", AES),
-    ];
-    let aliases =
-        aliases.map(|(name, key)| format!("  - {{ AliasName: {name}, TargetKeyId: {key} }}\n"));
+    let aliases = [("alias/a", AES), ("a", AES), ("alias/aws/s3", AES), ("alias/b", ECC), ("alias/a", AES)];
+    let aliases = aliases.map(|(name, key)| format!("  - {{ AliasName: {name}, TargetKeyId: {key} }}\n"));
     let mut skipped = Vec::new();
     let entries = local_kms_format::entries(&(key + &aliases.concat()), &mut skipped);
     assert_eq!(entries.ok().unwrap()[0].aliases, ["alias/a"]);
@@ -428,13 +323,7 @@ fn dates_are_parsed_with_offsets() {
     ] {
         assert_eq!(parse_date(text), Some(UnixMillis(seconds * 1000)), "{text}");
     }
-    for text in [
-        "",
-        "soon",
-        "2027-13-01",
-        "2027-01-31T12:00:00+x",
-        "1969-01-01",
-    ] {
+    for text in ["", "soon", "2027-13-01", "2027-01-31T12:00:00+x", "1969-01-01"] {
         assert_eq!(parse_date(text), None, "{text}");
     }
 }

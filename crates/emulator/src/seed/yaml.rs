@@ -29,10 +29,7 @@ pub(super) fn parse_yaml<T: DeserializeOwned>(text: &str) -> Result<T, LineError
     serde_saphyr::from_str_with_options(text, options(text.len())).map_err(|error| {
         let line = error.location().map_or(1, |at| at.line());
         let at = usize::try_from(line).unwrap_or(usize::MAX);
-        LineError(
-            line,
-            parse_errors::simplify_message(&describe(&error), text, at),
-        )
+        LineError(line, parse_errors::simplify_message(&describe(&error), text, at))
     })
 }
 
@@ -67,8 +64,13 @@ fn describe(error: &Error) -> String {
         Error::Budget { breach: BudgetBreach::Depth { .. }, .. } | Error::AliasReplayStackDepthExceeded { .. } => {
             "lists and mappings are nested too deeply".to_owned()
         }
-        Error::Budget { .. } => "the file is too large once its YAML anchors are expanded; avoid anchors that repeat other anchors".to_owned(),
-        Error::MultipleDocuments { .. } => "the file has several YAML documents; remove the `---` between them".to_owned(),
+        Error::Budget { .. } => {
+            "the file is too large once its YAML anchors are expanded; avoid anchors that repeat other anchors"
+                .to_owned()
+        }
+        Error::MultipleDocuments { .. } => {
+            "the file has several YAML documents; remove the `---` between them".to_owned()
+        }
         Error::UnknownAnchor { .. } => "this `*name` has no `&name` anchor before it".to_owned(),
         Error::NullIntoString { .. } => "a value is missing here".to_owned(),
         Error::Eof { .. } => "the file is empty or truncated".to_owned(),

@@ -33,13 +33,7 @@ const DECISION_BYTES_MAX: usize = 64 << 20;
 const NAME_BYTES_MAX: usize = 2048;
 
 /// The request members that name a key, by precedence.
-const KEY_MEMBERS: [&str; 5] = [
-    "KeyId",
-    "SourceKeyId",
-    "TargetKeyId",
-    "AliasName",
-    "DestinationKeyId",
-];
+const KEY_MEMBERS: [&str; 5] = ["KeyId", "SourceKeyId", "TargetKeyId", "AliasName", "DestinationKeyId"];
 
 /// One KMS call in the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -140,9 +134,7 @@ impl RetainedCall {
 
     fn decode(mut self) -> LoggedCall {
         if let Some(decision) = CallDecision::decode(&self.decision) {
-            self.call
-                .undeclared_role
-                .clone_from(&decision.undeclared_role);
+            self.call.undeclared_role.clone_from(&decision.undeclared_role);
             self.call.decision = Some(Box::new(decision.with_summary()));
         }
         self.call
@@ -151,13 +143,8 @@ impl RetainedCall {
 
 impl CallFilter {
     fn matches(&self, operation: &str, region: Option<&Region>) -> bool {
-        self.operation
-            .as_deref()
-            .is_none_or(|filter| filter == operation)
-            && self
-                .region
-                .as_ref()
-                .is_none_or(|filter| Some(filter) == region)
+        self.operation.as_deref().is_none_or(|filter| filter == operation)
+            && self.region.as_ref().is_none_or(|filter| Some(filter) == region)
     }
 }
 
@@ -172,9 +159,7 @@ impl CallLog {
             _ => Vec::new(),
         };
         let within_limit = |text: &str| (text.len() <= NAME_BYTES_MAX).then(|| text.to_owned());
-        let key = KEY_MEMBERS
-            .iter()
-            .find_map(|member| as_text(json::find(&members, member)?));
+        let key = KEY_MEMBERS.iter().find_map(|member| as_text(json::find(&members, member)?));
         let mut contexts = ["EncryptionContext", "SourceEncryptionContext"].iter();
         let context = contexts.find_map(|member| json::find(&members, member));
         // `push` assigns the number.
@@ -198,27 +183,18 @@ impl CallLog {
         let context = call.encryption_context.iter().flatten();
         let texts = context.flat_map(|(name, value)| [name, value]);
         let texts = texts.chain(&call.key).chain(&call.access_key);
-        let bytes = size_of::<LoggedCall>()
-            + texts
-                .map(|text| size_of::<String>() + text.len())
-                .sum::<usize>();
+        let bytes = size_of::<LoggedCall>() + texts.map(|text| size_of::<String>() + text.len()).sum::<usize>();
         let mut log = lock(&self.0);
         log.total += 1;
         call.number = log.total - log.before_reset;
         log.bytes += bytes;
-        log.retained.push_back(RetainedCall {
-            call,
-            bytes,
-            decision: Box::default(),
-        });
+        log.retained.push_back(RetainedCall { call, bytes, decision: Box::default() });
         while (log.bytes > BYTES_MAX || log.decision_bytes > DECISION_BYTES_MAX)
             && let Some(oldest) = log.retained.pop_front()
         {
             log.bytes -= oldest.bytes;
             log.decision_bytes -= oldest.decision.len();
-            *log.dropped
-                .entry((oldest.call.operation, oldest.call.region))
-                .or_default() += 1;
+            *log.dropped.entry((oldest.call.operation, oldest.call.region)).or_default() += 1;
         }
         log.total
     }
@@ -270,30 +246,20 @@ impl CallLog {
     pub fn list(&self, filter: &CallFilter) -> CallList {
         let log = lock(&self.0);
         let retained = log.retained.iter();
-        let retained = retained.filter(|RetainedCall { call, .. }| {
-            filter.matches(&call.operation, call.region.as_ref())
-        });
+        let retained =
+            retained.filter(|RetainedCall { call, .. }| filter.matches(&call.operation, call.region.as_ref()));
         let retained: Vec<_> = retained.cloned().collect();
         let dropped = log.dropped.iter();
-        let dropped =
-            dropped.filter(|((operation, region), _)| filter.matches(operation, region.as_ref()));
+        let dropped = dropped.filter(|((operation, region), _)| filter.matches(operation, region.as_ref()));
         let dropped = dropped.map(|(_, count)| count).sum();
         drop(log);
-        CallList {
-            calls: retained.into_iter().map(RetainedCall::decode).collect(),
-            dropped,
-            warning: None,
-        }
+        CallList { calls: retained.into_iter().map(RetainedCall::decode).collect(), dropped, warning: None }
     }
 
     /// Resets the log, which forgets all calls.
     pub fn clear(&self) {
         let mut log = lock(&self.0);
-        *log = LogState {
-            total: log.total,
-            before_reset: log.total,
-            ..LogState::default()
-        };
+        *log = LogState { total: log.total, before_reset: log.total, ..LogState::default() };
     }
 }
 
@@ -315,9 +281,7 @@ fn string_map(value: &Value<'_>) -> Option<BTreeMap<String, String>> {
     let Value::Object(members) = value else {
         return None;
     };
-    let pairs = members
-        .iter()
-        .map(|(name, value)| Some((name.to_string(), as_text(value)?.to_owned())));
+    let pairs = members.iter().map(|(name, value)| Some((name.to_string(), as_text(value)?.to_owned())));
     pairs.collect()
 }
 
@@ -345,10 +309,7 @@ mod tests {
         };
         let retained_and_dropped = |operation: &str| {
             let operation = Some(operation.to_owned());
-            let list = log.list(&CallFilter {
-                operation,
-                region: None,
-            });
+            let list = log.list(&CallFilter { operation, region: None });
             (list.calls.len(), list.dropped)
         };
         // Each call is slightly larger than 1 MiB, so 15 of these 21 calls fit.
@@ -363,9 +324,6 @@ mod tests {
         log.push(call("Sign"));
         log.edit(ticket, |retained| retained.call.status = Some(200));
         let after = log.list(&CallFilter::default());
-        assert_eq!(
-            (after.calls[0].number, after.calls[0].status, after.dropped),
-            (1, None, 0)
-        );
+        assert_eq!((after.calls[0].number, after.calls[0].status, after.dropped), (1, None, 0));
     }
 }

@@ -39,8 +39,8 @@ impl FromStr for ApiFaultEffect {
     fn from_str(text: &str) -> Result<Self, InvalidApiFault> {
         match text.split_once('=') {
             Some(("slow", delay)) => {
-                let delay = humantime::parse_duration(delay)
-                    .or_else(|error| invalid(format!("invalid duration: {error}")))?;
+                let delay =
+                    humantime::parse_duration(delay).or_else(|error| invalid(format!("invalid duration: {error}")))?;
                 match u64::try_from(delay.as_millis()) {
                     Ok(ms @ 1..=SLOW_MS_MAX) => Ok(Self::SlowMs(ms)),
                     _ => invalid(INVALID_DELAY),
@@ -148,19 +148,12 @@ pub fn operation_named(name: &str) -> Result<&'static OperationModel, InvalidApi
 
 /// Returns the operations of KMS, STS and IAM that a name or a pattern such as `sts:*` selects, or an error that suggests
 /// similar names.
-pub fn operations_selected_by(
-    selector: &str,
-) -> Result<Vec<&'static ApiOperation>, InvalidApiFault> {
+pub fn operations_selected_by(selector: &str) -> Result<Vec<&'static ApiOperation>, InvalidApiFault> {
     let all = ApiOperation::all().iter();
-    let selected: Vec<_> = all
-        .clone()
-        .filter(|operation| operation.is_selected_by(selector))
-        .collect();
+    let selected: Vec<_> = all.clone().filter(|operation| operation.is_selected_by(selector)).collect();
     if selected.is_empty() {
         let hint = suggestion(selector, all.map(|known| known.name));
-        return invalid(format!(
-            "KMS has no operation {selector:?}, and neither has STS or IAM{hint}"
-        ));
+        return invalid(format!("KMS has no operation {selector:?}, and neither has STS or IAM{hint}"));
     }
     Ok(selected)
 }
@@ -193,9 +186,7 @@ impl ApiFault {
     /// Returns the operations that the fault applies to, or why the fault is invalid.
     pub fn check(&self) -> Result<Vec<&'static str>, InvalidApiFault> {
         if !(self.share > 0.0 && self.share <= 1.0) {
-            return invalid(
-                "the fraction of requests that a fault affects must be above 0 and at most 1",
-            );
+            return invalid("the fraction of requests that a fault affects must be above 0 and at most 1");
         }
         if let ApiFaultEffect::SlowMs(by_ms) = self.answer
             && !(1..=SLOW_MS_MAX).contains(&by_ms)
@@ -219,11 +210,7 @@ impl ApiFault {
         if let ApiFaultEffect::Error(error) = &self.answer {
             operations = self.operations_returning(error, operations)?;
         }
-        if self.key.is_some()
-            && operations
-                .iter()
-                .all(|operation| operation.service != "kms")
-        {
+        if self.key.is_some() && operations.iter().all(|operation| operation.service != "kms") {
             return invalid("STS and IAM requests name no KMS key; omit the key");
         }
         Ok(operations.into_iter().map(|known| known.name).collect())
@@ -236,11 +223,9 @@ impl ApiFault {
         error: &str,
         operations: Vec<&'static ApiOperation>,
     ) -> Result<Vec<&'static ApiOperation>, InvalidApiFault> {
-        let names_of =
-            |operation: &'static ApiOperation| operation.errors.iter().map(|(name, _)| *name);
+        let names_of = |operation: &'static ApiOperation| operation.errors.iter().map(|(name, _)| *name);
         let known = ApiOperation::all().iter();
-        let known =
-            known.filter(|operation| operation.service == "kms" || !self.operations.is_empty());
+        let known = known.filter(|operation| operation.service == "kms" || !self.operations.is_empty());
         let Some((_, status)) = known.clone().find_map(|operation| operation.error(error)) else {
             let hint = suggestion(error, known.flat_map(names_of));
             return invalid(format!(
@@ -255,22 +240,14 @@ impl ApiFault {
             ));
         }
         for selector in &self.operations {
-            let selected = operations
-                .iter()
-                .copied()
-                .filter(|operation| operation.is_selected_by(selector));
+            let selected = operations.iter().copied().filter(|operation| operation.is_selected_by(selector));
             let errors: BTreeSet<_> = selected.flat_map(names_of).collect();
             if !errors.contains(error) {
                 let errors = Vec::from_iter(errors).join(", ");
-                return invalid(format!(
-                    "{selector} never returns {error}; it can return {errors}"
-                ));
+                return invalid(format!("{selector} never returns {error}; it can return {errors}"));
             }
         }
-        Ok(operations
-            .into_iter()
-            .filter(|operation| operation.error(error).is_some())
-            .collect())
+        Ok(operations.into_iter().filter(|operation| operation.error(error).is_some()).collect())
     }
 
     /// Returns whether the fault acts after the request was executed.
@@ -281,8 +258,7 @@ impl ApiFault {
     /// Returns whether the fault needs the names of a request's key and caller, for its filters or for its error
     /// message.
     pub(super) fn needs_names(&self) -> bool {
-        let in_message =
-            matches!(&self.answer, ApiFaultEffect::Error(name) if messages::needs_names(name));
+        let in_message = matches!(&self.answer, ApiFaultEffect::Error(name) if messages::needs_names(name));
         self.key.is_some() || self.caller.is_some() || in_message
     }
 
@@ -294,30 +270,18 @@ impl ApiFault {
         };
         let selects_caller = |filter: &String| {
             let name = filter.parse::<PrincipalName>().ok();
-            name.zip(names.callers.first())
-                .is_some_and(|(name, arn)| name.matches(arn))
+            name.zip(names.callers.first()).is_some_and(|(name, arn)| name.matches(arn))
         };
         is_allowed_by(&self.key, &names.keys)
-            && (is_allowed_by(&self.caller, &names.callers)
-                || self.caller.as_ref().is_some_and(selects_caller))
+            && (is_allowed_by(&self.caller, &names.callers) || self.caller.as_ref().is_some_and(selects_caller))
     }
 }
 
 impl ApiFaultEffect {
     /// Returns the error to inject into a request, which may already have been `executed`. Returns `None` for an effect
     /// that only delays or withholds the response.
-    pub fn injected_error(
-        &self,
-        fault_number: u64,
-        operation: &str,
-        executed: bool,
-    ) -> Option<InjectedError> {
-        self.injected_error_with_names(
-            fault_number,
-            operation,
-            executed,
-            &KeyAndCallerNames::default(),
-        )
+    pub fn injected_error(&self, fault_number: u64, operation: &str, executed: bool) -> Option<InjectedError> {
+        self.injected_error_with_names(fault_number, operation, executed, &KeyAndCallerNames::default())
     }
 
     /// Like [`Self::injected_error`], but puts the names of the request's key and caller into the message.
@@ -343,17 +307,12 @@ impl ApiFaultEffect {
             outcome_unknown: executed,
             ..ApiError::client(code, messages::message(code, operation, names))
         };
-        Some(InjectedError {
-            number: fault_number,
-            error,
-            breakage,
-        })
+        Some(InjectedError { number: fault_number, error, breakage })
     }
 }
 
 fn is_key_identifier(text: &str) -> bool {
-    text.strip_prefix("alias/")
-        .is_some_and(|name| !name.is_empty())
+    text.strip_prefix("alias/").is_some_and(|name| !name.is_empty())
         || text.parse::<KeyId>().is_ok()
         || Arn::parse(text).is_some()
 }

@@ -27,11 +27,8 @@ impl ApiFaults {
     ) -> HttpResponse {
         let has_faults = self.has_active();
         // Looking for a Region can start it, so do that only for the log or for a fault.
-        let region = if has_faults || request.kms_operation().is_some() {
-            executor.region(request).await
-        } else {
-            None
-        };
+        let region =
+            if has_faults || request.kms_operation().is_some() { executor.region(request).await } else { None };
         let ticket = self.log.begin(request, region.as_ref());
         let response = match (request.action, region) {
             (Some(action), Some(region)) if has_faults => {
@@ -128,35 +125,19 @@ impl FaultedCall<'_> {
 
 impl InjectedError {
     /// Returns the injected response, in the protocol of `request`. `real_response` is set if the request was executed.
-    pub fn respond(
-        &self,
-        request: &ApiRequest<'_>,
-        real_response: Option<HttpResponse>,
-    ) -> HttpResponse {
+    pub fn respond(&self, request: &ApiRequest<'_>, real_response: Option<HttpResponse>) -> HttpResponse {
         let mut response = request.error_response(&self.error);
-        if let Some(decision) = real_response
-            .as_ref()
-            .and_then(|real| real.headers().get(&DECISION_HEADER))
-        {
-            response
-                .headers_mut()
-                .insert(&DECISION_HEADER, decision.clone());
+        if let Some(decision) = real_response.as_ref().and_then(|real| real.headers().get(&DECISION_HEADER)) {
+            response.headers_mut().insert(&DECISION_HEADER, decision.clone());
         }
-        if let Some(real_response) =
-            real_response.filter(|_| self.breakage == Some(Breakage::Truncate))
-        {
+        if let Some(real_response) = real_response.filter(|_| self.breakage == Some(Breakage::Truncate)) {
             *response.status_mut() = real_response.status();
             *response.body_mut() = real_response.into_body();
         }
         let number = HeaderValue::from(self.number);
-        response
-            .headers_mut()
-            .insert(HeaderName::from_static(FAULT_HEADER), number);
+        response.headers_mut().insert(HeaderName::from_static(FAULT_HEADER), number);
         let extensions = response.extensions_mut();
-        extensions.insert(super::call_log::Injected {
-            fault: self.number,
-            error: self.error.code,
-        });
+        extensions.insert(super::call_log::Injected { fault: self.number, error: self.error.code });
         if let Some(breakage) = self.breakage {
             extensions.insert(breakage);
         }

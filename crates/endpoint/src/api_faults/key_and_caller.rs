@@ -9,13 +9,7 @@ use keyrum_state::Caller;
 use serde::{Deserialize, Serialize};
 
 /// The request members that name a key. Without `KeyId` and `SourceKeyId`, the ciphertext identifies the key.
-const KEY_MEMBERS: [&str; 5] = [
-    "KeyId",
-    "SourceKeyId",
-    "DestinationKeyId",
-    "TargetKeyId",
-    "AliasName",
-];
+const KEY_MEMBERS: [&str; 5] = ["KeyId", "SourceKeyId", "DestinationKeyId", "TargetKeyId", "AliasName"];
 
 /// Returns whether a request for this operation can name a key.
 pub fn can_name_key(operation: &OperationModel) -> bool {
@@ -36,37 +30,24 @@ impl KeyAndCallerNames {
     }
 
     /// Resolves the names of a validated request on a node.
-    pub(crate) fn resolve(
-        node: &dyn Backend,
-        context: &RequestContext,
-        input: &Fields<'_>,
-    ) -> Self {
+    pub(crate) fn resolve(node: &dyn Backend, context: &RequestContext, input: &Fields<'_>) -> Self {
         let text = |member: &&str| match input.get(member) {
             Some(Value::Text(text)) => Some(&**text),
             _ => None,
         };
         let texts: Vec<_> = KEY_MEMBERS.iter().filter_map(text).collect();
         let ciphertext = match input.get("CiphertextBlob") {
-            Some(Value::Blob(blob)) if text(&"KeyId").or(text(&"SourceKeyId")).is_none() => {
-                Some(&***blob)
-            }
+            Some(Value::Blob(blob)) if text(&"KeyId").or(text(&"SourceKeyId")).is_none() => Some(&***blob),
             _ => None,
         };
-        Self {
-            keys: node.key_names(context, &texts, ciphertext),
-            ..Self::of_caller(&context.caller)
-        }
+        Self { keys: node.key_names(context, &texts, ciphertext), ..Self::of_caller(&context.caller) }
     }
 
     /// Returns the names of a request that names no key.
     pub(crate) fn of_caller(caller: &Caller) -> Self {
         Self {
             keys: Vec::new(),
-            callers: vec![
-                caller.arn.clone(),
-                caller.account.to_string(),
-                caller.details.access_key.clone(),
-            ],
+            callers: vec![caller.arn.clone(), caller.account.to_string(), caller.details.access_key.clone()],
         }
     }
 }

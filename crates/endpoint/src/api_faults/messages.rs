@@ -11,13 +11,8 @@ use super::{ApiOperation, KeyAndCallerNames};
 const SIGNATURE_SECONDS: u64 = 300;
 
 /// The errors whose message names the request's key or caller.
-const ERRORS_WITH_NAMES: [&str; 5] = [
-    "AccessDenied",
-    "AccessDeniedException",
-    "DisabledException",
-    "KMSInvalidStateException",
-    "NotFoundException",
-];
+const ERRORS_WITH_NAMES: [&str; 5] =
+    ["AccessDenied", "AccessDeniedException", "DisabledException", "KMSInvalidStateException", "NotFoundException"];
 
 /// Returns whether the message of this error needs the names of the request's key or caller.
 pub(super) fn needs_names(code: &str) -> bool {
@@ -55,8 +50,10 @@ pub(super) fn message(code: &str, operation: &str, names: &KeyAndCallerNames) ->
         ("ThrottlingException", ..) => ApiError::throttled().message.into_owned(),
         _ => match code {
             "Throttling" => "Rate exceeded",
-"IDPCommunicationError" => "The identity provider could not be reached.",
-"UnrecognizedClientException" | "InvalidClientTokenId" => "The security token included in the request is invalid.",
+            "IDPCommunicationError" => "The identity provider could not be reached.",
+            "UnrecognizedClientException" | "InvalidClientTokenId" => {
+                "The security token included in the request is invalid."
+            }
             "ExpiredTokenException" | "ExpiredToken" => "The security token included in the request is expired",
             "KMSInternalException" => {
                 "The request was rejected because an internal exception occurred. The request can be retried."

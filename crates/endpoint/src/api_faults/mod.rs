@@ -84,9 +84,7 @@ impl ApiFaults {
         let operations = injection.check()?;
         let now = Instant::now();
         let greatest_active = self.entries.load().iter().map(|entry| entry.number).max();
-        let number = injection
-            .number
-            .max(greatest_active.map_or(1, |number| number + 1));
+        let number = injection.number.max(greatest_active.map_or(1, |number| number + 1));
         let fault = injection.fault;
         let entry = Arc::new(FaultEntry {
             number,
@@ -119,9 +117,7 @@ impl ApiFaults {
     /// Reserves the fault numbers up to `number`, so that the control plane does not reuse them. Returns the greatest
     /// reserved number.
     pub fn reserve(&self, number: u64) -> u64 {
-        self.reserved
-            .fetch_max(number, Ordering::Relaxed)
-            .max(number)
+        self.reserved.fetch_max(number, Ordering::Relaxed).max(number)
     }
 
     /// Clears one fault, or all faults, and returns their final counters. Requests that wait for a cleared fault
@@ -145,11 +141,7 @@ impl ApiFaults {
 
     /// Returns the active faults, ordered by number.
     pub fn active(&self) -> Vec<ActiveApiFault> {
-        self.entries
-            .load()
-            .iter()
-            .map(|entry| entry.status())
-            .collect()
+        self.entries.load().iter().map(|entry| entry.status()).collect()
     }
 
     /// Returns whether any fault is active.
@@ -187,15 +179,8 @@ impl ApiFaults {
                 continue;
             }
             match &entry.fault.answer {
-                effect @ (ApiFaultEffect::Error(_)
-                | ApiFaultEffect::Reset
-                | ApiFaultEffect::Truncate) => {
-                    return effect.injected_error_with_names(
-                        entry.number,
-                        operation,
-                        executed,
-                        names,
-                    );
+                effect @ (ApiFaultEffect::Error(_) | ApiFaultEffect::Reset | ApiFaultEffect::Truncate) => {
+                    return effect.injected_error_with_names(entry.number, operation, executed, names);
                 }
                 ApiFaultEffect::Silence => {
                     on_silence(entry.number);
@@ -207,8 +192,7 @@ impl ApiFaults {
                     }
                 }
                 ApiFaultEffect::SlowMs(by_ms) => {
-                    let _ =
-                        cancellable(timeout(Duration::from_millis(*by_ms), entry.cleared())).await;
+                    let _ = cancellable(timeout(Duration::from_millis(*by_ms), entry.cleared())).await;
                 }
             }
         }
@@ -231,10 +215,7 @@ impl ApiFaults {
 
     /// Returns whether an active fault selects requests by their key or caller.
     pub fn filters_by_name(&self) -> bool {
-        self.entries
-            .load()
-            .iter()
-            .any(|entry| entry.fault.key.is_some() || entry.fault.caller.is_some())
+        self.entries.load().iter().any(|entry| entry.fault.key.is_some() || entry.fault.caller.is_some())
     }
 }
 
@@ -242,8 +223,7 @@ impl FaultEntry {
     /// Returns whether the fault covers this operation and Region.
     fn covers(&self, operation: &str, region: &Region) -> bool {
         let fault_region = self.fault.region.as_ref();
-        fault_region.is_none_or(|fault_region| fault_region == region)
-            && self.operations.contains(&operation)
+        fault_region.is_none_or(|fault_region| fault_region == region) && self.operations.contains(&operation)
     }
 
     /// Counts a matching request, and returns whether the fault affects it.
@@ -254,12 +234,10 @@ impl FaultEntry {
         }
         let try_decrement = |left: &AtomicU64| {
             let decrement = |left: u64| left.checked_sub(1);
-            left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement)
-                .is_ok()
+            left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok()
         };
         let is_affected = self.remaining.as_ref().is_none_or(try_decrement);
-        self.affected
-            .fetch_add(u64::from(is_affected), Ordering::Relaxed);
+        self.affected.fetch_add(u64::from(is_affected), Ordering::Relaxed);
         is_affected
     }
 
@@ -296,9 +274,7 @@ impl ApiFault {
         let input = [self.seed.to_be_bytes(), sequence.to_be_bytes()].concat();
         let hash = digest(&SHA256, &input);
         let (first, _) = hash.as_ref().split_at(4);
-        let sample = first
-            .iter()
-            .fold(0, |sum, byte| sum << 8 | u32::from(*byte));
+        let sample = first.iter().fold(0, |sum, byte| sum << 8 | u32::from(*byte));
         f64::from(sample) < self.share * (f64::from(u32::MAX) + 1.0)
     }
 }

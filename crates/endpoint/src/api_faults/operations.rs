@@ -63,17 +63,8 @@ fn errors_of(action: ApiAction) -> Option<Vec<ErrorKind>> {
             [&QUERY_ERRORS, &[("InternalFailure", 500)][..], own].concat()
         }
         ApiAction::Iam(_) => {
-            let own = if action.is_write() {
-                &IAM_WRITE_ERRORS[..]
-            } else {
-                &[]
-            };
-            [
-                &QUERY_ERRORS,
-                &[("ServiceFailure", 500), ("NoSuchEntity", 404)][..],
-                own,
-            ]
-            .concat()
+            let own = if action.is_write() { &IAM_WRITE_ERRORS[..] } else { &[] };
+            [&QUERY_ERRORS, &[("ServiceFailure", 500), ("NoSuchEntity", 404)][..], own].concat()
         }
     })
 }
@@ -94,11 +85,7 @@ impl ApiOperation {
     pub(super) fn all() -> &'static [Self] {
         static ALL: LazyLock<Vec<ApiOperation>> = LazyLock::new(|| {
             let operation = |action: ApiAction| {
-                Some(ApiOperation {
-                    service: action.service().name(),
-                    name: action.name(),
-                    errors: errors_of(action)?,
-                })
+                Some(ApiOperation { service: action.service().name(), name: action.name(), errors: errors_of(action)? })
             };
             ApiAction::all().filter_map(operation).collect()
         });
@@ -112,16 +99,11 @@ impl ApiOperation {
 
     /// Returns an error's name and status, or `None` if the operation never returns it.
     pub(super) fn error(&self, name: &str) -> Option<ErrorKind> {
-        self.errors
-            .iter()
-            .copied()
-            .find(|(known, _)| *known == name)
+        self.errors.iter().copied().find(|(known, _)| *known == name)
     }
 
     /// Returns whether the operation has this name, or is one of `*`, `kms:*`, `sts:*` or `iam:*`.
     pub(super) fn is_selected_by(&self, selector: &str) -> bool {
-        selector == self.name
-            || selector == "*"
-            || selector.strip_suffix(":*") == Some(self.service)
+        selector == self.name || selector == "*" || selector.strip_suffix(":*") == Some(self.service)
     }
 }

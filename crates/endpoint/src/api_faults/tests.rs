@@ -20,66 +20,34 @@ fn error(name: &str, operations: &[&str]) -> ApiFault {
 }
 
 fn injection(fault: ApiFault, times: Option<u64>) -> ApiFaultInjection {
-    ApiFaultInjection {
-        number: 1,
-        fault,
-        times,
-        for_ms: None,
-    }
+    ApiFaultInjection { number: 1, fault, times, for_ms: None }
 }
 
 /// Catches an accepted fault that KMS could never produce, and a rejection that does not suggest a correction.
 #[test]
 fn only_errors_that_kms_returns_are_accepted() {
     let check = |fault: ApiFault| fault.check().map_err(|invalid| invalid.0);
-    assert_eq!(
-        check(error("ThrottlingException", &["Decrypt"])).unwrap(),
-        ["Decrypt"]
-    );
+    assert_eq!(check(error("ThrottlingException", &["Decrypt"])).unwrap(), ["Decrypt"]);
     assert!(check(error("KMSInternalException", &[])).unwrap().len() > 40);
     // Only some operations on grants can return this error.
     let grants = check(error("InvalidGrantIdException", &[])).unwrap();
     assert!(grants.contains(&"RevokeGrant") && !grants.contains(&"Decrypt"));
-    let after = |name| ApiFault {
-        after_change: true,
-        ..error(name, &["CreateKey"])
-    };
+    let after = |name| ApiFault { after_change: true, ..error(name, &["CreateKey"]) };
     assert!(check(after("KMSInternalException")).is_ok());
     for (invalid_fault, expected) in [
-        (
-            error("Throttling", &[]),
-            "did you mean ThrottlingException?",
-        ),
-        (
-            error("NoSuchException", &[]),
-            "no error \"NoSuchException\"",
-        ),
-        (
-            error("ThrottlingException", &["decrypt"]),
-            "did you mean Decrypt?",
-        ),
+        (error("Throttling", &[]), "did you mean ThrottlingException?"),
+        (error("NoSuchException", &[]), "no error \"NoSuchException\""),
+        (error("ThrottlingException", &["decrypt"]), "did you mean Decrypt?"),
         (
             error("InvalidCiphertextException", &["Encrypt", "Decrypt"]),
             "Encrypt never returns InvalidCiphertextException; it can return AccessDeniedException, ",
         ),
+        (after("ThrottlingException"), "means that the request had no effect"),
         (
-            after("ThrottlingException"),
-            "means that the request had no effect",
-        ),
-        (
-            ApiFault {
-                key: Some("app".to_owned()),
-                ..error("ThrottlingException", &[])
-            },
+            ApiFault { key: Some("app".to_owned()), ..error("ThrottlingException", &[]) },
             "\"app\" is not a key identifier",
         ),
-        (
-            ApiFault {
-                share: 0.0,
-                ..error("ThrottlingException", &[])
-            },
-            "the fraction of requests",
-        ),
+        (ApiFault { share: 0.0, ..error("ThrottlingException", &[]) }, "the fraction of requests"),
         (fault(ApiFaultEffect::SlowMs(0), &[]), "above 0"),
     ] {
         let message = check(invalid_fault).unwrap_err();
@@ -88,17 +56,10 @@ fn only_errors_that_kms_returns_are_accepted() {
 }
 
 /// Applies the faults to one request, and returns the HTTP status of the injected error, if any.
-async fn injected_status(
-    faults: &ApiFaults,
-    operation: &str,
-    region: &str,
-    names: &KeyAndCallerNames,
-) -> Option<u16> {
+async fn injected_status(faults: &ApiFaults, operation: &str, region: &str, names: &KeyAndCallerNames) -> Option<u16> {
     let region = region.parse().unwrap();
     let (executed, on_silence) = (false, drop);
-    let injected = faults
-        .apply(operation, &region, names, executed, on_silence)
-        .await;
+    let injected = faults.apply(operation, &region, names, executed, on_silence).await;
     injected.map(|injected| injected.error.status)
 }
 
@@ -113,36 +74,18 @@ async fn a_fault_affects_only_matching_requests() {
     };
     let times = Some(2);
     faults.inject(injection(filtered, times)).unwrap();
-    let app = KeyAndCallerNames {
-        keys: vec!["alias/app".to_owned()],
-        ..KeyAndCallerNames::default()
-    };
+    let app = KeyAndCallerNames { keys: vec!["alias/app".to_owned()], ..KeyAndCallerNames::default() };
     let no_names = KeyAndCallerNames::default();
     // A request with another operation, Region or key does not match.
-    assert_eq!(
-        injected_status(&faults, "Encrypt", "us-east-1", &app).await,
-        None
-    );
-    assert_eq!(
-        injected_status(&faults, "Decrypt", "eu-west-1", &app).await,
-        None
-    );
-    assert_eq!(
-        injected_status(&faults, "Decrypt", "us-east-1", &no_names).await,
-        None
-    );
+    assert_eq!(injected_status(&faults, "Encrypt", "us-east-1", &app).await, None);
+    assert_eq!(injected_status(&faults, "Decrypt", "eu-west-1", &app).await, None);
+    assert_eq!(injected_status(&faults, "Decrypt", "us-east-1", &no_names).await, None);
     // Three requests match (`met`), and the first two are affected (`answered`).
     for expected in [Some(500), Some(500), None] {
-        assert_eq!(
-            injected_status(&faults, "Decrypt", "us-east-1", &app).await,
-            expected
-        );
+        assert_eq!(injected_status(&faults, "Decrypt", "us-east-1", &app).await, expected);
     }
     let status = &faults.clear(None)[0];
-    assert_eq!(
-        (status.answered, status.met, status.times_left),
-        (2, 3, Some(0))
-    );
+    assert_eq!((status.answered, status.met, status.times_left), (2, 3, Some(0)));
     assert!(!faults.has_active());
 }
 
@@ -151,21 +94,11 @@ async fn a_fault_affects_only_matching_requests() {
 async fn the_seed_determines_which_requests_are_affected() {
     let sample = async |seed| {
         let faults = Arc::<ApiFaults>::default();
-        let partial = ApiFault {
-            share: 0.1,
-            seed,
-            ..error("ThrottlingException", &["Decrypt"])
-        };
+        let partial = ApiFault { share: 0.1, seed, ..error("ThrottlingException", &["Decrypt"]) };
         faults.inject(injection(partial, None)).unwrap();
         let mut affected = Vec::new();
         for _ in 0..1000 {
-            let injected = injected_status(
-                &faults,
-                "Decrypt",
-                "us-east-1",
-                &KeyAndCallerNames::default(),
-            )
-            .await;
+            let injected = injected_status(&faults, "Decrypt", "us-east-1", &KeyAndCallerNames::default()).await;
             affected.push(injected.is_some());
         }
         affected
@@ -189,10 +122,7 @@ fn a_role_filter_matches_its_sessions() {
         ("arn:aws:sts::111122223333:assumed-role/ops2/s", false),
         ("arn:aws:sts::444455556666:assumed-role/ops/s", false),
     ] {
-        let names = KeyAndCallerNames {
-            keys: Vec::new(),
-            callers: vec![caller.to_owned()],
-        };
+        let names = KeyAndCallerNames { keys: Vec::new(), callers: vec![caller.to_owned()] };
         assert_eq!(fault.matches_names(&names), matches, "{caller}");
     }
 }

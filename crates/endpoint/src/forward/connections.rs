@@ -60,11 +60,9 @@ pub(super) struct Connections {
 
 impl Connections {
     pub(super) fn new(address: String, network: Arc<dyn Network>) -> Self {
-        let idle = IdleConnections::new(
-            |(sender, expires): &mut (SendRequest<OutgoingBody>, Instant)| {
-                !sender.is_closed() && Instant::now() < *expires
-            },
-        );
+        let idle = IdleConnections::new(|(sender, expires): &mut (SendRequest<OutgoingBody>, Instant)| {
+            !sender.is_closed() && Instant::now() < *expires
+        });
         Self {
             address,
             network,
@@ -86,11 +84,7 @@ impl Connections {
             && !body.is_end_stream()
             && expect.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
         let gate = None;
-        let body = OutgoingBody {
-            body,
-            gate,
-            scanner,
-        };
+        let body = OutgoingBody { body, gate, scanner };
         let mut request = Request::from_parts(for_http1(parts), body);
         let expectation = client_waits.then(|| Expectation::attach(&mut request));
         let mut response = self.exchange(request).await?;
@@ -112,10 +106,7 @@ impl Connections {
     }
 
     /// Sends a request on a pooled connection, or else on a new one.
-    async fn exchange(
-        &self,
-        mut request: Request<OutgoingBody>,
-    ) -> Result<Response<Incoming>, String> {
+    async fn exchange(&self, mut request: Request<OutgoingBody>) -> Result<Response<Incoming>, String> {
         let permit = self.in_flight.clone().try_acquire_owned().map_err(|_| {
             format!(
                 "{IN_FLIGHT_MAX} forwarded requests are already in flight: the emulator has stopped responding, or the \
@@ -208,12 +199,7 @@ fn for_http1(mut parts: Parts) -> Parts {
 
 /// Returns whether a header describes the body's framing, which a streamed body keeps.
 fn is_framing(name: &HeaderName) -> bool {
-    [
-        header::CONTENT_LENGTH,
-        header::TRAILER,
-        header::TRANSFER_ENCODING,
-    ]
-    .contains(name)
+    [header::CONTENT_LENGTH, header::TRAILER, header::TRANSFER_ENCODING].contains(name)
 }
 
 /// Returns a copy of a request that is safe to send twice.
@@ -221,11 +207,7 @@ fn copy_if_repeatable(request: &Request<OutgoingBody>) -> Option<Request<Outgoin
     if !request.method().is_idempotent() || !request.body().is_end_stream() {
         return None;
     }
-    let mut copy = Request::new(OutgoingBody {
-        body: Either::Right(Full::default()),
-        gate: None,
-        scanner: None,
-    });
+    let mut copy = Request::new(OutgoingBody { body: Either::Right(Full::default()), gate: None, scanner: None });
     *copy.method_mut() = request.method().clone();
     *copy.uri_mut() = request.uri().clone();
     *copy.headers_mut() = request.headers().clone();
@@ -263,11 +245,7 @@ impl Expectation {
             let _ = end.await;
             Err("the upstream responded without reading the body".into())
         }));
-        Self {
-            sends_body,
-            _response_ended: response_ended,
-            decided,
-        }
+        Self { sends_body, _response_ended: response_ended, decided }
     }
 
     /// Withholds the body unless it is already being sent, and returns whether it is withheld.
@@ -290,10 +268,7 @@ impl Body for OutgoingBody {
     type Data = Bytes;
     type Error = ClientError;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, ClientError>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ClientError>>> {
         if let Some(gate) = &mut self.gate {
             let opened = ready!(gate.as_mut().poll(cx));
             self.gate = None;

@@ -37,11 +37,7 @@ const IAM_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns whether LocalStack's variable `ENFORCE_IAM` is on. Keyrum's own variable takes precedence.
 pub fn localstack_enforces_iam() -> bool {
-    let names = [
-        "KEYRUM_ENFORCE_IAM",
-        "LOCALSTACK_ENFORCE_IAM",
-        "ENFORCE_IAM",
-    ];
+    let names = ["KEYRUM_ENFORCE_IAM", "LOCALSTACK_ENFORCE_IAM", "ENFORCE_IAM"];
     let value = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
     let value = names.into_iter().find_map(value).unwrap_or_default();
     value == "1" || value.eq_ignore_ascii_case("true")
@@ -96,10 +92,7 @@ impl Upstream {
             // This comes first, because the write may delete the caller's own access key.
             account = self.account_of_caller(&request.parts).await;
         }
-        let response = match self
-            .repeat(&request.parts, request.body.clone(), IAM_TIMEOUT)
-            .await
-        {
+        let response = match self.repeat(&request.parts, request.body.clone(), IAM_TIMEOUT).await {
             Ok(response) => response,
             Err(cause) => {
                 if mirror.is_some() {
@@ -119,8 +112,7 @@ impl Upstream {
         match apply(body, account).await {
             Ok(()) => {}
             // Keyrum never had what was removed.
-            Err(error)
-                if error.code == "NoSuchEntity" && starts_with(&["Delete", "Detach", "Untag"]) => {}
+            Err(error) if error.code == "NoSuchEntity" && starts_with(&["Delete", "Detach", "Untag"]) => {}
             Err(error) => {
                 tracing::warn!(?action, code = error.code, cause = ?error.message, "cannot apply a change to the upstream's IAM to Keyrum");
                 return iam::error_response(&self.not_applied_error(&action, &error), request.id);
@@ -143,11 +135,7 @@ impl Upstream {
     /// Returns the account in which the upstream executes a caller's IAM requests. It may differ from the caller's
     /// account in Keyrum, and most responses do not name it. GetUser without a name describes the caller.
     async fn account_of_caller(&self, parts: &Parts) -> Option<AccountId> {
-        account_in(
-            self.read_iam(parts, "Action=GetUser", IAM_TIMEOUT)
-                .await?
-                .body(),
-        )
+        account_in(self.read_iam(parts, "Action=GetUser", IAM_TIMEOUT).await?.body())
     }
 
     /// Returns whether the upstream has the role of an AssumeRole request. Only `--enforce-iam` needs to know.
@@ -178,16 +166,11 @@ impl Upstream {
 
     /// Sends an AssumeRole request to the upstream, and returns the access key ID that it issued, if any.
     pub(crate) async fn session_access_key(&self, request: &IncomingRequest) -> Option<String> {
-        let response = self
-            .repeat(&request.parts, request.body.clone(), STS_TIMEOUT)
-            .await;
-        let id = response
-            .ok()
-            .and_then(|response| member(response.body(), "AccessKeyId"));
+        let response = self.repeat(&request.parts, request.body.clone(), STS_TIMEOUT).await;
+        let id = response.ok().and_then(|response| member(response.body(), "AccessKeyId"));
         // Source: AWS STS API Reference, `Credentials`. Some emulators issue the account's 12 digits.
-        let is_valid = |id: &String| {
-            (12..=128).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_alphanumeric())
-        };
+        let is_valid =
+            |id: &String| (12..=128).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_alphanumeric());
         let id = id.filter(is_valid);
         if id.is_none() {
             self.notices.log(Notice::NoUpstreamSession);
@@ -204,35 +187,19 @@ impl Upstream {
         // The only other callers that GetSessionToken denies have a session already.
         let is_undeclared_root = error.code == "AccessDenied"
             && !request.parts.headers.contains_key("x-amz-security-token")
-            && matches!(
-                sts::parse(&request.parts, &request.body),
-                Ok(sts::Request::GetSessionToken(_))
-            );
+            && matches!(sts::parse(&request.parts, &request.body), Ok(sts::Request::GetSessionToken(_)));
         if !is_undeclared_root {
             return None;
         }
-        let response = self
-            .repeat(&request.parts, request.body.clone(), STS_TIMEOUT)
-            .await
-            .ok()?;
-        response
-            .status()
-            .is_success()
-            .then(|| response.map(Full::new))
+        let response = self.repeat(&request.parts, request.body.clone(), STS_TIMEOUT).await.ok()?;
+        response.status().is_success().then(|| response.map(Full::new))
     }
 
     /// Sends a request's head with this body, and returns the whole response without compression.
-    async fn repeat(
-        &self,
-        parts: &Parts,
-        body: Bytes,
-        wait: Duration,
-    ) -> Result<Response<Bytes>, String> {
+    async fn repeat(&self, parts: &Parts, body: Bytes, wait: Duration) -> Result<Response<Bytes>, String> {
         let mut parts = parts.clone();
         parts.headers.remove(header::TRANSFER_ENCODING);
-        parts
-            .headers
-            .insert(header::CONTENT_LENGTH, body.len().into());
+        parts.headers.insert(header::CONTENT_LENGTH, body.len().into());
         let identity = HeaderValue::from_static("identity");
         parts.headers.insert(header::ACCEPT_ENCODING, identity);
         self.fetch(parts, body, wait).await
@@ -241,10 +208,7 @@ impl Upstream {
 
 /// Returns a parameter in a request's body or query.
 fn parameter(request: &IncomingRequest, name: &str) -> Option<String> {
-    let (body, query) = (
-        String::from_utf8_lossy(&request.body),
-        request.parts.uri.query(),
-    );
+    let (body, query) = (String::from_utf8_lossy(&request.body), request.parts.uri.query());
     let mut pairs = form_pairs(&body).chain(form_pairs(query.unwrap_or_default()));
     pairs.find(|pair| pair.0 == name).map(|pair| pair.1)
 }

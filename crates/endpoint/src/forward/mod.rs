@@ -63,10 +63,7 @@ impl FromStr for UpstreamUrl {
                 _ => uri.port_u16()?,
             };
             let is_plain = uri.scheme_str() == Some("http") && uri.path_and_query()? == "/";
-            (is_plain && !host.is_empty()).then(|| Self {
-                host: host.to_owned(),
-                port,
-            })
+            (is_plain && !host.is_empty()).then(|| Self { host: host.to_owned(), port })
         };
         parse().ok_or("expected http://HOST:PORT without a path, such as http://moto:5000 (HTTPS is not supported)")
     }
@@ -114,9 +111,7 @@ impl Upstream {
 
     /// Returns the JSON at LocalStack's health path, null for any other response, or why there is no response.
     pub async fn health(&self) -> Result<serde_json::Value, String> {
-        let response = self
-            .call(Method::GET, LOCALSTACK_HEALTH, "", HEALTH_TIMEOUT)
-            .await?;
+        let response = self.call(Method::GET, LOCALSTACK_HEALTH, "", HEALTH_TIMEOUT).await?;
         Ok(serde_json::from_slice(response.body()).unwrap_or_default())
     }
 
@@ -137,19 +132,10 @@ impl Upstream {
     }
 
     /// Sends a request, and returns the whole response.
-    async fn fetch(
-        &self,
-        parts: Parts,
-        body: Bytes,
-        wait: Duration,
-    ) -> Result<Response<Bytes>, String> {
+    async fn fetch(&self, parts: Parts, body: Bytes, wait: Duration) -> Result<Response<Bytes>, String> {
         let fetch = async {
             let (body, scanner) = (Either::Right(Full::new(body)), None);
-            let (mut parts, body) = self
-                .connections
-                .send(parts, body, scanner)
-                .await?
-                .into_parts();
+            let (mut parts, body) = self.connections.send(parts, body, scanner).await?.into_parts();
             // The server that passes this response on sets its framing.
             parts.headers.remove(header::TRANSFER_ENCODING);
             let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
@@ -167,10 +153,7 @@ impl Upstream {
              (KEYRUM_FORWARD).",
             self.url
         );
-        let error = ApiError {
-            status: 502,
-            ..ApiError::server("BadGateway", message)
-        };
+        let error = ApiError { status: 502, ..ApiError::server("BadGateway", message) };
         error_for(signed_service(parts).as_deref(), parts, id, &error)
     }
 }
@@ -180,11 +163,7 @@ impl Forwarder for Upstream {
         // HTTP/2 has the host in the URI.
         let header = || parts.headers.get(header::HOST)?.to_str().ok();
         let host = parts.uri.host().or_else(header).unwrap_or_default();
-        let is_application = |label: &str| {
-            APPLICATION_LABELS
-                .iter()
-                .any(|known| label.eq_ignore_ascii_case(known))
-        };
+        let is_application = |label: &str| APPLICATION_LABELS.iter().any(|known| label.eq_ignore_ascii_case(known));
         if host.split('.').skip(1).any(is_application) {
             return Destination::Application;
         }
@@ -192,18 +171,13 @@ impl Forwarder for Upstream {
             return Destination::Own;
         }
         let claim = SignatureClaim::parse(parts).ok().flatten();
-        match (
-            claim.as_ref().map(SignatureClaim::service),
-            Route::from_request(parts),
-        ) {
+        match (claim.as_ref().map(SignatureClaim::service), Route::from_request(parts)) {
             (Some("sts"), Ok(Route::Query)) => Destination::DependsOnBody,
             (Some("iam"), Ok(Route::Query)) if self.iam.is_some() => Destination::Own,
             (Some("kms" | "sts"), _) => Destination::Own,
             (Some(_), _) | (None, Err(_)) => Destination::Upstream,
             // An unsigned S3 request may name its bucket in the host.
-            _ if parts.headers.contains_key(TARGET_HEADER) || host.contains(".s3") => {
-                Destination::Upstream
-            }
+            _ if parts.headers.contains_key(TARGET_HEADER) || host.contains(".s3") => Destination::Upstream,
             (None, Ok(Route::Query)) => Destination::DependsOnBody,
             (None, Ok(_)) => Destination::Own,
         }
@@ -249,14 +223,7 @@ mod tests {
         let parse = |text: &str| text.parse().map(|url: UpstreamUrl| url.to_string());
         assert_eq!(parse("http://moto:5000/").unwrap(), "http://moto:5000");
         assert_eq!(parse("http://[::1]").unwrap(), "http://[::1]:80");
-        for text in [
-            "moto:5000",
-            "https://moto",
-            "http://moto/x",
-            "http://a@moto:1",
-            "http://moto:99999",
-            "",
-        ] {
+        for text in ["moto:5000", "https://moto", "http://moto/x", "http://a@moto:1", "http://moto:99999", ""] {
             assert!(parse(text).is_err(), "{text}");
         }
     }
@@ -270,51 +237,16 @@ mod tests {
         // Every row sets one header. This one does not affect the destination.
         let neutral = ("accept", "*/*");
         for (method, uri, header, expected) in [
-            (
-                "POST",
-                "/kms",
-                ("x-amz-target", "TrentService.Encrypt"),
-                Own,
-            ),
-            (
-                "POST",
-                "/",
-                ("x-amz-target", "AmazonSQS.ListQueues"),
-                to_upstream,
-            ),
-            (
-                "GET",
-                "/?Action=GetAccessKeyInfo",
-                ("authorization", &sts),
-                DependsOnBody,
-            ),
-            (
-                "GET",
-                "/health",
-                ("host", "a.Execute-API.localhost:4566"),
-                Destination::Application,
-            ),
-            (
-                "GET",
-                "http://a.lambda-url.localhost/metrics",
-                neutral,
-                Destination::Application,
-            ),
+            ("POST", "/kms", ("x-amz-target", "TrentService.Encrypt"), Own),
+            ("POST", "/", ("x-amz-target", "AmazonSQS.ListQueues"), to_upstream),
+            ("GET", "/?Action=GetAccessKeyInfo", ("authorization", &sts), DependsOnBody),
+            ("GET", "/health", ("host", "a.Execute-API.localhost:4566"), Destination::Application),
+            ("GET", "http://a.lambda-url.localhost/metrics", neutral, Destination::Application),
             ("GET", "/health", ("host", "execute-api.localhost"), Own),
             ("GET", "/", ("authorization", &s3), to_upstream),
-            (
-                "GET",
-                "/",
-                ("authorization", "AWS key:signature"),
-                to_upstream,
-            ),
+            ("GET", "/", ("authorization", "AWS key:signature"), to_upstream),
             ("GET", "/metrics", ("authorization", &s3), to_upstream),
-            (
-                "GET",
-                "/",
-                ("host", "bucket.s3.localhost.localstack.cloud"),
-                to_upstream,
-            ),
+            ("GET", "/", ("host", "bucket.s3.localhost.localstack.cloud"), to_upstream),
             ("GET", "/bucket/object", neutral, to_upstream),
             ("GET", "/_localstack/plugins", neutral, to_upstream),
             ("GET", "/_localstack/health", neutral, Own),
@@ -322,23 +254,11 @@ mod tests {
             ("GET", "/metrics", neutral, Own),
             ("GET", "/", neutral, Own),
             ("GET", "/?Action=ListQueues", neutral, DependsOnBody),
-            (
-                "POST",
-                "/",
-                ("content-type", "application/x-www-form-urlencoded"),
-                DependsOnBody,
-            ),
+            ("POST", "/", ("content-type", "application/x-www-form-urlencoded"), DependsOnBody),
         ] {
-            let request = Request::builder()
-                .method(method)
-                .uri(uri)
-                .header(header.0, header.1);
+            let request = Request::builder().method(method).uri(uri).header(header.0, header.1);
             let parts = request.body(()).unwrap().into_parts().0;
-            assert_eq!(
-                upstream.destination(&parts),
-                expected,
-                "{method} {uri} {header:?}"
-            );
+            assert_eq!(upstream.destination(&parts), expected, "{method} {uri} {header:?}");
         }
     }
 }

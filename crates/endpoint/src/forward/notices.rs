@@ -85,18 +85,15 @@ impl Notice {
                 "#,
             )
         });
-        static DECLARES_KEY: LazyLock<Regex> = LazyLock::new(|| {
-            compile("AWS (?: ::KMS:: | %3[Aa]%3[Aa]KMS%3[Aa]%3[Aa] ) (?:Key|ReplicaKey|Alias)")
-        });
+        static DECLARES_KEY: LazyLock<Regex> =
+            LazyLock::new(|| compile("AWS (?: ::KMS:: | %3[Aa]%3[Aa]KMS%3[Aa]%3[Aa] ) (?:Key|ReplicaKey|Alias)"));
         static DECLARES_IDENTITY: LazyLock<Regex> = LazyLock::new(|| {
             compile(
                 "AWS (?: ::IAM:: | %3[Aa]%3[Aa]IAM%3[Aa]%3[Aa] ) (?:Role|User|Group|Policy|ManagedPolicy|AccessKey)",
             )
         });
         static IAM_WRITE: LazyLock<Regex> = LazyLock::new(|| {
-            compile(
-                "(?:^|&) Action = (?:Add|Attach|Create|Delete|Detach|Put|Remove|Set|Tag|Untag|Update)",
-            )
+            compile("(?:^|&) Action = (?:Add|Attach|Create|Delete|Detach|Put|Remove|Set|Tag|Untag|Update)")
         });
         match self {
             Self::NamesKey => Some(&NAMES_KEY),
@@ -127,10 +124,7 @@ impl Notices {
     /// Logs each notice whose pattern `text` matches.
     fn search(&self, notices: &[Notice], text: &[u8]) {
         for notice in notices.iter().filter(|notice| !self.is_logged(**notice)) {
-            if notice
-                .pattern()
-                .is_some_and(|pattern| pattern.is_match(text))
-            {
+            if notice.pattern().is_some_and(|pattern| pattern.is_match(text)) {
                 self.log(*notice);
             }
         }
@@ -157,23 +151,19 @@ impl Notices {
             Some("s3") | None if query.starts_with("encryption") => wanted,
             // The CDK and SAM upload their templates to S3.
             Some("s3") | None
-                if parts.method == Method::PUT
-                    && ["json", "template", "yaml", "yml"].contains(&extension) =>
+                if parts.method == Method::PUT && ["json", "template", "yaml", "yml"].contains(&extension) =>
             {
                 TEMPLATE_NOTICES
             }
             Some("s3" | "execute-api") | None => return None,
             Some(_) => wanted,
         };
-        wanted
-            .iter()
-            .any(|notice| !self.is_logged(*notice))
-            .then(|| Scanner {
-                notices: self.clone(),
-                wanted,
-                window: Vec::new(),
-                bytes_left: SCANNED_BYTES_MAX,
-            })
+        wanted.iter().any(|notice| !self.is_logged(*notice)).then(|| Scanner {
+            notices: self.clone(),
+            wanted,
+            window: Vec::new(),
+            bytes_left: SCANNED_BYTES_MAX,
+        })
     }
 }
 
@@ -192,8 +182,7 @@ impl Scanner {
         self.bytes_left -= chunk.len();
         self.window.extend_from_slice(chunk);
         self.notices.search(self.wanted, &self.window);
-        self.window
-            .drain(..self.window.len().saturating_sub(OVERLAP_BYTES));
+        self.window.drain(..self.window.len().saturating_sub(OVERLAP_BYTES));
     }
 }
 
@@ -226,13 +215,10 @@ mod tests {
             ("iam", "/", "Action=ListUsers", None),
         ];
         for (service, uri, body, expected) in cases {
-            let request =
-                Request::put(uri).header("authorization", super::super::tests::signed_for(service));
+            let request = Request::put(uri).header("authorization", super::super::tests::signed_for(service));
             let notices = Arc::<Notices>::default();
             if let Some(mut scanner) = notices.inspect(&request.body(()).unwrap().into_parts().0) {
-                body.as_bytes()
-                    .chunks(7)
-                    .for_each(|chunk| scanner.scan(chunk));
+                body.as_bytes().chunks(7).for_each(|chunk| scanner.scan(chunk));
             }
             let logged = [NamesKey, DeclaresKey, DeclaresIdentity, IamWrite]
                 .into_iter()

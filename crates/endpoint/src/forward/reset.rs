@@ -38,9 +38,7 @@ impl Upstream {
 
     /// Sends LocalStack's restart request. The upstream may still be starting when this returns.
     pub async fn restart(&self) -> Result<(), String> {
-        let response = self
-            .empty(LOCALSTACK_HEALTH, r#"{"action": "restart"}"#)
-            .await?;
+        let response = self.empty(LOCALSTACK_HEALTH, r#"{"action": "restart"}"#).await?;
         // This is LocalStack's response, which it sends before it stops. The old process must not pass for the new one.
         if response == b"ok" {
             let stopped = async {

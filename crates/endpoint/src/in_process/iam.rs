@@ -27,14 +27,8 @@ impl LocalNodes {
         request: &ApiRequest<'_>,
         metrics: &RequestMetrics,
     ) -> Response<Full<Bytes>> {
-        if let Some(upstream) = self
-            .upstream
-            .as_ref()
-            .filter(|_| !console::is_for_console(&request.http.parts))
-        {
-            let apply = |response, account| {
-                Box::pin(self.apply_upstream_iam(request, response, account)) as _
-            };
+        if let Some(upstream) = self.upstream.as_ref().filter(|_| !console::is_for_console(&request.http.parts)) {
+            let apply = |response, account| Box::pin(self.apply_upstream_iam(request, response, account)) as _;
             let can_apply = async { self.first_region_node().await?.node.check_iam_writable() };
             return upstream.forward_iam(request.http, can_apply, apply).await;
         }
@@ -68,9 +62,7 @@ impl LocalNodes {
     pub(super) async fn first_region_node(&self) -> Result<ChosenNode, ApiError> {
         self.wait_for_region(None).await?;
         let any_node = false;
-        self.regions
-            .choose(None, any_node)
-            .ok_or_else(unverified_caller::unknown_region)?
+        self.regions.choose(None, any_node).ok_or_else(unverified_caller::unknown_region)?
     }
 
     async fn execute_iam_on_node(
@@ -82,9 +74,7 @@ impl LocalNodes {
         request.checked_claim()?;
         chosen.cross_link_to_node(request.http).await?;
         // IAM reads the latest state. The read mode only decides whether a new caller is visible yet.
-        let context = self
-            .authenticate(request, chosen, self.settings.consistency)
-            .await?;
+        let context = self.authenticate(request, chosen, self.settings.consistency).await?;
         let result = chosen.node.iam(&context, parsed).await;
         if let Some(audit) = &chosen.audit {
             let call = QueryCall {
@@ -101,9 +91,7 @@ impl LocalNodes {
             audit.query(call).await?;
         }
         let length = 0;
-        chosen
-            .cross_link_to_client(request.http, length, parsed.is_write())
-            .await?;
+        chosen.cross_link_to_client(request.http, length, parsed.is_write()).await?;
         result
     }
 
@@ -115,15 +103,9 @@ impl LocalNodes {
         response_xml: Bytes,
         account: Option<AccountId>,
     ) -> Result<(), ApiError> {
-        let request = iam::Request::accepted_upstream(
-            &incoming.http.parts,
-            &incoming.http.body,
-            &response_xml,
-        )?;
+        let request = iam::Request::accepted_upstream(&incoming.http.parts, &incoming.http.body, &response_xml)?;
         let selected = || incoming.claim()?.access_key().parse().ok();
-        let account = account
-            .or_else(selected)
-            .unwrap_or(self.settings.default_account);
+        let account = account.or_else(selected).unwrap_or(self.settings.default_account);
         let chosen = self.first_region_node().await?;
         let context = RequestContext {
             caller: Caller::root(&chosen.region, account),

@@ -105,18 +105,12 @@ impl LocalNodes {
             timer: RequestTimer::kms(operation),
             span: request_span(operation.name, operation, request.http),
             recorder: FeedRecorder::begin(feed, operation, request.http),
-            detail: if monitors.logs_calls {
-                Some(Detail::Full)
-            } else {
-                self.asked_detail(request)
-            },
+            detail: if monitors.logs_calls { Some(Detail::Full) } else { self.asked_detail(request) },
             decision: None,
         };
         let result = self.execute_kms(&mut call).await;
         let error = result.as_ref().err();
-        let duration = monitors
-            .metrics
-            .record(&call.timer, error.map(|error| error.code));
+        let duration = monitors.metrics.record(&call.timer, error.map(|error| error.code));
         if let Some(recorder) = call.recorder {
             recorder.end(error, duration);
         }
@@ -141,16 +135,11 @@ impl LocalNodes {
         let any_node = allows_any_node(call.operation, mode);
         let chosen = self.choose_node(request, any_node).await?;
         call.timer.set_region(&chosen.region);
-        call.span
-            .set_attribute("cloud.region", chosen.region.as_str());
+        call.span.set_attribute("cloud.region", chosen.region.as_str());
         if let Some(recorder) = &mut call.recorder {
             recorder.set_region(&chosen.region);
         }
-        let mut attempt = Attempt::first(
-            chosen,
-            !request.is_write(),
-            time_left(headers).ok().flatten(),
-        );
+        let mut attempt = Attempt::first(chosen, !request.is_write(), time_left(headers).ok().flatten());
         loop {
             let work = self.execute_kms_on_node(&attempt, call, mode);
             match attempt.run(&self.regions, work).await {
@@ -176,17 +165,13 @@ impl LocalNodes {
         let mut context = self.authenticate(call.request, chosen, mode).await?;
         let client_time_left = time_left(&request.parts.headers)?;
         let audit = chosen.audit.as_ref();
-        let mut audit_record = audit
-            .map(|audit| audit.begin(operation, request))
-            .transpose()?;
+        let mut audit_record = audit.map(|audit| audit.begin(operation, request)).transpose()?;
         let custom_tags = chosen.node.has_custom_tags();
         let mut input = validate::check_with_tags(operation, &request.body, custom_tags);
         // The replica's Region may not be running yet, so let the gate start it too.
         if let (Operation::ReplicateKey, Ok(fields)) = (operation.id, &input)
             && let Some(Value::Text(name)) = fields.get("ReplicaRegion")
-            && name
-                .parse()
-                .is_ok_and(|to: Region| to.partition() == chosen.region.partition())
+            && name.parse().is_ok_and(|to: Region| to.partition() == chosen.region.partition())
             && let Err(error) = self.wait_for_region(Some(name)).await
         {
             input = Err(error);
@@ -203,10 +188,7 @@ impl LocalNodes {
                 if let Some(recorder) = &mut call.recorder {
                     recorder.mark_validated();
                 }
-                let work = pin!(
-                    call.span
-                        .in_scope(chosen.node.call(operation, &context, input))
-                );
+                let work = pin!(call.span.in_scope(chosen.node.call(operation, &context, input)));
                 let work = pin!(by_deadline(deadline, work));
                 match &mut trace {
                     Some(trace) => trace.observe(work).await,
@@ -220,13 +202,10 @@ impl LocalNodes {
             None => result,
         };
         if let Some(trace) = trace {
-            call.report(chosen, context, trace, result.as_ref().err(), deadline)
-                .await;
+            call.report(chosen, context, trace, result.as_ref().err(), deadline).await;
         }
         let length = result.as_ref().map_or(0, Vec::len);
-        chosen
-            .cross_link_to_client(request, length, !operation.id.is_read_only())
-            .await?;
+        chosen.cross_link_to_client(request, length, !operation.id.is_read_only()).await?;
         result
     }
 }
@@ -244,18 +223,12 @@ fn read_mode(headers: &HeaderMap, settings: &EndpointSettings) -> Result<ReadMod
     let Some(header) = headers.get(CONSISTENCY_HEADER) else {
         return Ok(settings.consistency);
     };
-    let requested = ReadMode::ALL
-        .into_iter()
-        .find(|mode| mode.name().as_bytes() == header.as_bytes());
+    let requested = ReadMode::ALL.into_iter().find(|mode| mode.name().as_bytes() == header.as_bytes());
     let requested = requested.ok_or_else(|| {
-        ApiError::validation(
-            "The header x-keyrum-consistency must be linearizable, lease, local or eventual.",
-        )
+        ApiError::validation("The header x-keyrum-consistency must be linearizable, lease, local or eventual.")
     })?;
     if requested > settings.weakest_read_mode {
-        let allowed = ReadMode::ALL
-            .into_iter()
-            .filter(|mode| *mode <= settings.weakest_read_mode);
+        let allowed = ReadMode::ALL.into_iter().filter(|mode| *mode <= settings.weakest_read_mode);
         let allowed: Vec<_> = allowed.map(ReadMode::name).collect();
         return Err(ApiError::validation(format!(
             "The header x-keyrum-consistency must be {} on this endpoint, because its weakest_reads setting does not \

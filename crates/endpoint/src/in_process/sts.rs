@@ -36,8 +36,7 @@ impl LocalNodes {
                 {
                     return response;
                 }
-                let error =
-                    unsupported_services::clarify_invalid_action(&request.http.parts, error);
+                let error = unsupported_services::clarify_invalid_action(&request.http.parts, error);
                 sts::error_response(&error, request.http.id, format)
             }
         }
@@ -49,26 +48,19 @@ impl LocalNodes {
         request: &ApiRequest<'_>,
         timer: &mut RequestTimer,
     ) -> Result<sts::StsResponse, ApiError> {
-        let parse = || {
-            sts::parse(&request.http.parts, &request.http.body)?
-                .limited_to(self.settings.credentials)
-        };
+        let parse = || sts::parse(&request.http.parts, &request.http.body)?.limited_to(self.settings.credentials);
         let mut action = parse()?;
         timer.set_operation(action.name());
         let mode = self.settings.consistency;
         let any_node = mode > ReadMode::Lease;
         let chosen = self.choose_node(request, any_node).await?;
         timer.set_region(&chosen.region);
-        let (upstream_access_key, is_known_upstream) = match (action.role_session(), &self.upstream)
-        {
+        let (upstream_access_key, is_known_upstream) = match (action.role_session(), &self.upstream) {
             (Some(input), Some(upstream))
                 if !console::is_for_console(&request.http.parts)
                     && !matches!(input.applicant, Applicant::TrustedService(_)) =>
             {
-                (
-                    upstream.session_access_key(request.http).await,
-                    upstream.has_role(request.http).await,
-                )
+                (upstream.session_access_key(request.http).await, upstream.has_role(request.http).await)
             }
             _ => (None, false),
         };
@@ -97,22 +89,14 @@ impl LocalNodes {
         request: &ApiRequest<'_>,
     ) -> Result<sts::StsResponse, ApiError> {
         chosen.cross_link_to_node(request.http).await?;
-        let mut context = self
-            .authenticate(request, chosen, self.settings.consistency)
-            .await?;
+        let mut context = self.authenticate(request, chosen, self.settings.consistency).await?;
         // Creating a session is part of a test's set-up, which no lag or propagation delay may fail.
-        if let Request::AssumeRole(AssumeRoleInput {
-            applicant: Applicant::TrustedService(_),
-            ..
-        }) = action
-        {
+        if let Request::AssumeRole(AssumeRoleInput { applicant: Applicant::TrustedService(_), .. }) = action {
             context.mode = ReadMode::Linearizable;
         }
         let node = &chosen.node;
         let audit_request = action.for_audit();
-        let role = action
-            .role_session()
-            .and_then(|input| input.role_arn.clone());
+        let role = action.role_session().and_then(|input| input.role_arn.clone());
         let result = match action {
             Request::GetCallerIdentity => {
                 let identity = node.get_caller_identity(&context).await;
@@ -132,10 +116,7 @@ impl LocalNodes {
             }
         };
         if let Some(audit) = &chosen.audit {
-            let audit_response = result
-                .as_ref()
-                .map(sts::StsResponse::for_audit)
-                .unwrap_or_default();
+            let audit_response = result.as_ref().map(sts::StsResponse::for_audit).unwrap_or_default();
             let (action, parameters) = &audit_request;
             let call = QueryCall {
                 service: request.service.name(),
@@ -152,9 +133,7 @@ impl LocalNodes {
         }
         // For injected network faults, an STS response counts as empty.
         let (length, is_write) = (0, request.is_write());
-        chosen
-            .cross_link_to_client(request.http, length, is_write)
-            .await?;
+        chosen.cross_link_to_client(request.http, length, is_write).await?;
         result
     }
 }

@@ -70,11 +70,7 @@ pub struct RemoteNodes {
 
 impl Proxy {
     /// Creates a proxy for `nodes`, which may change later. Starts a task that polls them until the proxy is dropped.
-    pub fn new(
-        nodes: ProxyTargets,
-        timeouts: ProxyTimeouts,
-        hooks: Option<Arc<dyn Hooks>>,
-    ) -> Self {
+    pub fn new(nodes: ProxyTargets, timeouts: ProxyTimeouts, hooks: Option<Arc<dyn Hooks>>) -> Self {
         let polling_task = spawn(polling::run(nodes.clone(), timeouts.poll_interval));
         let nodes = RemoteNodes {
             nodes,
@@ -132,10 +128,9 @@ impl RemoteNodes {
         timer.set_region(&entry.region);
         span.set_attribute("cloud.region", entry.region.as_str());
         let mut outgoing = OutgoingRequest::new(request.http, claim);
-        outgoing.may_generate_key_pair = request
-            .kms_operation()
-            .is_some_and(|operation| operation.id.descriptor().generates_key_pair)
-            && client_time_left.is_none();
+        outgoing.may_generate_key_pair =
+            request.kms_operation().is_some_and(|operation| operation.id.descriptor().generates_key_pair)
+                && client_time_left.is_none();
         outgoing.parent_span = span.traceparent().and_then(|text| text.parse().ok());
         outgoing.is_logged = monitors.logs_calls;
         outgoing.default_read_mode = self.consistency;
@@ -186,12 +181,8 @@ impl Executor for RemoteNodes {
         // STS and IAM requests are not traced.
         let span = request
             .kms_operation()
-            .map_or_else(Span::default, |operation| {
-                request_span("endpoint", operation, request.http)
-            });
-        let response = self
-            .send_to_region(request, &mut timer, &span, monitors)
-            .await;
+            .map_or_else(Span::default, |operation| request_span("endpoint", operation, request.http));
+        let response = self.send_to_region(request, &mut timer, &span, monitors).await;
         let response = response.unwrap_or_else(|error| {
             span.record_error(error.code, error.status >= 500);
             self.list_failure(request, &error, monitors.feed.as_ref(), started_at);
@@ -206,10 +197,7 @@ impl Executor for RemoteNodes {
     }
 
     async fn names(&self, request: &ApiRequest<'_>) -> Option<KeyAndCallerNames> {
-        let (regions, claim) = (
-            self.nodes.regions.load_full(),
-            request.checked_claim().ok()?,
-        );
+        let (regions, claim) = (self.nodes.regions.load_full(), request.checked_claim().ok()?);
         let entry = find_region(&regions, claim)?;
         let (fixed_order, is_write) = (true, false);
         let candidates = entry.candidates(fixed_order, is_write);
@@ -228,9 +216,7 @@ impl Executor for RemoteNodes {
 
     async fn metrics(&self, request: &IncomingRequest, own: &RequestMetrics) -> String {
         let nodes = self.nodes.all_nodes();
-        let scrapes = nodes
-            .iter()
-            .map(|node| node.metrics(&request.client, self.timeouts.connect));
+        let scrapes = nodes.iter().map(|node| node.metrics(&request.client, self.timeouts.connect));
         let scraped: Vec<_> = join_all(scrapes).await.into_iter().flatten().collect();
         let certificate_expiry = self.tls.as_ref().and_then(Tls::certificate_expiry);
         let own = metrics::render(own, &self.nodes.region_names(), &[], certificate_expiry);
@@ -268,15 +254,10 @@ impl Drop for RemoteNodes {
 }
 
 /// Returns the nodes that serve a request with this signature.
-fn find_region<'r>(
-    regions: &'r [RegionNodes],
-    claim: Option<&SignatureClaim<'_>>,
-) -> Option<&'r RegionNodes> {
+fn find_region<'r>(regions: &'r [RegionNodes], claim: Option<&SignatureClaim<'_>>) -> Option<&'r RegionNodes> {
     // IAM is global, and the first Region manages the identities.
     match claim.filter(|claim| claim.service() != ApiService::Iam.name()) {
-        Some(claim) => regions
-            .iter()
-            .find(|entry| entry.region.as_str() == claim.region()),
+        Some(claim) => regions.iter().find(|entry| entry.region.as_str() == claim.region()),
         None => regions.first(),
     }
 }

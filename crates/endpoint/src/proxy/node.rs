@@ -19,13 +19,12 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use super::polling::PolledState;
 use super::timeouts::ProxyTimeouts;
 use crate::request_headers::{
-    CONSISTENCY_HEADER, CONSISTENCY_IS_DEFAULT_HEADER, TIME_LEFT_HEADER, TRACEPARENT,
-    read_mode_header_value, remove_hop_by_hop,
+    CONSISTENCY_HEADER, CONSISTENCY_IS_DEFAULT_HEADER, TIME_LEFT_HEADER, TRACEPARENT, read_mode_header_value,
+    remove_hop_by_hop,
 };
 
 /// The hop-by-hop headers that describe the body's framing or a protocol upgrade.
-const FRAMING_HEADERS: [HeaderName; 3] =
-    [header::TRAILER, header::TRANSFER_ENCODING, header::UPGRADE];
+const FRAMING_HEADERS: [HeaderName; 3] = [header::TRAILER, header::TRANSFER_ENCODING, header::UPGRADE];
 
 /// The address of one node, and how the proxy authenticates to it.
 #[derive(Clone, PartialEq, Eq)]
@@ -82,10 +81,7 @@ pub(super) struct OutgoingRequest<'a> {
 }
 
 impl<'a> OutgoingRequest<'a> {
-    pub(super) fn new(
-        original: &'a IncomingRequest,
-        claim: Option<&'a SignatureClaim<'a>>,
-    ) -> Self {
+    pub(super) fn new(original: &'a IncomingRequest, claim: Option<&'a SignatureClaim<'a>>) -> Self {
         Self {
             original,
             claim,
@@ -98,8 +94,7 @@ impl<'a> OutgoingRequest<'a> {
     }
 
     fn is_signed(&self, header_name: &str) -> bool {
-        self.claim
-            .is_some_and(|claim| claim.signs_header(header_name))
+        self.claim.is_some_and(|claim| claim.signs_header(header_name))
     }
 
     /// Builds the request for one attempt, preserving everything that its signature may cover. The body is shared.
@@ -145,8 +140,7 @@ impl<'a> OutgoingRequest<'a> {
         let parts = &self.original.parts;
         headers.reserve(parts.headers.len() + ADDED_HEADERS_MAX);
         for (name, value) in &parts.headers {
-            let is_dropped = name == header::CONTENT_LENGTH
-                || name == header::EXPECT && !self.is_signed(name.as_str());
+            let is_dropped = name == header::CONTENT_LENGTH || name == header::EXPECT && !self.is_signed(name.as_str());
             if !is_dropped {
                 headers.append(name, value.clone());
             }
@@ -160,9 +154,7 @@ impl<'a> OutgoingRequest<'a> {
         }
         // Keep the rare hop-by-hop header that is signed, because removing it would break the signature. Always remove
         // the framing headers, because the body has already been read.
-        remove_hop_by_hop(headers, |name| {
-            self.is_signed(name.as_str()) && !FRAMING_HEADERS.contains(name)
-        });
+        remove_hop_by_hop(headers, |name| self.is_signed(name.as_str()) && !FRAMING_HEADERS.contains(name));
     }
 }
 
@@ -230,9 +222,7 @@ impl Node {
                     (connected.ok().flatten().ok_or(SendError::NotSent)?, true)
                 }
             };
-            let left = timeouts
-                .time_left_for_node(deadline)
-                .ok_or(SendError::NotSent)?;
+            let left = timeouts.time_left_for_node(deadline).ok_or(SendError::NotSent)?;
             let left = if halve_time_left { left / 2 } else { left };
             let sent = tokio::select! {
                 biased;
@@ -257,12 +247,7 @@ impl Node {
 
     /// Waits until the proxy should give up on a response. A request that may generate a key pair can exceed `deadline`
     /// while the node responds to liveness checks.
-    async fn wait_until_timeout(
-        &self,
-        outgoing: &OutgoingRequest<'_>,
-        timeouts: &ProxyTimeouts,
-        deadline: Instant,
-    ) {
+    async fn wait_until_timeout(&self, outgoing: &OutgoingRequest<'_>, timeouts: &ProxyTimeouts, deadline: Instant) {
         if !outgoing.may_generate_key_pair {
             return sleep_until(deadline).await;
         }
@@ -294,18 +279,11 @@ impl Node {
         let fetch = self.fetch(METRICS_PATH, Some(client));
         let (status, body) = timeout(wait, fetch).await.ok()??;
         let body = body.to_vec();
-        status
-            .is_success()
-            .then(|| String::from_utf8(body).ok())
-            .flatten()
+        status.is_success().then(|| String::from_utf8(body).ok()).flatten()
     }
 
     /// Fetches a health or metrics path, on behalf of `client` or of the proxy itself.
-    async fn fetch(
-        &self,
-        path: &'static str,
-        client: Option<&ClientInfo>,
-    ) -> Option<(StatusCode, Bytes)> {
+    async fn fetch(&self, path: &'static str, client: Option<&ClientInfo>) -> Option<(StatusCode, Bytes)> {
         // A pooled connection may be stale if the node has restarted, so retry with a new one.
         if let Some(connection) = self.monitoring_pool.take()
             && let Some(response) = self.get(connection, path, client).await
@@ -344,9 +322,7 @@ impl Node {
                 None => network.connect(addr).await,
                 Some(MutualTls { operator, node }) => operator.connect(network, addr, node).await,
             };
-            let stream = stream
-                .inspect_err(|error| tracing::debug!(%addr, %error, "cannot connect to a node"))
-                .ok()?;
+            let stream = stream.inspect_err(|error| tracing::debug!(%addr, %error, "cannot connect to a node")).ok()?;
             Connection::open(stream).await.ok()
         })
     }

@@ -95,9 +95,7 @@ impl Node {
         };
         self.polled.is_slow.store(false, Ordering::Relaxed);
         let leader = response.as_ref().and_then(|(_, body)| leader_in(body));
-        self.polled
-            .leader
-            .store(leader.unwrap_or(0), Ordering::Relaxed);
+        self.polled.leader.store(leader.unwrap_or(0), Ordering::Relaxed);
         self.set_state(match response {
             None => NodeState::Down,
             Some((503, _)) => NodeState::NotReady,

@@ -46,14 +46,10 @@ impl Attempts<'_> {
     }
 
     /// Sends a write to the first of the `candidates` that it can be sent to. It is never sent to a second node.
-    pub(super) async fn send_write(
-        &self,
-        candidates: Vec<&Node>,
-    ) -> Result<Response<Full<Bytes>>, ApiError> {
+    pub(super) async fn send_write(&self, candidates: Vec<&Node>) -> Result<Response<Full<Bytes>>, ApiError> {
         for node in candidates.iter().take_while(|_| self.has_time_left()) {
             let halve_time_left = false;
-            let mut response =
-                pin!(node.send(self.outgoing, self.timeouts, self.deadline, halve_time_left));
+            let mut response = pin!(node.send(self.outgoing, self.timeouts, self.deadline, halve_time_left));
             let response = loop {
                 match timeout(self.timeouts.poll_interval, &mut response).await {
                     Ok(response) => break response,
@@ -76,10 +72,7 @@ impl Attempts<'_> {
 
     /// Sends a read to the first node in `untried`, and hedges it: if that node is slow or fails, further nodes get the
     /// read too, and the first response wins. Returns a server error only if no node does better.
-    pub(super) async fn send_read(
-        &self,
-        mut untried: Vec<&Node>,
-    ) -> Result<Response<Full<Bytes>>, ApiError> {
+    pub(super) async fn send_read(&self, mut untried: Vec<&Node>) -> Result<Response<Full<Bytes>>, ApiError> {
         // The result to return if no node does better: a node's server error, or the proxy's own overload error.
         let mut fallback_error = None;
         let mut pending = Vec::new();
@@ -97,18 +90,11 @@ impl Attempts<'_> {
                 let halve_time_left = may_generate_key_pair
                     && pending.is_empty()
                     && fallback_error.is_none()
-                    && untried
-                        .iter()
-                        .any(|other| other.state() == NodeState::Ready);
-                let response =
-                    node.send(self.outgoing, self.timeouts, self.deadline, halve_time_left);
+                    && untried.iter().any(|other| other.state() == NodeState::Ready);
+                let response = node.send(self.outgoing, self.timeouts, self.deadline, halve_time_left);
                 pending.push((node, Box::pin(response)));
-                hedge_at = now
-                    + if may_generate_key_pair {
-                        self.timeouts.key_pair_generation
-                    } else {
-                        self.timeouts.hedge
-                    };
+                hedge_at =
+                    now + if may_generate_key_pair { self.timeouts.key_pair_generation } else { self.timeouts.hedge };
             }
             let Some(&(last_tried, _)) = pending.last() else {
                 return fallback_error.unwrap_or_else(|| Err(no_node_responded(self.region)));
@@ -142,11 +128,7 @@ impl Attempts<'_> {
 /// Returns the position of the untried node that should get a read now, if any. That is the first one if nothing is
 /// pending, any node that is not down once it is time to hedge, and before that only a node that follows another leader
 /// than the pending nodes.
-fn next_to_try<F>(
-    untried: &[&Node],
-    pending: &[PendingRead<'_, F>],
-    is_time_to_hedge: bool,
-) -> Option<usize> {
+fn next_to_try<F>(untried: &[&Node], pending: &[PendingRead<'_, F>], is_time_to_hedge: bool) -> Option<usize> {
     untried.iter().position(|node| {
         if pending.is_empty() {
             true
@@ -162,9 +144,7 @@ fn next_to_try<F>(
 /// Waits until a pending read has finished, and removes it.
 ///
 /// `FuturesUnordered` would make the task yield once for every read.
-fn first_finished<'a, F: Future>(
-    pending: &mut Vec<PendingRead<'a, F>>,
-) -> impl Future<Output = (&'a Node, F::Output)> {
+fn first_finished<'a, F: Future>(pending: &mut Vec<PendingRead<'a, F>>) -> impl Future<Output = (&'a Node, F::Output)> {
     poll_fn(|context| {
         for position in 0..pending.len() {
             if let Poll::Ready(output) = pending[position].1.as_mut().poll(context) {
@@ -184,7 +164,5 @@ pub(crate) fn no_response_to_write(region: &Region) -> ApiError {
 
 /// Returns the error for a request that no node served in time, and that changed nothing.
 pub(crate) fn no_node_responded(region: &Region) -> ApiError {
-    ApiError::dependency_timeout(format!(
-        "No node of the Region {region} responded in time. Nothing was changed."
-    ))
+    ApiError::dependency_timeout(format!("No node of the Region {region} responded in time. Nothing was changed."))
 }

@@ -29,11 +29,7 @@ pub(super) struct RegionNodes {
 impl ProxyTargets {
     /// Creates an empty list. Connections will use the world's network.
     pub fn new(world: &World) -> Self {
-        Self {
-            network: world.network.clone(),
-            regions: Arc::default(),
-            membership: watch::Sender::new(()),
-        }
+        Self { network: world.network.clone(), regions: Arc::default(), membership: watch::Sender::new(()) }
     }
 
     /// Replaces all Regions and their nodes. The first Region serves unsigned requests. Unchanged nodes keep their
@@ -46,8 +42,7 @@ impl ProxyTargets {
             nodes.find(|node| node.has_target(target)).cloned()
         };
         let node_for = |target: ProxyTarget| {
-            existing_node(&target)
-                .unwrap_or_else(|| Arc::new(Node::new(target, self.network.clone())))
+            existing_node(&target).unwrap_or_else(|| Arc::new(Node::new(target, self.network.clone())))
         };
         let previous_turn = |region: &Region| {
             let entry = previous.iter().find(|entry| entry.region == *region);
@@ -58,13 +53,9 @@ impl ProxyTargets {
             region,
             nodes: nodes.into_iter().map(node_for).collect(),
         };
-        self.regions
-            .store(Arc::new(regions.into_iter().map(entry).collect()));
+        self.regions.store(Arc::new(regions.into_iter().map(entry).collect()));
         let after = self.all_nodes();
-        let nodes_changed = before
-            .iter()
-            .map(Arc::as_ptr)
-            .ne(after.iter().map(Arc::as_ptr));
+        let nodes_changed = before.iter().map(Arc::as_ptr).ne(after.iter().map(Arc::as_ptr));
         if nodes_changed {
             self.membership.send_replace(());
         }
@@ -72,10 +63,7 @@ impl ProxyTargets {
 
     pub(super) fn all_nodes(&self) -> Vec<Arc<Node>> {
         let regions = self.regions.load();
-        regions
-            .iter()
-            .flat_map(|entry| entry.nodes.clone())
-            .collect()
+        regions.iter().flat_map(|entry| entry.nodes.clone()).collect()
     }
 
     pub(super) fn region_names(&self) -> Vec<Region> {
@@ -94,21 +82,12 @@ impl RegionNodes {
             leaders().filter(|other| other == majority_leader).count() * 2 > self.nodes.len()
         };
         let avoids_suspect_nodes = is_write && !fixed_order;
-        let majority_leader = if avoids_suspect_nodes {
-            leaders().find(has_majority)
-        } else {
-            None
-        };
+        let majority_leader = if avoids_suspect_nodes { leaders().find(has_majority) } else { None };
         let is_avoided = |node: &Node| {
-            avoids_suspect_nodes && node.is_slow()
-                || majority_leader.is_some() && node.leader() != majority_leader
+            avoids_suspect_nodes && node.is_slow() || majority_leader.is_some() && node.leader() != majority_leader
         };
         // Sort the nodes by rank, and then rotate those that share the best rank.
-        let mut nodes: Vec<_> = self
-            .nodes
-            .iter()
-            .map(|node| ((node.state(), is_avoided(node)), node))
-            .collect();
+        let mut nodes: Vec<_> = self.nodes.iter().map(|node| ((node.state(), is_avoided(node)), node)).collect();
         nodes.sort_by_key(|(rank, _)| *rank);
         if !fixed_order && let Some(best) = nodes.chunk_by_mut(|a, b| a.0 == b.0).next() {
             best.rotate_left(self.turn.fetch_add(1, Ordering::Relaxed) % best.len());

@@ -11,9 +11,7 @@ use std::time::Duration;
 use hyper::header::HeaderValue;
 use keyrum_http_fixtures::{Client, TestResponse, UNREACHABLE_ADDR, request, world};
 use keyrum_runtime::{BoxFuture, World};
-use keyrum_server::http::{
-    ClientInfo, Handler, Limits, Options, ProxyToken, Server, build_response,
-};
+use keyrum_server::http::{ClientInfo, Handler, Limits, Options, ProxyToken, Server, build_response};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::*;
@@ -63,10 +61,7 @@ impl FakeNode {
             time_left_ms: Arc::default(),
             leader: Arc::default(),
         };
-        let options = Options {
-            proxy: Some(ProxyToken::from_admin_token(NODES[number])),
-            ..Options::default()
-        };
+        let options = Options { proxy: Some(ProxyToken::from_admin_token(NODES[number])), ..Options::default() };
         let server = Server::start(world, NODES[number], node.clone(), options).await;
         (node, server.unwrap())
     }
@@ -85,10 +80,7 @@ impl Handler for FakeNode {
     fn handle(&self, request: IncomingRequest) -> BoxFuture<'_, HttpResponse> {
         Box::pin(async move {
             let behavior = *self.behavior.lock().unwrap();
-            if matches!(
-                Route::from_request(&request.parts),
-                Ok(Route::Kms(_) | Route::Query)
-            ) {
+            if matches!(Route::from_request(&request.parts), Ok(Route::Kms(_) | Route::Query)) {
                 self.request_count.fetch_add(1, Ordering::Relaxed);
                 let left = time_left(&request.parts.headers).unwrap().unwrap();
                 let left = u64::try_from(left.as_millis()).unwrap();
@@ -106,10 +98,7 @@ impl Handler for FakeNode {
                     200
                 }
                 Behavior::Partitioned if is_kms_operation => {
-                    tokio::time::sleep(Duration::from_millis(
-                        self.time_left_ms.load(Ordering::Relaxed),
-                    ))
-                    .await;
+                    tokio::time::sleep(Duration::from_millis(self.time_left_ms.load(Ordering::Relaxed))).await;
                     500
                 }
                 Behavior::Partitioned => 200,
@@ -125,22 +114,9 @@ impl Handler for FakeNode {
                 let json = format!(r#"{{"regions":{{"us-east-1":{{"leader":{leader}}}}}}}"#);
                 return hook_response(HookResponse { status, json });
             }
-            let host = request
-                .parts
-                .headers
-                .get("host")
-                .map(|host| host.to_str().unwrap());
-            let body = format!(
-                "{} {} {}",
-                self.number,
-                host.unwrap_or("-"),
-                request.body.len()
-            );
-            build_response(
-                status,
-                HeaderValue::from_static("x/node"),
-                body.into_bytes(),
-            )
+            let host = request.parts.headers.get("host").map(|host| host.to_str().unwrap());
+            let body = format!("{} {} {}", self.number, host.unwrap_or("-"), request.body.len());
+            build_response(status, HeaderValue::from_static("x/node"), body.into_bytes())
         })
     }
 }
@@ -166,34 +142,18 @@ async fn fixture() -> Fixture {
     let targets = ProxyTargets::new(&world);
     targets.set(regions());
     let proxy = Proxy::new(targets.clone(), ProxyTimeouts::default(), None);
-    let proxy_server = Server::start(&world, PROXY_ADDR, proxy, Limits::default())
-        .await
-        .unwrap();
+    let proxy_server = Server::start(&world, PROXY_ADDR, proxy, Limits::default()).await.unwrap();
     let client = Client::http1(&world, PROXY_ADDR).await;
-    Fixture {
-        world,
-        nodes,
-        servers,
-        client,
-        targets,
-        _proxy: proxy_server,
-    }
+    Fixture { world, nodes, servers, client, targets, _proxy: proxy_server }
 }
 
 fn target(addr: &str) -> ProxyTarget {
-    ProxyTarget {
-        addr: addr.to_owned(),
-        token: Some(ProxyToken::from_admin_token(addr)),
-        mutual_tls: None,
-    }
+    ProxyTarget { addr: addr.to_owned(), token: Some(ProxyToken::from_admin_token(addr)), mutual_tls: None }
 }
 
 fn regions() -> Vec<(Region, Vec<ProxyTarget>)> {
     vec![
-        (
-            "us-east-1".parse().unwrap(),
-            NODES[..2].iter().map(|addr| target(addr)).collect(),
-        ),
+        ("us-east-1".parse().unwrap(), NODES[..2].iter().map(|addr| target(addr)).collect()),
         ("eu-west-1".parse().unwrap(), vec![target(NODES[2])]),
         ("eu-west-2".parse().unwrap(), vec![target("127.0.0.1:9")]),
     ]
@@ -202,9 +162,7 @@ fn regions() -> Vec<(Region, Vec<ProxyTarget>)> {
 impl Fixture {
     async fn send(&mut self, operation: &str, region: &str) -> TestResponse {
         let scope = format!("test/{region}");
-        self.client
-            .send(request(operation, Some(&scope), r#"{"KeyId":"k"}"#))
-            .await
+        self.client.send(request(operation, Some(&scope), r#"{"KeyId":"k"}"#)).await
     }
 
     /// Kills a node, which closes its listener and its connections.
@@ -218,31 +176,19 @@ impl Fixture {
 async fn requests_reach_their_region() {
     let mut fixture = fixture().await;
     let response = fixture.send("EnableKey", "eu-west-1").await;
-    assert_eq!(
-        (response.status, &*response.body),
-        (200, "2 kms.example 13")
-    );
+    assert_eq!((response.status, &*response.body), (200, "2 kms.example 13"));
     assert_eq!(response.header("content-type"), "x/node");
     assert_eq!(response.header("x-amzn-requestid").len(), 36);
     // An unsigned request goes to either node of the first Region.
     let unsigned = request("ListKeys", None, "{}");
-    assert!(
-        ["0 kms.example 2", "1 kms.example 2"]
-            .contains(&&*fixture.client.send(unsigned).await.body)
-    );
+    assert!(["0 kms.example 2", "1 kms.example 2"].contains(&&*fixture.client.send(unsigned).await.body));
     let mut http2 = Client::http2(&fixture.world, PROXY_ADDR).await;
-    let response = http2
-        .send(request("ListKeys", Some("test/eu-west-1"), "{}"))
-        .await;
+    let response = http2.send(request("ListKeys", Some("test/eu-west-1"), "{}")).await;
     assert_eq!(response.body, "2 kms.example 2");
     // A request fails if its Region is unknown, or has no reachable node.
     let response = fixture.send("EnableKey", "us-west-1").await;
     assert_eq!(response.status, 400);
-    assert!(
-        response
-            .body
-            .contains("Credential should be scoped to a valid region. \"")
-    );
+    assert!(response.body.contains("Credential should be scoped to a valid region. \""));
     let response = fixture.send("EnableKey", "eu-west-2").await;
     assert_eq!(response.status, 500);
     assert_eq!(
@@ -250,13 +196,8 @@ async fn requests_reach_their_region() {
         r#"{"__type":"DependencyTimeoutException","message":"No node of the Region eu-west-2 responded in time. Nothing was changed."}"#
     );
     // A Region that is added later is served.
-    fixture
-        .targets
-        .set(vec![("us-west-1".parse().unwrap(), vec![target(NODES[2])])]);
-    assert_eq!(
-        fixture.send("EnableKey", "us-west-1").await.body,
-        "2 kms.example 13"
-    );
+    fixture.targets.set(vec![("us-west-1".parse().unwrap(), vec![target(NODES[2])])]);
+    assert_eq!(fixture.send("EnableKey", "us-west-1").await.body, "2 kms.example 13");
 }
 
 /// Catches a request that fails although a live node could have served it.
@@ -266,23 +207,11 @@ async fn dead_nodes_are_skipped() {
     for _ in 0..4 {
         assert_eq!(fixture.send("EnableKey", "us-east-1").await.status, 200);
     }
-    assert_eq!(
-        [
-            fixture.nodes[0].take_request_count(),
-            fixture.nodes[1].take_request_count()
-        ],
-        [2, 2]
-    );
+    assert_eq!([fixture.nodes[0].take_request_count(), fixture.nodes[1].take_request_count()], [2, 2]);
     fixture.kill(0);
     for _ in 0..4 {
-        assert_eq!(
-            fixture.send("EnableKey", "us-east-1").await.body,
-            "1 kms.example 13"
-        );
-        assert_eq!(
-            fixture.send("ListKeys", "us-east-1").await.body,
-            "1 kms.example 13"
-        );
+        assert_eq!(fixture.send("EnableKey", "us-east-1").await.body, "1 kms.example 13");
+        assert_eq!(fixture.send("ListKeys", "us-east-1").await.body, "1 kms.example 13");
     }
     // The node restarts, and the proxy detects this by polling.
     let (node, server) = FakeNode::start(&fixture.world, 0).await;
@@ -315,11 +244,7 @@ async fn ready_nodes_are_preferred_to_live_ones() {
         for operation in ["EnableKey", "ListKeys"].repeat(3) {
             assert_eq!(fixture.send(operation, "us-east-1").await.status, 200);
         }
-        let requests: Vec<_> = fixture
-            .nodes
-            .iter()
-            .map(FakeNode::take_request_count)
-            .collect();
+        let requests: Vec<_> = fixture.nodes.iter().map(FakeNode::take_request_count).collect();
         assert_eq!(requests, expected);
     }
 }
@@ -329,40 +254,18 @@ async fn ready_nodes_are_preferred_to_live_ones() {
 async fn writes_are_sent_once() {
     let mut fixture = fixture().await;
     for behavior in [Behavior::Hangs, Behavior::Disconnects] {
-        fixture.nodes[..2]
-            .iter()
-            .for_each(|node| node.set_behavior(behavior));
+        fixture.nodes[..2].iter().for_each(|node| node.set_behavior(behavior));
         let response = fixture.send("EnableKey", "us-east-1").await;
-        assert_eq!(
-            (response.status, response.header("x-keyrum-outcome")),
-            (500, "unknown")
-        );
-        assert!(
-            response
-                .body
-                .starts_with(r#"{"__type":"KMSInternalException""#),
-            "{}",
-            response.body
-        );
+        assert_eq!((response.status, response.header("x-keyrum-outcome")), (500, "unknown"));
+        assert!(response.body.starts_with(r#"{"__type":"KMSInternalException""#), "{}", response.body);
         assert!(response.body.contains("us-east-1"));
-        assert_eq!(
-            fixture.nodes[0].take_request_count() + fixture.nodes[1].take_request_count(),
-            1
-        );
+        assert_eq!(fixture.nodes[0].take_request_count() + fixture.nodes[1].take_request_count(), 1);
     }
     // An error from a node is a definite response, so the write is not retried.
-    fixture.nodes[..2]
-        .iter()
-        .for_each(|node| node.set_behavior(Behavior::Fails));
+    fixture.nodes[..2].iter().for_each(|node| node.set_behavior(Behavior::Fails));
     let response = fixture.send("EnableKey", "us-east-1").await;
-    assert_eq!(
-        (response.status, response.header("x-keyrum-outcome")),
-        (500, "")
-    );
-    assert_eq!(
-        fixture.nodes[0].take_request_count() + fixture.nodes[1].take_request_count(),
-        1
-    );
+    assert_eq!((response.status, response.header("x-keyrum-outcome")), (500, ""));
+    assert_eq!(fixture.nodes[0].take_request_count() + fixture.nodes[1].take_request_count(), 1);
 }
 
 /// Catches a read that fails although another node would have served it, and a read that waits forever if none does.
@@ -373,63 +276,31 @@ async fn reads_fail_over_to_a_responsive_node() {
         fixture.nodes[0].set_behavior(behavior);
         let begin = Instant::now();
         for _ in 0..3 {
-            assert_eq!(
-                fixture.send("Encrypt", "us-east-1").await.body,
-                "1 kms.example 13"
-            );
+            assert_eq!(fixture.send("Encrypt", "us-east-1").await.body, "1 kms.example 13");
         }
         // One of the reads may have waited for the hanging node until it was hedged.
-        assert!(
-            begin.elapsed() < Duration::from_secs(3),
-            "{:?}",
-            begin.elapsed()
-        );
+        assert!(begin.elapsed() < Duration::from_secs(3), "{:?}", begin.elapsed());
         fixture.nodes[0].set_behavior(Behavior::Responds);
         tokio::time::sleep(Duration::from_secs(2)).await;
     }
     // If every node hangs, the read times out.
-    fixture.nodes[..2]
-        .iter()
-        .for_each(|node| node.set_behavior(Behavior::Hangs));
+    fixture.nodes[..2].iter().for_each(|node| node.set_behavior(Behavior::Hangs));
     let begin = Instant::now();
     let response = fixture.send("Encrypt", "us-east-1").await;
-    assert_eq!(
-        (response.status, response.header("x-keyrum-outcome")),
-        (500, "")
-    );
-    assert!(
-        response
-            .body
-            .starts_with(r#"{"__type":"DependencyTimeoutException""#)
-    );
-    assert!(
-        begin.elapsed() < Duration::from_secs(6),
-        "{:?}",
-        begin.elapsed()
-    );
+    assert_eq!((response.status, response.header("x-keyrum-outcome")), (500, ""));
+    assert!(response.body.starts_with(r#"{"__type":"DependencyTimeoutException""#));
+    assert!(begin.elapsed() < Duration::from_secs(6), "{:?}", begin.elapsed());
     // If every node fails, the client gets a node's own error, which has the fake node's content type.
-    fixture.nodes[..2]
-        .iter()
-        .for_each(|node| node.set_behavior(Behavior::Fails));
+    fixture.nodes[..2].iter().for_each(|node| node.set_behavior(Behavior::Fails));
     tokio::time::sleep(Duration::from_secs(2)).await;
-    assert_eq!(
-        fixture
-            .send("Encrypt", "us-east-1")
-            .await
-            .header("content-type"),
-        "x/node"
-    );
+    assert_eq!(fixture.send("Encrypt", "us-east-1").await.header("content-type"), "x/node");
 }
 
 /// Catches a read that waits for a deposed leader although another node follows the new one, even if the read may
 /// generate a key pair, and a write that is sent again.
 #[tokio::test(start_paused = true)]
 async fn reads_follow_a_new_leader() {
-    for (operation, fails_over) in [
-        ("Encrypt", true),
-        ("GenerateDataKeyPair", true),
-        ("CreateKey", false),
-    ] {
+    for (operation, fails_over) in [("Encrypt", true), ("GenerateDataKeyPair", true), ("CreateKey", false)] {
         for behavior in [Behavior::Hangs, Behavior::GeneratesKeyPair] {
             let mut fixture = fixture().await;
             let (old, new) = (fixture.nodes[0].clone(), fixture.nodes[1].clone());
@@ -439,24 +310,13 @@ async fn reads_follow_a_new_leader() {
             old.set_behavior(behavior);
             // The leader changes while the request waits. The timeout is shorter than the hedging delay of 1.5 s, so
             // only the new leader can cause a second attempt.
-            let sent = tokio::time::timeout(
-                Duration::from_millis(1400),
-                fixture.send(operation, "us-east-1"),
-            );
+            let sent = tokio::time::timeout(Duration::from_millis(1400), fixture.send(operation, "us-east-1"));
             let (response, ()) = tokio::join!(sent, async {
                 tokio::time::sleep(Duration::from_millis(700)).await;
-                assert_eq!(
-                    (old.take_request_count(), new.take_request_count()),
-                    (1, 0),
-                    "{operation}"
-                );
+                assert_eq!((old.take_request_count(), new.take_request_count()), (1, 0), "{operation}");
                 new.leader.store(2, Ordering::Relaxed);
             });
-            assert_eq!(
-                (response.is_ok(), new.take_request_count()),
-                (fails_over, fails_over.into()),
-                "{operation}"
-            );
+            assert_eq!((response.is_ok(), new.take_request_count()), (fails_over, fails_over.into()), "{operation}");
         }
     }
 }
@@ -467,19 +327,11 @@ async fn writes_avoid_a_paused_or_deposed_node() {
     // Columns: the behavior of the first node, which starts as leader, and the leader that the others then report.
     for (behavior, leader) in [(Behavior::Hangs, 1), (Behavior::Partitioned, 2)] {
         let mut fixture = fixture().await;
-        fixture.targets.set(vec![(
-            "us-east-1".parse().unwrap(),
-            NODES.map(target).into(),
-        )]);
-        fixture
-            .nodes
-            .iter()
-            .for_each(|node| node.leader.store(1, Ordering::Relaxed));
+        fixture.targets.set(vec![("us-east-1".parse().unwrap(), NODES.map(target).into())]);
+        fixture.nodes.iter().for_each(|node| node.leader.store(1, Ordering::Relaxed));
         fixture.targets.refresh().await;
         fixture.nodes[0].set_behavior(behavior);
-        fixture.nodes[1..]
-            .iter()
-            .for_each(|node| node.leader.store(leader, Ordering::Relaxed));
+        fixture.nodes[1..].iter().for_each(|node| node.leader.store(leader, Ordering::Relaxed));
         // Long enough for the next poll to be overdue, but not to time out.
         tokio::time::sleep(Duration::from_millis(1600)).await;
         for _ in 0..NODES.len() {
@@ -494,36 +346,19 @@ async fn a_key_pair_request_leaves_time_for_another_node() {
     let mut fixture = fixture().await;
     fixture.nodes[0].set_behavior(Behavior::Partitioned);
     let response = fixture.send("GenerateDataKeyPair", "us-east-1").await;
-    assert_eq!(
-        (response.status, fixture.nodes[0].take_request_count()),
-        (200, 1)
-    );
+    assert_eq!((response.status, fixture.nodes[0].take_request_count()), (200, 1));
 }
 
 /// Catches a proxy that keeps trying nodes for a client that has left.
 #[tokio::test(start_paused = true)]
 async fn an_abandoned_read_is_not_sent_again() {
     let fixture = fixture().await;
-    fixture
-        .nodes
-        .iter()
-        .for_each(|node| node.set_behavior(Behavior::GeneratesKeyPair));
+    fixture.nodes.iter().for_each(|node| node.set_behavior(Behavior::GeneratesKeyPair));
     let mut client = Client::http2(&fixture.world, PROXY_ADDR).await;
     let sent = client.send(request("ListKeys", None, "{}"));
-    assert!(
-        tokio::time::timeout(Duration::from_secs(1), sent)
-            .await
-            .is_err()
-    );
+    assert!(tokio::time::timeout(Duration::from_secs(1), sent).await.is_err());
     tokio::time::sleep(Duration::from_secs(5)).await;
-    assert_eq!(
-        fixture
-            .nodes
-            .iter()
-            .map(FakeNode::take_request_count)
-            .sum::<u64>(),
-        1
-    );
+    assert_eq!(fixture.nodes.iter().map(FakeNode::take_request_count).sum::<u64>(), 1);
 }
 
 /// Catches a request that takes longer the more nodes are tried, a request that is sent with no time left, and a node
@@ -542,11 +377,7 @@ async fn all_attempts_share_one_deadline() {
         let begin = Instant::now();
         let response = fixture.send(operation, "us-east-1").await;
         assert!(response.body.contains(timed_out), "{}", response.body);
-        assert!(
-            begin.elapsed() <= LIMIT,
-            "{operation}: {:?}",
-            begin.elapsed()
-        );
+        assert!(begin.elapsed() <= LIMIT, "{operation}: {:?}", begin.elapsed());
 
         // Nodes that are down are tried last, so the live node gets nearly all of the time.
         let mut addrs = unreachable(3);
@@ -557,28 +388,19 @@ async fn all_attempts_share_one_deadline() {
         assert_eq!(response.body, "0 kms.example 13");
         let left = Duration::from_millis(fixture.nodes[0].time_left_ms.load(Ordering::Relaxed));
         let used = begin.elapsed();
-        assert!(
-            left + used < LIMIT,
-            "{operation}: {left:?} left after {used:?}"
-        );
-        assert!(
-            left + used > Duration::from_secs(4),
-            "{left:?} after {used:?}"
-        );
+        assert!(left + used < LIMIT, "{operation}: {left:?} left after {used:?}");
+        assert!(left + used > Duration::from_secs(4), "{left:?} after {used:?}");
     }
     assert_eq!(fixture.nodes[0].take_request_count(), 2);
 
     // The read is hedged, and the second node is given only the remaining time.
     fixture.targets.set(regions());
-    fixture.nodes[..2]
-        .iter()
-        .for_each(|node| node.set_behavior(Behavior::Hangs));
+    fixture.nodes[..2].iter().for_each(|node| node.set_behavior(Behavior::Hangs));
     let begin = Instant::now();
     let response = fixture.send("ListKeys", "us-east-1").await;
     assert!(response.body.contains(timed_out), "{}", response.body);
     assert!(begin.elapsed() <= LIMIT, "{:?}", begin.elapsed());
-    let mut left =
-        [0, 1].map(|node: usize| fixture.nodes[node].time_left_ms.load(Ordering::Relaxed));
+    let mut left = [0, 1].map(|node: usize| fixture.nodes[node].time_left_ms.load(Ordering::Relaxed));
     left.sort_unstable();
     // The first node gets the 4.9 s limit minus the response margin of 0.4 s. The second starts 1.5 s later.
     assert_eq!(left, [3000, 4500]);
@@ -631,28 +453,16 @@ async fn a_partial_response_counts_as_no_response() {
             spawn(async move {
                 let mut request = [0; 4096];
                 let _ = stream.read(&mut request).await;
-                let _ = stream
-                    .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nabc")
-                    .await;
+                let _ = stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nabc").await;
                 std::future::pending::<()>().await;
             });
         }
     });
-    fixture.targets.set(vec![(
-        "us-east-1".parse().unwrap(),
-        vec![target("127.0.0.1:8")],
-    )]);
+    fixture.targets.set(vec![("us-east-1".parse().unwrap(), vec![target("127.0.0.1:8")])]);
     let response = fixture.send("EnableKey", "us-east-1").await;
-    assert_eq!(
-        (response.status, response.header("x-keyrum-outcome")),
-        (500, "unknown")
-    );
+    assert_eq!((response.status, response.header("x-keyrum-outcome")), (500, "unknown"));
     let response = fixture.send("ListKeys", "us-east-1").await;
-    assert!(
-        response
-            .body
-            .starts_with(r#"{"__type":"DependencyTimeoutException""#)
-    );
+    assert!(response.body.starts_with(r#"{"__type":"DependencyTimeoutException""#));
 }
 
 /// Catches a write that fails, or runs twice, if its node stops at any step. On the in-memory network, a write cannot
@@ -673,11 +483,7 @@ async fn a_stopping_node_fails_no_write() {
             stopping.stop().await;
         };
         let (response, ()) = tokio::join!(fixture.send("EnableKey", "us-east-1"), stop);
-        assert_eq!(
-            response.status, 200,
-            "after {steps} steps: {}",
-            response.body
-        );
+        assert_eq!(response.status, 200, "after {steps} steps: {}", response.body);
         let total_requests: u64 = fixture.nodes.iter().map(FakeNode::take_request_count).sum();
         assert_eq!(total_requests, 3, "after {steps} steps");
     }
@@ -695,8 +501,7 @@ async fn a_closing_notice_sends_a_write_to_another_node() {
     let (name, value) = headers.iter().next().unwrap();
     let value = value.to_str().unwrap();
     let mut stream = fixture.world.network.connect(NODES[0]).await.unwrap();
-    let request =
-        format!("GET /_keyrum/health HTTP/1.1\r\nhost: localhost\r\n{name}: {value}\r\n\r\n");
+    let request = format!("GET /_keyrum/health HTTP/1.1\r\nhost: localhost\r\n{name}: {value}\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
     assert_ne!(stream.read(&mut [0; 4096]).await.unwrap(), 0);
     fixture.servers.remove(0).stop().await;

@@ -73,13 +73,9 @@ impl Backend for FakeBackend {
         context: &'a RequestContext,
         input: Fields<'a>,
     ) -> BoxFuture<'a, Result<Vec<u8>, ApiError>> {
-        let response = format!(
-            "{} {} {} {:?}",
-            self.name, operation.name, context.caller.arn, context.mode
-        );
+        let response = format!("{} {} {} {:?}", self.name, operation.name, context.caller.arn, context.mode);
         let hangs = self.is_stuck.load(Ordering::Relaxed)
-            || operation.name == "DescribeKey"
-                && matches!(input.get("KeyId"), Some(Value::Text(id)) if id == "hang");
+            || operation.name == "DescribeKey" && matches!(input.get("KeyId"), Some(Value::Text(id)) if id == "hang");
         Box::pin(async move {
             if hangs {
                 pending::<()>().await;

@@ -54,12 +54,8 @@ fn replace(tree: &mut Value, at: &mut usize, value: &Value) {
     }
     *at = at.wrapping_sub(1);
     match tree {
-        Value::Array(values) => values
-            .iter_mut()
-            .for_each(|inner| replace(inner, at, value)),
-        Value::Object(members) => members
-            .values_mut()
-            .for_each(|inner| replace(inner, at, value)),
+        Value::Array(values) => values.iter_mut().for_each(|inner| replace(inner, at, value)),
+        Value::Object(members) => members.values_mut().for_each(|inner| replace(inner, at, value)),
         _ => {}
     }
 }
@@ -133,8 +129,7 @@ fn extended_known_attacks_are_rejected() {
         format!(r#"{{"KeyId":"{}"}}"#, "\\u0000".repeat(100_000)).into_bytes(),
     ];
     attacks.push(format!(r#"{{"Tags":[{}]}}"#, vec!["{}"; 300_000].join(",")).into_bytes());
-    attacks
-        .push(format!(r#"{{"GrantTokens":[{}]}}"#, vec!["null"; 200_000].join(",")).into_bytes());
+    attacks.push(format!(r#"{{"GrantTokens":[{}]}}"#, vec!["null"; 200_000].join(",")).into_bytes());
     // A quadratic parser would need hours for these inputs, so the test would time out.
     for name in samples::operations() {
         for attack in &attacks {
@@ -159,10 +154,7 @@ fn raw_request(name: &str) -> Vec<u8> {
 /// 56 operations.
 #[test]
 fn any_bytes_on_a_connection_are_handled() {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .build()
-        .unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     let world = world();
     let addr = "127.0.0.1:1";
     let (server, _regions) = runtime.block_on(async {
@@ -177,43 +169,23 @@ fn any_bytes_on_a_connection_are_handled() {
             credentials: AcceptedCredentials::Any,
         };
         let endpoint = Endpoint::new(regions.clone(), settings, None);
-        (
-            Server::start(&world, addr, endpoint, Limits::default())
-                .await
-                .unwrap(),
-            regions,
-        )
+        (Server::start(&world, addr, endpoint, Limits::default()).await.unwrap(), regions)
     });
     // Sends bytes on a new connection, and checks that the server closes it without a 5xx response.
     let send = |bytes: &[u8]| {
         let input_text = || String::from_utf8_lossy(bytes).into_owned();
         let response = runtime.block_on(exchange(&world, addr, bytes, Duration::from_secs(20)));
-        let response = response.unwrap_or_else(|| {
-            panic!(
-                "the server did not close the connection after {:?}",
-                input_text()
-            )
-        });
+        let response =
+            response.unwrap_or_else(|| panic!("the server did not close the connection after {:?}", input_text()));
         let text = String::from_utf8_lossy(&response).into_owned();
-        assert!(
-            !text.contains("HTTP/1.1 5"),
-            "{text} for {:?}",
-            input_text()
-        );
+        assert!(!text.contains("HTTP/1.1 5"), "{text} for {:?}", input_text());
         text
     };
     for name in samples::operations() {
         let response = send(&raw_request(name));
-        assert!(
-            response.starts_with("HTTP/1.1 200 OK"),
-            "{name}: {response}"
-        );
+        assert!(response.starts_with("HTTP/1.1 200 OK"), "{name}: {response}");
     }
-    let config = ProptestConfig {
-        cases: 1000,
-        failure_persistence: None,
-        ..ProptestConfig::default()
-    };
+    let config = ProptestConfig { cases: 1000, failure_persistence: None, ..ProptestConfig::default() };
     // One case in eight is pure garbage, one starts with the HTTP/2 preface, and the rest are edited valid requests.
     let garbage = prop::collection::vec(any::<u8>(), 0..200);
     proptest!(config, |(name in operation(), edits in edits(), garbage in garbage, input_kind in 0u8..8)| {

@@ -50,15 +50,8 @@ async fn fixture() -> Fixture {
     let mut world = world();
     world.clock = clock.clone();
     let node = RecordingNode::new();
-    let server = Server::start(&world, ADDR, node.endpoint(), Limits::default())
-        .await
-        .unwrap();
-    Fixture {
-        world,
-        clock,
-        node,
-        _server: server,
-    }
+    let server = Server::start(&world, ADDR, node.endpoint(), Limits::default()).await.unwrap();
+    Fixture { world, clock, node, _server: server }
 }
 
 impl Fixture {
@@ -72,10 +65,7 @@ impl Fixture {
     /// response.
     async fn assert_rejects(&self, case: &str, bytes: &[u8], code: &str) {
         let response = self.send(bytes).await;
-        assert!(
-            response.contains(code) && !response.contains("HTTP/1.1 200"),
-            "{case}: {response}"
-        );
+        assert!(response.contains(code) && !response.contains("HTTP/1.1 200"), "{case}: {response}");
         assert_eq!(self.node.take(), [""; 0], "{case}");
     }
 
@@ -117,22 +107,14 @@ async fn unsigned_altered_and_replayed_requests_are_rejected() {
     let recorded = signed_request(&signer(), BODY);
     // Change the body, the operation or the credential scope after signing.
     let invalid_signature = "InvalidSignatureException";
-    fixture
-        .assert_rejects(
-            "another body",
-            &signed_request(&signer(), r#"{"KeyId":"l"}"#),
-            invalid_signature,
-        )
-        .await;
+    fixture.assert_rejects("another body", &signed_request(&signer(), r#"{"KeyId":"l"}"#), invalid_signature).await;
     let text = String::from_utf8(recorded.clone()).unwrap();
     let with_replacement = |from: &str, to: &str| {
         assert!(text.contains(from), "{text}");
         text.replace(from, to).into_bytes()
     };
     let operation = with_replacement("TrentService.DescribeKey", "TrentService.DisableKey");
-    fixture
-        .assert_rejects("another operation", &operation, invalid_signature)
-        .await;
+    fixture.assert_rejects("another operation", &operation, invalid_signature).await;
     for (from, to) in [
         ("/us-east-1/", "/eu-west-1/"),
         ("/kms/", "/sts/"),
@@ -140,70 +122,31 @@ async fn unsigned_altered_and_replayed_requests_are_rejected() {
         ("/20260912/", "/20260911/"),
         ("/aws4_request", "/aws5_request"),
     ] {
-        fixture
-            .assert_rejects(to, &with_replacement(from, to), invalid_signature)
-            .await;
+        fixture.assert_rejects(to, &with_replacement(from, to), invalid_signature).await;
     }
     // Use an undeclared access key, or no signature at all.
     let key = keyrum_http_fixtures::signer::ACCESS_KEY;
     let unknown = "UnrecognizedClientException";
-    fixture
-        .assert_rejects(
-            "an unknown access key",
-            &with_replacement(key, "AKIANOBODY"),
-            unknown,
-        )
-        .await;
-    fixture
-        .assert_rejects(
-            "an account ID as the access key",
-            &with_replacement(key, "111122223333"),
-            unknown,
-        )
-        .await;
-    let unsigned = with_replacement(
-        &format!("authorization: {}\r\n", signer().authorization()),
-        "",
-    );
-    fixture
-        .assert_rejects(
-            "no signature",
-            &unsigned,
-            "MissingAuthenticationTokenException",
-        )
-        .await;
+    fixture.assert_rejects("an unknown access key", &with_replacement(key, "AKIANOBODY"), unknown).await;
+    fixture.assert_rejects("an account ID as the access key", &with_replacement(key, "111122223333"), unknown).await;
+    let unsigned = with_replacement(&format!("authorization: {}\r\n", signer().authorization()), "");
+    fixture.assert_rejects("no signature", &unsigned, "MissingAuthenticationTokenException").await;
     let form = "Action=GetCallerIdentity&Version=2011-06-15";
     let sts = format!(
         "POST / HTTP/1.1\r\nhost: h\r\ncontent-type: application/x-www-form-urlencoded\r\ncontent-length: {}\r\n\r\n{form}",
         form.len()
     );
-    fixture
-        .assert_rejects(
-            "no signature, STS",
-            sts.as_bytes(),
-            "<Code>MissingAuthenticationToken</Code>",
-        )
-        .await;
+    fixture.assert_rejects("no signature, STS", sts.as_bytes(), "<Code>MissingAuthenticationToken</Code>").await;
     // An endpoint that requires declared credentials accepts no claim to be a service.
     let mut via = signer();
     via.set("x-keyrum-via-service", "s3");
-    fixture
-        .assert_rejects(
-            "a via-service header",
-            &signed_request(&via, BODY),
-            "ValidationException",
-        )
-        .await;
+    fixture.assert_rejects("a via-service header", &signed_request(&via, BODY), "ValidationException").await;
 
     // A signature is valid within 300 seconds of the server's clock.
     fixture.clock.0.store(NOW + 301, Ordering::Relaxed);
-    fixture
-        .assert_rejects("a replay", &recorded, "Signature expired: ")
-        .await;
+    fixture.assert_rejects("a replay", &recorded, "Signature expired: ").await;
     fixture.clock.0.store(NOW - 301, Ordering::Relaxed);
-    fixture
-        .assert_rejects("from the future", &recorded, "Signature not yet current: ")
-        .await;
+    fixture.assert_rejects("from the future", &recorded, "Signature not yet current: ").await;
     fixture.clock.0.store(NOW, Ordering::Relaxed);
     fixture.assert_serves().await;
 }
@@ -215,112 +158,46 @@ async fn malformed_messages_are_not_executed() {
     let (head, length) = (head(&signer()), BODY.len());
     let valid_request = String::from_utf8(signed_request(&signer(), BODY)).unwrap();
     for (case, message) in [
-        (
-            "two lengths",
-            format!("{head}content-length: {length}\r\ncontent-length: 0\r\n\r\n{BODY}"),
-        ),
-        (
-            "two lengths in one header",
-            format!("{head}content-length: {length}, 0\r\n\r\n{BODY}"),
-        ),
-        (
-            "a length with a plus sign",
-            format!("{head}content-length: +{length}\r\n\r\n{BODY}"),
-        ),
-        (
-            "a hexadecimal length",
-            format!("{head}content-length: 0x{length:x}\r\n\r\n{BODY}"),
-        ),
-        (
-            "a huge length",
-            format!("{head}content-length: 99999999999999999999999\r\n\r\n{BODY}"),
-        ),
-        (
-            "an unknown coding",
-            format!("{head}transfer-encoding: gzip\r\ncontent-length: {length}\r\n\r\n{BODY}"),
-        ),
+        ("two lengths", format!("{head}content-length: {length}\r\ncontent-length: 0\r\n\r\n{BODY}")),
+        ("two lengths in one header", format!("{head}content-length: {length}, 0\r\n\r\n{BODY}")),
+        ("a length with a plus sign", format!("{head}content-length: +{length}\r\n\r\n{BODY}")),
+        ("a hexadecimal length", format!("{head}content-length: 0x{length:x}\r\n\r\n{BODY}")),
+        ("a huge length", format!("{head}content-length: 99999999999999999999999\r\n\r\n{BODY}")),
+        ("an unknown coding", format!("{head}transfer-encoding: gzip\r\ncontent-length: {length}\r\n\r\n{BODY}")),
         (
             "two transfer encodings",
-            format!(
-                "{head}transfer-encoding: chunked\r\ntransfer-encoding: identity\r\n\r\n0\r\n\r\n"
-            ),
+            format!("{head}transfer-encoding: chunked\r\ntransfer-encoding: identity\r\n\r\n0\r\n\r\n"),
         ),
-        (
-            "a broken chunk",
-            format!("{head}transfer-encoding: chunked\r\n\r\nzz\r\n{BODY}\r\n0\r\n\r\n"),
-        ),
-        (
-            "a space before the colon",
-            format!("{head}content-length : {length}\r\n\r\n{BODY}"),
-        ),
-        (
-            "a folded header",
-            format!("{head}x-folded: a\r\n b\r\ncontent-length: {length}\r\n\r\n{BODY}"),
-        ),
-        (
-            "a bare line end in a value",
-            format!("{head}x-a: b\rc\r\ncontent-length: {length}\r\n\r\n{BODY}"),
-        ),
-        (
-            "a zero byte",
-            format!("{head}x-a: \0\r\ncontent-length: {length}\r\n\r\n{BODY}"),
-        ),
-        (
-            "a truncated body",
-            format!("{head}content-length: {}\r\n\r\n{BODY}", length + 1),
-        ),
+        ("a broken chunk", format!("{head}transfer-encoding: chunked\r\n\r\nzz\r\n{BODY}\r\n0\r\n\r\n")),
+        ("a space before the colon", format!("{head}content-length : {length}\r\n\r\n{BODY}")),
+        ("a folded header", format!("{head}x-folded: a\r\n b\r\ncontent-length: {length}\r\n\r\n{BODY}")),
+        ("a bare line end in a value", format!("{head}x-a: b\rc\r\ncontent-length: {length}\r\n\r\n{BODY}")),
+        ("a zero byte", format!("{head}x-a: \0\r\ncontent-length: {length}\r\n\r\n{BODY}")),
+        ("a truncated body", format!("{head}content-length: {}\r\n\r\n{BODY}", length + 1)),
         ("a truncated head", head.clone()),
-        (
-            "no host",
-            valid_request.replace("host: kms.us-east-1.amazonaws.com\r\n", ""),
-        ),
+        ("no host", valid_request.replace("host: kms.us-east-1.amazonaws.com\r\n", "")),
         (
             "an oversized header",
-            format!(
-                "{head}x-long: {}\r\ncontent-length: {length}\r\n\r\n{BODY}",
-                "a".repeat(1 << 17)
-            ),
+            format!("{head}x-long: {}\r\ncontent-length: {length}\r\n\r\n{BODY}", "a".repeat(1 << 17)),
         ),
-        (
-            "too many headers",
-            format!(
-                "{head}{}content-length: {length}\r\n\r\n{BODY}",
-                "x-a: b\r\n".repeat(1100)
-            ),
-        ),
-        (
-            "an oversized body",
-            format!(
-                "{head}content-length: {}\r\n\r\n{}",
-                2 << 20,
-                "a".repeat(2 << 20)
-            ),
-        ),
+        ("too many headers", format!("{head}{}content-length: {length}\r\n\r\n{BODY}", "x-a: b\r\n".repeat(1100))),
+        ("an oversized body", format!("{head}content-length: {}\r\n\r\n{}", 2 << 20, "a".repeat(2 << 20))),
     ] {
         fixture.assert_rejects(case, message.as_bytes(), "").await;
     }
     // Both a length and chunks: a parser that honors only one of them would see a second request.
-    let both = format!(
-        "{head}content-length: {length}\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n{valid_request}"
-    );
+    let both = format!("{head}content-length: {length}\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n{valid_request}");
     let response = fixture.send(both.as_bytes()).await;
     let executed = fixture.node.take();
     assert!(executed.len() <= 1, "{executed:?}: {response}");
     assert!(!response.starts_with("HTTP/1.1 200"), "{response}");
     // Invalid UTF-8 in a signed header, in the Authorization header, and in the body. A string cannot hold the byte
     // 0xff, so U+0001 marks its position.
-    for (original, replacement) in [
-        ("x-amz-target: ", "x-amz-target: \u{1}"),
-        ("authorization: ", "authorization: \u{1}"),
-        (BODY, "{\u{1}}"),
-    ] {
-        let message = valid_request
-            .replacen(original, replacement, 1)
-            .into_bytes();
-        let message: Vec<u8> = message
-            .into_iter()
-            .map(|byte| if byte == 1 { 0xff } else { byte })
-            .collect();
+    for (original, replacement) in
+        [("x-amz-target: ", "x-amz-target: \u{1}"), ("authorization: ", "authorization: \u{1}"), (BODY, "{\u{1}}")]
+    {
+        let message = valid_request.replacen(original, replacement, 1).into_bytes();
+        let message: Vec<u8> = message.into_iter().map(|byte| if byte == 1 { 0xff } else { byte }).collect();
         fixture.assert_rejects(original, &message, "").await;
     }
     fixture.assert_serves().await;
@@ -336,11 +213,7 @@ async fn slow_senders_are_cut_off() {
     for connection in 0..40 {
         let mut stream = fixture.world.network.connect(ADDR).await.unwrap();
         // Some stop in the head, some in the body.
-        let sent = if connection % 2 == 0 {
-            100
-        } else {
-            message.len() - padding_bytes
-        };
+        let sent = if connection % 2 == 0 { 100 } else { message.len() - padding_bytes };
         stream.write_all(&message[..sent]).await.unwrap();
         slow.push((stream, sent));
     }
@@ -348,10 +221,7 @@ async fn slow_senders_are_cut_off() {
     // One byte per second is too slow, because the timeouts apply to the whole head and the whole body.
     let mut open = slow.len();
     while open > 0 {
-        assert!(
-            begin.elapsed() < Duration::from_secs(120),
-            "{open} are still open"
-        );
+        assert!(begin.elapsed() < Duration::from_secs(120), "{open} are still open");
         tokio::time::sleep(Duration::from_secs(1)).await;
         open = 0;
         for (stream, sent) in &mut slow {
@@ -364,25 +234,16 @@ async fn slow_senders_are_cut_off() {
     }
     for (mut stream, _) in slow {
         let mut response = String::new();
-        let _ = timeout(WAIT, stream.read_to_string(&mut response))
-            .await
-            .unwrap();
-        assert!(
-            response.is_empty() || response.starts_with("HTTP/1.1 408"),
-            "{response}"
-        );
+        let _ = timeout(WAIT, stream.read_to_string(&mut response)).await.unwrap();
+        assert!(response.is_empty() || response.starts_with("HTTP/1.1 408"), "{response}");
     }
 }
 
-const UNSIGNED_HEAD: &str =
-    "POST / HTTP/1.1\r\nhost: h\r\nx-amz-target: TrentService.DescribeKey\r\n";
+const UNSIGNED_HEAD: &str = "POST / HTTP/1.1\r\nhost: h\r\nx-amz-target: TrentService.DescribeKey\r\n";
 
 /// Starts a server whose *budget*, the memory for all request bodies being received, fits one body of the maximum size.
 async fn start_with_small_budget(world: &World) -> Server {
-    let limits = Limits {
-        body_budget_bytes: 1 << 20,
-        ..Limits::default()
-    };
+    let limits = Limits { body_budget_bytes: 1 << 20, ..Limits::default() };
     let node = RecordingNode::new();
     let server = Server::start(world, ADDR, node.endpoint(), limits).await;
     server.unwrap()
@@ -401,8 +262,7 @@ async fn begin_large_request(world: &World, sent: usize) -> BoxStream {
 /// `wait`.
 async fn send_body(world: &World, length: usize, wait: Duration) -> Option<String> {
     let body = "a".repeat(length);
-    let bytes =
-        format!("{UNSIGNED_HEAD}content-length: {length}\r\nconnection: close\r\n\r\n{body}");
+    let bytes = format!("{UNSIGNED_HEAD}content-length: {length}\r\nconnection: close\r\n\r\n{body}");
 
     let response = exchange(world, ADDR, bytes.as_bytes(), wait).await?;
     let response = String::from_utf8(response).unwrap();
@@ -422,12 +282,7 @@ async fn a_declared_length_uses_no_budget() {
         stalled.push(begin_large_request(&world, 1000).await);
     }
     for length in [20 << 10, 1 << 20] {
-        assert_eq!(
-            send_body(&world, length, Duration::from_secs(5))
-                .await
-                .as_deref(),
-            Some(BODY_WAS_READ)
-        );
+        assert_eq!(send_body(&world, length, Duration::from_secs(5)).await.as_deref(), Some(BODY_WAS_READ));
     }
 }
 
@@ -443,29 +298,13 @@ async fn large_bodies_share_the_budget() {
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
     // Bodies of up to 16 KiB need no budget.
-    assert_eq!(
-        send_body(&world, 16 << 10, Duration::from_secs(5))
-            .await
-            .as_deref(),
-        Some(BODY_WAS_READ)
-    );
-    assert_eq!(
-        send_body(&world, (16 << 10) + 1, Duration::from_secs(5)).await,
-        None
-    );
+    assert_eq!(send_body(&world, 16 << 10, Duration::from_secs(5)).await.as_deref(), Some(BODY_WAS_READ));
+    assert_eq!(send_body(&world, (16 << 10) + 1, Duration::from_secs(5)).await, None);
     // The stalled bodies time out, which frees the budget.
-    assert_eq!(
-        send_body(&world, 20 << 10, Duration::from_secs(60))
-            .await
-            .as_deref(),
-        Some(BODY_WAS_READ)
-    );
+    assert_eq!(send_body(&world, 20 << 10, Duration::from_secs(60)).await.as_deref(), Some(BODY_WAS_READ));
     for mut stream in stalled {
         let mut response = [0; 12];
-        timeout(WAIT, stream.read_exact(&mut response))
-            .await
-            .unwrap()
-            .unwrap();
+        timeout(WAIT, stream.read_exact(&mut response)).await.unwrap().unwrap();
         assert_eq!(&response, b"HTTP/1.1 408");
     }
 }
@@ -492,9 +331,7 @@ async fn an_oversized_length_is_rejected_immediately() {
     stream.write_all(head.as_bytes()).await.unwrap();
     let mut response = [0; 12];
     let read = timeout(Duration::from_secs(1), stream.read_exact(&mut response));
-    read.await
-        .expect("the server rejects the request without waiting for its body")
-        .unwrap();
+    read.await.expect("the server rejects the request without waiting for its body").unwrap();
     assert_eq!(&response, b"HTTP/1.1 413");
 
     // The same applies over HTTP/2.
@@ -506,11 +343,5 @@ async fn an_oversized_length_is_rejected_immediately() {
     let request = Request::post("http://kms.example/").header("content-length", length);
     let pending = sender.send_request(request.body(StreamBody::new(never)).unwrap());
     let response = timeout(Duration::from_secs(1), pending).await;
-    assert_eq!(
-        response
-            .expect("the server rejects the request without waiting for its body")
-            .unwrap()
-            .status(),
-        413
-    );
+    assert_eq!(response.expect("the server rejects the request without waiting for its body").unwrap().status(), 413);
 }

@@ -24,22 +24,12 @@ const ADDR: &str = "127.0.0.1:4599";
 /// Starts a server, and returns it with its mock nodes: two in us-east-1 and one in eu-west-1. A third Region,
 /// eu-west-9, has no nodes. A mock node responds with its name, the operation, the caller and the read mode.
 async fn start(world: &World, limits: Limits) -> (Server, Vec<Arc<FakeBackend>>) {
-    let nodes = vec![
-        FakeBackend::new("east-1"),
-        FakeBackend::new("east-2"),
-        FakeBackend::new("west-1"),
-    ];
+    let nodes = vec![FakeBackend::new("east-1"), FakeBackend::new("east-2"), FakeBackend::new("west-1")];
     let backend = |node: &Arc<FakeBackend>| -> Arc<dyn Backend> { node.clone() };
     let regions = LocalRegions::default();
     regions.set_backends(vec![
-        (
-            "us-east-1".parse().unwrap(),
-            nodes[..2].iter().map(backend).collect(),
-        ),
-        (
-            "eu-west-1".parse().unwrap(),
-            nodes[2..].iter().map(backend).collect(),
-        ),
+        ("us-east-1".parse().unwrap(), nodes[..2].iter().map(backend).collect()),
+        ("eu-west-1".parse().unwrap(), nodes[2..].iter().map(backend).collect()),
         ("eu-west-9".parse().unwrap(), Vec::new()),
     ]);
     let settings = EndpointSettings {
@@ -49,62 +39,32 @@ async fn start(world: &World, limits: Limits) -> (Server, Vec<Arc<FakeBackend>>)
         is_test_cluster: true,
         credentials: AcceptedCredentials::Any,
     };
-    let endpoint = Endpoint::new(regions, settings, Some(Arc::new(StubHooks)))
-        .with_control(Arc::new(StubHooks));
-    (
-        Server::start(world, ADDR, endpoint, limits).await.unwrap(),
-        nodes,
-    )
+    let endpoint = Endpoint::new(regions, settings, Some(Arc::new(StubHooks))).with_control(Arc::new(StubHooks));
+    (Server::start(world, ADDR, endpoint, limits).await.unwrap(), nodes)
 }
 
 /// Hooks and a control API with fixed responses.
 struct StubHooks;
 
 impl crate::ControlApi for StubHooks {
-    fn handle(
-        self: Arc<Self>,
-        _: hyper::Method,
-        _: String,
-        _: Bytes,
-    ) -> BoxFuture<'static, HookResponse> {
-        Box::pin(async {
-            HookResponse {
-                status: 409,
-                json: "{}".to_owned(),
-            }
-        })
+    fn handle(self: Arc<Self>, _: hyper::Method, _: String, _: Bytes) -> BoxFuture<'static, HookResponse> {
+        Box::pin(async { HookResponse { status: 409, json: "{}".to_owned() } })
     }
 }
 
 impl Hooks for StubHooks {
     fn health(&self) -> BoxFuture<'_, HookResponse> {
-        Box::pin(async {
-            HookResponse {
-                status: 200,
-                json: "{\"status\":\"ok\"}".to_owned(),
-            }
-        })
+        Box::pin(async { HookResponse { status: 200, json: "{\"status\":\"ok\"}".to_owned() } })
     }
 
-    fn localstack(
-        self: Arc<Self>,
-        route: LocalStackRoute,
-        _: Vec<u8>,
-    ) -> BoxFuture<'static, HookResponse> {
-        Box::pin(async move {
-            HookResponse {
-                status: 200,
-                json: format!("\"{route:?}\""),
-            }
-        })
+    fn localstack(self: Arc<Self>, route: LocalStackRoute, _: Vec<u8>) -> BoxFuture<'static, HookResponse> {
+        Box::pin(async move { HookResponse { status: 200, json: format!("\"{route:?}\"") } })
     }
 }
 
 /// Awaits a future with a timeout, so that a failing test does not hang.
 async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
-    timeout(Duration::from_secs(200), future)
-        .await
-        .expect("the future completes before the test's timeout")
+    timeout(Duration::from_secs(200), future).await.expect("the future completes before the test's timeout")
 }
 
 /// Catches a response that lacks a header that AWS KMS always sends.
@@ -113,29 +73,13 @@ async fn every_response_has_the_standard_headers() {
     let world = world();
     let (_server, _) = start(&world, Limits::default()).await;
     let mut ids = Vec::new();
-    for mut client in [
-        Client::http1(&world, ADDR).await,
-        Client::http2(&world, ADDR).await,
-    ] {
-        for (operation, body, status) in [
-            ("ListKeys", "{}", 200),
-            ("NoSuchThing", "{}", 400),
-            ("Encrypt", "{}", 400),
-        ] {
+    for mut client in [Client::http1(&world, ADDR).await, Client::http2(&world, ADDR).await] {
+        for (operation, body, status) in [("ListKeys", "{}", 200), ("NoSuchThing", "{}", 400), ("Encrypt", "{}", 400)] {
             let response = client.send(request(operation, None, body)).await;
             assert_eq!(response.status, status, "{response:?}");
-            assert_eq!(
-                response.header("content-type"),
-                "application/x-amz-json-1.1"
-            );
-            assert_eq!(
-                response.header("cache-control"),
-                "no-cache, no-store, must-revalidate, private"
-            );
-            assert_eq!(
-                (response.header("expires"), response.header("pragma")),
-                ("0", "no-cache")
-            );
+            assert_eq!(response.header("content-type"), "application/x-amz-json-1.1");
+            assert_eq!(response.header("cache-control"), "no-cache, no-store, must-revalidate, private");
+            assert_eq!((response.header("expires"), response.header("pragma")), ("0", "no-cache"));
             assert_eq!(response.header("date"), "Sat, 12 Sep 2026 11:31:37 GMT");
             assert_eq!(response.header("x-amzn-requestid").len(), 36);
             ids.push(response.header("x-amzn-requestid").to_owned());
@@ -154,21 +98,9 @@ async fn scope_and_headers_choose_region_account_and_mode() {
     nodes[1].is_leader.store(true, Ordering::Relaxed);
     let mut client = Client::http1(&world, ADDR).await;
     for (scope, mode, expected) in [
-        (
-            None,
-            None,
-            "east-2 ListKeys arn:aws:iam::000000000000:root Linearizable",
-        ),
-        (
-            Some("test/us-east-1"),
-            Some("lease"),
-            "east-2 ListKeys arn:aws:iam::000000000000:root Lease",
-        ),
-        (
-            Some("111122223333/eu-west-1"),
-            None,
-            "west-1 ListKeys arn:aws:iam::111122223333:root Linearizable",
-        ),
+        (None, None, "east-2 ListKeys arn:aws:iam::000000000000:root Linearizable"),
+        (Some("test/us-east-1"), Some("lease"), "east-2 ListKeys arn:aws:iam::000000000000:root Lease"),
+        (Some("111122223333/eu-west-1"), None, "west-1 ListKeys arn:aws:iam::111122223333:root Linearizable"),
         (
             Some("test/eu-central-1"),
             None,
@@ -187,9 +119,7 @@ async fn scope_and_headers_choose_region_account_and_mode() {
     ] {
         let mut http_request = request("ListKeys", scope, "{}");
         if let Some(mode) = mode {
-            http_request
-                .headers_mut()
-                .insert("x-keyrum-consistency", mode.parse().unwrap());
+            http_request.headers_mut().insert("x-keyrum-consistency", mode.parse().unwrap());
         }
         let response = client.send(http_request).await;
         assert_eq!(response.body, expected, "{scope:?} {mode:?}");
@@ -199,25 +129,14 @@ async fn scope_and_headers_choose_region_account_and_mode() {
         let mut http_request = request("ListKeys", None, "{}");
         let headers = http_request.headers_mut();
         headers.insert("x-keyrum-time-left-ms", time_left.parse().unwrap());
-        assert_eq!(
-            client.send(http_request).await.status,
-            status,
-            "{time_left:?}"
-        );
+        assert_eq!(client.send(http_request).await.status, status, "{time_left:?}");
     }
 
     // A KMS request must not be signed for another service.
     let mut http_request = request("ListKeys", None, "{}");
-    http_request.headers_mut().insert(
-        "authorization",
-        authorization("a/us-east-1", "sts").parse().unwrap(),
-    );
+    http_request.headers_mut().insert("authorization", authorization("a/us-east-1", "sts").parse().unwrap());
     let response = client.send(http_request).await;
-    assert!(
-        response
-            .body
-            .contains("Credential should be scoped to correct service: 'kms'. ")
-    );
+    assert!(response.body.contains("Credential should be scoped to correct service: 'kms'. "));
 }
 
 /// Catches stale reads that all go to one node, a stopped node that still gets requests, and a Region that does not
@@ -231,33 +150,15 @@ async fn nodes_take_turns_unless_one_leads() {
     // Returns the name of the node that handled the request.
     let mut send = async |operation: &str, mode: &'static str| {
         let mut http_request = request(operation, None, r#"{"KeyId":"a"}"#);
-        http_request
-            .headers_mut()
-            .insert("x-keyrum-consistency", mode.parse().unwrap());
-        client
-            .send(http_request)
-            .await
-            .body
-            .split(' ')
-            .next()
-            .unwrap()
-            .to_owned()
+        http_request.headers_mut().insert("x-keyrum-consistency", mode.parse().unwrap());
+        client.send(http_request).await.body.split(' ').next().unwrap().to_owned()
     };
     // Stale reads alternate between the nodes.
-    let stale = [
-        send("DescribeKey", "local").await,
-        send("DescribeKey", "eventual").await,
-    ];
+    let stale = [send("DescribeKey", "local").await, send("DescribeKey", "eventual").await];
     assert_ne!(stale[0], stale[1]);
     // Consistent reads and all writes go to the leader.
     for mode in ["linearizable", "lease"] {
-        assert_eq!(
-            [
-                send("DescribeKey", mode).await,
-                send("EnableKey", mode).await
-            ],
-            ["east-1"; 2]
-        );
+        assert_eq!([send("DescribeKey", mode).await, send("EnableKey", mode).await], ["east-1"; 2]);
     }
     assert_eq!(send("EnableKey", "local").await, "east-1");
     nodes[0].is_running.store(false, Ordering::Relaxed);
@@ -280,23 +181,12 @@ async fn checks_come_in_order() {
         ("Nothing", "test/nowhere", "{", "UnknownOperationException"),
         ("Encrypt", "test/nowhere", "{", "InvalidSignatureException"),
         ("Encrypt", "test/us-east-1", "{", "SerializationException"),
-        (
-            "Encrypt",
-            "test/us-east-1",
-            r#"{"KeyId":1}"#,
-            "SerializationException",
-        ),
+        ("Encrypt", "test/us-east-1", r#"{"KeyId":1}"#, "SerializationException"),
         ("Encrypt", "test/us-east-1", "{}", "ValidationException"),
     ] {
         let response = client.send(request(operation, Some(scope), body)).await;
         assert_eq!(response.status, 400);
-        assert!(
-            response
-                .body
-                .starts_with(&format!(r#"{{"__type":"{code}""#)),
-            "{}",
-            response.body
-        );
+        assert!(response.body.starts_with(&format!(r#"{{"__type":"{code}""#)), "{}", response.body);
     }
 }
 
@@ -309,20 +199,12 @@ async fn sts_returns_the_caller_identity() {
     let mut send = async |action: &str, service: &str| {
         let request = Request::post("/")
             .header("content-type", "application/x-www-form-urlencoded")
-            .header(
-                "authorization",
-                authorization("111122223333/eu-west-1", service),
-            );
+            .header("authorization", authorization("111122223333/eu-west-1", service));
         let body = format!("Action={action}&Version=2011-06-15");
-        client
-            .send(request.body(Full::new(Bytes::from(body))).unwrap())
-            .await
+        client.send(request.body(Full::new(Bytes::from(body))).unwrap()).await
     };
     let response = send("GetCallerIdentity", "sts").await;
-    assert_eq!(
-        (response.status, response.header("content-type")),
-        (200, "text/xml")
-    );
+    assert_eq!((response.status, response.header("content-type")), (200, "text/xml"));
     for part in [
         "<Account>111122223333</Account>",
         "<Arn>arn:aws:iam::111122223333:root</Arn>",
@@ -333,17 +215,9 @@ async fn sts_returns_the_caller_identity() {
     }
     let response = send("AssumeRoleWithSAML", "sts").await;
     assert_eq!(response.status, 400);
-    assert!(
-        response.body.contains("<Code>InvalidAction</Code>"),
-        "{}",
-        response.body
-    );
+    assert!(response.body.contains("<Code>InvalidAction</Code>"), "{}", response.body);
     let response = send("GetCallerIdentity", "kms").await;
-    assert!(
-        response.body.contains("<Code>SignatureDoesNotMatch</Code>"),
-        "{}",
-        response.body
-    );
+    assert!(response.body.contains("<Code>SignatureDoesNotMatch</Code>"), "{}", response.body);
 }
 
 /// Catches an error for another service that its SDK cannot parse, or that does not name Keyrum. Also catches an
@@ -359,28 +233,10 @@ async fn other_services_get_an_error_that_names_keyrum() {
     let xml_error = "<ErrorResponse";
     let s3_error = "<Error>";
     for (service, method, path, header, expected_text) in [
-        (
-            "dynamodb",
-            "POST",
-            "/",
-            (target, "DynamoDB_20120810.ListTables"),
-            json_error,
-        ),
-        (
-            "lambda",
-            "GET",
-            "/2015-03-31/functions",
-            ("accept", "*/*"),
-            json_error,
-        ),
+        ("dynamodb", "POST", "/", (target, "DynamoDB_20120810.ListTables"), json_error),
+        ("lambda", "GET", "/2015-03-31/functions", ("accept", "*/*"), json_error),
         ("sns", "POST", "/", form, xml_error),
-        (
-            "route53",
-            "GET",
-            "/2013-04-01/hostedzone",
-            ("accept", "*/*"),
-            xml_error,
-        ),
+        ("route53", "GET", "/2013-04-01/hostedzone", ("accept", "*/*"), xml_error),
         ("s3", "GET", "/", ("accept", "*/*"), s3_error),
         ("s3", "PUT", "/bucket/key", ("accept", "*/*"), s3_error),
     ] {
@@ -403,17 +259,11 @@ async fn other_services_get_an_error_that_names_keyrum() {
                 body_lowercase.contains("this endpoint is keyrum, which provides iam, kms, sts"),
                 "{body_lowercase}"
             );
-            assert!(
-                body_lowercase.contains(&format!("not {service}")),
-                "{body_lowercase}"
-            );
+            assert!(body_lowercase.contains(&format!("not {service}")), "{body_lowercase}");
         }
     }
     // An unknown KMS operation and an invalid service name both get the plain KMS error.
-    for (service, target) in [
-        ("kms", "TrentService.NoSuchThing"),
-        ("<b>", "DynamoDB_20120810.ListTables"),
-    ] {
+    for (service, target) in [("kms", "TrentService.NoSuchThing"), ("<b>", "DynamoDB_20120810.ListTables")] {
         let request = Request::post("/")
             .header("x-amz-target", target)
             .header("authorization", authorization("test/us-east-1", service));
@@ -429,18 +279,11 @@ async fn hooks_are_served() {
     let (_server, _) = start(&world, Limits::default()).await;
     let mut client = Client::http1(&world, ADDR).await;
     let mut send = async |method: &str, path: &str| {
-        let request = Request::builder()
-            .method(method)
-            .uri(path)
-            .body(Full::default())
-            .unwrap();
+        let request = Request::builder().method(method).uri(path).body(Full::default()).unwrap();
         client.send(request).await
     };
     let response = send("GET", "/_keyrum/health").await;
-    assert_eq!(
-        (response.status, &*response.body),
-        (200, "{\"status\":\"ok\"}")
-    );
+    assert_eq!((response.status, &*response.body), (200, "{\"status\":\"ok\"}"));
     let response = send("GET", "/_localstack/init/ready").await;
     assert_eq!((response.status, &*response.body), (200, "\"InitReady\"\n"));
     assert_eq!(send("POST", "/_keyrum/reset").await.status, 409);
@@ -455,46 +298,25 @@ async fn large_bodies_get_an_error() {
     let world = world();
     let (_server, _) = start(&world, Limits::default()).await;
     let body = "x".repeat(3 << 20);
-    for mut client in [
-        Client::http1(&world, ADDR).await,
-        Client::http2(&world, ADDR).await,
-    ] {
+    for mut client in [Client::http1(&world, ADDR).await, Client::http2(&world, ADDR).await] {
         let response = with_timeout(client.send(request("Encrypt", None, &body))).await;
         assert_eq!(response.status, 413);
-        assert!(
-            response
-                .body
-                .starts_with(r#"{"__type":"RequestEntityTooLargeException""#)
-        );
+        assert!(response.body.starts_with(r#"{"__type":"RequestEntityTooLargeException""#));
     }
     // The same 3 MiB in chunks of 64 KiB, so the server does not know the length in advance.
-    let mut chunked =
-        String::from("POST / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n");
+    let mut chunked = String::from("POST / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n");
     for _ in 0..48 {
         chunked.push_str("10000\r\n");
         chunked.push_str(&body[..0x10000]);
         chunked.push_str("\r\n");
     }
     chunked.push_str("0\r\n\r\n");
-    let response = with_timeout(exchange(
-        &world,
-        ADDR,
-        chunked.as_bytes(),
-        Duration::from_secs(20),
-    ))
-    .await;
+    let response = with_timeout(exchange(&world, ADDR, chunked.as_bytes(), Duration::from_secs(20))).await;
     let response = String::from_utf8(response.unwrap()).unwrap();
     assert!(response.starts_with("HTTP/1.1 413 "), "{response}");
     // A client that waits for `100 Continue` gets the error instead.
-    let waiting =
-        "POST / HTTP/1.1\r\nhost: a\r\nexpect: 100-continue\r\ncontent-length: 9999999\r\n\r\n";
-    let response = with_timeout(exchange(
-        &world,
-        ADDR,
-        waiting.as_bytes(),
-        Duration::from_secs(20),
-    ))
-    .await;
+    let waiting = "POST / HTTP/1.1\r\nhost: a\r\nexpect: 100-continue\r\ncontent-length: 9999999\r\n\r\n";
+    let response = with_timeout(exchange(&world, ADDR, waiting.as_bytes(), Duration::from_secs(20))).await;
     let response = String::from_utf8(response.unwrap()).unwrap();
     assert!(response.starts_with("HTTP/1.1 413 "), "{response}");
 }
@@ -509,44 +331,23 @@ async fn slow_clients_are_disconnected() {
         // Incomplete headers.
         (head.to_owned(), "", 9..16),
         // An incomplete body.
-        (
-            format!("{head}content-length: 5\r\n\r\n{{"),
-            "HTTP/1.1 408 Request Timeout",
-            29..120,
-        ),
+        (format!("{head}content-length: 5\r\n\r\n{{"), "HTTP/1.1 408 Request Timeout", 29..120),
         // No request at all.
         (String::new(), "", 70..90),
         // A complete request, and then an idle connection.
-        (
-            format!("{head}content-length: 2\r\n\r\n{{}}"),
-            "HTTP/1.1 200 OK",
-            70..90,
-        ),
+        (format!("{head}content-length: 2\r\n\r\n{{}}"), "HTTP/1.1 200 OK", 70..90),
         // A complete request, and then incomplete headers.
-        (
-            format!("{head}content-length: 2\r\n\r\n{{}}{head}"),
-            "HTTP/1.1 200 OK",
-            9..90,
-        ),
+        (format!("{head}content-length: 2\r\n\r\n{{}}{head}"), "HTTP/1.1 200 OK", 9..90),
     ] {
         let mut stream = world.network.connect(ADDR).await.unwrap();
         let begin = Instant::now();
         stream.write_all(sent.as_bytes()).await.unwrap();
         let mut response = Vec::new();
-        with_timeout(stream.read_to_end(&mut response))
-            .await
-            .unwrap();
+        with_timeout(stream.read_to_end(&mut response)).await.unwrap();
         let response = String::from_utf8(response).unwrap();
-        assert_eq!(
-            response.lines().next().unwrap_or_default(),
-            first_line,
-            "{sent}"
-        );
+        assert_eq!(response.lines().next().unwrap_or_default(), first_line, "{sent}");
         let waited = begin.elapsed().as_secs();
-        assert!(
-            seconds_until_close.contains(&waited),
-            "{waited} s for {sent}"
-        );
+        assert!(seconds_until_close.contains(&waited), "{waited} s for {sent}");
     }
 }
 
@@ -557,18 +358,12 @@ async fn idle_http2_connections_stay_open() {
     let (_server, _) = start(&world, Limits::default()).await;
     let mut client = Client::http2(&world, ADDR).await;
     for _ in 0..3 {
-        assert_eq!(
-            client.send(request("ListKeys", None, "{}")).await.status,
-            200
-        );
+        assert_eq!(client.send(request("ListKeys", None, "{}")).await.status, 200);
         tokio::time::advance(Duration::from_secs(40)).await;
     }
     let mut client = Client::http1(&world, ADDR).await;
     for _ in 0..3 {
-        assert_eq!(
-            client.send(request("ListKeys", None, "{}")).await.status,
-            200
-        );
+        assert_eq!(client.send(request("ListKeys", None, "{}")).await.status, 200);
         tokio::time::advance(Duration::from_secs(60)).await;
     }
 }
@@ -594,20 +389,10 @@ async fn shutdown_finishes_requests_in_flight() {
     }
     stream.write_all(b"{}").await.unwrap();
     let mut response = Vec::new();
-    with_timeout(stream.read_to_end(&mut response))
-        .await
-        .unwrap();
-    assert!(
-        response.starts_with(b"HTTP/1.1 200 OK"),
-        "{}",
-        String::from_utf8_lossy(&response)
-    );
+    with_timeout(stream.read_to_end(&mut response)).await.unwrap();
+    assert!(response.starts_with(b"HTTP/1.1 200 OK"), "{}", String::from_utf8_lossy(&response));
     with_timeout(stopped).await.unwrap();
-    assert!(
-        idle.try_send(request("ListKeys", None, "{}"))
-            .await
-            .is_err()
-    );
+    assert!(idle.try_send(request("ListKeys", None, "{}")).await.is_err());
 }
 
 /// Catches a shutdown that one hanging request delays forever.
@@ -616,12 +401,8 @@ async fn shutdown_is_bounded() {
     let world = world();
     let (server, _) = start(&world, Limits::default()).await;
     let mut client = Client::http1(&world, ADDR).await;
-    let hanging = spawn(async move {
-        client
-            .try_send(request("DescribeKey", None, r#"{"KeyId":"hang"}"#))
-            .await
-            .is_err()
-    });
+    let hanging =
+        spawn(async move { client.try_send(request("DescribeKey", None, r#"{"KeyId":"hang"}"#)).await.is_err() });
     tokio::time::sleep(Duration::from_millis(10)).await;
     let begin = Instant::now();
     with_timeout(server.stop()).await;

@@ -11,9 +11,7 @@ use keyrum_consensus::ReadMode;
 use keyrum_http_fixtures::signer::{self, TestSigner};
 use keyrum_http_fixtures::{Client, world};
 use keyrum_runtime::{Blocking, BoxFuture, World};
-use keyrum_server::http::{
-    Handler, IncomingRequest, Limits, Options, ProxyToken, RequestFacts, Server, json_response,
-};
+use keyrum_server::http::{Handler, IncomingRequest, Limits, Options, ProxyToken, RequestFacts, Server, json_response};
 use keyrum_server::protocol::fields::Fields;
 use keyrum_server::protocol::model::OperationModel;
 use keyrum_server::sigv4::{CredentialError, CredentialSource, ResolvedAccessKey, SignatureClaim};
@@ -22,9 +20,7 @@ use keyrum_server::{AcceptedCredentials, ApiError, Backend};
 use keyrum_service::{AssumeRoleInput, AssumeRoleOutput, RequestContext, TemporaryCredentials};
 use keyrum_state::Caller;
 
-use crate::{
-    Endpoint, EndpointSettings, LocalRegions, Proxy, ProxyTarget, ProxyTargets, ProxyTimeouts,
-};
+use crate::{Endpoint, EndpointSettings, LocalRegions, Proxy, ProxyTarget, ProxyTargets, ProxyTimeouts};
 
 const ACCESS_KEY: &str = "AKIADECLARED";
 const SECRET: &str = "secret/with+odd=characters";
@@ -41,9 +37,7 @@ pub(crate) struct RecordingNode {
 
 impl RecordingNode {
     pub(crate) fn new() -> Arc<Self> {
-        Arc::new(Self {
-            recorded: Mutex::default(),
-        })
+        Arc::new(Self { recorded: Mutex::default() })
     }
 
     /// Returns the requests that were recorded since the last call.
@@ -123,10 +117,7 @@ impl Backend for RecordingNode {
         &'a self,
         context: &'a RequestContext,
     ) -> BoxFuture<'a, Result<CallerIdentity, ApiError>> {
-        self.recorded
-            .lock()
-            .unwrap()
-            .push("GetCallerIdentity".to_owned());
+        self.recorded.lock().unwrap().push("GetCallerIdentity".to_owned());
         let identity = CallerIdentity {
             account: context.caller.account.to_string(),
             arn: context.caller.arn.clone(),
@@ -162,27 +153,16 @@ struct Fixture {
 async fn fixture(world: &World) -> Fixture {
     let node = RecordingNode::new();
     let token = ProxyToken::from_admin_token(ADMIN_TOKEN);
-    let options = Options {
-        proxy: Some(token.clone()),
-        ..Options::default()
-    };
+    let options = Options { proxy: Some(token.clone()), ..Options::default() };
     let addr = "127.0.0.1:0";
-    let node_server = Server::start(world, addr, node.endpoint(), options)
-        .await
-        .unwrap();
+    let node_server = Server::start(world, addr, node.endpoint(), options).await.unwrap();
     let nodes = ProxyTargets::new(world);
     nodes.set(vec![(
         "us-east-1".parse().unwrap(),
-        vec![ProxyTarget {
-            addr: node_server.local_addr().to_string(),
-            token: Some(token),
-            mutual_tls: None,
-        }],
+        vec![ProxyTarget { addr: node_server.local_addr().to_string(), token: Some(token), mutual_tls: None }],
     )]);
     let proxy = Proxy::new(nodes, ProxyTimeouts::default(), None);
-    let proxy_server = Server::start(world, addr, proxy, Limits::default())
-        .await
-        .unwrap();
+    let proxy_server = Server::start(world, addr, proxy, Limits::default()).await.unwrap();
     Fixture {
         node,
         urls: [&node_server, &proxy_server].map(|server| format!("http://{}", server.local_addr())),
@@ -271,18 +251,10 @@ async fn signatures_survive_the_proxy() {
         body.clone_into(&mut signer.body);
         signer.query = "b=%C3%A9+x&a=%7e&&c".to_owned();
         signer.set("x-amz-target", "TrentService.DescribeKey");
-        signer
-            .headers
-            .push(("repeated", "  two   words ".to_owned()));
+        signer.headers.push(("repeated", "  two   words ".to_owned()));
         signer.headers.push(("repeated", "b".to_owned()));
-        signer
-            .headers
-            .push(("content-length", body.len().to_string()));
-        let mut hop_by_hop_headers = vec![
-            ("connection", "keep-alive"),
-            ("te", "trailers"),
-            ("expect", "100-continue"),
-        ];
+        signer.headers.push(("content-length", body.len().to_string()));
+        let mut hop_by_hop_headers = vec![("connection", "keep-alive"), ("te", "trailers"), ("expect", "100-continue")];
         if http2 {
             // HTTP/2 forbids the Connection header.
             hop_by_hop_headers.remove(0);
@@ -296,11 +268,7 @@ async fn signatures_survive_the_proxy() {
         // Send the request directly to the node, and then through the proxy.
         for url in &fixture.urls {
             let addr = url.strip_prefix("http://").unwrap();
-            let mut client = if http2 {
-                Client::http2(&world, addr).await
-            } else {
-                Client::http1(&world, addr).await
-            };
+            let mut client = if http2 { Client::http2(&world, addr).await } else { Client::http1(&world, addr).await };
             let authority = "http://kms.us-east-1.amazonaws.com";
             let target = format!("{}/?{}", if http2 { authority } else { "" }, signer.query);
             let mut request = Request::post(target);
@@ -309,10 +277,8 @@ async fn signatures_survive_the_proxy() {
                     request = request.header(*name, value);
                 }
             }
-            let request = request
-                .header("authorization", signer.authorization())
-                .body(Full::new(Bytes::from(body)))
-                .unwrap();
+            let request =
+                request.header("authorization", signer.authorization()).body(Full::new(Bytes::from(body))).unwrap();
             let response = client.send(request).await;
             assert_eq!(response.status, 200, "http2 {http2}, {url}: {response:?}");
         }
@@ -327,10 +293,7 @@ impl Handler for EchoClientDetails {
     fn handle(&self, request: IncomingRequest) -> BoxFuture<'_, Response<Full<Bytes>>> {
         Box::pin(async move {
             let claim = SignatureClaim::parse(&request.parts).unwrap();
-            let details = RequestFacts::from_request(
-                &request,
-                claim.as_ref().map(SignatureClaim::access_key),
-            );
+            let details = RequestFacts::from_request(&request, claim.as_ref().map(SignatureClaim::access_key));
             json_response(format!("{details:?}").into_bytes())
         })
     }
@@ -341,24 +304,13 @@ impl Handler for EchoClientDetails {
 async fn client_details_survive_the_proxy_and_cannot_be_forged() {
     let memory_world = world();
     let token = ProxyToken::from_admin_token(ADMIN_TOKEN);
-    let options = Options {
-        proxy: Some(token.clone()),
-        ..Options::default()
-    };
+    let options = Options { proxy: Some(token.clone()), ..Options::default() };
     let (node_addr, proxy_addr) = ("127.0.0.1:1", "127.0.0.1:2");
-    let _node = Server::start(&memory_world, node_addr, EchoClientDetails, options)
-        .await
-        .unwrap();
+    let _node = Server::start(&memory_world, node_addr, EchoClientDetails, options).await.unwrap();
     let nodes = ProxyTargets::new(&memory_world);
-    let target_with_token = |token| ProxyTarget {
-        addr: node_addr.to_owned(),
-        token,
-        mutual_tls: None,
-    };
+    let target_with_token = |token| ProxyTarget { addr: node_addr.to_owned(), token, mutual_tls: None };
     let proxy = Proxy::new(nodes.clone(), ProxyTimeouts::default(), None);
-    let _proxy = Server::start(&memory_world, proxy_addr, proxy, Limits::default())
-        .await
-        .unwrap();
+    let _proxy = Server::start(&memory_world, proxy_addr, proxy, Limits::default()).await.unwrap();
     let region: keyrum_types::Region = "us-east-1".parse().unwrap();
     let mut client = Client::http1(&memory_world, proxy_addr).await;
     // Returns the details that the node sees. A non-empty argument is sent as a forged `x-keyrum-forwarded` header.
@@ -387,18 +339,10 @@ async fn client_details_survive_the_proxy_and_cannot_be_forged() {
 #[tokio::test]
 async fn addresses_come_from_the_connection() {
     let world = World::real();
-    let node = Server::start(&world, "127.0.0.1:0", EchoClientDetails, Limits::default())
-        .await
-        .unwrap();
+    let node = Server::start(&world, "127.0.0.1:0", EchoClientDetails, Limits::default()).await.unwrap();
     let addr = node.local_addr().to_string();
     let mut client = Client::http1(&world, &addr).await;
     let request = keyrum_http_fixtures::request("ListKeys", None, "{}");
-    let response = tokio::time::timeout(Duration::from_secs(200), client.send(request))
-        .await
-        .unwrap();
-    assert!(
-        response.body.contains("source: Some(127.0.0.1)"),
-        "{}",
-        response.body
-    );
+    let response = tokio::time::timeout(Duration::from_secs(200), client.send(request)).await.unwrap();
+    assert!(response.body.contains("source: Some(127.0.0.1)"), "{}", response.body);
 }

@@ -21,29 +21,17 @@ pub(crate) fn report(exploration: &Exploration) -> String {
     let list_item = |text: &String| format!("<li>{}</li>", Html(text));
     let reasons = exploration.reasons.iter().chain(&exploration.notes);
     let verdicts = exploration.unusual_verdicts().into_iter();
-    let legend = verdicts
-        .map(|verdict| list_item(&format!("{}: {}.", verdict.label(), verdict.description())));
+    let legend = verdicts.map(|verdict| list_item(&format!("{}: {}.", verdict.label(), verdict.description())));
     let not_applicable = list_item(&"–: the fault does not apply to this call.".to_owned());
-    let fault = |fault: Fault| {
-        format!(
-            "<tr><th scope=\"row\">{fault}</th><td>{}.</td></tr>",
-            fault.description()
-        )
-    };
+    let fault = |fault: Fault| format!("<tr><th scope=\"row\">{fault}</th><td>{}.</td></tr>", fault.description());
     let template_values = [
         ("command", Html(&exploration.command).to_string()),
-        (
-            "summary",
-            verdict_line(overall_verdict, &exploration.summary()),
-        ),
+        ("summary", verdict_line(overall_verdict, &exploration.summary())),
         ("reasons", reasons.map(list_item).collect()),
         ("baseline", preformatted(&exploration.baseline_output)),
         ("matrix", matrix(exploration)),
         ("legend", legend.chain([not_applicable]).collect()),
-        (
-            "findings",
-            exploration.findings.iter().map(finding_section).collect(),
-        ),
+        ("findings", exploration.findings.iter().map(finding_section).collect()),
         ("faults", Fault::ALL.map(fault).concat()),
     ];
     fill_template(include_str!("page.html"), &template_values)
@@ -57,17 +45,9 @@ fn matrix(exploration: &Exploration) -> String {
     }
     html += "</tr></thead>\n<tbody>\n";
     for call in &exploration.calls {
-        let _ = write!(
-            html,
-            "<tr><th scope=\"row\">{}<small>{}</small></th>",
-            Html(&call.id),
-            Html(&call.detail)
-        );
+        let _ = write!(html, "<tr><th scope=\"row\">{}<small>{}</small></th>", Html(&call.id), Html(&call.detail));
         for fault in exploration.faults() {
-            html += &call
-                .cases
-                .get(&fault)
-                .map_or_else(|| "<td>–</td>".to_owned(), cell);
+            html += &call.cases.get(&fault).map_or_else(|| "<td>–</td>".to_owned(), cell);
         }
         html += "</tr>\n";
     }
@@ -108,9 +88,6 @@ fn preformatted(lines: &[String]) -> String {
     if lines.is_empty() {
         String::new()
     } else {
-        format!(
-            "<pre class=\"printed\" tabindex=\"0\">{}</pre>\n",
-            Html(&lines.join("\n"))
-        )
+        format!("<pre class=\"printed\" tabindex=\"0\">{}</pre>\n", Html(&lines.join("\n")))
     }
 }

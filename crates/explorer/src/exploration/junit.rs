@@ -11,37 +11,24 @@ impl Exploration {
     /// Returns the exploration as a JUnit file. A case that tested nothing is skipped, never passed.
     pub(crate) fn junit(&self) -> String {
         let errors = usize::from(!self.reasons.is_empty());
-        let mut cases =
-            String::from("<testcase classname=\"explore\" name=\"the exploration is complete\">");
+        let mut cases = String::from("<testcase classname=\"explore\" name=\"the exploration is complete\">");
         if let Some(reason) = self.reasons.first() {
-            let details = [&self.reasons[..], &self.baseline_output]
-                .concat()
-                .join("\n");
+            let details = [&self.reasons[..], &self.baseline_output].concat().join("\n");
             cases += &element("error", reason, &details);
         }
         cases += "</testcase>\n";
         let (mut failures, mut skipped) = (0, 0);
         for (call, fault, case) in self.cases() {
-            let findings = case
-                .findings
-                .iter()
-                .map(|number| &self.findings[number - 1]);
-            let details = findings.map(|finding| {
-                format!(
-                    "{}\n{}\n",
-                    finding.explanation,
-                    finding.evidence().join("\n")
-                )
-            });
+            let findings = case.findings.iter().map(|number| &self.findings[number - 1]);
+            let details =
+                findings.map(|finding| format!("{}\n{}\n", finding.explanation, finding.evidence().join("\n")));
             let result = match case.finding {
                 Some(number) => {
                     failures += 1;
                     let details = format!("{}Replay: {}", String::from_iter(details), case.replay);
                     element("failure", &self.findings[number - 1].title, &details)
                 }
-                None if matches!(case.verdict, Verdict::Passed | Verdict::FailedSafely) => {
-                    String::new()
-                }
+                None if matches!(case.verdict, Verdict::Passed | Verdict::FailedSafely) => String::new(),
                 None => {
                     skipped += 1;
                     element("skipped", &skip_reason(case), &case.replay)
@@ -73,9 +60,5 @@ fn skip_reason(case: &Case) -> String {
 }
 
 fn element(name: &str, message: &str, details: &str) -> String {
-    format!(
-        "<{name} message=\"{}\">{}</{name}>",
-        Html(message),
-        Html(details)
-    )
+    format!("<{name} message=\"{}\">{}</{name}>", Html(message), Html(details))
 }

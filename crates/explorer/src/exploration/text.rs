@@ -23,10 +23,7 @@ impl fmt::Display for Exploration {
             writeln!(f, "{finding}")?;
         }
         if !self.findings.is_empty() {
-            writeln!(
-                f,
-                "To accept a finding, copy its cases into a file and pass that file to --accept."
-            )?;
+            writeln!(f, "To accept a finding, copy its cases into a file and pass that file to --accept.")?;
         }
         for note in self.notes.iter().chain(&self.reasons) {
             writeln!(f, "{note}")?;
@@ -53,19 +50,12 @@ impl Exploration {
         let faults = self.faults();
         let row = |first: &str, cell: &dyn Fn(Fault) -> String, last: &str| -> [String; COLUMNS] {
             let cells = faults.iter().map(|fault| cell(*fault));
-            let mut cells = [first.to_owned()]
-                .into_iter()
-                .chain(cells)
-                .chain([last.to_owned()]);
+            let mut cells = [first.to_owned()].into_iter().chain(cells).chain([last.to_owned()]);
             std::array::from_fn(|_| cells.next().unwrap_or_default())
         };
         let mut rows = vec![row("CALL", &|fault| fault.to_string(), "")];
         for call in &self.calls {
-            let cell = |fault| {
-                call.cases
-                    .get(&fault)
-                    .map_or_else(|| "-".to_owned(), Case::label)
-            };
+            let cell = |fault| call.cases.get(&fault).map_or_else(|| "-".to_owned(), Case::label);
             rows.push(row(&call.id, &cell, &call.detail));
         }
         let mut text = columns(&rows);
@@ -99,11 +89,7 @@ impl fmt::Display for Finding {
         }
         if self.cases.len() > CASES_SHOWN_MAX {
             let more = self.cases.len() - CASES_SHOWN_MAX;
-            writeln!(
-                f,
-                "          and {more} more, marked {} in the matrix",
-                self.number
-            )?;
+            writeln!(f, "          and {more} more, marked {} in the matrix", self.number)?;
         }
         writeln!(f, "  Replay: {}", self.replay)
     }

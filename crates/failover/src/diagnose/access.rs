@@ -35,9 +35,7 @@ impl Denial<'_> {
     /// Returns at least one cause.
     pub(crate) fn causes(&self) -> Causes {
         let (side, actor) = (self.side, &self.side.actor);
-        let denies = side
-            .rules_for(self.operation)
-            .filter(|(rule, _)| rule.is_deny && side.applies(rule, self.after));
+        let denies = side.rules_for(self.operation).filter(|(rule, _)| rule.is_deny && side.applies(rule, self.after));
         let mut causes = Causes::from_iter(denies.flat_map(|(rule, _)| self.explicit_deny(rule)));
         let allow = |layer| side.strongest(layer, self.operation, self.after);
         let model = |layer| self.lost.strongest(layer, self.operation, self.before);
@@ -45,14 +43,8 @@ impl Denial<'_> {
         // The layers that must add an Allow, if the key names the principal in this way.
         let lacking = |named: PrincipalMatch| {
             let needs = [
-                (
-                    Layer::Identity,
-                    actor.needs_identity_policy() && (is_foreign || named < PrincipalMatch::Role),
-                ),
-                (
-                    Layer::Boundary,
-                    actor.has_boundary && (is_foreign || named < PrincipalMatch::Direct),
-                ),
+                (Layer::Identity, actor.needs_identity_policy() && (is_foreign || named < PrincipalMatch::Role)),
+                (Layer::Boundary, actor.has_boundary && (is_foreign || named < PrincipalMatch::Direct)),
             ];
             Vec::from_iter(
                 needs
@@ -73,56 +65,35 @@ impl Denial<'_> {
         }
         if causes.is_empty() {
             let (name, operation, arn) = (&actor.name, self.operation, &side.member.arn);
-            let fix = Fix::Text(format!(
-                "Run `keyrum policy explain {name} {operation} {arn}`."
-            ));
+            let fix = Fix::Text(format!("Run `keyrum policy explain {name} {operation} {arn}`."));
             let reason = "The policies and grants do not allow it.".to_owned();
-            causes.push((
-                diagnosis(side, Cause::KeyPolicy, Place::of(arn), reason, fix),
-                None,
-            ));
+            causes.push((diagnosis(side, Cause::KeyPolicy, Place::of(arn), reason, fix), None));
         }
         causes
     }
 
     fn about(&self, rule: &Rule, predicate: &str, fix: Fix) -> Diagnosis {
         let reason = format!("{} {predicate}.", rule.title);
-        diagnosis(
-            self.side,
-            cause_of(rule.layer),
-            rule.place.clone(),
-            reason,
-            fix,
-        )
+        diagnosis(self.side, cause_of(rule.layer), rule.place.clone(), reason, fix)
     }
 
     fn explicit_deny(&self, rule: &Rule) -> Causes {
         // These spare the request in the lost Region.
         let sparing = self.lost.unmet(rule, self.before);
-        if let Some(causes) = sparing
-            .iter()
-            .map(|test| self.key_differences(test))
-            .find(|causes| !causes.is_empty())
-        {
+        if let Some(causes) = sparing.iter().map(|test| self.key_differences(test)).find(|causes| !causes.is_empty()) {
             return causes;
         }
         let predicate = match &rule.tests[..] {
             [] => "denies it".to_owned(),
             tests => format!("denies it if {}", list(tests.iter().map(describe))),
         };
-        let exemption = sparing
-            .iter()
-            .filter(|test| test.is("not"))
-            .find_map(|test| Some((test, self.value_to_add(test)?)));
+        let exemption =
+            sparing.iter().filter(|test| test.is("not")).find_map(|test| Some((test, self.value_to_add(test)?)));
         let (fix, value) = match exemption {
-            Some((test, value)) => (
-                Fix::AddTo(format!("the values of {}", test.name)),
-                Some(value),
-            ),
-            None if rule.resources.is_none() && !self.lost.is_covered_by(rule, self.before) => (
-                Fix::AddTo("NotResource".to_owned()),
-                Some(self.side.member.arn.clone()),
-            ),
+            Some((test, value)) => (Fix::AddTo(format!("the values of {}", test.name)), Some(value)),
+            None if rule.resources.is_none() && !self.lost.is_covered_by(rule, self.before) => {
+                (Fix::AddTo("NotResource".to_owned()), Some(self.side.member.arn.clone()))
+            }
             None => (
                 Fix::Text(format!(
                     "Exempt this use from that Deny. If nobody needs it, deny it in {} too.",
@@ -142,12 +113,7 @@ impl Denial<'_> {
         }
         // A statement that the lost key has too is there for another purpose, unless it is the model's copy.
         let has_other_purpose = |rule: &Rule| {
-            rule.meaning != model.meaning
-                && self
-                    .lost
-                    .rules
-                    .iter()
-                    .any(|(other, _)| other.meaning == rule.meaning)
+            rule.meaning != model.meaning && self.lost.rules.iter().any(|(other, _)| other.meaning == rule.meaning)
         };
         let near = member.rules.iter().filter(|rule| {
             !rule.is_deny
@@ -156,12 +122,9 @@ impl Denial<'_> {
                 && member.names(rule, actor) >= named
                 && !has_other_purpose(rule)
         });
-        if let Some(rule) = near.min_by_key(|rule| {
-            (
-                rule.meaning != model.meaning,
-                self.side.unmet(rule, self.after).len(),
-            )
-        }) {
+        if let Some(rule) =
+            near.min_by_key(|rule| (rule.meaning != model.meaning, self.side.unmet(rule, self.after).len()))
+        {
             return self.near_miss(rule);
         }
         let (from, to) = (self.lost.member.region(), member.region());
@@ -174,27 +137,10 @@ impl Denial<'_> {
         }
         let adapted = self.side.unmet(model, self.after).into_iter();
         changes.extend(adapted.map(|test| format!("{} changed for {to}", test.name)));
-        let changes = if changes.is_empty() {
-            String::new()
-        } else {
-            format!(", with {}", list(changes))
-        };
+        let changes = if changes.is_empty() { String::new() } else { format!(", with {}", list(changes)) };
         let reason = format!("The key policy in {to} does not allow it, unlike the one in {from}.");
-        let fix = Fix::Text(format!(
-            "Copy {} to {}{changes}.",
-            model.title,
-            member.title()
-        ));
-        vec![(
-            diagnosis(
-                self.side,
-                Cause::KeyPolicy,
-                Place::of(&member.arn),
-                reason,
-                fix,
-            ),
-            None,
-        )]
+        let fix = Fix::Text(format!("Copy {} to {}{changes}.", model.title, member.title()));
+        vec![(diagnosis(self.side, Cause::KeyPolicy, Place::of(&member.arn), reason, fix), None)]
     }
 
     fn missing_grant(&self, model: &Rule, grant: &Grant) -> Diagnosis {
@@ -206,37 +152,21 @@ impl Denial<'_> {
         };
         let stored = &terms.constraints;
         let mut constraints = String::new();
-        for (name, context) in [
-            ("Equals", &stored.context_equals),
-            ("Subset", &stored.context_subset),
-        ] {
+        for (name, context) in [("Equals", &stored.context_equals), ("Subset", &stored.context_subset)] {
             if let Some(context) = context {
-                let probe = Probe {
-                    encryption_context: context.clone(),
-                    ..Probe::default()
-                };
+                let probe = Probe { encryption_context: context.clone(), ..Probe::default() };
                 let context = json!(self.side.receive(&probe, self.lost).encryption_context);
                 constraints += &format!(", with EncryptionContext{name} {context}");
             }
         }
         constraints.extend(
-            stored
-                .source_arn
-                .as_ref()
-                .and(self.after.source_arn.as_ref())
-                .map(|arn| format!(", with SourceArn {arn}")),
+            stored.source_arn.as_ref().and(self.after.source_arn.as_ref()).map(|arn| format!(", with SourceArn {arn}")),
         );
-        let operations =
-            Vec::from_iter(terms.operations.iter().map(|operation| operation.name())).join(", ");
-        let reason = format!(
-            "In {}, {} allows it. No grant on the surviving key does.",
-            self.lost.member.region(),
-            model.title
-        );
-        let fix = Fix::Text(format!(
-            "Create a grant of {operations} for {grantee} on {}{constraints}.",
-            member.title()
-        ));
+        let operations = Vec::from_iter(terms.operations.iter().map(|operation| operation.name())).join(", ");
+        let reason =
+            format!("In {}, {} allows it. No grant on the surviving key does.", self.lost.member.region(), model.title);
+        let fix =
+            Fix::Text(format!("Create a grant of {operations} for {grantee} on {}{constraints}.", member.title()));
         diagnosis(self.side, Cause::Grant, Place::of(&member.arn), reason, fix)
     }
 
@@ -244,9 +174,10 @@ impl Denial<'_> {
     fn missing_on_principal(&self, layer: Layer, model: Option<&Rule>) -> Causes {
         let (side, actor) = (self.side, &self.side.actor);
         let allows = || {
-            actor.rules.iter().filter(|rule| {
-                rule.layer == layer && !rule.is_deny && rule.operations.has(self.operation)
-            })
+            actor
+                .rules
+                .iter()
+                .filter(|rule| rule.layer == layer && !rule.is_deny && rule.operations.has(self.operation))
         };
         let same = allows().find(|rule| model.is_some_and(|model| model.place == rule.place));
         let similar = || {
@@ -258,20 +189,10 @@ impl Denial<'_> {
         if let Some(rule) = same.or_else(similar) {
             return self.near_miss(rule);
         }
-        let kind = if layer == Layer::Boundary {
-            "the permissions boundary"
-        } else {
-            "the identity policies"
-        };
+        let kind = if layer == Layer::Boundary { "the permissions boundary" } else { "the identity policies" };
         let policy = format!("{kind} of {}", actor.label(side.member.key.account));
         let reason = format!("No statement in {policy} allows it.");
-        let diagnosis = diagnosis(
-            side,
-            cause_of(layer),
-            Place::of(&actor.name),
-            reason,
-            Fix::AllowIn(policy),
-        );
+        let diagnosis = diagnosis(side, cause_of(layer), Place::of(&actor.name), reason, Fix::AllowIn(policy));
         vec![(diagnosis, Some(side.member.arn.clone()))]
     }
 
@@ -288,9 +209,7 @@ impl Denial<'_> {
                 causes.extend(differences);
                 continue;
             }
-            let value = self
-                .value_to_add(test)
-                .filter(|_| holds_before && !test.is("not"));
+            let value = self.value_to_add(test).filter(|_| holds_before && !test.is("not"));
             let fix = match value {
                 Some(_) => Fix::AddTo(format!("the values of {}", test.name)),
                 None => Fix::Text(format!(
@@ -298,10 +217,7 @@ impl Denial<'_> {
                     self.lost.member.region()
                 )),
             };
-            causes.push((
-                self.about(rule, &format!("applies only if {}", describe(test)), fix),
-                value,
-            ));
+            causes.push((self.about(rule, &format!("applies only if {}", describe(test)), fix), value));
         }
         causes
     }
@@ -309,45 +225,25 @@ impl Denial<'_> {
     fn wrong_resource(&self, rule: &Rule) -> (Diagnosis, Option<String>) {
         let (lost, member) = (self.lost.member, self.side.member);
         let Some(resources) = &rule.resources else {
-            let fix =
-                Fix::Text("Narrow NotResource so that it does not match that ARN.".to_owned());
-            return (
-                self.about(
-                    rule,
-                    &format!("excludes the key's ARN in {}", member.region()),
-                    fix,
-                ),
-                None,
-            );
+            let fix = Fix::Text("Narrow NotResource so that it does not match that ARN.".to_owned());
+            return (self.about(rule, &format!("excludes the key's ARN in {}", member.region()), fix), None);
         };
         let predicate = match &resources[..] {
             [only] if *only == lost.arn => format!("names only the {}'s ARN", lost.noun()),
             _ => format!("does not cover the key's ARN in {}", member.region()),
         };
         // A pattern for the lost Region suggests the same pattern for this one.
-        let mut moved = resources
-            .iter()
-            .map(|arn| translate(arn, lost.region(), member.region()));
+        let mut moved = resources.iter().map(|arn| translate(arn, lost.region(), member.region()));
         let value = moved.find(|pattern| matches_wildcards(pattern, &member.arn));
-        (
-            self.about(rule, &predicate, Fix::AddTo("Resource".to_owned())),
-            value.or_else(|| Some(member.arn.clone())),
-        )
+        (self.about(rule, &predicate, Fix::AddTo("Resource".to_owned())), value.or_else(|| Some(member.arn.clone())))
     }
 
     /// Returns the value with which a test would match the request after the failover, as it does before.
     fn value_to_add(&self, test: &Test) -> Option<String> {
         let (from, to) = (self.lost.member.region(), self.side.member.region());
-        let value = self
-            .side
-            .value_of(&test.key, self.after)
-            .filter(|_| test.is("string") || test.is("arn"))?;
-        let mut moved = test
-            .values
-            .iter()
-            .map(|pattern| translate(pattern, from, to));
-        let pattern =
-            moved.find(|pattern| test.has_wildcards() && matches_wildcards(pattern, &value));
+        let value = self.side.value_of(&test.key, self.after).filter(|_| test.is("string") || test.is("arn"))?;
+        let mut moved = test.values.iter().map(|pattern| translate(pattern, from, to));
+        let pattern = moved.find(|pattern| test.has_wildcards() && matches_wildcards(pattern, &value));
         Some(pattern.unwrap_or_else(|| value.replace(OTHER, "*")))
     }
 
@@ -355,48 +251,25 @@ impl Denial<'_> {
     fn key_differences(&self, test: &Test) -> Causes {
         let (lost, member) = (self.lost.member, self.side.member);
         if test.key == "kms:resourcealiases" {
-            let is_named = |alias: &str| {
-                test.values
-                    .iter()
-                    .any(|value| matches_wildcards(value, alias))
-            };
-            let missing = lost
-                .aliases
-                .iter()
-                .filter(|alias| is_named(alias) && !member.aliases.contains(alias));
-            return missing
-                .map(|alias| (wrong_alias(lost, member, alias), None))
-                .collect();
+            let is_named = |alias: &str| test.values.iter().any(|value| matches_wildcards(value, alias));
+            let missing = lost.aliases.iter().filter(|alias| is_named(alias) && !member.aliases.contains(alias));
+            return missing.map(|alias| (wrong_alias(lost, member, alias), None)).collect();
         }
         let variables = test.values.iter().flat_map(|value| variables_in(value));
         let differences = variables.chain([test.key.clone()]).filter_map(|key| {
             let title = member.title();
             let (state, fix) = match (lost.tag(&key), member.tag(&key)) {
-                (Some((name, value)), None) => (
-                    format!("lacks the tag {name}"),
-                    format!("Tag it with {name}={value}."),
-                ),
-                (Some((_, value)), Some((name, other))) if value != other => (
-                    format!("has the tag {name}={other}"),
-                    format!("Tag it with {name}={value}."),
-                ),
-                (None, Some((name, other))) => (
-                    format!("has the tag {name}={other}"),
-                    "Remove that tag.".to_owned(),
-                ),
+                (Some((name, value)), None) => {
+                    (format!("lacks the tag {name}"), format!("Tag it with {name}={value}."))
+                }
+                (Some((_, value)), Some((name, other))) if value != other => {
+                    (format!("has the tag {name}={other}"), format!("Tag it with {name}={value}."))
+                }
+                (None, Some((name, other))) => (format!("has the tag {name}={other}"), "Remove that tag.".to_owned()),
                 _ => return None,
             };
             let reason = format!("{title} {state}, which a policy tests.");
-            Some((
-                diagnosis(
-                    self.side,
-                    Cause::Tag,
-                    Place::of(&member.arn),
-                    reason,
-                    Fix::Text(fix),
-                ),
-                None,
-            ))
+            Some((diagnosis(self.side, Cause::Tag, Place::of(&member.arn), reason, Fix::Text(fix)), None))
         });
         differences.collect()
     }
@@ -404,35 +277,13 @@ impl Denial<'_> {
 
 /// Describes a principal that has not reached the surviving Region.
 pub(crate) fn missing_identity(side: &Side<'_>) -> Diagnosis {
-    let reason = format!(
-        "The principal or one of its policies has not reached {}.",
-        side.member.region()
-    );
+    let reason = format!("The principal or one of its policies has not reached {}.", side.member.region());
     let fix = Fix::Text("Wait until `keyrum cluster status --check` passes.".to_owned());
-    diagnosis(
-        side,
-        Cause::IdentityMissing,
-        Place::of(&side.actor.name),
-        reason,
-        fix,
-    )
+    diagnosis(side, Cause::IdentityMissing, Place::of(&side.actor.name), reason, fix)
 }
 
-pub(super) fn diagnosis(
-    side: &Side<'_>,
-    cause: Cause,
-    place: Place,
-    reason: String,
-    fix: Fix,
-) -> Diagnosis {
-    Diagnosis {
-        cause,
-        region: Some(side.member.region().clone()),
-        place: Some(place),
-        problem: None,
-        reason,
-        fix,
-    }
+pub(super) fn diagnosis(side: &Side<'_>, cause: Cause, place: Place, reason: String, fix: Fix) -> Diagnosis {
+    Diagnosis { cause, region: Some(side.member.region().clone()), place: Some(place), problem: None, reason, fix }
 }
 
 fn cause_of(layer: Layer) -> Cause {
@@ -444,10 +295,5 @@ fn cause_of(layer: Layer) -> Cause {
 }
 
 fn describe(test: &Test) -> String {
-    format!(
-        "{} {} {}",
-        test.name,
-        test.operator,
-        test.values.join(" or ")
-    )
+    format!("{} {} {}", test.name, test.operator, test.values.join(" or "))
 }

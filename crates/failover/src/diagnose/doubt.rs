@@ -11,33 +11,15 @@ use crate::rule::{Layer, Rule};
 use crate::side::Side;
 
 /// Describes a use that `side` neither allows nor denies for certain.
-pub(crate) fn undecided(
-    lost: &Side<'_>,
-    side: &Side<'_>,
-    operation: GrantOperation,
-    doubt: &Doubt,
-) -> Diagnosis {
+pub(crate) fn undecided(lost: &Side<'_>, side: &Side<'_>, operation: GrantOperation, doubt: &Doubt) -> Diagnosis {
     let region = side.member.region();
     let about_key = |key: &str, problem: &str| {
-        let mut rules = side
-            .rules_for(operation)
-            .chain(lost.rules_for(operation))
-            .map(|(rule, _)| rule);
+        let mut rules = side.rules_for(operation).chain(lost.rules_for(operation)).map(|(rule, _)| rule);
         let Some(rule) = rules.find(|rule| rule.condition_keys().any(|other| other == key)) else {
-            return (
-                Place::of(&side.member.arn),
-                format!("A policy depends on {key}, {problem}."),
-            );
+            return (Place::of(&side.member.arn), format!("A policy depends on {key}, {problem}."));
         };
-        let name = rule
-            .tests
-            .iter()
-            .find(|test| test.key == key)
-            .map_or(key, |test| &test.name);
-        (
-            rule.place.clone(),
-            format!("{} depends on {name}, {problem}.", rule.title),
-        )
+        let name = rule.tests.iter().find(|test| test.key == key).map_or(key, |test| &test.name);
+        (rule.place.clone(), format!("{} depends on {name}, {problem}.", rule.title))
     };
     let same_rules = "Use the same conditions in both Regions".to_owned();
     let ((place, reason), fix) = match doubt {
@@ -45,27 +27,18 @@ pub(crate) fn undecided(
             about_key(key, "whose value after a failover is unknown"),
             format!("Confirm that it admits the clients of {region}"),
         ),
-        Doubt::Values(key) => (
-            about_key(key, "and not every value that matters can be derived"),
-            same_rules,
-        ),
+        Doubt::Values(key) => (about_key(key, "and not every value that matters can be derived"), same_rules),
         Doubt::Combinations => {
             let reason = "The conditions have too many combinations to try.".to_owned();
             ((Place::of(&side.member.arn), reason), same_rules)
         }
         Doubt::Resource(key) => (
-            about_key(
-                key,
-                "and names another resource than the lost Region's rules",
-            ),
+            about_key(key, "and names another resource than the lost Region's rules"),
             "Confirm that this resource is the standby".to_owned(),
         ),
         Doubt::SessionPolicy => {
             let reason = "A recorded call had session policies, which the record omits.".to_owned();
-            (
-                (Place::of(&side.actor.name), reason),
-                format!("Confirm that they cover the key's ARN in {region}"),
-            )
+            ((Place::of(&side.actor.name), reason), format!("Confirm that they cover the key's ARN in {region}"))
         }
         Doubt::Principal | Doubt::ManagedPolicy(_) => {
             let (reason, fix) = unknown_policy(lost, side, operation, doubt);
@@ -91,17 +64,11 @@ fn unknown_policy(
 ) -> (String, &'static str) {
     if let Doubt::ManagedPolicy(policy) = doubt {
         let (name, region) = (&policy.name, lost.member.region());
-        let reason = format!(
-            "Keyrum does not evaluate the AWS managed policy {name}, which may allow this only in {region}."
-        );
+        let reason =
+            format!("Keyrum does not evaluate the AWS managed policy {name}, which may allow this only in {region}.");
         return (reason, "Replace that policy with a copy");
     }
-    if let Some(arn) = side
-        .actor
-        .unknown_boundary
-        .as_ref()
-        .or(lost.actor.unknown_boundary.as_ref())
-    {
+    if let Some(arn) = side.actor.unknown_boundary.as_ref().or(lost.actor.unknown_boundary.as_ref()) {
         let reason = format!("Keyrum does not have the permissions boundary {arn}.");
         return (reason, "Use a copy of that policy");
     }
@@ -123,10 +90,6 @@ fn unknown_policy(
 
 /// Returns a rule of the key that allows an operation to the principal itself, and not only to its account.
 fn naming_rule<'a>(side: &'a Side<'_>, operation: GrantOperation) -> Option<&'a Rule> {
-    let mut allows = side
-        .rules_for(operation)
-        .filter(|(rule, _)| rule.layer == Layer::Key && !rule.is_deny);
-    allows
-        .find(|(_, named)| *named > PrincipalMatch::Account)
-        .map(|(rule, _)| rule)
+    let mut allows = side.rules_for(operation).filter(|(rule, _)| rule.layer == Layer::Key && !rule.is_deny);
+    allows.find(|(_, named)| *named > PrincipalMatch::Account).map(|(rule, _)| rule)
 }

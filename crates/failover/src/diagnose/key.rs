@@ -12,10 +12,7 @@ use crate::side::Member;
 pub(crate) fn no_replica(lost: &Member<'_>, to: Option<&Region>) -> Diagnosis {
     let (state, key, region) = (lost.site.state, lost.key, lost.region());
     let target = to.map_or("another Region", Region::as_str);
-    let mut roster = state
-        .family(key.reference())
-        .into_iter()
-        .flat_map(|family| family.roster.keys());
+    let mut roster = state.family(key.reference()).into_iter().flat_map(|family| family.roster.keys());
     let fix = match roster.find(|other| *other != region && to.is_none_or(|to| to == *other)) {
         Some(other) => {
             format!("Wait until the replica has reached {other}, as `keyrum test settle` does")
@@ -24,8 +21,7 @@ pub(crate) fn no_replica(lost: &Member<'_>, to: Option<&Region>) -> Diagnosis {
         None if state.managed_alias(key.reference()).is_some() => {
             "An AWS managed key cannot be replicated. Use your own multi-Region key".to_owned()
         }
-        None => "A single-Region key cannot be replicated. Replace it with a multi-Region key"
-            .to_owned(),
+        None => "A single-Region key cannot be replicated. Replace it with a multi-Region key".to_owned(),
     };
     let loss = match key.usage {
         keyrum_types::KeyUsage::EncryptDecrypt => "Its data cannot be decrypted",
@@ -35,9 +31,7 @@ pub(crate) fn no_replica(lost: &Member<'_>, to: Option<&Region>) -> Diagnosis {
         cause: Cause::NoReplica,
         region: None,
         place: Some(Place::of(&lost.arn)),
-        problem: Some(to.map_or("has no replica".to_owned(), |to| {
-            format!("has no replica in {to}")
-        })),
+        problem: Some(to.map_or("has no replica".to_owned(), |to| format!("has no replica in {to}"))),
         reason: format!("{loss} until {region} returns."),
         fix: Fix::Text(format!("{fix}, or use --accept-key.")),
     }
@@ -47,29 +41,21 @@ pub(crate) fn no_replica(lost: &Member<'_>, to: Option<&Region>) -> Diagnosis {
 pub(crate) fn not_imported(lost: &Member<'_>) -> Option<Diagnosis> {
     let key = lost.key;
     let is_replica = key.multi_region.is_some() && !lost.is_primary();
-    (key.state == KeyState::PendingImport && key.materials.is_empty() && !is_replica).then(|| {
-        Diagnosis {
-            cause: Cause::NotImported,
-            region: None,
-            place: Some(Place::of(&lost.arn)),
-            problem: Some("has no key material yet".to_owned()),
-            reason: "Imported material is not replicated, so each Region needs its own import."
-                .to_owned(),
-            fix: Fix::Text(
-                "Check a running cluster after the imports, or use --accept-key.".to_owned(),
-            ),
-        }
+    (key.state == KeyState::PendingImport && key.materials.is_empty() && !is_replica).then(|| Diagnosis {
+        cause: Cause::NotImported,
+        region: None,
+        place: Some(Place::of(&lost.arn)),
+        problem: Some("has no key material yet".to_owned()),
+        reason: "Imported material is not replicated, so each Region needs its own import.".to_owned(),
+        fix: Fix::Text("Check a running cluster after the imports, or use --accept-key.".to_owned()),
     })
 }
 
 /// Returns the reason why a surviving member cannot replace the lost one for anybody.
 pub(crate) fn unusable(lost: &Member<'_>, member: &Member<'_>) -> Option<Diagnosis> {
     let (state, key, region) = (member.site.state, member.key, member.region());
-    let is_missing = |version: &MaterialVersion| {
-        !state
-            .material(key, &version.id)
-            .is_some_and(MaterialVersion::has_bytes)
-    };
+    let is_missing =
+        |version: &MaterialVersion| !state.material(key, &version.id).is_some_and(MaterialVersion::has_bytes);
     let lacks_material = lost.key.materials.iter().any(is_missing);
     if check_state(state, key).is_ok() && !lacks_material {
         return None;
@@ -80,32 +66,21 @@ pub(crate) fn unusable(lost: &Member<'_>, member: &Member<'_>) -> Option<Diagnos
         _ => "Compare the Regions with `keyrum cluster status --check`, or replicate the key again",
     };
     let (cause, fix) = match key_state {
-        KeyState::Disabled => (
-            Cause::KeyState,
-            "Enable it with EnableKey, or `Enabled: true` in a template",
-        ),
-        KeyState::PendingDeletion | KeyState::PendingReplicaDeletion => (
-            Cause::KeyState,
-            "Call CancelKeyDeletion, and then EnableKey",
-        ),
+        KeyState::Disabled => (Cause::KeyState, "Enable it with EnableKey, or `Enabled: true` in a template"),
+        KeyState::PendingDeletion | KeyState::PendingReplicaDeletion => {
+            (Cause::KeyState, "Call CancelKeyDeletion, and then EnableKey")
+        }
         KeyState::Creating => (Cause::KeyState, "Wait until the replication has finished"),
         KeyState::Unavailable => (Cause::KeyState, "Connect its custom key store"),
-        KeyState::PendingImport | KeyState::Enabled | KeyState::Updating => {
-            (Cause::MissingMaterial, for_material)
-        }
+        KeyState::PendingImport | KeyState::Enabled | KeyState::Updating => (Cause::MissingMaterial, for_material),
     };
-    let material =
-        lacks_material.then(|| format!(", and lacks key material that {} has", lost.region()));
+    let material = lacks_material.then(|| format!(", and lacks key material that {} has", lost.region()));
     Some(Diagnosis {
         cause,
         region: Some(region.clone()),
         place: Some(Place::of(&member.arn)),
         problem: Some(format!("cannot be used in {region}")),
-        reason: format!(
-            "The {} there is {key_state}{}.",
-            member.noun(),
-            material.unwrap_or_default()
-        ),
+        reason: format!("The {} there is {key_state}{}.", member.noun(), material.unwrap_or_default()),
         fix: Fix::Text(format!("{fix}.")),
     })
 }
@@ -113,25 +88,15 @@ pub(crate) fn unusable(lost: &Member<'_>, member: &Member<'_>) -> Option<Diagnos
 /// Describes an alias of the lost member that the surviving one does not have.
 pub(crate) fn wrong_alias(lost: &Member<'_>, member: &Member<'_>, alias: &str) -> Diagnosis {
     let (region, account, id) = (member.region(), member.key.account, member.key.id);
-    let place = |region: &Region| {
-        Some(Place::of(&format!(
-            "arn:{}:kms:{region}:{account}:{alias}",
-            region.partition()
-        )))
-    };
-    match AliasName::new(alias)
-        .ok()
-        .and_then(|name| member.site.state.alias(account, &name))
-    {
+    let place =
+        |region: &Region| Some(Place::of(&format!("arn:{}:kms:{region}:{account}:{alias}", region.partition())));
+    match AliasName::new(alias).ok().and_then(|name| member.site.state.alias(account, &name)) {
         Some(other) => Diagnosis {
             cause: Cause::AliasTarget,
             region: Some(region.clone()),
             place: place(region),
             problem: Some(format!("{alias} names another key in {region}")),
-            reason: format!(
-                "Its target there is {}, which has other key material.",
-                other.target.id
-            ),
+            reason: format!("Its target there is {}, which has other key material.", other.target.id),
             fix: Fix::Text(format!("Point {alias} in {region} to {id}.")),
         },
         None => Diagnosis {
@@ -139,13 +104,8 @@ pub(crate) fn wrong_alias(lost: &Member<'_>, member: &Member<'_>, alias: &str) -
             region: Some(region.clone()),
             place: place(lost.region()),
             problem: Some(format!("{alias} does not exist in {region}")),
-            reason: format!(
-                "The alias in {} is not replicated with its key.",
-                lost.region()
-            ),
-            fix: Fix::Text(format!(
-                "Create {alias} in {region} with the target {id}, or use --accept-alias."
-            )),
+            reason: format!("The alias in {} is not replicated with its key.", lost.region()),
+            fix: Fix::Text(format!("Create {alias} in {region} with the target {id}, or use --accept-alias.")),
         },
     }
 }

@@ -329,12 +329,7 @@ pub(crate) struct ForceQuorum {
     #[arg(value_name = "REGION/ID")]
     pub(crate) node: NodeName,
     /// Nodes that are permanently lost, such as us-east-1/1,us-east-1/2
-    #[arg(
-        long,
-        value_name = "REGION/ID,...",
-        value_delimiter = ',',
-        required = true
-    )]
+    #[arg(long, value_name = "REGION/ID,...", value_delimiter = ',', required = true)]
     pub(crate) lost: Vec<NodeName>,
 }
 
@@ -358,13 +353,7 @@ pub(crate) struct AddRegion {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=9))]
     pub(crate) nodes: u64,
     /// IP address or host name of each of the new Region's nodes (clusters on several machines only)
-    #[arg(
-        long,
-        alias = "at",
-        value_name = "HOST,...",
-        value_delimiter = ',',
-        conflicts_with = "nodes"
-    )]
+    #[arg(long, alias = "at", value_name = "HOST,...", value_delimiter = ',', conflicts_with = "nodes")]
     pub(crate) addresses: Vec<Address>,
     /// The new nodes' API, peer and admin ports [default: ports that no other Region uses]
     #[arg(long, value_name = "API,PEER,ADMIN", value_parser = parse_node_ports, requires = "addresses")]
@@ -374,9 +363,7 @@ pub(crate) struct AddRegion {
 /// Parses a node's ports in the form `API,PEER,ADMIN`.
 fn parse_node_ports(text: &str) -> Result<[u16; 3], String> {
     let ports: Result<Vec<u16>, _> = text.split(',').map(str::parse).collect();
-    let ports = ports
-        .ok()
-        .and_then(|ports| <[u16; 3]>::try_from(ports).ok());
+    let ports = ports.ok().and_then(|ports| <[u16; 3]>::try_from(ports).ok());
     let nonzero = ports.filter(|ports| !ports.contains(&0));
     nonzero.ok_or_else(|| "expected three nonzero ports, such as 4601,4701,4801".to_owned())
 }

@@ -58,14 +58,10 @@ pub(crate) fn parse() -> Result<Cli, ExitCode> {
     let line = CommandLine::with_variables(std::env::args_os().collect(), std::env::vars_os());
     let cli = line.parse().map_err(|(error, message)| {
         let _ = error.print();
-        message
-            .iter()
-            .for_each(|message| output::print_stderr(message));
+        message.iter().for_each(|message| output::print_stderr(message));
         ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2))
     })?;
-    line.warnings
-        .iter()
-        .for_each(|message| output::print_stderr(message));
+    line.warnings.iter().for_each(|message| output::print_stderr(message));
     Ok(cli)
 }
 
@@ -81,19 +77,9 @@ pub(crate) fn dev() -> Result<Dev, clap::Error> {
 
 impl CommandLine {
     /// Adds the flags that `variables` set to `args`. Commands other than `keyrum dev` are left unchanged.
-    fn with_variables(
-        args: Vec<OsString>,
-        variables: impl Iterator<Item = (OsString, OsString)>,
-    ) -> Self {
-        let mut line = Self {
-            args,
-            ..Self::default()
-        };
-        if line
-            .args
-            .get(1)
-            .is_none_or(|subcommand| subcommand != "dev")
-        {
+    fn with_variables(args: Vec<OsString>, variables: impl Iterator<Item = (OsString, OsString)>) -> Self {
+        let mut line = Self { args, ..Self::default() };
+        if line.args.get(1).is_none_or(|subcommand| subcommand != "dev") {
             return line;
         }
         let mut cli = parser::command();
@@ -125,17 +111,9 @@ impl CommandLine {
         let mut args = dev.get_arguments().filter(is_setting);
         let Some(arg) = args.find(|arg| long_names(arg).contains(&&*flag)) else {
             let matches_name = |entry: &&str| {
-                if entry.ends_with('_') {
-                    name.starts_with(*entry)
-                } else {
-                    name == *entry
-                }
+                if entry.ends_with('_') { name.starts_with(*entry) } else { name == *entry }
             };
-            if !NON_FLAG_VARIABLES
-                .iter()
-                .chain(&KUBERNETES_PREFIXES)
-                .any(matches_name)
-            {
+            if !NON_FLAG_VARIABLES.iter().chain(&KUBERNETES_PREFIXES).any(matches_name) {
                 self.warnings.push(format!(
                     "keyrum: the environment variable {PREFIX}{name} has no effect, because there is no flag \
                      --{flag}; see `keyrum dev --help` for the flags"
@@ -146,8 +124,7 @@ impl CommandLine {
         // The command line overrides the variable if it has this flag, or a flag that conflicts with it.
         let conflicts = |one: &Arg, other: &Arg| dev.get_arg_conflicts_with(one).contains(&other);
         let conflicting = dev.get_arguments();
-        let conflicting =
-            conflicting.filter(|other| conflicts(arg, other) || conflicts(other, arg));
+        let conflicting = conflicting.filter(|other| conflicts(arg, other) || conflicts(other, arg));
         let mut overriding = conflicting.chain([arg]).flat_map(long_names);
         let flag = long_names(arg)[0].to_owned();
         let is_applied = self.applied.iter().any(|(_, applied)| *applied == flag);
@@ -168,9 +145,7 @@ impl CommandLine {
                 vec![format!("--{flag}").into()]
             }
             // A flag that takes paths is repeated instead of split at commas, because a path can contain a comma.
-            (ArgAction::Append, Some(list))
-                if arg.get_value_delimiter().is_none() && !Path::new(list).exists() =>
-            {
+            (ArgAction::Append, Some(list)) if arg.get_value_delimiter().is_none() && !Path::new(list).exists() => {
                 let values = list.split(',').filter(|value| !value.is_empty());
                 values.map(|value| with_value(value.as_ref())).collect()
             }
@@ -183,11 +158,7 @@ impl CommandLine {
 
     /// Returns whether the user passed `flag` on the command line. Flags that were added for variables do not count.
     fn has_explicit_flag(&self, flag: &str) -> bool {
-        let flags = self
-            .args
-            .iter()
-            .skip(2)
-            .take_while(|argument| *argument != "--");
+        let flags = self.args.iter().skip(2).take_while(|argument| *argument != "--");
         let mut flags = flags.filter_map(|argument| argument.to_str()?.strip_prefix("--"));
         flags.any(|argument| argument.split('=').next() == Some(flag))
             && !self.applied.iter().any(|(_, applied)| applied == flag)
@@ -199,12 +170,9 @@ impl CommandLine {
             let text = error.to_string();
             let mentioned = |(_, flag): &&(String, String)| text.contains(&format!("--{flag}"));
             let mentioned: Vec<_> = self.applied.iter().filter(mentioned).collect();
-            let mentioned = mentioned
-                .iter()
-                .map(|(name, flag)| format!("--{flag} was set by {name}"));
+            let mentioned = mentioned.iter().map(|(name, flag)| format!("--{flag} was set by {name}"));
             let message = mentioned.collect::<Vec<_>>().join(", ");
-            let message = (!message.is_empty())
-                .then(|| format!("\nCheck your environment variables: {message}"));
+            let message = (!message.is_empty()).then(|| format!("\nCheck your environment variables: {message}"));
             (error, message)
         })
     }
@@ -223,18 +191,12 @@ mod tests {
     fn line(args: &str, variables: &[(&str, &str)]) -> CommandLine {
         let args = args.split(' ').map(OsString::from).collect();
         let variables = variables.iter();
-        CommandLine::with_variables(
-            args,
-            variables.map(|(name, value)| (name.into(), value.into())),
-        )
+        CommandLine::with_variables(args, variables.map(|(name, value)| (name.into(), value.into())))
     }
 
     fn dev(args: &str, variables: &[(&str, &str)]) -> Dev {
         match line(args, variables).parse() {
-            Ok(Cli {
-                command: CliCommand::Dev(dev),
-                ..
-            }) => *dev,
+            Ok(Cli { command: CliCommand::Dev(dev), .. }) => *dev,
             other => panic!("{other:?}"),
         }
     }
@@ -266,13 +228,7 @@ mod tests {
         // A flag overrides the variable of a conflicting flag.
         let ephemeral = ("KEYRUM_EPHEMERAL", "true");
         let with_data_flag = dev("keyrum dev --data x", &[ephemeral]);
-        assert_eq!(
-            (
-                with_data_flag.is_ephemeral(),
-                with_data_flag.data().to_str()
-            ),
-            (false, Some("x"))
-        );
+        assert_eq!((with_data_flag.is_ephemeral(), with_data_flag.data().to_str()), (false, Some("x")));
         let data = ("KEYRUM_DATA", "x");
         assert!(dev("keyrum dev --ephemeral", &[data]).is_ephemeral());
         let off = ("KEYRUM_EPHEMERAL", "no");
@@ -310,33 +266,16 @@ mod tests {
     #[test]
     fn errors_name_the_invalid_variable() {
         for (variables, expected_texts) in [
-            (
-                &[("KEYRUM_PORT", "x")][..],
-                &["'x'", "--port was set by KEYRUM_PORT"][..],
-            ),
+            (&[("KEYRUM_PORT", "x")][..], &["'x'", "--port was set by KEYRUM_PORT"][..]),
             (&[("KEYRUM_EPHEMERAL", "x")], &["'x'", "KEYRUM_EPHEMERAL"]),
-            (
-                &[("KEYRUM_TLS_CERT", "x")],
-                &["--tls-key", "KEYRUM_TLS_CERT"],
-            ),
-            (
-                &[("KEYRUM_DATA", "x"), ("KEYRUM_EPHEMERAL", "1")],
-                &["KEYRUM_DATA", "KEYRUM_EPHEMERAL"],
-            ),
+            (&[("KEYRUM_TLS_CERT", "x")], &["--tls-key", "KEYRUM_TLS_CERT"]),
+            (&[("KEYRUM_DATA", "x"), ("KEYRUM_EPHEMERAL", "1")], &["KEYRUM_DATA", "KEYRUM_EPHEMERAL"]),
         ] {
             let (error, message) = line("keyrum dev", variables).parse().unwrap_err();
             let text = format!("{error}{}", message.unwrap_or_default());
-            assert!(
-                expected_texts
-                    .iter()
-                    .all(|expected| text.contains(expected)),
-                "{text}"
-            );
+            assert!(expected_texts.iter().all(|expected| text.contains(expected)), "{text}");
         }
-        let unknown = line(
-            "keyrum dev",
-            &[("KEYRUM_PROT", "1"), ("KEYRUM_LOG", "info")],
-        );
+        let unknown = line("keyrum dev", &[("KEYRUM_PROT", "1"), ("KEYRUM_LOG", "info")]);
         assert_eq!(unknown.warnings.len(), 1, "{unknown:?}");
         assert!(unknown.warnings[0].contains("KEYRUM_PROT has no effect"));
     }

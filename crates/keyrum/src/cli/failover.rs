@@ -62,8 +62,6 @@ pub(crate) struct FailoverCheck {
 }
 
 fn parse_standby(text: &str) -> Result<(String, String), &'static str> {
-    let pair = text
-        .split_once('=')
-        .map(|(role, standby)| (role.to_owned(), standby.to_owned()));
+    let pair = text.split_once('=').map(|(role, standby)| (role.to_owned(), standby.to_owned()));
     pair.ok_or("expected two roles, as in role/app=role/app-standby")
 }

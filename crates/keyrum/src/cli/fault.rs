@@ -54,8 +54,7 @@ impl FromArgMatches for Inject {
 impl Subcommand for Inject {
     fn augment_subcommands(command: Command) -> Command {
         let selector = ClusterSelector::augment_args(Command::new("selector"));
-        grammar::Inject::add_subcommands(command)
-            .mut_subcommands(|fault| fault.args(selector.get_arguments()))
+        grammar::Inject::add_subcommands(command).mut_subcommands(|fault| fault.args(selector.get_arguments()))
     }
 
     fn augment_subcommands_for_update(command: Command) -> Command {
@@ -69,8 +68,7 @@ impl Subcommand for Inject {
 
 /// Splits `keyrum fault "WORDS"`, the form that the client packages use, and explains words that only the lab accepts.
 pub(super) fn prepare(args: &mut Vec<OsString>) -> Result<(), clap::Error> {
-    let usage_error =
-        |message: String| clap::Error::raw(ErrorKind::InvalidSubcommand, message + "\n");
+    let usage_error = |message: String| clap::Error::raw(ErrorKind::InvalidSubcommand, message + "\n");
     let text = args.get(2).filter(|_| args[1] == "fault");
     let Some(text) = text.and_then(|text| text.to_str()) else {
         return Ok(());
@@ -80,11 +78,7 @@ pub(super) fn prepare(args: &mut Vec<OsString>) -> Result<(), clap::Error> {
         return Ok(());
     };
     args.splice(2..3, words.into_iter().map(OsString::from));
-    let words = Vec::from_iter(
-        args[2..]
-            .iter()
-            .map(|word| word.to_string_lossy().into_owned()),
-    );
+    let words = Vec::from_iter(args[2..].iter().map(|word| word.to_string_lossy().into_owned()));
     match why_only_in_lab(&words) {
         Some(reason) => Err(usage_error(format!("fault {name}: {reason}"))),
         None => Ok(()),
@@ -112,23 +106,14 @@ mod tests {
             other => panic!("{other:?}"),
         };
         for (line, alias) in [
-            (
-                "sync-fails us-east-1/1 --after 3",
-                "error us-east-1/1 sync --after 3",
-            ),
-            (
-                "disk-full us-east-1/1 --for 1s",
-                "error us-east-1/1 full --for 1s",
-            ),
+            ("sync-fails us-east-1/1 --after 3", "error us-east-1/1 sync --after 3"),
+            ("disk-full us-east-1/1 --for 1s", "error us-east-1/1 full --for 1s"),
             ("read-fails us-east-1/1", "error us-east-1/1 read"),
             ("slow-disk 20ms us-east-1/1", "error us-east-1/1 slow=20ms"),
             ("flip us-east-1/1 journal", "error us-east-1/1 --flip"),
             ("tear us-east-1/1 mark", "error us-east-1/1 --tear=mark"),
             ("store-slow 1s --only hsm", "store slow=1s --only hsm"),
-            (
-                "store-refuses ThrottlingException",
-                "store refuses=ThrottlingException",
-            ),
+            ("store-refuses ThrottlingException", "store refuses=ThrottlingException"),
             ("store-garbage --for 1s", "store garbage --for 1s"),
             ("store-wrong-integrity", "store wrong-integrity"),
             ("store-forgets foo", "store forgets=foo"),
@@ -137,10 +122,7 @@ mod tests {
             ("store-dies", "store dies"),
         ] {
             assert_eq!(request(line), request(alias));
-            assert_eq!(
-                request(line).to_json()["fault"],
-                line.split(' ').next().unwrap()
-            );
+            assert_eq!(request(line).to_json()["fault"], line.split(' ').next().unwrap());
         }
     }
 

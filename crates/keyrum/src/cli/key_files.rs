@@ -26,9 +26,7 @@ pub(crate) struct UnlockArgs {
 impl UnlockArgs {
     /// Returns whether the passphrase or shares are read from standard input (`--unlock -`).
     pub(crate) fn reads_standard_input(&self) -> bool {
-        self.unlock
-            .as_deref()
-            .is_some_and(|file| file == Path::new(STANDARD_INPUT))
+        self.unlock.as_deref().is_some_and(|file| file == Path::new(STANDARD_INPUT))
     }
 }
 
@@ -129,12 +127,7 @@ pub(crate) struct LockArgs {
     #[arg(long, value_name = "FILE|-")]
     pub(crate) passphrase_file: Option<PathBuf>,
     /// Create N secret shares instead of a passphrase, any K of which unlock the keys, such as 2/3
-    #[arg(
-        long,
-        value_name = "K/N",
-        conflicts_with = "passphrase_file",
-        requires = "shares_dir"
-    )]
+    #[arg(long, value_name = "K/N", conflicts_with = "passphrase_file", requires = "shares_dir")]
     pub(crate) shares: Option<ShareCounts>,
     /// Directory to write the shares to, one file per share. Use `-` to print them
     #[arg(long, alias = "out", value_name = "DIR|-", requires = "shares")]

@@ -147,11 +147,7 @@ pub(crate) struct LabSweep {
     pub(crate) file: PathBuf,
     /// A setting of the scenario and its values, such as nodes=3,5 or fault.1.for=2s,10s. May be repeated. The first
     /// setting is the x axis of the plots
-    #[arg(
-        long,
-        required_unless_present = "without",
-        value_name = "NAME=VALUE,..."
-    )]
+    #[arg(long, required_unless_present = "without", value_name = "NAME=VALUE,...")]
     pub(crate) vary: Vec<Axis>,
     /// Also run every combination without each of these safety mechanisms. `keyrum lab compare` lists them
     #[arg(long, value_parser = mechanism_parser(), value_delimiter = ',', hide_possible_values = true, value_name = "MECHANISM,...")]
@@ -300,11 +296,7 @@ impl LabSim {
 
     /// Returns the most seeds that may run.
     pub(crate) fn seed_count(&self) -> u64 {
-        let default = if self.is_search() {
-            SEARCH_SEEDS_MAX
-        } else {
-            1
-        };
+        let default = if self.is_search() { SEARCH_SEEDS_MAX } else { 1 };
         self.seeds.map_or(default, NonZeroU64::get)
     }
 }
@@ -318,13 +310,8 @@ const MINUTES_MAX: f64 = 86_400.0;
 /// Returns the parser for a scenario's path. It prefixes `./` to a path that starts with a dash, so that a printed
 /// replay command does not pass the path as a flag.
 fn scenario_file_parser() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().map(|file| {
-        if file.to_string_lossy().starts_with('-') {
-            PathBuf::from(".").join(file)
-        } else {
-            file
-        }
-    })
+    PathBufValueParser::new()
+        .map(|file| if file.to_string_lossy().starts_with('-') { PathBuf::from(".").join(file) } else { file })
 }
 
 fn mechanism_parser() -> impl TypedValueParser<Value = Mechanism> {
@@ -334,9 +321,7 @@ fn mechanism_parser() -> impl TypedValueParser<Value = Mechanism> {
 fn parse_minutes(text: &str) -> Result<f64, String> {
     match text.parse() {
         Ok(minutes) if minutes > 0.0 && minutes <= MINUTES_MAX => Ok(minutes),
-        _ => Err(format!(
-            "expected a number of minutes greater than 0 and at most {MINUTES_MAX}"
-        )),
+        _ => Err(format!("expected a number of minutes greater than 0 and at most {MINUTES_MAX}")),
     }
 }
 
@@ -366,11 +351,7 @@ fn parse_fault_numbers(text: &str) -> Result<BTreeSet<usize>, String> {
 
 impl From<&LabOutputs> for Outputs {
     fn from(args: &LabOutputs) -> Self {
-        Self {
-            history: args.history.clone(),
-            report: args.report.clone(),
-            measure: args.measure,
-        }
+        Self { history: args.history.clone(), report: args.report.clone(), measure: args.measure }
     }
 }
 

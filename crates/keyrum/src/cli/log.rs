@@ -3,9 +3,7 @@
 use std::num::NonZeroUsize;
 
 use clap::{Args, Subcommand};
-use keyrum_control::history::{
-    TimeBound, parse_alias, parse_key, parse_operation, parse_principal,
-};
+use keyrum_control::history::{TimeBound, parse_alias, parse_key, parse_operation, parse_principal};
 use keyrum_control::logical_ids::KeyName;
 use keyrum_types::{AliasName, KeyId, Region};
 

@@ -13,16 +13,7 @@ use super::lab::Lab;
 use crate::input_kind;
 
 /// The flags that name a file to write, in every command that has them.
-const OUTPUT_FLAGS: [&str; 8] = [
-    "csv",
-    "history",
-    "json-file",
-    "junit",
-    "output",
-    "plot",
-    "ready-file",
-    "trace",
-];
+const OUTPUT_FLAGS: [&str; 8] = ["csv", "history", "json-file", "junit", "output", "plot", "ready-file", "trace"];
 
 /// The commands that fail if their output exists, whatever it contains.
 const NEVER_REPLACING: [&str; 3] = ["cluster backup", "cluster bundle", "domain-key backup"];
@@ -54,10 +45,7 @@ impl NamedFiles {
         for arg in command.get_arguments() {
             let paths = matches.try_get_many::<PathBuf>(arg.get_id().as_str());
             let paths = paths.ok().flatten().into_iter().flatten().cloned();
-            match OUTPUT_FLAGS
-                .into_iter()
-                .find(|flag| arg.get_long() == Some(flag))
-            {
+            match OUTPUT_FLAGS.into_iter().find(|flag| arg.get_long() == Some(flag)) {
                 Some(flag) => files.outputs.extend(paths.map(|path| (flag, path))),
                 None => files.inputs.extend(paths),
             }
@@ -68,18 +56,13 @@ impl NamedFiles {
     /// Adds the outputs whose names a command derives from its arguments.
     pub(super) fn with_derived(mut self, lab: Option<&Lab>) -> Self {
         match lab {
-            Some(Lab::Report(args)) if args.output.is_none() => self
-                .outputs
-                .push(("output", args.file.with_extension("html"))),
+            Some(Lab::Report(args)) if args.output.is_none() => {
+                self.outputs.push(("output", args.file.with_extension("html")))
+            }
             Some(Lab::Run(args)) => {
                 let outputs = Outputs::from(&args.outputs);
-                for nth in 0..args
-                    .seeds
-                    .map_or(0, |count| count.get().min(CHECKED_SEEDS_MAX))
-                {
-                    let Outputs {
-                        history, report, ..
-                    } = outputs.for_seed(args.seed.wrapping_add(nth));
+                for nth in 0..args.seeds.map_or(0, |count| count.get().min(CHECKED_SEEDS_MAX)) {
+                    let Outputs { history, report, .. } = outputs.for_seed(args.seed.wrapping_add(nth));
                     self.outputs.extend(history.map(|file| ("history", file)));
                     self.outputs.extend(report.map(|file| ("output", file)));
                 }
@@ -105,23 +88,12 @@ impl NamedFiles {
     fn problem(&self, flag: &str, file: &Path) -> Option<String> {
         let metadata = file.metadata().ok()?;
         if !metadata.is_file() {
-            return metadata
-                .file_type()
-                .is_block_device()
-                .then(|| "this would overwrite a disk".to_owned());
+            return metadata.file_type().is_block_device().then(|| "this would overwrite a disk".to_owned());
         }
-        let is_same =
-            |other: Metadata| (other.dev(), other.ino()) == (metadata.dev(), metadata.ino());
-        let is_read = self
-            .inputs
-            .iter()
-            .any(|input| input.metadata().is_ok_and(is_same));
-        match input_kind::of_file(file)
-            .filter(|kind| (flag, *kind) != ("history", input_kind::HISTORY))
-        {
-            Some(kind) if !is_read || kind == input_kind::HISTORY => {
-                Some(format!("this would overwrite {kind}"))
-            }
+        let is_same = |other: Metadata| (other.dev(), other.ino()) == (metadata.dev(), metadata.ino());
+        let is_read = self.inputs.iter().any(|input| input.metadata().is_ok_and(is_same));
+        match input_kind::of_file(file).filter(|kind| (flag, *kind) != ("history", input_kind::HISTORY)) {
+            Some(kind) if !is_read || kind == input_kind::HISTORY => Some(format!("this would overwrite {kind}")),
             _ => is_read.then(|| "the input is the same file".to_owned()),
         }
     }
@@ -142,18 +114,12 @@ mod tests {
     fn unguarded(command: &Command, line: &[&str], seed: &str) -> Vec<String> {
         let mut found = Vec::new();
         for inner in command.get_subcommands() {
-            found.extend(unguarded(
-                inner,
-                &[line, &[inner.get_name()]].concat(),
-                seed,
-            ));
+            found.extend(unguarded(inner, &[line, &[inner.get_name()]].concat(), seed));
         }
         for arg in command.get_arguments() {
             let names = format!("{:?}", arg.get_value_names());
             let is_path = arg.get_value_parser().type_id() == std::any::TypeId::of::<PathBuf>()
-                || names
-                    .split(|c: char| !c.is_alphabetic())
-                    .any(|word| word == "FILE" || word == "DIR");
+                || names.split(|c: char| !c.is_alphabetic()).any(|word| word == "FILE" || word == "DIR");
             let Some(flag) = arg.get_long().filter(|_| is_path) else {
                 continue;
             };
@@ -165,10 +131,7 @@ mod tests {
             {
                 continue;
             }
-            let (root, argument) = (
-                parser::command().ignore_errors(true),
-                format!("--{flag}={seed}"),
-            );
+            let (root, argument) = (parser::command().ignore_errors(true), format!("--{flag}={seed}"));
             let matches = root.clone().get_matches_from([line, &[&argument]].concat());
             if NamedFiles::collect(&root, &matches).check().is_ok() {
                 found.push(format!("{} --{flag}", line.join(" ")));
@@ -182,14 +145,7 @@ mod tests {
     fn no_output_flag_escapes_the_check() {
         let seed = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&seed, "keys: []").unwrap();
-        let flags = unguarded(
-            &parser::command(),
-            &["keyrum"],
-            seed.path().to_str().unwrap(),
-        );
-        assert!(
-            flags.is_empty(),
-            "add to OUTPUT_FLAGS or INPUT_FLAGS: {flags:?}"
-        );
+        let flags = unguarded(&parser::command(), &["keyrum"], seed.path().to_str().unwrap());
+        assert!(flags.is_empty(), "add to OUTPUT_FLAGS or INPUT_FLAGS: {flags:?}");
     }
 }

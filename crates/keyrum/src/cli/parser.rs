@@ -17,10 +17,7 @@ const JSON: &str = "json";
 /// The commands without `--json`, and why.
 const WITHOUT_JSON: [(&str, &str); 7] = [
     ("dev", "runs until it is stopped; --ready-file has its JSON"),
-    (
-        "cluster up",
-        "runs until it is stopped; --ready-file has its JSON",
-    ),
+    ("cluster up", "runs until it is stopped; --ready-file has its JSON"),
     ("node", "runs until it is stopped"),
     ("endpoint", "runs until it is stopped"),
     ("xks-proxy", "runs until it is stopped"),
@@ -84,11 +81,7 @@ fn rename_json_file(args: &mut [OsString]) {
     if !args.iter().skip(1).take(2).eq(["lab", "explore"]) {
         return;
     }
-    for at in 3..args
-        .iter()
-        .position(|arg| arg == "--")
-        .unwrap_or(args.len())
-    {
+    for at in 3..args.iter().position(|arg| arg == "--").unwrap_or(args.len()) {
         let is_value = |arg: &OsString| arg == "-" || !arg.as_encoded_bytes().starts_with(b"-");
         if args[at].as_encoded_bytes().starts_with(b"--json=")
             || args[at] == "--json" && args.get(at + 1).is_some_and(is_value)
@@ -105,15 +98,10 @@ fn rename_region_count(args: &mut [OsString]) {
         return;
     }
     for at in 3..args.len() {
-        let Some(rest) = args[at]
-            .to_str()
-            .and_then(|arg| arg.strip_prefix("--regions"))
-        else {
+        let Some(rest) = args[at].to_str().and_then(|arg| arg.strip_prefix("--regions")) else {
             continue;
         };
-        let value = rest
-            .strip_prefix('=')
-            .or_else(|| args.get(at + 1)?.to_str());
+        let value = rest.strip_prefix('=').or_else(|| args.get(at + 1)?.to_str());
         if value.is_some_and(|value| value.parse::<usize>().is_ok()) {
             args[at] = format!("--region-count{rest}").into();
         }
@@ -143,10 +131,7 @@ mod tests {
     /// Returns every command that can be run and is shown in help, with its path.
     fn runnable(parent: &Command, prefix: &str) -> Vec<(String, Command)> {
         let mut all = Vec::new();
-        for command in parent
-            .get_subcommands()
-            .filter(|command| !command.is_hide_set())
-        {
+        for command in parent.get_subcommands().filter(|command| !command.is_hide_set()) {
             let path = format!("{prefix}{}", command.get_name());
             all.extend(runnable(command, &format!("{path} ")));
             all.extend((!command.is_subcommand_required_set()).then(|| (path, command.clone())));
@@ -161,18 +146,9 @@ mod tests {
         let commands = runnable(&command(), "");
         assert!(commands.len() > 80);
         for (path, command) in commands {
-            let has = |flag| {
-                command
-                    .get_arguments()
-                    .any(|arg| arg.get_long() == Some(flag))
-            };
-            let is_under =
-                |(listed, _): &(&str, &str)| format!("{path} ").starts_with(&format!("{listed} "));
-            assert_ne!(
-                has("endpoint"),
-                WITHOUT_ENDPOINT.iter().any(is_under),
-                "--endpoint of {path}"
-            );
+            let has = |flag| command.get_arguments().any(|arg| arg.get_long() == Some(flag));
+            let is_under = |(listed, _): &(&str, &str)| format!("{path} ").starts_with(&format!("{listed} "));
+            assert_ne!(has("endpoint"), WITHOUT_ENDPOINT.iter().any(is_under), "--endpoint of {path}");
             let is_listed = WITHOUT_JSON.iter().any(|(listed, _)| *listed == path);
             assert_ne!(has(JSON), is_listed, "--json of {path}");
             let flags = command.get_arguments().filter(|arg| !arg.is_positional());
@@ -193,24 +169,12 @@ mod tests {
                 }
             }
         }
-        for flag in [
-            "seed",
-            "seed-file",
-            "regions",
-            "at",
-            "json",
-            "output",
-            "endpoint",
-        ] {
+        for flag in ["seed", "seed-file", "regions", "at", "json", "output", "endpoint"] {
             assert_eq!(kinds[flag].len(), 1, "--{flag}");
         }
         // `--to` names a Region, and never an output.
         assert_eq!(kinds["to"], kinds["lose"]);
-        assert!(
-            ["out", "report"]
-                .iter()
-                .all(|flag| !kinds.contains_key(*flag))
-        );
+        assert!(["out", "report"].iter().all(|flag| !kinds.contains_key(*flag)));
     }
 
     /// Catches a released spelling that is rejected, or that means something other than its replacement. Each word
@@ -235,13 +199,8 @@ mod tests {
             "lab report f --out>--output r",
         ] {
             let [former, current] = [0, 1].map(|side| {
-                let words = line
-                    .split(' ')
-                    .map(|word| word.split('>').nth(side).unwrap_or(word));
-                format!(
-                    "{:?}",
-                    parse(["keyrum"].into_iter().chain(words)).expect(line)
-                )
+                let words = line.split(' ').map(|word| word.split('>').nth(side).unwrap_or(word));
+                format!("{:?}", parse(["keyrum"].into_iter().chain(words)).expect(line))
             });
             assert_eq!(former, current);
         }

@@ -108,11 +108,7 @@ fn parse_uri_path(text: &str) -> Result<String, String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"/_-".contains(&byte);
     match prefix {
         Some("") => Ok(text.to_owned()),
-        Some(prefix) if prefix.starts_with('/') && prefix.bytes().all(is_allowed) => {
-            Ok(text.to_owned())
-        }
-        _ => {
-            Err("expected a path that ends in /kms/xks/v1, such as /example/kms/xks/v1".to_owned())
-        }
+        Some(prefix) if prefix.starts_with('/') && prefix.bytes().all(is_allowed) => Ok(text.to_owned()),
+        _ => Err("expected a path that ends in /kms/xks/v1, such as /example/kms/xks/v1".to_owned()),
     }
 }

@@ -17,18 +17,10 @@ pub(crate) async fn run(command: cli::Clock) -> Result<ExitCode, Failure> {
             let controller = selection::controller(&args.cluster).await?;
             controller.advance_clock(by_ms).await?
         }
-        cli::Clock::Level(cluster) => {
-            selection::controller(&cluster)
-                .await?
-                .align_clocks()
-                .await?
-        }
+        cli::Clock::Level(cluster) => selection::controller(&cluster).await?.align_clocks().await?,
         cli::Clock::Accept(args) => {
             let cluster = selection::running_cluster(&args.cluster).await?;
-            output::print(&format!(
-                "{}\n",
-                keyrum_control::clock::accept_jump(&cluster, &args.region).await?
-            ))?;
+            output::print(&format!("{}\n", keyrum_control::clock::accept_jump(&cluster, &args.region).await?))?;
             return Ok(ExitCode::SUCCESS);
         }
     };
@@ -62,9 +54,6 @@ fn describe(report: &ClockReport) -> String {
             describe_keys(clock.keys_rotated, "rotated"),
         )
     });
-    let warning = report
-        .warning
-        .iter()
-        .map(|text| format!("warning: {text}\n"));
+    let warning = report.warning.iter().map(|text| format!("warning: {text}\n"));
     lines.chain(warning).collect()
 }

@@ -63,23 +63,12 @@ pub(crate) async fn run(command: Cluster) -> Result<ExitCode, Failure> {
             output::report_messages(json!({ "node": args.node.to_string() }))?;
         }
         Cluster::Remove(args) => remove_node(&args).await?,
-        Cluster::UnmarkDiverged(selector) => {
-            divergence_marker::run(&selection::data_dir(&selector).await?)?
-        }
+        Cluster::UnmarkDiverged(selector) => divergence_marker::run(&selection::data_dir(&selector).await?)?,
         Cluster::ForceQuorum(args) => {
-            force_quorum::run(
-                selection::refreshed_data_dir(&args.cluster).await?,
-                &args.node,
-                &args.lost,
-            )
-            .await?
+            force_quorum::run(selection::refreshed_data_dir(&args.cluster).await?, &args.node, &args.lost).await?
         }
         Cluster::Reconcile(args) => {
-            reconcile::run(
-                selection::running_cluster(&args.cluster).await?,
-                &args.region,
-            )
-            .await?
+            reconcile::run(selection::running_cluster(&args.cluster).await?, &args.region).await?
         }
         Cluster::AddRegion(args) => {
             add_region(&args).await?;
@@ -98,23 +87,15 @@ pub(crate) async fn run(command: Cluster) -> Result<ExitCode, Failure> {
 /// Kills, restarts, pauses or resumes a node.
 async fn control_node(args: cli::NodeTarget, action: NodeAction) -> Result<(), Failure> {
     let (controller, node) = (selection::controller(&args.cluster).await?, args.node);
-    let response = controller
-        .control_node(NodeRequest { action, node })
-        .await?;
-    Ok(output::report(
-        &format!("{}\n", response.message),
-        &json!(response),
-    )?)
+    let response = controller.control_node(NodeRequest { action, node }).await?;
+    Ok(output::report(&format!("{}\n", response.message), &json!(response))?)
 }
 
 async fn add_node(args: &cli::AddNode) -> Result<(), Failure> {
     let cluster = selection::running_cluster(&args.cluster).await?;
     if cluster.is_multi_host() {
-        let placement = args.address.clone().map(|address| NodePlacement {
-            address,
-            bind: args.bind,
-            ports: args.ports,
-        });
+        let placement =
+            args.address.clone().map(|address| NodePlacement { address, bind: args.bind, ports: args.ports });
         return print_line(&multi_host::add(cluster.directory(), &args.node, placement).await?);
     }
     if args.address.is_some() {
@@ -136,34 +117,22 @@ async fn remove_node(args: &RemoveNode) -> Result<(), Failure> {
 async fn add_region(args: &cli::AddRegion) -> Result<(), Failure> {
     let cluster = selection::running_cluster(&args.cluster).await?;
     if cluster.is_multi_host() {
-        let placement = |address| NodePlacement {
-            address,
-            bind: None,
-            ports: args.ports,
-        };
+        let placement = |address| NodePlacement { address, bind: None, ports: args.ports };
         let placements: Vec<_> = args.addresses.iter().cloned().map(placement).collect();
-        return print_line(
-            &multi_host_regions::add_region(cluster.directory(), &args.name, &placements).await?,
-        );
+        return print_line(&multi_host_regions::add_region(cluster.directory(), &args.name, &placements).await?);
     }
     if !args.addresses.is_empty() {
-        return Err(ClusterError::MultiHostOnly {
-            flag: "--addresses",
-        }
-        .into());
+        return Err(ClusterError::MultiHostOnly { flag: "--addresses" }.into());
     }
     let (region, nodes) = (args.name.to_string(), args.nodes);
-    print_line(
-        &cluster
-            .execute(Request::AddRegion { region, nodes })
-            .await?,
-    )
+    print_line(&cluster.execute(Request::AddRegion { region, nodes }).await?)
 }
 
 async fn remove_region(args: cli::RemoveRegion) -> Result<(), Failure> {
     if output::is_json() && !args.yes {
         return Err("nothing was changed: --json cannot show what will be lost before it asks for confirmation; add \
-                    --yes".into());
+                    --yes"
+            .into());
     }
     let removal = Removal {
         directory: selection::running_data_dir(&args.cluster).await?,
@@ -181,51 +150,24 @@ async fn back_up(args: cli::BackUpCluster) -> Result<(), Failure> {
         None if !args.encrypt => BackupFormat::Directory,
         file => BackupFormat::Encrypted(file),
     };
-    backup::copy(
-        &selection::refreshed_data_dir(&args.cluster).await?,
-        &args.output,
-        format,
-        args.partial,
-    )
-    .await?;
+    backup::copy(&selection::refreshed_data_dir(&args.cluster).await?, &args.output, format, args.partial).await?;
     let path = std::path::absolute(args.output)?;
-    Ok(output::report_messages(
-        json!({ "output": path.to_string_lossy() }),
-    )?)
+    Ok(output::report_messages(json!({ "output": path.to_string_lossy() }))?)
 }
 
 async fn restore(args: cli::RestoreCluster) -> Result<(), Failure> {
-    let topology = args
-        .config
-        .as_deref()
-        .map(Topology::load_with_text)
-        .transpose()?;
-    let selector = cli::ClusterSelector {
-        config: args.config,
-        data: args.data,
-        endpoint: None,
-    };
+    let topology = args.config.as_deref().map(Topology::load_with_text).transpose()?;
+    let selector = cli::ClusterSelector { config: args.config, data: args.data, endpoint: None };
     let action = match (args.check, args.authority_only) {
         (true, _) => RestoreAction::Check,
         (_, true) => RestoreAction::Authority(selection::data_dir(&selector).await?),
-        _ => RestoreAction::Cluster(
-            selection::data_dir_to_create(&selector)?,
-            topology.map(Box::new),
-        ),
+        _ => RestoreAction::Cluster(selection::data_dir_to_create(&selector)?, topology.map(Box::new)),
     };
     let data = match &action {
         RestoreAction::Check => None,
-        RestoreAction::Authority(data) | RestoreAction::Cluster(data, _) => {
-            Some(std::path::absolute(data)?)
-        }
+        RestoreAction::Authority(data) | RestoreAction::Cluster(data, _) => Some(std::path::absolute(data)?),
     };
-    backup::restore(
-        &args.backup,
-        args.passphrase_file.as_deref(),
-        action,
-        args.partial,
-    )
-    .await?;
+    backup::restore(&args.backup, args.passphrase_file.as_deref(), action, args.partial).await?;
     let data = data.as_ref().map(|data| data.to_string_lossy());
     Ok(output::report_messages(json!({ "data": data }))?)
 }
@@ -238,10 +180,7 @@ fn print_line(message: &str) -> Result<(), Failure> {
 /// process as running.
 async fn stop(selector: &cli::ClusterSelector) -> Result<(), Failure> {
     let data_dir = &selection::running_data_dir(selector).await?;
-    RunningCluster::find(data_dir)
-        .await?
-        .execute(Request::Stop)
-        .await?;
+    RunningCluster::find(data_dir).await?.execute(Request::Stop).await?;
     let Ok(running) = RunFile::find(data_dir) else {
         return print_line("stopped");
     };

@@ -24,21 +24,15 @@ pub(crate) async fn run(args: Env) -> Result<ExitCode, Failure> {
             output::print_best_effort("false\n");
         }
     })?;
-    environment
-        .warning()
-        .inspect(|warning| output::print_stderr(warning));
+    environment.warning().inspect(|warning| output::print_stderr(warning));
     for (name, value) in environment.variables() {
         let value = value.map(|value| value.into_string()).transpose();
-        let value = value
-            .map_err(|value| format!("{name} would not be UTF-8 ({value:?}); use --endpoint"))?;
+        let value = value.map_err(|value| format!("{name} would not be UTF-8 ({value:?}); use --endpoint"))?;
         script += &match (args.shell, &value) {
             (ShellSyntax::Sh, Some(value)) => format!("export {name}={}\n", shell_quote(value)),
             (ShellSyntax::Sh, None) => format!("unset {name}\n"),
             (ShellSyntax::Fish, Some(value)) => {
-                format!(
-                    "set -gx {name} '{}'\n",
-                    value.replace('\\', r"\\").replace('\'', r"\'")
-                )
+                format!("set -gx {name} '{}'\n", value.replace('\\', r"\\").replace('\'', r"\'"))
             }
             // Erasing a variable that is not set fails.
             (ShellSyntax::Fish, None) => format!("set -e {name}; or true\n"),
@@ -88,29 +82,18 @@ async fn environment(args: &Env) -> Result<ClientEnvironment, Failure> {
         regions = vec![region.clone()];
     }
     if regions.is_empty() {
-        return Err(
-            format!("{endpoint} reports no nodes; check that it is a Keyrum endpoint").into(),
-        );
+        return Err(format!("{endpoint} reports no nodes; check that it is a Keyrum endpoint").into());
     }
     // The shell outlives a temporary directory, and its next `keyrum dev` would create that directory again.
     let data = match controller {
         Controller::Local(local) => Some(std::path::absolute(local.directory)?),
         Controller::Remote(_) => None,
     };
-    let data = data.filter(|data| {
-        ephemeral::running()
-            .iter()
-            .all(|(temporary, _)| temporary != data)
-    });
+    let data = data.filter(|data| ephemeral::running().iter().all(|(temporary, _)| temporary != data));
     let session = match args.role.request() {
         Some(request) => Some(request.send(&endpoint).await?),
         None => None,
     };
-    let environment = ClientEnvironment {
-        session,
-        endpoint,
-        regions,
-        data,
-    };
+    let environment = ClientEnvironment { session, endpoint, regions, data };
     Ok(environment.with_first_use(|name| first_use(name).filter(|_| args.region.is_none())))
 }

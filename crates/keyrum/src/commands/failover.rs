@@ -57,19 +57,15 @@ async fn check(args: FailoverCheck, tasks: Tasks) -> Result<Report, Failure> {
     }
     let cluster = &args.cluster;
     if args.deployment == Deployment::default() {
-        return Ok(selection::controller(cluster)
-            .await?
-            .check_failover(request)
-            .await?);
+        return Ok(selection::controller(cluster).await?.check_failover(request).await?);
     }
     if args.deployment.seed_files.is_empty() {
-        return Err(
-            "the flags of a deployment need --seed-file; omit them to check a running cluster"
-                .into(),
-        );
+        return Err("the flags of a deployment need --seed-file; omit them to check a running cluster".into());
     }
     if cluster.endpoint.is_some() || cluster.data.is_some() || cluster.config.is_some() {
-        return Err("--seed-file is checked without a running cluster; omit it, or omit --endpoint, --data and --config".into());
+        return Err(
+            "--seed-file is checked without a running cluster; omit it, or omit --endpoint, --data and --config".into(),
+        );
     }
     let mut signals = Signals::catch()?;
     let outcome = with_private_cluster(args.deployment, tasks, async |cluster, contents| {
@@ -92,38 +88,17 @@ fn add_templates(report: &mut Report, seeds: &SeedFile) {
     let Some(catalog) = seeds.catalog() else {
         return;
     };
-    let source = |at: &Position| Source {
-        file: at.file.display().to_string(),
-        line: at.line,
-    };
-    let resources = catalog
-        .stacks
-        .iter()
-        .flat_map(|stack| stack.resources.values());
-    let mut resources =
-        BTreeMap::from_iter(resources.map(|resource| (&resource.arn, &resource.at)));
+    let source = |at: &Position| Source { file: at.file.display().to_string(), line: at.line };
+    let resources = catalog.stacks.iter().flat_map(|stack| stack.resources.values());
+    let mut resources = BTreeMap::from_iter(resources.map(|resource| (&resource.arn, &resource.at)));
     resources.extend(&catalog.unknown_principals);
-    let policies = BTreeMap::from_iter(
-        catalog
-            .policies
-            .iter()
-            .map(|policy| ((&policy.owner, &policy.name), &policy.statements)),
-    );
+    let policies =
+        BTreeMap::from_iter(catalog.policies.iter().map(|policy| ((&policy.owner, &policy.name), &policy.statements)));
     let locate = |place: &Place| {
-        let statement = || {
-            policies
-                .get(&(&place.arn, &place.policy))?
-                .get(place.statement? - 1)
-        };
-        statement()
-            .or_else(|| resources.get(&place.arn).copied())
-            .map(source)
+        let statement = || policies.get(&(&place.arn, &place.policy))?.get(place.statement? - 1);
+        statement().or_else(|| resources.get(&place.arn).copied()).map(source)
     };
-    for finding in report
-        .outages
-        .iter_mut()
-        .flat_map(|outage| &mut outage.findings)
-    {
+    for finding in report.outages.iter_mut().flat_map(|outage| &mut outage.findings) {
         finding.source = finding.place.as_ref().and_then(locate);
     }
     for (at, description) in &catalog.unchecked {

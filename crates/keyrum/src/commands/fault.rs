@@ -44,12 +44,7 @@ async fn inject(controller: &Controller, request: FaultRequest) -> Result<ExitCo
         return Ok(ExitCode::from(INTERRUPTED));
     }
     let mut text = format!("{}\n", injected.message);
-    text.extend(
-        injected
-            .warning
-            .iter()
-            .map(|warning| format!("warning: {warning}\n")),
-    );
+    text.extend(injected.warning.iter().map(|warning| format!("warning: {warning}\n")));
     output::report(&text, &json!(injected))?;
     Ok(ExitCode::SUCCESS)
 }
@@ -63,21 +58,13 @@ async fn heal(controller: &Controller, number: Option<u64>) -> Result<ExitCode, 
         report.done.iter().map(|line| format!("{line}\n")).collect()
     };
     output::report(&text, &json!(report))?;
-    if report.failed.is_empty() {
-        Ok(ExitCode::SUCCESS)
-    } else {
-        Err(report.failed.join("\n").into())
-    }
+    if report.failed.is_empty() { Ok(ExitCode::SUCCESS) } else { Err(report.failed.join("\n").into()) }
 }
 
 async fn status(controller: &Controller, watch: bool) -> Result<ExitCode, Failure> {
     let render = async || {
         let report = controller.faults().await?;
-        Ok(if output::is_json() {
-            format!("{:#}\n", to_json(&report))
-        } else {
-            table(&report)
-        })
+        Ok(if output::is_json() { format!("{:#}\n", to_json(&report)) } else { table(&report) })
     };
     watch::show(watch, render).await?;
     Ok(ExitCode::SUCCESS)
@@ -100,11 +87,11 @@ fn to_json(report: &FaultReport) -> Value {
     // their `process` is that of a running node or "running", and their counts are 0.
     for fault in &report.faults {
         if !holders.iter().any(|holder| holder["node"] == fault.holder) {
-            let representative_node =
-                running_node.filter(|_| fault.holder == ActiveFault::ENDPOINT);
+            let representative_node = running_node.filter(|_| fault.holder == ActiveFault::ENDPOINT);
             let process = representative_node.map_or(&ProcessState::Running, |node| &node.process);
             let faults = faults_of(&fault.holder);
-            holders.push(json!({ "node": fault.holder, "process": process, "kills": 0, "pauses": 0, "faults": faults }));
+            holders
+                .push(json!({ "node": fault.holder, "process": process, "kills": 0, "pauses": 0, "faults": faults }));
         }
     }
     holders.into()
@@ -112,8 +99,7 @@ fn to_json(report: &FaultReport) -> Value {
 
 /// Returns a table with a row for each node that is down or does not respond, and one for each active fault.
 fn table(report: &FaultReport) -> String {
-    let format_millis =
-        |ms: u64| humantime::format_duration(Duration::from_secs(ms / 1000)).to_string();
+    let format_millis = |ms: u64| humantime::format_duration(Duration::from_secs(ms / 1000)).to_string();
     let dash = || "-".to_owned();
     let headings = ["FAULT", "DESCRIPTION", "AGE", "REMAINING", "EFFECTS"];
     let mut rows = vec![headings.map(str::to_owned)];

@@ -29,22 +29,16 @@ pub(crate) async fn run(args: cli::Health) -> Result<ExitCode, Failure> {
     let url = match args.url {
         Some(url) => url,
         // The health endpoints accept plain HTTP from their own machine.
-        None => selected_url(&args.cluster)
-            .await?
-            .replacen("https://", "http://", 1),
+        None => selected_url(&args.cluster).await?.replacen("https://", "http://", 1),
     };
     let endpoint: EndpointUrl = url.parse().map_err(|_| {
-        format!("{url:?} is not a valid URL for a health check; use http://HOST:PORT. On the endpoint's own \
-                 machine, this also works for an HTTPS endpoint")
+        format!(
+            "{url:?} is not a valid URL for a health check; use http://HOST:PORT. On the endpoint's own \
+                 machine, this also works for an HTTPS endpoint"
+        )
     })?;
-    let path = if args.live {
-        LIVENESS_PATH
-    } else {
-        READINESS_PATH
-    };
-    let response = endpoint
-        .send(Method::GET, path, Bytes::new(), REQUEST_TIMEOUT)
-        .await?;
+    let path = if args.live { LIVENESS_PATH } else { READINESS_PATH };
+    let response = endpoint.send(Method::GET, path, Bytes::new(), REQUEST_TIMEOUT).await?;
     let (status, body) = (response.status(), response.into_body());
     let health: Value = serde_json::from_slice(&body).unwrap_or_default();
     match (status, health["regions"].as_object()) {
@@ -82,10 +76,7 @@ fn check_init_scripts(scripts: &Value) -> Result<(), String> {
     if failed.is_empty() || scripts["on_existing_data"] == true {
         Ok(())
     } else {
-        Err(format!(
-            "init script failed: {}; see the cluster's log",
-            failed.join(", ")
-        ))
+        Err(format!("init script failed: {}; see the cluster's log", failed.join(", ")))
     }
 }
 
@@ -129,9 +120,7 @@ async fn selected_url(selector: &cli::ClusterSelector) -> Result<String, Failure
 /// `KEYRUM_PORT` is set: the container image sets both variables but may keep its data elsewhere, so the port takes
 /// precedence.
 async fn is_stopped(directory: &Path) -> bool {
-    !has_port_variable()
-        && DataDir::read(directory).is_ok()
-        && RunningCluster::find(directory).await.is_err()
+    !has_port_variable() && DataDir::read(directory).is_ok() && RunningCluster::find(directory).await.is_err()
 }
 
 fn has_port_variable() -> bool {

@@ -19,14 +19,10 @@ pub(crate) async fn unlock(selector: &cli::ClusterSelector) -> Result<ExitCode, 
     hsms.retain(|(_, directory)| directory.try_exists().unwrap_or(true));
     if hsms.is_empty() {
         let data = data.display();
-        return Err(format!(
-            "{data} has no mock HSM; pass a test cluster's data directory with --data"
-        )
-        .into());
+        return Err(format!("{data} has no mock HSM; pass a test cluster's data directory with --data").into());
     }
     for (id, directory) in hsms {
-        let report =
-            unlock_one(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
+        let report = unlock_one(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
         output::print(&format!("{id}: {report}\n"))?;
     }
     Ok(ExitCode::SUCCESS)

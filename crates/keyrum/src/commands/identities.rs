@@ -8,8 +8,8 @@ use keyrum_control::role_session::{RoleSession, SessionRequest};
 use keyrum_node::output;
 use keyrum_operator::identities::{self, IdentitiesError, IdentitiesFile, change_notes};
 use keyrum_server::admin::identities::{
-    IdentityAction, IdentityChange, IdentityList, ListedAccessKey, ListedAccount, ListedPrincipal,
-    ListedRole, ListedUser,
+    IdentityAction, IdentityChange, IdentityList, ListedAccessKey, ListedAccount, ListedPrincipal, ListedRole,
+    ListedUser,
 };
 use keyrum_types::{PrincipalName, text};
 use serde_json::{Value, json};
@@ -29,8 +29,7 @@ pub(crate) async fn run(command: Identity) -> Result<ExitCode, Failure> {
         Identity::Show { name, cluster } => {
             let all_identities = fetch_identities(&cluster).await?;
             let principal = all_identities.resolve(&name.parse()?)?;
-            let identity = find_identity(&all_identities, &principal)
-                .ok_or(IdentitiesError::NoSuchIdentity(name))?;
+            let identity = find_identity(&all_identities, &principal).ok_or(IdentitiesError::NoSuchIdentity(name))?;
             let json = identity.to_json();
             output::report(&format!("{json:#}\n"), &json)?;
             return Ok(ExitCode::SUCCESS);
@@ -43,39 +42,17 @@ pub(crate) async fn run(command: Identity) -> Result<ExitCode, Failure> {
         }
         Identity::CreateSession(args) => return create_session(args).await,
         Identity::Delete { name, cluster } => (cluster, IdentityAction::Delete { name }),
-        Identity::CreateAccessKey { name, cluster } => {
-            (cluster, IdentityAction::CreateAccessKey { name })
-        }
-        Identity::EnableAccessKey { id, cluster } => {
-            (cluster, IdentityAction::SetAccessKey { id, active: true })
-        }
-        Identity::DisableAccessKey { id, cluster } => {
-            (cluster, IdentityAction::SetAccessKey { id, active: false })
-        }
-        Identity::DeleteAccessKey { id, cluster } => {
-            (cluster, IdentityAction::DeleteAccessKey { id })
-        }
-        Identity::PutPolicy {
-            name,
-            policy,
-            file,
-            cluster,
-        } => {
+        Identity::CreateAccessKey { name, cluster } => (cluster, IdentityAction::CreateAccessKey { name }),
+        Identity::EnableAccessKey { id, cluster } => (cluster, IdentityAction::SetAccessKey { id, active: true }),
+        Identity::DisableAccessKey { id, cluster } => (cluster, IdentityAction::SetAccessKey { id, active: false }),
+        Identity::DeleteAccessKey { id, cluster } => (cluster, IdentityAction::DeleteAccessKey { id }),
+        Identity::PutPolicy { name, policy, file, cluster } => {
             let document = std::fs::read(&file).and_then(|bytes| Ok(text::decode(&bytes)?));
-            let document = document
-                .map_err(|cause| format!("cannot read the policy {}: {cause}", file.display()))?;
-            let request = IdentityAction::PutPolicy {
-                name,
-                policy,
-                document,
-            };
+            let document = document.map_err(|cause| format!("cannot read the policy {}: {cause}", file.display()))?;
+            let request = IdentityAction::PutPolicy { name, policy, document };
             (cluster, request)
         }
-        Identity::DeletePolicy {
-            name,
-            policy,
-            cluster,
-        } => (cluster, IdentityAction::DeletePolicy { name, policy }),
+        Identity::DeletePolicy { name, policy, cluster } => (cluster, IdentityAction::DeletePolicy { name, policy }),
     };
     let node = home_region_node(&cluster).await?;
     print_change(&node.change_identities(&request).await?)
@@ -95,13 +72,7 @@ async fn create_session(args: CreateSession) -> Result<ExitCode, Failure> {
         survives_reset: args.survive_reset,
     };
     let session = request.send(&endpoint).await?;
-    let RoleSession {
-        arn,
-        access_key,
-        secret,
-        token,
-        expires,
-    } = &session;
+    let RoleSession { arn, access_key, secret, token, expires } = &session;
     let text = format!(
         "session     {arn}\naccess key  {access_key}\nsecret      {secret}\ntoken       {token}\nexpires     {expires}\n"
     );
@@ -119,10 +90,7 @@ fn print_change(change: &IdentityChange) -> Result<ExitCode, Failure> {
 fn describe_change(change: &IdentityChange) -> String {
     let mut text = String::new();
     if let Some(applied) = &change.applied {
-        for (names, action) in [
-            (&applied.created, "created"),
-            (&applied.replaced, "replaced"),
-        ] {
+        for (names, action) in [(&applied.created, "created"), (&applied.replaced, "replaced")] {
             for name in names {
                 text += &format!("{action} {name}\n");
             }
@@ -131,8 +99,7 @@ fn describe_change(change: &IdentityChange) -> String {
     }
     if let Some(key) = &change.access_key {
         let (id, secret) = (&key.id, &key.secret);
-        text +=
-            &format!("access key  {id}\nsecret      {secret}\nThe secret is shown only once.\n");
+        text += &format!("access key  {id}\nsecret      {secret}\nThe secret is shown only once.\n");
     }
     if text.is_empty() {
         text = "done\n".to_owned();
@@ -158,55 +125,30 @@ impl ListedIdentity<'_> {
 }
 
 /// Returns the identity with this full name.
-fn find_identity<'a>(
-    all_identities: &'a IdentityList,
-    name: &PrincipalName,
-) -> Option<ListedIdentity<'a>> {
+fn find_identity<'a>(all_identities: &'a IdentityList, name: &PrincipalName) -> Option<ListedIdentity<'a>> {
     let id = name.account()?.to_string();
-    let account = all_identities
-        .accounts
-        .iter()
-        .find(|account| account.id == id)?;
+    let account = all_identities.accounts.iter().find(|account| account.id == id)?;
     if name.bare_name().is_none() {
         return Some(ListedIdentity::Account(account));
     }
-    let user = account
-        .users
-        .iter()
-        .find(|user| name.matches(&user.principal.arn));
-    let role = account
-        .roles
-        .iter()
-        .find(|role| name.matches(&role.principal.arn));
-    user.map(ListedIdentity::User)
-        .or(role.map(ListedIdentity::Role))
+    let user = account.users.iter().find(|user| name.matches(&user.principal.arn));
+    let role = account.roles.iter().find(|role| name.matches(&role.principal.arn));
+    user.map(ListedIdentity::User).or(role.map(ListedIdentity::Role))
 }
 
 fn table(accounts: &[ListedAccount]) -> String {
     let mut text = String::new();
     let keys = |keys: &[ListedAccessKey]| {
         let key = |key: &ListedAccessKey| {
-            if key.active {
-                format!("  {}", key.id)
-            } else {
-                format!("  {} (disabled)", key.id)
-            }
+            if key.active { format!("  {}", key.id) } else { format!("  {} (disabled)", key.id) }
         };
         keys.iter().map(key).collect::<String>()
     };
     for account in accounts {
         let labels = account.alias.iter().chain(&account.organization);
         let labels: String = labels.flat_map(|label| ["  ", label.as_str()]).collect();
-        let note = if account.declared == Some(false) {
-            "  (not declared)"
-        } else {
-            ""
-        };
-        text += &format!(
-            "{}{note}{labels}{}\n",
-            account.id,
-            keys(&account.access_keys)
-        );
+        let note = if account.declared == Some(false) { "  (not declared)" } else { "" };
+        text += &format!("{}{note}{labels}{}\n", account.id, keys(&account.access_keys));
         for user in &account.users {
             let ListedPrincipal { arn, id, .. } = &user.principal;
             text += &format!("  {arn}  {id}{}\n", keys(&user.access_keys));
@@ -215,11 +157,7 @@ fn table(accounts: &[ListedAccount]) -> String {
             text += &format!("  {}  {}\n", role.principal.arn, role.principal.id);
         }
     }
-    if text.is_empty() {
-        "no accounts are declared\n".to_owned()
-    } else {
-        text
-    }
+    if text.is_empty() { "no accounts are declared\n".to_owned() } else { text }
 }
 
 async fn fetch_identities(cluster: &ClusterSelector) -> Result<IdentityList, Failure> {

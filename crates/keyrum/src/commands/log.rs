@@ -41,13 +41,8 @@ pub(crate) async fn show(args: LogShow) -> Result<ExitCode, Failure> {
         }
     };
     if let (Some(region), Some(key), Some(at)) = (&args.region, key_id, args.at) {
-        let key_state = history::key_at_index(
-            &selection::running_cluster(&args.cluster).await?,
-            region,
-            key,
-            at,
-        )
-        .await?;
+        let key_state =
+            history::key_at_index(&selection::running_cluster(&args.cluster).await?, region, key, at).await?;
         output::report(&format!("{key_state:#}\n"), &key_state)?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -102,9 +97,7 @@ impl Printer {
             let mut last_report = lock(&last_report);
             if last_report.elapsed() >= PROGRESS_INTERVAL {
                 *last_report = Instant::now();
-                output::print_stderr(&format!(
-                    "keyrum: {done} of {total} log entries of {region} are indexed"
-                ));
+                output::print_stderr(&format!("keyrum: {done} of {total} log entries of {region} are indexed"));
             }
         };
         Ok(self.controller.history(query, &progress).await?)
@@ -125,10 +118,7 @@ impl Printer {
 
     /// Prints the newest entries, and returns the last page that was read.
     async fn print_newest(&mut self, limit: usize) -> Result<HistoryPage, Failure> {
-        let mut query = HistoryQuery {
-            oldest_first: false,
-            ..self.query.clone()
-        };
+        let mut query = HistoryQuery { oldest_first: false, ..self.query.clone() };
         let mut entries = Vec::new();
         loop {
             query.limit = LIMIT_MAX.min(limit - entries.len());
@@ -162,15 +152,8 @@ impl Printer {
         let end = page.next.as_ref().unwrap_or(&page.end);
         for coverage in &page.regions {
             let region = &coverage.region;
-            let position = self
-                .query
-                .cursor
-                .as_ref()
-                .and_then(|cursor| cursor.position(region));
-            let Some((start, end)) = position
-                .filter(|start| *start > 0)
-                .zip(end.position(region))
-            else {
+            let position = self.query.cursor.as_ref().and_then(|cursor| cursor.position(region));
+            let Some((start, end)) = position.filter(|start| *start > 0).zip(end.position(region)) else {
                 continue;
             };
             // The unavailable ranges are the entries before the history begins, and its gaps. Report their overlap with
@@ -195,46 +178,21 @@ impl Printer {
     /// Prints the number of entries and the range that was searched. The summary goes to standard error, so that
     /// standard output contains only entries.
     fn summarize(&self, page: &HistoryPage) {
-        let HistoryQuery {
-            key_id,
-            region,
-            all_regions,
-            ..
-        } = &self.query;
-        let scope = region
-            .as_ref()
-            .filter(|_| !all_regions)
-            .map_or("any Region", Region::as_str);
+        let HistoryQuery { key_id, region, all_regions, .. } = &self.query;
+        let scope = region.as_ref().filter(|_| !all_regions).map_or("any Region", Region::as_str);
         if let Some(id) = key_id.filter(|_| self.printed == 0) {
-            output::print_stderr(&format!(
-                "no matching log entry mentions the key {id} in {scope}"
-            ));
+            output::print_stderr(&format!("no matching log entry mentions the key {id} in {scope}"));
         }
         if let Some(warning) = &page.warning {
             output::print_stderr(&format!("keyrum: warning: {warning}"));
         }
-        let count = format!(
-            "{} {}",
-            self.printed,
-            if self.printed == 1 {
-                "entry"
-            } else {
-                "entries"
-            }
-        );
+        let count = format!("{} {}", self.printed, if self.printed == 1 { "entry" } else { "entries" });
         if let ([coverage], false) = (&page.regions[..], all_regions) {
-            return output::print_stderr(&format!(
-                "{count}; {}",
-                text::describe_coverage(coverage)
-            ));
+            return output::print_stderr(&format!("{count}; {}", text::describe_coverage(coverage)));
         }
         output::print_stderr(&count);
         for coverage in &page.regions {
-            output::print_stderr(&format!(
-                "{}: {}",
-                coverage.region,
-                text::describe_coverage(coverage)
-            ));
+            output::print_stderr(&format!("{}: {}", coverage.region, text::describe_coverage(coverage)));
         }
     }
 }

@@ -48,19 +48,9 @@ pub(crate) async fn certs(command: Certs) -> Result<ExitCode, Failure> {
 pub(crate) async fn key_versions(command: KeyVersions) -> Result<ExitCode, Failure> {
     let (selector, operation) = match command {
         KeyVersions::Status { selector } => (selector, Operation::Status),
-        KeyVersions::Rotate {
-            selector: place,
-            wait,
-        } => (place, Operation::Rotate { wait }),
-        KeyVersions::Abandon {
-            selector: place,
-            version,
-        } => (place, Operation::Abandon { version }),
-        KeyVersions::Destroy {
-            selector: place,
-            version,
-            wait,
-        } => (place, Operation::Destroy { version, wait }),
+        KeyVersions::Rotate { selector: place, wait } => (place, Operation::Rotate { wait }),
+        KeyVersions::Abandon { selector: place, version } => (place, Operation::Abandon { version }),
+        KeyVersions::Destroy { selector: place, version, wait } => (place, Operation::Destroy { version, wait }),
     };
     let cluster = selection::running_cluster(&selector.cluster).await?;
     domain_key::run(cluster, selector.region.as_ref(), operation).await?;
@@ -75,26 +65,14 @@ pub(crate) async fn key_files(command: KeyFiles) -> Result<ExitCode, Failure> {
             key_files::lock(files, lock_options(args.new_lock)?).await?;
         }
         KeyFiles::Unlock(args) => {
-            key_files::unlock(select_key_files(&args.cluster, args.region, args.unlock_args).await?)
-                .await?
+            key_files::unlock(select_key_files(&args.cluster, args.region, args.unlock_args).await?).await?
         }
         KeyFiles::Backup(args) => {
             // Update the data directory's list of nodes from the cluster's other hosts.
             selection::refreshed_data_dir(&args.cluster).await?;
             let files = select_key_files(&args.cluster, args.region, args.unlock_args).await?;
-            let source = if args.running {
-                BackupSource::RunningNode
-            } else {
-                BackupSource::Files
-            };
-            key_files::back_up(
-                files,
-                source,
-                &args.output,
-                lock_options(args.new_lock)?,
-                args.plain,
-            )
-            .await?;
+            let source = if args.running { BackupSource::RunningNode } else { BackupSource::Files };
+            key_files::back_up(files, source, &args.output, lock_options(args.new_lock)?, args.plain).await?;
             let path = std::path::absolute(args.output)?;
             output::report_messages(json!({ "output": path.to_string_lossy() }))?;
         }
@@ -109,22 +87,10 @@ pub(crate) async fn key_files(command: KeyFiles) -> Result<ExitCode, Failure> {
 /// Converts the flags of a new lock. Shares must be printed before anything is locked with them, but JSON is printed
 /// last.
 fn lock_options(flags: LockArgs) -> Result<LockOptions, Failure> {
-    if output::is_json()
-        && flags
-            .shares_dir
-            .as_ref()
-            .is_some_and(|directory| directory.as_os_str() == "-")
-    {
-        return Err(
-            "nothing was changed: --json cannot print shares; pass a directory to --shares-dir"
-                .into(),
-        );
+    if output::is_json() && flags.shares_dir.as_ref().is_some_and(|directory| directory.as_os_str() == "-") {
+        return Err("nothing was changed: --json cannot print shares; pass a directory to --shares-dir".into());
     }
-    Ok(LockOptions {
-        passphrase_file: flags.passphrase_file,
-        shares: flags.shares,
-        out: flags.shares_dir,
-    })
+    Ok(LockOptions { passphrase_file: flags.passphrase_file, shares: flags.shares, out: flags.shares_dir })
 }
 
 async fn select_key_files(

@@ -21,9 +21,7 @@ pub(crate) async fn explain(args: Explain) -> Result<ExitCode, Failure> {
     for (key, value) in args.condition {
         conditions.entry(key).or_default().push(value);
     }
-    let conditions = conditions
-        .into_iter()
-        .map(|(key, values)| (key, OneOrMore::More(values)));
+    let conditions = conditions.into_iter().map(|(key, values)| (key, OneOrMore::More(values)));
     let query = Question {
         principal: args.principal,
         operation: args.operation,
@@ -37,11 +35,7 @@ pub(crate) async fn explain(args: Explain) -> Result<ExitCode, Failure> {
     };
     let explanation = keyrum_control::explain::explain(&running, &region, query).await?;
     output::report(&describe(&explanation), &json!(explanation))?;
-    Ok(if args.check && explanation.allowed != Some(true) {
-        ExitCode::FAILURE
-    } else {
-        ExitCode::SUCCESS
-    })
+    Ok(if args.check && explanation.allowed != Some(true) { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
 /// Returns the Region to check in: `--region`, or else the key ARN's Region, `AWS_REGION`, `AWS_DEFAULT_REGION`, or the
@@ -62,12 +56,7 @@ fn select_region(args: &Explain, running: &RunningCluster) -> Result<Region, Str
     specified
         .or_else(from_environment)
         .or_else(only_region)
-        .ok_or_else(|| {
-            format!(
-                "choose a Region with --region; the running cluster has {}",
-                running.region_names()
-            )
-        })
+        .ok_or_else(|| format!("choose a Region with --region; the running cluster has {}", running.region_names()))
 }
 
 /// Formats an explanation as text.
@@ -77,15 +66,11 @@ fn describe(explanation: &Explanation) -> String {
         Some(false) => "DENIED",
         None => "NOT DECIDED",
     };
-    let mut out = format!(
-        "{verdict}: {} in {} by {}\n",
-        explanation.operation, explanation.region, explanation.principal
-    );
+    let mut out =
+        format!("{verdict}: {} in {} by {}\n", explanation.operation, explanation.region, explanation.principal);
     match (explanation.allowed, &explanation.message) {
         (Some(true), Some(message)) => {
-            out += &format!(
-                "  The request is authorized, but would fail for another reason: {message}\n"
-            );
+            out += &format!("  The request is authorized, but would fail for another reason: {message}\n");
         }
         (None, Some(message)) => {
             out += &format!("  The request would be rejected before authorization: {message}\n");
@@ -102,14 +87,8 @@ fn describe(explanation: &Explanation) -> String {
             out += &format!("  a grant allows it: {name}\n");
         }
         for statement in &decision.statements {
-            let sid = statement
-                .sid
-                .as_str()
-                .map_or_else(String::new, |sid| format!(" {sid:?}"));
-            let location = format!(
-                "statement {} of the {}{sid}",
-                statement.number, statement.policy
-            );
+            let sid = statement.sid.as_str().map_or_else(String::new, |sid| format!(" {sid:?}"));
+            let location = format!("statement {} of the {}{sid}", statement.number, statement.policy);
             let (does, would_do) = match statement.effect.as_str() {
                 "Deny" => ("denies", "deny"),
                 _ => ("allows", "allow"),

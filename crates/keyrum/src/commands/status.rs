@@ -19,20 +19,14 @@ pub(crate) async fn run(selector: &cli::ClusterSelector) -> Result<ExitCode, Fai
     let faults = controller.faults().await.ok();
     let endpoint = selection::endpoint_of(&controller).await?;
     let data = match &controller {
-        Controller::Local(local) => {
-            Some(std::path::absolute(&local.directory)?.display().to_string())
-        }
+        Controller::Local(local) => Some(std::path::absolute(&local.directory)?.display().to_string()),
         Controller::Remote(_) => None,
     };
     let mut text = String::new();
     text.extend(endpoint.iter().map(|url| format!("Endpoint  {url}\n")));
     text.extend(data.iter().map(|data| format!("Data      {data}\n")));
 
-    let mut by_region = Vec::from_iter(
-        report
-            .nodes
-            .chunk_by(|one, other| one.region() == other.region()),
-    );
+    let mut by_region = Vec::from_iter(report.nodes.chunk_by(|one, other| one.region() == other.region()));
     let default_region = report.default_region.as_ref().map(|region| region.as_str());
     by_region.sort_by_key(|nodes| Some(nodes[0].region()) != default_region);
     let mut rows = vec![["REGION", "STATUS", "NODES READY", "LEADER"].map(str::to_owned)];
@@ -60,22 +54,13 @@ pub(crate) async fn run(selector: &cli::ClusterSelector) -> Result<ExitCode, Fai
     } else if faults.is_some() {
         text += "\nFaults: none\n";
     }
-    let json =
-        json!({ "endpoint": endpoint, "data": data, "regions": regions, "faults": summaries });
+    let json = json!({ "endpoint": endpoint, "data": data, "regions": regions, "faults": summaries });
     output::report(&text, &json)?;
-    Ok(if is_available {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    })
+    Ok(if is_available { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Returns the status of the Region of `nodes`, of which `ready_count` are ready.
-fn region_status(
-    nodes: &[NodeReport],
-    ready_count: usize,
-    faults: Option<&FaultReport>,
-) -> &'static str {
+fn region_status(nodes: &[NodeReport], ready_count: usize, faults: Option<&FaultReport>) -> &'static str {
     match ready_count {
         _ if faults.is_some_and(|faults| has_outage(faults, nodes)) => "outage",
         count if count == 0 || !has_quorum(nodes) => "unavailable",
@@ -90,11 +75,7 @@ fn leader_name(nodes: &[NodeReport], ready: &[&NodeReport]) -> Option<String> {
     let term = |node: &NodeReport| node.status.as_ref().map(|status| status.term);
     let highest_term = nodes.iter().filter_map(term).max();
     let leader = ready.iter().copied().find(|node| {
-        term(node) == highest_term
-            && node
-                .status
-                .as_ref()
-                .is_some_and(|status| status.role == Role::Leader)
+        term(node) == highest_term && node.status.as_ref().is_some_and(|status| status.role == Role::Leader)
     });
     leader.map(|node| node.node.to_string())
 }
@@ -114,21 +95,14 @@ fn problem_line(node: &NodeReport) -> Option<String> {
 /// Returns whether a quorum of a Region's voters responds. The survivors of a quorum loss stay ready for some seconds.
 fn has_quorum(nodes: &[NodeReport]) -> bool {
     let statuses = || nodes.iter().filter_map(|node| node.status.as_ref());
-    statuses()
-        .max_by_key(|status| status.applied)
-        .is_some_and(|newest| {
-            let responds =
-                |id| statuses().any(|status| status.node == id && status.can_acknowledge());
-            newest.voter_sets().is_quorum(responds)
-        })
+    statuses().max_by_key(|status| status.applied).is_some_and(|newest| {
+        let responds = |id| statuses().any(|status| status.node == id && status.can_acknowledge());
+        newest.voter_sets().is_quorum(responds)
+    })
 }
 
 /// Returns whether the Region of `nodes` has an outage, in which its nodes are ready but receive no requests.
 fn has_outage(report: &FaultReport, nodes: &[NodeReport]) -> bool {
     let mut outages = report.faults.iter().filter(|fault| fault.fault == "outage");
-    outages.any(|fault| {
-        nodes
-            .iter()
-            .any(|node| node.node.to_string() == fault.holder)
-    })
+    outages.any(|fault| nodes.iter().any(|node| node.node.to_string() == fault.holder))
 }

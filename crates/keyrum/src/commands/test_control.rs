@@ -24,11 +24,7 @@ pub(crate) async fn run(command: cli::Test) -> Result<ExitCode, Failure> {
             let step = controller(&cluster).await?.step().await?;
             (describe_step(&step), json!(step))
         }
-        cli::Test::Calls(cli::ListCalls {
-            operation,
-            region,
-            cluster,
-        }) => {
+        cli::Test::Calls(cli::ListCalls { operation, region, cluster }) => {
             let filter = CallFilter { operation, region };
             let calls = controller(&cluster).await?.calls(filter).await?;
             if let Some(warning) = &calls.warning {
@@ -79,8 +75,7 @@ fn table(list: &CallList) -> String {
     if list.calls.is_empty() && list.dropped == 0 {
         return "no calls\n".to_owned();
     }
-    let mut rows =
-        vec![["CALL", "REGION", "OPERATION", "KEY", "RESULT", "DECISION"].map(str::to_owned)];
+    let mut rows = vec![["CALL", "REGION", "OPERATION", "KEY", "RESULT", "DECISION"].map(str::to_owned)];
     for call in &list.calls {
         let result = match (&call.error, call.status) {
             (Some(error), _) => error,
@@ -88,24 +83,14 @@ fn table(list: &CallList) -> String {
             (None, None) => "no response",
         };
         let injected = call.fault.map(|number| format!(" (fault {number})"));
-        let role = call
-            .undeclared_role
-            .as_deref()
-            .and_then(|arn| arn.rsplit(':').next());
+        let role = call.undeclared_role.as_deref().and_then(|arn| arn.rsplit(':').next());
         let role = role.map(|role| format!(" (undeclared {})", escape_for_terminal(role)));
         rows.push([
             call.number.to_string(),
-            call.region
-                .as_ref()
-                .map_or("-", |region| region.as_str())
-                .to_owned(),
+            call.region.as_ref().map_or("-", |region| region.as_str()).to_owned(),
             call.operation.to_string(),
             escape_for_terminal(call.key.as_deref().unwrap_or("-")).to_string(),
-            format!(
-                "{result}{}{}",
-                injected.unwrap_or_default(),
-                role.unwrap_or_default()
-            ),
+            format!("{result}{}{}", injected.unwrap_or_default(), role.unwrap_or_default()),
             summary(call).first().map_or("-", String::as_str).to_owned(),
         ]);
     }
@@ -123,7 +108,5 @@ fn table(list: &CallList) -> String {
 }
 
 fn summary(call: &LoggedCall) -> &[String] {
-    call.decision
-        .as_ref()
-        .map_or(&[], |decision| &decision.summary)
+    call.decision.as_ref().map_or(&[], |decision| &decision.summary)
 }

@@ -19,8 +19,7 @@ use crate::serve::listen;
 pub(crate) fn mock_key_stores_error(data: &Path, error: &io::Error) -> Failure {
     let dir = data.join("key-stores");
     let dir = dir.display();
-    format!("cannot start the mock key stores in {dir}: {error}; make that directory writable for this user")
-        .into()
+    format!("cannot start the mock key stores in {dir}: {error}; make that directory writable for this user").into()
 }
 
 /// Runs the mock proxy, or one of its subcommands.
@@ -57,11 +56,7 @@ async fn serve(args: XksRun) -> Result<ExitCode, Failure> {
         format!("cannot listen on {addr} ({error}); choose another port with --port (0 picks a free port)")
     })?;
     let keys = mock.keys().map_err(with_path)?;
-    output::print(&startup_banner(
-        &args,
-        listen::connectable_addr(listening.addr()),
-        &keys,
-    ))?;
+    output::print(&startup_banner(&args, listen::connectable_addr(listening.addr()), &keys))?;
     signals.next().await;
     Ok(ExitCode::from(INTERRUPTED))
 }
@@ -133,10 +128,7 @@ fn set_faults(args: &XksFault) -> Result<ExitCode, Failure> {
 fn rotate(args: &XksRotate) -> Result<ExitCode, Failure> {
     let keep_previous_material = !args.lose_former;
     open_existing(&args.data)?.rotate_key(&args.key, keep_previous_material)?;
-    output::print(&format!(
-        "rotated the material of the external key {}\n",
-        args.key
-    ))?;
+    output::print(&format!("rotated the material of the external key {}\n", args.key))?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -44,11 +44,7 @@ const MULTI_HOST_ERROR: &str = "nothing was started: the topology file places no
 pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
     let mut signals = Signals::catch()?;
     let world = World::real();
-    let Plan {
-        topology,
-        text,
-        contents,
-    } = load_plan(&args)?;
+    let Plan { topology, text, contents } = load_plan(&args)?;
     // Validate these settings once here. Otherwise every node would read their files and fail separately.
     let _ = attestation_roots(topology.attestation_root.as_deref())?;
     let _ = topology.key_stores.load_backends()?;
@@ -81,8 +77,7 @@ pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
     let cluster_id = data_dir.record().cluster_id.clone();
     let supervisor = Supervisor::new(&world, data_dir, host.clone(), settings);
     let has_console = console_access.is_some();
-    let server =
-        open_endpoint(&args, &world, &topology, &host, &supervisor, console_access).await?;
+    let server = open_endpoint(&args, &world, &topology, &host, &supervisor, console_access).await?;
     let exposure = Exposure {
         credentials: topology.credentials,
         control: false,
@@ -93,15 +88,7 @@ pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
         supervisor.data_dir().discard();
         format!("{error}; choose another data directory with --data")
     })?;
-    run_until_stopped(
-        &supervisor,
-        server,
-        &socket,
-        &topology,
-        has_console,
-        &mut signals,
-    )
-    .await
+    run_until_stopped(&supervisor, server, &socket, &topology, has_console, &mut signals).await
 }
 
 /// Loads the topology and the deployment, and checks that this command can run them.
@@ -112,7 +99,8 @@ fn load_plan(args: &cli::Up) -> Result<Plan, Failure> {
     topology.bind = args.bind.unwrap_or(topology.bind);
     if args.power_loss.is_some() && !topology.test_clock {
         return Err("--power-loss discards writes, so it requires a test cluster (`test_clock = true` in the \
-                    topology file)".into());
+                    topology file)"
+            .into());
     }
     // The simulated hosts of the lab (--host) are an exception: they share one machine and one data directory.
     if topology.is_multi_host() && args.host.is_empty() {
@@ -122,12 +110,7 @@ fn load_plan(args: &cli::Up) -> Result<Plan, Failure> {
 }
 
 /// Claims the data directory, and prepares it for the nodes.
-fn prepare_data_dir(
-    args: &cli::Up,
-    world: &World,
-    topology: &Topology,
-    text: &str,
-) -> Result<DataDir, Failure> {
+fn prepare_data_dir(args: &cli::Up, world: &World, topology: &Topology, text: &str) -> Result<DataDir, Failure> {
     let data = selection::data_dir_to_start(args.data.as_deref(), topology);
     topology_copy::check(&data, args, topology, text)?;
     let ready_file = args.ready_file.as_deref();
@@ -138,8 +121,7 @@ fn prepare_data_dir(
     check_data(&data_dir, require_all_nodes)?;
     if topology.test_clock {
         let root = data_dir.root();
-        MockKeyStores::prepare_files(world, root)
-            .map_err(|error| mock_key_stores_error(root, &error))?;
+        MockKeyStores::prepare_files(world, root).map_err(|error| mock_key_stores_error(root, &error))?;
     }
     Ok(data_dir)
 }
@@ -154,10 +136,7 @@ async fn open_endpoint(
     console_access: Option<Access>,
 ) -> Result<Server, Failure> {
     let directory = supervisor.data_dir().root().to_owned();
-    let cluster = LocalCluster {
-        directory,
-        supervisor: Some(supervisor.clone()),
-    };
+    let cluster = LocalCluster { directory, supervisor: Some(supervisor.clone()) };
     let control = ControlServer::for_topology(cluster.clone(), topology);
     let console = console_access.map(|mut console_access| {
         console_access.control_api = control.is_enabled();
@@ -166,12 +145,11 @@ async fn open_endpoint(
     let config = args.config.as_deref().unwrap_or(Path::new(""));
     let server = host.proxy.listen(world, topology, config, console, control);
     // If the start fails before any node has run, `discard` removes the files of a newly created data directory.
-    let server = server
-        .await
-        .inspect_err(|_| supervisor.data_dir().discard());
+    let server = server.await.inspect_err(|_| supervisor.data_dir().discard());
     server.map_err(|error| match error {
         ProxyEndpointError::CannotListen { addr, cause, .. } if args.config.is_none() || args.port.is_some() => {
-            format!("cannot listen on {addr} ({cause}); choose another --port (0 picks a free port) or --bind address").into()
+            format!("cannot listen on {addr} ({cause}); choose another --port (0 picks a free port) or --bind address")
+                .into()
         }
         other => other.into(),
     })
@@ -198,13 +176,7 @@ async fn run_until_stopped(
         supervisor.start(listeners).await?;
         let addresses = supervisor.publish_ready_file()?;
         let is_ephemeral = false;
-        banner::print(
-            &addresses,
-            &supervisor.data_dir(),
-            &[addr],
-            is_ephemeral,
-            has_console,
-        );
+        banner::print(&addresses, &supervisor.data_dir(), &[addr], is_ephemeral, has_console);
         output::print_best_effort(READY);
         std::future::pending().await
     };
@@ -224,9 +196,6 @@ async fn run_until_stopped(
     if !stopped_gracefully {
         return Ok(ExitCode::from(INTERRUPTED));
     }
-    output::print_best_effort(&format!(
-        "keyrum: stopped; the data is in {}\n",
-        supervisor.data_dir().root().display()
-    ));
+    output::print_best_effort(&format!("keyrum: stopped; the data is in {}\n", supervisor.data_dir().root().display()));
     Ok(ExitCode::SUCCESS)
 }

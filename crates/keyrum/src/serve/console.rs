@@ -28,16 +28,11 @@ pub(crate) fn access(
         Credentials::Any => None,
         Credentials::Declared => {
             let file = std::path::absolute(data_dir.admin_token_file(node))?;
-            let token = std::fs::read_to_string(&file)
-                .map_err(|error| format!("{}: {error}", file.display()))?;
+            let token = std::fs::read_to_string(&file).map_err(|error| format!("{}: {error}", file.display()))?;
             Some((file.display().to_string(), token))
         }
     };
-    Ok(Some(Access {
-        shared: flags.share_console,
-        operator: admin_token,
-        ..Access::default()
-    }))
+    Ok(Some(Access { shared: flags.share_console, operator: admin_token, ..Access::default() }))
 }
 
 /// Creates the console of a cluster.

@@ -22,12 +22,14 @@ pub(super) fn claim_data_dir(
     let data_dir = DataDir::claim(data, topology, unlisted, &*world.entropy);
     // A new cluster's files did not exist when the command line was checked.
     if let Ok(data_dir) = &data_dir
-        && let Some(file) =
-            ready_file.filter(|file| input_kind::is_cluster_data(file) || is_topology_copy(file))
+        && let Some(file) = ready_file.filter(|file| input_kind::is_cluster_data(file) || is_topology_copy(file))
     {
         data_dir.discard();
         let file = file.display();
-        return Err(format!("--ready-file {file}: this would overwrite part of the cluster's data; specify another file").into());
+        return Err(format!(
+            "--ready-file {file}: this would overwrite part of the cluster's data; specify another file"
+        )
+        .into());
     }
     // Remove the ready file of an earlier run, unless another process is running the cluster and still owns that file.
     if !matches!(data_dir, Err(DataError::InUse { .. })) {
@@ -47,8 +49,7 @@ fn is_topology_copy(file: &Path) -> bool {
 /// Warns that `keyrum dev` lifts the restrictions of the topology with which this data directory last ran.
 pub(super) fn warn_if_guarded(data: &Path) {
     let copy = data.join(TOPOLOGY);
-    let is_open =
-        |topology: Topology| topology.credentials == Credentials::Any && topology.test_clock;
+    let is_open = |topology: Topology| topology.credentials == Credentials::Any && topology.test_clock;
     if copy.exists() && !Topology::load(&copy).is_ok_and(is_open) {
         let (data, copy) = (data.display(), copy.display());
         output::print_stderr(&format!(

@@ -34,9 +34,7 @@ use keyrum_emulator::init_scripts::InitScripts;
 use keyrum_endpoint::api_faults::ApiFaults;
 use keyrum_endpoint::forward::{Upstream, localstack_enforces_iam};
 use keyrum_endpoint::{Endpoint, LocalKmsPort, RequestScope};
-use keyrum_node::assembly::{
-    NodeError, api_options, api_tls, attestation_roots, check_data, endpoint_settings,
-};
+use keyrum_node::assembly::{NodeError, api_options, api_tls, attestation_roots, check_data, endpoint_settings};
 use keyrum_node::data::{DataDir, UnlistedRegions};
 use keyrum_node::deployment::Deployment;
 use keyrum_node::key_stores::MockKeyStores;
@@ -75,9 +73,7 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
         layout.contents.summary = SummaryOutput::Stderr;
     }
     let temp_dir = create_temp_dir(&args)?;
-    let data = temp_dir
-        .as_ref()
-        .map_or(args.data(), |dir| dir.path().to_owned());
+    let data = temp_dir.as_ref().map_or(args.data(), |dir| dir.path().to_owned());
     let (dir, unlock) = prepare_data_dir(&args, &world, &data, &mut topology, &mut signals).await?;
     let (root, cluster_id) = (dir.root().to_owned(), dir.record().cluster_id.clone());
 
@@ -141,28 +137,17 @@ pub(crate) async fn with_private_cluster<T>(
     // `work` examines the result of the deployment, not its progress.
     topology.hold_transient = std::time::Duration::ZERO;
     let temp_dir = create_temp_dir(&args)?.expect("the cluster is ephemeral");
-    let (dir, unlock) =
-        prepare_data_dir(&args, &world, temp_dir.path(), &mut topology, &mut signals).await?;
+    let (dir, unlock) = prepare_data_dir(&args, &world, temp_dir.path(), &mut topology, &mut signals).await?;
     let (directory, contents) = (dir.root().to_owned(), Arc::new(layout.contents));
     let assembly = Assembly::new(&args, &world, &topology, unlock);
     let supervisor = assembly.supervisor(dir, contents.clone(), &layout.policy);
     let session = async {
-        let listeners = Listeners {
-            endpoint: "http://127.0.0.1:0".to_owned(),
-            scheme: topology.scheme(),
-            socket: None,
-        };
+        let listeners =
+            Listeners { endpoint: "http://127.0.0.1:0".to_owned(), scheme: topology.scheme(), socket: None };
         supervisor.start(listeners).await?;
         wait_for_deliveries(&assembly.host.local_services()).await;
         let supervisor = Some(supervisor.clone() as _);
-        Ok(work(
-            LocalCluster {
-                directory,
-                supervisor,
-            },
-            &contents,
-        )
-        .await)
+        Ok(work(LocalCluster { directory, supervisor }, &contents).await)
     };
     let outcome = tokio::select! {
         outcome = session => outcome,
@@ -176,8 +161,7 @@ pub(crate) async fn with_private_cluster<T>(
 fn check_stdin_flags(args: &cli::Dev) -> Result<(), Failure> {
     if args.until_stdin_closes && args.unlock_args.reads_standard_input() {
         return Err(
-            "`--until-stdin-closes` and `--unlock -` both need standard input; pass a file to --unlock instead"
-                .into(),
+            "`--until-stdin-closes` and `--unlock -` both need standard input; pass a file to --unlock instead".into(),
         );
     }
     Ok(())
@@ -190,10 +174,7 @@ fn build_topology(args: &cli::Dev, layout: &Layout) -> Result<(Topology, Option<
     let mut topology = Topology::for_dev(&layout.regions, port, args.bind, layout.account)?;
     topology.emulate(&args.deployment);
     topology.enforce_iam |= localstack_enforces_iam();
-    topology.set_timing(keyrum_consensus::Timing::new(
-        args.heartbeat,
-        args.election_timeout,
-    )?);
+    topology.set_timing(keyrum_consensus::Timing::new(args.heartbeat, args.election_timeout)?);
     topology.allow_origins = args.allow_origin.clone();
     topology.set_weakest_reads(args.weakest_reads)?;
     topology.key_stores = args.key_stores.to_settings();
@@ -244,8 +225,7 @@ async fn prepare_data_dir(
     let unlock_file = args.unlock_args.unlock.as_deref();
     let unlock = unlock::obtain_keys(world, &dir, unlock_file, signals).await?;
     let root = dir.root();
-    MockKeyStores::prepare_files(world, root)
-        .map_err(|error| mock_key_stores_error(root, &error))?;
+    MockKeyStores::prepare_files(world, root).map_err(|error| mock_key_stores_error(root, &error))?;
     let started = MockKeyStores::start(world, root).await;
     topology.key_stores.mocks = started.map_err(|error| mock_key_stores_error(root, &error))?;
     let require_all_nodes = true;
@@ -265,11 +245,7 @@ fn bind_control_socket(root: &Path, cluster_id: &str) -> Option<ControlSocket> {
 }
 
 /// Removes the temporary directory of a stopped cluster, if it has one, and reports what happened to the data.
-fn finish_with_data(
-    args: &cli::Dev,
-    temp_dir: Option<TempDir>,
-    data: &Path,
-) -> Result<(), Failure> {
+fn finish_with_data(args: &cli::Dev, temp_dir: Option<TempDir>, data: &Path) -> Result<(), Failure> {
     let data_note = match temp_dir {
         None => format!("the data is in {}", std::path::absolute(data)?.display()),
         Some(dir) => {
@@ -288,11 +264,7 @@ fn finish_with_data(
 
 /// Prints to standard output, or to standard error if the user's command owns standard output.
 fn print_status(runs_command: bool, text: &str) {
-    if runs_command {
-        output::print_stderr(text.trim_end())
-    } else {
-        output::print_best_effort(text)
-    }
+    if runs_command { output::print_stderr(text.trim_end()) } else { output::print_best_effort(text) }
 }
 
 /// The settings and parts from which both the supervisor and the endpoint are built.
@@ -316,12 +288,7 @@ impl<'a> Assembly<'a> {
     }
 
     /// Creates the supervisor, which provisions `contents` once the nodes run.
-    fn supervisor(
-        &self,
-        dir: DataDir,
-        contents: Arc<InitialContents>,
-        policy: &FirstUsePolicy,
-    ) -> Arc<Supervisor> {
+    fn supervisor(&self, dir: DataDir, contents: Arc<InitialContents>, policy: &FirstUsePolicy) -> Arc<Supervisor> {
         let runs_command = !self.args.command.is_empty();
         let settings = SupervisorSettings {
             ready_file: self.args.ready_file.clone(),
@@ -335,23 +302,17 @@ impl<'a> Assembly<'a> {
     }
 
     /// Creates the hooks through which the endpoint runs init scripts, resets the cluster and forwards requests.
-    fn hooks(
-        &self,
-        supervisor: &Arc<Supervisor>,
-        scripts: InitScripts,
-        has_data: bool,
-    ) -> Arc<DevHooks> {
+    fn hooks(&self, supervisor: &Arc<Supervisor>, scripts: InitScripts, has_data: bool) -> Arc<DevHooks> {
         let (args, world, topology) = (self.args, self.world, self.topology);
         Arc::new(DevHooks {
             supervisor: supervisor.clone(),
             host: self.host.clone(),
             scripts,
             scripts_target: OnceLock::new(),
-            upstream: args.forward.clone().map(|url| {
-                Arc::new(
-                    Upstream::new(url, world.network.clone()).enforcing_iam(topology.enforce_iam),
-                )
-            }),
+            upstream: args
+                .forward
+                .clone()
+                .map(|url| Arc::new(Upstream::new(url, world.network.clone()).enforcing_iam(topology.enforce_iam))),
             is_disposable: args.is_ephemeral() || args.disposable,
             had_data: has_data.into(),
             runs_command: !args.command.is_empty(),
@@ -363,10 +324,7 @@ impl<'a> Assembly<'a> {
     fn endpoint(&self, hooks: &Arc<DevHooks>, first_use: &Arc<FirstUseGate>) -> Arc<Endpoint> {
         let (args, world, topology) = (self.args, self.world, self.topology);
         let directory = hooks.supervisor.data_dir().root().to_owned();
-        let cluster = LocalCluster {
-            directory,
-            supervisor: Some(hooks.supervisor.clone()),
-        };
+        let cluster = LocalCluster { directory, supervisor: Some(hooks.supervisor.clone()) };
         let console = (!args.console.no_console).then(|| {
             let policy = first_use.policy().clone();
             let access = Access {
@@ -386,11 +344,7 @@ impl<'a> Assembly<'a> {
             .with_control(ControlServer::open(cluster))
             .with_console(console);
         // Each node enforces request quotas separately, so send all of a Region's requests to its leader.
-        Arc::new(if topology.request_quotas {
-            endpoint.with_leader_only_routing()
-        } else {
-            endpoint
-        })
+        Arc::new(if topology.request_quotas { endpoint.with_leader_only_routing() } else { endpoint })
     }
 
     /// Opens the endpoint's ports, and warns if they expose the cluster. Also returns the address of the local-kms
@@ -411,25 +365,18 @@ impl<'a> Assembly<'a> {
         options.forwarder = hooks.upstream.clone().map(|upstream| upstream as _);
         let ports = args.ports();
         let addrs = ports.iter().map(|&port| SocketAddr::new(args.bind, port));
-        let mut api_listeners =
-            match EndpointListeners::open(world, addrs, endpoint, &options).await {
-                Ok(api_listeners) => api_listeners,
-                Err(error) => {
-                    hooks.supervisor.data_dir().discard();
-                    return Err(error.into());
-                }
-            };
+        let mut api_listeners = match EndpointListeners::open(world, addrs, endpoint, &options).await {
+            Ok(api_listeners) => api_listeners,
+            Err(error) => {
+                hooks.supervisor.data_dir().discard();
+                return Err(error.into());
+            }
+        };
         let mut local_kms_addr = None;
         if let Some((port, scope)) = local_kms {
-            let handler = LocalKmsPort {
-                endpoint: endpoint.clone(),
-                gate: first_use.clone(),
-                scope,
-            };
+            let handler = LocalKmsPort { endpoint: endpoint.clone(), gate: first_use.clone(), scope };
             let addr = SocketAddr::new(args.bind, port);
-            local_kms_addr = api_listeners
-                .add_local_kms(world, addr, handler, options)
-                .await;
+            local_kms_addr = api_listeners.add_local_kms(world, addr, handler, options).await;
         }
 
         let exposure = Exposure {
@@ -458,18 +405,11 @@ impl Session<'_> {
     /// Starts the cluster, and waits for an interrupt or for the command to exit.
     async fn run(&self, listeners: Listeners, signals: &mut Signals) -> Result<ExitCode, Failure> {
         let mut stdin_closed = pin!(async {
-            if self.args.until_stdin_closes {
-                wait_for_stdin_close().await
-            } else {
-                std::future::pending().await
-            }
+            if self.args.until_stdin_closes { wait_for_stdin_close().await } else { std::future::pending().await }
         });
         // If the command never runs, do not report success.
-        let interrupted = Ok(if self.args.command.is_empty() {
-            ExitCode::SUCCESS
-        } else {
-            ExitCode::from(INTERRUPTED)
-        });
+        let interrupted =
+            Ok(if self.args.command.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(INTERRUPTED) });
         let addresses = {
             let has_signal = AtomicBool::new(false);
             let mut interrupt = pin!(self.supervisor.wait_for_interrupt(async || {
@@ -495,20 +435,14 @@ impl Session<'_> {
         let client_env = ClientEnvironment {
             session,
             endpoint: addresses.endpoint,
-            regions: addresses
-                .regions
-                .into_iter()
-                .map(|(name, _)| name)
-                .collect(),
+            regions: addresses.regions.into_iter().map(|(name, _)| name).collect(),
             data: Some(self.supervisor.data_dir().root().to_owned()),
         }
         .with_first_use(|name| self.first_use.policy().admit(name).ok());
         let command = async {
             match &self.args.command[..] {
                 [] => {
-                    self.supervisor
-                        .wait_for_interrupt(async || signals.next().await)
-                        .await;
+                    self.supervisor.wait_for_interrupt(async || signals.next().await).await;
                     Ok(ExitCode::SUCCESS)
                 }
                 command => command::run(command, &client_env, signals).await,
@@ -529,13 +463,7 @@ impl Session<'_> {
         let addresses = self.supervisor.publish_ready_file()?;
         if self.args.command.is_empty() {
             let data_dir = self.supervisor.data_dir();
-            banner::print(
-                &addresses,
-                &data_dir,
-                &self.addrs,
-                self.args.is_ephemeral(),
-                !self.args.console.no_console,
-            );
+            banner::print(&addresses, &data_dir, &self.addrs, self.args.is_ephemeral(), !self.args.console.no_console);
             if let Some(addr) = self.local_kms_addr {
                 // Applications that start local-kms wait for this line.
                 output::print_best_effort(&format!("Local KMS started on {addr}\n"));

@@ -32,28 +32,18 @@ pub(crate) async fn run(args: cli::Endpoint) -> Result<ExitCode, Failure> {
     let mut topology = Topology::load(&args.config)?;
     topology.bind = args.bind.unwrap_or(topology.bind);
     topology.port = args.port.unwrap_or(topology.port);
-    let data_dir = DataDir::read(&selection::data_dir_to_start(
-        args.data.as_deref(),
-        &topology,
-    ))?;
+    let data_dir = DataDir::read(&selection::data_dir_to_start(args.data.as_deref(), &topology))?;
     // Check the operator credentials at startup, instead of failing on every request.
     discovery::load_operator(&data_dir)?;
     let proxy = ProxyEndpoint::new(&world, &topology, &data_dir);
-    let control =
-        ControlServer::for_topology(LocalCluster::at(data_dir.root().to_owned()), &topology);
+    let control = ControlServer::for_topology(LocalCluster::at(data_dir.root().to_owned()), &topology);
     let console = None;
-    let server = proxy
-        .listen(&world, &topology, &args.config, console, control)
-        .await;
+    let server = proxy.listen(&world, &topology, &args.config, console, control).await;
     let server = server.map_err(|error| match error {
         ProxyEndpointError::CannotListen { addr, cause, .. } => ListenError { addr, cause }.into(),
         other => Failure::from(other),
     })?;
-    let exposure = Exposure {
-        credentials: topology.credentials,
-        control: false,
-        console: false,
-    };
+    let exposure = Exposure { credentials: topology.credentials, control: false, console: false };
     exposure.warn(&[server.local_addr()]);
     output::print_best_effort(&format!(
         "keyrum: the endpoint accepts requests at {}://{} for {}; Ctrl-C stops it\n",

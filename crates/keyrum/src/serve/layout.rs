@@ -49,15 +49,11 @@ impl Layout {
     /// warnings.
     pub(super) fn for_dev(args: &cli::Dev) -> Result<Self, Failure> {
         // Ignore a local-kms port that is already one of the endpoint's ports.
-        let local_kms_port = args.local_kms_port.filter(|local_kms_port| {
-            *local_kms_port == 0 || !args.ports().contains(local_kms_port)
-        });
-        let settings = local_kms_env::Settings {
-            default_region: args.default_region.clone(),
-            ..flag_settings(&args.deployment)
-        };
+        let local_kms_port =
+            args.local_kms_port.filter(|local_kms_port| *local_kms_port == 0 || !args.ports().contains(local_kms_port));
         let settings =
-            settings.with_variables(local_kms_port.is_some(), &|name| std::env::var(name).ok());
+            local_kms_env::Settings { default_region: args.default_region.clone(), ..flag_settings(&args.deployment) };
+        let settings = settings.with_variables(local_kms_port.is_some(), &|name| std::env::var(name).ok());
         for warning in &settings.warnings {
             output::print_stderr(&format!("keyrum: warning: {warning}"));
         }
@@ -77,26 +73,16 @@ impl Layout {
         Self::resolve(flags, &flag_settings(flags.deployment))
     }
 
-    fn resolve(
-        args: &LayoutFlags<'_>,
-        settings: &local_kms_env::Settings,
-    ) -> Result<Self, Failure> {
+    fn resolve(args: &LayoutFlags<'_>, settings: &local_kms_env::Settings) -> Result<Self, Failure> {
         let data_dir = args.data.as_ref().and_then(|data| DataDir::read(data).ok());
-        let recorded = data_dir
-            .as_ref()
-            .map_or(&[][..], |data_dir| &data_dir.record().regions);
+        let recorded = data_dir.as_ref().map_or(&[][..], |data_dir| &data_dir.record().regions);
         let mut region_names = initial_regions(settings, recorded);
         // Without --nodes, a new Region gets as many nodes as the first Region was bootstrapped with.
-        let first_region_nodes = recorded
-            .first()
-            .map(|first| first.initial_members.len() as u64);
+        let first_region_nodes = recorded.first().map(|first| first.initial_members.len() as u64);
         let policy = FirstUsePolicy {
             is_enabled: settings.regions.is_empty(),
             data: args.data.clone(),
-            configured_region: settings
-                .port_scope
-                .as_ref()
-                .map(|scope| scope.region.clone()),
+            configured_region: settings.port_scope.as_ref().map(|scope| scope.region.clone()),
             nodes: args.nodes.or(first_region_nodes).unwrap_or(DEFAULT_NODES),
         };
         let account = settings.account.unwrap_or_else(default_account);
@@ -112,19 +98,14 @@ impl Layout {
             ..args.deployment.clone()
         };
         if deployment.seed_files.is_empty() {
-            deployment
-                .seed_files
-                .extend(settings.seed.clone().map(SeedSource::from));
+            deployment.seed_files.extend(settings.seed.clone().map(SeedSource::from));
         }
         let seed_region = settings.seed_region.as_ref().unwrap_or(&region_names[0]);
         let contents = InitialContents::read(&deployment, seed_region, &policy, args.seed_options)?;
         add_missing(&mut region_names, contents.regions().cloned());
         // Without --nodes, an existing Region keeps the nodes that it was bootstrapped with.
         let with_nodes = |name: Region| {
-            let nodes = match (
-                args.nodes,
-                recorded.iter().find(|recorded| recorded.name == name),
-            ) {
+            let nodes = match (args.nodes, recorded.iter().find(|recorded| recorded.name == name)) {
                 (None, Some(recorded)) => recorded.initial_members.clone(),
                 _ => (1..=policy.nodes).collect(),
             };
@@ -146,10 +127,7 @@ fn flag_settings(deployment: &Deployment) -> local_kms_env::Settings {
     local_kms_env::Settings {
         regions: deployment.regions.clone(),
         account: deployment.account,
-        seed: deployment
-            .seed_files
-            .first()
-            .map(|source| source.path.clone()),
+        seed: deployment.seed_files.first().map(|source| source.path.clone()),
         ..local_kms_env::Settings::default()
     }
 }
@@ -162,13 +140,8 @@ fn initial_regions(settings: &local_kms_env::Settings, recorded: &[RegionRecord]
         region_names.extend(recorded.iter().map(|region| region.name.clone()));
     }
     if region_names.is_empty() {
-        let defaults = DEFAULT_REGIONS
-            .into_iter()
-            .filter_map(Region::from_aws_name);
-        add_missing(
-            &mut region_names,
-            settings.default_region.clone().into_iter().chain(defaults),
-        );
+        let defaults = DEFAULT_REGIONS.into_iter().filter_map(Region::from_aws_name);
+        add_missing(&mut region_names, settings.default_region.clone().into_iter().chain(defaults));
     }
     region_names
 }

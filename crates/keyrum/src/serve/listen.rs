@@ -92,10 +92,7 @@ impl EndpointListeners {
         handler: LocalKmsPort,
         options: Options,
     ) -> Option<SocketAddr> {
-        let options = Options {
-            forwarder: None,
-            ..options
-        };
+        let options = Options { forwarder: None, ..options };
         let server = Server::start(world, &addr.to_string(), handler, options).await;
         let server = server.inspect_err(|cause| {
             output::print_stderr(&format!(
@@ -130,15 +127,8 @@ mod tests {
     /// Catches a wildcard address that is printed for clients, although some systems cannot connect to 0.0.0.0.
     #[test]
     fn wildcard_addresses_are_advertised_as_loopback() {
-        for (bound, advertised) in [
-            ("0.0.0.0:1", "127.0.0.1:1"),
-            ("[::]:1", "[::1]:1"),
-            ("10.0.0.1:1", "10.0.0.1:1"),
-        ] {
-            assert_eq!(
-                connectable_addr(bound.parse().unwrap()).to_string(),
-                advertised
-            );
+        for (bound, advertised) in [("0.0.0.0:1", "127.0.0.1:1"), ("[::]:1", "[::1]:1"), ("10.0.0.1:1", "10.0.0.1:1")] {
+            assert_eq!(connectable_addr(bound.parse().unwrap()).to_string(), advertised);
         }
     }
 }

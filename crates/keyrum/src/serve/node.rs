@@ -47,10 +47,7 @@ pub(crate) async fn run(args: cli::Node, tasks: Tasks) -> Result<ExitCode, Failu
     let is_multi_host = data_dir.record().is_multi_host();
     // Exchange the list of nodes with the other hosts in the background.
     if is_multi_host {
-        keyrum_runtime::spawn(gossip::run_periodically(
-            world.clone(),
-            data_dir.root().to_owned(),
-        ));
+        keyrum_runtime::spawn(gossip::run_periodically(world.clone(), data_dir.root().to_owned()));
     }
     let declare_identities = setup.declare_identities(args.supervised);
     if !args.supervised {
@@ -67,11 +64,10 @@ pub(crate) async fn run(args: cli::Node, tasks: Tasks) -> Result<ExitCode, Failu
             () = wait_for_stdin_close(), if args.supervised => {}
         }
     };
-    let (node, stop_reason) =
-        match run_until_shutdown(shutdown, node, world, data_dir, topology, unlock).await? {
-            Some(ended) => ended,
-            None => return Ok(ExitCode::SUCCESS),
-        };
+    let (node, stop_reason) = match run_until_shutdown(shutdown, node, world, data_dir, topology, unlock).await? {
+        Some(ended) => ended,
+        None => return Ok(ExitCode::SUCCESS),
+    };
     tokio::select! {
         () = node.stop() => {}
         // A second signal exits immediately, except under a supervisor. The supervisor both closes standard input and
@@ -96,21 +92,13 @@ struct NodeSetup {
 
 impl NodeSetup {
     /// Reads the topology and the data directory, and obtains the keys that unlock the domain key.
-    async fn prepare(
-        args: &cli::Node,
-        tasks: Tasks,
-        signals: &mut Signals,
-    ) -> Result<Self, Failure> {
+    async fn prepare(args: &cli::Node, tasks: Tasks, signals: &mut Signals) -> Result<Self, Failure> {
         if args.supervised {
             resume_on_parent_death();
         }
         let mut world = World::real();
         world.tasks = tasks;
-        let supervisor_keys = if args.supervised {
-            Some(unlock::read_supervisor_keys()?)
-        } else {
-            None
-        };
+        let supervisor_keys = if args.supervised { Some(unlock::read_supervisor_keys()?) } else { None };
         let mut topology = Topology::load(&args.config)?;
         let (data_dir, name) = find_node(args, &topology)?;
         let own_address = data_dir.node(&name).map(|record| record.address);
@@ -145,21 +133,13 @@ impl NodeSetup {
                 .await
                 .map_err(|error| mock_key_stores_error(data_dir.root(), &error))?;
         }
-        let record = data_dir
-            .node(&name)
-            .ok_or("this node was removed from the cluster; add a node with a new ID instead")?;
+        let record =
+            data_dir.node(&name).ok_or("this node was removed from the cluster; add a node with a new ID instead")?;
         // Under a supervisor, the endpoint in front of the nodes serves the console.
         if !args.supervised {
             topology.console = create_console(args, &world, &topology, &data_dir, &name, &record)?;
         }
-        Ok(Self {
-            record,
-            unlock,
-            data_dir,
-            name,
-            topology,
-            world,
-        })
+        Ok(Self { record, unlock, data_dir, name, topology, world })
     }
 
     /// Returns a future that declares the topology's identities if this node is responsible for them, and that never
@@ -168,17 +148,11 @@ impl NodeSetup {
         // Only the first Region, the home Region, accepts changes to identities. A standalone node of that Region
         // declares the topology's identities through its own admin API.
         let home = self.data_dir.record().regions.first();
-        let declares_identities =
-            !is_supervised && home.is_some_and(|home| home.name == self.name.region);
+        let declares_identities = !is_supervised && home.is_some_and(|home| home.name == self.name.region);
         let standalone = RunningCluster::standalone(&self.data_dir).ok();
-        let admin_client =
-            standalone.and_then(|standalone| standalone.admin(&self.world, &self.name));
+        let admin_client = standalone.and_then(|standalone| standalone.admin(&self.world, &self.name));
         async move {
-            let file = self
-                .topology
-                .identities
-                .clone()
-                .filter(|_| declares_identities);
+            let file = self.topology.identities.clone().filter(|_| declares_identities);
             if let Some((admin_client, file)) = admin_client.zip(file) {
                 declare_initial_identities(admin_client, file).await;
             }
@@ -199,9 +173,7 @@ impl NodeSetup {
             (Some(_), false) => {
                 format!("; its console is {scheme}://{local}{CONSOLE_PATH} (this machine only)")
             }
-            (Some(_), true) => format!(
-                "; its console is {scheme}://{local}{CONSOLE_PATH} (open to other machines)"
-            ),
+            (Some(_), true) => format!("; its console is {scheme}://{local}{CONSOLE_PATH} (open to other machines)"),
         };
         output::print_best_effort(&format!(
             "keyrum: node {name} accepts requests at {api}{console}; Ctrl-C stops it\n"
@@ -213,10 +185,7 @@ impl NodeSetup {
 fn find_node(args: &cli::Node, topology: &Topology) -> Result<(DataDir, NodeName), Failure> {
     let data = selection::data_dir_to_start(args.data.as_deref(), topology);
     let name = match args.node {
-        Some(id) => NodeName {
-            region: args.region.clone(),
-            id,
-        },
+        Some(id) => NodeName { region: args.region.clone(), id },
         None => only_node(&DataDir::read(&data)?, &args.region)?,
     };
     let data_dir = DataDir::read_for_node(&data, &name)?;
@@ -242,11 +211,8 @@ fn create_console(
         return Ok(None);
     };
     let cluster = LocalCluster::at(data_dir.root().to_owned());
-    let access = Access {
-        read_only: !args.console_acts,
-        own_address: Some(record.listen_address(record.api).ip()),
-        ..access
-    };
+    let access =
+        Access { read_only: !args.console_acts, own_address: Some(record.listen_address(record.api).ip()), ..access };
     Ok(Some(console::create(world, topology, &cluster, access)))
 }
 
@@ -335,9 +301,7 @@ pub(crate) async fn wait_for_stdin_close() {
 /// exits. Does nothing outside Linux.
 fn resume_on_parent_death() {
     #[cfg(target_os = "linux")]
-    if let Err(error) =
-        rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::CONT))
-    {
+    if let Err(error) = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::CONT)) {
         tracing::warn!(%error, "cannot set the parent-death signal; if `keyrum cluster up` dies while this node is \
              paused, the node will not exit");
     }

@@ -26,13 +26,11 @@ fn check(experiment: &History<'_>) -> CheckResult {
         }
         if fault.effects == Some(0) {
             let seconds = fault.from_us as f64 / 1e6;
-            let default_reason = FaultKind::from_name(&fault.kind)
-                .map_or("it affected no request", FaultKind::why_no_effect);
+            let default_reason =
+                FaultKind::from_name(&fault.kind).map_or("it affected no request", FaultKind::why_no_effect);
             let reason = fault.skipped.as_deref().unwrap_or(default_reason);
-            let message = format_args!(
-                "this fault never took effect: {}, at {seconds:.1} s: {reason}",
-                fault.description
-            );
+            let message =
+                format_args!("this fault never took effect: {}, at {seconds:.1} s: {reason}", fault.description);
             builder.report_violation(message, Vec::new());
         }
     }
@@ -63,21 +61,13 @@ fn check(experiment: &History<'_>) -> CheckResult {
 /// Returns whether a fault can have affected a call. A fault without a duration can affect all later calls.
 pub fn may_affect_call(call: &Call, fault: &FaultWindow) -> bool {
     let kind = FaultKind::from_name(&fault.kind);
-    let until_us = fault
-        .until_us
-        .filter(|_| kind.is_none_or(FaultKind::has_duration));
+    let until_us = fault.until_us.filter(|_| kind.is_none_or(FaultKind::has_duration));
     // A fault is local if it affects only calls to its own Region. Faults of the courier, which delivers messages
     // between Regions, and of key stores are not local.
-    let is_between_regions =
-        fault.nodes.is_empty() && matches!(kind, Some(FaultKind::Lose | FaultKind::Bandwidth));
-    let is_local = kind
-        .is_some_and(|kind| !matches!(kind.component(), Component::Courier | Component::KeyStores))
+    let is_between_regions = fault.nodes.is_empty() && matches!(kind, Some(FaultKind::Lose | FaultKind::Bandwidth));
+    let is_local = kind.is_some_and(|kind| !matches!(kind.component(), Component::Courier | Component::KeyStores))
         && !is_between_regions;
-    let reaches_region = !is_local
-        || fault
-            .region
-            .as_ref()
-            .is_none_or(|region| *region == call.region);
+    let reaches_region = !is_local || fault.region.as_ref().is_none_or(|region| *region == call.region);
     let overlaps_in_time = call.end_us.is_none_or(|end_us| end_us >= fault.from_us)
         && until_us.is_none_or(|until_us| call.start_us <= until_us);
     fault.effects != Some(0) && reaches_region && overlaps_in_time
@@ -88,84 +78,53 @@ pub fn may_affect_call(call: &Call, fault: &FaultWindow) -> bool {
 pub fn untested_settings(scenario: &Scenario, experiment: &Experiment) -> Vec<String> {
     let mut gaps = Vec::new();
     // The calls of the workload, without the final reads.
-    let load_calls = || {
-        experiment
-            .calls
-            .iter()
-            .filter(|call| call.start_us <= experiment.load_until_us)
-    };
+    let load_calls = || experiment.calls.iter().filter(|call| call.start_us <= experiment.load_until_us);
     // A fault is also tested if its Region only holds a multi-Region key that clients use in another Region.
     let is_involved = |region: &str, fault: &FaultWindow| {
-        scenario
-            .script()
-            .is_some_and(|script| script.observes(region))
+        scenario.script().is_some_and(|script| script.observes(region))
             || load_calls().any(|call| {
-                let creates_multi_region_key = call.input["ReplicaRegion"] == region
-                    || call.region == region && call.input["MultiRegion"] == true;
+                let creates_multi_region_key =
+                    call.input["ReplicaRegion"] == region || call.region == region && call.input["MultiRegion"] == true;
                 creates_multi_region_key
-                    || call.region == region
-                        && call.end_us.is_none_or(|end_us| end_us >= fault.from_us)
+                    || call.region == region && call.end_us.is_none_or(|end_us| end_us >= fault.from_us)
             })
     };
     // A fault is untested if the run does not involve its Region. Faults of couriers, key stores and clocks are exempt.
     let is_untested = |fault: &FaultWindow| {
         let is_shared = FaultKind::from_name(&fault.kind).is_some_and(|kind| {
-            matches!(
-                kind.component(),
-                Component::Courier | Component::KeyStores | Component::Clock
-            )
+            matches!(kind.component(), Component::Courier | Component::KeyStores | Component::Clock)
         });
-        !is_shared
-            && fault
-                .region
-                .as_deref()
-                .is_some_and(|region| !is_involved(region, fault))
+        !is_shared && fault.region.as_deref().is_some_and(|region| !is_involved(region, fault))
     };
-    let effective_faults = || {
-        experiment
-            .faults
-            .iter()
-            .filter(|fault| fault.effects > Some(0))
-    };
+    let effective_faults = || experiment.faults.iter().filter(|fault| fault.effects > Some(0));
     // Report every untested fault that the scenario lists. Report a random fault only if no fault at all was tested,
     // and then only the first.
     let none_is_tested = effective_faults().all(is_untested);
-    for (nth, fault) in effective_faults()
-        .enumerate()
-        .filter(|(_, fault)| is_untested(fault))
-    {
+    for (nth, fault) in effective_faults().enumerate().filter(|(_, fault)| is_untested(fault)) {
         if fault.scheduled || none_is_tested && nth == 0 {
             gaps.push(format!(
                 "no client called {} during or after this fault: {}; send requests to that Region, or move the fault",
-                fault.region.as_deref().unwrap_or_default(), fault.description
+                fault.region.as_deref().unwrap_or_default(),
+                fault.description
             ));
         }
     }
-    let served: BTreeSet<usize> = load_calls()
-        .filter(|call| call.outcome.is_definite())
-        .map(|call| call.client)
-        .collect();
+    let served: BTreeSet<usize> =
+        load_calls().filter(|call| call.outcome.is_definite()).map(|call| call.client).collect();
     // Determine whether each group received a response. A client's name has the form `WORKLOAD/ROLE`.
     let mut groups: BTreeMap<String, bool> = BTreeMap::new();
     for (client, name) in experiment.clients.iter().enumerate() {
-        if let Some((workload, role)) = name
-            .split_once('/')
-            .filter(|(workload, role)| *workload != "script" && !role.starts_with("setup"))
+        if let Some((workload, role)) =
+            name.split_once('/').filter(|(workload, role)| *workload != "script" && !role.starts_with("setup"))
         {
             let group = format!(
                 "{} of the workload {workload}",
-                if role.starts_with("reader") {
-                    "readers"
-                } else {
-                    "clients"
-                }
+                if role.starts_with("reader") { "readers" } else { "clients" }
             );
             *groups.entry(group).or_default() |= served.contains(&client);
         }
     }
-    let idle = groups
-        .into_iter()
-        .filter(|(_, is_served)| !is_served && scenario.workload_tables().next().is_some());
+    let idle = groups.into_iter().filter(|(_, is_served)| !is_served && scenario.workload_tables().next().is_some());
     gaps.extend(idle.map(|(group, _)| {
         format!(
             "the {group} never received a response; check their `node`, or make the run longer, \
@@ -203,12 +162,7 @@ mod tests {
         assert_eq!(check(&[Some(1), Some(3)]).verdict, CheckVerdict::True);
         let idle = check(&[Some(0), Some(3)]);
         assert_eq!(idle.verdict, CheckVerdict::False);
-        assert!(
-            idle.findings[0]
-                .finding
-                .message
-                .starts_with("this fault never took effect")
-        );
+        assert!(idle.findings[0].finding.message.starts_with("this fault never took effect"));
         assert_eq!(
             check(&[None]).verdict,
             CheckVerdict::Unknown,

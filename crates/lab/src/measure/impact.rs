@@ -6,8 +6,8 @@ use keyrum_node::output::columns;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    FAILOVER_GRACE_US, Period, availability, elections, failovers, format_rounded, has_primary,
-    measured_calls, outages, periods_violating,
+    FAILOVER_GRACE_US, Period, availability, elections, failovers, format_rounded, has_primary, measured_calls,
+    outages, periods_violating,
 };
 use crate::experiment::Experiment;
 
@@ -60,9 +60,7 @@ impl FaultImpact {
     /// Returns the impact as a table row.
     pub fn cells(&self) -> [String; 10] {
         let with_unit = |value: Option<f64>, unit| {
-            value.map_or("-".to_owned(), |value| {
-                format!("{} {unit}", format_rounded(value))
-            })
+            value.map_or("-".to_owned(), |value| format!("{} {unit}", format_rounded(value)))
         };
         [
             self.fault.clone(),
@@ -80,14 +78,7 @@ impl FaultImpact {
 
     /// Returns the longest outage or period without a primary, in milliseconds.
     fn severity(&self) -> f64 {
-        [
-            self.write_outage_ms,
-            self.read_outage_ms,
-            self.no_primary_ms,
-        ]
-        .into_iter()
-        .flatten()
-        .fold(0.0, f64::max)
+        [self.write_outage_ms, self.read_outage_ms, self.no_primary_ms].into_iter().flatten().fold(0.0, f64::max)
     }
 }
 
@@ -97,45 +88,24 @@ pub fn impacts(experiment: &Experiment) -> Vec<FaultImpact> {
     let no_primary_periods = periods_violating(experiment, has_primary);
     let failovers = failovers(experiment, &elections(experiment));
     let mut regions: Vec<&str> = calls.iter().map(|call| call.region).collect();
-    regions.extend(
-        experiment
-            .faults
-            .iter()
-            .filter_map(|fault| fault.region.as_deref()),
-    );
+    regions.extend(experiment.faults.iter().filter_map(|fault| fault.region.as_deref()));
     regions.sort_unstable();
     regions.dedup();
     // The write outages and the read outages of each Region, over the whole run.
-    let outages: Vec<_> = regions
-        .iter()
-        .map(|region| [true, false].map(|is_write| outages(&calls, region, is_write)))
-        .collect();
+    let outages: Vec<_> =
+        regions.iter().map(|region| [true, false].map(|is_write| outages(&calls, region, is_write))).collect();
     let mut impacts = Vec::new();
-    for (fault_index, fault) in experiment
-        .faults
-        .iter()
-        .enumerate()
-        .filter(|(_, fault)| fault.skipped.is_none())
-    {
+    for (fault_index, fault) in experiment.faults.iter().enumerate().filter(|(_, fault)| fault.skipped.is_none()) {
         let (from_us, until_us) = (fault.from_us, fault.until_us.unwrap_or(experiment.ended_us));
-        let until_us = if until_us < from_us + BRIEF_FAULT_US {
-            from_us + FAILOVER_GRACE_US
-        } else {
-            until_us
-        };
+        let until_us = if until_us < from_us + BRIEF_FAULT_US { from_us + FAILOVER_GRACE_US } else { until_us };
         let longest_ms = |periods: &[Period]| {
-            let overlapping = periods
-                .iter()
-                .filter(|period| period.overlaps(from_us, until_us));
-            overlapping
-                .map(Period::length_us)
-                .max()
-                .map(|us| us as f64 / 1e3)
+            let overlapping = periods.iter().filter(|period| period.overlaps(from_us, until_us));
+            overlapping.map(Period::length_us).max().map(|us| us as f64 / 1e3)
         };
         for (region, [write_outages, read_outages]) in regions.iter().zip(&outages) {
-            let overlapping_calls = calls.iter().filter(|call| {
-                call.region == *region && call.start_us <= until_us && from_us <= call.end_us
-            });
+            let overlapping_calls = calls
+                .iter()
+                .filter(|call| call.region == *region && call.start_us <= until_us && from_us <= call.end_us);
             let overlapping_calls: Vec<_> = overlapping_calls.copied().collect();
             if overlapping_calls.is_empty() && fault.region.as_deref() != Some(region) {
                 continue;
@@ -148,10 +118,7 @@ pub fn impacts(experiment: &Experiment) -> Vec<FaultImpact> {
                 at_ms: from_us / 1_000,
                 region: (*region).to_owned(),
                 calls: overlapping_calls.len(),
-                failed: overlapping_calls
-                    .iter()
-                    .filter(|call| !call.is_served)
-                    .count(),
+                failed: overlapping_calls.iter().filter(|call| !call.is_served).count(),
                 available_percent: availability(&overlapping_calls),
                 write_outage_ms: longest_ms(write_outages).or(has_writes.then_some(0.0)),
                 read_outage_ms: longest_ms(read_outages).or(has_reads.then_some(0.0)),
@@ -175,18 +142,10 @@ pub fn impact_table(impacts: &[FaultImpact]) -> String {
     worst.sort_by(|one, other| other.severity().total_cmp(&one.severity()));
     worst.truncate(ROWS_MAX);
     worst.sort_by_key(|impact| (impact.at_ms, &impact.region));
-    let rows = [FaultImpact::COLUMNS.map(str::to_owned)]
-        .into_iter()
-        .chain(worst.iter().map(|impact| impact.cells()));
-    let mut table: String = columns(&rows.collect::<Vec<_>>())
-        .lines()
-        .map(|line| format!("    {line}\n"))
-        .collect();
+    let rows = [FaultImpact::COLUMNS.map(str::to_owned)].into_iter().chain(worst.iter().map(|impact| impact.cells()));
+    let mut table: String = columns(&rows.collect::<Vec<_>>()).lines().map(|line| format!("    {line}\n")).collect();
     if impacts.len() > ROWS_MAX {
-        table += &format!(
-            "    These are the worst {ROWS_MAX} of {} rows; --output shows more.\n",
-            impacts.len()
-        );
+        table += &format!("    These are the worst {ROWS_MAX} of {} rows; --output shows more.\n", impacts.len());
     }
     table
 }

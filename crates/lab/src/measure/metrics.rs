@@ -13,18 +13,8 @@ pub struct Metric {
     pub description: &'static str,
 }
 
-const fn metric(
-    name: &'static str,
-    label: &'static str,
-    unit: &'static str,
-    description: &'static str,
-) -> Metric {
-    Metric {
-        name,
-        label,
-        unit,
-        description,
-    }
+const fn metric(name: &'static str, label: &'static str, unit: &'static str, description: &'static str) -> Metric {
+    Metric { name, label, unit, description }
 }
 
 /// All metrics, in the order in which they are shown.
@@ -35,42 +25,17 @@ pub const METRICS: [Metric; 23] = [
         "%",
         "The share of the clients' time that was spent on calls that KMS executed or rejected within one second.",
     ),
-    metric(
-        "read_availability_percent",
-        "read availability",
-        "%",
-        "The same, for reads and cryptographic calls only.",
-    ),
-    metric(
-        "p50_ms",
-        "p50",
-        "ms",
-        "The median latency of the calls that KMS executed or rejected.",
-    ),
-    metric(
-        "p99_ms",
-        "p99",
-        "ms",
-        "The 99th percentile of that latency.",
-    ),
-    metric(
-        "read_p50_ms",
-        "read p50",
-        "ms",
-        "The median latency of the reads and cryptographic calls among them.",
-    ),
+    metric("read_availability_percent", "read availability", "%", "The same, for reads and cryptographic calls only."),
+    metric("p50_ms", "p50", "ms", "The median latency of the calls that KMS executed or rejected."),
+    metric("p99_ms", "p99", "ms", "The 99th percentile of that latency."),
+    metric("read_p50_ms", "read p50", "ms", "The median latency of the reads and cryptographic calls among them."),
     metric(
         "failover_ms",
         "failover",
         "ms",
         "The mean time from the start of a fault to the first new leader that the Region elects during it.",
     ),
-    metric(
-        "leader_changes",
-        "leader changes",
-        "",
-        "The number of elections after each Region's first one.",
-    ),
+    metric("leader_changes", "leader changes", "", "The number of elections after each Region's first one."),
     metric(
         "stale_reads_percent",
         "stale reads",
@@ -101,30 +66,10 @@ pub const METRICS: [Metric; 23] = [
         "ms",
         "The longest time for which a Region served no write, or no read, although clients were trying.",
     ),
-    metric(
-        "max_ms",
-        "max",
-        "ms",
-        "The highest latency of a call that KMS executed or rejected.",
-    ),
-    metric(
-        "failover_max_ms",
-        "longest failover",
-        "ms",
-        "The longest failover.",
-    ),
-    metric(
-        "stale_age_max_ms",
-        "oldest stale read",
-        "ms",
-        "The highest stale age.",
-    ),
-    metric(
-        "convergence_max_ms",
-        "longest convergence",
-        "ms",
-        "The longest convergence.",
-    ),
+    metric("max_ms", "max", "ms", "The highest latency of a call that KMS executed or rejected."),
+    metric("failover_max_ms", "longest failover", "ms", "The longest failover."),
+    metric("stale_age_max_ms", "oldest stale read", "ms", "The highest stale age."),
+    metric("convergence_max_ms", "longest convergence", "ms", "The longest convergence."),
     metric(
         "no_primary_max_ms",
         "longest no primary",
@@ -155,12 +100,7 @@ pub const METRICS: [Metric; 23] = [
         "ms",
         "The 99th percentile of the time for which a multi-Region key had a member in the state Updating.",
     ),
-    metric(
-        "no_primary_p50_ms",
-        "no primary p50",
-        "ms",
-        "The median time for which a multi-Region key had no primary.",
-    ),
+    metric("no_primary_p50_ms", "no primary p50", "ms", "The median time for which a multi-Region key had no primary."),
     metric(
         "no_primary_p99_ms",
         "no primary p99",

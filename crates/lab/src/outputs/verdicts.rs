@@ -17,16 +17,9 @@ use crate::script::timeline::timeline;
 const VIOLATIONS_SHOWN_MAX: usize = 3;
 
 /// Prints the verdicts of a checked experiment, writes the requested files, and returns the run's status.
-pub fn print_and_write(
-    experiment: &Experiment,
-    seed: u64,
-    outputs: &Outputs,
-) -> Result<Status, Failure> {
+pub fn print_and_write(experiment: &Experiment, seed: u64, outputs: &Outputs) -> Result<Status, Failure> {
     let conclusion = experiment.conclusion();
-    let mut text: String = timeline(experiment)
-        .into_iter()
-        .map(|row| row + "\n")
-        .collect();
+    let mut text: String = timeline(experiment).into_iter().map(|row| row + "\n").collect();
     text += &format_verdicts(experiment, &conclusion);
     let measurements = outputs.measure.then(|| Measurements::of(experiment));
     if let Some(measurements) = &measurements {
@@ -63,12 +56,7 @@ pub fn write_files(experiment: &Experiment, outputs: &Outputs) -> Result<(), Fai
 fn format_verdicts(experiment: &Experiment, conclusion: &Conclusion) -> String {
     let mut text = String::new();
     for result in &experiment.check_results {
-        let CheckResult {
-            checker,
-            verdict: holds,
-            about,
-            findings,
-        } = result;
+        let CheckResult { checker, verdict: holds, about, findings } = result;
         let remark = match experiment.expected.get(checker.as_ref()) {
             Some(expected) if expected == holds => ", as expected",
             Some(_) => ", NOT as expected",

@@ -23,20 +23,14 @@ pub fn html(comparison: &Comparison) -> String {
         ("First divergence", comparison.describe_divergence()),
         ("Seeds", comparison.describe_seeds()),
     ];
-    let facts = facts.into_iter().filter_map(|(name, text)| {
-        Some(format!(
-            "<div><dt>{name}</dt><dd>{}</dd></div>",
-            Html(&text?)
-        ))
-    });
+    let facts = facts
+        .into_iter()
+        .filter_map(|(name, text)| Some(format!("<div><dt>{name}</dt><dd>{}</dd></div>", Html(&text?))));
     let parts = [
         ("mechanism", comparison.mechanism.to_string()),
         ("rule", Html(comparison.profile().rule).to_string()),
         ("summary", verdict_line(verdict, &comparison.headline())),
-        (
-            "caveats",
-            user_text::paragraphs(&comparison.caveats().join("\n\n")),
-        ),
+        ("caveats", user_text::paragraphs(&comparison.caveats().join("\n\n"))),
         ("facts", facts.collect()),
         ("replay", Html(&comparison.replay).to_string()),
         ("title", Html(&comparison.title).to_string()),
@@ -53,32 +47,16 @@ fn runs(comparison: &Comparison) -> String {
     let mut html = String::new();
     for (word, run) in comparison.runs() {
         let status = run.conclusion().status;
-        let _ = write!(
-            html,
-            "<section><h3>The run {word} {}: {status}</h3>",
-            comparison.mechanism
-        );
+        let _ = write!(html, "<section><h3>The run {word} {}: {status}</h3>", comparison.mechanism);
         for reason in main_reasons(run) {
-            let _ = write!(
-                html,
-                "<p class=\"finding\">{}</p>",
-                Html(&reason.to_string())
-            );
+            let _ = write!(html, "<p class=\"finding\">{}</p>", Html(&reason.to_string()));
         }
         if let Some(unchecked) = describe_unchecked(&run.unchecked) {
-            let _ = write!(
-                html,
-                "<p class=\"note\">Not fully checked: {}</p>",
-                Html(&unchecked)
-            );
+            let _ = write!(html, "<p class=\"note\">Not fully checked: {}</p>", Html(&unchecked));
         }
         let rows = timeline(run).join("\n");
         if !rows.is_empty() {
-            let _ = write!(
-                html,
-                "<pre class=\"printed\" tabindex=\"0\">{}</pre>",
-                Html(&rows)
-            );
+            let _ = write!(html, "<pre class=\"printed\" tabindex=\"0\">{}</pre>", Html(&rows));
         }
         html += "</section>\n";
     }
@@ -89,16 +67,8 @@ fn runs(comparison: &Comparison) -> String {
 fn measurements(comparison: &Comparison) -> String {
     let measured = comparison.runs().map(|(_, run)| Measurements::of(run).0);
     let mut html = String::new();
-    for metric in METRICS
-        .iter()
-        .filter(|metric| measured.iter().any(|run| run.contains_key(metric.name)))
-    {
-        let _ = write!(
-            html,
-            "<tr><th scope=\"row\" title=\"{}\">{}</th>",
-            Html(metric.description),
-            metric.label
-        );
+    for metric in METRICS.iter().filter(|metric| measured.iter().any(|run| run.contains_key(metric.name))) {
+        let _ = write!(html, "<tr><th scope=\"row\" title=\"{}\">{}</th>", Html(metric.description), metric.label);
         for run in &measured {
             let _ = match run.get(metric.name) {
                 Some(value) => write!(html, "<td>{} {}</td>", format_rounded(*value), metric.unit),

@@ -43,21 +43,14 @@ use crate::experiment::Experiment;
 const PAGE: &str = include_str!("page.html");
 /// The style sheet of all reports. It uses the web console's colours.
 static STYLE: LazyLock<String> = LazyLock::new(|| {
-    [
-        COLOURS,
-        include_str!("page.css"),
-        include_str!("player.css"),
-        include_str!("space_time.css"),
-    ]
-    .concat()
+    [COLOURS, include_str!("page.css"), include_str!("player.css"), include_str!("space_time.css")].concat()
 });
 const SCRIPT: &str = concat!(include_str!("player.js"), include_str!("page.js"));
 
 /// Returns the report of an experiment as a complete HTML file.
 pub fn html(experiment: &Experiment) -> String {
     let columns = timeline_data::timeline_data(experiment);
-    let data =
-        serde_json::to_string(&columns).expect("the timeline data always serializes to JSON");
+    let data = serde_json::to_string(&columns).expect("the timeline data always serializes to JSON");
     let title = match experiment.title.trim() {
         "" => "Untitled experiment",
         title => title,
@@ -67,37 +60,17 @@ pub fn html(experiment: &Experiment) -> String {
     let parts = [
         ("script", SCRIPT.to_owned()),
         ("title", Html(title).to_string()),
-        (
-            "kind",
-            if experiment.simulated {
-                "simulated run"
-            } else {
-                "run on real processes"
-            }
-            .to_owned(),
-        ),
+        ("kind", if experiment.simulated { "simulated run" } else { "run on real processes" }.to_owned()),
         ("about", user_text::paragraphs(&experiment.about)),
         ("summary", sections::summary(experiment)),
         ("facts", sections::overview(experiment)),
         ("player", include_str!("player.html").to_owned()),
         ("verdicts", sections::verdicts(experiment)),
         ("violations", sections::violations(experiment)),
-        (
-            "faults_panel",
-            panel_class(experiment.faults.is_empty()).to_owned(),
-        ),
-        (
-            "calls_panel",
-            panel_class(experiment.calls.is_empty()).to_owned(),
-        ),
-        (
-            "leaders_panel",
-            panel_class(experiment.leaders.is_empty()).to_owned(),
-        ),
-        (
-            "families_panel",
-            panel_class(experiment.members.is_empty()).to_owned(),
-        ),
+        ("faults_panel", panel_class(experiment.faults.is_empty()).to_owned()),
+        ("calls_panel", panel_class(experiment.calls.is_empty()).to_owned()),
+        ("leaders_panel", panel_class(experiment.leaders.is_empty()).to_owned()),
+        ("families_panel", panel_class(experiment.members.is_empty()).to_owned()),
         ("printed", user_text::application_output(experiment)),
         ("steps", user_text::script_timeline(experiment)),
         ("measurements", sections::measurements(experiment)),
@@ -121,17 +94,12 @@ fn content_security_policy() -> String {
 /// Replaces each `{{name}}` placeholder in a template with the part of that name. Inserted text is not scanned for
 /// placeholders. The parts `policy` and `style` are predefined, as the Content-Security-Policy and the style sheet.
 pub fn fill_template(template: &str, parts: &[(&str, String)]) -> String {
-    let predefined = [
-        ("policy", content_security_policy()),
-        ("style", STYLE.clone()),
-    ];
+    let predefined = [("policy", content_security_policy()), ("style", STYLE.clone())];
     let parts: Vec<_> = predefined.iter().chain(parts).collect();
     let mut page = String::with_capacity(parts.iter().map(|(_, part)| part.len()).sum());
     let mut rest = template;
     while let Some((before, after)) = rest.split_once("{{") {
-        let (name, after) = after
-            .split_once("}}")
-            .expect("every placeholder in a template is closed");
+        let (name, after) = after.split_once("}}").expect("every placeholder in a template is closed");
         let (_, part) = parts
             .iter()
             .find(|(part_name, _)| *part_name == name)

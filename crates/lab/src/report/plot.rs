@@ -29,14 +29,11 @@ const LEGEND_ROW_HEIGHT: f64 = 20.0;
 const COLUMNS: usize = 3;
 
 /// The colours of the lines. Lines also differ in their dashes, so that they can be distinguished without colour.
-const COLOURS: [&str; 6] = [
-    "#33709f", "#a65a1b", "#3f7f4f", "#86479c", "#a23b57", "#5d6b1e",
-];
+const COLOURS: [&str; 6] = ["#33709f", "#a65a1b", "#3f7f4f", "#86479c", "#a23b57", "#5d6b1e"];
 const DASHES: [&str; 5] = ["none", "7 4", "2 3", "9 3 2 3", "12 6"];
 
 /// The attributes of all text.
-const TEXT_ATTRIBUTES: &str =
-    "font-family=\"system-ui, sans-serif\" font-size=\"12\" fill=\"#59626d\"";
+const TEXT_ATTRIBUTES: &str = "font-family=\"system-ui, sans-serif\" font-size=\"12\" fill=\"#59626d\"";
 
 /// Explains the marks of a plot.
 pub(super) const EXPLANATION: &str = "Each point is the median over the seeds, and each bar spans the lowest and highest value. A cross marks a cell with runs that did not pass.";
@@ -54,10 +51,7 @@ pub fn svg(sweep: &Sweep) -> String {
     let metrics: Vec<&Metric> = plotted_metrics(sweep).collect();
     // Reserve three more lines above the plots, for the title and the explanation.
     let header_height = LEGEND_ROW_HEIGHT * (legend_row_count(sweep) as f64 + 3.0);
-    let (width, height) = (
-        WIDTH * COLUMNS as f64,
-        header_height + HEIGHT * metrics.len().div_ceil(COLUMNS) as f64,
-    );
+    let (width, height) = (WIDTH * COLUMNS as f64, header_height + HEIGHT * metrics.len().div_ceil(COLUMNS) as f64);
     let mut svg = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" width=\"{width}\" height=\"{height}\" {TEXT_ATTRIBUTES}><title>{title}</title>\n<rect width=\"100%\" height=\"100%\" fill=\"#fff\"/>\n\
          <text x=\"{LEFT}\" y=\"22\" font-size=\"16\" font-weight=\"600\" fill=\"#1c2127\">{title}</text>\n\
@@ -66,15 +60,8 @@ pub fn svg(sweep: &Sweep) -> String {
         title = Html(&sweep.title),
     );
     for (nth, metric) in metrics.into_iter().enumerate() {
-        let (x, y) = (
-            WIDTH * (nth % COLUMNS) as f64,
-            header_height + HEIGHT * (nth / COLUMNS) as f64,
-        );
-        let _ = writeln!(
-            svg,
-            "<g transform=\"translate({x} {y})\">{}</g>",
-            plot_shapes(sweep, metric)
-        );
+        let (x, y) = (WIDTH * (nth % COLUMNS) as f64, header_height + HEIGHT * (nth / COLUMNS) as f64);
+        let _ = writeln!(svg, "<g transform=\"translate({x} {y})\">{}</g>", plot_shapes(sweep, metric));
     }
     svg + "</svg>\n"
 }
@@ -91,10 +78,7 @@ pub(super) fn inline(sweep: &Sweep, metric: &Metric) -> String {
 /// Returns the legend as an element of a page.
 pub(super) fn legend(sweep: &Sweep) -> String {
     let height = LEGEND_ROW_HEIGHT * legend_row_count(sweep) as f64;
-    format!(
-        "<svg class=\"plot\" width=\"100%\" height=\"{height}\" {TEXT_ATTRIBUTES}>{}</svg>",
-        legend_shapes(sweep)
-    )
+    format!("<svg class=\"plot\" width=\"100%\" height=\"{height}\" {TEXT_ATTRIBUTES}>{}</svg>", legend_shapes(sweep))
 }
 
 /// Returns the number of lines in each plot.
@@ -104,20 +88,13 @@ fn line_count(sweep: &Sweep) -> usize {
 
 /// Returns the number of rows in the legend. A sweep with one axis has only one line, and needs no legend.
 fn legend_row_count(sweep: &Sweep) -> usize {
-    if sweep.axes.len() > 1 {
-        line_count(sweep)
-    } else {
-        0
-    }
+    if sweep.axes.len() > 1 { line_count(sweep) } else { 0 }
 }
 
 /// Returns the class and colour attributes of the line with this index.
 fn stroke(line: usize) -> String {
     let colour = line % COLOURS.len();
-    format!(
-        "class=\"series-{colour}\" stroke=\"{0}\" fill=\"{0}\"",
-        COLOURS[colour]
-    )
+    format!("class=\"series-{colour}\" stroke=\"{0}\" fill=\"{0}\"", COLOURS[colour])
 }
 
 /// Returns a `<path>` through `points`, with the dash pattern of the line with this index.
@@ -152,10 +129,7 @@ fn tick_step(max: f64) -> f64 {
     let step_min = max.max(1.0) / 5.0;
     let magnitude = 10_f64.powf(step_min.log10().floor());
     let steps = [1.0, 2.0, 5.0].map(|factor| factor * magnitude);
-    steps
-        .into_iter()
-        .find(|step| *step >= step_min)
-        .unwrap_or(10.0 * magnitude)
+    steps.into_iter().find(|step| *step >= step_min).unwrap_or(10.0 * magnitude)
 }
 
 /// Returns the SVG elements of one metric's plot: the title, grid, axis labels and lines.
@@ -165,21 +139,13 @@ fn plot_shapes(sweep: &Sweep, metric: &Metric) -> String {
     let spreads = sweep.cells.iter().filter_map(|cell| cell.spread(metric));
     let max = spreads.map(|spread| spread.max).fold(1.0, f64::max);
     let is_count = metric.unit.is_empty();
-    let step = if is_count {
-        tick_step(max).max(1.0)
-    } else {
-        tick_step(max)
-    };
+    let step = if is_count { tick_step(max).max(1.0) } else { tick_step(max) };
     let ticks = (max / step).ceil();
     let y = |value: f64| BOTTOM - (BOTTOM - TOP) * value / (ticks * step);
     let column_width = (RIGHT - LEFT) / axis.values.len() as f64;
     let x = |nth: usize| LEFT + column_width * (nth as f64 + 0.5);
     // Draw the title, and the horizontal grid lines with their labels.
-    let unit = if is_count {
-        String::new()
-    } else {
-        format!(" ({})", metric.unit)
-    };
+    let unit = if is_count { String::new() } else { format!(" ({})", metric.unit) };
     let mut svg = format!(
         "<text class=\"name\" x=\"{LEFT}\" y=\"18\" font-size=\"14\" font-weight=\"600\" fill=\"#1c2127\">{}{unit}</text>",
         metric.label
@@ -196,11 +162,7 @@ fn plot_shapes(sweep: &Sweep, metric: &Metric) -> String {
     }
     // Label the x-axis with its values and its name.
     let mut caption = |x: f64, y: f64, text: &str| {
-        let _ = write!(
-            svg,
-            "<text x=\"{x:.1}\" y=\"{y}\" text-anchor=\"middle\">{}</text>",
-            Html(text)
-        );
+        let _ = write!(svg, "<text x=\"{x:.1}\" y=\"{y}\" text-anchor=\"middle\">{}</text>", Html(text));
     };
     // About eight labels fit.
     let label_interval = axis.values.len().div_ceil(8);
@@ -210,8 +172,7 @@ fn plot_shapes(sweep: &Sweep, metric: &Metric) -> String {
     caption(f64::midpoint(LEFT, RIGHT), BOTTOM + 36.0, &axis.name);
     for line in 0..lines {
         // Lines are shifted a little, so that equal values do not hide each other.
-        let shift =
-            (line as f64 - (lines - 1) as f64 / 2.0) * (column_width / 2.0 / lines as f64).min(6.0);
+        let shift = (line as f64 - (lines - 1) as f64 / 2.0) * (column_width / 2.0 / lines as f64).min(6.0);
         svg += &line_shapes(sweep, metric, line, |nth| x(nth) + shift, y);
     }
     svg
@@ -233,12 +194,8 @@ fn line_shapes(
     for (nth, cell) in cells.into_iter().enumerate() {
         if cell.tally.runs() > 0 && cell.tally.status() != Status::Passed {
             // Draw a cross above the plot.
-            let _ = write!(
-                marks,
-                "<path d=\"M{:.1} {}l7 7m0 -7l-7 7\" stroke-width=\"1.8\"/>",
-                x(nth) - 3.5,
-                TOP - 11.0
-            );
+            let _ =
+                write!(marks, "<path d=\"M{:.1} {}l7 7m0 -7l-7 7\" stroke-width=\"1.8\"/>", x(nth) - 3.5, TOP - 11.0);
         }
         let Some(spread) = cell.spread(metric) else {
             // A cell without a value leaves a gap in the line.
@@ -246,11 +203,7 @@ fn line_shapes(
             continue;
         };
         let (x, median) = (x(nth), y(spread.median));
-        let _ = write!(
-            points,
-            "{}{x:.1} {median:.1}",
-            if is_joined { 'L' } else { 'M' }
-        );
+        let _ = write!(points, "{}{x:.1} {median:.1}", if is_joined { 'L' } else { 'M' });
         is_joined = true;
         // Draw a bar from the lowest to the highest value, and a dot at the median.
         let _ = write!(

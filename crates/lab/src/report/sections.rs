@@ -4,14 +4,10 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use super::text::{
-    Html, count, format_duration, format_number, format_time, outcome_style, truncate,
-};
+use super::text::{Html, count, format_duration, format_number, format_time, outcome_style, truncate};
 use super::violation_diagram;
 use crate::conclusion::{Conclusion, REASONS_SHOWN_MAX};
-use crate::experiment::{
-    CheckVerdict, EXERCISED, Experiment, FaultWindow, Outcome, Status, describe_unchecked,
-};
+use crate::experiment::{CheckVerdict, EXERCISED, Experiment, FaultWindow, Outcome, Status, describe_unchecked};
 use crate::measure::{FaultImpact, METRICS, Measurements, format_rounded, impacts, percentile};
 
 /// The maximum number of characters of a reason in the summary.
@@ -52,24 +48,25 @@ pub(super) fn summary(experiment: &Experiment) -> String {
         return verdict_line(CheckVerdict::Unknown, "No checks were run.");
     }
     let checks = count(results.len(), "check", "checks");
-    let with_status = |status| {
-        results
-            .iter()
-            .filter(move |result| experiment.status_of(result) == status)
-    };
+    let with_status = |status| results.iter().filter(move |result| experiment.status_of(result) == status);
     let (holds, headline) = match status {
         Status::Passed => (
             CheckVerdict::True,
             match with_status(status).filter(|result| result.verdict != CheckVerdict::True).count() {
                 0 => format!("Passed: no violation in {checks}."),
-                expected => format!("Passed: all results are as expected, including {expected} of {checks} that the scenario expects not to hold."),
+                expected => format!(
+                    "Passed: all results are as expected, including {expected} of {checks} that the scenario expects not to hold."
+                ),
             },
         ),
         Status::Inconclusive => (
             CheckVerdict::Unknown,
             "Inconclusive: this run neither shows a bug nor tested everything that it was meant to test.".to_owned(),
         ),
-        Status::Failed => (CheckVerdict::False, format!("Failed: {} of {checks} had an unexpected result.", with_status(status).count())),
+        Status::Failed => (
+            CheckVerdict::False,
+            format!("Failed: {} of {checks} had an unexpected result.", with_status(status).count()),
+        ),
     };
     let mut html = verdict_line(holds, &headline);
     if !reasons.is_empty() {
@@ -100,22 +97,14 @@ pub fn verdict_line(holds: CheckVerdict, headline: &str) -> String {
 /// Returns the overview of a run: the cluster's size, the numbers of calls and faults, the duration, the recovery time
 /// and the replay command.
 pub(super) fn overview(experiment: &Experiment) -> String {
-    let nodes: usize = experiment
-        .regions
-        .iter()
-        .map(|region| region.nodes.len())
-        .sum();
+    let nodes: usize = experiment.regions.iter().map(|region| region.nodes.len()).sum();
     let took_effect = |fault: &&FaultWindow| fault.effects != Some(0);
     let faults = experiment.faults.len();
     let effective = experiment.faults.iter().filter(took_effect).count();
     let mut items = vec![
         (
             "Cluster",
-            format!(
-                "{}, {}",
-                count(experiment.regions.len(), "Region", "Regions"),
-                count(nodes, "node", "nodes")
-            ),
+            format!("{}, {}", count(experiment.regions.len(), "Region", "Regions"), count(nodes, "node", "nodes")),
         ),
         (
             "Calls",
@@ -129,20 +118,16 @@ pub(super) fn overview(experiment: &Experiment) -> String {
             "Faults",
             match faults - effective {
                 0 => format_number(faults as u64),
-                without_effect => format!(
-                    "{}, {without_effect} without effect",
-                    format_number(faults as u64)
-                ),
+                without_effect => format!("{}, {without_effect} without effect", format_number(faults as u64)),
             },
         ),
         ("Duration", format_duration(experiment.ended_us)),
     ];
     if faults > 0 {
         let healed = match experiment.healed_at_us {
-            Some(at) => format!(
-                "{} after the last fault",
-                format_duration(at.saturating_sub(experiment.faults_until_us))
-            ),
+            Some(at) => {
+                format!("{} after the last fault", format_duration(at.saturating_sub(experiment.faults_until_us)))
+            }
             None => "not by the end of the run".to_owned(),
         };
         items.push(("Recovered", healed));
@@ -204,11 +189,7 @@ pub(super) fn verdicts(experiment: &Experiment) -> String {
     }
     html += "</tbody></table>";
     if let Some(unchecked) = describe_unchecked(&experiment.unchecked) {
-        let _ = write!(
-            html,
-            "\n<p class=\"note\">Not fully checked: {}.</p>",
-            Html(&unchecked)
-        );
+        let _ = write!(html, "\n<p class=\"note\">Not fully checked: {}.</p>", Html(&unchecked));
     }
     html
 }
@@ -230,12 +211,7 @@ pub(super) fn violations(experiment: &Experiment) -> String {
         let mut listed = String::new();
         for (violation_number, violation) in (first_number..).zip(findings).take(LISTED_MAX) {
             if violation_number <= DIAGRAMS_MAX || violation_number == first_number {
-                html += &violation_diagram::violation(
-                    experiment,
-                    violation_number,
-                    violation,
-                    is_expected,
-                );
+                html += &violation_diagram::violation(experiment, violation_number, violation, is_expected);
             } else {
                 let message = &violation.finding.message;
                 let _ = writeln!(
@@ -265,11 +241,7 @@ pub(super) fn violations(experiment: &Experiment) -> String {
     if html.is_empty() {
         return html;
     }
-    let heading = if all_expected {
-        "Expected violations"
-    } else {
-        "Violations"
-    };
+    let heading = if all_expected { "Expected violations" } else { "Violations" };
     format!("<section id=\"violations\"><h2>{heading}</h2>\n{html}</section>\n")
 }
 
@@ -313,17 +285,11 @@ pub(super) fn operations(experiment: &Experiment) -> String {
     // The outcomes are placeholders that only select each column's class and label.
     for (class, word) in [
         outcome_style(&Outcome::Done(serde_json::Value::Null)),
-        outcome_style(&Outcome::Refused {
-            error: String::new(),
-            message: String::new(),
-        }),
+        outcome_style(&Outcome::Refused { error: String::new(), message: String::new() }),
         outcome_style(&Outcome::NotDone(String::new())),
         outcome_style(&Outcome::Unknown(String::new())),
     ] {
-        let _ = write!(
-            html,
-            "<th scope=\"col\"><span class=\"end {class}\">{word}</span></th>"
-        );
+        let _ = write!(html, "<th scope=\"col\"><span class=\"end {class}\">{word}</span></th>");
     }
     html += "<th scope=\"col\">p50</th><th scope=\"col\">p99</th><th scope=\"col\">max</th></tr></thead>\n<tbody>\n";
     let has_several_rows = rows.len() > 1;
@@ -355,16 +321,8 @@ fn operation_row(html: &mut String, name: &str, mut stats: OperationStats) {
             count => write!(html, "<td>{}</td>", format_number(count)),
         };
     }
-    for value in [
-        percentile(latencies_us, 50),
-        percentile(latencies_us, 99),
-        percentile(latencies_us, 100),
-    ] {
-        let _ = write!(
-            html,
-            "<td>{}</td>",
-            value.map_or("–".to_owned(), format_duration)
-        );
+    for value in [percentile(latencies_us, 50), percentile(latencies_us, 99), percentile(latencies_us, 100)] {
+        let _ = write!(html, "<td>{}</td>", value.map_or("–".to_owned(), format_duration));
     }
     html.push_str("</tr>\n");
 }
@@ -373,17 +331,8 @@ fn operation_row(html: &mut String, name: &str, mut stats: OperationStats) {
 pub(super) fn measurements(experiment: &Experiment) -> String {
     let measured = Measurements::of(experiment).0;
     let mut html = String::from("<dl class=\"facts\">");
-    for (metric, value) in METRICS
-        .iter()
-        .filter_map(|metric| Some((metric, *measured.get(metric.name)?)))
-    {
-        let _ = write!(
-            html,
-            "<div><dt>{}</dt><dd>{} {}</dd></div>",
-            metric.label,
-            format_rounded(value),
-            metric.unit
-        );
+    for (metric, value) in METRICS.iter().filter_map(|metric| Some((metric, *measured.get(metric.name)?))) {
+        let _ = write!(html, "<div><dt>{}</dt><dd>{} {}</dd></div>", metric.label, format_rounded(value), metric.unit);
     }
     html += "</dl>";
     let impacts = impacts(experiment);
@@ -394,23 +343,12 @@ pub(super) fn measurements(experiment: &Experiment) -> String {
     html.extend(FaultImpact::COLUMNS.map(|column| format!("<th scope=\"col\">{column}</th>")));
     html += "</tr></thead>\n<tbody>\n";
     for [fault, cells @ ..] in impacts.iter().take(IMPACTS_MAX).map(FaultImpact::cells) {
-        let cells: String = cells
-            .iter()
-            .map(|cell| format!("<td>{}</td>", Html(cell)))
-            .collect();
-        let _ = writeln!(
-            html,
-            "<tr><th scope=\"row\">{}</th>{cells}</tr>",
-            Html(&fault)
-        );
+        let cells: String = cells.iter().map(|cell| format!("<td>{}</td>", Html(cell))).collect();
+        let _ = writeln!(html, "<tr><th scope=\"row\">{}</th>{cells}</tr>", Html(&fault));
     }
     html += "</tbody></table></div>";
     if impacts.len() > IMPACTS_MAX {
-        let _ = write!(
-            html,
-            "<p class=\"note\">These are the first {IMPACTS_MAX} of {} rows.</p>",
-            impacts.len()
-        );
+        let _ = write!(html, "<p class=\"note\">These are the first {IMPACTS_MAX} of {} rows.</p>", impacts.len());
     }
     html
 }
@@ -434,9 +372,7 @@ pub(super) fn faults(experiment: &Experiment) -> String {
             totals.effects = Some(totals.effects.unwrap_or(0).saturating_add(effects));
         }
         let until = fault.until_us.unwrap_or(experiment.ended_us);
-        totals.lasted_us = totals
-            .lasted_us
-            .saturating_add(until.saturating_sub(fault.from_us));
+        totals.lasted_us = totals.lasted_us.saturating_add(until.saturating_sub(fault.from_us));
     }
     if kinds.is_empty() {
         return "<p class=\"note\">No faults were injected.</p>".to_owned();
@@ -445,14 +381,8 @@ pub(super) fn faults(experiment: &Experiment) -> String {
         "<div class=\"wide\" tabindex=\"0\" role=\"region\" aria-label=\"Faults by kind\"><table class=\"numbers\"><thead><tr><th scope=\"col\">Fault</th><th scope=\"col\">injected</th><th scope=\"col\">effects</th><th scope=\"col\">without effect</th><th scope=\"col\">total duration</th></tr></thead>\n<tbody>\n",
     );
     for (name, totals) in kinds {
-        let effects = totals
-            .effects
-            .map_or("not counted".to_owned(), format_number);
-        let class = if totals.without_effect == 0 {
-            " class=\"zero\""
-        } else {
-            ""
-        };
+        let effects = totals.effects.map_or("not counted".to_owned(), format_number);
+        let class = if totals.without_effect == 0 { " class=\"zero\"" } else { "" };
         let _ = writeln!(
             html,
             "<tr><th scope=\"row\">{}</th><td>{}</td><td>{effects}</td><td{class}>{}</td><td>{}</td></tr>",

@@ -82,10 +82,8 @@ pub(super) fn svg(comparison: &Comparison) -> String {
     let period = shown_period(comparison, &panels);
     for panel in &mut panels {
         // The first divergence is always shown. Its text has the time.
-        for label in panel
-            .labels
-            .iter_mut()
-            .filter(|label| label.kind == LabelKind::Divergence && label.at_ms < *period.start())
+        for label in
+            panel.labels.iter_mut().filter(|label| label.kind == LabelKind::Divergence && label.at_ms < *period.start())
         {
             (label.at_ms, label.lane) = (*period.start(), None);
         }
@@ -101,23 +99,15 @@ fn shown_period(comparison: &Comparison, panels: &[Panel; 2]) -> RangeInclusive<
     let labels = || panels.iter().flat_map(|panel| &panel.labels);
     let mut times: Vec<u64> = labels().map(|label| label.at_ms).collect();
     times.sort_unstable();
-    let first_of = |kind| {
-        labels()
-            .filter(|label| label.kind == kind)
-            .map(|label| label.at_ms)
-            .min()
-    };
+    let first_of = |kind| labels().filter(|label| label.kind == kind).map(|label| label.at_ms).min();
     let position = |at_ms: u64| times.partition_point(|other| *other <= at_ms);
     let end = match first_of(LabelKind::Violation) {
         _ if times.len() <= LABELS_MAX => times.len(),
         // Include what the violation led to, and how the other run handled the same call.
         Some(at_ms) => {
-            let consequences = labels()
-                .filter(|label| label.kind == LabelKind::Violation)
-                .map(|label| label.at_ms);
-            let consequences = consequences
-                .chain(counterpart_ends_ms(&comparison.with, &comparison.without))
-                .map(position);
+            let consequences = labels().filter(|label| label.kind == LabelKind::Violation).map(|label| label.at_ms);
+            let consequences =
+                consequences.chain(counterpart_ends_ms(&comparison.with, &comparison.without)).map(position);
             let nearby = consequences.filter(|later| *later < position(at_ms) + LABELS_MAX / 2);
             nearby.fold(position(at_ms), usize::max)
         }
@@ -130,14 +120,9 @@ fn shown_period(comparison: &Comparison, panels: &[Panel; 2]) -> RangeInclusive<
 
 /// Returns when the run with the mechanism finished the call that corresponds to the other run's offending call.
 fn counterpart_ends_ms(with: &Experiment, without: &Experiment) -> Option<u64> {
-    let offender = main_violations(without)
-        .into_iter()
-        .find_map(|violation| violation.offender)?;
+    let offender = main_violations(without).into_iter().find_map(|violation| violation.offender)?;
     let offender = without.calls.get(offender)?;
-    let alike = with
-        .calls
-        .iter()
-        .filter(|call| call.operation == offender.operation);
+    let alike = with.calls.iter().filter(|call| call.operation == offender.operation);
     let nearest = alike.min_by_key(|call| call.start_us.abs_diff(offender.start_us))?;
     Some(nearest.end_us? / 1_000)
 }

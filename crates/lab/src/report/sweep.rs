@@ -69,11 +69,7 @@ fn table(sweep: &Sweep) -> String {
         let _ = write!(html, "<th scope=\"col\">{}</th>", Html(&axis.name));
     }
     for metric in sweep.metrics() {
-        let _ = write!(
-            html,
-            "<th scope=\"col\">{}<small>{}</small></th>",
-            metric.label, metric.unit
-        );
+        let _ = write!(html, "<th scope=\"col\">{}<small>{}</small></th>", metric.label, metric.unit);
     }
     html += "<th scope=\"col\">verdicts</th></tr></thead>\n<tbody>\n";
     for cell in &sweep.cells {
@@ -83,13 +79,7 @@ fn table(sweep: &Sweep) -> String {
         }
         for metric in sweep.metrics() {
             let _ = match cell.spread(metric) {
-                Some(Spread {
-                    median,
-                    min,
-                    max,
-                    p10,
-                    p90,
-                }) => write!(
+                Some(Spread { median, min, max, p10, p90 }) => write!(
                     html,
                     "<td>{}<small>{}–{}</small><small>({}–{})</small></td>",
                     format_rounded(median),

@@ -31,18 +31,12 @@ fn call(outcome: Outcome) -> Call {
 /// Returns an experiment that has [`HOSTILE`] in every text field.
 fn hostile_experiment() -> Experiment {
     let text = || HOSTILE.to_owned();
-    let rejected = Outcome::Refused {
-        error: text(),
-        message: text(),
-    };
+    let rejected = Outcome::Refused { error: text(), message: text() };
     Experiment {
         title: text(),
         replay: text(),
         simulated: true,
-        regions: vec![RegionMembers {
-            name: text(),
-            nodes: vec![1],
-        }],
+        regions: vec![RegionMembers { name: text(), nodes: vec![1] }],
         clients: vec![text()],
         calls: [
             Outcome::Done(json!({ HOSTILE: [HOSTILE] })),
@@ -62,13 +56,7 @@ fn hostile_experiment() -> Experiment {
             effects: Some(1),
             ..FaultWindow::default()
         }],
-        leaders: vec![LeaderObservation {
-            at_us: 1,
-            region: text(),
-            node: 1,
-            term: 1,
-            leader: Some(1),
-        }],
+        leaders: vec![LeaderObservation { at_us: 1, region: text(), node: 1, term: 1, leader: Some(1) }],
         members: vec![MemberObservation {
             at_us: 1,
             key: text(),
@@ -85,10 +73,7 @@ fn hostile_experiment() -> Experiment {
         logs: vec![RegionLog {
             region: text(),
             begins: 1,
-            steps: vec![LogStep {
-                index: 1,
-                event: LogEvent::Primary(text()),
-            }],
+            steps: vec![LogStep { index: 1, event: LogEvent::Primary(text()) }],
         }],
         check_results: vec![CheckResult {
             checker: HOSTILE.into(),
@@ -104,20 +89,14 @@ fn hostile_experiment() -> Experiment {
         healed_at_us: Some(16),
         ended_us: 30,
         about: text(),
-        printed: vec![OutputLine {
-            at_us: 3,
-            error: true,
-            line: text(),
-        }],
+        printed: vec![OutputLine { at_us: 3, error: true, line: text() }],
         ..Experiment::default()
     }
 }
 
 /// Returns the JSON data that a report embeds for its script.
 fn embedded_data(page: &str) -> Value {
-    let (_, rest) = page
-        .split_once("<script type=\"application/json\" id=\"data\">")
-        .unwrap();
+    let (_, rest) = page.split_once("<script type=\"application/json\" id=\"data\">").unwrap();
     let (data, _) = rest.split_once("</script>").unwrap();
     assert!(!data.contains(['<', '>', '\u{2028}', '\u{2029}']));
     serde_json::from_str(data).unwrap()
@@ -134,11 +113,7 @@ fn experiment_text_is_never_interpreted_as_markup() {
     assert_eq!(page.matches("</script").count(), 2);
     assert_eq!(page.matches("<style").count(), 1);
     let data = embedded_data(&page);
-    let embedded_texts = [
-        &data["clients"][0],
-        &data["faults"][0]["what"],
-        &data["members"][0][1],
-    ];
+    let embedded_texts = [&data["clients"][0], &data["faults"][0]["what"], &data["members"][0][1]];
     assert!(embedded_texts.iter().all(|text| *text == HOSTILE));
     let strings = data["strings"].as_array().unwrap();
     assert!(strings.iter().any(|text| *text == HOSTILE));
@@ -184,10 +159,7 @@ fn empty_and_inconsistent_runs_produce_a_report() {
         calls: Vec::new(),
     });
     let page = html(&inconsistent);
-    assert!(
-        page.contains("client 99")
-            && page.contains("This violation is not tied to specific calls.")
-    );
+    assert!(page.contains("client 99") && page.contains("This violation is not tied to specific calls."));
     // `took` has the duration of each call, or -1 for a call that never ended.
     assert_eq!(embedded_data(&page)["calls"]["took"][1], -1);
 }
@@ -205,35 +177,17 @@ fn verdicts_come_first() {
     let mut experiment = Experiment::default();
     let cases: [(&[CheckVerdict], &str); 5] = [
         (&[CheckVerdict::True], "Passed: no violation in 1 check."),
-        (
-            &[CheckVerdict::True, CheckVerdict::True],
-            "Passed: no violation in 2 checks.",
-        ),
-        (
-            &[CheckVerdict::True, CheckVerdict::Unknown],
-            "Inconclusive: ",
-        ),
-        (
-            &[CheckVerdict::False, CheckVerdict::True],
-            "Failed: 1 of 2 checks had an unexpected result.",
-        ),
-        (
-            &[
-                CheckVerdict::False,
-                CheckVerdict::False,
-                CheckVerdict::Unknown,
-            ],
-            "Failed: 2 of 3 checks",
-        ),
+        (&[CheckVerdict::True, CheckVerdict::True], "Passed: no violation in 2 checks."),
+        (&[CheckVerdict::True, CheckVerdict::Unknown], "Inconclusive: "),
+        (&[CheckVerdict::False, CheckVerdict::True], "Failed: 1 of 2 checks had an unexpected result."),
+        (&[CheckVerdict::False, CheckVerdict::False, CheckVerdict::Unknown], "Failed: 2 of 3 checks"),
     ];
     for (holds, sentence) in cases {
         experiment.check_results = holds.iter().copied().map(check_result).collect();
         let page = html(&experiment);
         assert!(page.contains(sentence), "{sentence}");
         for holds in holds {
-            assert!(page.contains(&format!(
-                "<b>{holds}</b></td><th scope=\"row\">checker-{holds}<"
-            )));
+            assert!(page.contains(&format!("<b>{holds}</b></td><th scope=\"row\">checker-{holds}<")));
         }
         assert!(page.find("id=\"verdicts\"") < page.find("id=\"time\""));
     }
@@ -250,9 +204,7 @@ fn only_unexpected_violations_are_shown_as_failures() {
     check_result.checker = "linearizable-all".into();
     experiment.expected = [("linearizable-all".to_owned(), CheckVerdict::False)].into();
     let page = html(&experiment);
-    assert!(
-        page.contains("class=\"summary true\"") && page.contains("all results are as expected")
-    );
+    assert!(page.contains("class=\"summary true\"") && page.contains("all results are as expected"));
     assert!(page.contains("class=\"verdict false expected\"") && page.contains(", as expected"));
     assert!(page.contains("class=\"violation expected\"") && !page.contains("<h2>Violations</h2>"));
     assert!(page.contains("<p class=\"about\">First line.</p>") && page.contains("Second.</p>"));

@@ -120,10 +120,8 @@ pub(super) fn format_value(value: &Value) -> String {
             let fields = fields.iter().filter(|(_, value)| !value.is_null());
             let mut fields: Vec<_> = fields.collect();
             fields.sort_by_key(|(name, _)| rank(name).unwrap_or(STATE_FIELDS.len()));
-            let lines: Vec<String> = fields
-                .into_iter()
-                .map(|(name, value)| format!("{name}: {}", plain(value)))
-                .collect();
+            let lines: Vec<String> =
+                fields.into_iter().map(|(name, value)| format!("{name}: {}", plain(value))).collect();
             lines.join("\n")
         }
         other => plain(other),
@@ -176,10 +174,7 @@ mod tests {
         }
         assert_eq!(format_time(62_004_999), "62.004 s");
         assert_eq!(format_number(1_234_567), "1,234,567");
-        assert_eq!(
-            (format_number(0), format_number(100)),
-            ("0".into(), "100".into())
-        );
+        assert_eq!((format_number(0), format_number(100)), ("0".into(), "100".into()));
     }
 
     /// Catches text that is truncated inside a character, and fields that are not on separate lines.
@@ -192,18 +187,9 @@ mod tests {
             "KeyState: Enabled\nOn: true"
         );
         let state = json!({"Arn": "a", "CreationDate": 1, "KeyState": "Enabled"});
-        assert_eq!(
-            format_value(&state),
-            "KeyState: Enabled\nArn: a\nCreationDate: 1"
-        );
-        assert_eq!(
-            truncate_at_line(&format_value(&state), 22),
-            "KeyState: Enabled\n…"
-        );
-        assert_eq!(
-            truncate_at_line(&format_value(&state), 99),
-            format_value(&state)
-        );
+        assert_eq!(format_value(&state), "KeyState: Enabled\nArn: a\nCreationDate: 1");
+        assert_eq!(truncate_at_line(&format_value(&state), 22), "KeyState: Enabled\n…");
+        assert_eq!(truncate_at_line(&format_value(&state), 99), format_value(&state));
         assert_eq!(truncate("añb", 2), "añ…");
         assert_eq!(truncate("añb", 3), "añb");
     }

@@ -10,9 +10,7 @@ use serde::Serialize;
 
 use super::text::{format_outcome, format_value, truncate_at_line};
 use crate::animation::Animation;
-use crate::experiment::{
-    Call, Experiment, FaultWindow, LeaderObservation, MemberObservation, Outcome,
-};
+use crate::experiment::{Call, Experiment, FaultWindow, LeaderObservation, MemberObservation, Outcome};
 
 /// The maximum total size of all request and response texts. It keeps a report of 10,000 calls under 3 MB. The texts of
 /// calls that belong to a violation may exceed this budget.
@@ -89,15 +87,13 @@ impl CallColumns {
         [request, response]: [String; 2],
         strings: &mut StringTable,
     ) {
-        self.start
-            .push(call.start_us.wrapping_sub(previous_start_us) as i64);
+        self.start.push(call.start_us.wrapping_sub(previous_start_us) as i64);
         self.duration_us.push(duration_us(call));
         self.client.push(call.client);
         self.region.push(strings.intern(call.region.clone()));
         self.node.push(call.node.unwrap_or(0));
         self.operation.push(strings.intern(call.operation.clone()));
-        let mut intern_optional =
-            |text: Option<&str>| text.map_or(NONE, |text| strings.intern(text.to_owned()) as i64);
+        let mut intern_optional = |text: Option<&str>| text.map_or(NONE, |text| strings.intern(text.to_owned()) as i64);
         self.caller.push(intern_optional(call.caller.as_deref()));
         self.reads.push(intern_optional(call.reads.as_deref()));
         self.outcome.push(match call.outcome {
@@ -182,18 +178,8 @@ pub(super) fn timeline_end_us(experiment: &Experiment) -> u64 {
     let faults = experiment.faults.iter();
     (calls.map(|call| call.end_us.unwrap_or(0).max(call.start_us)))
         .chain(faults.map(|fault| fault.until_us.unwrap_or(0).max(fault.from_us)))
-        .chain(
-            experiment
-                .leaders
-                .iter()
-                .map(|observation| observation.at_us),
-        )
-        .chain(
-            experiment
-                .members
-                .iter()
-                .map(|observation| observation.at_us),
-        )
+        .chain(experiment.leaders.iter().map(|observation| observation.at_us))
+        .chain(experiment.members.iter().map(|observation| observation.at_us))
         .chain(experiment.healed_at_us)
         // The 1 keeps the timelines of an empty run from having a length of zero.
         .chain([experiment.ended_us, 1])
@@ -208,9 +194,8 @@ pub(super) fn timeline_data(experiment: &Experiment) -> TimelineData<'_> {
         .flat_map(|violation| violation.calls.iter().copied())
         .filter(|&call| call < experiment.calls.len())
         .collect();
-    let details: Vec<[String; 2]> = (experiment.calls.iter())
-        .map(|call| [format_value(&call.input), format_outcome(&call.outcome)])
-        .collect();
+    let details: Vec<[String; 2]> =
+        (experiment.calls.iter()).map(|call| [format_value(&call.input), format_outcome(&call.outcome)]).collect();
     let chars_max = text_limit(&details);
     // Append each call to the columns.
     let mut strings = StringTable::default();
@@ -218,11 +203,7 @@ pub(super) fn timeline_data(experiment: &Experiment) -> TimelineData<'_> {
     let mut previous_start_us = 0;
     let mut any_truncated = false;
     for (index, (call, details)) in experiment.calls.iter().zip(details).enumerate() {
-        let chars_max = if violation_calls.contains(&index) {
-            VIOLATION_TEXT_CHARS_MAX
-        } else {
-            chars_max
-        };
+        let chars_max = if violation_calls.contains(&index) { VIOLATION_TEXT_CHARS_MAX } else { chars_max };
         let texts = details.map(|text| {
             let truncated = truncate_at_line(&text, chars_max);
             any_truncated |= truncated.len() < text.len();
@@ -237,9 +218,7 @@ pub(super) fn timeline_data(experiment: &Experiment) -> TimelineData<'_> {
         simulated: experiment.simulated,
         faults_cleared_us: (faults_until_us > 0).then_some(faults_until_us),
         recovered_us: experiment.healed_at_us,
-        regions: (experiment.regions.iter())
-            .map(|region| (region.name.as_str(), region.nodes.as_slice()))
-            .collect(),
+        regions: (experiment.regions.iter()).map(|region| (region.name.as_str(), region.nodes.as_slice())).collect(),
         clients: &experiment.clients,
         strings: strings.strings,
         calls,
@@ -254,8 +233,7 @@ pub(super) fn timeline_data(experiment: &Experiment) -> TimelineData<'_> {
 
 /// Returns the duration of a call, or [`NONE`] if it never ended.
 fn duration_us(call: &Call) -> i64 {
-    call.end_us
-        .map_or(NONE, |end| end.saturating_sub(call.start_us) as i64)
+    call.end_us.map_or(NONE, |end| end.saturating_sub(call.start_us) as i64)
 }
 
 /// Returns the largest of [`TEXT_LIMITS`] with which all texts fit into [`DETAIL_BYTES_MAX`].
@@ -264,10 +242,7 @@ fn text_limit(details: &[[String; 2]]) -> usize {
         let mut distinct = BTreeSet::new();
         let mut bytes = 0;
         for text in details.iter().flatten() {
-            let end = text
-                .char_indices()
-                .nth(*chars_max)
-                .map_or(text.len(), |(end, _)| end);
+            let end = text.char_indices().nth(*chars_max).map_or(text.len(), |(end, _)| end);
             let truncated = &text[..end];
             if distinct.insert(truncated) {
                 bytes += encoded_len(truncated);

@@ -29,10 +29,7 @@ pub(super) fn application_output(experiment: &Experiment) -> String {
     for line in &experiment.printed {
         let class = if line.error { " class=\"error\"" } else { "" };
         let (at, line) = (format_time(line.at_us), Html(&line.line));
-        let _ = writeln!(
-            html,
-            "<tr{class}><th scope=\"row\">{at}</th><td>{line}</td></tr>"
-        );
+        let _ = writeln!(html, "<tr{class}><th scope=\"row\">{at}</th><td>{line}</td></tr>");
     }
     html + "</table></div>\n</section>\n"
 }
@@ -44,17 +41,9 @@ pub(super) fn script_timeline(experiment: &Experiment) -> String {
         return String::new();
     }
     // Each row is a line of terminal text that starts with a time in seconds. Split that time off into its own column.
-    let cells = rows
-        .iter()
-        .map(|row| row.split_once(" s  ").unwrap_or(("", row)));
+    let cells = rows.iter().map(|row| row.split_once(" s  ").unwrap_or(("", row)));
     let rows: String = cells
-        .map(|(at, text)| {
-            format!(
-                "<tr><th scope=\"row\">{}</th><td>{}</td></tr>\n",
-                Html(at.trim()),
-                Html(text)
-            )
-        })
+        .map(|(at, text)| format!("<tr><th scope=\"row\">{}</th><td>{}</td></tr>\n", Html(at.trim()), Html(text)))
         .collect();
     format!(
         "<section id=\"script\"><h2>Script</h2>\n<p class=\"note\">Times are seconds since the run began.</p>\n<div class=\"printed\" tabindex=\"0\" role=\"region\" aria-label=\"Script\"><table>\n{rows}</table></div>\n</section>\n"

@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 
 use super::text::{
-    Html, count, format_duration, format_number, format_outcome, format_time, format_value,
-    outcome_style, truncate, truncate_at_line,
+    Html, count, format_duration, format_number, format_outcome, format_time, format_value, outcome_style, truncate,
+    truncate_at_line,
 };
 use crate::experiment::{Call, Experiment, FaultWindow, Outcome, Violation};
 
@@ -34,12 +34,7 @@ const EXPANDED_CHARS_MAX: usize = 4000;
 const GAP_PERCENT_MIN: f64 = 1.5;
 
 /// Returns the HTML of a violation: its message, followed by its diagram.
-pub(super) fn violation(
-    experiment: &Experiment,
-    number: usize,
-    violation: &Violation,
-    is_expected: bool,
-) -> String {
+pub(super) fn violation(experiment: &Experiment, number: usize, violation: &Violation, is_expected: bool) -> String {
     let finding = &violation.finding;
     let expected = if is_expected { " expected" } else { "" };
     let mut html = format!(
@@ -48,9 +43,8 @@ pub(super) fn violation(
         check = Html(&finding.check),
         what = Html(&finding.message),
     );
-    let mut calls: Vec<(usize, &Call)> = (violation.calls.iter())
-        .filter_map(|&index| Some((index, experiment.calls.get(index)?)))
-        .collect();
+    let mut calls: Vec<(usize, &Call)> =
+        (violation.calls.iter()).filter_map(|&index| Some((index, experiment.calls.get(index)?))).collect();
     calls.sort_by_key(|(index, call)| (call.start_us, *index));
     let call_count = calls.len();
     // Keep the first calls, and the offender.
@@ -89,23 +83,16 @@ struct TimeScale {
 
 impl TimeScale {
     fn for_calls(calls: &[(usize, &Call)]) -> Self {
-        let points: BTreeSet<u64> = (calls.iter())
-            .flat_map(|(_, call)| [Some(call.start_us), call.end_us])
-            .flatten()
-            .collect();
+        let points: BTreeSet<u64> =
+            (calls.iter()).flat_map(|(_, call)| [Some(call.start_us), call.end_us]).flatten().collect();
         let points: Vec<u64> = points.into_iter().collect();
-        let gaps: Vec<f64> = (points.windows(2))
-            .map(|pair| (pair[1] - pair[0]) as f64)
-            .collect();
+        let gaps: Vec<f64> = (points.windows(2)).map(|pair| (pair[1] - pair[0]) as f64).collect();
         let total: f64 = gaps.iter().sum();
         let is_stretched = gaps.iter().any(|gap| gap / total * 100.0 < GAP_PERCENT_MIN);
         // The order of events is what proves a violation, so use a logarithmic scale if a short gap would vanish next
         // to a long one.
-        let shares: Vec<f64> = if is_stretched {
-            gaps.iter().map(|gap| 1.0 + (1.0 + gap).log10()).collect()
-        } else {
-            gaps
-        };
+        let shares: Vec<f64> =
+            if is_stretched { gaps.iter().map(|gap| 1.0 + (1.0 + gap).log10()).collect() } else { gaps };
         let total: f64 = shares.iter().sum::<f64>().max(1.0);
         // The marks span 2% to 92% of the width, which leaves a margin on both sides.
         let mut position = 2.0;
@@ -114,10 +101,7 @@ impl TimeScale {
             position += share / total * 90.0;
             marks.push((*point, position));
         }
-        Self {
-            marks,
-            is_stretched,
-        }
+        Self { marks, is_stretched }
     }
 
     fn first_us(&self) -> u64 {
@@ -144,12 +128,7 @@ impl TimeScale {
 
 /// Appends the diagram: the active faults, one lane per client, and the time axis. Each call is paired with its index
 /// in the experiment.
-fn draw(
-    html: &mut String,
-    experiment: &Experiment,
-    calls: &[(usize, &Call)],
-    offender: Option<usize>,
-) {
+fn draw(html: &mut String, experiment: &Experiment, calls: &[(usize, &Call)], offender: Option<usize>) {
     let scale = TimeScale::for_calls(calls);
     let faults: Vec<&FaultWindow> = (experiment.faults.iter())
         .filter(|fault| {
@@ -184,14 +163,7 @@ fn draw(
         let _ = writeln!(html, "<section class=\"lane\"><h4>{}</h4><ol>", Html(&name));
         for (nth, (index, call)) in calls.iter().enumerate() {
             if call.client == client {
-                call_row(
-                    html,
-                    &scale,
-                    &background,
-                    nth + 1,
-                    (*index, call),
-                    offender == Some(*index),
-                );
+                call_row(html, &scale, &background, nth + 1, (*index, call), offender == Some(*index));
             }
         }
         html.push_str("</ol></section>\n");
@@ -214,17 +186,11 @@ fn background_svg(scale: &TimeScale, faults: &[&FaultWindow], calls: &[(usize, &
     let mut svg = String::new();
     for fault in faults {
         let (left, width) = extent(scale, fault);
-        let _ = write!(
-            svg,
-            "<rect class=\"shade\" x=\"{left:.2}%\" width=\"{width:.2}%\" height=\"100%\"/>"
-        );
+        let _ = write!(svg, "<rect class=\"shade\" x=\"{left:.2}%\" width=\"{width:.2}%\" height=\"100%\"/>");
     }
     if calls.len() <= GUIDE_LINE_CALLS_MAX {
         for (_, x) in &scale.marks {
-            let _ = write!(
-                svg,
-                "<line x1=\"{x:.2}%\" x2=\"{x:.2}%\" y1=\"0\" y2=\"100%\"/>"
-            );
+            let _ = write!(svg, "<line x1=\"{x:.2}%\" x2=\"{x:.2}%\" y1=\"0\" y2=\"100%\"/>");
         }
     }
     svg
@@ -264,10 +230,7 @@ fn call_row(
 ) {
     // Write the heading: the call's number, operation and outcome.
     let (row, mark) = if is_offender {
-        (
-            " class=\"offender\"",
-            " <strong class=\"offends\">offending call</strong>",
-        )
+        (" class=\"offender\"", " <strong class=\"offends\">offending call</strong>")
     } else {
         ("", "")
     };
@@ -278,10 +241,7 @@ fn call_row(
     };
     let caller = call.caller.as_deref();
     let caller = caller.map_or(String::new(), |caller| format!(", as {caller}"));
-    let reads = call
-        .reads
-        .as_deref()
-        .map_or(String::new(), |reads| format!(", {reads}"));
+    let reads = call.reads.as_deref().map_or(String::new(), |reads| format!(", {reads}"));
     let _ = write!(
         html,
         "<li{row}><div class=\"words\"><p><span class=\"nth\">{nth}</span> <b>{operation}</b> \
@@ -292,10 +252,7 @@ fn call_row(
     value_preview(html, "result", &format_outcome(&call.outcome));
     // Write when, where and by whom the call was made.
     let took = match call.end_us {
-        Some(end) => format!(
-            "took {}",
-            format_duration(end.saturating_sub(call.start_us))
-        ),
+        Some(end) => format!("took {}", format_duration(end.saturating_sub(call.start_us))),
         None => "never completed".to_owned(),
     };
     let _ = write!(
@@ -318,27 +275,18 @@ fn value_preview(html: &mut String, label: &str, text: &str) {
         return;
     }
     let preview = truncate_at_line(text, PREVIEW_CHARS_MAX);
-    let _ = write!(
-        html,
-        "<p class=\"value\"><i>{label}</i>{}</p>",
-        Html(&preview)
-    );
+    let _ = write!(html, "<p class=\"value\"><i>{label}</i>{}</p>", Html(&preview));
     if preview.len() < text.len() {
         let expanded = truncate(text, EXPANDED_CHARS_MAX);
         let expanded = Html(&expanded);
-        let _ = write!(
-            html,
-            "<details><summary>Show all</summary><p>{expanded}</p></details>"
-        );
+        let _ = write!(html, "<details><summary>Show all</summary><p>{expanded}</p></details>");
     }
 }
 
 /// Appends the SVG bar that shows a call's period. `class` selects the style of its outcome.
 fn call_bar(html: &mut String, scale: &TimeScale, background: &str, call: &Call, class: &str) {
     let left = scale.position(call.start_us);
-    let end_position = call
-        .end_us
-        .map(|end| scale.position(end.max(call.start_us)));
+    let end_position = call.end_us.map(|end| scale.position(end.max(call.start_us)));
     let may_apply_later = end_position.is_none() || matches!(call.outcome, Outcome::Unknown(_));
     let right = end_position.unwrap_or(100.0);
     let width = right - left;
@@ -350,10 +298,8 @@ fn call_bar(html: &mut String, scale: &TimeScale, background: &str, call: &Call,
     if may_apply_later && end_position.is_some() {
         // A call with an unknown outcome may take effect at any time after its client gave up.
         let rest = 100.0 - right;
-        let _ = write!(
-            html,
-            "<rect class=\"tail {class}\" x=\"{right:.2}%\" y=\"9\" width=\"{rest:.2}%\" height=\"14\"/>"
-        );
+        let _ =
+            write!(html, "<rect class=\"tail {class}\" x=\"{right:.2}%\" y=\"9\" width=\"{rest:.2}%\" height=\"14\"/>");
     }
     if may_apply_later {
         html.push_str("<text x=\"100%\" y=\"21\" dx=\"-13\">?</text>");
@@ -399,16 +345,8 @@ mod tests {
         let scale = TimeScale::for_calls(&calls);
         assert!(scale.is_stretched);
         let positions: Vec<f64> = scale.marks.iter().map(|mark| mark.1).collect();
-        assert!(
-            positions
-                .windows(2)
-                .all(|pair| pair[1] - pair[0] > GAP_PERCENT_MIN),
-            "{positions:?}"
-        );
-        assert!(
-            (positions[0], positions[5]) == (2.0, 92.0) || (positions[5] - 92.0).abs() < 1e-9,
-            "{positions:?}"
-        );
+        assert!(positions.windows(2).all(|pair| pair[1] - pair[0] > GAP_PERCENT_MIN), "{positions:?}");
+        assert!((positions[0], positions[5]) == (2.0, 92.0) || (positions[5] - 92.0).abs() < 1e-9, "{positions:?}");
         assert_eq!((scale.position(0), scale.position(u64::MAX)), (0.0, 100.0));
         let between = scale.position(15_000_000);
         assert!(positions[2] < between && between < positions[3]);
@@ -419,16 +357,10 @@ mod tests {
     fn a_call_of_zero_duration_can_be_drawn() {
         let calls = [call(5, Some(5))];
         let scale = TimeScale::for_calls(&calls.iter().enumerate().collect::<Vec<_>>());
-        assert_eq!(
-            (scale.position(4), scale.position(5), scale.position(6)),
-            (0.0, 2.0, 100.0)
-        );
+        assert_eq!((scale.position(4), scale.position(5), scale.position(6)), (0.0, 2.0, 100.0));
         let calls = [call(5, Some(9))];
         let scale = TimeScale::for_calls(&calls.iter().enumerate().collect::<Vec<_>>());
         assert!(!scale.is_stretched);
-        assert_eq!(
-            (scale.position(5), scale.position(7), scale.position(9)),
-            (2.0, 47.0, 92.0)
-        );
+        assert_eq!((scale.position(5), scale.position(7), scale.position(9)), (2.0, 47.0, 92.0));
     }
 }

@@ -67,10 +67,7 @@ pub(super) struct RunOutcome {
 
 impl ActiveRun {
     /// Drives the run through its phases: the faults, the recovery, and the final reads.
-    pub(super) async fn drive(
-        &mut self,
-        mut schedule: FaultSchedule,
-    ) -> Result<RunOutcome, Failure> {
+    pub(super) async fn drive(&mut self, mut schedule: FaultSchedule) -> Result<RunOutcome, Failure> {
         let mut outcome = RunOutcome::default();
         self.run_faults(&mut schedule).await?;
         let recorder = self.context.recorder.clone();
@@ -95,19 +92,10 @@ impl ActiveRun {
                 }
             }
         };
-        let quiesced = wait_until_ready(
-            QUIESCE_TIMEOUT,
-            all_clients(|progress| progress.is_idle.get()),
-        )
-        .await;
+        let quiesced = wait_until_ready(QUIESCE_TIMEOUT, all_clients(|progress| progress.is_idle.get())).await;
         let recovered = match (self.injector.cleanup_errors(), quiesced) {
             (Some(error), _) => Err(error),
-            (None, Ok(())) => {
-                wait_until_ready(self.recovery_timeout, || {
-                    self.observations.convergence_blocker()
-                })
-                .await
-            }
+            (None, Ok(())) => wait_until_ready(self.recovery_timeout, || self.observations.convergence_blocker()).await,
             (None, timed_out) => timed_out,
         };
         if let Err(cause) = recovered {
@@ -128,11 +116,8 @@ impl ActiveRun {
         self.context.phase.set(Phase::FinalReads);
         // A client reconnects up to three key stores in turn.
         let held = self.cluster_access.cluster_map.hold_allowance.get() * 3;
-        let final_reads = wait_until_ready(
-            FINAL_READS_TIMEOUT + held,
-            all_clients(|progress| progress.is_finished.get()),
-        )
-        .await;
+        let final_reads =
+            wait_until_ready(FINAL_READS_TIMEOUT + held, all_clients(|progress| progress.is_finished.get())).await;
         outcome.recovery_error = final_reads.err();
         Ok(outcome)
     }
@@ -146,9 +131,7 @@ impl ActiveRun {
             while let Some(at) = schedule.next_at()
                 && self.run_until(at).await
             {
-                self.injector
-                    .run_next_transition(schedule, || started_at.elapsed())
-                    .await?;
+                self.injector.run_next_transition(schedule, || started_at.elapsed()).await?;
             }
             self.run_until(self.duration).await;
         }
@@ -195,10 +178,7 @@ impl ActiveRun {
 
 /// Polls `blocker` until it returns `None`. If that takes longer than `limit`, fails with the last reason that it
 /// returned.
-async fn wait_until_ready(
-    limit: Duration,
-    blocker: impl Fn() -> Option<String>,
-) -> Result<(), String> {
+async fn wait_until_ready(limit: Duration, blocker: impl Fn() -> Option<String>) -> Result<(), String> {
     let deadline = Instant::now() + limit;
     while let Some(reason) = blocker() {
         if Instant::now() > deadline {
@@ -219,33 +199,21 @@ impl RunOutcome {
         client_findings: Vec<Finding>,
     ) -> Vec<CheckResult> {
         let finding = |check: &'static str, message: &String| Finding::new(check, message);
-        let recovery_error = self
-            .recovery_error
-            .iter()
-            .map(|cause| finding("healed", cause));
+        let recovery_error = self.recovery_error.iter().map(|cause| finding("healed", cause));
         let mismatches = observations.digest_mismatches();
         let mismatches = mismatches.iter().map(|message| finding("digests", message));
         let mut results = vec![
             CheckResult::from_findings("healed", recovery_error.collect()),
             CheckResult::from_findings("digests", mismatches.collect()),
         ];
-        results.extend(
-            self.program
-                .iter()
-                .map(|program_result| program_result.check(experiment)),
-        );
+        results.extend(self.program.iter().map(|program_result| program_result.check(experiment)));
         // Most workloads report no findings, and leave all checking to the history checkers.
         if !client_findings.is_empty() {
-            let checks =
-                BTreeSet::from_iter(client_findings.iter().map(|finding| finding.check.clone()));
+            let checks = BTreeSet::from_iter(client_findings.iter().map(|finding| finding.check.clone()));
             let result_of = |check: Cow<'static, str>| {
                 CheckResult::from_findings(
                     check.clone(),
-                    client_findings
-                        .iter()
-                        .filter(|finding| finding.check == check)
-                        .cloned()
-                        .collect(),
+                    client_findings.iter().filter(|finding| finding.check == check).cloned().collect(),
                 )
             };
             results.extend(checks.into_iter().map(result_of));

@@ -24,15 +24,9 @@ pub(super) struct FaultSchedule {
 
 impl FaultSchedule {
     pub(super) fn new(plan: Vec<FaultPlan>) -> Self {
-        let begin = |(plan_index, fault): (usize, &FaultPlan)| {
-            (fault.at, FaultTransition::Begin(plan_index))
-        };
+        let begin = |(plan_index, fault): (usize, &FaultPlan)| (fault.at, FaultTransition::Begin(plan_index));
         let pending = plan.iter().enumerate().map(begin).collect();
-        Self {
-            plan,
-            pending,
-            first_attempts: BTreeMap::new(),
-        }
+        Self { plan, pending, first_attempts: BTreeMap::new() }
     }
 
     /// Returns the time of the next pending start or end.
@@ -42,11 +36,9 @@ impl FaultSchedule {
 
     /// Returns whether a fault that the scenario lists in a `[[fault]]` table has yet to start or end.
     pub(super) fn has_pending_listed_fault(&self) -> bool {
-        self.pending.iter().any(
-            |(_, FaultTransition::Begin(plan_index) | FaultTransition::End(plan_index))| {
-                self.plan[*plan_index].origin == Origin::Listed
-            },
-        )
+        self.pending.iter().any(|(_, FaultTransition::Begin(plan_index) | FaultTransition::End(plan_index))| {
+            self.plan[*plan_index].origin == Origin::Listed
+        })
     }
 
     /// Returns whether a due fault must wait for an earlier fault to start or end. `active` holds the plan indexes of
@@ -54,18 +46,12 @@ impl FaultSchedule {
     /// being retried delays no other fault.
     pub(super) fn must_wait(&self, plan_index: usize, active: impl Iterator<Item = usize>) -> bool {
         let at = self.plan[plan_index].at;
-        let mut active = active
-            .map(|other| &self.plan[other])
-            .filter(|other| other.origin != Origin::Script);
-        let is_earlier_end_pending =
-            active.any(|other| other.lasts.is_some_and(|lasts| other.at + lasts <= at));
-        let is_earlier_start_pending =
-            self.pending.iter().any(|(_, transition)| match transition {
-                FaultTransition::Begin(other) => {
-                    self.plan[*other].at < at && !self.first_attempts.contains_key(other)
-                }
-                FaultTransition::End(_) => false,
-            });
+        let mut active = active.map(|other| &self.plan[other]).filter(|other| other.origin != Origin::Script);
+        let is_earlier_end_pending = active.any(|other| other.lasts.is_some_and(|lasts| other.at + lasts <= at));
+        let is_earlier_start_pending = self.pending.iter().any(|(_, transition)| match transition {
+            FaultTransition::Begin(other) => self.plan[*other].at < at && !self.first_attempts.contains_key(other),
+            FaultTransition::End(_) => false,
+        });
         is_earlier_end_pending || is_earlier_start_pending
     }
 }

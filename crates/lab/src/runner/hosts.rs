@@ -27,25 +27,14 @@ pub(super) fn address(region: usize, node: NodeId) -> String {
 }
 
 /// Rejects a scenario whose faults change membership, because each host has a fixed set of nodes.
-pub(super) fn check_scenario(
-    scenario: &Scenario,
-    execution_mode: ExecutionMode,
-) -> Result<(), Failure> {
+pub(super) fn check_scenario(scenario: &Scenario, execution_mode: ExecutionMode) -> Result<(), Failure> {
     let listed = scenario.faults().map(|fault| fault.kind);
     let random = scenario.random.iter();
     let random = random.flat_map(|random| random.kinds(execution_mode, &scenario.topology));
     // A node with a corrupted disk is replaced by a new node.
-    let changes_membership =
-        |kind: &FaultKind| kind.adds_node() || kind.component() == Component::Members;
-    let scripted = scenario
-        .script()
-        .into_iter()
-        .flat_map(|script| script.fault_kinds());
-    match listed
-        .chain(random)
-        .chain(scripted)
-        .find(changes_membership)
-    {
+    let changes_membership = |kind: &FaultKind| kind.adds_node() || kind.component() == Component::Members;
+    let scripted = scenario.script().into_iter().flat_map(|script| script.fault_kinds());
+    match listed.chain(random).chain(scripted).find(changes_membership) {
         None => Ok(()),
         Some(kind) => Err(format!(
             "--hosts: the fault {kind} changes cluster membership, but each host has a fixed set \
@@ -75,11 +64,7 @@ pub(super) struct Hosts(Vec<Host>);
 
 impl Hosts {
     /// Creates the bridge and one host for each node ID. This process must already be in its private network namespace.
-    pub(super) fn create(
-        programs: &Programs,
-        regions: usize,
-        nodes: NodeId,
-    ) -> Result<Self, Failure> {
+    pub(super) fn create(programs: &Programs, regions: usize, nodes: NodeId) -> Result<Self, Failure> {
         // The bridge is named `wire`.
         let ip = |line: &str| run(&programs.ip, line);
         ip("link add wire type bridge")?;
@@ -93,10 +78,7 @@ impl Hosts {
                 .stdin(Stdio::piped())
                 .stdout(Stdio::piped())
                 .spawn()?;
-            let ready = keeper
-                .stdout
-                .as_mut()
-                .map(|stdout| stdout.read_exact(&mut [0]));
+            let ready = keeper.stdout.as_mut().map(|stdout| stdout.read_exact(&mut [0]));
             let host = Host { keeper };
             ready.transpose().map_err(|_| {
                 "--hosts: cannot create a network namespace for a host; nothing was started. \
@@ -104,18 +86,12 @@ impl Hosts {
             })?;
             // Connect the host to the bridge with a virtual Ethernet pair.
             let pid = host.keeper.id();
-            ip(&format!(
-                "link add port{node} type veth peer name eth0 netns {pid}"
-            ))?;
+            ip(&format!("link add port{node} type veth peer name eth0 netns {pid}"))?;
             ip(&format!("link set port{node} master wire up"))?;
             // Give the host the addresses of its nodes, and bring up its interfaces.
             let namespace = namespace_path(&host);
             let ip_on_host = |line: &str| {
-                let line = format!(
-                    "--net={} -- {} {line}",
-                    namespace.display(),
-                    programs.ip.display()
-                );
+                let line = format!("--net={} -- {} {line}", namespace.display(), programs.ip.display());
                 run(Path::new("nsenter"), &line)
             };
             for region in 0..regions {

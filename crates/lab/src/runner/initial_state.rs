@@ -14,9 +14,7 @@ pub async fn key_ids(data_dir: &Path) -> Result<BTreeSet<String>, Failure> {
     for node in processes::injector(data_dir)?.nodes.values() {
         let mut offset = 0;
         loop {
-            let page = node
-                .keys(&[("from".to_owned(), offset.to_string())].into())
-                .await?;
+            let page = node.keys(&[("from".to_owned(), offset.to_string())].into()).await?;
             if page.keys.is_empty() {
                 break;
             }
@@ -28,10 +26,7 @@ pub async fn key_ids(data_dir: &Path) -> Result<BTreeSet<String>, Failure> {
 }
 
 /// Returns the account ID of each declared access key, as known in the Region `home`.
-pub async fn accounts_by_access_key(
-    data_dir: &Path,
-    home: &str,
-) -> Result<BTreeMap<String, String>, Failure> {
+pub async fn accounts_by_access_key(data_dir: &Path, home: &str) -> Result<BTreeMap<String, String>, Failure> {
     let mut accounts = BTreeMap::new();
     let injector = processes::injector(data_dir)?;
     for name in injector.nodes_of(&home.parse()?) {

@@ -77,15 +77,9 @@ impl Undo {
     /// Returns the fault numbers of all parts that this action clears.
     fn fault_numbers(&self) -> Vec<u64> {
         match self {
-            Self::ClearParts {
-                node_fault_numbers,
-                api_fault_number,
-                ..
-            } => node_fault_numbers
-                .iter()
-                .chain(api_fault_number)
-                .copied()
-                .collect(),
+            Self::ClearParts { node_fault_numbers, api_fault_number, .. } => {
+                node_fault_numbers.iter().chain(api_fault_number).copied().collect()
+            }
             Self::ClearKeyStore(number) => vec![*number],
             _ => Vec::new(),
         }
@@ -159,23 +153,18 @@ impl ScenarioInjector {
 
     /// Returns whether any random fault took effect.
     pub(super) fn has_random_effect(&self) -> bool {
-        self.windows
-            .iter()
-            .any(|window| !window.scheduled && window.effects > Some(0))
+        self.windows.iter().any(|window| !window.scheduled && window.effects > Some(0))
     }
 
     /// Removes and returns the records of all faults so far.
     pub(super) fn take_windows(&mut self) -> Vec<FaultWindow> {
         // A power loss stops its nodes even if they have no unsynced writes, so it is enough that one power loss of the
         // run lost writes. The other power losses are then optional, as random faults always are.
-        let has_lost_writes = self
-            .power_losses
-            .iter()
-            .any(|window_index| self.windows[*window_index].effects > Some(0));
+        let has_lost_writes =
+            self.power_losses.iter().any(|window_index| self.windows[*window_index].effects > Some(0));
         for (window_index, window) in self.windows.iter_mut().enumerate() {
             let is_random = !window.scheduled;
-            let is_optional =
-                is_random || (has_lost_writes && self.power_losses.contains(&window_index));
+            let is_optional = is_random || (has_lost_writes && self.power_losses.contains(&window_index));
             if is_optional && window.effects == Some(0) {
                 // An optional fault that had no effect must not make the run inconclusive.
                 window.effects = None;
@@ -196,15 +185,10 @@ impl ScenarioInjector {
             Some((_, FaultTransition::Begin(plan_index))) => {
                 let fault = &schedule.plan[plan_index];
                 if schedule.must_wait(plan_index, self.active.keys().copied()) {
-                    schedule
-                        .pending
-                        .insert((now() + RETRY_INTERVAL, FaultTransition::Begin(plan_index)));
+                    schedule.pending.insert((now() + RETRY_INTERVAL, FaultTransition::Begin(plan_index)));
                     return Ok(());
                 }
-                let first_attempt = *schedule
-                    .first_attempts
-                    .entry(plan_index)
-                    .or_insert_with(&now);
+                let first_attempt = *schedule.first_attempts.entry(plan_index).or_insert_with(&now);
                 let may_retry = now().saturating_sub(first_attempt) < RETRY_TIMEOUT;
                 let is_attempt_final = match self.begin(plan_index, fault).await {
                     Ok(()) => true,
@@ -223,9 +207,7 @@ impl ScenarioInjector {
                 };
                 // Schedule the next attempt, or the fault's end.
                 let next = match (is_attempt_final, fault.lasts) {
-                    (false, _) => {
-                        Some((now() + RETRY_INTERVAL, FaultTransition::Begin(plan_index)))
-                    }
+                    (false, _) => Some((now() + RETRY_INTERVAL, FaultTransition::Begin(plan_index))),
                     (true, Some(lasts)) => Some((now() + lasts, FaultTransition::End(plan_index))),
                     (true, None) => None,
                 };
@@ -248,11 +230,7 @@ impl ScenarioInjector {
             ControlRequest::Inject(fault) => {
                 let plan_index = schedule.plan.len();
                 self.begin(plan_index, &fault).await?;
-                schedule.pending.extend(
-                    fault
-                        .lasts
-                        .map(|lasts| (now() + lasts, FaultTransition::End(plan_index))),
-                );
+                schedule.pending.extend(fault.lasts.map(|lasts| (now() + lasts, FaultTransition::End(plan_index))));
                 schedule.plan.push(*fault);
                 return Ok(plan_index.into());
             }
@@ -272,9 +250,7 @@ impl ScenarioInjector {
                     return Err(problem.into());
                 }
             }
-            ControlRequest::Settle => {
-                propagation::settle(&processes::injector(&self.data_dir)?).await?
-            }
+            ControlRequest::Settle => propagation::settle(&processes::injector(&self.data_dir)?).await?,
             ControlRequest::ReadRaft(node, member) => {
                 let status = observer::node_status(&self.data_dir, &node).await;
                 return Ok(member.value(status.as_ref())?);
@@ -308,21 +284,17 @@ impl ScenarioInjector {
             return;
         }
         if let Err(failure) = self.end(plan_index).await {
-            output::print_stderr(&format!(
-                "the cluster did not fully recover after a fault was cleared: {failure}"
-            ));
+            output::print_stderr(&format!("the cluster did not fully recover after a fault was cleared: {failure}"));
             self.cleanup_errors.push(failure.to_string());
         }
-        self.observations
-            .record_fault_cleared(self.recorder.now_us());
+        self.observations.record_fault_cleared(self.recorder.now_us());
     }
 
     /// Injects a fault and records its start. After an error, no part of the fault is active.
     async fn begin(&mut self, plan_index: usize, fault: &FaultPlan) -> Result<(), Failure> {
         let injector = processes::injector(&self.data_dir)?;
         let nodes = Vec::from_iter(injector.nodes.keys().cloned());
-        let mut fault =
-            fault.resolve_nodes(&nodes, |region| self.observations.leader(region.as_str()))?;
+        let mut fault = fault.resolve_nodes(&nodes, |region| self.observations.leader(region.as_str()))?;
         if let Some(spec) = fault.spec_mut() {
             spec.resolve_names_in(&injector.cluster).await?;
         }
@@ -330,9 +302,7 @@ impl ScenarioInjector {
         let ended_by_kill = self.faults_ended_by(&effects, &injector).await;
         let mut window = fault.window(self.recorder.now_us());
         window.cut_links = cut_links(&effects, &nodes);
-        let applied = self
-            .apply(plan_index, &injector, effects, fault.is_rule())
-            .await;
+        let applied = self.apply(plan_index, &injector, effects, fault.is_rule()).await;
         // These faults end only after the kill. Otherwise a partitioned leader could reach its quorum in between.
         for (ended_index, effects) in ended_by_kill {
             let window_index = self.active[&ended_index].0;
@@ -350,10 +320,7 @@ impl ScenarioInjector {
             };
             // Record the stop immediately, because a script's next line may need the leader before the observer
             // polls again.
-            stopped.iter().for_each(|node| {
-                self.observations
-                    .record_status(node, None, self.recorder.now_us())
-            });
+            stopped.iter().for_each(|node| self.observations.record_status(node, None, self.recorder.now_us()));
             // Stopping nodes counts as one effect. The effects of other faults are counted when they end.
             window.effects = window.effects.or((!stopped.is_empty()).then_some(1));
             if let Undo::RestorePower(power_cut) = undo {
@@ -375,11 +342,7 @@ impl ScenarioInjector {
 
     /// Returns the plan index and the effect count of each fault that exists only in processes that `effects` are about to
     /// stop, because the counts vanish with those processes. Notes the kill in the description of each affected fault.
-    async fn faults_ended_by(
-        &mut self,
-        effects: &[Effect],
-        injector: &FaultInjector,
-    ) -> Vec<(usize, u64)> {
+    async fn faults_ended_by(&mut self, effects: &[Effect], injector: &FaultInjector) -> Vec<(usize, u64)> {
         let mut killed = Vec::new();
         for effect in effects {
             if let Effect::Stop(nodes, StopMode::Kill | StopMode::PowerLoss { .. }) = effect {
@@ -393,12 +356,7 @@ impl ScenarioInjector {
         for (plan_index, (window_index, undos)) in &self.active {
             if let [
                 Undo::ClearParts {
-                    node_fault_numbers,
-                    targets,
-                    drops_packets,
-                    nodes_to_restart,
-                    api_fault_number,
-                    ..
+                    node_fault_numbers, targets, drops_packets, nodes_to_restart, api_fault_number, ..
                 },
             ] = &undos[..]
                 && !node_fault_numbers.is_empty()
@@ -406,12 +364,9 @@ impl ScenarioInjector {
                 && targets.iter().any(is_killed)
             {
                 let description = &mut self.windows[*window_index].description;
-                output::print_stderr(&format!(
-                    "killing a node also clears its part of this fault: {description}"
-                ));
+                output::print_stderr(&format!("killing a node also clears its part of this fault: {description}"));
                 *description += ", until a kill cleared it";
-                let is_fully_cleared =
-                    targets.iter().all(is_killed) && !drops_packets && api_fault_number.is_none();
+                let is_fully_cleared = targets.iter().all(is_killed) && !drops_packets && api_fault_number.is_none();
                 if is_fully_cleared {
                     let effects = total_effects(&injector.list().await, node_fault_numbers);
                     ended.push((*plan_index, effects));
@@ -432,17 +387,11 @@ impl ScenarioInjector {
     ) -> Result<(), Failure> {
         let request = request(node.clone());
         match &request {
-            Request::Kill { node, .. } => self
-                .program_faults
-                .register_lab_stop(node, StopKind::Killed),
-            Request::Pause { node, .. } => self
-                .program_faults
-                .register_lab_stop(node, StopKind::Paused),
+            Request::Kill { node, .. } => self.program_faults.register_lab_stop(node, StopKind::Killed),
+            Request::Pause { node, .. } => self.program_faults.register_lab_stop(node, StopKind::Paused),
             _ => {}
         }
-        processes::request(&self.data_dir, request)
-            .await?
-            .into_message()?;
+        processes::request(&self.data_dir, request).await?.into_message()?;
         Ok(())
     }
 }
@@ -463,17 +412,11 @@ async fn clear_node_faults(injector: &FaultInjector, fault_numbers: &[u64]) -> u
 /// Returns the total effect count of the faults with these numbers.
 fn total_effects(faults_by_node: &FaultsByNode, fault_numbers: &[u64]) -> u64 {
     let faults = faults_by_node.values().flatten().flatten();
-    faults
-        .filter(|fault| fault_numbers.contains(&fault.number))
-        .map(|fault| effect_count(&fault.effects))
-        .sum()
+    faults.filter(|fault| fault_numbers.contains(&fault.number)).map(|fault| effect_count(&fault.effects)).sum()
 }
 
 /// Returns the name for a new node of a Region, whose ID follows the highest current ID.
 fn new_node_name(injector: &FaultInjector, region: &Region) -> NodeName {
     let ids = injector.nodes_of(region).into_iter().map(|node| node.id);
-    NodeName {
-        region: region.clone(),
-        id: ids.max().unwrap_or(0) + 1,
-    }
+    NodeName { region: region.clone(), id: ids.max().unwrap_or(0) + 1 }
 }

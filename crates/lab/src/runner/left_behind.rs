@@ -30,12 +30,7 @@ const KEYS_MAX: usize = 500;
 /// Records reads of everything that calls with an unknown outcome may have created: the keys of each Region with such a
 /// CreateKey call, and the grants of each key with such a CreateGrant call. It skips `seeded_keys`, which existed
 /// before the run.
-pub async fn inspect(
-    world: &World,
-    cluster_map: &Rc<ClusterMap>,
-    recorder: &Recorder,
-    seeded_keys: &BTreeSet<String>,
-) {
+pub async fn inspect(world: &World, cluster_map: &Rc<ClusterMap>, recorder: &Recorder, seeded_keys: &BTreeSet<String>) {
     // Each target is a Region index, an account, and the key whose grants to list. Without a key, the Region's keys are
     // listed.
     let mut targets = BTreeSet::new();
@@ -45,10 +40,7 @@ pub async fn inspect(
             "CreateGrant" => call.input["KeyId"].as_str().map(str::to_owned),
             _ => continue,
         };
-        let region = cluster_map
-            .regions
-            .iter()
-            .position(|name| *name == call.region);
+        let region = cluster_map.regions.iter().position(|name| *name == call.region);
         targets.extend(region.map(|region| (region, call.account().to_owned(), key)));
     }
     if targets.is_empty() {
@@ -57,21 +49,14 @@ pub async fn inspect(
     let client_number = recorder.register_client(INSPECTOR_CLIENT);
     recorder.exclude_from_metrics(client_number);
     for (region, account, key) in targets {
-        let mut client = RecordingClient::new(
-            ClientHost::new(world.clone(), cluster_map.clone()),
-            recorder.clone(),
-            client_number,
-        );
+        let mut client =
+            RecordingClient::new(ClientHost::new(world.clone(), cluster_map.clone()), recorder.clone(), client_number);
         client.caller.account = Some(account);
         let mut inspector = Inspector { client, region };
         match key {
             Some(key) => inspector.list_grants(&key).await,
             // The empty prefix selects all keys whose creation was acknowledged.
-            None => {
-                inspector
-                    .describe_unknown_keys(&recorder.created_key_ids(""), seeded_keys)
-                    .await
-            }
+            None => inspector.describe_unknown_keys(&recorder.created_key_ids(""), seeded_keys).await,
         }
     }
 }
@@ -104,23 +89,12 @@ impl Inspector {
     /// may just have failed. Returns `None` if the read is rejected or no node responds.
     async fn read(&mut self, operation: &str, input: &Value) -> Option<Value> {
         let nodes = self.client.cluster().nodes_of(self.region);
-        for (nth, node) in nodes
-            .iter()
-            .copied()
-            .cycle()
-            .take(ROUNDS * nodes.len())
-            .enumerate()
-        {
+        for (nth, node) in nodes.iter().copied().cycle().take(ROUNDS * nodes.len()).enumerate() {
             if nth > 0 {
                 sleep(RETRY_INTERVAL).await;
             }
-            let location = NodeLocation {
-                region: self.region,
-                node,
-            };
-            let request = self
-                .client
-                .call_node(location, operation, input, ReadMode::Linearizable);
+            let location = NodeLocation { region: self.region, node };
+            let request = self.client.call_node(location, operation, input, ReadMode::Linearizable);
             match request.await {
                 Outcome::Done(response) => return Some(response),
                 Outcome::Refused { .. } => return None,
@@ -141,11 +115,7 @@ impl Inspector {
     }
 
     /// Lists the Region's keys, and describes each key that is neither in `acknowledged` nor in `seeded_keys`.
-    async fn describe_unknown_keys(
-        &mut self,
-        acknowledged: &[String],
-        seeded_keys: &BTreeSet<String>,
-    ) {
+    async fn describe_unknown_keys(&mut self, acknowledged: &[String], seeded_keys: &BTreeSet<String>) {
         let mut input = json!({ "Limit": 1000 });
         let mut described = 0;
         while let Some(page) = self.read("ListKeys", &input).await {

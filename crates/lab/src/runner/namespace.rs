@@ -14,11 +14,7 @@ use std::process::Command;
 pub(super) const ORIGINAL_NAMESPACE_VARIABLE: &str = "KEYRUM_LAB_OUTSIDE";
 
 /// The required programs, each with the Debian package that provides it.
-const PROGRAMS: [(&str, &str); 3] = [
-    ("unshare", "util-linux"),
-    ("ip", "iproute2"),
-    ("nft", "nftables"),
-];
+const PROGRAMS: [(&str, &str); 3] = [("unshare", "util-linux"), ("ip", "iproute2"), ("nft", "nftables")];
 
 /// Additional directories to search for programs, because they are usually only in an administrator's `PATH`.
 const SBIN_PATH: &str = "/usr/sbin:/sbin";
@@ -79,19 +75,13 @@ impl Programs {
 /// call brings up the loopback interface, creates the nftables table, and returns.
 pub(super) fn enter() -> Result<Programs, keyrum_control::Failure> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let path: Vec<_> = std::env::split_paths(&path)
-        .chain(std::env::split_paths(SBIN_PATH))
-        .collect();
+    let path: Vec<_> = std::env::split_paths(&path).chain(std::env::split_paths(SBIN_PATH)).collect();
     let programs = Programs::find(&path)?;
-    let current = current_namespace().map_err(|error| NamespaceError::CreateFailed {
-        cause: format!("/proc/self/ns/net: {error}"),
-    })?;
+    let current = current_namespace()
+        .map_err(|error| NamespaceError::CreateFailed { cause: format!("/proc/self/ns/net: {error}") })?;
     let original = std::env::var_os(ORIGINAL_NAMESPACE_VARIABLE);
     if original.as_ref() == Some(&current) {
-        let cause = format!(
-            "{} did not create a new network namespace",
-            programs.unshare.display()
-        );
+        let cause = format!("{} did not create a new network namespace", programs.unshare.display());
         return Err(NamespaceError::CreateFailed { cause }.into());
     }
     // This is the original process, so re-execute it in a new namespace.
@@ -112,16 +102,11 @@ pub(super) fn enter() -> Result<Programs, keyrum_control::Failure> {
     // This is the re-executed process, so set up its namespace.
     for (program, arguments) in [
         (&programs.ip, &["link", "set", "lo", "up"][..]),
-        (
-            &programs.nft,
-            &["add", "table", "ip", super::packets::TABLE],
-        ),
+        (&programs.nft, &["add", "table", "ip", super::packets::TABLE]),
     ] {
-        run_command(Command::new(program).args(arguments)).map_err(|cause| {
-            NamespaceError::SetupFailed {
-                command: format!("{} {}", program.display(), arguments.join(" ")),
-                cause,
-            }
+        run_command(Command::new(program).args(arguments)).map_err(|cause| NamespaceError::SetupFailed {
+            command: format!("{} {}", program.display(), arguments.join(" ")),
+            cause,
         })?;
     }
     Ok(programs)
@@ -137,11 +122,8 @@ fn current_namespace() -> io::Result<OsString> {
 fn choose_unshare_flags(programs: &Programs) -> Result<&'static [&'static str], NamespaceError> {
     const AS_ROOT: &[&str] = &["--net"];
     const WITH_USER_NAMESPACE: &[&str] = &["--user", "--map-root-user", "--net"];
-    let flag_sets = if rustix::process::geteuid().is_root() {
-        &[AS_ROOT, WITH_USER_NAMESPACE][..]
-    } else {
-        &[WITH_USER_NAMESPACE]
-    };
+    let flag_sets =
+        if rustix::process::geteuid().is_root() { &[AS_ROOT, WITH_USER_NAMESPACE][..] } else { &[WITH_USER_NAMESPACE] };
     let mut cause = String::new();
     for flags in flag_sets {
         match try_unshare(&programs.unshare, flags, &programs.ip) {
@@ -168,11 +150,7 @@ pub(super) fn run_command(command: &mut Command) -> Result<(), String> {
     }
     let stderr = String::from_utf8_lossy(&output.stderr);
     let stderr = stderr.trim().replace('\n', ", ");
-    Err(if stderr.is_empty() {
-        output.status.to_string()
-    } else {
-        stderr
-    })
+    Err(if stderr.is_empty() { output.status.to_string() } else { stderr })
 }
 
 #[cfg(test)]
@@ -184,8 +162,7 @@ mod tests {
     fn the_error_names_every_missing_program() {
         let dir = tempfile::tempdir().unwrap();
         let path = [dir.path().join("none"), dir.path().to_owned()];
-        let error_for =
-            |path: &[PathBuf]| Programs::find(path).err().map(|error| error.to_string());
+        let error_for = |path: &[PathBuf]| Programs::find(path).err().map(|error| error.to_string());
         let message = error_for(&path).unwrap();
         let all = "unshare (package util-linux), ip (package iproute2), nft (package nftables); ";
         assert!(message.contains(all), "{message}");
@@ -193,10 +170,7 @@ mod tests {
             std::fs::write(dir.path().join(name), "").unwrap();
         }
         let message = error_for(&path).unwrap();
-        assert!(
-            message.contains("install nft (package nftables); nothing was"),
-            "{message}"
-        );
+        assert!(message.contains("install nft (package nftables); nothing was"), "{message}");
         assert!(message.contains("without --packets"), "{message}");
         std::fs::write(dir.path().join("nft"), "").unwrap();
         assert_eq!(error_for(&path), None);

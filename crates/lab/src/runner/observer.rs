@@ -61,15 +61,12 @@ impl ObservedState {
                 Some(status) => status.stopped.clone().or(status.mutations_stopped.clone()),
                 None => Some("it does not respond".to_owned()),
             };
-            regions
-                .entry(name.region.as_str())
-                .or_default()
-                .push(MemberStatus {
-                    node: name.id,
-                    running: problem.map_or(Ok(()), Err),
-                    leader: status.and_then(|status| status.leader),
-                    log: status.map_or((None, None), |status| (status.last_log, status.applied)),
-                });
+            regions.entry(name.region.as_str()).or_default().push(MemberStatus {
+                node: name.id,
+                running: problem.map_or(Ok(()), Err),
+                leader: status.and_then(|status| status.leader),
+                log: status.map_or((None, None), |status| (status.last_log, status.applied)),
+            });
         }
         regions.into_values().collect()
     }
@@ -80,10 +77,7 @@ impl Observations {
     /// chosen.
     pub(super) fn leader(&self, region: &str) -> Option<NodeId> {
         let state = self.0.borrow();
-        let in_region = state
-            .nodes
-            .iter()
-            .filter(|(name, _)| name.region.as_str() == region);
+        let in_region = state.nodes.iter().filter(|(name, _)| name.region.as_str() == region);
         let responding = in_region.filter_map(|(name, status)| Some((name, status.as_ref()?)));
         responding
             .filter(|(_, status)| status.role == Role::Leader)
@@ -96,26 +90,18 @@ impl Observations {
     /// pending.
     pub(super) fn convergence_blocker(&self) -> Option<String> {
         let state = self.0.borrow();
-        let has_pending_messages =
-            |status: &NodeStatus| status.channels.iter().any(|channel| channel.waiting > 0);
+        let has_pending_messages = |status: &NodeStatus| status.channels.iter().any(|channel| channel.waiting > 0);
         let regions = state.nodes_by_region();
         // The names are in the same order as `regions`.
         let names = BTreeSet::from_iter(state.nodes.keys().map(|name| &name.region));
-        let mut recovery_problems =
-            names
-                .into_iter()
-                .zip(&regions)
-                .filter_map(|(name, members)| {
-                    Some(healed::check(members).err()?.in_region(name).message)
-                });
-        let sender = state
-            .nodes
-            .iter()
-            .find(|(_, status)| status.as_ref().is_some_and(has_pending_messages));
+        let mut recovery_problems = names
+            .into_iter()
+            .zip(&regions)
+            .filter_map(|(name, members)| Some(healed::check(members).err()?.in_region(name).message));
+        let sender = state.nodes.iter().find(|(_, status)| status.as_ref().is_some_and(has_pending_messages));
         recovery_problems
             .next()
-            .or(sender
-                .map(|(name, _)| format!("{name} has undelivered messages for other Regions")))
+            .or(sender.map(|(name, _)| format!("{name} has undelivered messages for other Regions")))
     }
 
     /// Returns a message for each pair of nodes in a Region whose state digests differ at the same log index.
@@ -164,8 +150,7 @@ impl Observations {
         let mut ahead = BTreeMap::new();
         for (name, status) in &state.nodes {
             let highest_ms: &mut u64 = ahead.entry(name.region.to_string()).or_default();
-            *highest_ms =
-                (*highest_ms).max(status.as_ref().map_or(0, |status| status.clock_offset_ms));
+            *highest_ms = (*highest_ms).max(status.as_ref().map_or(0, |status| status.clock_offset_ms));
         }
         ahead
     }
@@ -178,11 +163,7 @@ impl Observations {
     /// Removes and returns the observations of leaders and multi-Region keys.
     pub(super) fn take(&self) -> (Vec<LeaderObservation>, Vec<MemberObservation>) {
         let mut state = self.0.borrow_mut();
-        let ObservedState {
-            leaders,
-            key_observations,
-            ..
-        } = &mut *state;
+        let ObservedState { leaders, key_observations, .. } = &mut *state;
         (std::mem::take(leaders), std::mem::take(key_observations))
     }
 
@@ -192,10 +173,7 @@ impl Observations {
         let mut state = self.0.borrow_mut();
         let term_and_leader = |status: &Option<NodeStatus>| {
             let status = status.as_ref();
-            (
-                status.map(|status| status.term),
-                status.and_then(|status| status.leader),
-            )
+            (status.map(|status| status.term), status.and_then(|status| status.leader))
         };
         let clock_ms = status.as_ref().map_or(0, |status| status.region_clock.0);
         state.clock_ms = state.clock_ms.max(clock_ms);
@@ -225,18 +203,15 @@ impl Observations {
     fn record_key_observation(&self, observation: MemberObservation) {
         let mut state = self.0.borrow_mut();
         let key_and_region = (observation.key.clone(), observation.region.clone());
-        let is_unchanged = |last: &MemberObservation| {
-            last.state == observation.state && last.primary == observation.primary
-        };
+        let is_unchanged =
+            |last: &MemberObservation| last.state == observation.state && last.primary == observation.primary;
         let previous = state.latest_key_observations.get(&key_and_region);
         // A key that has never existed in this Region needs no observation.
         let has_never_existed = previous.is_none() && observation.state.is_none();
         if previous.is_some_and(is_unchanged) || has_never_existed {
             return;
         }
-        state
-            .latest_key_observations
-            .insert(key_and_region, observation.clone());
+        state.latest_key_observations.insert(key_and_region, observation.clone());
         state.key_observations.push(observation);
     }
 }
@@ -294,12 +269,7 @@ pub(super) async fn observe(
 }
 
 /// Reads the state of each multi-Region key from the leader of each Region.
-async fn poll_keys(
-    observations: &Observations,
-    recorder: &Recorder,
-    api: &mut RecordingClient,
-    regions: &[String],
-) {
+async fn poll_keys(observations: &Observations, recorder: &Recorder, api: &mut RecordingClient, regions: &[String]) {
     for key in polled_key_ids(recorder) {
         for (region, name) in regions.iter().enumerate() {
             let Some(node) = observations.leader(name) else {
@@ -325,9 +295,8 @@ async fn poll_keys(
                 state: member
                     .and_then(|described| described["KeyState"].as_str())
                     .map(|key_state| key_state.to_owned().into()),
-                primary: member.is_some_and(|described| {
-                    described["MultiRegionConfiguration"]["MultiRegionKeyType"] == "PRIMARY"
-                }),
+                primary: member
+                    .is_some_and(|described| described["MultiRegionConfiguration"]["MultiRegionKeyType"] == "PRIMARY"),
             });
         }
     }

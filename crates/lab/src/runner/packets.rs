@@ -66,10 +66,7 @@ impl PacketFilter {
     /// returns only on failure.
     pub(super) fn open() -> Result<Self, Failure> {
         let programs = namespace::enter()?;
-        Ok(Self {
-            nft: programs.nft,
-            hosts: None,
-        })
+        Ok(Self { nft: programs.nft, hosts: None })
     }
 
     /// Enters a private network namespace like [`Self::open`], and creates one host for each node ID.
@@ -77,18 +74,12 @@ impl PacketFilter {
         let reword = |failure: Failure| failure.to_string().replace("--packets", "--hosts");
         let programs = namespace::enter().map_err(reword)?;
         let hosts = Hosts::create(&programs, topology.regions().len(), topology.nodes())?;
-        Ok(Self {
-            nft: programs.nft,
-            hosts: Some(hosts),
-        })
+        Ok(Self { nft: programs.nft, hosts: Some(hosts) })
     }
 
     /// Returns the paths of the hosts' network namespaces. The list is empty without `--hosts`.
     pub(super) fn hosts(&self) -> Vec<PathBuf> {
-        self.hosts
-            .as_ref()
-            .map(Hosts::namespace_paths)
-            .unwrap_or_default()
+        self.hosts.as_ref().map(Hosts::namespace_paths).unwrap_or_default()
     }
 
     /// Installs the rules for these faults as one chain. `chain_number` names the chain, and must be unique among the
@@ -165,10 +156,7 @@ impl NodeAddresses {
         let mut addresses = BTreeMap::new();
         for (region, record) in RunFile::find(data_dir)?.regions {
             for node in record.nodes {
-                let name = NodeName {
-                    region: region.clone(),
-                    id: node.id,
-                };
+                let name = NodeName { region: region.clone(), id: node.id };
                 match node.peer.parse()? {
                     SocketAddr::V4(socket) => addresses.insert(name, *socket.ip()),
                     SocketAddr::V6(socket) => {
@@ -192,9 +180,7 @@ impl NodeAddresses {
     /// Returns the subnet of a Region, which also covers nodes that are added later.
     fn subnet(&self, region: &Region) -> Result<String, String> {
         let mut nodes = self.0.iter().filter(|(node, _)| node.region == *region);
-        let (_, address) = nodes
-            .next()
-            .ok_or_else(|| format!("{region} has no nodes"))?;
+        let (_, address) = nodes.next().ok_or_else(|| format!("{region} has no nodes"))?;
         let [a, b, c, _] = address.octets();
         Ok(format!("{a}.{b}.{c}.0/24"))
     }
@@ -204,9 +190,7 @@ impl NodeAddresses {
         let region = party.region.clone();
         match party.node {
             None => self.subnet(&region),
-            Some(id) => self
-                .node_address(&NodeName { region, id })
-                .map(|address| address.to_string()),
+            Some(id) => self.node_address(&NodeName { region, id }).map(|address| address.to_string()),
         }
     }
 }
@@ -214,15 +198,8 @@ impl NodeAddresses {
 /// Returns the nftables rules for one node's fault, with one rule per direction.
 fn rules(node: &NodeName, fault: &Fault, nodes: &NodeAddresses) -> Result<Vec<String>, String> {
     let (scope, direction, share) = match fault {
-        Fault::Cut {
-            with: scope,
-            direction,
-        } => (scope, *direction, 1.0),
-        Fault::Lose {
-            with: scope,
-            direction,
-            share,
-        } => (scope, *direction, *share),
+        Fault::Cut { with: scope, direction } => (scope, *direction, 1.0),
+        Fault::Lose { with: scope, direction, share } => (scope, *direction, *share),
         other => {
             return Err(format!(
                 "the fault \"{}\" cannot be injected by dropping packets; run without --packets",
@@ -239,23 +216,17 @@ fn rules(node: &NodeName, fault: &Fault, nodes: &NodeAddresses) -> Result<Vec<St
             format!("!= {{ {localhost}, {runner}, {region} }}")
         }
         FaultScope::These(parties) => {
-            let parties: Result<Vec<_>, _> =
-                parties.iter().map(|p| nodes.party_address(p)).collect();
+            let parties: Result<Vec<_>, _> = parties.iter().map(|p| nodes.party_address(p)).collect();
             format!("{{ {} }}", parties?.join(", "))
         }
         FaultScope::Clients => {
-            return Err(
-                "clients have no IP addresses of their own, so their packets cannot be dropped; \
+            return Err("clients have no IP addresses of their own, so their packets cannot be dropped; \
                  run without --packets"
-                    .to_owned(),
-            );
+                .to_owned());
         }
     };
     let sampling = if share < 1.0 {
-        format!(
-            "numgen random mod {LOSS_DENOMINATOR} < {} ",
-            (share * f64::from(LOSS_DENOMINATOR)) as u32
-        )
+        format!("numgen random mod {LOSS_DENOMINATOR} < {} ", (share * f64::from(LOSS_DENOMINATOR)) as u32)
     } else {
         String::new()
     };
@@ -283,10 +254,7 @@ mod tests {
     use super::*;
 
     fn name(region: &str, id: NodeId) -> NodeName {
-        NodeName {
-            region: region.parse().unwrap(),
-            id,
-        }
+        NodeName { region: region.parse().unwrap(), id }
     }
 
     /// Catches a rule that drops the packets of uninvolved nodes or of clients, drops in the wrong direction, or drops
@@ -308,49 +276,30 @@ mod tests {
         let other = "!= { 127.0.0.1, 10.77.0.254, 127.0.1.2 }";
         let out = format!("ip saddr 127.0.1.2 ip daddr {other} counter drop");
         let inbound = format!("ip saddr {other} ip daddr 127.0.1.2 counter drop");
-        let isolation_rules =
-            |direction| rules(node_2(), &partition(FaultScope::Nodes, direction)).unwrap();
-        assert_eq!(
-            isolation_rules(Direction::Both),
-            [out.as_str(), inbound.as_str()]
-        );
+        let isolation_rules = |direction| rules(node_2(), &partition(FaultScope::Nodes, direction)).unwrap();
+        assert_eq!(isolation_rules(Direction::Both), [out.as_str(), inbound.as_str()]);
         assert_eq!(isolation_rules(Direction::Out), [out]);
         assert_eq!(isolation_rules(Direction::In), [inbound]);
 
         // A partition between node 2 and the other Regions.
         let from_other_regions = partition(FaultScope::OtherRegions, Direction::Out);
-        let expected =
-            "ip saddr 127.0.1.2 ip daddr != { 127.0.0.1, 10.77.0.254, 127.0.1.0/24 } counter drop";
+        let expected = "ip saddr 127.0.1.2 ip daddr != { 127.0.0.1, 10.77.0.254, 127.0.1.0/24 } counter drop";
         assert_eq!(rules(node_2(), &from_other_regions).unwrap(), [expected]);
         // Loss of the packets from one Region and one node.
-        let party = |region: &str, node| NodeOrRegion {
-            region: region.parse().unwrap(),
-            node,
-        };
+        let party = |region: &str, node| NodeOrRegion { region: region.parse().unwrap(), node };
         let senders = BTreeSet::from([party("eu-west-1", None), party("us-east-1", Some(3))]);
-        let loss = |share| Fault::Lose {
-            with: FaultScope::These(senders.clone()),
-            direction: Direction::In,
-            share,
-        };
+        let loss = |share| Fault::Lose { with: FaultScope::These(senders.clone()), direction: Direction::In, share };
         let from = "ip saddr { 127.0.2.0/24, 127.0.1.3 } ip daddr 127.0.1.2";
         let sampled_rule = format!("{from} numgen random mod 1000000 < 50000 counter drop");
         assert_eq!(rules(node_2(), &loss(0.05)).unwrap(), [sampled_rule]);
-        assert_eq!(
-            rules(node_2(), &loss(1.0)).unwrap(),
-            [format!("{from} counter drop")]
-        );
+        assert_eq!(rules(node_2(), &loss(1.0)).unwrap(), [format!("{from} counter drop")]);
 
         // An unknown node, and faults that dropped packets cannot implement.
         let error = rules(name("us-east-1", 4), &from_other_regions).unwrap_err();
         assert_eq!(error, "node us-east-1/4 is not currently in the cluster");
         let clients = partition(FaultScope::Clients, Direction::Both);
         assert!(!supports(&clients) && rules(node_2(), &clients).is_err());
-        assert!(
-            supports(&from_other_regions)
-                && supports(&loss(1.0))
-                && !supports(&Fault::SlowDisk { by_ms: 1 })
-        );
+        assert!(supports(&from_other_regions) && supports(&loss(1.0)) && !supports(&Fault::SlowDisk { by_ms: 1 }));
     }
 
     /// Catches dropped packets that are missing from a fault's effect count.
@@ -360,9 +309,6 @@ mod tests {
                       \t\tip saddr 127.0.1.1 ip daddr 127.0.1.2 counter packets 12 bytes 720 drop\n\
                       \t\tip saddr 127.0.1.2 ip daddr 127.0.1.1 counter packets 30 bytes 9 drop\n\t}\n}\n";
         assert_eq!(dropped_count(listing), 42);
-        assert_eq!(
-            dropped_count(&listing.replace("12", "0").replace("30", "0")),
-            0
-        );
+        assert_eq!(dropped_count(&listing.replace("12", "0").replace("30", "0")), 0);
     }
 }

@@ -34,19 +34,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Debug, thiserror::Error)]
 enum StartError {
     #[error("the experiment's cluster exited during startup ({status}): {cause}")]
-    Exited {
-        status: std::process::ExitStatus,
-        cause: String,
-    },
+    Exited { status: std::process::ExitStatus, cause: String },
     #[error("the experiment's cluster did not start within {} s; see {} for details", START_TIMEOUT.as_secs(), output.display())]
     TimedOut { output: PathBuf },
 }
 
 /// Returns the last message in the output of a `keyrum` process.
 pub fn last_message(output: &str) -> String {
-    let last = output
-        .rsplit_once("keyrum: ")
-        .map_or(output, |(_, last)| last);
+    let last = output.rsplit_once("keyrum: ").map_or(output, |(_, last)| last);
     last.trim().to_owned()
 }
 
@@ -65,14 +60,13 @@ pub(super) async fn identities(data_dir: &Path) -> Result<IdentityList, Failure>
         }
         sleep(super::POLL_INTERVAL).await;
     }
-    Err("cannot list the roles of the experiment's cluster, because no Region has a quorum; use --keep to see its logs".into())
+    Err("cannot list the roles of the experiment's cluster, because no Region has a quorum; use --keep to see its logs"
+        .into())
 }
 
 /// Sends a request to the supervisor of an experiment's cluster.
 pub(super) async fn request(data_dir: &Path, request: Request) -> Result<Reply, Failure> {
-    Ok(RunningCluster::supervised(data_dir)?
-        .request(request)
-        .await?)
+    Ok(RunningCluster::supervised(data_dir)?.request(request).await?)
 }
 
 /// Updates the clients' map of the cluster to its current nodes. The map is left unchanged if the cluster's record
@@ -83,21 +77,11 @@ pub fn update_cluster_map(cluster_map: &ClusterMap, data_path: &Path) {
     };
     let mut nodes = BTreeMap::new();
     for record in &data_dir.record().regions {
-        let Some(region) = cluster_map
-            .regions
-            .iter()
-            .position(|name| name == record.name.as_str())
-        else {
+        let Some(region) = cluster_map.regions.iter().position(|name| name == record.name.as_str()) else {
             continue;
         };
         for node in &record.nodes {
-            nodes.insert(
-                NodeLocation {
-                    region,
-                    node: node.id,
-                },
-                node.api_address(),
-            );
+            nodes.insert(NodeLocation { region, node: node.id }, node.api_address());
         }
     }
     cluster_map.set(nodes);
@@ -173,8 +157,8 @@ impl Cluster {
     /// Returns a map of the nodes' API addresses, with the Regions in the given order.
     pub(super) fn cluster_map(&self, regions: &[String]) -> Rc<ClusterMap> {
         let path = self.data_dir.clone();
-        let cluster_map = ClusterMap::new(regions.to_vec())
-            .with_trusted_routes(move |addr| trusted_route(&path, &addr));
+        let cluster_map =
+            ClusterMap::new(regions.to_vec()).with_trusted_routes(move |addr| trusted_route(&path, &addr));
         update_cluster_map(&cluster_map, &self.data_dir);
         Rc::new(cluster_map)
     }
@@ -185,10 +169,7 @@ impl Cluster {
         if let Some(pid) = pid.and_then(Pid::from_raw) {
             kill_process(pid, Signal::TERM)?;
         }
-        if tokio::time::timeout(STOP_TIMEOUT, self.child.wait())
-            .await
-            .is_err()
-        {
+        if tokio::time::timeout(STOP_TIMEOUT, self.child.wait()).await.is_err() {
             self.child.kill().await?;
         }
         Ok(())

@@ -84,10 +84,7 @@ impl Program {
         let (proxy_targets, regions) = (ProxyTargets::new(world), topology.regions());
         proxy_targets.set(routes(&DataDir::read(&cluster.data_dir)?, None));
         let route_updates = update_routes(proxy_targets.clone(), cluster.data_dir.clone());
-        let parsed_regions: Vec<Region> = regions
-            .iter()
-            .map(|name| name.parse())
-            .collect::<Result<_, _>>()?;
+        let parsed_regions: Vec<Region> = regions.iter().map(|name| name.parse()).collect::<Result<_, _>>()?;
         let mut proxy = Proxy::new(proxy_targets, ProxyTimeouts::default(), None)
             .with_api_faults(api_faults.clone())
             .with_shared_decisions();
@@ -98,27 +95,16 @@ impl Program {
         if deployment.request_quotas.is_some() {
             proxy = proxy.with_single_node_routing();
         }
-        let proxy = proxy.with_control(ControlServer::open(LocalCluster::at(
-            cluster.data_dir.clone(),
-        )));
+        let proxy = proxy.with_control(ControlServer::open(LocalCluster::at(cluster.data_dir.clone())));
         // The program calls this endpoint, so API faults from `keyrum fault answer` must take effect here. Give the
         // cluster's supervisor a socket through which to inject them.
-        let socket = ControlSocket::bind(
-            cluster.data_dir.parent().unwrap_or(&cluster.data_dir),
-            "lab",
-        )?;
-        let attach = Request::AttachLab {
-            socket: socket.path().to_owned(),
-        };
-        processes::request(&cluster.data_dir, attach)
-            .await?
-            .into_message()?;
+        let socket = ControlSocket::bind(cluster.data_dir.parent().unwrap_or(&cluster.data_dir), "lab")?;
+        let attach = Request::AttachLab { socket: socket.path().to_owned() };
+        processes::request(&cluster.data_dir, attach).await?.into_message()?;
         // Start the endpoint, which records each call and passes it to the proxy.
-        let accounts =
-            initial_state::accounts_by_access_key(&cluster.data_dir, &regions[0]).await?;
-        let endpoint =
-            RecordingEndpoint::new(proxy, recorder.clone(), regions[0].clone(), accounts)
-                .with_default_account(deployment.account);
+        let accounts = initial_state::accounts_by_access_key(&cluster.data_dir, &regions[0]).await?;
+        let endpoint = RecordingEndpoint::new(proxy, recorder.clone(), regions[0].clone(), accounts)
+            .with_default_account(deployment.account);
         let options = Options {
             // Drop the requests that a client abandons, so that they are recorded with an unknown outcome.
             drops_abandoned: true,
@@ -146,14 +132,7 @@ impl Program {
         let (mut tasks, api_faults) = (JoinSet::new(), api_faults.clone());
         tasks.spawn(route_updates);
         tasks.spawn(async move { socket.serve(api_faults).await });
-        Ok(Self {
-            _tasks: tasks,
-            child,
-            output: capture,
-            recorder: recorder.clone(),
-            url,
-            _server: server,
-        })
+        Ok(Self { _tasks: tasks, child, output: capture, recorder: recorder.clone(), url, _server: server })
     }
 
     /// Completes if the program exits without having made any call, in which case the run can end early. Otherwise it
@@ -180,12 +159,7 @@ impl Program {
                 None
             }
         };
-        Ok(ProgramResult {
-            status,
-            limit,
-            url: self.url.clone(),
-            output: self.output.finish().await,
-        })
+        Ok(ProgramResult { status, limit, url: self.url.clone(), output: self.output.finish().await })
     }
 
     /// Sends a signal to the program's process group.
@@ -206,10 +180,7 @@ pub fn prepare(command: &[OsString], environment: &ClientEnvironment) -> io::Res
     if std::env::var_os("KEYRUM_BIN").is_none() {
         prepared.env("KEYRUM_BIN", std::env::current_exe()?);
     }
-    prepared
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true);
+    prepared.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     Ok(prepared)
 }
 
@@ -238,9 +209,7 @@ impl ProgramResult {
     pub(super) fn check(&self, experiment: &Experiment) -> CheckResult {
         let mut problems = Vec::new();
         match self.status {
-            Some(status) if !status.success() => {
-                problems.push(format!("the application failed ({status})"))
-            }
+            Some(status) if !status.success() => problems.push(format!("the application failed ({status})")),
             Some(_) => {}
             None => problems.push(format!(
                 "the application was still running {} after the last fault and was terminated; \
@@ -260,8 +229,7 @@ impl ProgramResult {
             ));
         }
 
-        let overlaps_call =
-            |fault: &FaultWindow| calls.iter().any(|call| may_affect_call(call, fault));
+        let overlaps_call = |fault: &FaultWindow| calls.iter().any(|call| may_affect_call(call, fault));
         let faults = &experiment.faults;
         if problems.is_empty() && !faults.is_empty() && !faults.iter().any(overlaps_call) {
             let seconds = faults[0].from_us as f64 / 1e6;
@@ -270,9 +238,7 @@ impl ProgramResult {
             );
             return CheckResult::unknown("program", reason);
         }
-        let findings = problems
-            .into_iter()
-            .map(|problem| Finding::new("program", problem));
+        let findings = problems.into_iter().map(|problem| Finding::new("program", problem));
         CheckResult::from_findings("program", findings.collect())
     }
 }

@@ -66,9 +66,7 @@ impl ProgramFaults {
     /// Unregisters the numbers of faults that the lab has cleared, because the program may reuse them.
     pub(super) fn unregister_lab_faults(&self, numbers: &[u64]) {
         let mut state = self.0.borrow_mut();
-        state
-            .lab_fault_numbers
-            .retain(|number| !numbers.contains(number));
+        state.lab_fault_numbers.retain(|number| !numbers.contains(number));
     }
 
     /// Registers that the lab is about to kill or pause a node.
@@ -80,10 +78,7 @@ impl ProgramFaults {
     /// Registers that the lab is about to advance a Region's clock.
     pub(super) fn register_lab_clock_advance(&self, region: &str, by_ms: u64) {
         let mut state = self.0.borrow_mut();
-        *state
-            .lab_clock_advances_ms
-            .entry(region.to_owned())
-            .or_default() += by_ms;
+        *state.lab_clock_advances_ms.entry(region.to_owned()).or_default() += by_ms;
     }
 
     /// Polls the cluster, and records the start and end of the program's faults. Returns whether any of them has ended
@@ -93,18 +88,10 @@ impl ProgramFaults {
         // The lab may clear and unregister one of its own faults while the list is being fetched.
         let lab_faults_before = self.0.borrow().lab_fault_numbers.clone();
         if let Ok(mut report) = faults::list(injector).await {
-            report
-                .faults
-                .retain(|fault| !lab_faults_before.contains(&fault.number));
+            report.faults.retain(|fault| !lab_faults_before.contains(&fault.number));
             self.0.borrow_mut().observe_faults(&report, now_us());
         }
-        for process in injector
-            .cluster
-            .processes()
-            .await
-            .unwrap_or_default()
-            .values()
-        {
+        for process in injector.cluster.processes().await.unwrap_or_default().values() {
             self.0.borrow_mut().observe_process(process, now_us());
         }
         !active_before.is_subset(&self.0.borrow().active_windows())
@@ -114,15 +101,8 @@ impl ProgramFaults {
     /// already known.
     pub(super) fn observe_clock(&self, region: &str, ahead_ms: u64, now_us: u64) {
         let state = &mut *self.0.borrow_mut();
-        let by_lab = state
-            .lab_clock_advances_ms
-            .get(region)
-            .copied()
-            .unwrap_or(0);
-        let recorded = state
-            .recorded_clock_advances_ms
-            .entry(region.to_owned())
-            .or_default();
+        let by_lab = state.lab_clock_advances_ms.get(region).copied().unwrap_or(0);
+        let recorded = state.recorded_clock_advances_ms.entry(region.to_owned()).or_default();
         let advance_ms = ahead_ms.saturating_sub(by_lab + *recorded);
         if advance_ms == 0 {
             return;
@@ -155,10 +135,7 @@ impl ProgramFaults {
 impl TrackerState {
     /// Returns the indexes in `windows` of all active faults.
     fn active_windows(&self) -> BTreeSet<usize> {
-        let indexes = self
-            .active_faults
-            .values()
-            .chain(self.active_stops.values());
+        let indexes = self.active_faults.values().chain(self.active_stops.values());
         indexes.copied().collect()
     }
 
@@ -166,22 +143,13 @@ impl TrackerState {
     fn observe_faults(&mut self, report: &FaultReport, now_us: u64) {
         let windows = &mut self.windows;
         // Open a window for each new fault of the program, and update the effect counts.
-        for fault in report
-            .faults
-            .iter()
-            .filter(|fault| !self.lab_fault_numbers.contains(&fault.number))
-        {
-            let entry = self
-                .active_faults
-                .entry((fault.number, fault.holder.clone()));
+        for fault in report.faults.iter().filter(|fault| !self.lab_fault_numbers.contains(&fault.number)) {
+            let entry = self.active_faults.entry((fault.number, fault.holder.clone()));
             let index = *entry.or_insert_with(|| {
                 let node = fault.holder.parse::<NodeName>().ok();
                 windows.push(FaultWindow {
                     kind: scenario_kind(fault).into(),
-                    description: format!(
-                        "injected by the application, {}: {}",
-                        fault.holder, fault.description
-                    ),
+                    description: format!("injected by the application, {}: {}", fault.holder, fault.description),
                     region: node.as_ref().map(|node| node.region.to_string()),
                     nodes: node.iter().map(|node| node.id).collect(),
                     from_us: now_us.saturating_sub(fault.since_ms * 1_000),
@@ -196,13 +164,9 @@ impl TrackerState {
         }
         // Close the windows of the faults that are no longer reported.
         self.active_faults.retain(|(number, holder), index| {
-            let is_unreachable = report
-                .nodes
-                .iter()
-                .any(|node| node.node.to_string() == *holder && !node.responds);
+            let is_unreachable = report.nodes.iter().any(|node| node.node.to_string() == *holder && !node.responds);
             let mut active = report.faults.iter();
-            let continues = is_unreachable
-                || active.any(|fault| fault.number == *number && fault.holder == *holder);
+            let continues = is_unreachable || active.any(|fault| fault.number == *number && fault.holder == *holder);
             if !continues {
                 windows[*index].until_us = Some(now_us);
             }
@@ -213,10 +177,9 @@ impl TrackerState {
     /// Records the program's new kills and pauses of a node, and ends them once the node runs again.
     fn observe_process(&mut self, process: &ProcessInfo, now_us: u64) {
         let node = &process.node;
-        for (stop, count, kind) in [
-            (StopKind::Killed, process.kills, FaultKind::Crash),
-            (StopKind::Paused, process.pauses, FaultKind::Pause),
-        ] {
+        for (stop, count, kind) in
+            [(StopKind::Killed, process.kills, FaultKind::Crash), (StopKind::Paused, process.pauses, FaultKind::Pause)]
+        {
             let key = (node.clone(), stop);
             let by_lab = self.lab_stops.get(&key).copied().unwrap_or(0);
             let recorded = self.recorded_stops.entry(key.clone()).or_default();
@@ -267,10 +230,7 @@ mod tests {
         program_faults.register_lab_stop(&"us-east-1/2".parse().unwrap(), StopKind::Killed);
         program_faults.register_lab_clock_advance("us-east-1", 5_000);
         let observe = |condition: &str, kills, at_us| {
-            program_faults
-                .0
-                .borrow_mut()
-                .observe_process(&process(condition, kills), at_us);
+            program_faults.0.borrow_mut().observe_process(&process(condition, kills), at_us);
         };
         // The arguments are the node's condition, its total number of kills, and the time. The first kill is the lab's,
         // and the second is the program's.
@@ -284,18 +244,8 @@ mod tests {
             program_faults.observe_clock("us-east-1", ahead_ms, at_us);
         }
         let windows = program_faults.take_windows(100);
-        let summaries: Vec<_> = windows
-            .iter()
-            .map(|w| (&*w.kind, w.from_us, w.until_us))
-            .collect();
-        assert_eq!(
-            summaries,
-            [("crash", 30, Some(50)), ("time-passes", 70, Some(70))]
-        );
-        assert!(
-            windows[1].description.ends_with(" by 3s"),
-            "{}",
-            windows[1].description
-        );
+        let summaries: Vec<_> = windows.iter().map(|w| (&*w.kind, w.from_us, w.until_us)).collect();
+        assert_eq!(summaries, [("crash", 30, Some(50)), ("time-passes", 70, Some(70))]);
+        assert!(windows[1].description.ends_with(" by 3s"), "{}", windows[1].description);
     }
 }

@@ -42,11 +42,7 @@ struct LineBuffer {
 
 impl OutputCapture {
     fn new(echoes: bool) -> Self {
-        Self {
-            buffer: Arc::default(),
-            tasks: Vec::new(),
-            echoes,
-        }
+        Self { buffer: Arc::default(), tasks: Vec::new(), echoes }
     }
 
     /// Starts to capture both output streams of a child process.
@@ -131,11 +127,7 @@ impl LineBuffer {
         let line = String::from_utf8_lossy(line);
         let line = line.trim_end_matches(['\n', '\r']).to_owned();
         self.bytes += line.len() + 1;
-        self.lines.push_back(OutputLine {
-            at_us,
-            error: is_stderr,
-            line,
-        });
+        self.lines.push_back(OutputLine { at_us, error: is_stderr, line });
         while self.bytes > BUFFER_BYTES_MAX {
             let Some(first) = self.lines.pop_front() else {
                 break;
@@ -161,9 +153,6 @@ mod tests {
         assert_eq!(buffer.lines.back().unwrap().line, "line 19999");
         assert_eq!(buffer.lines.len() + buffer.dropped_lines, 20_000);
         let bytes: usize = buffer.lines.iter().map(|line| line.line.len()).sum();
-        assert!(
-            (BUFFER_BYTES_MAX / 2..BUFFER_BYTES_MAX).contains(&bytes),
-            "{bytes}"
-        );
+        assert!((BUFFER_BYTES_MAX / 2..BUFFER_BYTES_MAX).contains(&bytes), "{bytes}");
     }
 }

@@ -65,16 +65,13 @@ impl RecordingEndpoint {
 
     /// Sets the account to which the cluster assigns undeclared access keys.
     pub fn with_default_account(mut self, account: Option<AccountId>) -> Self {
-        self.default_account = account
-            .map(|account| account.to_string())
-            .filter(|account| account != DEFAULT_ACCOUNT);
+        self.default_account = account.map(|account| account.to_string()).filter(|account| account != DEFAULT_ACCOUNT);
         self
     }
 
     /// Returns the account of an access key ID, if it is known. An undeclared ID of 12 digits is itself an account ID.
     fn account(&self, access_key: &str) -> Option<String> {
-        let is_account_id =
-            access_key.len() == 12 && access_key.bytes().all(|byte| byte.is_ascii_digit());
+        let is_account_id = access_key.len() == 12 && access_key.bytes().all(|byte| byte.is_ascii_digit());
         let known = lock(&self.accounts).get(access_key).cloned();
         known.or_else(|| is_account_id.then(|| access_key.to_owned()))
     }
@@ -100,13 +97,8 @@ impl RecordingEndpoint {
         let mut lanes = self.lanes();
         let idle = lanes.iter().position(|lane| !lane.is_busy);
         let index = idle.unwrap_or_else(|| {
-            let client = self
-                .recorder
-                .register_client(&format!("{PROGRAM_CLIENT_PREFIX}{}", lanes.len() + 1));
-            lanes.push(Lane {
-                client,
-                is_busy: false,
-            });
+            let client = self.recorder.register_client(&format!("{PROGRAM_CLIENT_PREFIX}{}", lanes.len() + 1));
+            lanes.push(Lane { client, is_busy: false });
             lanes.len() - 1
         });
         lanes[index].is_busy = true;
@@ -126,8 +118,7 @@ struct InFlightCall<'n> {
 impl Drop for InFlightCall<'_> {
     fn drop(&mut self) {
         let outcome = self.outcome.take();
-        let abandoned =
-            || Outcome::Unknown("the client closed the connection before the response".to_owned());
+        let abandoned = || Outcome::Unknown("the client closed the connection before the response".to_owned());
         let outcome = outcome.unwrap_or_else(abandoned);
         self.endpoint.recorder.end_call(self.call_number, &outcome);
         self.endpoint.lanes()[self.lane].is_busy = false;
@@ -136,19 +127,9 @@ impl Drop for InFlightCall<'_> {
 
 /// Returns whether an AWS SDK has marked a request as a retry, with a header value such as `attempt=2; max=3`.
 fn is_retry(parts: &Parts) -> bool {
-    let attributes = parts
-        .headers
-        .get("amz-sdk-request")
-        .and_then(|value| value.to_str().ok());
-    let mut attributes = attributes
-        .into_iter()
-        .flat_map(|attributes| attributes.split(';'));
-    attributes.any(|attribute| {
-        attribute
-            .trim()
-            .strip_prefix("attempt=")
-            .is_some_and(|attempt| attempt != "1")
-    })
+    let attributes = parts.headers.get("amz-sdk-request").and_then(|value| value.to_str().ok());
+    let mut attributes = attributes.into_iter().flat_map(|attributes| attributes.split(';'));
+    attributes.any(|attribute| attribute.trim().strip_prefix("attempt=").is_some_and(|attempt| attempt != "1"))
 }
 
 /// Returns the bytes of a body that is already in memory.
@@ -186,12 +167,7 @@ impl Handler for RecordingEndpoint {
                     role: None,
                     is_retry: is_retry(&request.parts),
                 });
-                InFlightCall {
-                    endpoint: self,
-                    lane,
-                    call_number,
-                    outcome: None,
-                }
+                InFlightCall { endpoint: self, lane, call_number, outcome: None }
             };
             // Forward the call and determine its outcome, which `in_flight` records when it is dropped.
             let response = self.upstream.handle(request).await;
@@ -200,10 +176,7 @@ impl Handler for RecordingEndpoint {
                 self.recorder.set_decision(in_flight.call_number, decision);
             }
             let body = body_bytes(body).await;
-            let is_outcome_unknown = parts
-                .headers
-                .get("x-keyrum-outcome")
-                .is_some_and(|outcome| outcome == "unknown");
+            let is_outcome_unknown = parts.headers.get("x-keyrum-outcome").is_some_and(|outcome| outcome == "unknown");
             let value = serde_json::from_slice(&body).unwrap_or(Value::Null);
             let outcome = if parts.headers.contains_key(FAULT_HEADER) && !is_outcome_unknown {
                 // An injected API error reveals nothing about the cluster's state.

@@ -32,10 +32,7 @@ pub(super) async fn read(data_dir: &Path) -> Vec<RegionLog> {
             let Ok(log) = read_from_node(&injector.nodes[&name], region.as_str()).await else {
                 continue;
             };
-            if longest
-                .as_ref()
-                .is_none_or(|longest| log.begins < longest.begins)
-            {
+            if longest.as_ref().is_none_or(|longest| log.begins < longest.begins) {
                 longest = Some(log);
             }
         }
@@ -46,11 +43,7 @@ pub(super) async fn read(data_dir: &Path) -> Vec<RegionLog> {
 
 /// Reads one node's whole log page by page, and keeps the primary changes and the messages.
 async fn read_from_node(admin: &AdminClient, region: &str) -> Result<RegionLog, AdminError> {
-    let mut log = RegionLog {
-        region: region.to_owned(),
-        begins: 0,
-        steps: Vec::new(),
-    };
+    let mut log = RegionLog { region: region.to_owned(), begins: 0, steps: Vec::new() };
     let mut next_page_index: Option<LogIndex> = Some(0);
     while let Some(first_index) = next_page_index {
         let page = admin.log(first_index).await?;
@@ -59,8 +52,7 @@ async fn read_from_node(admin: &AdminClient, region: &str) -> Result<RegionLog, 
         for entry in &page.entries {
             let (index, events) = (entry.index, entry.events.iter());
             let steps = events.flat_map(|event| parse_event(event, region));
-            log.steps
-                .extend(steps.map(|what| LogStep { index, event: what }));
+            log.steps.extend(steps.map(|what| LogStep { index, event: what }));
         }
         next_page_index = page.next;
     }
@@ -89,11 +81,7 @@ fn parse_event(event: &Value, region: &str) -> Vec<LogEvent> {
     if let (Some(primary), Some(key)) = (primary, key)
         && key.starts_with("mrk-")
     {
-        steps.push(if primary {
-            LogEvent::Primary(key.to_owned())
-        } else {
-            LogEvent::NotPrimary(key.to_owned())
-        });
+        steps.push(if primary { LogEvent::Primary(key.to_owned()) } else { LogEvent::NotPrimary(key.to_owned()) });
     }
     // `sent` has one line per outgoing message, which starts with the destination: `eu-west-1: record 1.3`.
     let sent = event["sent"].as_array().into_iter().flatten();
@@ -120,10 +108,7 @@ mod tests {
         });
         let sent = |to: &str| LogEvent::Sent(to.to_owned());
         let no_primary = || LogEvent::NotPrimary("mrk-1".to_owned());
-        assert_eq!(
-            parse(stepped_down),
-            [no_primary(), sent("eu-west-1"), sent("us-west-2")]
-        );
+        assert_eq!(parse(stepped_down), [no_primary(), sent("eu-west-1"), sent("us-west-2")]);
         let applied = json!({ "event": "MessageTaken", "from": "eu-west-1", "number": 7 });
         let from = "eu-west-1".to_owned();
         assert_eq!(parse(applied), [LogEvent::Applied { from, number: 7 }]);

@@ -30,9 +30,6 @@ pub(super) fn replay_command(args: &RunOptions) -> String {
         words.push("--".into());
         words.extend(args.command.iter().cloned());
     }
-    let words: Vec<String> = words
-        .iter()
-        .map(|word| shell_quote(&word.to_string_lossy()))
-        .collect();
+    let words: Vec<String> = words.iter().map(|word| shell_quote(&word.to_string_lossy())).collect();
     words.join(" ")
 }

@@ -123,8 +123,7 @@ impl<'a> Testbed<'a> {
             program_faults: ProgramFaults::default(),
             cluster,
             access: ClusterAccess {
-                is_inspected: !args.command.is_empty()
-                    || scenario.expected().contains_key(LEFT_BEHIND),
+                is_inspected: !args.command.is_empty() || scenario.expected().contains_key(LEFT_BEHIND),
                 world,
                 cluster_map,
                 seeded_keys,
@@ -152,8 +151,7 @@ impl<'a> Testbed<'a> {
     /// Returns the task that polls the nodes. It never completes.
     fn observer(&self, context: &WorkloadContext) -> impl Future<Output = ()> + use<> {
         let (host, unused_client_number) = (context.hosts[0].clone(), 0);
-        let unrecorded_client =
-            RecordingClient::new(host, Recorder::disabled(), unused_client_number);
+        let unrecorded_client = RecordingClient::new(host, Recorder::disabled(), unused_client_number);
         observer::observe(
             self.observations.clone(),
             self.has_program().then(|| self.program_faults.clone()),
@@ -166,20 +164,11 @@ impl<'a> Testbed<'a> {
 
     /// Creates the clients, and returns them with the tasks that the caller must poll. A program replaces the built-in
     /// workloads, and starts immediately.
-    async fn create_clients(
-        &self,
-        context: WorkloadContext,
-    ) -> Result<(Vec<ClientTask>, Clients), Failure> {
-        let workloads = self
-            .scenario
-            .built_in_workloads(self.mode)
-            .into_iter()
-            .filter(|_| !self.has_program());
+    async fn create_clients(&self, context: WorkloadContext) -> Result<(Vec<ClientTask>, Clients), Failure> {
+        let workloads = self.scenario.built_in_workloads(self.mode).into_iter().filter(|_| !self.has_program());
         let (mut tasks, progress): (Vec<ClientTask>, Vec<_>) = (1..)
             .zip(workloads)
-            .flat_map(|(workload_number, workload)| {
-                workload.client_tasks(workload_number, &context)
-            })
+            .flat_map(|(workload_number, workload)| workload.client_tasks(workload_number, &context))
             .map(|(_, task, progress)| (task, progress))
             .unzip();
         let script = ScriptRun::new(self.scenario, &context);
@@ -189,11 +178,7 @@ impl<'a> Testbed<'a> {
                 output::print_stderr(&format!("warning: {warning}"));
             }
         }
-        tasks.extend(
-            script
-                .as_ref()
-                .map(|(script, _)| Box::pin(script.clone().execute()) as ClientTask),
-        );
+        tasks.extend(script.as_ref().map(|(script, _)| Box::pin(script.clone().execute()) as ClientTask));
         let program = if self.has_program() {
             let started = Program::start(
                 &self.args.command,
@@ -208,24 +193,11 @@ impl<'a> Testbed<'a> {
         } else {
             None
         };
-        Ok((
-            tasks,
-            Clients {
-                context,
-                progress,
-                script,
-                program,
-            },
-        ))
+        Ok((tasks, Clients { context, progress, script, program }))
     }
 
     /// Returns the state of a run whose load lasts for `duration`.
-    fn active_run(
-        &self,
-        clients: Clients,
-        duration: Duration,
-        packets: Option<Rc<PacketFilter>>,
-    ) -> ActiveRun {
+    fn active_run(&self, clients: Clients, duration: Duration, packets: Option<Rc<PacketFilter>>) -> ActiveRun {
         let program_limit = self.args.program_limit.or(self.scenario.program_limit);
         ActiveRun {
             started_at: self.started_at,
@@ -251,13 +223,10 @@ impl<'a> Testbed<'a> {
 
     /// Assembles the record of a finished run. Its `gaps` list what the run was meant to test but did not.
     fn record(&self, active_run: &mut ActiveRun, mut outcome: RunOutcome) -> Experiment {
-        let (scenario, recorder, observations) =
-            (self.scenario, &self.recorder, &self.observations);
+        let (scenario, recorder, observations) = (self.scenario, &self.recorder, &self.observations);
         let (faults_until_us, healed_at_us) = observations.recovery_times();
         let client_progress = active_run.client_progress.iter();
-        let client_findings = client_progress
-            .flat_map(|progress| progress.findings.take())
-            .collect();
+        let client_findings = client_progress.flat_map(|progress| progress.findings.take()).collect();
         let mut experiment = Experiment {
             title: scenario.title.clone(),
             about: scenario.about.clone(),
@@ -273,12 +242,8 @@ impl<'a> Testbed<'a> {
             final_reads_from_us: outcome.quiesced_at_us.filter(|_| !self.has_program()),
             unmeasured: recorder.unmeasured(),
             faults_until_us,
-            healed_at_us: outcome
-                .quiesced_at_us
-                .map(|quiesced_at_us| healed_at_us.unwrap_or(quiesced_at_us)),
-            clock_reached_ms: outcome
-                .quiesced_at_us
-                .map(|_| observations.clock_bound_ms()),
+            healed_at_us: outcome.quiesced_at_us.map(|quiesced_at_us| healed_at_us.unwrap_or(quiesced_at_us)),
+            clock_reached_ms: outcome.quiesced_at_us.map(|_| observations.clock_bound_ms()),
             ended_us: recorder.now_us(),
             ..Experiment::default()
         };
@@ -286,34 +251,23 @@ impl<'a> Testbed<'a> {
         (experiment.clients, experiment.calls) = recorder.take();
         (experiment.leaders, experiment.members) = observations.take();
         let nodes: Vec<_> = (1..=scenario.topology.nodes()).collect();
-        let region = |name: &String| RegionMembers {
-            name: name.clone(),
-            nodes: nodes.clone(),
-        };
+        let region = |name: &String| RegionMembers { name: name.clone(), nodes: nodes.clone() };
         experiment.regions = scenario.topology.regions().iter().map(region).collect();
         // If the scenario's timing cannot keep a leader, a failed recovery is no bug. Record it as a gap in the test,
         // which makes the run inconclusive.
         if let Some(instability) = scenario.topology.unstable_leader_reason() {
             let recovery_error = outcome.recovery_error.take();
-            experiment
-                .gaps
-                .extend(recovery_error.map(|cause| format!("{instability}: {cause}")));
+            experiment.gaps.extend(recovery_error.map(|cause| format!("{instability}: {cause}")));
         }
         // The `program` check requires that the program's calls overlapped with one of the scenario's faults. The
         // faults that the program injected itself must not count, so they are added after the check.
-        experiment.check_results =
-            outcome.check_results(observations, &experiment, client_findings);
+        experiment.check_results = outcome.check_results(observations, &experiment, client_findings);
         if let Some((script, _)) = &active_run.script {
             script.record(&mut experiment);
         }
-        experiment
-            .faults
-            .extend(self.program_faults.take_windows(experiment.ended_us));
+        experiment.faults.extend(self.program_faults.take_windows(experiment.ended_us));
         experiment.faults.sort_by_key(|fault| fault.from_us);
-        experiment.printed = outcome
-            .program
-            .map(|program_result| program_result.output)
-            .unwrap_or_default();
+        experiment.printed = outcome.program.map(|program_result| program_result.output).unwrap_or_default();
         experiment
     }
 }

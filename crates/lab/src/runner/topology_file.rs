@@ -7,14 +7,10 @@ use crate::scenario::Scenario;
 /// address.
 pub(super) fn generate(scenario: &Scenario, on_hosts: bool, drops_packets: bool) -> String {
     let topology = &scenario.topology;
-    let mut text =
-        "port = 0\ncredentials = \"any\"\ntest_clock = true\nreads = \"linearizable\"\n".to_owned();
+    let mut text = "port = 0\ncredentials = \"any\"\ntest_clock = true\nreads = \"linearizable\"\n".to_owned();
     text += &topology.deployment().to_toml();
     let timing = topology.timing();
-    for (key, value) in [
-        ("heartbeat", timing.heartbeat()),
-        ("election_timeout", timing.election_timeout()),
-    ] {
+    for (key, value) in [("heartbeat", timing.heartbeat()), ("election_timeout", timing.election_timeout())] {
         text += &format!("{key} = \"{}\"\n", humantime::format_duration(value));
     }
     if let Some(every) = topology.snapshot_every() {
@@ -32,10 +28,7 @@ pub(super) fn generate(scenario: &Scenario, on_hosts: bool, drops_packets: bool)
                 let (address, ports) = (hosts::address(region_index, id), hosts::PORTS);
                 format!("{{ id = {id}, address = \"{address}\", {ports} }}")
             }
-            (_, true) => format!(
-                "{{ id = {id}, address = \"{}\" }}",
-                packets::address(region_index, id)
-            ),
+            (_, true) => format!("{{ id = {id}, address = \"{}\" }}", packets::address(region_index, id)),
             _ => format!("{{ id = {id} }}"),
         };
         let nodes: Vec<_> = (1..=topology.nodes()).map(node).collect();

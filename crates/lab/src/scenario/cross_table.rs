@@ -51,9 +51,9 @@ impl Scenario {
     /// Returns how much longer than a default cluster this cluster may take to recover after the last fault.
     pub fn settling_allowance(&self) -> Duration {
         let round_trips = |ms: u32| Duration::from_millis(ms.into()) * SETTLING_ROUND_TRIPS;
-        let links = self.links().map(|link| {
-            round_trips(link.round_trip_ms + link.jitter_ms) + SETTLING_WITH_LOSS.mul_f64(link.loss)
-        });
+        let links = self
+            .links()
+            .map(|link| round_trips(link.round_trip_ms + link.jitter_ms) + SETTLING_WITH_LOSS.mul_f64(link.loss));
         self.topology.election_allowance()
             + self.topology.deployment().hold_allowance()
             + round_trips(self.topology.node_round_trip_ms)
@@ -63,8 +63,7 @@ impl Scenario {
     /// Returns a failed check if a fault affects only operations that no built-in client calls. No seed can make such a
     /// fault take effect, so the scenario is invalid, and the run is not merely inconclusive.
     pub fn check_faults_are_reachable(&self) -> Option<CheckResult> {
-        let is_called =
-            |operation: &String| OPERATIONS.iter().any(|called| called.name() == operation);
+        let is_called = |operation: &String| OPERATIONS.iter().any(|called| called.name() == operation);
         let findings = self.faults().filter_map(|fault| {
             let operations = fault.operations.as_ref()?;
             if operations.is_empty() || operations.iter().any(is_called) {
@@ -87,28 +86,15 @@ impl Scenario {
         let names = self.topology.regions();
         let regions: Vec<Region> = names.iter().filter_map(|name| name.parse().ok()).collect();
         link::check(&self.links, &regions.iter().collect())?;
-        let known: Vec<&str> = checkers()
-            .iter()
-            .map(|checker| checker.name)
-            .chain(LIVE_CHECKS)
-            .collect();
+        let known: Vec<&str> = checkers().iter().map(|checker| checker.name).chain(LIVE_CHECKS).collect();
         let mut seen = BTreeSet::new();
         for expectation in &self.expectations {
             let (name, offset) = (&expectation.get_ref().checker, expectation.span().start);
             if !known.contains(&name.as_str()) {
-                return Err((
-                    offset,
-                    format!(
-                        "there is no checker {name:?}; the checkers are {}",
-                        list(known)
-                    ),
-                ));
+                return Err((offset, format!("there is no checker {name:?}; the checkers are {}", list(known))));
             }
             if !seen.insert(name) {
-                return Err((
-                    offset,
-                    format!("the checker {name} has two [[expect]] tables; keep one"),
-                ));
+                return Err((offset, format!("the checker {name} has two [[expect]] tables; keep one")));
             }
         }
         Ok(())
@@ -126,10 +112,7 @@ impl Scenario {
         // The remaining checks apply only to a `[[fault]]` table that names a node by ID.
         let first_region = self.topology.regions().swap_remove(0);
         let own = (fault.region.clone().unwrap_or(first_region), fault.node);
-        let parties = fault
-            .parties()
-            .into_iter()
-            .map(|(region, node)| (region.to_string(), node));
+        let parties = fault.parties().into_iter().map(|(region, node)| (region.to_string(), node));
         for (region, node) in parties.chain([own]) {
             if let (Some(NodeChoice::Number(node)), Origin::Listed) = (node, fault.origin) {
                 self.check_member(fault, &region, node)?;
@@ -141,16 +124,8 @@ impl Scenario {
     /// Checks that the topology has the links, and the API the errors, that a fault of `keyrum fault` needs.
     pub(super) fn check_command(&self, fault: &FaultPlan) -> Result<(), String> {
         let mut nodes = Vec::new();
-        for region in self
-            .topology
-            .regions()
-            .iter()
-            .flat_map(|name| name.parse::<Region>())
-        {
-            nodes.extend((1..=self.topology.nodes()).map(|id| NodeName {
-                region: region.clone(),
-                id,
-            }));
+        for region in self.topology.regions().iter().flat_map(|name| name.parse::<Region>()) {
+            nodes.extend((1..=self.topology.nodes()).map(|id| NodeName { region: region.clone(), id }));
         }
         // Any two different nodes will do.
         let mut id = 0;
@@ -173,18 +148,13 @@ impl Scenario {
         // These are the faults of the same Region that may start earlier. If this fault waits for an event, any of them
         // may.
         let earlier_faults = || {
-            let in_region =
-                |other: &FaultPlan| other.region.as_ref().unwrap_or(&first_region) == region;
-            self.faults().filter(move |other| {
-                in_region(other) && (other.at < fault.at || fault.when.is_some())
-            })
+            let in_region = |other: &FaultPlan| other.region.as_ref().unwrap_or(&first_region) == region;
+            self.faults().filter(move |other| in_region(other) && (other.at < fault.at || fault.when.is_some()))
         };
         let adds_node = |other: &&FaultPlan| other.kind.adds_node();
         let highest = self.topology.nodes() + earlier_faults().filter(adds_node).count() as NodeId;
         if node > highest {
-            return Err(format!(
-                "{region} has no node {node} at that time; its highest node id is {highest}"
-            ));
+            return Err(format!("{region} has no node {node} at that time; its highest node id is {highest}"));
         }
         let removes_target = |other: &FaultPlan| {
             other.kind == FaultKind::MemberRemoved

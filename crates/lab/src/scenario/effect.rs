@@ -157,22 +157,9 @@ impl Link {
         let (with, direction) = (self.scope.clone(), self.direction);
         Some(match self.change {
             LinkChange::Cut | LinkChange::Hold => Fault::Cut { with, direction },
-            LinkChange::Delay { by_ms, jitter_ms } => Fault::Delay {
-                with,
-                direction,
-                by_ms,
-                jitter_ms,
-            },
-            LinkChange::Lose(share) => Fault::Lose {
-                with,
-                direction,
-                share,
-            },
-            LinkChange::Limit(bits_per_second) => Fault::Bandwidth {
-                with,
-                direction,
-                bits_per_second,
-            },
+            LinkChange::Delay { by_ms, jitter_ms } => Fault::Delay { with, direction, by_ms, jitter_ms },
+            LinkChange::Lose(share) => Fault::Lose { with, direction, share },
+            LinkChange::Limit(bits_per_second) => Fault::Bandwidth { with, direction, bits_per_second },
             LinkChange::Duplicate(_) | LinkChange::Reorder(_) => return None,
         })
     }
@@ -214,11 +201,7 @@ pub fn cut_links(effects: &[Effect], nodes: &[NodeName]) -> BTreeSet<(String, St
         let (near, far): (Vec<_>, Vec<_>) = others.partition(|other| other.region == node.region);
         let regions = far.iter().map(|other| other.region.to_string());
         let ends: Vec<String> = match with {
-            FaultScope::Nodes => near
-                .iter()
-                .map(ToString::to_string)
-                .chain(regions)
-                .collect(),
+            FaultScope::Nodes => near.iter().map(ToString::to_string).chain(regions).collect(),
             FaultScope::OtherRegions => regions.collect(),
             FaultScope::These(ends) => ends.iter().map(ToString::to_string).collect(),
             FaultScope::Clients => Vec::new(),

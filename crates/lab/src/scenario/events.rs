@@ -78,20 +78,14 @@ impl Event {
     }
 
     /// Checks that the event can trigger a fault in this execution mode and topology.
-    pub(crate) fn check(
-        self,
-        execution_mode: ExecutionMode,
-        topology: &Topology,
-    ) -> Result<(), String> {
+    pub(crate) fn check(self, execution_mode: ExecutionMode, topology: &Topology) -> Result<(), String> {
         if execution_mode != ExecutionMode::Simulation {
             return Err(format!(
                 "only a simulation can inject a fault at the instant of the event {self}; use `keyrum lab sim`"
             ));
         }
         if !self.is_raft() && topology.regions().len() < 2 {
-            return Err(format!(
-                "the event {self} requires two Regions, but the topology has only one"
-            ));
+            return Err(format!("the event {self} requires two Regions, but the topology has only one"));
         }
         Ok(())
     }
@@ -106,11 +100,9 @@ impl fmt::Display for Event {
 impl<'de> Deserialize<'de> for Event {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        Self::all()
-            .find(|event| event.name() == text)
-            .ok_or_else(|| {
-                let names = NAMES.map(|(_, name)| name).join(", ");
-                de::Error::custom(format!("unknown event {text:?}; the events are {names}"))
-            })
+        Self::all().find(|event| event.name() == text).ok_or_else(|| {
+            let names = NAMES.map(|(_, name)| name).join(", ");
+            de::Error::custom(format!("unknown event {text:?}; the events are {names}"))
+        })
     }
 }

@@ -351,21 +351,14 @@ impl FaultKind {
         let (regions, nodes) = (topology.regions().len(), topology.nodes());
         let affects_links = self.settings().contains(&Setting::BetweenRegions);
         if affects_links && regions == 1 && nodes == 1 {
-            return Err(
-                "this fault affects links between nodes, but the topology has only one node"
-                    .to_owned(),
-            );
+            return Err("this fault affects links between nodes, but the topology has only one node".to_owned());
         }
         let needs_nodes = self.nodes_required();
         if nodes < needs_nodes {
-            return Err(format!(
-                "this fault requires {needs_nodes} nodes per Region, but the topology has {nodes}"
-            ));
+            return Err(format!("this fault requires {needs_nodes} nodes per Region, but the topology has {nodes}"));
         }
         if self.component() == Component::Courier && regions < 2 {
-            return Err(
-                "this fault requires two Regions, but the topology has only one".to_owned(),
-            );
+            return Err("this fault requires two Regions, but the topology has only one".to_owned());
         }
         Ok(())
     }

@@ -12,29 +12,19 @@ use super::{Direction, FaultKind, FaultPlan, Origin};
 const CUT: &str = "cut";
 
 /// The names from `keyrum fault` that are not the name of a kind, each with the kind that it means for one node.
-const CLI_NAMES: [(&str, FaultKind); 3] = [
-    (CUT, FaultKind::Isolate),
-    ("kill", FaultKind::Crash),
-    ("flip", FaultKind::BitFlip),
-];
+const CLI_NAMES: [(&str, FaultKind); 3] =
+    [(CUT, FaultKind::Isolate), ("kill", FaultKind::Crash), ("flip", FaultKind::BitFlip)];
 
 /// Returns the kind with this name. A name from `keyrum fault` yields the kind that it means for one node.
 fn parse_kind(text: &str) -> Result<FaultKind, String> {
     if text.contains(' ') {
-        return Err(format!(
-            "a kind is one word; write `inject = {text:?}` in a [[fault]] table instead"
-        ));
+        return Err(format!("a kind is one word; write `inject = {text:?}` in a [[fault]] table instead"));
     }
     let kind_names = FaultKind::ALL.map(|kind| (kind.name(), kind));
     let mut all = CLI_NAMES.iter().chain(&kind_names);
     let names: Vec<_> = all.clone().map(|(name, _)| *name).collect();
     let found = all.find(|(name, _)| *name == text).map(|(_, kind)| *kind);
-    found.ok_or_else(|| {
-        format!(
-            "unknown fault kind {text:?}; the kinds are {}",
-            names.join(", ")
-        )
-    })
+    found.ok_or_else(|| format!("unknown fault kind {text:?}; the kinds are {}", names.join(", ")))
 }
 
 impl<'de> Deserialize<'de> for FaultKind {
@@ -79,21 +69,17 @@ impl FaultPlan {
             };
             let has_only_timing = *self == timing;
             self.replace_with_words(&text)?;
-            let error = "a table with `inject` accepts only `at`, `for` and `when`; move the other settings into `inject`";
+            let error =
+                "a table with `inject` accepts only `at`, `for` and `when`; move the other settings into `inject`";
             return has_only_timing.then_some(()).ok_or(error.to_owned());
         }
         if self.name.is_empty() {
             "table".clone_into(&mut self.name);
-            return Err(
-                "missing field `inject` (or `kind`), as in inject = \"cut us-east-1/leader\""
-                    .to_owned(),
-            );
+            return Err("missing field `inject` (or `kind`), as in inject = \"cut us-east-1/leader\"".to_owned());
         }
         if let Some(node_setting) = self.node_setting.take() {
             self.node = Some(
-                node_setting
-                    .resolve(&mut self.region)?
-                    .ok_or("a fault needs one particular node, not \"random\"")?,
+                node_setting.resolve(&mut self.region)?.ok_or("a fault needs one particular node, not \"random\"")?,
             );
         }
         // A `to` of the form `REGION/NODE` names another node instead of a Region.
@@ -101,9 +87,7 @@ impl FaultPlan {
             let (region, peer) = to.split_once('/').unwrap_or_default();
             let own_region = self.region.get_or_insert_with(|| region.to_owned());
             if own_region != region || self.node.is_none() {
-                return Err(
-                    "a link to a node must start at another node of the same Region".to_owned(),
-                );
+                return Err("a link to a node must start at another node of the same Region".to_owned());
             }
             self.peer = Some(peer.parse()?);
         }
@@ -122,11 +106,7 @@ impl FaultPlan {
         match self.shape {
             Some(_) => Err("only the fault kind `cut` accepts `shape`".to_owned()),
             // The lab has these faults only in the words of `keyrum fault`.
-            None if matches!(
-                self.kind,
-                FaultKind::Lag | FaultKind::Hold | FaultKind::ReadFails
-            ) =>
-            {
+            None if matches!(self.kind, FaultKind::Lag | FaultKind::Hold | FaultKind::ReadFails) => {
                 self.check_settings()?;
                 let node = self.node.map(|node| format!("/{node}")).unwrap_or_default();
                 let region = self.region.as_deref().unwrap_or_default();
@@ -139,8 +119,7 @@ impl FaultPlan {
     /// Returns the kind of partition that the settings of a `cut` fault select.
     fn partition_kind(&mut self) -> Result<FaultKind, String> {
         // Both directions are the default, so treat that value as unset.
-        self.direction
-            .take_if(|direction| *direction == Direction::Both);
+        self.direction.take_if(|direction| *direction == Direction::Both);
         let shape = self.shape.take();
         if self.clients.take() == Some(true) {
             return match (shape, self.node) {
@@ -172,8 +151,7 @@ mod tests {
             fault.replace("; ", "\n")
         );
         let execution_mode = ExecutionMode::Processes { power_loss: false };
-        let scenario = Scenario::parse("t".as_ref(), &text, execution_mode)
-            .map_err(|error| error.to_string())?;
+        let scenario = Scenario::parse("t".as_ref(), &text, execution_mode).map_err(|error| error.to_string())?;
         Ok(scenario.faults().next().unwrap().kind.name())
     }
 
@@ -204,15 +182,9 @@ mod tests {
         for (fault, setting) in [
             ("kind = 'kill'; shape = 'ring'", "`shape`"),
             ("kind = 'cut'; shape = 'ring'; to = 'eu-west-1'", "`to`"),
-            (
-                "kind = 'cut'; shape = 'minority'; clients = true",
-                "`clients`",
-            ),
+            ("kind = 'cut'; shape = 'minority'; clients = true", "`clients`"),
             ("kind = 'cut'; clients = true", "`node`"),
-            (
-                "kind = 'cut'; node = 1; clients = true; direction = 'in'",
-                "`direction`",
-            ),
+            ("kind = 'cut'; node = 1; clients = true; direction = 'in'", "`direction`"),
             ("kind = 'delay'; node = 1", "`latency`"),
         ] {
             assert!(kind(fault).unwrap_err().contains(setting), "{fault}");

@@ -10,9 +10,7 @@ use keyrum_types::UnixMillis;
 use serde::Deserialize;
 use serde::de::{self, Deserializer};
 
-use super::{
-    Direction, Event, ExecutionMode, FaultKind, NodeChoice, Rate, Setting, fault_names, time,
-};
+use super::{Direction, Event, ExecutionMode, FaultKind, NodeChoice, Rate, Setting, fault_names, time};
 use crate::formatting::{compact_duration, millis, shell_quote};
 use crate::node_choice::NodeSetting;
 
@@ -197,10 +195,7 @@ impl FaultPlan {
         let all = [
             (Setting::Node, text(self.node)),
             (Setting::To, self.to.clone().or(text(self.peer))),
-            (
-                Setting::Rate,
-                text(self.rate).map(|rate| rate.replace(' ', "")),
-            ),
+            (Setting::Rate, text(self.rate).map(|rate| rate.replace(' ', ""))),
             (Setting::Direction, lowercase_variant(self.direction)),
             (Setting::Clients, text(self.clients)),
             (Setting::Client, text(self.client)),
@@ -211,19 +206,14 @@ impl FaultPlan {
             (Setting::Percent, text(self.percent)),
             (Setting::Days, text(self.days)),
             (Setting::Answer, self.answer.clone()),
-            (
-                Setting::Operations,
-                self.operations.as_ref().map(|all| all.join(",")),
-            ),
+            (Setting::Operations, self.operations.as_ref().map(|all| all.join(","))),
             (Setting::AfterChange, text(self.after_change)),
             (Setting::BetweenRegions, text(self.between_regions)),
             (Setting::Times, text(self.times)),
             (Setting::Speed, text(self.speed)),
             (Setting::For, time(self.lasts)),
         ];
-        all.into_iter()
-            .filter_map(|(setting, value)| Some((setting, value?)))
-            .collect()
+        all.into_iter().filter_map(|(setting, value)| Some((setting, value?))).collect()
     }
 
     /// Checks that the fault has all settings that its kind requires, no others than it accepts, and valid values.
@@ -232,11 +222,7 @@ impl FaultPlan {
             return Ok(());
         }
         let (kind, accepted) = (self.kind, self.kind.settings());
-        let specified: Vec<Setting> = self
-            .specified_settings()
-            .into_iter()
-            .map(|(setting, _)| setting)
-            .collect();
+        let specified: Vec<Setting> = self.specified_settings().into_iter().map(|(setting, _)| setting).collect();
         // Reject a setting that the kind does not accept.
         if let Some(unsupported) = specified.iter().find(|setting| !accepted.contains(setting)) {
             let common = match self.origin {
@@ -244,13 +230,8 @@ impl FaultPlan {
                 _ if !self.words.is_empty() => "",
                 _ => "kind, at, region, ",
             };
-            let names: String = accepted
-                .iter()
-                .map(|setting| format!("{setting}, "))
-                .collect();
-            return Err(format!(
-                "this fault does not accept `{unsupported}`; its settings are {common}{names}when"
-            ));
+            let names: String = accepted.iter().map(|setting| format!("{setting}, ")).collect();
+            return Err(format!("this fault does not accept `{unsupported}`; its settings are {common}{names}when"));
         }
         // Require the accepted settings that have no default.
         let is_required = |setting: &&Setting| match (setting, kind) {
@@ -272,11 +253,7 @@ impl FaultPlan {
             ]
             .contains(setting),
         };
-        if let Some(missing) = accepted
-            .iter()
-            .filter(is_required)
-            .find(|setting| !specified.contains(setting))
-        {
+        if let Some(missing) = accepted.iter().filter(is_required).find(|setting| !specified.contains(setting)) {
             return Err(format!("this fault requires `{missing}`"));
         }
         self.check_values()
@@ -289,17 +266,9 @@ impl FaultPlan {
         if loses_writes && let Some(reason) = mode.power_loss_unsupported_reason() {
             return Err(format!("`unsynced` must be \"kept\" here: {reason}"));
         }
-        let reason = match self
-            .spec
-            .as_ref()
-            .filter(|_| mode == ExecutionMode::Simulation)
-        {
-            Some(FaultSpec::DiskFull { after: 1.., .. }) => {
-                "a simulated disk is full at once; omit --after"
-            }
-            Some(FaultSpec::Flip { file: Some(_), .. }) => {
-                "in a simulation, the seed chooses the file; omit it"
-            }
+        let reason = match self.spec.as_ref().filter(|_| mode == ExecutionMode::Simulation) {
+            Some(FaultSpec::DiskFull { after: 1.., .. }) => "a simulated disk is full at once; omit --after",
+            Some(FaultSpec::Flip { file: Some(_), .. }) => "in a simulation, the seed chooses the file; omit it",
             _ => return Ok(()),
         };
         Err(format!("{reason}, or use `keyrum lab run`"))
@@ -307,18 +276,14 @@ impl FaultPlan {
 
     /// Checks the ranges and the combinations of the settings' values.
     fn check_values(&self) -> Result<(), String> {
-        let is_out_of_range =
-            |value: Option<u64>, max| value.is_some_and(|value| !(1..=max).contains(&value));
+        let is_out_of_range = |value: Option<u64>, max| value.is_some_and(|value| !(1..=max).contains(&value));
         let problem = match self.kind {
             _ if is_out_of_range(self.percent, 100) => "`percent` must be from 1 to 100",
             _ if is_out_of_range(self.times, u64::MAX) => "`times` must be at least 1",
             _ if is_out_of_range(self.client.map(|client| client as u64), 3) => {
                 "`client` must be from 1 to 3, the number of a client host"
             }
-            _ if self
-                .speed
-                .is_some_and(|speed| !(0.05..=20.0).contains(&speed) || speed == 1.0) =>
-            {
+            _ if self.speed.is_some_and(|speed| !(0.05..=20.0).contains(&speed) || speed == 1.0) => {
                 "`speed` must be from 0.05 to 20, and not 1"
             }
             _ if self.between_regions == Some(true) && self.node.is_some() => {
@@ -333,20 +298,12 @@ impl FaultPlan {
             FaultKind::CutPair if self.to.is_some() => {
                 "`to` must name a node of the same Region, such as \"us-east-1/3\""
             }
-            FaultKind::Sever | FaultKind::Distant | FaultKind::CutCourier
-                if self.peer.is_some() =>
-            {
+            FaultKind::Sever | FaultKind::Distant | FaultKind::CutCourier if self.peer.is_some() => {
                 "`to` must name a Region"
             }
-            FaultKind::TimePasses if self.days.is_some() && self.by.is_some() => {
-                "set only one of `days` and `by`"
-            }
-            FaultKind::TimePasses if self.by.is_some_and(|by| by.0 < 0) => {
-                "a Region's clock cannot go back"
-            }
-            FaultKind::TimePasses | FaultKind::Away
-                if self.advance_ms() > 36_500 * UnixMillis::DAY_MS =>
-            {
+            FaultKind::TimePasses if self.days.is_some() && self.by.is_some() => "set only one of `days` and `by`",
+            FaultKind::TimePasses if self.by.is_some_and(|by| by.0 < 0) => "a Region's clock cannot go back",
+            FaultKind::TimePasses | FaultKind::Away if self.advance_ms() > 36_500 * UnixMillis::DAY_MS => {
                 "a clock can advance by at most 100 years"
             }
             _ => return Ok(()),
@@ -370,9 +327,7 @@ impl FaultPlan {
 impl fmt::Display for FaultPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.spec.is_some() {
-            return f.write_str(
-                &Vec::from_iter(self.words.iter().map(|word| shell_quote(word))).join(" "),
-            );
+            return f.write_str(&Vec::from_iter(self.words.iter().map(|word| shell_quote(word))).join(" "));
         }
         let is_older = self.words.is_empty();
         let setting_text = |name: String, value: &str| match value {
@@ -380,19 +335,12 @@ impl fmt::Display for FaultPlan {
             "true" => format!(" --{}", name.replace('_', "-")),
             _ => format!(" --{} {value}", name.replace('_', "-")),
         };
-        f.write_str(if is_older {
-            self.kind.name()
-        } else {
-            &self.name
-        })?;
+        f.write_str(if is_older { self.kind.name() } else { &self.name })?;
         let node = |node: NodeChoice| match &self.region {
             Some(region) => format!("{region}/{node}"),
             None => node.to_string(),
         };
-        let targets = [
-            self.node.map(node).or(self.region.clone()),
-            self.peer.map(node).or(self.to.clone()),
-        ];
+        let targets = [self.node.map(node).or(self.region.clone()), self.peer.map(node).or(self.to.clone())];
         for target in targets.into_iter().flatten() {
             write!(f, " {target}")?;
         }
@@ -401,9 +349,7 @@ impl fmt::Display for FaultPlan {
                 f.write_str(&setting_text(setting.to_string(), &value))?;
             }
         }
-        self.when.map_or(Ok(()), |event| {
-            f.write_str(&setting_text("when".to_owned(), event.name()))
-        })
+        self.when.map_or(Ok(()), |event| f.write_str(&setting_text("when".to_owned(), event.name())))
     }
 }
 
@@ -426,11 +372,7 @@ pub struct Offset(pub i64);
 impl fmt::Display for Offset {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let sign = if self.0 < 0 { "-" } else { "" };
-        write!(
-            f,
-            "{sign}{}",
-            compact_duration(Duration::from_millis(self.0.unsigned_abs()))
-        )
+        write!(f, "{sign}{}", compact_duration(Duration::from_millis(self.0.unsigned_abs())))
     }
 }
 
@@ -452,16 +394,11 @@ impl<'de> Deserialize<'de> for Offset {
 }
 
 /// Deserializes a duration for an optional field.
-pub(super) fn some_time<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<Option<Duration>, D::Error> {
+pub(super) fn some_time<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, D::Error> {
     time(deserializer).map(Some)
 }
 
 /// Deserializes a bandwidth for an optional field.
 fn some_rate<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Rate>, D::Error> {
-    String::deserialize(deserializer)?
-        .parse()
-        .map(Some)
-        .map_err(de::Error::custom)
+    String::deserialize(deserializer)?.parse().map(Some).map_err(de::Error::custom)
 }

@@ -51,12 +51,7 @@ pub fn rows() -> Vec<Row> {
     let row = |text| {
         let words = grammar::split(text).expect(text);
         let plan = FaultPlan::from_words(&words, Origin::Listed).expect(text);
-        Row {
-            words: text,
-            kind: plan.kind,
-            cluster_error: why_only_in_lab(&words),
-            plan,
-        }
+        Row { words: text, kind: plan.kind, cluster_error: why_only_in_lab(&words), plan }
     };
     let mut rows = Vec::from_iter(examples.into_iter().chain(VARIANTS).map(row));
     rows.sort_by_key(|row| FaultKind::ALL.iter().position(|kind| *kind == row.kind));
@@ -66,11 +61,7 @@ pub fn rows() -> Vec<Row> {
 /// Returns why a running cluster cannot inject these words, if they use a name or an option of the lab.
 pub fn why_only_in_lab(words: &[String]) -> Option<String> {
     let name = words.first()?;
-    let has = |option| {
-        words
-            .iter()
-            .any(|word| word.split('=').next() == Some(option))
-    };
+    let has = |option| words.iter().any(|word| word.split('=').next() == Some(option));
     if has("--when") {
         Some("only a simulation can stop the cluster at an event; use `keyrum lab sim`, or omit --when".to_owned())
     } else if has("--unsynced") {

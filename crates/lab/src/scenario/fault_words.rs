@@ -21,15 +21,15 @@ const NAMED_ARGUMENTS: [&str; 4] = ["slow", "refuses", "forgets", "rotates"];
 impl FaultPlan {
     /// Parses a fault whose targets contain no variables. It is not yet checked against a topology or a mode.
     pub(crate) fn from_words(words: &[String], origin: Origin) -> Result<Self, String> {
-        let (name, arguments) = words
-            .split_first()
-            .ok_or("expected a fault, such as `cut us-east-1/leader`")?;
+        let (name, arguments) = words.split_first().ok_or("expected a fault, such as `cut us-east-1/leader`")?;
         if ["heal", "status"].contains(&name.as_str()) {
-            return Err("this is not a fault. A fault ends after `--for` or at a script's `fault heal`, and the run's \
-                        output lists its effects".to_owned());
+            return Err(
+                "this is not a fault. A fault ends after `--for` or at a script's `fault heal`, and the run's \
+                        output lists its effects"
+                    .to_owned(),
+            );
         }
-        let may_be_older =
-            origin == Origin::Script && !arguments.iter().any(|word| is_option(word));
+        let may_be_older = origin == Origin::Script && !arguments.iter().any(|word| is_option(word));
         if let Some((setting, value)) = older_setting(arguments) {
             if may_be_older {
                 return Self::from_settings(words, origin);
@@ -41,24 +41,19 @@ impl FaultPlan {
         }
         // Released scripts give these lines another meaning than `keyrum fault` does.
         let names_region = matches!(arguments, [word] if word.parse::<Region>().is_ok());
-        let differs =
-            names_region && ["outage", "store-forgets", "store-rotates"].contains(&name.as_str());
+        let differs = names_region && ["outage", "store-forgets", "store-rotates"].contains(&name.as_str());
         if !grammar::is_fault(name) || may_be_older && differs {
             return Self::from_settings(words, origin);
         }
         Self::from_command(words, origin).or_else(|error| {
             // An event can supply the target that the command line requires.
             let has_event = arguments.iter().any(|word| word.starts_with("--when"));
-            if has_event
-                && ["cut", "kill", "flip", "sync-fails", "disk-full"].contains(&name.as_str())
-            {
+            if has_event && ["cut", "kill", "flip", "sync-fails", "disk-full"].contains(&name.as_str()) {
                 Self::from_settings(words, origin)
             } else if may_be_older {
                 Self::from_settings(words, origin).or(Err(error))
             } else if name == "kill" && !arguments.iter().any(|word| word.contains('/')) {
-                Err(format!(
-                    "{error}, or `blackout REGION` for all nodes of a Region"
-                ))
+                Err(format!("{error}, or `blackout REGION` for all nodes of a Region"))
             } else {
                 Err(error)
             }
@@ -70,22 +65,13 @@ impl FaultPlan {
         let mut words = grammar::split(text)?;
         self.name = words.first().cloned().unwrap_or_default();
         if !words.is_empty() {
-            let timing = [
-                ("--for", self.lasts.map(compact_duration)),
-                ("--when", self.when.map(|event| event.to_string())),
-            ];
+            let timing =
+                [("--for", self.lasts.map(compact_duration)), ("--when", self.when.map(|event| event.to_string()))];
             for (option, value) in timing {
-                words.extend(
-                    value
-                        .into_iter()
-                        .flat_map(|value| [option.to_owned(), value]),
-                );
+                words.extend(value.into_iter().flat_map(|value| [option.to_owned(), value]));
             }
         }
-        *self = Self {
-            at: self.at,
-            ..Self::from_words(&words, self.origin)?
-        };
+        *self = Self { at: self.at, ..Self::from_words(&words, self.origin)? };
         Ok(())
     }
 
@@ -127,19 +113,12 @@ impl FaultPlan {
         for (field, target) in [first_field, "to"].into_iter().zip(targets) {
             settings.insert(field.to_owned(), json!(target));
         }
-        let kills_region = matches!(name, "kill" | "crash")
-            && targets.len() == 1
-            && !names_node
-            && !settings.contains_key("when");
-        let kind = if kills_region {
-            FaultKind::Blackout.name()
-        } else {
-            name
-        };
+        let kills_region =
+            matches!(name, "kill" | "crash") && targets.len() == 1 && !names_node && !settings.contains_key("when");
+        let kind = if kills_region { FaultKind::Blackout.name() } else { name };
         settings.insert("kind".to_owned(), json!(kind));
         let mut fault = deserialize(settings, origin)?;
-        let is_invalid =
-            |target: &&String| !target.contains('/') && target.parse::<Region>().is_err();
+        let is_invalid = |target: &&String| !target.contains('/') && target.parse::<Region>().is_err();
         if let Some(word) = targets.iter().find(is_invalid).or(targets.get(2)) {
             return Err(format!(
                 "unexpected `{word}`; this form takes at most two Regions or nodes, and then its settings. With the \
@@ -151,21 +130,14 @@ impl FaultPlan {
         }
         fault.resolve()?;
         // A link fault that names a Region but no node affects that Region's links to the other Regions.
-        if fault.kind.settings().contains(&Setting::BetweenRegions)
-            && !names_node
-            && !targets.is_empty()
-        {
+        if fault.kind.settings().contains(&Setting::BetweenRegions) && !names_node && !targets.is_empty() {
             fault.between_regions = Some(true);
         }
         fault.check_settings()?;
         // An event supplies a node, and these two partitions default to the leader.
-        let has_default_node =
-            fault.when.is_some() || matches!(fault.kind, FaultKind::Minority | FaultKind::Bridge);
+        let has_default_node = fault.when.is_some() || matches!(fault.kind, FaultKind::Minority | FaultKind::Bridge);
         if fault.has_node() && !names_node && !has_default_node {
-            return Err(format!(
-                "this fault needs a node, such as {}/leader",
-                fault.region()
-            ));
+            return Err(format!("this fault needs a node, such as {}/leader", fault.region()));
         }
         Ok(fault)
     }
@@ -180,22 +152,12 @@ fn check_options(name: &str, arguments: &[String]) -> Result<(), String> {
     let Some(kind) = FaultKind::from_name(name) else {
         return Ok(());
     };
-    let settings = kind
-        .settings()
-        .iter()
-        .filter(|setting| !matches!(setting, Setting::Node | Setting::To));
-    let mut known =
-        Vec::from_iter(settings.map(|setting| format!("--{setting}").replace('_', "-")));
+    let settings = kind.settings().iter().filter(|setting| !matches!(setting, Setting::Node | Setting::To));
+    let mut known = Vec::from_iter(settings.map(|setting| format!("--{setting}").replace('_', "-")));
     known.push("--when".to_owned());
-    let mut options = arguments
-        .iter()
-        .filter(|word| is_option(word))
-        .filter_map(|word| word.split('=').next());
+    let mut options = arguments.iter().filter(|word| is_option(word)).filter_map(|word| word.split('=').next());
     match options.find(|option| !known.contains(&option.replace('_', "-"))) {
-        Some(option) => Err(format!(
-            "unknown option {option}; this fault has {}",
-            known.join(", ")
-        )),
+        Some(option) => Err(format!("unknown option {option}; this fault has {}", known.join(", "))),
         None => Ok(()),
     }
 }
@@ -203,13 +165,8 @@ fn check_options(name: &str, arguments: &[String]) -> Result<(), String> {
 /// Returns the first `SETTING=VALUE`. The name of a key or a caller may contain `=` too.
 fn older_setting(arguments: &[String]) -> Option<(&str, &str)> {
     let is_name = |at: usize| at > 0 && ["--key", "--caller"].contains(&arguments[at - 1].as_str());
-    let words = arguments
-        .iter()
-        .enumerate()
-        .filter(|(at, word)| !is_option(word) && !is_name(*at));
-    words
-        .filter_map(|(_, word)| word.split_once('='))
-        .find(|(name, _)| !NAMED_ARGUMENTS.contains(name))
+    let words = arguments.iter().enumerate().filter(|(at, word)| !is_option(word) && !is_name(*at));
+    words.filter_map(|(_, word)| word.split_once('=')).find(|(name, _)| !NAMED_ARGUMENTS.contains(name))
 }
 
 /// Adds `--NAME VALUE`, `--NAME=VALUE` or `NAME=VALUE` to the fields of a table. `rest` has the words after `word`.
@@ -218,30 +175,22 @@ fn add_setting(
     word: &str,
     rest: &mut std::slice::Iter<'_, String>,
 ) -> Result<(), String> {
-    let (name, value) = word
-        .split_once('=')
-        .map_or((word, None), |(name, value)| (name, Some(value)));
+    let (name, value) = word.split_once('=').map_or((word, None), |(name, value)| (name, Some(value)));
     let field = name.trim_start_matches("--").replace('-', "_");
     let text = match value {
         Some(value) => value,
         None if !is_option(word) => {
-            return Err(format!(
-                "unexpected `{word}`; name the targets first, and put a value with spaces in quotes"
-            ));
+            return Err(format!("unexpected `{word}`; name the targets first, and put a value with spaces in quotes"));
         }
         None if SWITCHES.contains(&field.as_str()) => "true",
         None => rest.next().ok_or_else(|| format!("{name} needs a value"))?,
     };
     let value = match field.as_str() {
         "node" | "region" | "to" => {
-            return Err(
-                "name the targets before the settings, as in `cut us-east-1/leader`".to_owned(),
-            );
+            return Err("name the targets before the settings, as in `cut us-east-1/leader`".to_owned());
         }
         "kind" | "at" | "inject" => {
-            return Err(format!(
-                "`{field}` is a field of a [[fault]] table, not a fault's setting"
-            ));
+            return Err(format!("`{field}` is a field of a [[fault]] table, not a fault's setting"));
         }
         "operations" => text.split(',').collect(),
         "for" => json!(text),
@@ -257,7 +206,6 @@ fn add_setting(
 /// Builds a fault from the fields of a table. The caller sets its start time.
 fn deserialize(mut settings: Map<String, Value>, origin: Origin) -> Result<FaultPlan, String> {
     settings.insert("at".to_owned(), json!("0s"));
-    let fault =
-        FaultPlan::deserialize(Value::Object(settings)).map_err(|error| error.to_string())?;
+    let fault = FaultPlan::deserialize(Value::Object(settings)).map_err(|error| error.to_string())?;
     Ok(FaultPlan { origin, ..fault })
 }

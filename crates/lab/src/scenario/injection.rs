@@ -23,8 +23,7 @@ impl FaultPlan {
         let Some(name) = &self.region else {
             return crate::names::region(0);
         };
-        name.parse()
-            .expect("Region names were validated when the scenario was parsed")
+        name.parse().expect("Region names were validated when the scenario was parsed")
     }
 
     /// Returns the ID of the fault's node. A role such as `leader` has an ID only after [`Self::resolve_nodes`].
@@ -50,29 +49,23 @@ impl FaultPlan {
         all: &[NodeName],
         leader_of: impl Fn(&Region) -> Option<NodeId>,
     ) -> Result<Self, String> {
-        let ids_of =
-            |region: &Region| Vec::from_iter(members_of(all, region).iter().map(|node| node.id));
-        let mut resolved = self
-            .with_node_ids(|region, node| node.select_from(&ids_of(region), leader_of(region)))?;
+        let ids_of = |region: &Region| Vec::from_iter(members_of(all, region).iter().map(|node| node.id));
+        let mut resolved = self.with_node_ids(|region, node| node.select_from(&ids_of(region), leader_of(region)))?;
         let (nodes, leader) = (&ids_of(&self.region()), leader_of(&self.region()));
         if !self.has_node() {
             return Ok(resolved);
         }
         let node = match self.node.unwrap_or(NodeChoice::Leader) {
-            NodeChoice::Number(removed)
-                if self.origin == Origin::Random && !nodes.contains(&removed) =>
-            {
+            NodeChoice::Number(removed) if self.origin == Origin::Random && !nodes.contains(&removed) => {
                 next_node(nodes, removed)
             }
             choice => choice.select_from(nodes, leader)?,
         };
         let peer = match self.peer {
             Some(peer) => Some(peer.select_from(nodes, leader)?),
-            None => (self.kind == FaultKind::CutPair && self.spec.is_none())
-                .then(|| next_node(nodes, node)),
+            None => (self.kind == FaultKind::CutPair && self.spec.is_none()).then(|| next_node(nodes, node)),
         };
-        (resolved.node, resolved.peer) =
-            (Some(NodeChoice::Number(node)), peer.map(NodeChoice::Number));
+        (resolved.node, resolved.peer) = (Some(NodeChoice::Number(node)), peer.map(NodeChoice::Number));
         Ok(resolved)
     }
 
@@ -87,9 +80,7 @@ impl FaultPlan {
         }
         for word in &mut resolved.words {
             let parts = word.split_once('/');
-            if let Some((Ok(region), Ok(node))) =
-                parts.map(|(region, node)| (region.parse(), node.parse()))
-            {
+            if let Some((Ok(region), Ok(node))) = parts.map(|(region, node)| (region.parse(), node.parse())) {
                 *word = format!("{region}/{}", select(&region, node)?);
             }
         }
@@ -101,16 +92,14 @@ impl FaultPlan {
     /// names no node does. In a released script, a kill ends a node's part of a plain `cut`.
     pub(crate) fn is_rule(&self) -> bool {
         let has_option = self.words.iter().any(|word| word.starts_with("--"));
-        let is_released =
-            self.kind == FaultKind::Sever && self.origin == Origin::Script && !has_option;
+        let is_released = self.kind == FaultKind::Sever && self.origin == Origin::Script && !has_option;
         self.spec.is_some() && !is_released && self.parties().iter().all(|(_, node)| node.is_none())
     }
 
     /// Returns the record of a fault that starts at `from_us`. Its nodes must already be resolved.
     pub fn window(&self, from_us: u64) -> FaultWindow {
-        let is_everywhere = self.spec.is_some()
-            && self.parties().is_empty()
-            && !matches!(self.kind, FaultKind::Store(_));
+        let is_everywhere =
+            self.spec.is_some() && self.parties().is_empty() && !matches!(self.kind, FaultKind::Store(_));
         FaultWindow {
             kind: self.kind.name().into(),
             description: self.to_string(),
@@ -130,10 +119,7 @@ impl FaultPlan {
             return self.command_effects(spec, nodes, seed);
         }
         let (region, id) = (self.region(), self.node_id().unwrap_or_default());
-        let node = NodeName {
-            region: region.clone(),
-            id,
-        };
+        let node = NodeName { region: region.clone(), id };
         let members = members_of(nodes, &region);
         let links = |change| self.link_effects(nodes, None, change);
         let shaped = |shape| self.link_effects(nodes, Some(shape), LinkChange::Cut);
@@ -150,18 +136,13 @@ impl FaultPlan {
             Kind::Ring => return shaped(PartitionShape::Ring),
             Kind::Delay => return links(LinkChange::Hold),
             Kind::Slow | Kind::Distant => {
-                return links(LinkChange::Delay {
-                    by_ms,
-                    jitter_ms: 0,
-                });
+                return links(LinkChange::Delay { by_ms, jitter_ms: 0 });
             }
             Kind::Lose => return links(LinkChange::Lose(self.share())),
             Kind::Repeat => return links(LinkChange::Duplicate(percent)),
             Kind::Reorder => return links(LinkChange::Reorder(percent)),
             Kind::Bandwidth => {
-                return links(LinkChange::Limit(
-                    self.rate.ok_or("this fault requires `rate`")?,
-                ));
+                return links(LinkChange::Limit(self.rate.ok_or("this fault requires `rate`")?));
             }
             Kind::CutClient => self.client_links(node, LinkChange::Cut),
             Kind::Stall if nodes.len() == 1 => self.client_links(node, LinkChange::Hold),
@@ -187,10 +168,8 @@ impl FaultPlan {
             Kind::Blackout => Effect::Stop(members, self.stop_mode()),
             Kind::Pause => Effect::Stop(vec![node], StopMode::Pause),
             Kind::LostWrites | Kind::TornWrites => {
-                let how = StopMode::PowerLoss {
-                    is_torn: self.kind == Kind::TornWrites,
-                    after_syncs: Some(after_syncs),
-                };
+                let how =
+                    StopMode::PowerLoss { is_torn: self.kind == Kind::TornWrites, after_syncs: Some(after_syncs) };
                 Effect::Stop(vec![node], how)
             }
             Kind::SyncFails => Effect::Disk(node, DiskChange::SyncFails(after_syncs)),
@@ -204,9 +183,7 @@ impl FaultPlan {
             Kind::ClockJump => Effect::Clock(node, ClockChange::Jump(offset_ms)),
             Kind::ClockDrift => Effect::Clock(node, ClockChange::Drift(offset_ms)),
             Kind::ClockRate => Effect::Clock(node, ClockChange::Rate(self.speed.unwrap_or(1.0))),
-            Kind::TimePasses if self.is_record_only => {
-                Effect::RecordClockAdvance(region, self.advance_ms())
-            }
+            Kind::TimePasses if self.is_record_only => Effect::RecordClockAdvance(region, self.advance_ms()),
             Kind::TimePasses => Effect::AdvanceClock(region, self.advance_ms()),
             Kind::MemberAdded => Effect::AddMember(region),
             Kind::MemberRemoved => Effect::RemoveMember(node),
@@ -214,9 +191,7 @@ impl FaultPlan {
             Kind::PurgeNow => Effect::Purge(node),
             Kind::SecondStart => Effect::SecondStart(node),
             Kind::DomainKeyTurns => Effect::RotateDomainKey(region),
-            Kind::Store(fault) => {
-                Effect::KeyStore(fault.to_key_store_fault(Duration::from_millis(by_ms)), None)
-            }
+            Kind::Store(fault) => Effect::KeyStore(fault.to_key_store_fault(Duration::from_millis(by_ms)), None),
         };
         Ok(vec![effect])
     }
@@ -228,10 +203,7 @@ impl FaultPlan {
             Some(Unsynced::Lost) => false,
             Some(Unsynced::Torn) => true,
         };
-        StopMode::PowerLoss {
-            is_torn,
-            after_syncs: None,
-        }
+        StopMode::PowerLoss { is_torn, after_syncs: None }
     }
 
     /// Applies a change to the links that the fault's targets, or a shape around its node, select.
@@ -245,9 +217,7 @@ impl FaultPlan {
         // nodes so that the target node has that position.
         let region = self.region();
         let mut ordered = members_of(nodes, &region);
-        let target = ordered
-            .iter()
-            .position(|node| Some(node.id) == self.node_id());
+        let target = ordered.iter().position(|node| Some(node.id) == self.node_id());
         ordered.rotate_left(target.unwrap_or(0));
         let region_size = ordered.len();
         if shape == Some(PartitionShape::Bridge) {
@@ -264,11 +234,7 @@ impl FaultPlan {
         // Also cut the clients off from the target node, or from the whole minority.
         if self.clients == Some(true) {
             ordered.truncate(shape.map_or(1, |_| (region_size - 1) / 2));
-            effects.extend(
-                ordered
-                    .into_iter()
-                    .map(|node| self.client_links(node, change)),
-            );
+            effects.extend(ordered.into_iter().map(|node| self.client_links(node, change)));
         }
         Ok(effects)
     }
@@ -297,10 +263,7 @@ impl FaultPlan {
 
     /// Names one node of the fault's Region, or the whole Region for `None`.
     fn target_in_region(&self, node: Option<NodeId>) -> OrLeader<NodeOrRegion> {
-        OrLeader::Named(NodeOrRegion {
-            region: self.region(),
-            node,
-        })
+        OrLeader::Named(NodeOrRegion { region: self.region(), node })
     }
 
     /// Returns `percent` as a fraction, which is 1 by default.
@@ -311,9 +274,7 @@ impl FaultPlan {
     /// Returns the effect of an `answer` fault.
     pub(super) fn answer_effect(&self, seed: u64) -> Result<Effect, String> {
         let text = self.answer.as_deref().unwrap_or_default();
-        let answer = text
-            .parse()
-            .map_err(|error| format!("invalid `answer` {text:?}: {error}"))?;
+        let answer = text.parse().map_err(|error| format!("invalid `answer` {text:?}: {error}"))?;
         self.api_effect(answer, seed)
     }
 
@@ -338,30 +299,15 @@ fn members_of(nodes: &[NodeName], region: &Region) -> Vec<NodeName> {
 /// Validates an API fault that affects at most `times` requests.
 fn checked_api_effect(fault: ApiFault, times: Option<u64>) -> Result<Effect, String> {
     fault.check().map_err(|error| error.to_string())?;
-    Ok(Effect::Api(ApiFaultInjection {
-        number: 1,
-        fault,
-        times,
-        for_ms: None,
-    }))
+    Ok(Effect::Api(ApiFaultInjection { number: 1, fault, times, for_ms: None }))
 }
 
 /// Applies a change to the links that a network fault of `keyrum fault` selects.
-fn change_links(
-    selection: FaultSpec,
-    nodes: &[NodeName],
-    change: LinkChange,
-) -> Result<Vec<Effect>, String> {
+fn change_links(selection: FaultSpec, nodes: &[NodeName], change: LinkChange) -> Result<Vec<Effect>, String> {
     let parts = faults::node_faults(selection, nodes).map_err(|error| error.cause())?;
     let to_effect = |(node, part)| {
         let (with, direction) = Fault::links(&part).ok_or("this is not a network fault")?;
-        Ok(Effect::Link(Link {
-            node,
-            scope: with.clone(),
-            client: None,
-            direction,
-            change,
-        }))
+        Ok(Effect::Link(Link { node, scope: with.clone(), client: None, direction, change }))
     };
     parts.into_iter().map(to_effect).collect()
 }

@@ -55,9 +55,7 @@ impl StoreFault {
     /// Returns the fault in the form that the mock key stores accept. `latency` applies only to [`Self::Slow`].
     pub fn to_key_store_fault(self, latency: Duration) -> KeyStoreFault {
         match self {
-            Self::Slow => KeyStoreFault::StoreSlow {
-                by_ms: u64::try_from(latency.as_millis()).unwrap_or(u64::MAX),
-            },
+            Self::Slow => KeyStoreFault::StoreSlow { by_ms: u64::try_from(latency.as_millis()).unwrap_or(u64::MAX) },
             Self::Refuses => KeyStoreFault::StoreRefuses { error: None },
             Self::Garbage => KeyStoreFault::StoreGarbage,
             Self::WrongIntegrity => KeyStoreFault::StoreWrongIntegrity,

@@ -33,8 +33,6 @@ pub struct NodeLimits {
 fn sync_ms<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     match u64::deserialize(deserializer)? {
         ms @ ..=20 => Ok(ms),
-        _ => Err(de::Error::custom(
-            "`sync_ms` must be from 0 to 20; use the fault `slow-disk` for a slower disk",
-        )),
+        _ => Err(de::Error::custom("`sync_ms` must be from 0 to 20; use the fault `slow-disk` for a slower disk")),
     }
 }

@@ -127,10 +127,7 @@ pub struct Scenario {
 
 /// The text that a script's `$NAME` stands for.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
-#[serde(
-    untagged,
-    expecting = "a value must be a string, a number or a Boolean"
-)]
+#[serde(untagged, expecting = "a value must be a string, a number or a Boolean")]
 enum ScriptValue {
     Text(String),
     Number(f64),
@@ -158,20 +155,14 @@ pub struct Random {
 }
 
 #[derive(Debug, Clone, PartialEq, Deserialize)]
-#[serde(
-    untagged,
-    expecting = "`events` must be \"all\" or a list of events, such as [\"vote-won\"]"
-)]
+#[serde(untagged, expecting = "`events` must be \"all\" or a list of events, such as [\"vote-won\"]")]
 enum RandomEvents {
     All(AllKinds),
     Some(Vec<Event>),
 }
 
 #[derive(Debug, Clone, PartialEq, Deserialize)]
-#[serde(
-    untagged,
-    expecting = "`kinds` must be \"all\" or a list of fault kinds"
-)]
+#[serde(untagged, expecting = "`kinds` must be \"all\" or a list of fault kinds")]
 enum RandomKinds {
     All(AllKinds),
     Some(Vec<FaultKind>),
@@ -290,10 +281,7 @@ impl Scenario {
         execution_mode: ExecutionMode,
         overrides: &[Override],
     ) -> Result<Self, ScenarioError> {
-        let bytes = std::fs::read(file).map_err(|cause| ScenarioError::Unreadable {
-            file: file.to_owned(),
-            cause,
-        })?;
+        let bytes = std::fs::read(file).map_err(|cause| ScenarioError::Unreadable { file: file.to_owned(), cause })?;
         let text = text::decode(&bytes).map_err(|error| ScenarioError::Invalid {
             file: file.to_owned(),
             line: Some(error.line),
@@ -303,11 +291,7 @@ impl Scenario {
     }
 
     /// Parses the text of a scenario, and checks that it can run in this mode. `file` is used in error messages.
-    pub fn parse(
-        file: &Path,
-        text: &str,
-        execution_mode: ExecutionMode,
-    ) -> Result<Self, ScenarioError> {
+    pub fn parse(file: &Path, text: &str, execution_mode: ExecutionMode) -> Result<Self, ScenarioError> {
         Self::parse_with(file, text, execution_mode, &[])
     }
 
@@ -324,17 +308,8 @@ impl Scenario {
             let line = line.map(|before| before.iter().filter(|byte| **byte == b'\n').count() + 1);
             let file = file.to_owned();
             match overrides {
-                [] => ScenarioError::Invalid {
-                    file,
-                    line,
-                    message,
-                },
-                _ => ScenarioError::Overridden {
-                    file,
-                    line,
-                    settings: list(overrides),
-                    message,
-                },
+                [] => ScenarioError::Invalid { file, line, message },
+                _ => ScenarioError::Overridden { file, line, settings: list(overrides), message },
             }
         };
         let malformed = |error: toml::de::Error| {
@@ -348,9 +323,7 @@ impl Scenario {
         // Parse the TOML and apply the overrides.
         let mut table = DeTable::parse(text).map_err(malformed)?;
         for setting in overrides {
-            setting
-                .apply(table.get_mut())
-                .map_err(|message| invalid(None, message))?;
+            setting.apply(table.get_mut()).map_err(|message| invalid(None, message))?;
         }
         let mut scenario = Self::deserialize(toml::Deserializer::from(table)).map_err(malformed)?;
         scenario.overrides = overrides.to_vec();
@@ -359,45 +332,30 @@ impl Scenario {
             let offset = fault.span().start;
             let fault = fault.get_mut();
             let resolved = fault.resolve();
-            resolved.map_err(|message| {
-                invalid(Some(offset), format!("fault {}: {message}", fault.name))
-            })?;
+            resolved.map_err(|message| invalid(Some(offset), format!("fault {}: {message}", fault.name)))?;
         }
         for workload in &mut scenario.workload_tables {
             let offset = workload.span().start;
             let workload = workload.get_mut();
             let kind = workload.kind.clone();
             let settled = workload.resolve_routes();
-            settled
-                .map_err(|message| invalid(Some(offset), format!("workload {kind}: {message}")))?;
+            settled.map_err(|message| invalid(Some(offset), format!("workload {kind}: {message}")))?;
         }
         // Validate the tables first, because the script is checked against them.
-        scenario
-            .check(execution_mode)
-            .map_err(|(offset, message)| invalid(Some(offset), message))?;
+        scenario.check(execution_mode).map_err(|(offset, message)| invalid(Some(offset), message))?;
         let parsed = scenario.parse_script(text, execution_mode);
-        scenario.parsed = parsed
-            .map_err(|(offset, message)| invalid(Some(offset), message))?
-            .map(Rc::new);
+        scenario.parsed = parsed.map_err(|(offset, message)| invalid(Some(offset), message))?.map(Rc::new);
         Ok(scenario)
     }
 
     /// Parses the scenario's script, if it has one. `text` is the whole file, from which line numbers are computed.
-    fn parse_script(
-        &self,
-        text: &str,
-        execution_mode: ExecutionMode,
-    ) -> Result<Option<Script>, ValidationError> {
+    fn parse_script(&self, text: &str, execution_mode: ExecutionMode) -> Result<Option<Script>, ValidationError> {
         let Some(source) = &self.script else {
             return Ok(None);
         };
         let (before, literal) = text.split_at(source.span().start.min(text.len()));
         // TOML drops a line break that follows the opening quotes.
-        let skipped = usize::from(
-            literal
-                .trim_start_matches(['"', '\''])
-                .starts_with(['\r', '\n']),
-        );
+        let skipped = usize::from(literal.trim_start_matches(['"', '\'']).starts_with(['\r', '\n']));
         let first_line = before.matches('\n').count() + 1 + skipped;
         let values = self.values.iter().map(|(name, value)| {
             let text = match value {
@@ -407,13 +365,7 @@ impl Scenario {
             };
             (name.clone(), text)
         });
-        let parsed = Script::parse(
-            source.get_ref(),
-            first_line,
-            values.collect(),
-            self,
-            execution_mode,
-        );
+        let parsed = Script::parse(source.get_ref(), first_line, values.collect(), self, execution_mode);
         // Convert the error's line number into a byte offset in the file.
         parsed.map(Some).map_err(|(line, message)| {
             let lines = text.split_inclusive('\n').take(line - 1);
@@ -427,25 +379,16 @@ impl Scenario {
     }
 
     /// Builds and validates the fault of a script's `fault` line from its words.
-    pub(crate) fn script_fault(
-        &self,
-        words: &[String],
-        execution_mode: ExecutionMode,
-    ) -> Result<FaultPlan, String> {
+    pub(crate) fn script_fault(&self, words: &[String], execution_mode: ExecutionMode) -> Result<FaultPlan, String> {
         let mut fault = FaultPlan::from_words(words, Origin::Script)?;
         if fault.kind == FaultKind::CertificatesEnd {
-            return Err(
-                "certificates expire at a fixed time, so this fault needs a [[fault]] table"
-                    .to_owned(),
-            );
+            return Err("certificates expire at a fixed time, so this fault needs a [[fault]] table".to_owned());
         }
         self.check_fault(&fault, execution_mode)?;
         // A fault that waits for an event takes the event's Region. An `answer` fault and all other faults default to
         // the first Region.
         if fault.when.is_none() || fault.kind == FaultKind::Answer {
-            fault
-                .region
-                .get_or_insert_with(|| self.topology.regions().swap_remove(0));
+            fault.region.get_or_insert_with(|| self.topology.regions().swap_remove(0));
         }
         Ok(fault)
     }
@@ -458,17 +401,12 @@ impl Scenario {
     /// Returns the safety mechanisms that the scenario switches off.
     pub fn without(&self) -> BTreeSet<Mechanism> {
         let without = self.without.as_ref();
-        without
-            .map(|without| without.get_ref().0.clone())
-            .unwrap_or_default()
+        without.map(|without| without.get_ref().0.clone()).unwrap_or_default()
     }
 
     /// Returns the `[limits]` table.
     pub fn limits(&self) -> NodeLimits {
-        self.limits
-            .as_ref()
-            .map(|limits| *limits.get_ref())
-            .unwrap_or_default()
+        self.limits.as_ref().map(|limits| *limits.get_ref()).unwrap_or_default()
     }
 
     /// Returns the faults of the `[[fault]]` tables.
@@ -489,10 +427,7 @@ impl Scenario {
 
     /// Returns whether the scenario may inject an [`effect::Effect::Service`].
     pub fn has_service_faults(&self) -> bool {
-        let scripted = self
-            .script()
-            .into_iter()
-            .flat_map(|script| script.fault_kinds());
+        let scripted = self.script().into_iter().flat_map(|script| script.fault_kinds());
         let mut kinds = scripted.chain(self.fault_kinds());
         kinds.any(|kind| kind.component() == Component::Api)
     }
@@ -513,13 +448,8 @@ impl Scenario {
             let checked = without.get_ref().check(execution_mode);
             checked.map_err(|message| (without.span().start, message))?;
         }
-        if let Some(limits) = self
-            .limits
-            .as_ref()
-            .filter(|_| execution_mode != ExecutionMode::Simulation)
-        {
-            let message =
-                "the limits of a real node are fixed; remove [limits], or use `keyrum lab sim`";
+        if let Some(limits) = self.limits.as_ref().filter(|_| execution_mode != ExecutionMode::Simulation) {
+            let message = "the limits of a real node are fixed; remove [limits], or use `keyrum lab sim`";
             return Err((limits.span().start, message.to_owned()));
         }
         self.topology.check()?;
@@ -529,9 +459,7 @@ impl Scenario {
         for fault in &self.faults {
             let offset = fault.span().start;
             let checked = self.check_fault(fault.get_ref(), execution_mode);
-            checked.map_err(|message| {
-                (offset, format!("fault {}: {message}", fault.get_ref().name))
-            })?;
+            checked.map_err(|message| (offset, format!("fault {}: {message}", fault.get_ref().name)))?;
         }
         for workload in &self.workload_tables {
             let offset = workload.span().start;
@@ -555,13 +483,8 @@ impl Scenario {
         // The standard workloads and a script can use custom key stores too.
         let has_stores = self.workload_tables().next().is_none()
             || self.script.is_some()
-            || self
-                .workload_tables()
-                .any(|workload| workload.kind == WorkloadKind::KeyStores.name());
-        if matches!(fault.kind, FaultKind::Store(_))
-            && execution_mode == ExecutionMode::Simulation
-            && !has_stores
-        {
+            || self.workload_tables().any(|workload| workload.kind == WorkloadKind::KeyStores.name());
+        if matches!(fault.kind, FaultKind::Store(_)) && execution_mode == ExecutionMode::Simulation && !has_stores {
             return Err("no workload uses a custom key store; add a [[workload]] with kind = \"key-stores\"".to_owned());
         }
         let run_duration = Duration::from_secs_f64(self.minutes() * 60.0);
@@ -576,18 +499,13 @@ impl Scenario {
         }
         let is_between_regions = fault.between_regions == Some(true);
         if is_between_regions && self.topology.regions().len() < 2 {
-            return Err(
-                "`between_regions` requires two Regions, but the topology has only one".to_owned(),
-            );
+            return Err("`between_regions` requires two Regions, but the topology has only one".to_owned());
         }
-        let affects_links =
-            fault.spec.is_none() && fault.kind.settings().contains(&Setting::BetweenRegions);
+        let affects_links = fault.spec.is_none() && fault.kind.settings().contains(&Setting::BetweenRegions);
         if affects_links && !is_between_regions && self.topology.nodes() < 2 {
-            return Err(
-                "each Region has only one node, so the only links are between Regions; set \
+            return Err("each Region has only one node, so the only links are between Regions; set \
                  `between_regions = true`"
-                    .to_owned(),
-            );
+                .to_owned());
         }
         self.check_region(fault.region.as_deref())?;
         self.check_region(fault.to.as_deref())?;
@@ -602,9 +520,7 @@ impl Scenario {
         // A fault that waits for an event and names no Region takes the event's Region, so it may differ from `to`.
         let follows_event = fault.when.is_some() && fault.region.is_none() && regions.len() > 1;
         if fault.to.as_deref() == Some(target_region) && !follows_event {
-            return Err(format!(
-                "{target_region} cannot be partitioned from itself; set `to` to another Region"
-            ));
+            return Err(format!("{target_region} cannot be partitioned from itself; set `to` to another Region"));
         }
         if fault.kind == FaultKind::CutCourier && fault.to.is_none() {
             return Err("this fault requires `to`, the destination Region".to_owned());
@@ -612,10 +528,7 @@ impl Scenario {
         if let Some(event) = fault.when {
             event.check(execution_mode, &self.topology)?;
             if fault.kind == FaultKind::CertificatesEnd {
-                return Err(
-                    "certificates expire at a fixed time, so this fault does not accept `when`"
-                        .to_owned(),
-                );
+                return Err("certificates expire at a fixed time, so this fault does not accept `when`".to_owned());
             }
         }
         if let Some(NodeChoice::Number(0)) = fault.node {
@@ -629,10 +542,7 @@ impl Scenario {
         let regions = self.topology.regions();
         match name.filter(|name| !regions.iter().any(|region| region == name)) {
             None => Ok(()),
-            Some(name) => Err(format!(
-                "there is no Region {name}; the topology has {}",
-                regions.join(", ")
-            )),
+            Some(name) => Err(format!("there is no Region {name}; the topology has {}", regions.join(", "))),
         }
     }
 }
@@ -643,8 +553,7 @@ impl Random {
         match self.kinds.get_ref() {
             RandomKinds::All(AllKinds::All) => {
                 let is_included = |kind: &FaultKind| {
-                    kind.random_use() == RandomUse::Always
-                        && kind.check(execution_mode, topology).is_ok()
+                    kind.random_use() == RandomUse::Always && kind.check(execution_mode, topology).is_ok()
                 };
                 FaultKind::ALL.into_iter().filter(is_included).collect()
             }
@@ -671,24 +580,13 @@ impl Random {
 
     /// Returns the mean number of event-triggered faults per minute and Region.
     pub fn events_per_minute(&self) -> f64 {
-        *self
-            .events_per_minute
-            .as_ref()
-            .unwrap_or(&self.per_minute)
-            .get_ref()
+        *self.events_per_minute.as_ref().unwrap_or(&self.per_minute).get_ref()
     }
 
-    fn check_events(
-        &self,
-        execution_mode: ExecutionMode,
-        topology: &Topology,
-    ) -> Result<(), ValidationError> {
+    fn check_events(&self, execution_mode: ExecutionMode, topology: &Topology) -> Result<(), ValidationError> {
         let Some(events) = &self.events else {
             return match &self.events_per_minute {
-                Some(rate) => Err((
-                    rate.span().start,
-                    "`events_per_minute` requires `events`".to_owned(),
-                )),
+                Some(rate) => Err((rate.span().start, "`events_per_minute` requires `events`".to_owned())),
                 None => Ok(()),
             };
         };
@@ -698,16 +596,10 @@ impl Random {
                 return Err((offset, "`events` must list at least one event".to_owned()));
             }
             for event in events {
-                event
-                    .check(execution_mode, topology)
-                    .map_err(|message| (offset, message))?;
+                event.check(execution_mode, topology).map_err(|message| (offset, message))?;
             }
         }
-        if !self
-            .kinds(execution_mode, topology)
-            .into_iter()
-            .any(FaultKind::has_duration)
-        {
+        if !self.kinds(execution_mode, topology).into_iter().any(FaultKind::has_duration) {
             let message = "`events` can trigger only faults that have a duration, and `kinds` lists no \
                  such fault";
             return Err((offset, message.to_owned()));
@@ -715,11 +607,7 @@ impl Random {
         Ok(())
     }
 
-    fn check(
-        &self,
-        execution_mode: ExecutionMode,
-        topology: &Topology,
-    ) -> Result<(), ValidationError> {
+    fn check(&self, execution_mode: ExecutionMode, topology: &Topology) -> Result<(), ValidationError> {
         let offset = self.kinds.span().start;
         if let RandomKinds::Some(kinds) = self.kinds.get_ref() {
             if kinds.is_empty() {
@@ -739,15 +627,13 @@ impl Random {
                 checked.map_err(|message| (offset, format!("fault {kind}: {message}")))?;
             }
         }
-        for (name, rate) in [
-            ("per_minute", Some(&self.per_minute)),
-            ("events_per_minute", self.events_per_minute.as_ref()),
-        ] {
+        for (name, rate) in
+            [("per_minute", Some(&self.per_minute)), ("events_per_minute", self.events_per_minute.as_ref())]
+        {
             if let Some(rate) = rate
                 && !(*rate.get_ref() > 0.0 && *rate.get_ref() <= PER_MINUTE_MAX)
             {
-                let message =
-                    format!("`{name}` must be greater than 0 and at most {PER_MINUTE_MAX}");
+                let message = format!("`{name}` must be greater than 0 and at most {PER_MINUTE_MAX}");
                 return Err((rate.span().start, message));
             }
         }
@@ -762,13 +648,9 @@ fn one() -> Spanned<f64> {
 
 /// Deserializes a duration with a unit, such as `"500ms"`.
 fn time<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
-    let text = String::deserialize(deserializer).map_err(|_| {
-        de::Error::custom("expected a duration with a unit, such as \"500ms\" or \"10s\"")
-    })?;
-    let invalid = |_| {
-        de::Error::custom(format!(
-            "{text:?} is not a valid duration; use a value such as 500ms, 10s or 2m"
-        ))
-    };
+    let text = String::deserialize(deserializer)
+        .map_err(|_| de::Error::custom("expected a duration with a unit, such as \"500ms\" or \"10s\""))?;
+    let invalid =
+        |_| de::Error::custom(format!("{text:?} is not a valid duration; use a value such as 500ms, 10s or 2m"));
     humantime::parse_duration(&text).map_err(invalid)
 }

@@ -58,14 +58,10 @@ impl FromStr for Override {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text
-            .split_once('=')
-            .map(|(name, value)| (name.trim(), value.trim()))
-        {
-            Some((name, value)) if !name.is_empty() && !value.is_empty() => Ok(Self {
-                name: name.to_owned(),
-                value: value.to_owned(),
-            }),
+        match text.split_once('=').map(|(name, value)| (name.trim(), value.trim())) {
+            Some((name, value)) if !name.is_empty() && !value.is_empty() => {
+                Ok(Self { name: name.to_owned(), value: value.to_owned() })
+            }
             _ => Err("expected NAME=VALUE, such as reads=local"),
         }
     }
@@ -81,24 +77,16 @@ impl Override {
     /// Returns the settings that a deployment's flags stand for, followed by `others`.
     pub fn with_deployment(deployment: &Deployment, others: &[Self]) -> Vec<Self> {
         let names = Vec::from_iter(deployment.regions.iter().map(Region::as_str));
-        let regions =
-            (!names.is_empty()).then(|| ("regions", serde_json::json!(names).to_string()));
+        let regions = (!names.is_empty()).then(|| ("regions", serde_json::json!(names).to_string()));
         let settings = regions.into_iter().chain(deployment.settings());
-        let settings = settings.map(|(name, value)| Self {
-            name: name.to_owned(),
-            value,
-        });
+        let settings = settings.map(|(name, value)| Self { name: name.to_owned(), value });
         settings.chain(others.iter().cloned()).collect()
     }
 
     /// Returns the setting's full path.
     pub(crate) fn path(&self) -> Vec<&str> {
-        let short = SHORT_NAMES
-            .iter()
-            .find(|(_, names)| names.contains(&self.name.as_str()));
-        let table = short
-            .map(|(table, _)| *table)
-            .filter(|table| !table.is_empty());
+        let short = SHORT_NAMES.iter().find(|(_, names)| names.contains(&self.name.as_str()));
+        let table = short.map(|(table, _)| *table).filter(|table| !table.is_empty());
         table.into_iter().chain(self.name.split('.')).collect()
     }
 
@@ -115,10 +103,8 @@ impl Override {
             ));
         }
         // A value that is not valid TOML is a string without quotes.
-        let value = DeValue::parse(&self.value).map_or_else(
-            |_| DeValue::String(self.value.as_str().into()),
-            Spanned::into_inner,
-        );
+        let value = DeValue::parse(&self.value)
+            .map_or_else(|_| DeValue::String(self.value.as_str().into()), Spanned::into_inner);
         match path[0] {
             table @ ("topology" | "limits") if !root.contains_key(table) => {
                 insert(root, table, DeValue::Table(DeTable::new()))
@@ -130,13 +116,9 @@ impl Override {
             _ => {}
         }
         if let ["values", name] = path[..]
-            && root
-                .get("values")
-                .is_none_or(|values| values.get_ref().get(name).is_none())
+            && root.get("values").is_none_or(|values| values.get_ref().get(name).is_none())
         {
-            return Err(format!(
-                "the scenario's [values] table has no `{name}`; add it to the file"
-            ));
+            return Err(format!("the scenario's [values] table has no `{name}`; add it to the file"));
         }
         match path[..] {
             // An account ID looks like a number.
@@ -151,10 +133,7 @@ impl Override {
             topology.remove("seed");
         }
         if self.name == "reads" {
-            let workloads = root
-                .get_mut("workload")
-                .into_iter()
-                .flat_map(|all| tables(all.get_mut()));
+            let workloads = root.get_mut("workload").into_iter().flat_map(|all| tables(all.get_mut()));
             for workload in workloads.filter(|workload| workload.contains_key("readers")) {
                 set(workload, &["readers", "reads"], &value)?;
             }
@@ -170,53 +149,33 @@ fn set<'i>(table: &mut DeTable<'i>, path: &[&'i str], value: &DeValue<'i>) -> Re
         insert(table, name, value.clone());
         return Ok(());
     }
-    let mut inner_tables = table
-        .get_mut(name)
-        .map_or_else(Vec::new, |inner_tables| tables(inner_tables.get_mut()));
+    let mut inner_tables = table.get_mut(name).map_or_else(Vec::new, |inner_tables| tables(inner_tables.get_mut()));
     if inner_tables.is_empty() {
-        return Err(format!(
-            "the scenario has no `{name}` table to change; add one to the file"
-        ));
+        return Err(format!("the scenario has no `{name}` table to change; add one to the file"));
     }
     // A number in the path, such as the 2 in `fault.2.for`, selects one of the tables.
     if let Ok(number) = rest[0].parse::<usize>() {
         if !(1..=inner_tables.len()).contains(&number) || rest.len() == 1 {
-            return Err(format!(
-                "expected {name}.NUMBER.FIELD, with a number from 1 to {}",
-                inner_tables.len()
-            ));
+            return Err(format!("expected {name}.NUMBER.FIELD, with a number from 1 to {}", inner_tables.len()));
         }
         (inner_tables, rest) = (vec![inner_tables.swap_remove(number - 1)], &rest[1..]);
     }
-    inner_tables
-        .into_iter()
-        .try_for_each(|table| set(table, rest, value))
+    inner_tables.into_iter().try_for_each(|table| set(table, rest, value))
 }
 
 /// Returns the value itself if it is a table, or the tables in it if it is an array.
 fn tables<'v, 'i>(value: &'v mut DeValue<'i>) -> Vec<&'v mut DeTable<'i>> {
     match value {
         DeValue::Table(table) => vec![table],
-        DeValue::Array(items) => items
-            .iter_mut()
-            .flat_map(|item| tables(item.get_mut()))
-            .collect(),
+        DeValue::Array(items) => items.iter_mut().flat_map(|item| tables(item.get_mut())).collect(),
         _ => Vec::new(),
     }
 }
 
 /// Returns a `[[link]]` table without latency for each pair of the scenario's Regions.
 fn link_all_regions<'i>(root: &DeTable<'i>) -> Result<DeValue<'i>, String> {
-    let regions = root
-        .get("topology")
-        .and_then(|topology| topology.get_ref().get("regions"));
-    let first_regions = |count: usize| {
-        REGIONS
-            .iter()
-            .take(count)
-            .map(|name| DeValue::String((*name).into()))
-            .collect()
-    };
+    let regions = root.get("topology").and_then(|topology| topology.get_ref().get("regions"));
+    let first_regions = |count: usize| REGIONS.iter().take(count).map(|name| DeValue::String((*name).into())).collect();
     let names: Vec<DeValue<'i>> = match regions.map(Spanned::get_ref) {
         Some(DeValue::Array(names)) => names.iter().map(|name| name.get_ref().clone()).collect(),
         Some(DeValue::Integer(count)) => first_regions(count.as_str().parse().unwrap_or(0)),
@@ -230,11 +189,7 @@ fn link_all_regions<'i>(root: &DeTable<'i>) -> Result<DeValue<'i>, String> {
     for (index, one) in names.iter().enumerate() {
         for other in &names[index + 1..] {
             let mut link = DeTable::new();
-            let between = [one, other]
-                .into_iter()
-                .cloned()
-                .map(without_position)
-                .collect();
+            let between = [one, other].into_iter().cloned().map(without_position).collect();
             insert(&mut link, "between", DeValue::Array(between));
             insert(&mut link, "round_trip_ms", zero.clone());
             links.push(without_position(DeValue::Table(link)));

@@ -10,8 +10,7 @@ use keyrum_peers::faults::{Direction, Rate};
 use keyrum_types::NodeId;
 
 use super::{
-    Event, ExecutionMode, FaultKind, FaultPlan, NodeChoice, Offset, Origin, Scenario, Setting,
-    StoreFault, Unsynced,
+    Event, ExecutionMode, FaultKind, FaultPlan, NodeChoice, Offset, Origin, Scenario, Setting, StoreFault, Unsynced,
 };
 use crate::formatting::millis;
 use crate::seeded_rng::SeededRng;
@@ -49,29 +48,14 @@ const WITHIN_REGION_KINDS: [(FaultKind, usize); 11] = [
 ];
 
 /// The kinds of a mixed run's faults between Regions, with their weights.
-const BETWEEN_REGIONS_KINDS: [(FaultKind, usize); 4] = [
-    (FaultKind::Sever, 8),
-    (FaultKind::CutCourier, 5),
-    (FaultKind::Delay, 3),
-    (FaultKind::Distant, 4),
-];
+const BETWEEN_REGIONS_KINDS: [(FaultKind, usize); 4] =
+    [(FaultKind::Sever, 8), (FaultKind::CutCourier, 5), (FaultKind::Delay, 3), (FaultKind::Distant, 4)];
 
 impl Scenario {
     /// Returns the scenario's `[[fault]]` tables, and the random faults that end within `duration`, ordered by time.
-    pub fn plan(
-        &self,
-        seed: u64,
-        execution_mode: ExecutionMode,
-        duration: Duration,
-    ) -> Vec<FaultPlan> {
+    pub fn plan(&self, seed: u64, execution_mode: ExecutionMode, duration: Duration) -> Vec<FaultPlan> {
         let regions = self.topology.regions();
-        let mut planner = Planner::new(
-            seed,
-            execution_mode,
-            regions.clone(),
-            self.topology.nodes(),
-            millis(duration),
-        );
+        let mut planner = Planner::new(seed, execution_mode, regions.clone(), self.topology.nodes(), millis(duration));
         planner.election_ms = millis(self.topology.timing().election_timeout());
         planner.is_scripted = self.script().is_some();
         planner.plan.extend(self.faults().cloned());
@@ -84,22 +68,13 @@ impl Scenario {
         }
         if let Some(random) = &self.random {
             let kinds = random.kinds(execution_mode, &self.topology);
-            let kinds_with_duration: Vec<FaultKind> = kinds
-                .iter()
-                .copied()
-                .filter(|kind| kind.has_duration())
-                .collect();
+            let kinds_with_duration: Vec<FaultKind> =
+                kinds.iter().copied().filter(|kind| kind.has_duration()).collect();
             let events = random.events(&self.topology);
             for region in 0..regions.len() {
                 planner.add_stream("random", region, &kinds, random.per_minute(), NO_EVENTS);
                 if execution_mode == ExecutionMode::Simulation && !events.is_empty() {
-                    planner.add_stream(
-                        "triggered",
-                        region,
-                        &kinds_with_duration,
-                        random.events_per_minute(),
-                        &events,
-                    );
+                    planner.add_stream("triggered", region, &kinds_with_duration, random.events_per_minute(), &events);
                 }
             }
         }
@@ -124,11 +99,7 @@ pub fn standard_plan(
     // Repeats each supported kind by its weight, so that a uniform pick from the result is weighted.
     let weighted = |kinds: &[(FaultKind, usize)]| -> Vec<FaultKind> {
         let is_supported = |(kind, _): &&(FaultKind, usize)| kind.nodes_required() <= nodes;
-        kinds
-            .iter()
-            .filter(is_supported)
-            .flat_map(|(kind, weight)| [*kind].repeat(*weight))
-            .collect()
+        kinds.iter().filter(is_supported).flat_map(|(kind, weight)| [*kind].repeat(*weight)).collect()
     };
     let rng = &mut SeededRng::new(seed, "certain faults");
     for region in 0..region_count {
@@ -136,11 +107,7 @@ pub fn standard_plan(
         let within_region_per_minute = if region_count == 1 { 13.0 } else { 7.0 };
         // Each stream is a name, the kinds to draw from, and the mean number of faults per minute.
         let mut streams = vec![
-            (
-                "random",
-                weighted(&WITHIN_REGION_KINDS),
-                within_region_per_minute,
-            ),
+            ("random", weighted(&WITHIN_REGION_KINDS), within_region_per_minute),
             ("domain key", vec![FaultKind::DomainKeyTurns], 6.0),
         ];
         if region_count > 1 {
@@ -155,29 +122,21 @@ pub fn standard_plan(
 
         // The guaranteed faults: each Region's domain key is rotated and its leader crashes, and the first Region's
         // leader is isolated.
-        planner.add(
-            RANDOM_FROM_MS,
-            planner.default_fault(FaultKind::DomainKeyTurns, region, NO_DURATION),
-        );
+        planner.add(RANDOM_FROM_MS, planner.default_fault(FaultKind::DomainKeyTurns, region, NO_DURATION));
         for kind in [FaultKind::Crash, FaultKind::Isolate]
             .into_iter()
             .filter(|kind| *kind == FaultKind::Crash || (region == FIRST_REGION && nodes > 1))
         {
             let mut fault = planner.default_fault(kind, region, rng.between(3_000, 5_000));
-            fault.unsynced =
-                (kind == FaultKind::Crash).then(|| rng.pick(&[Unsynced::Kept, Unsynced::Torn]));
+            fault.unsynced = (kind == FaultKind::Crash).then(|| rng.pick(&[Unsynced::Kept, Unsynced::Torn]));
             // The fault lasts up to 5 s, and must end before `until_ms`.
             let latest_start_ms = until_ms - 5_001;
             planner.add(rng.between(RANDOM_FROM_MS + 500, latest_start_ms), fault);
         }
     }
     // The guaranteed partitions between Regions. Each waits for its event, and then targets the event's Region.
-    for event in [Event::PrimaryMoves, Event::FamilyRotates]
-        .into_iter()
-        .filter(|_| region_count > 1)
-    {
-        let mut fault =
-            planner.default_fault(FaultKind::Sever, FIRST_REGION, rng.between(2_500, 4_000));
+    for event in [Event::PrimaryMoves, Event::FamilyRotates].into_iter().filter(|_| region_count > 1) {
+        let mut fault = planner.default_fault(FaultKind::Sever, FIRST_REGION, rng.between(2_500, 4_000));
         (fault.region, fault.when) = (None, Some(event));
         planner.add(RANDOM_FROM_MS + rng.below(3_000), fault);
     }
@@ -206,23 +165,8 @@ struct Planner {
 }
 
 impl Planner {
-    fn new(
-        seed: u64,
-        execution_mode: ExecutionMode,
-        regions: Vec<String>,
-        nodes: NodeId,
-        until_ms: u64,
-    ) -> Self {
-        Self {
-            seed,
-            execution_mode,
-            regions,
-            nodes,
-            until_ms,
-            election_ms: 0,
-            is_scripted: false,
-            plan: Vec::new(),
-        }
+    fn new(seed: u64, execution_mode: ExecutionMode, regions: Vec<String>, nodes: NodeId, until_ms: u64) -> Self {
+        Self { seed, execution_mode, regions, nodes, until_ms, election_ms: 0, is_scripted: false, plan: Vec::new() }
     }
 
     fn finish(mut self) -> Vec<FaultPlan> {
@@ -235,9 +179,7 @@ impl Planner {
         FaultPlan {
             origin: Origin::Random,
             region: Some(self.regions[region].clone()),
-            lasts: kind
-                .has_duration()
-                .then(|| Duration::from_millis(duration_ms)),
+            lasts: kind.has_duration().then(|| Duration::from_millis(duration_ms)),
             ..FaultPlan::new(kind, Duration::ZERO)
         }
     }
@@ -252,22 +194,11 @@ impl Planner {
 
     /// Adds a stream of faults of these kinds at random times. `name` selects the stream's random numbers. If `events`
     /// is not empty, each fault waits for one of the events.
-    fn add_stream(
-        &mut self,
-        name: &str,
-        region: usize,
-        kinds: &[FaultKind],
-        per_minute: f64,
-        events: &[Event],
-    ) {
-        let rng = &mut SeededRng::new(
-            self.seed,
-            &format!("{name} faults of {}", self.regions[region]),
-        );
+    fn add_stream(&mut self, name: &str, region: usize, kinds: &[FaultKind], per_minute: f64, events: &[Event]) {
+        let rng = &mut SeededRng::new(self.seed, &format!("{name} faults of {}", self.regions[region]));
         let mean_ms = (60_000.0 / per_minute) as u64;
         // The gap between two faults is uniform from 10% to 190% of the mean.
-        let gap_ms =
-            |rng: &mut SeededRng| (mean_ms.saturating_mul(rng.between(10, 190)) / 100).max(1);
+        let gap_ms = |rng: &mut SeededRng| (mean_ms.saturating_mul(rng.between(10, 190)) / 100).max(1);
         let mut at_ms = if self.is_scripted {
             rng.below(mean_ms.clamp(1, SCRIPT_FIRST_FAULT_MS))
         } else {
@@ -285,9 +216,7 @@ impl Planner {
                 fault.when = Some(event);
             }
             match kind {
-                FaultKind::MemberAdded | FaultKind::MemberRemoved => {
-                    self.replace_member(rng, region, at_ms)
-                }
+                FaultKind::MemberAdded | FaultKind::MemberRemoved => self.replace_member(rng, region, at_ms),
                 _ => self.add(at_ms, fault),
             }
             at_ms = at_ms.saturating_add(gap_ms(rng));
@@ -296,10 +225,7 @@ impl Planner {
 
     /// Adds a node and removes one later, so that the Region keeps its size.
     fn replace_member(&mut self, rng: &mut SeededRng, region: usize, at_ms: u64) {
-        self.add(
-            at_ms,
-            self.default_fault(FaultKind::MemberAdded, region, NO_DURATION),
-        );
+        self.add(at_ms, self.default_fault(FaultKind::MemberAdded, region, NO_DURATION));
         let removal = self.random_fault(rng, FaultKind::MemberRemoved, region);
         self.add(at_ms + rng.between(2_000, 6_000), removal);
     }
@@ -312,43 +238,22 @@ impl Planner {
             Event::VoteWon | Event::VoteCast | Event::NodeRestarted => {
                 self.add(
                     at_ms,
-                    self.default_fault(
-                        FaultKind::Isolate,
-                        region,
-                        rng.between(2 * election_ms, 4 * election_ms),
-                    ),
+                    self.default_fault(FaultKind::Isolate, region, rng.between(2 * election_ms, 4 * election_ms)),
                 );
                 let down_ms = 10;
-                self.add(
-                    at_ms + election_ms,
-                    self.default_fault(FaultKind::Crash, region, down_ms),
-                );
+                self.add(at_ms + election_ms, self.default_fault(FaultKind::Crash, region, down_ms));
             }
-            Event::LearnerAdded | Event::MembershipChange => {
-                self.replace_member(rng, region, at_ms)
-            }
+            Event::LearnerAdded | Event::MembershipChange => self.replace_member(rng, region, at_ms),
             // A follower needs a snapshot only if it misses enough entries; a node that joins after a purge always
             // does.
             Event::SnapshotInstall if rng.percent(50) => {
                 let (node, down_ms) = (Some(NodeChoice::FOLLOWER), 4_000);
-                self.add(
-                    at_ms,
-                    FaultPlan {
-                        node,
-                        ..self.default_fault(FaultKind::Crash, region, down_ms)
-                    },
-                );
+                self.add(at_ms, FaultPlan { node, ..self.default_fault(FaultKind::Crash, region, down_ms) });
                 // The leader writes a snapshot shortly before the follower returns.
-                self.add(
-                    at_ms + 3_500,
-                    self.default_fault(FaultKind::SnapshotNow, region, NO_DURATION),
-                );
+                self.add(at_ms + 3_500, self.default_fault(FaultKind::SnapshotNow, region, NO_DURATION));
             }
             Event::SnapshotInstall => {
-                self.add(
-                    at_ms,
-                    self.default_fault(FaultKind::PurgeNow, region, NO_DURATION),
-                );
+                self.add(at_ms, self.default_fault(FaultKind::PurgeNow, region, NO_DURATION));
                 self.replace_member(rng, region, at_ms + 300);
             }
             _ => {}
@@ -360,11 +265,8 @@ impl Planner {
     /// short and too frequent to leave one quorum connected for that long.
     fn add_slow_failover(&mut self, rng: &mut SeededRng) {
         let delay_ms = rng.pick(&[200, 400, 600]);
-        let (kind, latency_ms) = if rng.percent(70) {
-            (FaultKind::SlowDisk, delay_ms)
-        } else {
-            (FaultKind::Slow, delay_ms / 2)
-        };
+        let (kind, latency_ms) =
+            if rng.percent(70) { (FaultKind::SlowDisk, delay_ms) } else { (FaultKind::Slow, delay_ms / 2) };
         let (slow_at_ms, crash_after_ms) = (self.until_ms + 2_000, rng.between(500, 1_500));
         let down_ms = served::limit_ms(delay_ms) + 500;
         let slow = FaultPlan {
@@ -378,10 +280,7 @@ impl Planner {
         self.add(slow_at_ms, slow);
         self.add(
             slow_at_ms + crash_after_ms,
-            FaultPlan {
-                unsynced,
-                ..self.default_fault(FaultKind::Crash, FIRST_REGION, down_ms)
-            },
+            FaultPlan { unsynced, ..self.default_fault(FaultKind::Crash, FIRST_REGION, down_ms) },
         );
     }
 
@@ -392,41 +291,22 @@ impl Planner {
         let region_count = self.regions.len();
         let has_setting = |setting| kind.settings().contains(&setting);
         // Choose the target: the links between Regions, or a node.
-        if has_setting(Setting::BetweenRegions)
-            && (self.nodes == 1 || (region_count > 1 && rng.percent(50)))
-        {
+        if has_setting(Setting::BetweenRegions) && (self.nodes == 1 || (region_count > 1 && rng.percent(50))) {
             fault.between_regions = Some(true);
         } else if has_setting(Setting::Node) {
             let any_node = NodeChoice::Number(rng.between(1, self.nodes));
-            fault.node = Some(rng.pick(&[
-                NodeChoice::Leader,
-                NodeChoice::Leader,
-                NodeChoice::FOLLOWER,
-                any_node,
-            ]));
+            fault.node = Some(rng.pick(&[NodeChoice::Leader, NodeChoice::Leader, NodeChoice::FOLLOWER, any_node]));
         }
         // Choose any Region other than the fault's own.
         if kind == FaultKind::CutCourier || (kind == FaultKind::Sever && rng.percent(50)) {
-            fault.to = Some(
-                self.regions[(region + 1 + rng.index(region_count - 1)) % region_count].clone(),
-            );
+            fault.to = Some(self.regions[(region + 1 + rng.index(region_count - 1)) % region_count].clone());
         }
         if has_setting(Setting::Direction) && (kind == FaultKind::OneWay || rng.percent(50)) {
             fault.direction = Some(rng.pick(&[Direction::In, Direction::Out]));
         }
-        if has_setting(Setting::Unsynced)
-            && self
-                .execution_mode
-                .power_loss_unsupported_reason()
-                .is_none()
-        {
-            fault.unsynced = Some(rng.pick(&[
-                Unsynced::Kept,
-                Unsynced::Kept,
-                Unsynced::Lost,
-                Unsynced::Torn,
-                Unsynced::Torn,
-            ]));
+        if has_setting(Setting::Unsynced) && self.execution_mode.power_loss_unsupported_reason().is_none() {
+            fault.unsynced =
+                Some(rng.pick(&[Unsynced::Kept, Unsynced::Kept, Unsynced::Lost, Unsynced::Torn, Unsynced::Torn]));
         }
         self.choose_parameters(rng, &mut fault);
         fault
@@ -443,25 +323,17 @@ impl Planner {
             FaultKind::Store(_) => &[100, 300, 2_500],
             _ => &[30, 80, 200, 500],
         };
-        let percentages = if kind == FaultKind::Lose {
-            [2, 10, 30]
-        } else {
-            [10, 30, 60]
-        };
+        let percentages = if kind == FaultKind::Lose { [2, 10, 30] } else { [10, 30, 60] };
         fault.clients = (has_setting(Setting::Clients) && rng.percent(50)).then_some(true);
-        fault.client = (has_setting(Setting::Client)
-            && self.execution_mode == ExecutionMode::Simulation)
+        fault.client = (has_setting(Setting::Client) && self.execution_mode == ExecutionMode::Simulation)
             .then(|| 1 + rng.index(3));
         fault.after_syncs = has_setting(Setting::AfterSyncs).then(|| rng.below(12));
-        fault.latency =
-            has_setting(Setting::Latency).then(|| Duration::from_millis(rng.pick(latencies_ms)));
+        fault.latency = has_setting(Setting::Latency).then(|| Duration::from_millis(rng.pick(latencies_ms)));
         fault.percent = has_setting(Setting::Percent).then(|| rng.pick(&percentages));
         fault.rate = has_setting(Setting::Rate).then(|| rng.pick(&Rate::TYPICAL));
         fault.days = has_setting(Setting::Days).then(|| rng.pick(&[1, 8, 8, 31, 91, 91, 200]));
         fault.by = match kind {
-            FaultKind::ClockOff => {
-                Some(rng.pick(&[-3_600_000, -5_000, 500, 20_000, 90_000, 86_400_000]))
-            }
+            FaultKind::ClockOff => Some(rng.pick(&[-3_600_000, -5_000, 500, 20_000, 90_000, 86_400_000])),
             FaultKind::ClockJump => Some(rng.pick(&[300, 5_000, 60_000, 3_600_000])),
             _ => None,
         }
@@ -473,18 +345,13 @@ impl Planner {
 fn random_duration_ms(rng: &mut SeededRng, kind: FaultKind) -> u64 {
     match kind {
         FaultKind::Crash => rng.pick(&[10, 10, 50, 300, 1_000, 3_000, 6_000]),
-        FaultKind::Blackout | FaultKind::BitFlip | FaultKind::LostDisk | FaultKind::Tear => {
-            rng.between(50, 2_000)
+        FaultKind::Blackout | FaultKind::BitFlip | FaultKind::LostDisk | FaultKind::Tear => rng.between(50, 2_000),
+        FaultKind::LostWrites | FaultKind::TornWrites | FaultKind::SyncFails | FaultKind::DiskFull => {
+            rng.between(500, 4_000)
         }
-        FaultKind::LostWrites
-        | FaultKind::TornWrites
-        | FaultKind::SyncFails
-        | FaultKind::DiskFull => rng.between(500, 4_000),
-        FaultKind::Pause
-        | FaultKind::Stall
-        | FaultKind::Delay
-        | FaultKind::OldDisk
-        | FaultKind::Store(_) => rng.between(200, 5_000),
+        FaultKind::Pause | FaultKind::Stall | FaultKind::Delay | FaultKind::OldDisk | FaultKind::Store(_) => {
+            rng.between(200, 5_000)
+        }
         _ => rng.between(500, 7_000),
     }
 }
@@ -512,24 +379,11 @@ mod tests {
             for seed in (0..200).step_by(2) {
                 let plan = standard(seed, regions);
                 assert_eq!(plan, standard(seed, regions));
-                let count_on_leader = |kind| {
-                    plan.iter()
-                        .filter(|fault| fault.kind == kind && fault.node.is_none())
-                        .count()
-                };
-                assert_eq!(
-                    [FaultKind::Crash, FaultKind::Isolate].map(count_on_leader),
-                    [regions, 1],
-                    "{seed}"
-                );
-                assert_eq!(
-                    plan.iter().filter(|fault| fault.when.is_some()).count(),
-                    regions - 1
-                );
-                assert!(
-                    plan.iter()
-                        .all(|fault| millis(fault.at + fault.lasts.unwrap_or_default()) < 30_000)
-                );
+                let count_on_leader =
+                    |kind| plan.iter().filter(|fault| fault.kind == kind && fault.node.is_none()).count();
+                assert_eq!([FaultKind::Crash, FaultKind::Isolate].map(count_on_leader), [regions, 1], "{seed}");
+                assert_eq!(plan.iter().filter(|fault| fault.when.is_some()).count(), regions - 1);
+                assert!(plan.iter().all(|fault| millis(fault.at + fault.lasts.unwrap_or_default()) < 30_000));
                 seen.extend(plan.iter().map(|fault| fault.kind));
             }
             assert_eq!(seen.len(), kind_count, "{seen:?}");
@@ -541,19 +395,12 @@ mod tests {
     #[test]
     fn every_random_fault_is_valid_in_its_execution_mode() {
         let text = "title = 't'\n[topology]\nnodes = 5\n[random]\nkinds = 'all'\nper_minute = 600\nevents = 'all'";
-        for execution_mode in [
-            ExecutionMode::Simulation,
-            ExecutionMode::Processes { power_loss: false },
-        ] {
+        for execution_mode in [ExecutionMode::Simulation, ExecutionMode::Processes { power_loss: false }] {
             let scenario = Scenario::parse("t".as_ref(), text, execution_mode).unwrap();
             let plan = scenario.plan(1, execution_mode, Duration::from_secs(60));
             assert!(plan.len() > 1_000);
             for fault in plan {
-                assert_eq!(
-                    scenario.check_fault(&fault, execution_mode),
-                    Ok(()),
-                    "{fault}"
-                );
+                assert_eq!(scenario.check_fault(&fault, execution_mode), Ok(()), "{fault}");
             }
         }
     }

@@ -14,10 +14,7 @@ fn parse(text: &str, execution_mode: ExecutionMode) -> Result<Scenario, String> 
 
 /// Parses a scenario for a simulation. `lines` starts at line 3, after the title and the duration.
 fn parse_lines(lines: &str) -> Result<Scenario, String> {
-    parse(
-        &format!("title = \"t\"\nminutes = 1.0\n{lines}"),
-        ExecutionMode::Simulation,
-    )
+    parse(&format!("title = \"t\"\nminutes = 1.0\n{lines}"), ExecutionMode::Simulation)
 }
 
 /// Parses a scenario whose only `[[fault]]` table starts at line 3 and has these settings.
@@ -81,45 +78,26 @@ fn all_settings_are_parsed() {
     assert_eq!(topology.regions(), ["us-east-1", "eu-west-1"]);
     assert_eq!((topology.nodes(), topology.snapshot_every()), (5, Some(50)));
     let random = scenario.random.as_ref().unwrap();
-    assert_eq!(
-        random.kinds(ExecutionMode::Simulation, topology),
-        [FaultKind::Crash, FaultKind::ClockJump]
-    );
+    assert_eq!(random.kinds(ExecutionMode::Simulation, topology), [FaultKind::Crash, FaultKind::ClockJump]);
     assert_eq!(random.per_minute(), 6.0);
-    let [one_way, sever, clock] = &scenario.faults().collect::<Vec<_>>()[..] else {
-        panic!("{scenario:?}")
-    };
+    let [one_way, sever, clock] = &scenario.faults().collect::<Vec<_>>()[..] else { panic!("{scenario:?}") };
     assert_eq!(one_way.kind, FaultKind::OneWay);
     let times = (one_way.at, one_way.lasts);
-    assert_eq!(
-        times,
-        (Duration::from_secs(5), Some(Duration::from_millis(1_500)))
-    );
+    assert_eq!(times, (Duration::from_secs(5), Some(Duration::from_millis(1_500))));
     assert_eq!(one_way.node, Some(NodeChoice::FOLLOWER));
     assert_eq!(one_way.direction, Some(Direction::Out));
-    assert_eq!(
-        (one_way.clients, one_way.region.as_deref()),
-        (Some(true), Some("eu-west-1"))
-    );
+    assert_eq!((one_way.clients, one_way.region.as_deref()), (Some(true), Some("eu-west-1")));
     assert_eq!(sever.when, Some(Event::PrimaryMoves));
     assert_eq!(clock.by, Some(Offset(-5_000)));
     assert_eq!(clock.node, Some(NodeChoice::Number(2)));
-    let [sessions, keys] = &scenario.workload_tables().collect::<Vec<_>>()[..] else {
-        panic!("{scenario:?}")
-    };
-    assert_eq!(
-        (sessions.clients, sessions.reads),
-        (Some(4), Some(ReadMode::Lease))
-    );
+    let [sessions, keys] = &scenario.workload_tables().collect::<Vec<_>>()[..] else { panic!("{scenario:?}") };
+    assert_eq!((sessions.clients, sessions.reads), (Some(4), Some(ReadMode::Lease)));
 
     let plan = keys.to_workload(topology).unwrap();
     assert_eq!((plan.key_count, plan.region), (7, Some(1)));
     assert_eq!(plan.route, crate::workload::Route::Node(NodeChoice::Leader));
     assert_eq!(plan.readers.unwrap().clients, 2);
-    assert_eq!(
-        scenario.expectations[0].get_ref().verdict,
-        ExpectedVerdict::False
-    );
+    assert_eq!(scenario.expectations[0].get_ref().verdict, ExpectedVerdict::False);
 
     let minimal = parse("title = \"t\"", PROCESSES).unwrap();
     assert_eq!((minimal.minutes(), minimal.topology.nodes()), (1.0, 3));
@@ -132,247 +110,91 @@ fn all_settings_are_parsed() {
 fn invalid_settings_are_reported_with_their_line() {
     // Each row has the file's text from line 3 on, the line number of the error, and part of its message.
     for (lines, line, expected) in [
-        (
-            "colour = 1",
-            3,
-            "unknown field `colour`, expected one of `title`",
-        ),
+        ("colour = 1", 3, "unknown field `colour`, expected one of `title`"),
         ("[topology]\nregions = 4", 4, "must have 1 to 3 Regions"),
-        (
-            "[topology]\nregions = \"three\"",
-            4,
-            "a number from 1 to 3, or a list of Region names",
-        ),
-        (
-            "[topology]\nrequest_quota_factor = 0.5",
-            4,
-            "requires `request_quotas = true`",
-        ),
-        (
-            "[topology]\nregions = [\"us-east-1\", \"us-east-1\"]",
-            4,
-            "listed twice",
-        ),
-        (
-            "[topology]\nregions = [\"nowhere\"]",
-            4,
-            "\"nowhere\" is not a valid Region name",
-        ),
-        (
-            "[topology]\nnodes = 0",
-            4,
-            "a Region must have 1 to 5 nodes",
-        ),
-        (
-            "[topology]\nnodes = 6",
-            4,
-            "a Region must have 1 to 5 nodes",
-        ),
-        (
-            "[topology]\nsnapshot_every = 0",
-            4,
-            "`snapshot_every` must be at least 1",
-        ),
-        (
-            "[random]\nkinds = []\nper_minute = 1",
-            4,
-            "`kinds` must list at least one",
-        ),
-        (
-            "[random]\nkinds = \"most\"\nper_minute = 1",
-            4,
-            "`kinds` must be \"all\" or a list of fault kinds",
-        ),
+        ("[topology]\nregions = \"three\"", 4, "a number from 1 to 3, or a list of Region names"),
+        ("[topology]\nrequest_quota_factor = 0.5", 4, "requires `request_quotas = true`"),
+        ("[topology]\nregions = [\"us-east-1\", \"us-east-1\"]", 4, "listed twice"),
+        ("[topology]\nregions = [\"nowhere\"]", 4, "\"nowhere\" is not a valid Region name"),
+        ("[topology]\nnodes = 0", 4, "a Region must have 1 to 5 nodes"),
+        ("[topology]\nnodes = 6", 4, "a Region must have 1 to 5 nodes"),
+        ("[topology]\nsnapshot_every = 0", 4, "`snapshot_every` must be at least 1"),
+        ("[random]\nkinds = []\nper_minute = 1", 4, "`kinds` must list at least one"),
+        ("[random]\nkinds = \"most\"\nper_minute = 1", 4, "`kinds` must be \"all\" or a list of fault kinds"),
         (
             "[random]\nkinds = [\"ring\"]\nper_minute = 1",
             4,
             "fault ring: this fault requires 4 nodes per Region, but the topology has 3",
         ),
-        (
-            "[random]\nkinds = \"all\"\nper_minute = 0",
-            5,
-            "greater than 0 and at most 600",
-        ),
-        (
-            "[[workload]]\nkind = \"dances\"",
-            3,
-            "workload dances: unknown workload kind; the kinds are key-lifecycle, ",
-        ),
-        (
-            "[[workload]]\nkind = \"sessions\"\nclients = 0",
-            3,
-            "`clients` must be from 1 to 1000",
-        ),
-        (
-            "[[workload]]\nkind = \"lists\"\nobjects = 0",
-            3,
-            "`objects` must be from 1 to 1000",
-        ),
-        (
-            "[[workload]]\nkind = \"sessions\"\nobjects = 1",
-            3,
-            "accepts neither `objects` nor `readers`",
-        ),
-        (
-            "[[workload]]\nkind = \"lists\"\nnode = 4",
-            3,
-            "there is no node 4; each Region has nodes 1 to 3",
-        ),
+        ("[random]\nkinds = \"all\"\nper_minute = 0", 5, "greater than 0 and at most 600"),
+        ("[[workload]]\nkind = \"dances\"", 3, "workload dances: unknown workload kind; the kinds are key-lifecycle, "),
+        ("[[workload]]\nkind = \"sessions\"\nclients = 0", 3, "`clients` must be from 1 to 1000"),
+        ("[[workload]]\nkind = \"lists\"\nobjects = 0", 3, "`objects` must be from 1 to 1000"),
+        ("[[workload]]\nkind = \"sessions\"\nobjects = 1", 3, "accepts neither `objects` nor `readers`"),
+        ("[[workload]]\nkind = \"lists\"\nnode = 4", 3, "there is no node 4; each Region has nodes 1 to 3"),
         (
             "[[workload]]\nkind = \"lists\"\nregion = \"x\"",
             3,
             "there is no Region x; the topology has us-east-1, eu-west-1, us-west-2",
         ),
-        (
-            "[[workload]]\nkind = \"families\"\n[topology]\nregions = 1",
-            3,
-            "the topology has only one Region",
-        ),
-        (
-            "[[expect]]\nchecker = \"c\"\nverdict = \"maybe\"",
-            5,
-            "expected one of `true`, `false`, `unknown`",
-        ),
+        ("[[workload]]\nkind = \"families\"\n[topology]\nregions = 1", 3, "the topology has only one Region"),
+        ("[[expect]]\nchecker = \"c\"\nverdict = \"maybe\"", 5, "expected one of `true`, `false`, `unknown`"),
     ] {
         let error_text = parse_lines(lines).unwrap_err();
-        assert!(
-            error_text.starts_with(&format!("s.toml, line {line}: ")),
-            "{lines}: {error_text}"
-        );
+        assert!(error_text.starts_with(&format!("s.toml, line {line}: ")), "{lines}: {error_text}");
         assert!(error_text.contains(expected), "{lines}: {error_text}");
-        assert!(
-            error_text.contains("see docs/reference/scenario.md"),
-            "{error_text}"
-        );
+        assert!(error_text.contains("see docs/reference/scenario.md"), "{error_text}");
     }
     let error_text = parse("title = \"t\"\nminutes = 0", ExecutionMode::Simulation).unwrap_err();
     assert!(error_text.contains("line 2: "), "{error_text}");
     let error_text = parse("title = \"t\"\nminutes = 0.0", ExecutionMode::Simulation).unwrap_err();
-    assert!(
-        error_text.contains("line 2: `minutes` must be from 0.05 to 1440"),
-        "{error_text}"
-    );
+    assert!(error_text.contains("line 2: `minutes` must be from 0.05 to 1440"), "{error_text}");
     let error_text = parse("about = \"\"", ExecutionMode::Simulation).unwrap_err();
     assert!(error_text.contains("missing field `title`"), "{error_text}");
     let missing = Scenario::load(Path::new("no/such.toml"), ExecutionMode::Simulation).unwrap_err();
-    assert!(
-        missing.to_string().contains("specify an existing file"),
-        "{missing}"
-    );
+    assert!(missing.to_string().contains("specify an existing file"), "{missing}");
 }
 
 /// Catches an invalid fault that is accepted, or reported without a line number.
 #[test]
 fn invalid_faults_are_rejected() {
     for (settings, expected) in [
-        (
-            "kind = \"meteor\"",
-            "unknown fault kind \"meteor\"; the kinds are cut, kill, flip, crash, blackout, ",
-        ),
+        ("kind = \"meteor\"", "unknown fault kind \"meteor\"; the kinds are cut, kill, flip, crash, blackout, "),
         ("kind = \"crash\"", "fault crash: this fault requires `for`"),
-        (
-            "kind = \"crash\"\nfor = \"soon\"",
-            "\"soon\" is not a valid duration; use a value such as 500ms, 10s or 2m",
-        ),
+        ("kind = \"crash\"\nfor = \"soon\"", "\"soon\" is not a valid duration; use a value such as 500ms, 10s or 2m"),
         (
             "kind = \"crash\"\nfor = \"2s\"\npercent = 3",
             "fault crash: this fault does not accept `percent`; its settings are kind, at, region, for, node, unsynced",
         ),
-        (
-            "kind = \"crash\"\nfor = \"55s\"",
-            "make the fault end earlier",
-        ),
-        (
-            "kind = \"crash\"\nfor = \"2s\"\nnode = \"any\"",
-            "\"leader\", \"follower\" or a node number",
-        ),
-        (
-            "kind = \"crash\"\nfor = \"2s\"\nnode = 0",
-            "nodes are numbered from 1",
-        ),
-        (
-            "kind = \"crash\"\nfor = \"2s\"\nregion = \"x\"",
-            "there is no Region x",
-        ),
-        (
-            "kind = \"crash\"\nfor = \"2s\"\nunsynced = \"eaten\"",
-            "expected one of `kept`, `lost`, `torn`",
-        ),
-        (
-            "kind = \"pause\"\nfor = \"2s\"",
-            "`stall`, which holds back all of the node's traffic",
-        ),
-        (
-            "kind = \"one-way\"\nfor = \"2s\"",
-            "this fault requires `direction` to be \"in\" or \"out\"",
-        ),
-        (
-            "kind = \"ring\"\nfor = \"2s\"",
-            "this fault requires 4 nodes",
-        ),
-        (
-            "kind = \"lose\"\nfor = \"2s\"",
-            "this fault requires `percent`",
-        ),
-        (
-            "kind = \"lose\"\nfor = \"2s\"\npercent = 101",
-            "`percent` must be from 1 to 100",
-        ),
-        (
-            "kind = \"lose\"\nfor = \"2s\"\npercent = 9\nnode = 1\nbetween_regions = true",
-            "set only one of them",
-        ),
-        (
-            "kind = \"slow\"\nfor = \"2s\"",
-            "this fault requires `latency`",
-        ),
-        (
-            "kind = \"clock-off\"\nfor = \"2s\"",
-            "this fault requires `by`",
-        ),
-        (
-            "kind = \"clock-off\"\nfor = \"2s\"\nby = \"5\"",
-            "\"5\" is not a valid clock offset",
-        ),
-        (
-            "kind = \"cut-client\"\nfor = \"2s\"\nclient = 4",
-            "`client` must be from 1 to 3",
-        ),
-        (
-            "kind = \"cut-courier\"\nfor = \"2s\"",
-            "this fault requires `to`, the destination Region",
-        ),
-        (
-            "kind = \"sever\"\nfor = \"2s\"\nto = \"us-east-1\"",
-            "us-east-1 cannot be partitioned from itself",
-        ),
-        (
-            "kind = \"member-added\"\nfor = \"2s\"",
-            "this fault does not accept `for`",
-        ),
+        ("kind = \"crash\"\nfor = \"55s\"", "make the fault end earlier"),
+        ("kind = \"crash\"\nfor = \"2s\"\nnode = \"any\"", "\"leader\", \"follower\" or a node number"),
+        ("kind = \"crash\"\nfor = \"2s\"\nnode = 0", "nodes are numbered from 1"),
+        ("kind = \"crash\"\nfor = \"2s\"\nregion = \"x\"", "there is no Region x"),
+        ("kind = \"crash\"\nfor = \"2s\"\nunsynced = \"eaten\"", "expected one of `kept`, `lost`, `torn`"),
+        ("kind = \"pause\"\nfor = \"2s\"", "`stall`, which holds back all of the node's traffic"),
+        ("kind = \"one-way\"\nfor = \"2s\"", "this fault requires `direction` to be \"in\" or \"out\""),
+        ("kind = \"ring\"\nfor = \"2s\"", "this fault requires 4 nodes"),
+        ("kind = \"lose\"\nfor = \"2s\"", "this fault requires `percent`"),
+        ("kind = \"lose\"\nfor = \"2s\"\npercent = 101", "`percent` must be from 1 to 100"),
+        ("kind = \"lose\"\nfor = \"2s\"\npercent = 9\nnode = 1\nbetween_regions = true", "set only one of them"),
+        ("kind = \"slow\"\nfor = \"2s\"", "this fault requires `latency`"),
+        ("kind = \"clock-off\"\nfor = \"2s\"", "this fault requires `by`"),
+        ("kind = \"clock-off\"\nfor = \"2s\"\nby = \"5\"", "\"5\" is not a valid clock offset"),
+        ("kind = \"cut-client\"\nfor = \"2s\"\nclient = 4", "`client` must be from 1 to 3"),
+        ("kind = \"cut-courier\"\nfor = \"2s\"", "this fault requires `to`, the destination Region"),
+        ("kind = \"sever\"\nfor = \"2s\"\nto = \"us-east-1\"", "us-east-1 cannot be partitioned from itself"),
+        ("kind = \"member-added\"\nfor = \"2s\"", "this fault does not accept `for`"),
         ("kind = \"time-passes\"", "this fault requires `days`"),
     ] {
         let error_text = parse_fault(settings).unwrap_err();
-        assert!(
-            error_text.contains("s.toml, line "),
-            "{settings}: {error_text}"
-        );
+        assert!(error_text.contains("s.toml, line "), "{settings}: {error_text}");
         assert!(error_text.contains(expected), "{settings}: {error_text}");
     }
     let single_node = "[topology]\nregions = 1\nnodes = 1\n[[fault]]\nat = \"1s\"\nfor = \"1s\"\n";
     for (settings, expected) in [
-        (
-            "kind = \"isolate\"",
-            "this fault requires 2 nodes per Region, but the topology has 1",
-        ),
-        (
-            "kind = \"sever\"",
-            "requires two Regions, but the topology has only one",
-        ),
-        (
-            "kind = \"repeat\"\npercent = 9",
-            "affects links between nodes, but the topology has only one node",
-        ),
+        ("kind = \"isolate\"", "this fault requires 2 nodes per Region, but the topology has 1"),
+        ("kind = \"sever\"", "requires two Regions, but the topology has only one"),
+        ("kind = \"repeat\"\npercent = 9", "affects links between nodes, but the topology has only one node"),
     ] {
         let error_text = parse_lines(&format!("{single_node}{settings}")).unwrap_err();
         assert!(error_text.contains(expected), "{settings}: {error_text}");
@@ -385,35 +207,15 @@ fn invalid_faults_are_rejected() {
 fn each_execution_mode_accepts_only_the_settings_that_it_supports() {
     // Each row has the tables, whether a simulation accepts them, and whether real processes do.
     for (rest, simulation, processes) in [
-        (
-            "[[fault]]\nkind = \"pause\"\nat = \"1s\"\nfor = \"1s\"",
-            false,
-            true,
-        ),
-        (
-            "[[fault]]\nkind = \"clock-off\"\nat = \"1s\"\nfor = \"1s\"\nby = \"1s\"",
-            true,
-            false,
-        ),
-        (
-            "[[fault]]\nkind = \"sever\"\nat = \"1s\"\nfor = \"1s\"\nwhen = \"family-rotates\"",
-            true,
-            false,
-        ),
+        ("[[fault]]\nkind = \"pause\"\nat = \"1s\"\nfor = \"1s\"", false, true),
+        ("[[fault]]\nkind = \"clock-off\"\nat = \"1s\"\nfor = \"1s\"\nby = \"1s\"", true, false),
+        ("[[fault]]\nkind = \"sever\"\nat = \"1s\"\nfor = \"1s\"\nwhen = \"family-rotates\"", true, false),
         ("[topology]\nregions = [\"ap-south-1\"]", true, true),
         ("[[workload]]\nkind = \"sessions\"", true, true),
-        (
-            "[[workload]]\nkind = \"grants\"\nreads = \"local\"\nnode = \"leader\"",
-            true,
-            true,
-        ),
+        ("[[workload]]\nkind = \"grants\"\nreads = \"local\"\nnode = \"leader\"", true, true),
     ] {
         let text = format!("title = \"t\"\n{rest}");
-        assert_eq!(
-            parse(&text, ExecutionMode::Simulation).is_ok(),
-            simulation,
-            "{rest}"
-        );
+        assert_eq!(parse(&text, ExecutionMode::Simulation).is_ok(), simulation, "{rest}");
         assert_eq!(parse(&text, PROCESSES).is_ok(), processes, "{rest}");
     }
     // On real processes, faults that lose unsynced writes require `--power-loss`.
@@ -424,19 +226,10 @@ fn each_execution_mode_accepts_only_the_settings_that_it_supports() {
         "kind = \"torn-writes\"\nafter_syncs = 2",
     ] {
         let text = format!("title = \"t\"\n[[fault]]\n{lossy_fault}\nat = \"1s\"\nfor = \"1s\"");
-        assert!(
-            parse(&text, ExecutionMode::Simulation).is_ok(),
-            "{lossy_fault}"
-        );
-        assert!(
-            parse(&text, PROCESSES_WITH_POWER_LOSS).is_ok(),
-            "{lossy_fault}"
-        );
+        assert!(parse(&text, ExecutionMode::Simulation).is_ok(), "{lossy_fault}");
+        assert!(parse(&text, PROCESSES_WITH_POWER_LOSS).is_ok(), "{lossy_fault}");
         let error_text = parse(&text, PROCESSES).unwrap_err();
-        assert!(
-            error_text.contains("unsynced writes of a killed process"),
-            "{error_text}"
-        );
+        assert!(error_text.contains("unsynced writes of a killed process"), "{error_text}");
         if cfg!(all(target_os = "linux", target_env = "gnu")) {
             assert!(error_text.contains("--power-loss LIBRARY"), "{error_text}");
         }
@@ -458,10 +251,7 @@ fn each_execution_mode_accepts_only_the_settings_that_it_supports() {
 /// Catches an event that `all-faults.toml` does not explain, and an error in that file.
 #[test]
 fn the_all_faults_example_explains_every_event() {
-    let file = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../../cluster-config/experiments/all-faults.toml"
-    );
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../cluster-config/experiments/all-faults.toml");
     let scenario = Scenario::load(Path::new(file), ExecutionMode::Simulation).unwrap();
     assert!(!scenario.about.is_empty());
     let text = std::fs::read_to_string(file).unwrap();
@@ -469,8 +259,7 @@ fn the_all_faults_example_explains_every_event() {
     let explained = |name: &str| {
         let line = format!("#   {name}");
         let is_end_of_word = |rest: &str| rest.starts_with([' ', '\n']);
-        text.match_indices(&line)
-            .any(|(at, _)| is_end_of_word(&text[at + line.len()..]))
+        text.match_indices(&line).any(|(at, _)| is_end_of_word(&text[at + line.len()..]))
     };
     for event in Event::all() {
         assert!(explained(event.name()), "{event}");
@@ -481,10 +270,7 @@ fn the_all_faults_example_explains_every_event() {
 /// names an unknown checker.
 #[test]
 fn every_example_experiment_is_valid() {
-    let dir = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../../cluster-config/experiments"
-    );
+    let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/../../cluster-config/experiments");
     let mut parsed_count = 0;
     for entry in std::fs::read_dir(dir).unwrap() {
         let file = entry.unwrap().path();
@@ -512,13 +298,8 @@ fn common_text_encodings_are_accepted() {
         assert!(Scenario::load(&file, ExecutionMode::Simulation).is_ok());
     }
     std::fs::write(&file, b"title = \"t\"\nabout = \"caf\xe9\"\n").unwrap();
-    let error = Scenario::load(&file, ExecutionMode::Simulation)
-        .err()
-        .unwrap();
-    assert!(
-        error.to_string().contains("line 2: the text is not UTF-8"),
-        "{error}"
-    );
+    let error = Scenario::load(&file, ExecutionMode::Simulation).err().unwrap();
+    assert!(error.to_string().contains("line 2: the text is not UTF-8"), "{error}");
 }
 
 /// Catches invalid triggers, rates and timing that are accepted, or rejected without their cause.
@@ -528,30 +309,14 @@ fn triggers_rates_and_timing_are_validated() {
     let fault = "[[fault]]\nat = \"1s\"\nfor = \"1s\"\n";
     let topology = "[topology]\n";
     for (table, settings, expected) in [
-        (
-            fault,
-            "kind = 'crash'\nwhen = 'x'",
-            "the events are vote-won",
-        ),
-        (
-            fault,
-            "kind = 'certificates-end'\nwhen = 'vote-won'",
-            "does not accept `when`",
-        ),
-        (
-            fault,
-            "kind = 'crash'\nwhen = 'primary-reserved'\n[topology]\nregions = 1",
-            "requires two Regions",
-        ),
+        (fault, "kind = 'crash'\nwhen = 'x'", "the events are vote-won"),
+        (fault, "kind = 'certificates-end'\nwhen = 'vote-won'", "does not accept `when`"),
+        (fault, "kind = 'crash'\nwhen = 'primary-reserved'\n[topology]\nregions = 1", "requires two Regions"),
         (fault, "kind = 'bandwidth'", "requires `rate`"),
         (fault, "kind = 'bandwidth'\nrate = '1MB'", "bits per second"),
         (random, "events = []", "at least one event"),
         (random, "events_per_minute = 1", "requires `events`"),
-        (
-            random,
-            "events = 'all'\nevents_per_minute = 0",
-            "greater than 0",
-        ),
+        (random, "events = 'all'\nevents_per_minute = 0", "greater than 0"),
         (topology, "heartbeat = '1s'", "line 4: the heartbeat"),
         (topology, "election_timeout = '1ms'", "line 4: the election"),
     ] {
@@ -559,47 +324,25 @@ fn triggers_rates_and_timing_are_validated() {
         assert!(error.contains(expected), "{settings}: {error}");
     }
     let text = format!("title = 't'\n{random}events = ['vote-won']");
-    assert!(
-        parse(&text, PROCESSES)
-            .unwrap_err()
-            .contains("use `keyrum lab sim`")
-    );
+    assert!(parse(&text, PROCESSES).unwrap_err().contains("use `keyrum lab sim`"));
 }
 
 /// Catches a misspelled checker or a missing node that is noticed only after the run, or never.
 #[test]
 fn the_tables_are_checked_against_each_other() {
-    let crash =
-        |node: u64| format!("[[fault]]\nkind = 'crash'\nnode = {node}\nat = '5s'\nfor = '1s'\n");
+    let crash = |node: u64| format!("[[fault]]\nkind = 'crash'\nnode = {node}\nat = '5s'\nfor = '1s'\n");
     let membership_change = |kind: &str| format!("[[fault]]\nat = '1s'\nkind = {kind}\n");
-    let check = |tables: String| {
-        parse(&format!("title = 't'\n{tables}"), ExecutionMode::Simulation).map(drop)
-    };
+    let check = |tables: String| parse(&format!("title = 't'\n{tables}"), ExecutionMode::Simulation).map(drop);
     assert!(check(membership_change("'member-added'") + &crash(4)).is_ok());
     for (tables, cause) in [
         (crash(4), "has no node 4"),
-        (
-            membership_change("'member-removed'\nnode = 2") + &crash(2),
-            "an earlier fault removes node 2",
-        ),
-        (
-            "[[expect]]\nchecker = 'linearisable'\nverdict = 'true'".to_owned(),
-            "no checker \"linearisable\"",
-        ),
-        (
-            "[[link]]\nbetween = ['us-east-1', 'sa-east-1']\nround_trip_ms = 1".to_owned(),
-            "no Region sa-east-1",
-        ),
-        (
-            "[topology]\nseed = 'seed.yaml'".to_owned(),
-            "cannot read the `seed` file",
-        ),
+        (membership_change("'member-removed'\nnode = 2") + &crash(2), "an earlier fault removes node 2"),
+        ("[[expect]]\nchecker = 'linearisable'\nverdict = 'true'".to_owned(), "no checker \"linearisable\""),
+        ("[[link]]\nbetween = ['us-east-1', 'sa-east-1']\nround_trip_ms = 1".to_owned(), "no Region sa-east-1"),
+        ("[topology]\nseed = 'seed.yaml'".to_owned(), "cannot read the `seed` file"),
     ] {
         let error = check(tables).unwrap_err().to_string();
-        assert!(
-            error.contains(cause) && error.contains(", line "),
-            "{error}"
-        );
+        assert!(error.contains(cause) && error.contains(", line "), "{error}");
     }
 }
 
@@ -616,31 +359,16 @@ fn words_and_older_forms_have_the_same_effects() {
     };
     for (words, older) in [
         ("cut us-east-1/follower", "isolate us-east-1/2"),
-        (
-            "cut eu-west-1 us-east-1/2 --direction in",
-            "cut us-east-1/2 eu-west-1 direction=out",
-        ),
+        ("cut eu-west-1 us-east-1/2 --direction in", "cut us-east-1/2 eu-west-1 direction=out"),
         ("cut us-east-1 --shape minority", "minority"),
         ("delay 5ms us-east-1", "distant us-east-1 latency=5ms"),
         ("lose 5% us-east-1/2", "lose us-east-1/2 percent=5"),
-        (
-            "answer reset Sign --region eu-west-1",
-            "answer eu-west-1 answer=reset operations=Sign",
-        ),
-        (
-            "error us-east-1/2 slow=5ms",
-            "slow-disk us-east-1/2 latency=5ms",
-        ),
-        (
-            "kill us-east-1/2 --unsynced=torn",
-            "crash us-east-1/2 unsynced=torn",
-        ),
+        ("answer reset Sign --region eu-west-1", "answer eu-west-1 answer=reset operations=Sign"),
+        ("error us-east-1/2 slow=5ms", "slow-disk us-east-1/2 latency=5ms"),
+        ("kill us-east-1/2 --unsynced=torn", "crash us-east-1/2 unsynced=torn"),
         ("blackout us-east-1", "kill us-east-1"),
         ("store-forgets", "store-forgets us-east-1"),
-        (
-            "clock-off us-east-1/2 --by -5s",
-            "clock-off us-east-1/2 by=-5s",
-        ),
+        ("clock-off us-east-1/2 --by -5s", "clock-off us-east-1/2 by=-5s"),
     ] {
         assert_eq!(effects(words), effects(older));
     }
@@ -651,12 +379,7 @@ fn words_and_older_forms_have_the_same_effects() {
 fn a_table_takes_the_words_of_the_command_line() {
     for row in fault_table::rows() {
         let parsed = parse_fault(&format!("inject = '{}'\n[topology]\nnodes = 4", row.words));
-        assert_eq!(
-            parsed.is_ok(),
-            row.lab_error(ExecutionMode::Simulation).is_none(),
-            "{}: {parsed:?}",
-            row.words
-        );
+        assert_eq!(parsed.is_ok(), row.lab_error(ExecutionMode::Simulation).is_none(), "{}: {parsed:?}", row.words);
     }
     for (table, cause) in [
         ("", "missing field `inject`"),

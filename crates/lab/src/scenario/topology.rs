@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use keyrum_consensus::ReadMode;
 use keyrum_consensus::{Timing, TimingError};
-use keyrum_node::deployment::{
-    Deployment, SeedParameter, SeedSource, default_account, seed_parameters,
-};
+use keyrum_node::deployment::{Deployment, SeedParameter, SeedSource, default_account, seed_parameters};
 use keyrum_node::topology::{from_text, link, wait};
 use keyrum_types::{AccountId, NodeId, Region};
 use serde::Deserialize;
@@ -94,10 +92,7 @@ pub struct Topology {
 struct Interval(#[serde(deserialize_with = "time")] Duration);
 
 #[derive(Debug, Clone, PartialEq, Deserialize)]
-#[serde(
-    untagged,
-    expecting = "`regions` must be a number from 1 to 3, or a list of Region names"
-)]
+#[serde(untagged, expecting = "`regions` must be a number from 1 to 3, or a list of Region names")]
 enum Regions {
     Count(usize),
     Names(Vec<String>),
@@ -127,8 +122,7 @@ impl Topology {
 
     /// Returns the nodes' heartbeat interval and election timeout.
     pub fn timing(&self) -> Timing {
-        self.checked_timing()
-            .expect("the timing was validated when the scenario was parsed")
+        self.checked_timing().expect("the timing was validated when the scenario was parsed")
     }
 
     /// Returns how much longer than with the default timing a Region may take to replace its leader.
@@ -139,10 +133,7 @@ impl Topology {
 
     /// Returns why the Regions may never keep a leader, if the election timeout is too short for their latency.
     pub fn unstable_leader_reason(&self) -> Option<String> {
-        let (timeout_ms, round_trip_ms) = (
-            self.timing().election_timeout().as_millis(),
-            self.node_round_trip_ms,
-        );
+        let (timeout_ms, round_trip_ms) = (self.timing().election_timeout().as_millis(), self.node_round_trip_ms);
         (timeout_ms < 4 * u128::from(round_trip_ms)).then(|| {
             format!("an election timeout of {timeout_ms} ms is less than four round trips of {round_trip_ms} ms, so a stable leader is not guaranteed")
         })
@@ -157,9 +148,9 @@ impl Topology {
     /// Checks that `node` selects one of a Region's initial nodes.
     pub(crate) fn check_node(&self, node: NodeChoice) -> Result<(), String> {
         match (node, self.nodes()) {
-            (NodeChoice::Number(node), nodes) if !(1..=nodes).contains(&node) => Err(format!(
-                "there is no node {node}; each Region has nodes 1 to {nodes}"
-            )),
+            (NodeChoice::Number(node), nodes) if !(1..=nodes).contains(&node) => {
+                Err(format!("there is no node {node}; each Region has nodes 1 to {nodes}"))
+            }
             (role, nodes) => role.check_role(nodes),
         }
     }
@@ -168,14 +159,8 @@ impl Topology {
     pub fn deployment(&self) -> Deployment {
         let path = |file: &Option<Spanned<PathBuf>>| file.clone().map(Spanned::into_inner);
         let seeds = self.seed.iter().chain(&self.seed_files).cloned();
-        let factor = self
-            .request_quota_factor
-            .clone()
-            .map_or(1.0, Spanned::into_inner);
-        let region = |name: &String| {
-            name.parse()
-                .expect("the names were validated when the scenario was parsed")
-        };
+        let factor = self.request_quota_factor.clone().map_or(1.0, Spanned::into_inner);
+        let region = |name: &String| name.parse().expect("the names were validated when the scenario was parsed");
         Deployment {
             regions: self.regions().iter().map(region).collect(),
             seed_files: seeds.map(Spanned::into_inner).collect(),
@@ -194,24 +179,13 @@ impl Topology {
     /// Checks that the deployment's files exist, and that its quota factor has an effect.
     fn check_deployment(&self) -> Result<(), ValidationError> {
         let seeds = self.seed.iter().chain(&self.seed_files);
-        let mut files =
-            Vec::from_iter(seeds.map(|seed| ("seed", seed.span(), &seed.get_ref().path)));
-        for (name, file) in [
-            ("identities", &self.identities),
-            ("attestation_root", &self.attestation_root),
-        ] {
-            files.extend(
-                file.as_ref()
-                    .map(|file| (name, file.span(), file.get_ref())),
-            );
+        let mut files = Vec::from_iter(seeds.map(|seed| ("seed", seed.span(), &seed.get_ref().path)));
+        for (name, file) in [("identities", &self.identities), ("attestation_root", &self.attestation_root)] {
+            files.extend(file.as_ref().map(|file| (name, file.span(), file.get_ref())));
         }
         for (name, span, file) in files {
-            std::fs::metadata(file).map_err(|cause| {
-                (
-                    span.start,
-                    format!("cannot read the `{name}` file {}: {cause}", file.display()),
-                )
-            })?;
+            std::fs::metadata(file)
+                .map_err(|cause| (span.start, format!("cannot read the `{name}` file {}: {cause}", file.display())))?;
         }
         let is_usable = |factor: f64| self.request_quotas && factor > 0.0 && factor.is_finite();
         match &self.request_quota_factor {
@@ -225,17 +199,13 @@ impl Topology {
 
     /// Returns the Raft timing, or an error at the position of the invalid setting.
     fn checked_timing(&self) -> Result<Timing, ValidationError> {
-        let value =
-            |setting: &Option<Spanned<Interval>>| setting.as_ref().map(|value| value.get_ref().0);
+        let value = |setting: &Option<Spanned<Interval>>| setting.as_ref().map(|value| value.get_ref().0);
         Timing::new(value(&self.heartbeat), value(&self.election_timeout)).map_err(|error| {
             let setting = match error {
                 TimingError::ElectionTimeout => &self.election_timeout,
                 _ => &self.heartbeat,
             };
-            (
-                setting.as_ref().map_or(0, |value| value.span().start),
-                error.to_string(),
-            )
+            (setting.as_ref().map_or(0, |value| value.span().start), error.to_string())
         })
     }
 
@@ -250,17 +220,11 @@ impl Topology {
             Regions::Names(names) => names.len(),
         };
         if !(1..=REGIONS_MAX).contains(&count) {
-            return Err((
-                offset,
-                format!("the topology must have 1 to {REGIONS_MAX} Regions"),
-            ));
+            return Err((offset, format!("the topology must have 1 to {REGIONS_MAX} Regions")));
         }
         for (nth, name) in names.iter().enumerate() {
             if name.parse::<Region>().is_err() {
-                return Err((
-                    offset,
-                    format!("{name:?} is not a valid Region name; use a name such as us-east-1"),
-                ));
+                return Err((offset, format!("{name:?} is not a valid Region name; use a name such as us-east-1")));
             }
             if names[..nth].contains(name) {
                 return Err((offset, format!("Region {name} is listed twice")));
@@ -271,10 +235,9 @@ impl Topology {
             return Err((self.nodes.span().start, message));
         }
         match &self.snapshot_every {
-            Some(every) if *every.get_ref() == 0 => Err((
-                every.span().start,
-                "`snapshot_every` must be at least 1".to_owned(),
-            )),
+            Some(every) if *every.get_ref() == 0 => {
+                Err((every.span().start, "`snapshot_every` must be at least 1".to_owned()))
+            }
             Some(_) | None => Ok(()),
         }
     }

@@ -15,10 +15,7 @@ pub(super) struct Without(pub(super) BTreeSet<Mechanism>);
 
 /// A list of names, or a string as `--set without=A,B` passes it.
 #[derive(Deserialize)]
-#[serde(
-    untagged,
-    expecting = "`without` must be \"none\" or a list of mechanisms, such as [\"read-index\"]"
-)]
+#[serde(untagged, expecting = "`without` must be \"none\" or a list of mechanisms, such as [\"read-index\"]")]
 enum Names {
     Text(String),
     List(Vec<String>),

@@ -73,74 +73,44 @@ pub struct ReadersTable {
 impl WorkloadTable {
     /// Resolves the `node` settings of the clients and readers into routes. The named nodes must all be in one Region.
     pub(super) fn resolve_routes(&mut self) -> Result<(), String> {
-        let readers = self
-            .readers
-            .iter_mut()
-            .map(|readers| (&mut readers.node_setting, &mut readers.route));
-        for (node_setting, route) in [(&mut self.node_setting, &mut self.route)]
-            .into_iter()
-            .chain(readers)
-        {
+        let readers = self.readers.iter_mut().map(|readers| (&mut readers.node_setting, &mut readers.route));
+        for (node_setting, route) in [(&mut self.node_setting, &mut self.route)].into_iter().chain(readers) {
             if let Some(node_setting) = node_setting.take() {
-                *route = node_setting
-                    .resolve(&mut self.region)?
-                    .map_or(Route::Random, Route::Node);
+                *route = node_setting.resolve(&mut self.region)?.map_or(Route::Random, Route::Node);
             }
         }
         Ok(())
     }
 
     /// Returns the shortest and the longest pause between two calls of a client.
-    fn pause_range(
-        &self,
-        (shortest, default): (Duration, Duration),
-    ) -> Result<(Duration, Duration), &'static str> {
+    fn pause_range(&self, (shortest, default): (Duration, Duration)) -> Result<(Duration, Duration), &'static str> {
         let longest = self.pause.unwrap_or(default);
         let is_valid = (shortest..=Duration::from_secs(10)).contains(&longest);
-        is_valid
-            .then_some((shortest, longest))
-            .ok_or("`pause` must be from 10ms to 10s")
+        is_valid.then_some((shortest, longest)).ok_or("`pause` must be from 10ms to 10s")
     }
 
     /// Validates the table against the topology, and returns the workload with all defaults filled in.
     pub(super) fn to_workload(&self, topology: &Topology) -> Result<workload::Workload, String> {
-        let kind = WorkloadKind::ALL
-            .into_iter()
-            .find(|kind| kind.name() == self.kind);
+        let kind = WorkloadKind::ALL.into_iter().find(|kind| kind.name() == self.kind);
         let kind = kind.ok_or_else(|| {
-            format!(
-                "unknown workload kind; the kinds are {}",
-                list(WorkloadKind::ALL.map(WorkloadKind::name))
-            )
+            format!("unknown workload kind; the kinds are {}", list(WorkloadKind::ALL.map(WorkloadKind::name)))
         })?;
         let readers = self.readers.as_ref();
-        let mut counts = self
-            .clients
-            .into_iter()
-            .chain(readers.map(|readers| readers.clients));
+        let mut counts = self.clients.into_iter().chain(readers.map(|readers| readers.clients));
         if counts.any(|clients| !(1..=CLIENTS_MAX).contains(&clients)) {
             return Err(format!("`clients` must be from 1 to {CLIENTS_MAX}"));
         }
-        if self
-            .objects
-            .is_some_and(|count| !(1..=OBJECTS_MAX).contains(&count))
-        {
+        if self.objects.is_some_and(|count| !(1..=OBJECTS_MAX).contains(&count)) {
             return Err(format!("`objects` must be from 1 to {OBJECTS_MAX}"));
         }
-        for route in [self.route]
-            .into_iter()
-            .chain(readers.map(|readers| readers.route))
-        {
+        for route in [self.route].into_iter().chain(readers.map(|readers| readers.route)) {
             if let Route::Node(node) = route {
                 topology.check_node(node)?;
             }
         }
         let regions = topology.regions();
         if kind.is_multi_region() && regions.len() == 1 {
-            return Err(
-                "this workload uses multi-Region keys, but the topology has only one Region"
-                    .to_owned(),
-            );
+            return Err("this workload uses multi-Region keys, but the topology has only one Region".to_owned());
         }
         if kind.is_multi_region() || kind == WorkloadKind::Identities {
             crate::names::require_one_partition(&topology.deployment().regions)?;
@@ -148,18 +118,14 @@ impl WorkloadTable {
         if matches!(kind, WorkloadKind::Sessions | WorkloadKind::Families)
             && (self.objects.is_some() || readers.is_some())
         {
-            return Err("each client of this workload has its own keys, so it accepts neither `objects` nor `readers`".to_owned());
+            return Err("each client of this workload has its own keys, so it accepts neither `objects` nor `readers`"
+                .to_owned());
         }
         if kind == WorkloadKind::Identities && readers.is_some() {
-            return Err(
-                "each client of this workload has its own roles, so it does not accept `readers`"
-                    .to_owned(),
-            );
+            return Err("each client of this workload has its own roles, so it does not accept `readers`".to_owned());
         }
         if kind == WorkloadKind::Families && self.region.is_some() {
-            return Err(
-                "this workload calls every Region, so it does not accept a Region".to_owned(),
-            );
+            return Err("this workload calls every Region, so it does not accept a Region".to_owned());
         }
         let default = workload::Workload::new(kind);
         Ok(workload::Workload {
@@ -168,9 +134,7 @@ impl WorkloadTable {
             key_count: self.objects.unwrap_or(default.key_count),
             reads: self.reads.or(topology.default_reads()),
             route: self.route,
-            region: regions
-                .iter()
-                .position(|region| Some(region) == self.region.as_ref()),
+            region: regions.iter().position(|region| Some(region) == self.region.as_ref()),
             readers: readers.map(|readers| workload::Readers {
                 clients: readers.clients,
                 reads: readers.reads,
@@ -186,28 +150,21 @@ impl Scenario {
     /// which differ between a simulation and real processes.
     pub fn built_in_workloads(&self, execution_mode: ExecutionMode) -> Vec<workload::Workload> {
         let workloads = self.workload_tables().map(|table| {
-            table
-                .to_workload(&self.topology)
-                .expect("the table was validated when the scenario was parsed")
+            table.to_workload(&self.topology).expect("the table was validated when the scenario was parsed")
         });
         let mut workloads: Vec<_> = workloads.collect();
         if workloads.is_empty() && self.script().is_none() {
             let region_count = self.topology.regions().len();
             workloads = match execution_mode {
                 ExecutionMode::Simulation => workload::Workload::standard(region_count),
-                ExecutionMode::Processes { .. } => {
-                    workload::Workload::one_of_each_kind(region_count)
-                }
+                ExecutionMode::Processes { .. } => workload::Workload::one_of_each_kind(region_count),
             };
             // A key store fault has an effect only if a client uses a custom key store.
             let mut fault_kinds = self.fault_kinds().into_iter();
             if fault_kinds.any(|kind| matches!(kind, FaultKind::Store(_))) {
                 workloads.push(workload::Workload::key_stores());
             }
-            for workload in workloads
-                .iter_mut()
-                .filter(|workload| workload.route == Route::Endpoint)
-            {
+            for workload in workloads.iter_mut().filter(|workload| workload.route == Route::Endpoint) {
                 workload.reads = self.topology.default_reads();
             }
         }

@@ -31,9 +31,7 @@ impl NamedCaller {
         // These would pass for roles with the root user's permissions, which is not what they mean.
         let is_role = |name: &str| name != "root" && !name.contains(".amazonaws.com");
         match text.parse() {
-            Ok(PrincipalName::Account(account) | PrincipalName::Root(account)) => {
-                Ok(Self::Root(account))
-            }
+            Ok(PrincipalName::Account(account) | PrincipalName::Root(account)) => Ok(Self::Root(account)),
             Ok(PrincipalName::Role(role)) => Ok(Self::Role(role)),
             Ok(PrincipalName::Bare(name)) if is_role(&name) => Ok(Self::Bare(IamName::bare(&name))),
             _ => Err(format!(
@@ -48,17 +46,10 @@ impl NamedCaller {
         let role = match self {
             Self::DefaultRoot | Self::Root(_) => return None,
             Self::Bare(role) => role.clone(),
-            Self::Role(role) => IamName {
-                account: role.account.or(Some(default_account())),
-                ..role.clone()
-            },
+            Self::Role(role) => IamName { account: role.account.or(Some(default_account())), ..role.clone() },
         };
         let Principals { arns, stacks } = known;
-        (!arns.is_empty()).then(|| {
-            stacks
-                .expand_role(&role, arns)?
-                .resolve_role(default_account(), arns)
-        })
+        (!arns.is_empty()).then(|| stacks.expand_role(&role, arns)?.resolve_role(default_account(), arns))
     }
 
     /// Returns the identity to call as.
@@ -69,17 +60,11 @@ impl NamedCaller {
             Self::Role(written) | Self::Bare(written) => {
                 let found = self.look_up(known).and_then(Result::ok);
                 // A wrong path stays, so that STS rejects it.
-                let role = found
-                    .as_ref()
-                    .filter(|_| written.path.is_empty())
-                    .unwrap_or(written);
+                let role = found.as_ref().filter(|_| written.path.is_empty()).unwrap_or(written);
                 (role.account, Some(format!("{}{}", role.path, role.name)))
             }
         };
-        Caller {
-            account: account.map(|account| account.to_string()),
-            role,
-        }
+        Caller { account: account.map(|account| account.to_string()), role }
     }
 }
 
@@ -105,9 +90,7 @@ pub(super) fn check(statements: &[Statement], known: &Principals) -> Result<Vec<
             if is_ambiguous || matches!(call.caller, NamedCaller::Bare(_)) {
                 return Err(format!("line {line}: {problem}"));
             }
-            warnings.push(format!(
-                "line {line} acts as an undeclared role, because {problem}"
-            ));
+            warnings.push(format!("line {line} acts as an undeclared role, because {problem}"));
         }
     }
     Ok(warnings)

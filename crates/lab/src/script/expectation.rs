@@ -79,28 +79,18 @@ impl OutcomePattern {
         let of_response = |path: &str| Member::of_response(operation, path);
         let errors: Vec<&str> = keyrum_server::kms_error_names().collect();
         match words {
-            [] => Err(
-                "an expected result is missing; write ok, an error's name or Member=value"
-                    .to_owned(),
-            ),
-            [ok, rest @ ..] if ok == "ok" => {
-                Condition::parse_all(rest, of_response, scope).map(Self::Success)
-            }
+            [] => Err("an expected result is missing; write ok, an error's name or Member=value".to_owned()),
+            [ok, rest @ ..] if ok == "ok" => Condition::parse_all(rest, of_response, scope).map(Self::Success),
             [error, rest @ ..] if errors.contains(&error.as_str()) => {
                 let conditions = Condition::parse_all(rest, error_member, scope)?;
                 Ok(Self::Error(error.clone(), conditions))
             }
             [word] if Comparison::split(word).is_none() => {
                 let class = OUTCOME_CLASSES.iter().find(|(name, _)| name == word);
-                class
-                    .map(|(_, class)| Self::OutcomeClass(*class))
-                    .ok_or_else(|| {
-                        let known = errors
-                            .into_iter()
-                            .chain(OUTCOME_CLASSES.map(|(name, _)| name))
-                            .chain(["ok"]);
-                        unknown_name_error("result or KMS error", word, known)
-                    })
+                class.map(|(_, class)| Self::OutcomeClass(*class)).ok_or_else(|| {
+                    let known = errors.into_iter().chain(OUTCOME_CLASSES.map(|(name, _)| name)).chain(["ok"]);
+                    unknown_name_error("result or KMS error", word, known)
+                })
             }
             _ => Condition::parse_all(words, of_response, scope).map(Self::Success),
         }
@@ -113,14 +103,8 @@ impl OutcomePattern {
             (Self::Success(_), Outcome::Done(_))
             | (Self::OutcomeClass(OutcomeClass::Any), _)
             | (Self::OutcomeClass(OutcomeClass::Rejected), Outcome::Refused { .. })
-            | (
-                Self::OutcomeClass(OutcomeClass::Unavailable | OutcomeClass::NotExecuted),
-                Outcome::NotDone(_),
-            )
-            | (
-                Self::OutcomeClass(OutcomeClass::Unavailable | OutcomeClass::Unknown),
-                Outcome::Unknown(_),
-            ) => true,
+            | (Self::OutcomeClass(OutcomeClass::Unavailable | OutcomeClass::NotExecuted), Outcome::NotDone(_))
+            | (Self::OutcomeClass(OutcomeClass::Unavailable | OutcomeClass::Unknown), Outcome::Unknown(_)) => true,
             _ => false,
         }
     }
@@ -140,10 +124,7 @@ fn error_member(path: &str) -> Result<Member, String> {
             "an error has no member `{path}`; write {ERROR_MESSAGE}=\"TEXT\" or {ERROR_MESSAGE}~\"PART\""
         ));
     }
-    Ok(Member {
-        path: vec![path.to_owned()],
-        shape: None,
-    })
+    Ok(Member { path: vec![path.to_owned()], shape: None })
 }
 
 impl Condition {
@@ -160,11 +141,7 @@ impl Condition {
             })?;
             let member = find_member(path)?;
             let value = comparison.parse_operand(value, &member, scope)?;
-            Ok(Self {
-                member,
-                comparison,
-                value,
-            })
+            Ok(Self { member, comparison, value })
         };
         words.iter().map(parse).collect()
     }
@@ -175,10 +152,9 @@ impl Condition {
             Outcome::Done(response) => self.member.select(response),
             Outcome::Refused { message, .. } => message.as_str().into(),
             // The reason starts with the error's name.
-            Outcome::NotDone(reason) | Outcome::Unknown(reason) => reason
-                .split_once(": ")
-                .map_or("", |(_, message)| message)
-                .into(),
+            Outcome::NotDone(reason) | Outcome::Unknown(reason) => {
+                reason.split_once(": ").map_or("", |(_, message)| message).into()
+            }
         }
     }
 }
@@ -187,17 +163,13 @@ impl Comparison {
     /// Splits a text at its first comparison sign, into the left side, the comparison and the right side.
     pub(super) fn split(text: &str) -> Option<(&str, Self, &str)> {
         let (left, rest) = text.split_at(text.find(['!', '<', '>', '=', '~'])?);
-        let (sign, comparison) = COMPARISONS
-            .iter()
-            .find(|(sign, _)| rest.starts_with(sign))?;
+        let (sign, comparison) = COMPARISONS.iter().find(|(sign, _)| rest.starts_with(sign))?;
         Some((left.trim(), *comparison, rest[sign.len()..].trim()))
     }
 
     /// Returns the comparison's sign for messages. `Equal` has two signs, and is shown as `=`.
     pub(super) fn sign(self) -> &'static str {
-        let entry = COMPARISONS
-            .iter()
-            .rfind(|(_, comparison)| *comparison == self);
+        let entry = COMPARISONS.iter().rfind(|(_, comparison)| *comparison == self);
         entry.expect("every comparison has a sign").0
     }
 
@@ -216,18 +188,9 @@ impl Comparison {
     }
 
     /// Parses the value that a member is compared with. Fails if the member's type does not support this comparison.
-    pub(super) fn parse_operand(
-        self,
-        word: &str,
-        member: &Member,
-        scope: &Scope,
-    ) -> Result<Template, String> {
+    pub(super) fn parse_operand(self, word: &str, member: &Member, scope: &Scope) -> Result<Template, String> {
         if word.starts_with(['!', '<', '>', '=', '~']) {
-            return Err(format!(
-                "`{}{}` is not a sign; use =, !=, <, <=, >, >= or ~",
-                self.sign(),
-                &word[..1]
-            ));
+            return Err(format!("`{}{}` is not a sign; use =, !=, <, <=, >, >= or ~", self.sign(), &word[..1]));
         }
         // Equality works for every type. The other comparisons need a number, a timestamp, a list or a member of
         // unknown type, and `~` also works for text.
@@ -237,11 +200,7 @@ impl Comparison {
             | (_, None | Some(Kind::Integer | Kind::Timestamp | Kind::List(_)))
             | (Self::Contains, Some(Kind::Text)) => {}
             _ => {
-                return Err(format!(
-                    "{} cannot be compared with `{}`; use = or !=",
-                    member.name(),
-                    self.sign()
-                ));
+                return Err(format!("{} cannot be compared with `{}`; use = or !=", member.name(), self.sign()));
             }
         }
         let value = Template::parse(word, member, scope)?;
@@ -260,22 +219,17 @@ impl Comparison {
             (Self::Contains, Value::Array(items), Value::Array(expected_items)) => {
                 expected_items.iter().all(|item| items.contains(item))
             }
-            (_, Value::Array(items), _) if !expected.is_array() => {
-                items.iter().any(|item| self.holds(item, expected))
-            }
+            (_, Value::Array(items), _) if !expected.is_array() => items.iter().any(|item| self.holds(item, expected)),
             // A key's ARN counts as equal to its ID, because responses use either form.
             (Self::Equal, Value::String(one), Value::String(other)) => {
-                let is_arn_of = |arn: &str, id| {
-                    arn.rsplit_once(":key/")
-                        .is_some_and(|(_, arn_key_id)| arn_key_id == id)
-                };
+                let is_arn_of =
+                    |arn: &str, id| arn.rsplit_once(":key/").is_some_and(|(_, arn_key_id)| arn_key_id == id);
                 one == other || is_arn_of(one, other) || is_arn_of(other, one)
             }
             (Self::Equal, ..) => numbers.map_or(actual == expected, |(one, other)| one == other),
-            (Self::Contains, ..) => actual
-                .as_str()
-                .zip(expected.as_str())
-                .is_some_and(|(text, part)| text.contains(part)),
+            (Self::Contains, ..) => {
+                actual.as_str().zip(expected.as_str()).is_some_and(|(text, part)| text.contains(part))
+            }
             (Self::Less, ..) => numbers.is_some_and(|(one, other)| one < other),
             (Self::AtMost, ..) => numbers.is_some_and(|(one, other)| one <= other),
             (Self::Greater, ..) => numbers.is_some_and(|(one, other)| one > other),

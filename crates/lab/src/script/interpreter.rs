@@ -91,25 +91,15 @@ type ClientFuture<'s> = LocalBoxFuture<'s, Option<()>>;
 impl ScriptRun {
     /// Prepares the execution of a scenario's script, or returns `None` if the scenario has no script. The caller must
     /// execute the control requests that arrive on the returned channel.
-    pub fn new(
-        scenario: &Scenario,
-        context: &WorkloadContext,
-    ) -> Option<(Rc<Self>, ControlRequests)> {
+    pub fn new(scenario: &Scenario, context: &WorkloadContext) -> Option<(Rc<Self>, ControlRequests)> {
         let (control_requests, receiver) = mpsc::unbounded_channel();
         let has_random_faults = scenario.random.is_some();
-        let base_wait_limit = if has_random_faults {
-            WAIT_LIMIT_WITH_RANDOM_FAULTS
-        } else {
-            WAIT_LIMIT
-        };
+        let base_wait_limit = if has_random_faults { WAIT_LIMIT_WITH_RANDOM_FAULTS } else { WAIT_LIMIT };
         let run = Self {
             script: scenario.script()?.clone(),
             context: context.clone(),
             control_requests,
-            default_reads: scenario
-                .topology
-                .default_reads()
-                .unwrap_or(ReadMode::Linearizable),
+            default_reads: scenario.topology.default_reads().unwrap_or(ReadMode::Linearizable),
             has_random_faults,
             wait_limit: base_wait_limit + scenario.settling_allowance(),
             principals: RefCell::default(),
@@ -128,10 +118,7 @@ impl ScriptRun {
 
     /// Sets the cluster's users and roles, checks the script's callers against them, and returns warnings.
     pub fn set_principals(&self, identities: &IdentityList) -> Result<Vec<String>, String> {
-        self.principals.replace(Principals {
-            arns: identities.principal_arns(),
-            stacks: identities.stacks.clone(),
-        });
+        self.principals.replace(Principals { arns: identities.principal_arns(), stacks: identities.stacks.clone() });
         super::callers::check(&self.script.statements, &self.principals.borrow())
     }
 
@@ -140,9 +127,7 @@ impl ScriptRun {
         let new_clients = RefCell::new(Vec::<ClientFuture<'_>>::new());
         let mut main_client = ScriptClient::new(&self, "main", Variables::new());
         let mut main = std::pin::pin!(async {
-            main_client
-                .execute_block(&self.script.statements, &new_clients)
-                .await?;
+            main_client.execute_block(&self.script.statements, &new_clients).await?;
             self.join().await;
             Some(())
         });
@@ -185,29 +170,18 @@ impl ScriptRun {
         }
         let with_line = |line: usize, message: &str| {
             let step = experiment.script.iter().find(|step| step.line == line);
-            format!(
-                "line {line}: {message} (in `{}`)",
-                step.map_or("", |step| &step.text)
-            )
+            format!("line {line}: {message} (in `{}`)", step.map_or("", |step| &step.text))
         };
         let result = match (self.failure.take(), self.unknown_write_line.get()) {
-            (None, _) if !self.is_over() => {
-                CheckResult::unknown(CHECK, "the run ended before the script did")
-            }
+            (None, _) if !self.is_over() => CheckResult::unknown(CHECK, "the run ended before the script did"),
             (None, _) => CheckResult {
-                about: format!(
-                    "{} had the expected results",
-                    count(experiment.script.len(), "line", "lines")
-                ),
+                about: format!("{} had the expected results", count(experiment.script.len(), "line", "lines")),
                 ..CheckResult::from_findings(CHECK, Vec::new())
             },
-            (Some((line, LineError::Untested(message))), _) => {
-                CheckResult::unknown(CHECK, with_line(line, &message))
-            }
+            (Some((line, LineError::Untested(message))), _) => CheckResult::unknown(CHECK, with_line(line, &message)),
             (Some((line, LineError::Mismatch(message, _))), Some(unknown_line)) => {
-                let message = format!(
-                    "{message}, after a random fault left the outcome of line {unknown_line} unknown"
-                );
+                let message =
+                    format!("{message}, after a random fault left the outcome of line {unknown_line} unknown");
                 CheckResult::unknown(CHECK, with_line(line, &message))
             }
             (Some((line, LineError::Mismatch(message, mut calls))), None) => {
@@ -218,11 +192,7 @@ impl ScriptRun {
                     checker: CHECK.into(),
                     verdict: CheckVerdict::False,
                     about: format!("stopped at line {line}"),
-                    findings: vec![Violation {
-                        finding,
-                        offender: calls.last().copied(),
-                        calls,
-                    }],
+                    findings: vec![Violation { finding, offender: calls.last().copied(), calls }],
                 }
             }
         };
@@ -239,8 +209,7 @@ impl ScriptRun {
             let measured = measured.get_or_insert_with(|| Measurements::of(experiment));
             let Some(value) = measured.0.get(*name) else {
                 let message = format!("the run gave no occasion to measure {name}");
-                self.failure
-                    .replace(Some((*line, LineError::Untested(message))));
+                self.failure.replace(Some((*line, LineError::Untested(message))));
                 return;
             };
             if let Some(step) = experiment.script.iter_mut().find(|step| step.line == *line) {
@@ -248,8 +217,7 @@ impl ScriptRun {
             }
             if !comparison.holds(&json!(value), &json!(limit)) {
                 let message = format!("{name} is {}", format_rounded(*value));
-                self.failure
-                    .replace(Some((*line, LineError::Mismatch(message, Vec::new()))));
+                self.failure.replace(Some((*line, LineError::Mismatch(message, Vec::new()))));
                 return;
             }
         }
@@ -270,23 +238,15 @@ impl ScriptRun {
     async fn request_control(&self, request: ControlRequest) -> Result<Value, String> {
         match timeout(self.wait_limit, self.request_control_without_limit(request)).await {
             Ok(result) => result,
-            Err(_) => Err(format!(
-                "it did not happen within {}",
-                compact_duration(self.wait_limit)
-            )),
+            Err(_) => Err(format!("it did not happen within {}", compact_duration(self.wait_limit))),
         }
     }
 
     /// Sends a control request, and waits for its reply until the run ends.
-    async fn request_control_without_limit(
-        &self,
-        request: ControlRequest,
-    ) -> Result<Value, String> {
+    async fn request_control_without_limit(&self, request: ControlRequest) -> Result<Value, String> {
         let (reply, result) = oneshot::channel();
         let _ = self.control_requests.send((request, reply));
-        result
-            .await
-            .unwrap_or_else(|_| Err("the run ended".to_owned()))
+        result.await.unwrap_or_else(|_| Err("the run ended".to_owned()))
     }
 
     /// Repeats `attempt` until it succeeds or `wait_limit` has passed.
@@ -299,10 +259,9 @@ impl ScriptRun {
             match attempt().await {
                 Ok(result) => return Ok(result),
                 Err(reason) if Instant::now() >= deadline => {
-                    return Err(self.timeout_error(format!(
-                        "gave up after {}: {reason}",
-                        compact_duration(self.wait_limit)
-                    )));
+                    return Err(
+                        self.timeout_error(format!("gave up after {}: {reason}", compact_duration(self.wait_limit)))
+                    );
                 }
                 Err(_) => sleep(POLL_INTERVAL).await,
             }
@@ -312,61 +271,33 @@ impl ScriptRun {
     /// Returns the error for a wait that timed out. Random faults can cause a timeout in any script, so with them the
     /// line counts as untested.
     fn timeout_error(&self, message: String) -> LineError {
-        if self.has_random_faults {
-            LineError::Untested(message)
-        } else {
-            LineError::Mismatch(message, Vec::new())
-        }
+        if self.has_random_faults { LineError::Untested(message) } else { LineError::Mismatch(message, Vec::new()) }
     }
 
     /// Formats the value of the request or response field `member`. A secret appears as its fingerprint, unless the
     /// script itself contains the secret.
     fn format_value(&self, member: &str, value: &Value) -> String {
-        let literal = value
-            .as_str()
-            .and_then(|text| self.literals.borrow().get(text).cloned());
-        literal.unwrap_or_else(|| {
-            match self.context.recorder.redact(&json!({ member: value }))[member].take() {
-                Value::String(text) => text,
-                other => other.to_string(),
-            }
+        let literal = value.as_str().and_then(|text| self.literals.borrow().get(text).cloned());
+        literal.unwrap_or_else(|| match self.context.recorder.redact(&json!({ member: value }))[member].take() {
+            Value::String(text) => text,
+            other => other.to_string(),
         })
     }
 
     /// Adds one execution of a line to the line's step, and creates the step on the first execution.
     fn record_step(&self, statement: &Statement, start_us: u64, result: String, has_failed: bool) {
         let mut steps = self.steps.borrow_mut();
-        let index = steps
-            .iter()
-            .position(|step| step.line == statement.line)
-            .unwrap_or(steps.len());
+        let index = steps.iter().position(|step| step.line == statement.line).unwrap_or(steps.len());
         if index == steps.len() {
             let (line, text) = (statement.line, statement.text.clone());
-            steps.push(ScriptStep {
-                line,
-                text,
-                start_us,
-                longest_us: 0,
-                results: BTreeMap::new(),
-            });
+            steps.push(ScriptStep { line, text, start_us, longest_us: 0, results: BTreeMap::new() });
         }
         let step = &mut steps[index];
         // The timeline shows a line at its first execution, or at the execution that failed.
-        step.start_us = if has_failed {
-            start_us
-        } else {
-            step.start_us.min(start_us)
-        };
-        step.longest_us = step
-            .longest_us
-            .max(self.context.recorder.now_us() - start_us);
-        let is_listed =
-            has_failed || step.results.len() < RESULTS_MAX || step.results.contains_key(&result);
-        let label = if is_listed {
-            result
-        } else {
-            "others".to_owned()
-        };
+        step.start_us = if has_failed { start_us } else { step.start_us.min(start_us) };
+        step.longest_us = step.longest_us.max(self.context.recorder.now_us() - start_us);
+        let is_listed = has_failed || step.results.len() < RESULTS_MAX || step.results.contains_key(&result);
+        let label = if is_listed { result } else { "others".to_owned() };
         *step.results.entry(label).or_default() += 1;
     }
 }

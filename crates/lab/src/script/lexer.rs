@@ -16,10 +16,7 @@ pub(super) struct Line {
 pub(super) fn split_lines(source: &str, first_number: usize) -> Result<Vec<Line>, (usize, String)> {
     let mut lines = Vec::new();
     let (mut line_number, mut word) = (first_number, String::new());
-    let mut line = Line {
-        number: line_number,
-        words: Vec::new(),
-    };
+    let mut line = Line { number: line_number, words: Vec::new() };
     let (mut quote, mut bracket_depth) = (None, 0_usize);
     let mut chars = source.chars().chain(['\n']).peekable();
     // `quote` is the quotation mark that is currently open. Each arm either lets `c` be appended to the current word,
@@ -41,10 +38,7 @@ pub(super) fn split_lines(source: &str, first_number: usize) -> Result<Vec<Line>
             (None, '"') => quote = Some(c),
             (None, '\'') if begins_value => quote = Some(c),
             (None, '“' | '”' | '‘' | '’') if begins_value => {
-                return Err((
-                    line_number,
-                    format!("{c} is a typographic quotation mark; use \" instead"),
-                ));
+                return Err((line_number, format!("{c} is a typographic quotation mark; use \" instead")));
             }
             (None, '{' | '[') if begins_value || bracket_depth > 0 => bracket_depth += 1,
             (None, '}' | ']') if bracket_depth > 0 => bracket_depth -= 1,
@@ -66,10 +60,7 @@ pub(super) fn split_lines(source: &str, first_number: usize) -> Result<Vec<Line>
                     line.words.push(std::mem::take(&mut word));
                 }
                 if c == '\n' {
-                    let next = Line {
-                        number: line_number,
-                        words: Vec::new(),
-                    };
+                    let next = Line { number: line_number, words: Vec::new() };
                     let finished = std::mem::replace(&mut line, next);
                     if !finished.words.is_empty() {
                         lines.push(finished);
@@ -83,23 +74,17 @@ pub(super) fn split_lines(source: &str, first_number: usize) -> Result<Vec<Line>
     }
     match bracket_depth {
         0 => Ok(lines),
-        _ => Err((
-            line.number,
-            "a JSON value has no closing bracket".to_owned(),
-        )),
+        _ => Err((line.number, "a JSON value has no closing bracket".to_owned())),
     }
 }
 
 /// Returns a value without its quotes. A value in double quotes may contain JSON escapes.
 pub(super) fn unquote(word: &str) -> Result<String, String> {
     match word.chars().next() {
-        Some('"') => {
-            serde_json::from_str(word).map_err(|_| format!("{word} is not one quoted string"))
+        Some('"') => serde_json::from_str(word).map_err(|_| format!("{word} is not one quoted string")),
+        Some('\'') => {
+            word[1..].strip_suffix('\'').map(str::to_owned).ok_or_else(|| format!("{word} is not one quoted string"))
         }
-        Some('\'') => word[1..]
-            .strip_suffix('\'')
-            .map(str::to_owned)
-            .ok_or_else(|| format!("{word} is not one quoted string")),
         _ => Ok(word.to_owned()),
     }
 }

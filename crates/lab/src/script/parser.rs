@@ -23,8 +23,8 @@ use crate::scenario::{Event, ExecutionMode, FaultPlan, Scenario};
 
 /// The words that can begin a statement other than a KMS call.
 const KEYWORDS: [&str; 14] = [
-    "clients", "clock", "end", "expect", "fault", "inspect", "join", "node", "print", "repeat",
-    "settle", "wait", "within", "wrap",
+    "clients", "clock", "end", "expect", "fault", "inspect", "join", "node", "print", "repeat", "settle", "wait",
+    "within", "wrap",
 ];
 
 /// The longest duration that a script may specify for a wait, a `within` or a `repeat for`.
@@ -81,17 +81,13 @@ impl Script {
         scenario: &Scenario,
         execution_mode: ExecutionMode,
     ) -> Result<Self, ParseError> {
-        if let Some(message) = constants
-            .keys()
-            .find_map(|name| check_constant(name, source))
-        {
+        if let Some(message) = constants.keys().find_map(|name| check_constant(name, source)) {
             return Err((first_line, message));
         }
         let regions = scenario.topology.regions();
         let highest_node = |region: &String| {
-            let node_adding_faults = scenario
-                .faults()
-                .filter(|fault| fault.kind.adds_node() && fault.region().as_str() == region);
+            let node_adding_faults =
+                scenario.faults().filter(|fault| fault.kind.adds_node() && fault.region().as_str() == region);
             scenario.topology.nodes() + node_adding_faults.count() as NodeId
         };
         let mut parser = Parser {
@@ -114,10 +110,7 @@ impl Script {
         };
         let statements = parser.parse_block(None)?;
         if statements.is_empty() {
-            return Err((
-                first_line,
-                "the script is empty; add a line such as `us-east-1 CreateKey`".to_owned(),
-            ));
+            return Err((first_line, "the script is empty; add a line such as `us-east-1 CreateKey`".to_owned()));
         }
         Ok(Self {
             statements,
@@ -131,28 +124,21 @@ impl Script {
 
 /// Returns an error message if a constant in `[values]` has a reserved name, or if the script never uses it.
 fn check_constant(name: &str, source: &str) -> Option<String> {
-    let mut references =
-        std::iter::successors(next_variable(source), |(.., rest)| next_variable(rest));
+    let mut references = std::iter::successors(next_variable(source), |(.., rest)| next_variable(rest));
     match name {
-        "i" | "client" => Some(format!(
-            "[values] cannot define `{name}`, which blocks set; choose another name"
-        )),
+        "i" | "client" => Some(format!("[values] cannot define `{name}`, which blocks set; choose another name")),
         _ if references.any(|(_, used, _)| used == name) => None,
-        _ => Some(format!(
-            "the script never uses ${name}; use it, or remove it from [values]"
-        )),
+        _ => Some(format!("the script never uses ${name}; use it, or remove it from [values]")),
     }
 }
 
 fn parse_script_duration(word: &str) -> Result<Duration, String> {
     match humantime::parse_duration(word) {
         Ok(duration) if duration <= WAIT_MAX => Ok(duration),
-        Ok(_) => Err(format!(
-            "a script can wait for at most 1h; to let {word} pass for keys, use `clock advance {word}`"
-        )),
-        Err(_) => Err(format!(
-            "{word:?} is not a valid duration; use a value such as 500ms, 10s or 2m"
-        )),
+        Ok(_) => {
+            Err(format!("a script can wait for at most 1h; to let {word} pass for keys, use `clock advance {word}`"))
+        }
+        Err(_) => Err(format!("{word:?} is not a valid duration; use a value such as 500ms, 10s or 2m")),
     }
 }
 
@@ -172,12 +158,10 @@ fn parse_count(word: &str, max: u64) -> Result<u64, String> {
 /// Splits a word of the form `name=value`.
 fn parse_setting(word: &str) -> Result<(&str, &str), String> {
     match word.split_once('=').filter(|(name, _)| !name.is_empty()) {
-        _ if word.starts_with("--") => {
-            Err(format!("write a setting as name=value, not as `{word}`"))
+        _ if word.starts_with("--") => Err(format!("write a setting as name=value, not as `{word}`")),
+        None => {
+            Err(format!("expected name=value without spaces, but found `{word}`; put a value with spaces in quotes"))
         }
-        None => Err(format!(
-            "expected name=value without spaces, but found `{word}`; put a value with spaces in quotes"
-        )),
         Some(setting) => Ok(setting),
     }
 }
@@ -195,18 +179,11 @@ impl Parser<'_> {
                 }
                 return Ok(statements);
             }
-            let words: Vec<String> = words
-                .iter()
-                .map(|word| self.expand_constants(word))
-                .collect();
-            let mut statement = self
-                .parse_statement(number, &words)
-                .map_err(|message| (number, message))?;
+            let words: Vec<String> = words.iter().map(|word| self.expand_constants(word)).collect();
+            let mut statement = self.parse_statement(number, &words).map_err(|message| (number, message))?;
             // If the statement opens a block, parse the block's body with the block's counter in scope.
             let count = match statement.action {
-                Action::Repeat(RepeatLimit::Times(count), _) | Action::Clients(count, _) => {
-                    Some(count)
-                }
+                Action::Repeat(RepeatLimit::Times(count), _) | Action::Clients(count, _) => Some(count),
                 _ => None,
             };
             if let Action::Repeat(_, body) | Action::Clients(_, body) = &mut statement.action {
@@ -214,15 +191,13 @@ impl Parser<'_> {
                 let counter = if is_repeat { "i" } else { "client" };
                 self.scope.insert(counter.to_owned(), VariableType::Number);
                 self.blocks.push(Block { counter, count });
-                self.check_nested_counts()
-                    .map_err(|message| (number, message))?;
+                self.check_nested_counts().map_err(|message| (number, message))?;
                 *body = self.parse_block(Some(number))?;
                 self.blocks.pop();
                 // Variables that a `repeat` block defines stay in scope, except for its counter. Each concurrent client
                 // has its own variables, so those of a `clients` block do not.
                 if is_repeat {
-                    self.scope
-                        .retain(|name, _| name != "i" || outer_scope.contains_key(name))
+                    self.scope.retain(|name, _| name != "i" || outer_scope.contains_key(name))
                 } else {
                     self.scope = outer_scope
                 }
@@ -262,10 +237,9 @@ impl Parser<'_> {
     /// Parses a line of the form `[within DURATION] [NAME =] ACTION`.
     fn parse_statement(&mut self, line: usize, all_words: &[String]) -> Result<Statement, String> {
         let (within, words) = match all_words {
-            [within, limit, rest @ ..] if within == "within" => (
-                Some(parse_script_duration(limit.trim_end_matches(':'))?),
-                rest,
-            ),
+            [within, limit, rest @ ..] if within == "within" => {
+                (Some(parse_script_duration(limit.trim_end_matches(':'))?), rest)
+            }
             _ => (None, all_words),
         };
         let (name, words) = match words {
@@ -279,9 +253,7 @@ impl Parser<'_> {
         // Reject a `count` of calls that concurrent clients may still be making, because its value would be a race.
         match &action {
             Action::Expect(Operand::Count(name, _), ..)
-                if within.is_none()
-                    && self.unjoined_calls.contains(name)
-                    && !self.is_in_clients() =>
+                if within.is_none() && self.unjoined_calls.contains(name) && !self.is_in_clients() =>
             {
                 return Err(format!(
                     "clients may still be making the calls `{name}`; add `join` before this line, or use `within`"
@@ -297,12 +269,8 @@ impl Parser<'_> {
             | Action::Expect(_, _, Operand::Node(target) | Operand::Raft(target, _)) => {
                 &self.regions[target.region..=target.region]
             }
-            Action::Evaluate(Operand::Node(target)) if name.is_none() => {
-                &self.regions[target.region..=target.region]
-            }
-            Action::AwaitEvent(_, Some(region)) | Action::AwaitLeader(region) => {
-                &self.regions[*region..=*region]
-            }
+            Action::Evaluate(Operand::Node(target)) if name.is_none() => &self.regions[target.region..=target.region],
+            Action::AwaitEvent(_, Some(region)) | Action::AwaitLeader(region) => &self.regions[*region..=*region],
             Action::AwaitEvent(_, None) | Action::Inspect(_) => &self.regions,
             _ => &[],
         };
@@ -310,13 +278,7 @@ impl Parser<'_> {
         if let Some(name) = &name {
             self.declare_variable(name, &action)?;
         }
-        Ok(Statement {
-            line,
-            text: all_words.join(" "),
-            save_as: name,
-            within,
-            action,
-        })
+        Ok(Statement { line, text: all_words.join(" "), save_as: name, within, action })
     }
 
     fn is_in_clients(&self) -> bool {
@@ -327,44 +289,32 @@ impl Parser<'_> {
     fn declare_variable(&mut self, name: &str, action: &Action) -> Result<(), String> {
         // A name is valid if `$name` is exactly one variable reference, without a member path.
         if next_variable(&format!("${name}")) != Some(("", name, "")) || name.contains('.') {
-            return Err(format!(
-                "`{name}` is not a valid name; use letters, digits and _, without the $"
-            ));
+            return Err(format!("`{name}` is not a valid name; use letters, digits and _, without the $"));
         }
         let kind = match action {
             Action::Call(call) => {
                 self.saved_calls.insert(name.to_owned(), call.operation);
-                let algorithm = call
-                    .parameters
-                    .iter()
-                    .find(|(path, _)| path[0] == "WrappingAlgorithm");
-                self.wrapping_algorithms.extend(
-                    algorithm.and_then(|(_, value)| Some((name.to_owned(), value.literal()?))),
-                );
+                let algorithm = call.parameters.iter().find(|(path, _)| path[0] == "WrappingAlgorithm");
+                self.wrapping_algorithms
+                    .extend(algorithm.and_then(|(_, value)| Some((name.to_owned(), value.literal()?))));
                 VariableType::Response(call.operation)
             }
             Action::Evaluate(Operand::Node(target)) => VariableType::Node(target.region),
-            Action::Evaluate(Operand::Raft(_, member)) if member.choices().is_none() => {
-                VariableType::Number
-            }
+            Action::Evaluate(Operand::Raft(_, member)) if member.choices().is_none() => VariableType::Number,
             Action::Wrap { .. } => VariableType::Blob,
             Action::Fault(..) => VariableType::Fault,
             _ => {
                 return Err(
-                    "only a call, `node`, `wrap`, `fault`, a term or a commit index has a result to save".to_owned(),
+                    "only a call, `node`, `wrap`, `fault`, a term or a commit index has a result to save".to_owned()
                 );
             }
         };
         // Inside a block, a variable must keep its type. The next repetition would otherwise pass the new value to
         // lines that were checked against the old type.
-        let is_retyped = self
-            .scope
-            .insert(name.to_owned(), kind)
-            .is_some_and(|old| old != kind && !self.blocks.is_empty());
+        let is_retyped =
+            self.scope.insert(name.to_owned(), kind).is_some_and(|old| old != kind && !self.blocks.is_empty());
         if is_retyped || self.constants.contains_key(name) {
-            Err(format!(
-                "`{name}` already holds another kind of value; choose another name"
-            ))
+            Err(format!("`{name}` already holds another kind of value; choose another name"))
         } else {
             Ok(())
         }
@@ -405,16 +355,12 @@ impl Parser<'_> {
             ["fault", "heal", ..] => {
                 return usage("`fault heal`, or `fault heal $name` after `name = fault ...`");
             }
-            ["fault", kind, ..] => self
-                .parse_fault(&tokens[1..])
-                .map_err(|message| format!("fault {kind}: {message}"))?,
+            ["fault", kind, ..] => {
+                self.parse_fault(&tokens[1..]).map_err(|message| format!("fault {kind}: {message}"))?
+            }
             ["fault"] => return usage("`fault KIND TARGET`, such as `fault cut us-east-1/leader`"),
-            ["node", target] if target.contains('/') => {
-                Action::Evaluate(Operand::Node(self.parse_target(target)?))
-            }
-            [word] if self.split_raft_member(word).is_some() => {
-                Action::Evaluate(self.parse_operand(word)?)
-            }
+            ["node", target] if target.contains('/') => Action::Evaluate(Operand::Node(self.parse_target(target)?)),
+            [word] if self.split_raft_member(word).is_some() => Action::Evaluate(self.parse_operand(word)?),
             ["node", ..] => {
                 return usage("`name = node REGION/ROLE`, such as `old = node us-east-1/leader`");
             }
@@ -443,9 +389,7 @@ impl Parser<'_> {
             [] if self.is_in_clients() => Ok(RepeatLimit::UntilJoin),
             ["for", limit] => Ok(RepeatLimit::For(parse_script_duration(limit)?)),
             [count] => Ok(RepeatLimit::Times(parse_count(count, REPEAT_MAX)?)),
-            _ => usage(
-                "`repeat COUNT` or `repeat for DURATION`; a plain `repeat` belongs inside `clients`",
-            ),
+            _ => usage("`repeat COUNT` or `repeat for DURATION`; a plain `repeat` belongs inside `clients`"),
         }
     }
 
@@ -460,13 +404,7 @@ impl Parser<'_> {
                     .find(|known| known.name() == event)
                     .ok_or_else(|| unknown_name_error("event", event, known()))?;
                 event.check(self.execution_mode, &self.scenario.topology)?;
-                Action::AwaitEvent(
-                    event,
-                    region
-                        .first()
-                        .map(|region| self.region_index(region))
-                        .transpose()?,
-                )
+                Action::AwaitEvent(event, region.first().map(|region| self.region_index(region)).transpose()?)
             }
             [limit] => Action::Sleep(parse_script_duration(limit)?),
             _ => return usage("`wait DURATION` or `wait for EVENT`"),
@@ -479,16 +417,9 @@ impl Parser<'_> {
         let all_regions: Vec<&str> = self.regions.iter().map(String::as_str).collect();
         let advance = |region: &&str| {
             self.region_index(region)?;
-            self.scenario.script_fault(
-                &["time-passes", region, "--by", by].map(str::to_owned),
-                self.execution_mode,
-            )
+            self.scenario.script_fault(&["time-passes", region, "--by", by].map(str::to_owned), self.execution_mode)
         };
-        let regions = if regions.is_empty() {
-            &all_regions[..]
-        } else {
-            regions
-        };
+        let regions = if regions.is_empty() { &all_regions[..] } else { regions };
         let faults = regions.iter().map(advance).collect::<Result<_, _>>()?;
         Ok(Action::AdvanceClock(faults))
     }
@@ -496,14 +427,13 @@ impl Parser<'_> {
     /// Parses the words after `expect metric`.
     fn parse_expect_metric(&self, words: &[&str]) -> Result<Action, String> {
         if !self.blocks.is_empty() {
-            return Err(
-                "a metric covers the whole run; move this line out of its block".to_owned(),
-            );
+            return Err("a metric covers the whole run; move this line out of its block".to_owned());
         }
         let text = words.join(" ");
-        let parts = Comparison::split(&text)
-            .and_then(|(name, sign, limit)| Some((name, sign, limit.parse().ok()?)));
-        let (name, comparison, limit) = parts.ok_or("expected a metric, a sign and a number without a unit, such as `expect metric failover_ms < 2000`")?;
+        let parts = Comparison::split(&text).and_then(|(name, sign, limit)| Some((name, sign, limit.parse().ok()?)));
+        let (name, comparison, limit) = parts.ok_or(
+            "expected a metric, a sign and a number without a unit, such as `expect metric failover_ms < 2000`",
+        )?;
         let names = METRICS.map(|metric| metric.name);
         let known = names.into_iter().find(|known| *known == name);
         let metric = known.ok_or_else(|| unknown_name_error("metric", name, names))?;
@@ -521,20 +451,13 @@ impl Parser<'_> {
     /// Checks that a line's first word can begin a call. The errors explain the correct form after common mistakes.
     fn check_call_start(&self, first: &str) -> Result<(), String> {
         if KEYWORDS.contains(&first) {
-            return Err(format!(
-                "`{first}` cannot be used like this; see docs/reference/script.md"
-            ));
+            return Err(format!("`{first}` cannot be used like this; see docs/reference/script.md"));
         }
         if Model::get().operation(first).is_some() {
-            return Err(format!(
-                "a call begins with its Region, as in `{} {first}`",
-                self.regions[0]
-            ));
+            return Err(format!("a call begins with its Region, as in `{} {first}`", self.regions[0]));
         }
         if first.contains('=') {
-            return usage(
-                "spaces around the = that saves a result, as in `key = us-east-1 CreateKey`",
-            );
+            return usage("spaces around the = that saves a result, as in `key = us-east-1 CreateKey`");
         }
         // A call begins with a Region, which contains a `-`, or with a `$variable` that holds a node.
         if !first.contains(['-', '$']) {

@@ -61,17 +61,15 @@ impl RaftMember {
 
     /// Returns the member's value. `status` is `None` for a node that is down.
     pub fn value(self, status: Option<&NodeStatus>) -> Result<Value, String> {
-        Ok(
-            match (self, status.filter(|status| status.role != Role::Stopped)) {
-                (Self::Role, None) => json!(DOWN),
-                (Self::Role, Some(status)) => json!(status.role),
-                (Self::Lease, status) => {
-                    json!(status.is_some_and(|status| status.holds_lease).to_string())
-                }
-                (Self::Term, Some(status)) => json!(status.term),
-                (Self::CommitIndex, Some(status)) => json!(status.committed.unwrap_or(0)),
-                (Self::Term | Self::CommitIndex, None) => return Err("the node is down".to_owned()),
-            },
-        )
+        Ok(match (self, status.filter(|status| status.role != Role::Stopped)) {
+            (Self::Role, None) => json!(DOWN),
+            (Self::Role, Some(status)) => json!(status.role),
+            (Self::Lease, status) => {
+                json!(status.is_some_and(|status| status.holds_lease).to_string())
+            }
+            (Self::Term, Some(status)) => json!(status.term),
+            (Self::CommitIndex, Some(status)) => json!(status.committed.unwrap_or(0)),
+            (Self::Term | Self::CommitIndex, None) => return Err("the node is down".to_owned()),
+        })
     }
 }

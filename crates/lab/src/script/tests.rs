@@ -11,9 +11,7 @@ use crate::scenario::{ExecutionMode, Scenario};
 /// Parses a scenario with two Regions, whose script saves a new key as `$key` and then continues with `script`, at line
 /// 4 of the file.
 fn parse(script: &str, mode: ExecutionMode) -> Result<Scenario, String> {
-    let text = format!(
-        "title = 't'\nscript = '''\nkey = us-east-1 CreateKey\n{script}\n'''\n[topology]\nregions = 2"
-    );
+    let text = format!("title = 't'\nscript = '''\nkey = us-east-1 CreateKey\n{script}\n'''\n[topology]\nregions = 2");
     Scenario::parse("s.toml".as_ref(), &text, mode).map_err(|error| error.to_string())
 }
 
@@ -25,103 +23,35 @@ fn mistakes_are_rejected_with_their_line() {
         ("\n# comment\nCreateKey", 6, "begins with its Region"),
         ("us-west-2 CreateKey", 4, "there is no Region us-west-2"),
         ("us-east-1/4 ListKeys", 4, "there is no node 4"),
-        (
-            "fault member-added us-east-1\nus-east-1/4 ListKeys\nus-east-1/5 ListKeys",
-            6,
-            "at most nodes 1 to 4",
-        ),
-        (
-            "fault member-added us-east-1\neu-west-1/4 ListKeys",
-            5,
-            "there is no node 4",
-        ),
-        (
-            "repeat 4\nus-east-1/$i ListKeys\nend",
-            5,
-            "$i counts up to 4",
-        ),
-        (
-            "clients 4\nrepeat 3\nus-east-1/$i ListKeys\nus-east-1/$client ListKeys",
-            7,
-            "$client counts up to 4",
-        ),
-        (
-            "repeat for 1s\nus-east-1/$i ListKeys\nend",
-            5,
-            "no highest value",
-        ),
+        ("fault member-added us-east-1\nus-east-1/4 ListKeys\nus-east-1/5 ListKeys", 6, "at most nodes 1 to 4"),
+        ("fault member-added us-east-1\neu-west-1/4 ListKeys", 5, "there is no node 4"),
+        ("repeat 4\nus-east-1/$i ListKeys\nend", 5, "$i counts up to 4"),
+        ("clients 4\nrepeat 3\nus-east-1/$i ListKeys\nus-east-1/$client ListKeys", 7, "$client counts up to 4"),
+        ("repeat for 1s\nus-east-1/$i ListKeys\nend", 5, "no highest value"),
         ("expect us-east-1/1.trem = 1", 4, "did you mean `term`"),
-        (
-            "expect us-east-1/1.role = boss",
-            4,
-            "there is no value `boss`",
-        ),
+        ("expect us-east-1/1.role = boss", 4, "there is no value `boss`"),
         ("expect us-east-1/1.term = leader", 4, "expected a number"),
-        (
-            "expect us-east-1/1.role < us-east-1/2.role",
-            4,
-            "only with = or !=",
-        ),
-        (
-            "expect us-east-1/1.term = us-east-1/2.lease",
-            4,
-            "different members",
-        ),
+        ("expect us-east-1/1.role < us-east-1/2.role", 4, "only with = or !="),
+        ("expect us-east-1/1.term = us-east-1/2.lease", 4, "different members"),
         ("r = us-east-1/1.role", 4, "has a result to save"),
         ("us-east-1/follower3 ListKeys", 4, "has no follower3"),
-        (
-            "us-east-1 Encrypt KeyId=$key",
-            4,
-            "requires the parameter Plaintext",
-        ),
-        (
-            "us-east-1 DescribeKey KeyID=$key",
-            4,
-            "did you mean `KeyId`?",
-        ),
+        ("us-east-1 Encrypt KeyId=$key", 4, "requires the parameter Plaintext"),
+        ("us-east-1 DescribeKey KeyID=$key", 4, "did you mean `KeyId`?"),
         ("expect us-east-1/leader != old", 4, "only with a node"),
         ("expect $key.KeyId !==$key.KeyId", 4, "not a sign"),
-        (
-            "expect $key.KeyId != a and $key.Enabled = true",
-            4,
-            "not one value",
-        ),
+        ("expect $key.KeyId != a and $key.Enabled = true", 4, "not one value"),
         ("expect $key.KeyState > Enabled", 4, "cannot be compared"),
         ("print key=$key", 4, "longer value"),
         ("fault cut us-east-1/1 us-east-1/1", 4, "the same"),
-        (
-            "clients 2\nall = us-east-1 ListKeys\nend\nexpect count all rejected = 0",
-            7,
-            "add `join`",
-        ),
+        ("clients 2\nall = us-east-1 ListKeys\nend\nexpect count all rejected = 0", 7, "add `join`"),
         ("us-east-1 DescribeKey KeyId=$kye", 4, "no variable `kye`"),
         ("us-east-1 DescribeKey KeyId=$key.Arm", 4, "member `Arm`"),
         ("us-east-1 DescribeKey KeyId=a KeyId=b", 4, "set twice"),
-        (
-            "us-east-1 DescribeKey KeyId=$key => KeyState=Disabeld",
-            4,
-            "`Disabled`",
-        ),
-        (
-            "us-east-1 DescribeKey KeyId=$key => NotFound",
-            4,
-            "`NotFoundException`",
-        ),
-        (
-            "us-east-1 DescribeKey KeyId=$key => ok or",
-            4,
-            "result is missing",
-        ),
-        (
-            "us-east-1 DisableKey KeyId=$key => KeyState=Disabled",
-            4,
-            "has no members",
-        ),
-        (
-            "us-east-1 Decrypt CiphertextBlob=$key",
-            4,
-            "has no CiphertextBlob",
-        ),
+        ("us-east-1 DescribeKey KeyId=$key => KeyState=Disabeld", 4, "`Disabled`"),
+        ("us-east-1 DescribeKey KeyId=$key => NotFound", 4, "`NotFoundException`"),
+        ("us-east-1 DescribeKey KeyId=$key => ok or", 4, "result is missing"),
+        ("us-east-1 DisableKey KeyId=$key => KeyState=Disabled", 4, "has no members"),
+        ("us-east-1 Decrypt CiphertextBlob=$key", 4, "has no CiphertextBlob"),
         ("us-east-1 CreateKey MultiRegion=yes", 4, "true or false"),
         ("us-east-1 CreateKey KeySpec=RSA2048", 4, "`RSA_2048`"),
         ("us-east-1 CreateKey Description=two words", 4, "in quotes"),
@@ -163,31 +93,18 @@ fn mistakes_are_rejected_with_their_line() {
         ("repeat 1000\nclients 1000", 5, "1000000 times"),
         ("clients 1000\nrepeat\nrepeat 1000", 6, "1000000 times"),
         ("repeat\nend", 4, "inside `clients`"),
-        (
-            "clients 2\nk = us-east-1 CreateKey\nend\nprint $k",
-            7,
-            "no variable `k`",
-        ),
+        ("clients 2\nk = us-east-1 CreateKey\nend\nprint $k", 7, "no variable `k`"),
         ("within 1s: settle", 4, "only to a call"),
         ("expect count other ok = 1", 4, "no saved call"),
         ("expect count key ok = cat", 4, "only with a number"),
         ("w = wrap $key secret", 4, "GetParametersForImport"),
     ] {
-        let error = parse(script, ExecutionMode::Simulation)
-            .map(drop)
-            .unwrap_err();
-        assert!(
-            error.contains(&format!("line {line}: ")) && error.contains(expected_text),
-            "{script}: {error}"
-        );
+        let error = parse(script, ExecutionMode::Simulation).map(drop).unwrap_err();
+        assert!(error.contains(&format!("line {line}: ")) && error.contains(expected_text), "{script}: {error}");
     }
     // These lines are valid in the simulator, but not on real processes.
     let processes = ExecutionMode::Processes { power_loss: false };
-    for script in [
-        "wait for vote-won",
-        "fault clock-rate us-east-1/1 speed=2",
-        "inspect nodes",
-    ] {
+    for script in ["wait for vote-won", "fault clock-rate us-east-1/1 speed=2", "inspect nodes"] {
         assert!(parse(script, ExecutionMode::Simulation).is_ok(), "{script}");
         assert!(parse(script, processes).is_err(), "{script}");
     }
@@ -197,10 +114,7 @@ fn mistakes_are_rejected_with_their_line() {
 #[test]
 fn every_operation_can_be_called() {
     for operation in Model::get().operations() {
-        let script = format!(
-            "us-east-1 reads=local {} => ValidationException",
-            operation.name
-        );
+        let script = format!("us-east-1 reads=local {} => ValidationException", operation.name);
         assert_eq!(parse(&script, ExecutionMode::Simulation).map(drop), Ok(()));
     }
 }
@@ -208,44 +122,22 @@ fn every_operation_can_be_called() {
 /// Catches a value that gets the wrong JSON type or member, and a dollar sign that is mistaken for a variable.
 #[test]
 fn values_get_the_type_of_their_parameter() {
-    let scope = Scope::from([
-        ("key".to_owned(), VariableType::Response("CreateKey")),
-        ("i".to_owned(), VariableType::Number),
-    ]);
+    let scope =
+        Scope::from([("key".to_owned(), VariableType::Response("CreateKey")), ("i".to_owned(), VariableType::Number)]);
     let saved = json!({ "KeyMetadata": { "KeyId": "k1", "Arn": "arn:k1" } });
     let variables = Variables::from([("key".to_owned(), saved), ("i".to_owned(), json!(7))]);
     let (is_response, now_s) = (false, 1_000);
     // Columns: operation, parameter, value in the script, value in the JSON request.
     for (operation, path, word, expected) in [
         ("CreateAlias", "TargetKeyId", "$key", json!("k1")),
-        (
-            "CreateAlias",
-            "AliasName",
-            "alias/${i}x-$i.",
-            json!("alias/7x-7."),
-        ),
+        ("CreateAlias", "AliasName", "alias/${i}x-$i.", json!("alias/7x-7.")),
         ("Encrypt", "KeyId", "$key.Arn", json!("arn:k1")),
         ("Encrypt", "Plaintext", "hello", json!("aGVsbG8=")),
         ("Encrypt", "Plaintext", "hex:00ff", json!("AP8=")),
         ("Encrypt", "EncryptionContext.a.b", "$i", json!("7")),
-        (
-            "CreateKey",
-            "Description",
-            "\"$$i \\\"${aws:username}\\\" $5\"",
-            json!("$i \"${aws:username}\" $5"),
-        ),
-        (
-            "CreateGrant",
-            "Operations",
-            "Encrypt,Decrypt",
-            json!(["Encrypt", "Decrypt"]),
-        ),
-        (
-            "CreateKey",
-            "Tags",
-            r#"[{"TagKey": "$i"}]"#,
-            json!([{ "TagKey": "7" }]),
-        ),
+        ("CreateKey", "Description", "\"$$i \\\"${aws:username}\\\" $5\"", json!("$i \"${aws:username}\" $5")),
+        ("CreateGrant", "Operations", "Encrypt,Decrypt", json!(["Encrypt", "Decrypt"])),
+        ("CreateKey", "Tags", r#"[{"TagKey": "$i"}]"#, json!([{ "TagKey": "7" }])),
         ("ImportKeyMaterial", "ValidTo", "+1h", json!(now_s + 3_600)),
     ] {
         let request_shape = Model::get().operation(operation).unwrap().input;
@@ -263,17 +155,10 @@ fn a_condition_on_a_list_holds_if_any_item_matches() {
     // `text` is a member's path followed by a comparison sign, where `~` means "contains".
     let holds = |text: &str, expected| {
         let (path, comparison, _) = Comparison::split(text).unwrap();
-        comparison.holds(
-            &Member::of_response("ListAliases", path)
-                .unwrap()
-                .select(&response),
-            &expected,
-        )
+        comparison.holds(&Member::of_response("ListAliases", path).unwrap().select(&response), &expected)
     };
     assert!(holds("AliasName=", json!("alias/b")) && !holds("AliasName!=", json!("alias/b")));
-    assert!(
-        holds("AliasName!=", json!("alias/c")) && !holds("Aliases.0.AliasName=", json!("alias/b"))
-    );
+    assert!(holds("AliasName!=", json!("alias/c")) && !holds("Aliases.0.AliasName=", json!("alias/b")));
     assert!(holds("Aliases.length>=", json!(2)) && !holds("Aliases.length<", json!(2)));
     assert!(holds("NextMarker=", json!(null)) && holds("AliasName~", json!("/a")));
 }

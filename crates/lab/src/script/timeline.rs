@@ -24,22 +24,11 @@ pub fn timeline(experiment: &Experiment) -> Vec<String> {
     if steps.is_empty() {
         return Vec::new();
     }
-    let has_stopped = |step: &&ScriptStep| {
-        step.results
-            .keys()
-            .any(|result| result.starts_with("STOPPED"))
-    };
+    let has_stopped = |step: &&ScriptStep| step.results.keys().any(|result| result.starts_with("STOPPED"));
     // Omit the events after the line that stopped the script, or else after the end of the load.
-    let until_us = steps
-        .iter()
-        .find(has_stopped)
-        .map_or(experiment.load_until_us, |step| {
-            step.start_us + step.longest_us
-        });
-    let mut rows: Vec<(u64, String)> = steps
-        .iter()
-        .map(|step| (step.start_us, format_step(step)))
-        .collect();
+    let until_us =
+        steps.iter().find(has_stopped).map_or(experiment.load_until_us, |step| step.start_us + step.longest_us);
+    let mut rows: Vec<(u64, String)> = steps.iter().map(|step| (step.start_us, format_step(step))).collect();
     let mut add_event = |at_us: u64, description: String| {
         if at_us <= until_us {
             // The indentation takes the place of a step's line number.
@@ -50,16 +39,11 @@ pub fn timeline(experiment: &Experiment) -> Vec<String> {
         let has_end_row = |end_us: u64| {
             let is_brief = end_us <= fault.from_us + BRIEF_FAULT_US;
             fault.kind != "time-passes"
-                && (!is_brief
-                    || fault.description.contains(" for=")
-                    || fault.description.contains(" --for"))
+                && (!is_brief || fault.description.contains(" for=") || fault.description.contains(" --for"))
         };
         match fault.until_us {
             Some(end_us) if has_end_row(end_us) => {
-                add_event(
-                    fault.from_us,
-                    format!("fault begins: {}", fault.description),
-                );
+                add_event(fault.from_us, format!("fault begins: {}", fault.description));
                 // The end of the run clears all remaining faults, which is not worth a row.
                 if end_us < experiment.load_until_us {
                     add_event(end_us, format!("fault ends: {}", fault.description));
@@ -69,22 +53,12 @@ pub fn timeline(experiment: &Experiment) -> Vec<String> {
         }
     }
     for election in elections(experiment) {
-        add_event(
-            election.at_us,
-            format!("{}/{} becomes the leader", election.region, election.node),
-        );
+        add_event(election.at_us, format!("{}/{} becomes the leader", election.region, election.node));
     }
     rows.sort_by_key(|(at_us, _)| *at_us);
     let omitted = rows.len().saturating_sub(ROWS_MAX);
-    let rows = rows
-        .iter()
-        .skip(omitted)
-        .map(|(at_us, text)| format!("{:7.3} s  {text}", *at_us as f64 / 1e6));
-    (omitted > 0)
-        .then(|| format!("({omitted} earlier rows are omitted)"))
-        .into_iter()
-        .chain(rows)
-        .collect()
+    let rows = rows.iter().skip(omitted).map(|(at_us, text)| format!("{:7.3} s  {text}", *at_us as f64 / 1e6));
+    (omitted > 0).then(|| format!("({omitted} earlier rows are omitted)")).into_iter().chain(rows).collect()
 }
 
 fn truncate_text(text: &str, chars: usize) -> String {
@@ -105,12 +79,7 @@ fn format_step(step: &ScriptStep) -> String {
         (true, false) => format!("{times} x {result}"),
         (false, _) => truncate_text(result, RESULT_CHARS),
     };
-    let results = step
-        .results
-        .iter()
-        .map(format_result)
-        .collect::<Vec<_>>()
-        .join(", ");
+    let results = step.results.iter().map(format_result).collect::<Vec<_>>().join(", ");
     let arrow = if results.is_empty() { "" } else { "  => " };
     let duration = match (step.longest_us, is_repeated) {
         (..1_000, _) => String::new(),

@@ -41,11 +41,7 @@ pub(super) type Variables = BTreeMap<String, Value>;
 /// Returns the error message for a name that is not among the `known` ones. `category` is the kind of name, such as
 /// `variable`. The message suggests a similar name if there is one, and otherwise lists the choices unless there are
 /// too many.
-pub(super) fn unknown_name_error<'k>(
-    category: &str,
-    name: &str,
-    known: impl IntoIterator<Item = &'k str>,
-) -> String {
+pub(super) fn unknown_name_error<'k>(category: &str, name: &str, known: impl IntoIterator<Item = &'k str>) -> String {
     let mut known: Vec<&str> = known.into_iter().collect();
     known.sort_unstable();
     known.dedup();
@@ -56,10 +52,7 @@ pub(super) fn unknown_name_error<'k>(
             "there is no variable `{name}` here; save a result with `{name} = ...` before this line, and outside any `clients` block that has ended"
         ),
         None if known.len() > LISTED_CHOICES_MAX => format!("there is no {category} `{name}`"),
-        None => format!(
-            "there is no {category} `{name}`; the choices are: {}",
-            list(known)
-        ),
+        None => format!("there is no {category} `{name}`; the choices are: {}", list(known)),
     }
 }
 
@@ -76,9 +69,7 @@ impl Member {
     /// that `KeyState` means `KeyMetadata.KeyState`.
     pub(super) fn of_response(operation: &str, path: &str) -> Result<Self, String> {
         let model = Model::get();
-        let output = model
-            .operation(operation)
-            .and_then(|operation| operation.output);
+        let output = model.operation(operation).and_then(|operation| operation.output);
         let output = output.ok_or_else(|| format!("the response of {operation} has no members"))?;
         let first = path.split('.').next().unwrap_or_default();
         // Search breadth-first for the path's first segment, so that the least deeply nested member of that name is
@@ -93,34 +84,21 @@ impl Member {
                     return Self::of(output, &format!("{prefix}{path}"), is_response);
                 }
                 names.push(member.name);
-                let inner = if let Kind::List(item) = model.shape(member.shape).kind {
-                    item
-                } else {
-                    member.shape
-                };
+                let inner = if let Kind::List(item) = model.shape(member.shape).kind { item } else { member.shape };
                 queue.push((format!("{prefix}{}.", member.name), inner));
             }
         }
-        Err(unknown_name_error(
-            &format!("{operation} response member"),
-            first,
-            names,
-        ))
+        Err(unknown_name_error(&format!("{operation} response member"), first, names))
     }
 
     /// Returns the member of a structure that a complete dotted path names. Only in a response can a list be followed
     /// by `length`, or by a member of its items without an index.
     pub(super) fn of(structure: ShapeId, path: &str, is_response: bool) -> Result<Self, String> {
         let model = Model::get();
-        let mut resolved = Self {
-            path: Vec::new(),
-            shape: Some(structure),
-        };
+        let mut resolved = Self { path: Vec::new(), shape: Some(structure) };
         let mut rest = Some(path);
         while let Some(text) = rest {
-            let (mut name, mut after) = text
-                .split_once('.')
-                .map_or((text, None), |(name, after)| (name, Some(after)));
+            let (mut name, mut after) = text.split_once('.').map_or((text, None), |(name, after)| (name, Some(after)));
             resolved.shape = match resolved.shape.map(|shape| &model.shape(shape).kind) {
                 Some(Kind::Structure(members)) => {
                     let member = members.iter().find(|member| member.name == name);
@@ -142,16 +120,10 @@ impl Member {
                     Some(*item)
                 }
                 Some(Kind::List(_)) => {
-                    return Err(format!(
-                        "{} is a list; follow it with an index, such as .0",
-                        resolved.path.join(".")
-                    ));
+                    return Err(format!("{} is a list; follow it with an index, such as .0", resolved.path.join(".")));
                 }
                 _ => {
-                    return Err(format!(
-                        "{} has no member `{name}`",
-                        resolved.path.join(".")
-                    ));
+                    return Err(format!("{} has no member `{name}`", resolved.path.join(".")));
                 }
             };
             resolved.path.push(name.to_owned());
@@ -168,10 +140,7 @@ impl Member {
     /// Returns the member's name for display. An item or the length of a list includes the list's name, as in
     /// `Aliases.length`.
     pub(super) fn label(&self) -> String {
-        let name_index = self
-            .path
-            .iter()
-            .rposition(|part| part.starts_with(char::is_uppercase));
+        let name_index = self.path.iter().rposition(|part| part.starts_with(char::is_uppercase));
         self.path[name_index.unwrap_or(0)..].join(".")
     }
 
@@ -189,15 +158,7 @@ fn select(value: &Value, path: &[String]) -> Value {
     match (value, name.as_str()) {
         (Value::Array(items), EVERY_ITEM) => {
             let values = items.iter().map(|item| select(item, rest));
-            values
-                .flat_map(|value| {
-                    if let Value::Array(items) = value {
-                        items
-                    } else {
-                        vec![value]
-                    }
-                })
-                .collect()
+            values.flat_map(|value| if let Value::Array(items) = value { items } else { vec![value] }).collect()
         }
         (Value::Array(items), "length") => json!(items.len()),
         (Value::Null, "length") => json!(0),
@@ -208,12 +169,7 @@ fn select(value: &Value, path: &[String]) -> Value {
 
 /// Sets the member at `path` in a request of the shape `structure`, and creates its parents as needed. A numeric
 /// segment is an index in a list, but a key in a map.
-pub(super) fn set_request_member(
-    request: &mut Value,
-    structure: ShapeId,
-    path: &[String],
-    value: Value,
-) {
+pub(super) fn set_request_member(request: &mut Value, structure: ShapeId, path: &[String], value: Value) {
     let Some((name, rest)) = path.split_first() else {
         *request = value;
         return;
@@ -228,16 +184,8 @@ pub(super) fn set_request_member(
             *request = Value::Array(items);
         }
         _ => {
-            let inner = model
-                .members(structure)
-                .iter()
-                .find(|member| member.name == name);
-            set_request_member(
-                &mut request[name],
-                inner.map_or(structure, |member| member.shape),
-                rest,
-                value,
-            );
+            let inner = model.members(structure).iter().find(|member| member.name == name);
+            set_request_member(&mut request[name], inner.map_or(structure, |member| member.shape), rest, value);
         }
     }
 }
@@ -256,11 +204,7 @@ pub(super) struct Template {
 #[derive(Debug, Clone, PartialEq)]
 enum TemplatePart {
     Text(String),
-    Variable {
-        name: String,
-        member: Member,
-        is_blob: bool,
-    },
+    Variable { name: String, member: Member, is_blob: bool },
 }
 
 /// Finds the first `$name.path` or `${name.path}` in a text. Returns the text before it, the reference without `$` and
@@ -274,10 +218,7 @@ pub(super) fn next_variable(text: &str) -> Option<(&str, &str, &str)> {
     loop {
         let dollar_index = from + text[from..].find('$')?;
         let after = &text[dollar_index + 1..];
-        let (reference, rest) = match after
-            .strip_prefix('{')
-            .and_then(|braced| braced.split_once('}'))
-        {
+        let (reference, rest) = match after.strip_prefix('{').and_then(|braced| braced.split_once('}')) {
             Some(braced) => braced,
             None => {
                 // Without braces, the reference ends at the first character that a path cannot contain. Trailing dots
@@ -287,9 +228,7 @@ pub(super) fn next_variable(text: &str) -> Option<(&str, &str, &str)> {
                 after.split_at(path.len())
             }
         };
-        if reference.starts_with(|c: char| c.is_ascii_alphabetic())
-            && reference.chars().all(is_path)
-        {
+        if reference.starts_with(|c: char| c.is_ascii_alphabetic()) && reference.chars().all(is_path) {
             return Some((&text[..dollar_index], reference, rest));
         }
         from = dollar_index + if after.starts_with('$') { 2 } else { 1 };
@@ -301,8 +240,7 @@ impl Template {
     /// response's member with the same name as `target`, so `KeyId=$key` means `KeyId=$key.KeyId`.
     pub(super) fn parse(word: &str, target: &Member, scope: &Scope) -> Result<Self, String> {
         let (text, mut parts) = (unquote(word)?, Vec::new());
-        let literal =
-            |text: &str| (!text.is_empty()).then(|| TemplatePart::Text(text.replace("$$", "$")));
+        let literal = |text: &str| (!text.is_empty()).then(|| TemplatePart::Text(text.replace("$$", "$")));
         let mut rest = text.as_str();
         while let Some((before, reference, after)) = next_variable(rest) {
             parts.extend(literal(before));
@@ -314,24 +252,15 @@ impl Template {
         // text.
         let may_be_secret = |part: &TemplatePart| match part {
             TemplatePart::Text(_) => false,
-            TemplatePart::Variable {
-                name,
-                member,
-                is_blob,
-            } => {
-                let is_whole_response =
-                    member.path.is_empty() && matches!(scope[name], VariableType::Response(_));
+            TemplatePart::Variable { name, member, is_blob } => {
+                let is_whole_response = member.path.is_empty() && matches!(scope[name], VariableType::Response(_));
                 *is_blob || is_whole_response
             }
         };
         if parts.len() > 1 && parts.iter().any(may_be_secret) {
             return Err("a blob or a whole response cannot be part of a longer value".to_owned());
         }
-        let template = Self {
-            parts,
-            shape: target.shape,
-            is_null: word == "null",
-        };
+        let template = Self { parts, shape: target.shape, is_null: word == "null" };
         // Report a constant of the wrong type before the run. The result is discarded, so the time does not matter.
         if let Some(text) = template.literal() {
             text_to_json(&text, template.shape, 0)?;
@@ -342,17 +271,9 @@ impl Template {
     /// Returns the template's text, unless it contains a variable or is `null`.
     pub(super) fn literal(&self) -> Option<String> {
         let text = |part: &TemplatePart| {
-            if let TemplatePart::Text(text) = part {
-                Some(text.clone())
-            } else {
-                None
-            }
+            if let TemplatePart::Text(text) = part { Some(text.clone()) } else { None }
         };
-        self.parts
-            .iter()
-            .map(text)
-            .collect::<Option<String>>()
-            .filter(|_| !self.is_null)
+        self.parts.iter().map(text).collect::<Option<String>>().filter(|_| !self.is_null)
     }
 
     /// Fails if the template is a constant that is not among the values of its enumeration type.
@@ -365,10 +286,7 @@ impl Template {
             _ => (shape, vec![text.as_str()]),
         };
         let accepted = model.shape(shape).accepted_values();
-        match values
-            .into_iter()
-            .find(|value| !accepted.is_empty() && !accepted.contains(value))
-        {
+        match values.into_iter().find(|value| !accepted.is_empty() && !accepted.contains(value)) {
             Some(value) => Err(unknown_name_error("value", value, accepted.iter().copied())),
             None => Ok(()),
         }
@@ -376,24 +294,16 @@ impl Template {
 
     /// Returns the member that the template refers to, if the template consists of exactly one variable.
     pub(super) fn member(&self) -> Option<&Member> {
-        if let [TemplatePart::Variable { member, .. }] = &self.parts[..] {
-            Some(member)
-        } else {
-            None
-        }
+        if let [TemplatePart::Variable { member, .. }] = &self.parts[..] { Some(member) } else { None }
     }
 
     /// Returns the template's JSON value and, if the value was converted from text, that text. `now_s` is the Unix time
     /// from which an offset such as `+1h` counts.
-    pub(super) fn evaluate(
-        &self,
-        variables: &Variables,
-        now_s: u64,
-    ) -> Result<(Value, Option<String>), String> {
+    pub(super) fn evaluate(&self, variables: &Variables, now_s: u64) -> Result<(Value, Option<String>), String> {
         let variable_value = |name: &String, member: &Member| match variables.get(name) {
-            Some(Value::Null) | None => Err(format!(
-                "${name} has no value, because the call that sets it did not succeed"
-            )),
+            Some(Value::Null) | None => {
+                Err(format!("${name} has no value, because the call that sets it did not succeed"))
+            }
             Some(saved) => Ok(member.select(saved)),
         };
         let kind = self.shape.map(|shape| &Model::get().shape(shape).kind);
@@ -402,18 +312,12 @@ impl Template {
         for part in &self.parts {
             let (value, is_blob) = match part {
                 TemplatePart::Text(part) => (json!(part), false),
-                TemplatePart::Variable {
-                    name,
-                    member,
-                    is_blob,
-                } => (variable_value(name, member)?, *is_blob),
+                TemplatePart::Variable { name, member, is_blob } => (variable_value(name, member)?, *is_blob),
             };
             // A template that is a single variable yields that variable's JSON value, unless the required type needs a
             // conversion. Any other template is concatenated as text, and converted at the end.
             match (is_single_variable, kind, value) {
-                (true, Some(Kind::Text | Kind::Blob), value @ Value::Number(_)) => {
-                    text += &value.to_string()
-                }
+                (true, Some(Kind::Text | Kind::Blob), value @ Value::Number(_)) => text += &value.to_string(),
                 (true, Some(Kind::Blob), Value::String(part)) if !is_blob => text += &part,
                 (true, Some(Kind::List(_)), value @ Value::String(_)) => {
                     return Ok((json!([value]), None));
@@ -423,35 +327,20 @@ impl Template {
                 (false, _, value) => text += &value.to_string(),
             }
         }
-        if self.is_null {
-            Ok((Value::Null, None))
-        } else {
-            Ok((text_to_json(&text, self.shape, now_s)?, Some(text)))
-        }
+        if self.is_null { Ok((Value::Null, None)) } else { Ok((text_to_json(&text, self.shape, now_s)?, Some(text))) }
     }
 }
 
 impl TemplatePart {
     /// Parses a reference such as `key` or `key.Arn`, which is used in the value of the member `target`.
     fn parse_variable(reference: &str, target: &Member, scope: &Scope) -> Result<Self, String> {
-        let (name, path) = reference
-            .split_once('.')
-            .map_or((reference, None), |(name, path)| (name, Some(path)));
-        let whole_variable = Member {
-            path: Vec::new(),
-            shape: None,
-        };
+        let (name, path) = reference.split_once('.').map_or((reference, None), |(name, path)| (name, Some(path)));
+        let whole_variable = Member { path: Vec::new(), shape: None };
         let member = match (scope.get(name), path) {
             (None, _) => {
-                return Err(unknown_name_error(
-                    "variable",
-                    name,
-                    scope.keys().map(String::as_str),
-                ));
+                return Err(unknown_name_error("variable", name, scope.keys().map(String::as_str)));
             }
-            (Some(VariableType::Response(operation)), Some(path)) => {
-                Member::of_response(operation, path)?
-            }
+            (Some(VariableType::Response(operation)), Some(path)) => Member::of_response(operation, path)?,
             (Some(VariableType::Response(_)), None) if target.path.is_empty() => whole_variable,
             (Some(VariableType::Response(operation)), None) => {
                 // Some parameters have a different name than the response member that supplies them.
@@ -469,26 +358,16 @@ impl TemplatePart {
                 Member::of_response(operation, member_name).map_err(missing_member_error)?
             }
             (Some(VariableType::Fault), _) => {
-                return Err(format!(
-                    "${name} is a fault, which only `fault heal` accepts"
-                ));
+                return Err(format!("${name} is a fault, which only `fault heal` accepts"));
             }
             (Some(_), Some(path)) => {
-                return Err(format!(
-                    "${name} has no member `{path}`; to append text, write ${{{name}}}.{path}"
-                ));
+                return Err(format!("${name} has no member `{path}`; to append text, write ${{{name}}}.{path}"));
             }
             (Some(_), None) => whole_variable,
         };
         let is_blob = scope[name] == VariableType::Blob
-            || member
-                .shape
-                .is_some_and(|shape| matches!(Model::get().shape(shape).kind, Kind::Blob));
-        Ok(Self::Variable {
-            name: name.to_owned(),
-            member,
-            is_blob,
-        })
+            || member.shape.is_some_and(|shape| matches!(Model::get().shape(shape).kind, Kind::Blob));
+        Ok(Self::Variable { name: name.to_owned(), member, is_blob })
     }
 }
 
@@ -500,20 +379,16 @@ fn text_to_json(text: &str, shape: Option<ShapeId>, now_s: u64) -> Result<Value,
         return Ok(serde_json::from_str(text).unwrap_or_else(|_| json!(text)));
     };
     let parsed = |has_type: fn(&Value) -> bool, description| {
-        serde_json::from_str(text)
-            .ok()
-            .filter(has_type)
-            .ok_or_else(|| type_error(description))
+        serde_json::from_str(text).ok().filter(has_type).ok_or_else(|| type_error(description))
     };
     match Model::get().shape(shape).kind {
         Kind::Text => Ok(json!(text)),
         Kind::Blob => {
             let bytes = match text.split_once(':') {
-                Some(("base64", data)) => STANDARD
-                    .decode(data)
-                    .map_err(|_| type_error("valid base64"))?,
-                Some(("hex", data)) => base16ct::mixed::decode_vec(data)
-                    .map_err(|_| type_error("valid hexadecimal"))?,
+                Some(("base64", data)) => STANDARD.decode(data).map_err(|_| type_error("valid base64"))?,
+                Some(("hex", data)) => {
+                    base16ct::mixed::decode_vec(data).map_err(|_| type_error("valid hexadecimal"))?
+                }
                 _ => text.as_bytes().to_vec(),
             };
             Ok(json!(STANDARD.encode(bytes)))
@@ -522,15 +397,11 @@ fn text_to_json(text: &str, shape: Option<ShapeId>, now_s: u64) -> Result<Value,
         Kind::Integer => parsed(Value::is_i64, "a whole number"),
         Kind::Timestamp => match text.strip_prefix('+').map(humantime::parse_duration) {
             Some(Ok(later)) => Ok(json!(now_s.saturating_add(later.as_secs()))),
-            _ => parsed(
-                Value::is_number,
-                "a time; use seconds since 1970, or an offset from now such as +1h",
-            ),
+            _ => parsed(Value::is_number, "a time; use seconds since 1970, or an offset from now such as +1h"),
         },
-        Kind::List(item) if !text.starts_with('[') && Model::get().members(item).is_empty() => text
-            .split(',')
-            .map(|text| text_to_json(text, Some(item), now_s))
-            .collect(),
+        Kind::List(item) if !text.starts_with('[') && Model::get().members(item).is_empty() => {
+            text.split(',').map(|text| text_to_json(text, Some(item), now_s)).collect()
+        }
         Kind::List(_) => parsed(Value::is_array, "a JSON array"),
         Kind::Map(_) | Kind::Structure(_) => parsed(Value::is_object, "a JSON object"),
     }

@@ -27,12 +27,9 @@ impl BallotCheck {
             *last = ballot;
             return Ok(());
         }
-        let describe =
-            |ballot: Ballot| format!("node {} in term {}", ballot.candidate, ballot.term);
+        let describe = |ballot: Ballot| format!("node {} in term {}", ballot.candidate, ballot.term);
         let (previous, current) = (describe(*last), describe(ballot));
-        let message = format_args!(
-            "node {node} voted for {previous}, but later reported an older vote, for {current}"
-        );
+        let message = format_args!("node {node} voted for {previous}, but later reported an older vote, for {current}");
         Err(Finding::new(CHECK, message))
     }
 }
@@ -48,59 +45,14 @@ mod tests {
         let mut ballots = BallotCheck::default();
         let (voter, other_voter) = (1, 2);
         let mut accepts = |node, ballot| ballots.observe(node, ballot).is_ok();
-        assert!(accepts(
-            voter,
-            Ballot {
-                term: 2,
-                candidate: 3
-            }
-        ));
-        assert!(accepts(
-            voter,
-            Ballot {
-                term: 2,
-                candidate: 3
-            }
-        ));
-        assert!(accepts(
-            voter,
-            Ballot {
-                term: 4,
-                candidate: 1
-            }
-        ));
-        assert!(accepts(
-            other_voter,
-            Ballot {
-                term: 1,
-                candidate: 2
-            }
-        ));
+        assert!(accepts(voter, Ballot { term: 2, candidate: 3 }));
+        assert!(accepts(voter, Ballot { term: 2, candidate: 3 }));
+        assert!(accepts(voter, Ballot { term: 4, candidate: 1 }));
+        assert!(accepts(other_voter, Ballot { term: 1, candidate: 2 }));
+        assert!(!accepts(voter, Ballot { term: 2, candidate: 3 }), "a vote from an earlier term was accepted");
+        assert!(accepts(voter, Ballot { term: 5, candidate: 2 }));
         assert!(
-            !accepts(
-                voter,
-                Ballot {
-                    term: 2,
-                    candidate: 3
-                }
-            ),
-            "a vote from an earlier term was accepted"
-        );
-        assert!(accepts(
-            voter,
-            Ballot {
-                term: 5,
-                candidate: 2
-            }
-        ));
-        assert!(
-            !accepts(
-                voter,
-                Ballot {
-                    term: 5,
-                    candidate: 1
-                }
-            ),
+            !accepts(voter, Ballot { term: 5, candidate: 1 }),
             "a vote for a lower candidate in the same term was accepted"
         );
     }

@@ -64,11 +64,8 @@ pub fn check_quiescent(cut: &[&State]) -> Result<(), Finding> {
 
 /// Returns every ordered pair of two different Regions' states.
 fn region_pairs<'s>(cut: &[&'s State]) -> Vec<(&'s State, &'s State)> {
-    let all = cut
-        .iter()
-        .flat_map(|one| cut.iter().map(|other| (*one, *other)));
-    all.filter(|(one, other)| one.region() != other.region())
-        .collect()
+    let all = cut.iter().flat_map(|one| cut.iter().map(|other| (*one, *other)));
+    all.filter(|(one, other)| one.region() != other.region()).collect()
 }
 
 /// The sender's side of one channel, reconstructed from the sender's event history.
@@ -101,9 +98,9 @@ fn subject(message: &Message) -> Subject {
     }
     let key = message.key().expect("all other messages concern a key");
     match message {
-        Message::Record { .. }
-        | Message::FirstRecord { .. }
-        | Message::ImportedRecord { request: None, .. } => Subject::Record(key),
+        Message::Record { .. } | Message::FirstRecord { .. } | Message::ImportedRecord { request: None, .. } => {
+            Subject::Record(key)
+        }
         Message::ImportReport { .. } => Subject::ImportReport(key),
         Message::Confirmation { .. } => Subject::Confirmation(key),
         Message::Tombstone { .. } | Message::Ended { .. } => Subject::Tombstone(key),
@@ -118,11 +115,7 @@ fn subject(message: &Message) -> Subject {
 impl Outbox {
     /// Queues a message about an identity, without the contents, which this check does not need.
     fn send_identity(&mut self, name: &IdentityName, revision: u64) {
-        let update = IdentityUpdate {
-            name: name.clone(),
-            revision,
-            identity: None,
-        };
+        let update = IdentityUpdate { name: name.clone(), revision, identity: None };
         self.send(&Message::Identity(Arc::new(update)));
     }
 
@@ -136,8 +129,7 @@ impl Outbox {
             return;
         }
         if new_subject != Subject::NeverReplaced {
-            self.pending
-                .retain(|_, other| subject(other) != new_subject);
+            self.pending.retain(|_, other| subject(other) != new_subject);
         }
         self.sent += 1;
         self.pending.insert(self.sent, message.clone());
@@ -168,10 +160,7 @@ impl ChannelHistory {
     fn publish(&mut self, name: &IdentityName, revision: u64) {
         self.identities.insert(name.lowercased(), revision);
         for to in &self.subscribers {
-            self.outboxes
-                .entry(to.clone())
-                .or_default()
-                .send_identity(name, revision);
+            self.outboxes.entry(to.clone()).or_default().send_identity(name, revision);
         }
     }
 
@@ -184,15 +173,10 @@ impl ChannelHistory {
                 let mut all = Vec::from_iter(&self.identities);
                 all.sort_by_key(|(_, revision)| **revision);
                 for (name, revision) in all {
-                    self.outboxes
-                        .entry(with.clone())
-                        .or_default()
-                        .send_identity(name, *revision);
+                    self.outboxes.entry(with.clone()).or_default().send_identity(name, *revision);
                 }
             }
-            Event::FamilyChanged { sent, .. }
-            | Event::KeyReplicated { sent, .. }
-            | Event::MessagesSent { sent } => {
+            Event::FamilyChanged { sent, .. } | Event::KeyReplicated { sent, .. } | Event::MessagesSent { sent } => {
                 for (to, message) in sent {
                     self.outboxes.entry(to.clone()).or_default().send(message);
                 }
@@ -210,9 +194,7 @@ impl ChannelHistory {
             Event::KeyDeleted { key, .. } => {
                 // Deleting a key drops its pending family records, which then never need to be applied.
                 for outbox in self.outboxes.values_mut() {
-                    outbox
-                        .pending
-                        .retain(|_, other| subject(other) != Subject::Record(*key));
+                    outbox.pending.retain(|_, other| subject(other) != Subject::Record(*key));
                 }
             }
             _ => {}
@@ -222,54 +204,38 @@ impl ChannelHistory {
 
 /// Compares the messages that were sent, applied and discarded according to each Region's complete event history.
 /// `final_states` are the states at the end of those histories.
-pub fn check_exactly_once<'h, H>(
-    histories: BTreeMap<Region, H>,
-    final_states: &[&State],
-) -> Vec<Finding>
+pub fn check_exactly_once<'h, H>(histories: BTreeMap<Region, H>, final_states: &[&State]) -> Vec<Finding>
 where
     H: IntoIterator<Item = &'h HistoryEntry>,
 {
     let read = |(region, history)| (region, ChannelHistory::from_history(history));
-    let channel_histories: BTreeMap<Region, ChannelHistory> =
-        histories.into_iter().map(read).collect();
+    let channel_histories: BTreeMap<Region, ChannelHistory> = histories.into_iter().map(read).collect();
     let mut findings = Vec::new();
     let (empty_outbox, none_applied) = (Outbox::default(), Vec::new());
     for (sender, receiver) in region_pairs(final_states) {
         let (from, to) = (sender.region(), receiver.region());
-        let (Some(sender_history), Some(receiver_history)) =
-            (channel_histories.get(from), channel_histories.get(to))
+        let (Some(sender_history), Some(receiver_history)) = (channel_histories.get(from), channel_histories.get(to))
         else {
             continue;
         };
         let mut report = |message: String| {
-            findings.push(Finding::new(
-                CHECK,
-                format_args!("channel from {from} to {to}: {message}"),
-            ));
+            findings.push(Finding::new(CHECK, format_args!("channel from {from} to {to}: {message}")));
         };
         let outbox = sender_history.outboxes.get(to).unwrap_or(&empty_outbox);
         let applied = receiver_history.applied.get(from).unwrap_or(&none_applied);
         if outbox.sent != sender.channel(to).sent {
             let sent = sender.channel(to).sent;
-            report(format!(
-                "the history records {} messages, but {sent} were sent",
-                outbox.sent
-            ));
+            report(format!("the history records {} messages, but {sent} were sent", outbox.sent));
         }
         for pair in applied.windows(2).filter(|pair| pair[0] >= pair[1]) {
-            report(format!(
-                "message {} was applied after message {}",
-                pair[1], pair[0]
-            ));
+            report(format!("message {} was applied after message {}", pair[1], pair[0]));
         }
         if let Some(last) = applied.last().filter(|last| **last > outbox.sent) {
             report(format!("message {last} was applied but never sent"));
         }
         let applied: BTreeSet<u64> = applied.iter().copied().collect();
         for lost in outbox.delivered.difference(&applied) {
-            report(format!(
-                "message {lost} was discarded as delivered but never applied"
-            ));
+            report(format!("message {lost} was discarded as delivered but never applied"));
         }
     }
     findings
@@ -287,50 +253,27 @@ mod tests {
     }
 
     fn key(number: u8) -> KeyRef {
-        KeyRef {
-            account: "000000000000".parse().unwrap(),
-            id: KeyId::multi_region([number; 16]),
-        }
+        KeyRef { account: "000000000000".parse().unwrap(), id: KeyId::multi_region([number; 16]) }
     }
 
     fn entry(events: Vec<Event>) -> HistoryEntry {
-        HistoryEntry {
-            index: 0,
-            at: UnixMillis(0),
-            caller: None,
-            command: String::new(),
-            events,
-            origin: None,
-        }
+        HistoryEntry { index: 0, at: UnixMillis(0), caller: None, command: String::new(), events, origin: None }
     }
 
     fn confirmation(key_number: u8) -> Event {
-        let message = Message::Confirmation {
-            key: key(key_number),
-            incarnation: Stamp::default(),
-            materials: BTreeSet::new(),
-        };
-        Event::MessagesSent {
-            sent: vec![(region("eu-west-1"), message)],
-        }
+        let message =
+            Message::Confirmation { key: key(key_number), incarnation: Stamp::default(), materials: BTreeSet::new() };
+        Event::MessagesSent { sent: vec![(region("eu-west-1"), message)] }
     }
 
     fn tombstone(version: u64) -> Event {
         let incarnation = Stamp { epoch: 1, version };
-        let message = Message::Tombstone {
-            key: key(1),
-            incarnation,
-        };
-        Event::MessagesSent {
-            sent: vec![(region("eu-west-1"), message)],
-        }
+        let message = Message::Tombstone { key: key(1), incarnation };
+        Event::MessagesSent { sent: vec![(region("eu-west-1"), message)] }
     }
 
     fn applied_event(number: u64) -> Event {
-        Event::MessageApplied {
-            from: region("us-east-1"),
-            number,
-        }
+        Event::MessageApplied { from: region("us-east-1"), number }
     }
 
     /// Returns the messages of the findings for these events of a sending and a receiving Region.
@@ -342,43 +285,25 @@ mod tests {
                 sent.iter().for_each(|(_, message)| outbox.send(message));
             }
         }
-        let histories = [
-            (sender_region.clone(), entry(sender)),
-            (receiver_region.clone(), entry(receiver)),
-        ];
-        let histories = histories
-            .iter()
-            .map(|(region, entry)| (region.clone(), [entry]))
-            .collect();
+        let histories = [(sender_region.clone(), entry(sender)), (receiver_region.clone(), entry(receiver))];
+        let histories = histories.iter().map(|(region, entry)| (region.clone(), [entry])).collect();
         let final_states = [State::new(sender_region), State::new(receiver_region)];
         let mut findings = check_exactly_once(histories, &[&final_states[0], &final_states[1]]);
         // These states are empty, so their message counters never match the histories.
         findings.retain(|finding| !finding.message.contains("the history records"));
-        findings
-            .into_iter()
-            .map(|finding| finding.message)
-            .collect()
+        findings.into_iter().map(|finding| finding.message).collect()
     }
 
     /// Catches a check that overlooks a message that was lost, applied twice, applied out of order or never sent, or
     /// that reports a replaced message as lost.
     #[test]
     fn lost_duplicate_reordered_and_unsent_messages_are_detected() {
-        let delivered = |through| Event::MessagesDelivered {
-            to: region("eu-west-1"),
-            through,
-        };
+        let delivered = |through| Event::MessagesDelivered { to: region("eu-west-1"), through };
         // The third message is about the same key as the first and replaces it, so only messages 2 and 3 must be
         // applied.
         let three_sent = || vec![confirmation(1), confirmation(2), confirmation(1)];
         let all_delivered = [three_sent(), vec![delivered(3)]].concat();
-        assert_eq!(
-            finding_messages(
-                all_delivered.clone(),
-                vec![applied_event(2), applied_event(3)]
-            ),
-            [""; 0]
-        );
+        assert_eq!(finding_messages(all_delivered.clone(), vec![applied_event(2), applied_event(3)]), [""; 0]);
         assert_eq!(
             finding_messages(three_sent(), vec![]),
             [""; 0],
@@ -392,11 +317,7 @@ mod tests {
             "a duplicate or replaced tombstone was reported as lost"
         );
         let finding_count = |receiver| finding_messages(all_delivered.clone(), receiver).len();
-        assert_eq!(
-            finding_count(vec![applied_event(3)]),
-            1,
-            "a lost message must cause one finding"
-        );
+        assert_eq!(finding_count(vec![applied_event(3)]), 1, "a lost message must cause one finding");
         assert_eq!(
             finding_count(vec![applied_event(2), applied_event(2), applied_event(3)]),
             1,

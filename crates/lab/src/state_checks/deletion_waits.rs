@@ -38,22 +38,16 @@ where
             for event in &entry.events {
                 match event {
                     Event::KeyDeleted { key, .. } => {
-                        let deletion_times =
-                            deletions.entry((own_region.clone(), *key)).or_default();
+                        let deletion_times = deletions.entry((own_region.clone(), *key)).or_default();
                         deletion_times.push(entry.at);
                     }
-                    Event::FamilyChanged {
-                        key,
-                        change: FamilyChange::ReplicaDeleted { region },
-                        family,
-                        ..
-                    } => {
+                    Event::FamilyChanged { key, change: FamilyChange::ReplicaDeleted { region }, family, .. } => {
                         let due = entry.events.iter().find_map(|event| match event {
-                            Event::KeyDeletionScheduled {
-                                key: scheduled_key,
-                                due,
-                                wait_days,
-                            } if scheduled_key == key => Some((*due, *wait_days)),
+                            Event::KeyDeletionScheduled { key: scheduled_key, due, wait_days }
+                                if scheduled_key == key =>
+                            {
+                                Some((*due, *wait_days))
+                            }
                             _ => None,
                         });
                         let stamp = family.stamp;
@@ -72,9 +66,7 @@ where
         // notifications across Regions.
         key_notices.sort_by_key(|notice| notice.stamp);
         let deletion_times = deletions.remove(&(region.clone(), key)).unwrap_or_default();
-        for (ReplicaDeletionNotice { due, .. }, deleted_at) in
-            key_notices.into_iter().zip(deletion_times)
-        {
+        for (ReplicaDeletionNotice { due, .. }, deleted_at) in key_notices.into_iter().zip(deletion_times) {
             let Some((due, days)) = due else { continue };
             if due < deleted_at.plus_days(days.into()) {
                 let message = format_args!(
@@ -98,35 +90,18 @@ mod tests {
     use super::*;
 
     fn entry(at: u64, events: Vec<Event>) -> HistoryEntry {
-        HistoryEntry {
-            index: 0,
-            at: UnixMillis(at),
-            caller: None,
-            command: String::new(),
-            events,
-            origin: None,
-        }
+        HistoryEntry { index: 0, at: UnixMillis(at), caller: None, command: String::new(), events, origin: None }
     }
 
     /// Catches a check that overlooks a waiting period that started too early, because the primary's clock was behind.
     #[test]
     fn a_waiting_period_that_starts_too_early_is_detected() {
-        let [primary_region, replica_region] =
-            ["us-east-1", "eu-west-1"].map(|name| name.parse::<Region>().unwrap());
-        let key = KeyRef {
-            account: "000000000000".parse().unwrap(),
-            id: KeyId::multi_region([1; 16]),
-        };
+        let [primary_region, replica_region] = ["us-east-1", "eu-west-1"].map(|name| name.parse::<Region>().unwrap());
+        let key = KeyRef { account: "000000000000".parse().unwrap(), id: KeyId::multi_region([1; 16]) };
         // The primary's clock is 8 days behind the replica's.
         let primary_now = UnixMillis(5);
         let deleted_at = primary_now.plus_days(8);
-        let deletion = entry(
-            deleted_at.0,
-            vec![Event::KeyDeleted {
-                key,
-                aliases: vec![],
-            }],
-        );
+        let deletion = entry(deleted_at.0, vec![Event::KeyDeleted { key, aliases: vec![] }]);
         let stamp = Stamp::default();
         let family = Family {
             stamp,
@@ -141,35 +116,20 @@ mod tests {
             let notification = vec![
                 Event::FamilyChanged {
                     key,
-                    change: FamilyChange::ReplicaDeleted {
-                        region: replica_region.clone(),
-                    },
+                    change: FamilyChange::ReplicaDeleted { region: replica_region.clone() },
                     family: family.clone(),
                     state: KeyState::PendingReplicaDeletion,
                     materials: vec![],
                     rotation: None,
                     sent: vec![],
                 },
-                Event::KeyDeletionScheduled {
-                    key,
-                    due,
-                    wait_days: 7,
-                },
+                Event::KeyDeletionScheduled { key, due, wait_days: 7 },
             ];
             let histories = [
-                (
-                    primary_region.clone(),
-                    vec![entry(primary_now.0, notification)],
-                ),
+                (primary_region.clone(), vec![entry(primary_now.0, notification)]),
                 (replica_region.clone(), vec![deletion.clone()]),
             ];
-            check(
-                histories
-                    .iter()
-                    .map(|(region, history)| (region.clone(), history))
-                    .collect(),
-            )
-            .len()
+            check(histories.iter().map(|(region, history)| (region.clone(), history)).collect()).len()
         };
         assert_eq!(finding_count(deleted_at.plus_days(7)), 0);
         assert_eq!(finding_count(primary_now.plus_days(7)), 1);

@@ -32,13 +32,7 @@ pub struct LinkState {
 
 impl DeliveryCheck {
     /// Fails if a message has been the next one to arrive for too long.
-    pub fn observe(
-        &mut self,
-        now_ms: u64,
-        from: &State,
-        to: &State,
-        link: LinkState,
-    ) -> Result<(), Finding> {
+    pub fn observe(&mut self, now_ms: u64, from: &State, to: &State, link: LinkState) -> Result<(), Finding> {
         let cursor = to.channel(from.region()).cursor;
         if from.outbox(to.region()).next().is_none() {
             self.latency_ms = 0;
@@ -50,10 +44,7 @@ impl DeliveryCheck {
         }
         self.oldest.take_if(|(number, _)| *number <= cursor);
         let (number, since_ms) = *self.oldest.get_or_insert((cursor + 1, now_ms));
-        let (waited_ms, limit_ms) = (
-            now_ms - since_ms,
-            limit_ms(self.latency_ms) + link.allowance_ms,
-        );
+        let (waited_ms, limit_ms) = (now_ms - since_ms, limit_ms(self.latency_ms) + link.allowance_ms);
         if waited_ms <= limit_ms {
             return Ok(());
         }

@@ -22,12 +22,7 @@ pub struct DigestCheck {
 impl DigestCheck {
     /// Records the digest of a node's state right after the entry at `index`. Fails if a different digest was reported
     /// for that index before.
-    pub fn observe(
-        &mut self,
-        node: NodeId,
-        index: LogIndex,
-        digest: Digest,
-    ) -> Result<(), Finding> {
+    pub fn observe(&mut self, node: NodeId, index: LogIndex, digest: Digest) -> Result<(), Finding> {
         let (first_digest, first_node) = *self.first_digests.entry(index).or_insert((digest, node));
         if first_node != node {
             self.compared += 1;
@@ -65,9 +60,6 @@ mod tests {
         assert_eq!(check.compared(), 1);
         // Node 3 disagrees with node 2 at index 6.
         assert!(check.observe(3, 6, Digest(61)).is_err());
-        assert!(
-            check.observe(1, 5, Digest(51)).is_err(),
-            "a node's replay with a different digest was accepted"
-        );
+        assert!(check.observe(1, 5, Digest(51)).is_err(), "a node's replay with a different digest was accepted");
     }
 }

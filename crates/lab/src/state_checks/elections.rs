@@ -42,35 +42,20 @@ impl ElectionCheck {
 
     /// Returns the nodes that have supported the leader for `for_ms`, if they include it and are a quorum of `size` nodes.
     pub fn stable_quorum(&self, now_ms: u64, for_ms: u64, size: usize) -> Option<Vec<NodeId>> {
-        let settled = self
-            .supporting_since_ms
-            .iter()
-            .filter(|(_, since_ms)| now_ms - **since_ms >= for_ms);
+        let settled = self.supporting_since_ms.iter().filter(|(_, since_ms)| now_ms - **since_ms >= for_ms);
         let nodes = Vec::from_iter(settled.map(|(node, _)| *node));
         (nodes.len() > size / 2 && nodes.contains(&self.leader()?)).then_some(nodes)
     }
 
     /// Fails if a protected leader has lost its term. `allowance_ms` is extra time for a long election timeout.
-    pub fn observe(
-        &mut self,
-        now_ms: u64,
-        allowance_ms: u64,
-        region: &Observation,
-    ) -> Result<(), Finding> {
-        self.supporting_since_ms
-            .retain(|node, _| region.healthy.contains(node));
+    pub fn observe(&mut self, now_ms: u64, allowance_ms: u64, region: &Observation) -> Result<(), Finding> {
+        self.supporting_since_ms.retain(|node, _| region.healthy.contains(node));
         let quorum = self.stable_quorum(now_ms, SETTLING_MS + allowance_ms, region.size);
-        let leaders = region
-            .following
-            .iter()
-            .filter(|(node, leader)| **node == leader.candidate);
+        let leaders = region.following.iter().filter(|(node, leader)| **node == leader.candidate);
         let leader = leaders.map(|(_, leader)| *leader).max();
         if leader != self.leader {
             let deposed = self.leader.filter(|_| self.is_protected);
-            *self = Self {
-                leader,
-                ..Self::default()
-            };
+            *self = Self { leader, ..Self::default() };
             return deposed.zip(quorum).map_or(Ok(()), |(Ballot { term, candidate }, quorum)| {
                 let message = format!(
                     "node {candidate} lost its leadership of term {term} in a needless election: nodes {} are a quorum, \
@@ -80,8 +65,7 @@ impl ElectionCheck {
                 Err(Finding::new("elections", message))
             });
         }
-        self.is_protected =
-            quorum.is_some_and(|quorum| self.is_protected || quorum.len() == region.size);
+        self.is_protected = quorum.is_some_and(|quorum| self.is_protected || quorum.len() == region.size);
         for node in &region.healthy {
             if region.following.get(node) == leader.as_ref() {
                 self.supporting_since_ms.entry(*node).or_insert(now_ms);
@@ -102,9 +86,7 @@ mod tests {
     fn only_a_leader_with_a_healthy_quorum_is_protected() {
         let region = |term, healthy: &[NodeId]| Observation {
             size: 3,
-            following: (1..=3)
-                .map(|node| (node, Ballot { term, candidate: 1 }))
-                .collect(),
+            following: (1..=3).map(|node| (node, Ballot { term, candidate: 1 })).collect(),
             healthy: healthy.iter().copied().collect(),
         };
         for (before, after, is_needless) in [
@@ -117,10 +99,7 @@ mod tests {
             for now_ms in [0, 50, 5_000] {
                 check.observe(now_ms, 0, &region(1, before)).unwrap();
             }
-            assert_eq!(
-                check.observe(5_050, 0, &region(2, after)).is_err(),
-                is_needless
-            );
+            assert_eq!(check.observe(5_050, 0, &region(2, after)).is_err(), is_needless);
         }
     }
 }

@@ -114,18 +114,11 @@ impl RunMetrics {
                 Outcome::Done(_) if is_write(&call.operation) => self.acknowledged += 1,
                 Outcome::Done(response) => {
                     self.answered += 1;
-                    encrypted_in.extend(
-                        response["CiphertextBlob"]
-                            .as_str()
-                            .map(|blob| (blob, &call.region)),
-                    );
+                    encrypted_in.extend(response["CiphertextBlob"].as_str().map(|blob| (blob, &call.region)));
                     if call.is(Operation::Decrypt) {
-                        let origin = call.input["CiphertextBlob"]
-                            .as_str()
-                            .and_then(|blob| encrypted_in.get(blob));
+                        let origin = call.input["CiphertextBlob"].as_str().and_then(|blob| encrypted_in.get(blob));
                         self.decrypted += 1;
-                        self.crossed +=
-                            u64::from(origin.is_some_and(|origin| **origin != call.region));
+                        self.crossed += u64::from(origin.is_some_and(|origin| **origin != call.region));
                     }
                 }
                 Outcome::Refused { message, .. } => {
@@ -145,42 +138,15 @@ impl RunMetrics {
 /// of cross-Region decryptions is divided by `pace`.
 pub fn check_families(metrics: &RunMetrics, pace: u64) -> Vec<Finding> {
     let requirements = [
-        (
-            metrics.messages >= 50,
-            "fewer than 50 messages were delivered between Regions",
-        ),
-        (
-            metrics.replicas >= 5,
-            "fewer than 5 replica keys were created",
-        ),
-        (
-            metrics.moves >= 2,
-            "fewer than 2 primary keys moved to another Region",
-        ),
-        (
-            metrics.family_rotations > 0,
-            "no multi-Region key was rotated",
-        ),
-        (
-            metrics.moves_held > 0,
-            "no network partition delayed a change of primary Region",
-        ),
-        (
-            metrics.rotations_held > 0,
-            "no network partition delayed a key rotation",
-        ),
-        (
-            metrics.lost_between > 0,
-            "no message between Regions was lost to a network partition",
-        ),
-        (
-            metrics.crossed * pace >= 10,
-            "too few ciphertexts were decrypted in another Region",
-        ),
-        (
-            metrics.cuts >= 100,
-            "fewer than 100 consistent cuts (simultaneous states of all Regions) were checked",
-        ),
+        (metrics.messages >= 50, "fewer than 50 messages were delivered between Regions"),
+        (metrics.replicas >= 5, "fewer than 5 replica keys were created"),
+        (metrics.moves >= 2, "fewer than 2 primary keys moved to another Region"),
+        (metrics.family_rotations > 0, "no multi-Region key was rotated"),
+        (metrics.moves_held > 0, "no network partition delayed a change of primary Region"),
+        (metrics.rotations_held > 0, "no network partition delayed a key rotation"),
+        (metrics.lost_between > 0, "no message between Regions was lost to a network partition"),
+        (metrics.crossed * pace >= 10, "too few ciphertexts were decrypted in another Region"),
+        (metrics.cuts >= 100, "fewer than 100 consistent cuts (simultaneous states of all Regions) were checked"),
     ];
     unmet_requirements(&requirements)
 }
@@ -189,9 +155,7 @@ pub fn check_families(metrics: &RunMetrics, pace: u64) -> Vec<Finding> {
 /// the condition is false.
 fn unmet_requirements(requirements: &[(bool, &str)]) -> Vec<Finding> {
     let unmet = requirements.iter().filter(|(is_met, _)| !*is_met);
-    unmet
-        .map(|(_, message)| Finding::new(NOT_EXERCISED, message))
-        .collect()
+    unmet.map(|(_, message)| Finding::new(NOT_EXERCISED, message)).collect()
 }
 
 /// Returns a finding for each activity that a run lacks.
@@ -202,32 +166,17 @@ pub fn check(metrics: &RunMetrics, nodes_per_region: NodeId) -> Vec<Finding> {
     let mut requirements = vec![
         (metrics.crashes > 0, "no node crashed"),
         (metrics.restarts > 0, "no node restarted"),
-        (
-            metrics.not_done + metrics.unknown > 0,
-            "no call failed or had an unknown outcome",
-        ),
-        (
-            metrics.acknowledged >= 20,
-            "fewer than 20 mutations were acknowledged",
-        ),
-        (
-            metrics.answered >= 20,
-            "fewer than 20 reads received a response",
-        ),
+        (metrics.not_done + metrics.unknown > 0, "no call failed or had an unknown outcome"),
+        (metrics.acknowledged >= 20, "fewer than 20 mutations were acknowledged"),
+        (metrics.answered >= 20, "fewer than 20 reads received a response"),
         (metrics.decrypted > 0, "no ciphertext was decrypted"),
         (metrics.domain_keys_rotated > 0, "no domain key was rotated"),
         (metrics.forbidden > 0, "no call was denied by a policy"),
     ];
     if nodes_per_region >= 2 {
         requirements.extend([
-            (
-                metrics.lost > 0,
-                "no traffic was lost to a network partition",
-            ),
-            (
-                metrics.digests_compared >= 20,
-                "fewer than 20 state digests were compared between nodes",
-            ),
+            (metrics.lost > 0, "no traffic was lost to a network partition"),
+            (metrics.digests_compared >= 20, "fewer than 20 state digests were compared between nodes"),
         ]);
     }
     if nodes_per_region >= 3 {
@@ -243,10 +192,7 @@ pub fn check_load(metrics: &RunMetrics, nodes_per_region: NodeId) -> Vec<Finding
         (metrics.answered > 0, "no read succeeded"),
     ]);
     if nodes_per_region >= 2 {
-        let compared = (
-            metrics.digests_compared > 0,
-            "no state digests were compared between nodes",
-        );
+        let compared = (metrics.digests_compared > 0, "no state digests were compared between nodes");
         findings.extend(unmet_requirements(&[compared]));
     }
     findings
@@ -256,12 +202,8 @@ pub fn check_load(metrics: &RunMetrics, nodes_per_region: NodeId) -> Vec<Finding
 /// Adds one more finding if `random_had_no_effect` is set, which means that none of the random faults took effect.
 pub fn check_faults(ineffective_faults: &[String], random_had_no_effect: bool) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let no_effect_finding = |fault: &String| {
-        Finding::new(
-            NOT_EXERCISED,
-            format_args!("this fault never took effect: {fault}"),
-        )
-    };
+    let no_effect_finding =
+        |fault: &String| Finding::new(NOT_EXERCISED, format_args!("this fault never took effect: {fault}"));
     findings.extend(ineffective_faults.iter().map(no_effect_finding));
     if random_had_no_effect {
         findings.push(Finding::new(
@@ -294,28 +236,12 @@ mod tests {
             ..RunMetrics::default()
         };
         assert!(check(&busy, 3).is_empty());
-        let unpartitioned = RunMetrics {
-            lost: 0,
-            ..busy.clone()
-        };
+        let unpartitioned = RunMetrics { lost: 0, ..busy.clone() };
         assert_eq!(check(&unpartitioned, 3).len(), 1);
-        assert_eq!(
-            check(&unpartitioned, 1),
-            [],
-            "a single node must not require a network partition"
-        );
-        let same_leader = RunMetrics {
-            leader_changes: 0,
-            ..busy.clone()
-        };
-        assert_eq!(
-            (check(&same_leader, 3).len(), check(&same_leader, 2).len()),
-            (1, 0)
-        );
-        let idle = RunMetrics {
-            acknowledged: 19,
-            ..busy
-        };
+        assert_eq!(check(&unpartitioned, 1), [], "a single node must not require a network partition");
+        let same_leader = RunMetrics { leader_changes: 0, ..busy.clone() };
+        assert_eq!((check(&same_leader, 3).len(), check(&same_leader, 2).len()), (1, 0));
+        let idle = RunMetrics { acknowledged: 19, ..busy };
         assert_eq!(check(&idle, 3).len(), 1);
         assert_eq!(check(&RunMetrics::default(), 3).len(), 11);
     }
@@ -323,12 +249,7 @@ mod tests {
     /// Catches a scenario that passes although one of its listed faults, or all of its random faults, had no effect.
     #[test]
     fn a_scenario_whose_faults_have_no_effect_does_not_pass() {
-        let busy = RunMetrics {
-            acknowledged: 1,
-            answered: 1,
-            digests_compared: 1,
-            ..RunMetrics::default()
-        };
+        let busy = RunMetrics { acknowledged: 1, answered: 1, digests_compared: 1, ..RunMetrics::default() };
         assert_eq!(check_load(&busy, 3), []);
         let findings = check_faults(&["#0 a cut".to_owned()], true);
         assert_eq!(findings.len(), 2);
@@ -354,16 +275,10 @@ mod tests {
             ..RunMetrics::default()
         };
         assert!(check_families(&busy, 1).is_empty());
-        let never_held = RunMetrics {
-            moves_held: 0,
-            ..busy.clone()
-        };
+        let never_held = RunMetrics { moves_held: 0, ..busy.clone() };
         assert_eq!(check_families(&never_held, 1).len(), 1);
         let few_crossed = RunMetrics { crossed: 4, ..busy };
-        assert_eq!(
-            [1, 2, 3].map(|pace| check_families(&few_crossed, pace).len()),
-            [1, 1, 0]
-        );
+        assert_eq!([1, 2, 3].map(|pace| check_families(&few_crossed, pace).len()), [1, 1, 0]);
         assert_eq!(check_families(&RunMetrics::default(), 3).len(), 9);
     }
 }

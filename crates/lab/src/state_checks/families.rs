@@ -57,10 +57,7 @@ pub fn check_cut(members: &Members<'_>) -> Result<(), Finding> {
     for (id, members) in members {
         let primaries = primary_regions(members);
         if primaries.len() > 1 {
-            return violation(format_args!(
-                "multi-Region key {id} has more than one primary, in {}",
-                list(&primaries)
-            ));
+            return violation(format_args!("multi-Region key {id} has more than one primary, in {}", list(&primaries)));
         }
         let usable_members = || members.iter().filter(|(_, key)| is_usable(key));
         for (region_state, key) in usable_members() {
@@ -91,21 +88,15 @@ pub fn check_cut(members: &Members<'_>) -> Result<(), Finding> {
 /// those of a later cut.
 pub fn check_order(before: &State, members: &Members<'_>) -> Result<(), Finding> {
     let region = before.region();
-    for (state, key) in members
-        .values()
-        .flatten()
-        .filter(|(state, _)| state.region() == region)
-    {
+    for (state, key) in members.values().flatten().filter(|(state, _)| state.region() == region) {
         let key_ref = key.reference();
         if let (Some(old), Some(new)) = (before.family(key_ref), state.family(key_ref))
             && old.incarnation == new.incarnation
             && new.stamp < old.stamp
             && let Some(old_key) = before.key(key_ref)
         {
-            let changes = SharedProperties::of(state, key)
-                .differences(&SharedProperties::of(before, old_key));
-            let changes =
-                changes.map(|(name, new, old)| format!("; {name}: {new} instead of {old}"));
+            let changes = SharedProperties::of(state, key).differences(&SharedProperties::of(before, old_key));
+            let changes = changes.map(|(name, new, old)| format!("; {name}: {new} instead of {old}"));
             return violation(format_args!(
                 "multi-Region key {} in {region} went back from {} to {}{}",
                 key.id,
@@ -119,23 +110,17 @@ pub fn check_order(before: &State, members: &Members<'_>) -> Result<(), Finding>
 }
 
 fn describe_stamp(stamp: Stamp) -> String {
-    format!(
-        "update {} of epoch {}",
-        stamp.version,
-        stamp.primary_number()
-    )
+    format!("update {} of epoch {}", stamp.version, stamp.primary_number())
 }
 
 /// Describes the stage of an unfinished change of primary Region, or returns `None` if there is none.
 fn describe_unfinished_move(transition: &Transition) -> Option<String> {
     match transition {
         Transition::Settled => None,
-        Transition::Requested { to, .. } => Some(format!(
-            "the key is still the primary, although UpdatePrimaryRegion moved the primary to {to}"
-        )),
-        Transition::Reserved { from } => Some(format!(
-            "the key is waiting to take over from the primary in {from}"
-        )),
+        Transition::Requested { to, .. } => {
+            Some(format!("the key is still the primary, although UpdatePrimaryRegion moved the primary to {to}"))
+        }
+        Transition::Reserved { from } => Some(format!("the key is waiting to take over from the primary in {from}")),
         Transition::SteppedDown | Transition::Recovering { .. } => {
             Some("the key is no longer the primary, and is waiting for the new primary".to_owned())
         }
@@ -148,15 +133,10 @@ pub fn check_quiescent(members: &Members<'_>) -> Result<(), Finding> {
         for (state, key) in members {
             let region = state.region();
             if matches!(key.state, KeyState::Creating | KeyState::Updating) {
-                return violation(format_args!(
-                    "multi-Region key {id} is still in state {} in {region}",
-                    key.state
-                ));
+                return violation(format_args!("multi-Region key {id} is still in state {} in {region}", key.state));
             }
             let family = state.family(key.reference());
-            if let Some(stage) =
-                family.and_then(|family| describe_unfinished_move(&family.transition))
-            {
+            if let Some(stage) = family.and_then(|family| describe_unfinished_move(&family.transition)) {
                 return violation(format_args!(
                     "UpdatePrimaryRegion of multi-Region key {id} has not finished in {region}: \
                      {stage}"
@@ -179,15 +159,12 @@ pub fn check_quiescent(members: &Members<'_>) -> Result<(), Finding> {
 /// Checks that all members of a family have the same shared properties, and that no rotation is pending.
 fn check_members_agree(id: KeyId, members: &[(&State, &Arc<Key>)]) -> Result<(), Finding> {
     let mut first: Option<(&Region, SharedProperties)> = None;
-    let regions_with_member: BTreeSet<&Region> =
-        members.iter().map(|(state, _)| state.region()).collect();
+    let regions_with_member: BTreeSet<&Region> = members.iter().map(|(state, _)| state.region()).collect();
     for (state, key) in members {
         let region = state.region();
         let shared = SharedProperties::of(state, key);
         if shared.has_pending_rotation {
-            return violation(format_args!(
-                "multi-Region key {id} still has a pending rotation in {region}"
-            ));
+            return violation(format_args!("multi-Region key {id} still has a pending rotation in {region}"));
         }
         let listed: BTreeSet<&Region> = shared.roster.keys().collect();
         // The roster is the family's list of member Regions. A primary that never had a replica has an empty roster.
@@ -204,9 +181,9 @@ fn check_members_agree(id: KeyId, members: &[(&State, &Arc<Key>)]) -> Result<(),
             None => first = Some((region, shared)),
             Some((_, same)) if *same == shared => {}
             Some((other, different)) => {
-                let differences = different.differences(&shared).map(|(name, there, here)| {
-                    format!("; {name}: {there} in {other}, but {here} in {region}")
-                });
+                let differences = different
+                    .differences(&shared)
+                    .map(|(name, there, here)| format!("; {name}: {there} in {other}, but {here} in {region}"));
                 return violation(format_args!(
                     "the shared properties of multi-Region key {id} differ between {other} and {region}{}",
                     String::from_iter(differences)
@@ -233,52 +210,27 @@ struct SharedProperties {
 
 impl SharedProperties {
     /// Returns each property in which two members differ: its name, its value here, and its value in `other`.
-    fn differences(
-        &self,
-        other: &Self,
-    ) -> impl Iterator<Item = (&'static str, String, String)> + use<> {
+    fn differences(&self, other: &Self) -> impl Iterator<Item = (&'static str, String, String)> + use<> {
         let pairs = self.describe().into_iter().zip(other.describe());
-        pairs
-            .filter(|(own, other)| own != other)
-            .map(|((name, own), (_, other))| (name, own, other))
+        pairs.filter(|(own, other)| own != other).map(|((name, own), (_, other))| (name, own, other))
     }
 
     /// Returns the name and the value of each property.
     fn describe(&self) -> [(&'static str, String); 7] {
         let automatic = self.automatic_rotation.as_ref();
-        let members = self
-            .roster
-            .iter()
-            .map(|(region, added)| format!("{region} since {}", describe_stamp(*added)));
-        let rotations = self
-            .rotations
-            .iter()
-            .map(|done| format!("{} to {} at {} ms", done.kind, done.material, done.at.0));
+        let members = self.roster.iter().map(|(region, added)| format!("{region} since {}", describe_stamp(*added)));
+        let rotations =
+            self.rotations.iter().map(|done| format!("{} to {} at {} ms", done.kind, done.material, done.at.0));
         [
-            (
-                "rotation period",
-                list(automatic.map(|rotation| format!("{} days", rotation.period.days()))),
-            ),
+            ("rotation period", list(automatic.map(|rotation| format!("{} days", rotation.period.days())))),
             ("primary Region", list(&self.primary)),
             ("on-demand rotations", self.on_demand_count.to_string()),
             ("members", list(members)),
-            (
-                "next rotation",
-                list(automatic.map(|rotation| format!("at {} ms", rotation.next.0))),
-            ),
+            ("next rotation", list(automatic.map(|rotation| format!("at {} ms", rotation.next.0)))),
             ("key material", list(&self.materials)),
             ("past rotations", list(rotations)),
         ]
-        .map(|(name, value)| {
-            (
-                name,
-                if value.is_empty() {
-                    "none".to_owned()
-                } else {
-                    value
-                },
-            )
-        })
+        .map(|(name, value)| (name, if value.is_empty() { "none".to_owned() } else { value }))
     }
 
     fn of(state: &State, key: &Key) -> Self {
@@ -289,9 +241,7 @@ impl SharedProperties {
         let entries = family.into_iter().flat_map(|family| family.roster.iter());
         Self {
             primary: family.map(|family| family.primary.clone()),
-            roster: entries
-                .map(|(region, entry)| (region.clone(), entry.incarnation))
-                .collect(),
+            roster: entries.map(|(region, entry)| (region.clone(), entry.incarnation)).collect(),
             materials: key.materials.iter().map(|material| material.id).collect(),
             automatic_rotation: rotation.automatic,
             on_demand_count: rotation.on_demand_count,

@@ -42,29 +42,18 @@ pub fn check(members: &[MemberStatus]) -> Result<(), Finding> {
         }
     }
     if first.leader.is_none() || members.iter().any(|member| member.leader != first.leader) {
-        let follows = |member: &MemberStatus| {
-            format!("node {} follows {}", member.node, or_none(member.leader))
-        };
+        let follows = |member: &MemberStatus| format!("node {} follows {}", member.node, or_none(member.leader));
         let leaders: Vec<_> = members.iter().map(follows).collect();
-        return fail(format!(
-            "the nodes do not agree on a leader: {}",
-            leaders.join(", ")
-        ));
+        return fail(format!("the nodes do not agree on a leader: {}", leaders.join(", ")));
     }
     let has_applied_all = first.last_index() == first.applied_index();
     if !has_applied_all || members.iter().any(|member| member.log != first.log) {
         let describe_log = |member: &MemberStatus| {
-            let (last, applied) = (
-                or_none(member.last_index()),
-                or_none(member.applied_index()),
-            );
+            let (last, applied) = (or_none(member.last_index()), or_none(member.applied_index()));
             format!("node {} applied {applied} of {last}", member.node)
         };
         let logs: Vec<_> = members.iter().map(describe_log).collect();
-        return fail(format!(
-            "the nodes have not all applied the same complete log: {}",
-            logs.join(", ")
-        ));
+        return fail(format!("the nodes have not all applied the same complete log: {}", logs.join(", ")));
     }
     Ok(())
 }
@@ -88,9 +77,8 @@ impl Recovery {
     /// Records that a fault was cleared at `at_us`, which restarts the measurement. `regions` has the members of each
     /// Region.
     pub fn clear_fault(&mut self, at_us: u64, regions: &[Vec<MemberStatus>]) {
-        let highest_applied = |members: &Vec<MemberStatus>| {
-            members.iter().filter_map(MemberStatus::applied_index).max()
-        };
+        let highest_applied =
+            |members: &Vec<MemberStatus>| members.iter().filter_map(MemberStatus::applied_index).max();
         *self = Self {
             cleared_us: Some(at_us),
             recovered_us: None,
@@ -105,25 +93,17 @@ impl Recovery {
 
     /// Records the status of each Region's members at `at_us`, and ends the measurement if all Regions have recovered.
     pub fn observe(&mut self, at_us: u64, regions: &[Vec<MemberStatus>]) {
-        let has_recovered =
-            |(members, applied_when_cleared): (&Vec<MemberStatus>, &Option<LogIndex>)| {
-                let leader = members
-                    .iter()
-                    .find(|member| member.leader == Some(member.node));
-                leader.is_some_and(|leader| {
-                    members.iter().all(|member| {
-                        member.running.is_ok()
-                            && member.leader == leader.leader
-                            && member.applied_index() >= *applied_when_cleared
-                    })
+        let has_recovered = |(members, applied_when_cleared): (&Vec<MemberStatus>, &Option<LogIndex>)| {
+            let leader = members.iter().find(|member| member.leader == Some(member.node));
+            leader.is_some_and(|leader| {
+                members.iter().all(|member| {
+                    member.running.is_ok()
+                        && member.leader == leader.leader
+                        && member.applied_index() >= *applied_when_cleared
                 })
-            };
-        if self.is_pending()
-            && regions
-                .iter()
-                .zip(&self.applied_when_cleared)
-                .all(has_recovered)
-        {
+            })
+        };
+        if self.is_pending() && regions.iter().zip(&self.applied_when_cleared).all(has_recovered) {
             self.recovered_us = Some(at_us);
         }
     }
@@ -136,35 +116,15 @@ mod tests {
     /// Catches a check that considers a Region recovered although one of the conditions is not met.
     #[test]
     fn each_unmet_condition_is_detected() {
-        let member = |node| MemberStatus {
-            node,
-            running: Ok(()),
-            leader: Some(2),
-            log: (Some(9), Some(9)),
-        };
+        let member = |node| MemberStatus { node, running: Ok(()), leader: Some(2), log: (Some(9), Some(9)) };
         assert!(check(&[member(1), member(2)]).is_ok());
         assert!(check(&[]).is_err());
         let broken = [
-            MemberStatus {
-                running: Err("disk".into()),
-                ..member(2)
-            },
-            MemberStatus {
-                leader: None,
-                ..member(2)
-            },
-            MemberStatus {
-                leader: Some(1),
-                ..member(2)
-            },
-            MemberStatus {
-                log: (Some(9), Some(8)),
-                ..member(2)
-            },
-            MemberStatus {
-                log: (Some(8), Some(8)),
-                ..member(2)
-            },
+            MemberStatus { running: Err("disk".into()), ..member(2) },
+            MemberStatus { leader: None, ..member(2) },
+            MemberStatus { leader: Some(1), ..member(2) },
+            MemberStatus { log: (Some(9), Some(8)), ..member(2) },
+            MemberStatus { log: (Some(8), Some(8)), ..member(2) },
         ];
         for broken in broken {
             assert!(check(&[member(1), broken.clone()]).is_err(), "{broken:?}");

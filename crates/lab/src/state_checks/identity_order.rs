@@ -25,9 +25,7 @@ impl IdentityOrderCheck {
             return Ok(());
         };
         let (region, revision) = (state.region(), replication.revision);
-        if !state.has(Feature::AtomicIdentities)
-            || self.revisions.insert(region.clone(), revision) == Some(revision)
-        {
+        if !state.has(Feature::AtomicIdentities) || self.revisions.insert(region.clone(), revision) == Some(revision) {
             return Ok(());
         }
         let revision_of = |name: &IdentityName| {

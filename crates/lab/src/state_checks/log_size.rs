@@ -72,10 +72,7 @@ pub struct LogSizeCheck {
 impl LogSizeCheck {
     /// Creates the check for nodes that take a snapshot after `snapshot_every` entries.
     pub fn new(snapshot_every: u64) -> Self {
-        Self {
-            snapshot_every,
-            excess: BTreeMap::new(),
-        }
+        Self { snapshot_every, excess: BTreeMap::new() }
     }
 
     /// Returns how many entries a node keeps behind its snapshot, for followers that lag.
@@ -84,11 +81,7 @@ impl LogSizeCheck {
     }
 
     /// Checks the nodes' logs at `now_ms`. If a node is missing from `logs`, its deadline is reset.
-    pub fn observe(
-        &mut self,
-        now_ms: u64,
-        logs: &BTreeMap<NodeId, LogStatus>,
-    ) -> Result<(), Finding> {
+    pub fn observe(&mut self, now_ms: u64, logs: &BTreeMap<NodeId, LogStatus>) -> Result<(), Finding> {
         let mut previous_excess = std::mem::take(&mut self.excess);
         for (&node, log) in logs {
             let interval = self.snapshot_every.max(log.keys / KEYS_PER_ENTRY);
@@ -101,11 +94,7 @@ impl LogSizeCheck {
             let earlier = previous_excess.remove(&node);
             let earlier = earlier.filter(|excess| exceeds(excess.applied));
             // The deadline of a new excess is computed below.
-            let mut excess = earlier.unwrap_or(Excess {
-                applied: log.applied,
-                since_ms: now_ms,
-                deadline_ms: 0,
-            });
+            let mut excess = earlier.unwrap_or(Excess { applied: log.applied, since_ms: now_ms, deadline_ms: 0 });
             // An unreachable follower can block the purge until the RPC to it times out.
             let can_purge_from_ms = match log.followers {
                 FollowerState::Unreachable => now_ms.min(excess.since_ms + RPC_MS_MAX),
@@ -144,11 +133,7 @@ mod tests {
     }
 
     fn log(applied: LogIndex, purged: LogIndex) -> LogStatus {
-        LogStatus {
-            applied,
-            purged,
-            ..LogStatus::default()
-        }
+        LogStatus { applied, purged, ..LogStatus::default() }
     }
 
     /// Catches a check that overlooks a log that is not purged or purged ever later, and one that rejects a busy node
@@ -162,10 +147,7 @@ mod tests {
         assert_eq!(fails_at(|s| log(s * 500 + 500, s * 500)), None);
         assert!(fails_at(|s| log(s * 500, s * 250)).is_some());
         // 4,000 keys raise the snapshot interval to 1,000 entries, and so the limit to 1,050.
-        let large = |applied| LogStatus {
-            keys: 4_000,
-            ..log(applied, 0)
-        };
+        let large = |applied| LogStatus { keys: 4_000, ..log(applied, 0) };
         assert_eq!(fails_at(|_| large(1_050)), None);
         assert_eq!(fails_at(|_| large(1_051)), Some(9));
     }
@@ -173,23 +155,10 @@ mod tests {
     /// Catches a limit that ignores active faults, and a dead follower that excuses its leader forever.
     #[test]
     fn faults_extend_the_limit() {
-        let overlong_log = |disk_ms, followers| LogStatus {
-            disk_ms,
-            followers,
-            ..log(101, 0)
-        };
+        let overlong_log = |disk_ms, followers| LogStatus { disk_ms, followers, ..log(101, 0) };
         // The 8 s grow by 10 x 400 ms for a slow disk, and by the RPC timeout of 25 s for an unreachable follower.
-        assert_eq!(
-            fails_at(|_| overlong_log(400, FollowerState::CaughtUp)),
-            Some(13)
-        );
-        assert_eq!(
-            fails_at(|_| overlong_log(0, FollowerState::Unreachable)),
-            Some(34)
-        );
-        assert_eq!(
-            fails_at(|_| overlong_log(0, FollowerState::CatchingUp)),
-            None
-        );
+        assert_eq!(fails_at(|_| overlong_log(400, FollowerState::CaughtUp)), Some(13));
+        assert_eq!(fails_at(|_| overlong_log(0, FollowerState::Unreachable)), Some(34));
+        assert_eq!(fails_at(|_| overlong_log(0, FollowerState::CatchingUp)), None);
     }
 }

@@ -26,38 +26,26 @@ pub fn check<'a>(
     history: impl IntoIterator<Item = &'a HistoryEntry>,
 ) -> Vec<Finding> {
     // A change is identified by its description, which findings also show.
-    let creation =
-        |description: &str| format!("the creation of a key with the description {description:?}");
+    let creation = |description: &str| format!("the creation of a key with the description {description:?}");
     let tagging = |name: &str, value: &str| format!("the tag {name}={value}");
     let mut counts: BTreeMap<String, Counts> = BTreeMap::new();
     // Count the requests for each change.
-    for call in calls
-        .into_iter()
-        .filter(|call| call.outcome.may_be_applied())
-    {
+    for call in calls.into_iter().filter(|call| call.outcome.may_be_applied()) {
         let text = |value: &'a serde_json::Value| value.as_str().unwrap_or_default();
         if call.is(Operation::CreateKey) {
-            let counts = counts
-                .entry(creation(text(&call.input["Description"])))
-                .or_default();
+            let counts = counts.entry(creation(text(&call.input["Description"]))).or_default();
             counts.certain += usize::from(call.outcome.is_definite());
             counts.possible += 1;
         }
         for tag in call.input["Tags"].as_array().into_iter().flatten() {
-            counts
-                .entry(tagging(text(&tag["TagKey"]), text(&tag["TagValue"])))
-                .or_default()
-                .possible += 1;
+            counts.entry(tagging(text(&tag["TagKey"]), text(&tag["TagValue"]))).or_default().possible += 1;
         }
     }
     // Count how often each change was applied.
     for event in history.into_iter().flat_map(|entry| &entry.events) {
         let changes = match event {
             Event::KeyCreated { key } => vec![creation(&key.description)],
-            Event::KeyTagged { tags, .. } => tags
-                .iter()
-                .map(|(name, value)| tagging(name, value))
-                .collect(),
+            Event::KeyTagged { tags, .. } => tags.iter().map(|(name, value)| tagging(name, value)).collect(),
             Event::KeyRotated { key, material, .. } => {
                 // Rotations are not matched to requests, but a key can rotate to the same material only once.
                 let change = format!("the rotation of {} to {}", key.id, material.id);
@@ -69,9 +57,7 @@ pub fn check<'a>(
         // Changes that no request matches are ignored, because KMS creates AWS managed keys without a CreateKey
         // request.
         for change in changes {
-            counts
-                .entry(change)
-                .and_modify(|counts| counts.applied += 1);
+            counts.entry(change).and_modify(|counts| counts.applied += 1);
         }
     }
     counts.into_iter().filter_map(finding).collect()
@@ -79,24 +65,16 @@ pub fn check<'a>(
 
 /// Returns a finding if a change was applied more often than requested, or less often than acknowledged.
 fn finding((change, counts): (String, Counts)) -> Option<Finding> {
-    let Counts {
-        certain,
-        possible,
-        applied,
-    } = counts;
+    let Counts { certain, possible, applied } = counts;
     if applied > possible {
         Some(Finding::new(
             "never-twice",
-            format_args!(
-                "{change} was applied {applied} times, but requested only {possible} times"
-            ),
+            format_args!("{change} was applied {applied} times, but requested only {possible} times"),
         ))
     } else if applied < certain {
         Some(Finding::new(
             "acknowledged",
-            format_args!(
-                "{change} was acknowledged {certain} times, but applied only {applied} times"
-            ),
+            format_args!("{change} was acknowledged {certain} times, but applied only {applied} times"),
         ))
     } else {
         None
@@ -134,39 +112,23 @@ mod tests {
     /// Catches a request that is applied twice, a lost key, and an SDK's retry that is mistaken for either.
     #[test]
     fn events_are_counted_against_requests() {
-        let key = KeyRef {
-            account: "000000000000".parse().unwrap(),
-            id: KeyId::single_region([1; 16]),
-        };
+        let key = KeyRef { account: "000000000000".parse().unwrap(), id: KeyId::single_region([1; 16]) };
         let tagged = HistoryEntry {
             index: 1,
             at: UnixMillis(0),
             caller: None,
             command: "TagResource".into(),
-            events: vec![Event::KeyTagged {
-                key,
-                tags: vec![("n".into(), "x".into())],
-            }],
+            events: vec![Event::KeyTagged { key, tags: vec![("n".into(), "x".into())] }],
             origin: None,
         };
         let (succeeded, unknown) = (Outcome::Done(Value::Null), Outcome::Unknown(String::new()));
         // Returns the names of the checks that fail if the history contains the tagging event `times` times.
         let failed_checks = |calls: &[Call], times| {
-            Vec::from_iter(
-                check(calls, vec![&tagged; times])
-                    .into_iter()
-                    .map(|finding| finding.check),
-            )
+            Vec::from_iter(check(calls, vec![&tagged; times]).into_iter().map(|finding| finding.check))
         };
-        let retried = [
-            call("TagResource", unknown),
-            call("TagResource", succeeded.clone()),
-        ];
+        let retried = [call("TagResource", unknown), call("TagResource", succeeded.clone())];
         assert!(failed_checks(&retried, 2).is_empty());
         assert_eq!(failed_checks(&retried[1..], 2), ["never-twice"]);
-        assert_eq!(
-            failed_checks(&[call("CreateKey", succeeded)], 0),
-            ["acknowledged"]
-        );
+        assert_eq!(failed_checks(&[call("CreateKey", succeeded)], 0), ["acknowledged"]);
     }
 }

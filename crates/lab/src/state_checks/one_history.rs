@@ -24,10 +24,7 @@ pub struct NodeHistory {
 
 /// Returns whether the nodes' histories together cover the log from its first entry, without a gap.
 pub fn is_complete(nodes: &[NodeHistory]) -> bool {
-    let mut parts: Vec<_> = nodes
-        .iter()
-        .map(|history| (history.first_index, history.last_index))
-        .collect();
+    let mut parts: Vec<_> = nodes.iter().map(|history| (history.first_index, history.last_index)).collect();
     parts.sort_unstable();
     let mut covered_through = 0;
     for (first_index, last_index) in parts {
@@ -48,14 +45,8 @@ pub fn merge(nodes: &[NodeHistory]) -> (BTreeMap<LogIndex, HistoryEntry>, Vec<Fi
         merged.entry(entry.index).or_insert_with(|| entry.clone());
     }
     for history in nodes {
-        let NodeHistory {
-            node,
-            first_index,
-            last_index,
-            entries,
-        } = history;
-        let own: BTreeMap<LogIndex, &HistoryEntry> =
-            entries.iter().map(|entry| (entry.index, entry)).collect();
+        let NodeHistory { node, first_index, last_index, entries } = history;
+        let own: BTreeMap<LogIndex, &HistoryEntry> = entries.iter().map(|entry| (entry.index, entry)).collect();
         // The range is half-open, because it is empty on a node that has applied nothing since it installed a snapshot.
         for (index, entry) in merged.range(*first_index..last_index + 1) {
             match own.get(index) {
@@ -100,26 +91,14 @@ mod tests {
     }
 
     /// Returns a node's history that covers the log from `first_index` through index 2.
-    fn node_history(
-        node: NodeId,
-        first_index: LogIndex,
-        entries: Vec<HistoryEntry>,
-    ) -> NodeHistory {
-        NodeHistory {
-            node,
-            first_index,
-            last_index: 2,
-            entries,
-        }
+    fn node_history(node: NodeId, first_index: LogIndex, entries: Vec<HistoryEntry>) -> NodeHistory {
+        NodeHistory { node, first_index, last_index: 2, entries }
     }
 
     /// Catches a panic on a node whose history begins right after its last applied entry.
     #[test]
     fn an_empty_history_agrees_with_any_other() {
-        let nodes = [
-            node_history(1, 1, vec![entry(1, 5)]),
-            node_history(2, 3, Vec::new()),
-        ];
+        let nodes = [node_history(1, 1, vec![entry(1, 5)]), node_history(2, 3, Vec::new())];
         let (merged, findings) = merge(&nodes);
         assert_eq!((merged.len(), findings.len()), (1, 0));
     }
@@ -134,40 +113,18 @@ mod tests {
             differences.len()
         };
         assert_eq!(finding_count(node_history(2, 0, both_entries())), 0);
-        assert_eq!(
-            finding_count(node_history(2, 2, vec![entry(2, 2)])),
-            0,
-            "a history that begins later was reported"
-        );
-        assert_eq!(
-            finding_count(node_history(2, 0, vec![entry(2, 2)])),
-            1,
-            "a missing entry must cause one finding"
-        );
+        assert_eq!(finding_count(node_history(2, 2, vec![entry(2, 2)])), 0, "a history that begins later was reported");
+        assert_eq!(finding_count(node_history(2, 0, vec![entry(2, 2)])), 1, "a missing entry must cause one finding");
         let other = vec![entry(1, 1), entry(2, 3)];
-        assert_eq!(
-            finding_count(node_history(2, 0, other)),
-            1,
-            "a differing entry must cause one finding"
-        );
-        let removed_node = NodeHistory {
-            last_index: 1,
-            ..node_history(2, 0, vec![entry(1, 1)])
-        };
-        assert_eq!(
-            finding_count(removed_node),
-            0,
-            "the shorter history of a removed node was reported"
-        );
+        assert_eq!(finding_count(node_history(2, 0, other)), 1, "a differing entry must cause one finding");
+        let removed_node = NodeHistory { last_index: 1, ..node_history(2, 0, vec![entry(1, 1)]) };
+        assert_eq!(finding_count(removed_node), 0, "the shorter history of a removed node was reported");
     }
 
     /// Catches a history that counts as complete although part of it is lost, or as incomplete although it is not.
     #[test]
     fn a_range_that_no_node_stores_makes_the_history_incomplete() {
-        let part = |first_index, last_index| NodeHistory {
-            last_index,
-            ..node_history(1, first_index, Vec::new())
-        };
+        let part = |first_index, last_index| NodeHistory { last_index, ..node_history(1, first_index, Vec::new()) };
         assert!(is_complete(&[part(1, 9)]) && is_complete(&[part(5, 9), part(0, 4)]));
         assert!(!is_complete(&[part(2, 9)]) && !is_complete(&[part(6, 9), part(0, 4)]));
     }

@@ -37,9 +37,7 @@ impl ReadinessCheck {
     pub fn hung_for_ms(&self, now_ms: u64) -> u64 {
         let waited_ms = self.appended_at_ms.map(|at_ms| now_ms - at_ms);
         // The append may have been noticed late, so it may end a little earlier than expected.
-        waited_ms
-            .filter(|waited_ms| waited_ms + 100 < self.disk_ms)
-            .unwrap_or(0)
+        waited_ms.filter(|waited_ms| waited_ms + 100 < self.disk_ms).unwrap_or(0)
     }
 
     /// Fails if the node's readiness contradicts its situation. `allowance_ms` is extra time for a long election timeout.
@@ -51,41 +49,27 @@ impl ReadinessCheck {
         situation: Situation,
     ) -> Result<(), Finding> {
         if situation.disk_ms != self.disk_ms {
-            (self.disk_ms, self.last_log, self.appended_at_ms) =
-                (situation.disk_ms, status.last_log, None);
+            (self.disk_ms, self.last_log, self.appended_at_ms) = (situation.disk_ms, status.last_log, None);
         } else if status.last_log > self.last_log {
             self.appended_at_ms.get_or_insert(now_ms);
         }
-        self.alone_since_ms = situation
-            .is_alone
-            .then(|| self.alone_since_ms.unwrap_or(now_ms));
+        self.alone_since_ms = situation.is_alone.then(|| self.alone_since_ms.unwrap_or(now_ms));
         let alone_ms = now_ms - self.alone_since_ms.unwrap_or(now_ms);
         let (hung_ms, limit_ms) = (self.hung_for_ms(now_ms), LIMIT_MS + allowance_ms);
         let problem = match &status.not_ready {
             None if hung_ms > LIMIT_MS => {
-                format!(
-                    "is ready, although its disk has hung for {hung_ms} ms; the limit is {LIMIT_MS} ms"
-                )
+                format!("is ready, although its disk has hung for {hung_ms} ms; the limit is {LIMIT_MS} ms")
             }
             None if alone_ms > limit_ms => {
-                format!(
-                    "is ready, although it has reached no other node for {alone_ms} ms; the limit is {limit_ms} ms"
-                )
+                format!("is ready, although it has reached no other node for {alone_ms} ms; the limit is {limit_ms} ms")
             }
             Some(why)
-                if situation.is_in_stable_quorum
-                    && matches!(why.cause, Cause::Quorum | Cause::Disk | Cause::Lag) =>
+                if situation.is_in_stable_quorum && matches!(why.cause, Cause::Quorum | Cause::Disk | Cause::Lag) =>
             {
-                format!(
-                    "is not ready after {limit_ms} ms in a healthy quorum: {}",
-                    why.reason
-                )
+                format!("is not ready after {limit_ms} ms in a healthy quorum: {}", why.reason)
             }
             None | Some(_) => return Ok(()),
         };
-        Err(Finding::new(
-            "ready",
-            format_args!("node {} {problem}", status.node),
-        ))
+        Err(Finding::new("ready", format_args!("node {} {problem}", status.node)))
     }
 }

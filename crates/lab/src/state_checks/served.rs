@@ -57,18 +57,11 @@ pub struct ServedCheck {
 impl ServedCheck {
     /// Creates the check, with extra time for a long election timeout.
     pub fn new(allowance_ms: u64) -> Self {
-        Self {
-            allowance_ms,
-            ..Self::default()
-        }
+        Self { allowance_ms, ..Self::default() }
     }
 
     /// Checks the status of a Region's nodes at `now_ms`. Fails if a connected quorum has been unserved for too long.
-    pub fn observe(
-        &mut self,
-        now_ms: u64,
-        nodes: &BTreeMap<NodeId, NodeProgress>,
-    ) -> Result<(), Finding> {
+    pub fn observe(&mut self, now_ms: u64, nodes: &BTreeMap<NodeId, NodeProgress>) -> Result<(), Finding> {
         let is_quorum = |node_ids: &BTreeSet<NodeId>| node_ids.len() > nodes.len() / 2;
         let serves = |node: &NodeProgress| {
             // A leader commits if its commit index has advanced, or if it has nothing left to commit.
@@ -87,8 +80,7 @@ impl ServedCheck {
             return Ok(());
         }
         let connected = connected_quorums(nodes);
-        self.unserved_since_ms
-            .retain(|group, _| connected.contains(group));
+        self.unserved_since_ms.retain(|group, _| connected.contains(group));
         for group in connected {
             self.unserved_since_ms.entry(group).or_insert(now_ms);
         }
@@ -119,10 +111,7 @@ fn connected_quorums(nodes: &BTreeMap<NodeId, NodeProgress>) -> BTreeSet<BTreeSe
         for group in &groups {
             for (node, progress) in nodes {
                 let reached = |other: &NodeId| progress.reaches.contains(other);
-                if group.last().is_none_or(|last| node > last)
-                    && reached(node)
-                    && group.iter().all(reached)
-                {
+                if group.last().is_none_or(|last| node > last) && reached(node) && group.iter().all(reached) {
                     let mut group = group.clone();
                     group.insert(*node);
                     larger.insert(group);
@@ -143,13 +132,7 @@ mod tests {
     ///
     /// The node `leader` considers itself the leader. Node 3 has a quorum for that, and node 1 does not.
     fn partitioned(leader: NodeId) -> BTreeMap<NodeId, NodeProgress> {
-        let reached = [
-            (1, vec![1, 3]),
-            (2, vec![2, 3, 5]),
-            (3, vec![1, 2, 3, 5]),
-            (4, vec![]),
-            (5, vec![2, 3, 5]),
-        ];
+        let reached = [(1, vec![1, 3]), (2, vec![2, 3, 5]), (3, vec![1, 2, 3, 5]), (4, vec![]), (5, vec![2, 3, 5])];
         let progress = |(node, reaches): (NodeId, Vec<NodeId>)| {
             let reaches: BTreeSet<_> = reaches.into_iter().collect();
             let progress = NodeProgress {
@@ -209,11 +192,7 @@ mod tests {
         }
         // The commit index now stays at 3, while the log keeps growing.
         assert_eq!(check.observe(4 * UNSERVED_MS_MAX, &state(3, 4)), Ok(()));
-        assert!(
-            check
-                .observe(5 * UNSERVED_MS_MAX + 1, &state(3, 9))
-                .is_err()
-        );
+        assert!(check.observe(5 * UNSERVED_MS_MAX + 1, &state(3, 9)).is_err());
     }
 
     /// Catches a slow node that suspends the check, and a limit that shrinks when the node recovers during an election.

@@ -46,25 +46,13 @@ pub(super) struct Fault {
 
 impl Fault {
     /// Draws a fault of this kind in a Region. The caller sets its start.
-    pub(super) fn draw(
-        rng: &mut SeededRng,
-        kind: FaultKind,
-        cluster: Cluster,
-        region: &str,
-    ) -> Self {
+    pub(super) fn draw(rng: &mut SeededRng, kind: FaultKind, cluster: Cluster, region: &str) -> Self {
         let is_restart = matches!(kind, FaultKind::Crash | FaultKind::Blackout) && rng.percent(75);
         let for_ms = long_tail(rng, if is_restart { 4 } else { 700 });
-        let mut fault = Self {
-            kind,
-            at_ms: 0,
-            for_ms,
-            fields: BTreeMap::new(),
-        };
+        let mut fault = Self { kind, at_ms: 0, for_ms, fields: BTreeMap::new() };
         for setting in kind.settings() {
             let value = draw_setting(rng, kind, *setting, cluster, region);
-            fault
-                .fields
-                .extend(value.map(|value| (setting.to_string(), value)));
+            fault.fields.extend(value.map(|value| (setting.to_string(), value)));
         }
         if fault.fields.contains_key("between_regions") {
             fault = fault.without("node");
@@ -93,11 +81,7 @@ impl Fault {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(
-            f,
-            "\n[[fault]]\nkind = \"{}\"\nat = \"{}ms\"",
-            self.kind, self.at_ms
-        )?;
+        writeln!(f, "\n[[fault]]\nkind = \"{}\"\nat = \"{}ms\"", self.kind, self.at_ms)?;
         if self.kind.has_duration() {
             writeln!(f, "for = \"{}ms\"", self.for_ms)?;
         }
@@ -127,23 +111,13 @@ fn draw_setting(
     Some(match (setting, kind) {
         (Setting::Node, _) if rng.percent(70) => rng.pick(&cluster.roles()).to_string().into(),
         (Setting::To, CutCourier | Sever | Distant) if kind == CutCourier || rng.percent(70) => {
-            let others = Vec::from_iter(
-                cluster
-                    .regions
-                    .iter()
-                    .copied()
-                    .filter(|other| *other != region),
-            );
+            let others = Vec::from_iter(cluster.regions.iter().copied().filter(|other| *other != region));
             rng.pick(&others).into()
         }
-        (Setting::BetweenRegions, _)
-            if cluster.nodes == 1 || cluster.is_multi_region() && rng.percent(50) =>
-        {
+        (Setting::BetweenRegions, _) if cluster.nodes == 1 || cluster.is_multi_region() && rng.percent(50) => {
             true.into()
         }
-        (Setting::Direction, _) if kind == OneWay || rng.percent(40) => {
-            rng.pick(&["in", "out"]).into()
-        }
+        (Setting::Direction, _) if kind == OneWay || rng.percent(40) => rng.pick(&["in", "out"]).into(),
         (Setting::Clients, _) if rng.percent(20) => true.into(),
         (Setting::Unsynced, _) => rng.pick(&["kept", "lost", "torn"]).into(),
         (Setting::AfterSyncs, _) => rng.below(4).into(),
@@ -153,9 +127,7 @@ fn draw_setting(
         (Setting::Percent, _) => rng.pick(&[10, 30, 60]).into(),
         (Setting::Rate, _) => format!("{}kbit", long_tail(rng, 32)).into(),
         (Setting::Days, _) => long_tail(rng, 7).min(400).into(),
-        (Setting::By, ClockOff) => rng
-            .pick(&["-1h", "-5s", "500ms", "20s", "90s", "1d"])
-            .into(),
+        (Setting::By, ClockOff) => rng.pick(&["-1h", "-5s", "500ms", "20s", "90s", "1d"]).into(),
         (Setting::By, ClockJump) => rng.pick(&["300ms", "5s", "1m", "1h"]).into(),
         // Leases allow one clock to run at 6/7 of another's rate. Mistakes show first at that bound.
         (Setting::Speed, _) => rng.pick(&[0.86, 0.86, 0.86, 0.86, 0.9, 0.97]).into(),

@@ -78,11 +78,7 @@ impl Schedule {
     /// Returns the pattern and the kinds of faults, by name.
     pub(super) fn choices(&self) -> BTreeMap<String, String> {
         let kinds = BTreeSet::from_iter(self.faults.iter().map(|fault| fault.kind));
-        [
-            ("pattern".to_owned(), self.pattern.clone()),
-            ("faults".to_owned(), list(kinds)),
-        ]
-        .into()
+        [("pattern".to_owned(), self.pattern.clone()), ("faults".to_owned(), list(kinds))].into()
     }
 
     fn fault(&mut self, kind: FaultKind, region: &str) -> Fault {
@@ -127,12 +123,7 @@ impl Schedule {
         // A long run has longer faults, not more of them.
         let stretch = (self.end_ms / 15_000).max(1);
         for kind in kinds {
-            let gap_ms = stretch
-                * if kind == MemberAdded {
-                    6_000
-                } else {
-                    self.rng.pick(&[1_500, 3_000])
-                };
+            let gap_ms = stretch * if kind == MemberAdded { 6_000 } else { self.rng.pick(&[1_500, 3_000]) };
             let mut at_ms = FROM_MS + self.rng.below(1_000);
             while at_ms < self.end_ms {
                 let region = self.rng.pick(self.cluster.regions);
@@ -150,11 +141,7 @@ impl Schedule {
     fn replace_member(&mut self, at_ms: u64, region: &str) {
         // A later change can repair what an earlier one left behind, so either kind must sometimes be the last.
         let is_last = at_ms + 2 * FAILOVER_MS > self.end_ms;
-        let count = if is_last && self.rng.percent(70) {
-            1
-        } else {
-            2
-        };
+        let count = if is_last && self.rng.percent(70) { 1 } else { 2 };
         for &(kind, after_ms) in &[(MemberAdded, 0), (MemberRemoved, FAILOVER_MS)][..count] {
             let fault = self.fault(kind, region);
             self.add(at_ms + after_ms, fault);
@@ -166,17 +153,12 @@ impl Schedule {
         self.end_ms = FROM_MS + 6 * FAILOVER_MS;
         let region = self.rng.pick(self.cluster.regions);
         let on_leader = self.rng.pick(&[Isolate, Isolate, Stall, OneWay, Crash]);
-        let on_followers = self
-            .rng
-            .pick(&[Crash, Crash, Crash, Crash, Crash, CutPair, SlowDisk, Slow]);
+        let on_followers = self.rng.pick(&[Crash, Crash, Crash, Crash, Crash, CutPair, SlowDisk, Slow]);
         let on_followers = self.fault(on_followers, region);
         let has_slow_clock = self.rng.percent(80);
         for at_ms in self.episodes(FAILOVER_MS) {
             let for_ms = self.rng.between(1_000, 1_800);
-            let kinds = has_slow_clock
-                .then_some(ClockRate)
-                .into_iter()
-                .chain([on_leader]);
+            let kinds = has_slow_clock.then_some(ClockRate).into_iter().chain([on_leader]);
             for kind in kinds {
                 let fault = self.fault(kind, region).on(NodeChoice::Leader);
                 self.add(at_ms, fault.lasting(for_ms));
@@ -202,10 +184,7 @@ impl Schedule {
         } else {
             self.rng.pick(&[Sever, Sever, Distant, Crash])
         };
-        let changes_members = matches!(
-            event,
-            Event::LearnerAdded | Event::MembershipChange | Event::SnapshotInstall
-        );
+        let changes_members = matches!(event, Event::LearnerAdded | Event::MembershipChange | Event::SnapshotInstall);
         for at_ms in self.episodes(if changes_members { 4_000 } else { 2_000 }) {
             let region = self.rng.pick(self.cluster.regions);
             // Without a target, the fault hits the Region and the node of its event.
@@ -230,17 +209,14 @@ impl Schedule {
         let at_ms = self.end_ms + FAILOVER_MS;
         self.pattern += &format!(", with a liveness phase from {at_ms} ms");
         let region = self.rng.pick(self.cluster.regions);
-        let (for_ms, faults) =
-            if self.cluster.nodes < 3 || self.cluster.is_multi_region() && self.rng.percent(50) {
-                let latency_ms = long_tail(&mut self.rng, 500).min(4_000);
-                let fault = self
-                    .fault(Distant, region)
-                    .with("latency", format!("{latency_ms}ms"));
-                (delivery::limit_ms(latency_ms) + 8_000, vec![fault])
-            } else {
-                let for_ms = readiness::LIMIT_MS + long_tail(&mut self.rng, 1_500).min(20_000);
-                (for_ms, self.faults_around_quorum(region, for_ms))
-            };
+        let (for_ms, faults) = if self.cluster.nodes < 3 || self.cluster.is_multi_region() && self.rng.percent(50) {
+            let latency_ms = long_tail(&mut self.rng, 500).min(4_000);
+            let fault = self.fault(Distant, region).with("latency", format!("{latency_ms}ms"));
+            (delivery::limit_ms(latency_ms) + 8_000, vec![fault])
+        } else {
+            let for_ms = readiness::LIMIT_MS + long_tail(&mut self.rng, 1_500).min(20_000);
+            (for_ms, self.faults_around_quorum(region, for_ms))
+        };
         self.end_ms = at_ms + for_ms;
         for fault in faults {
             self.add(at_ms, fault.lasting(for_ms));
@@ -255,9 +231,7 @@ impl Schedule {
         let mut faults = Vec::new();
         // The leader comes last, because its crash changes the meaning of the other roles.
         for node in outsiders.iter().rev() {
-            let kind = self.rng.pick(&[
-                CutPair, CutPair, CutPair, CutPair, SlowDisk, SlowDisk, Crash, Isolate, OneWay,
-            ]);
+            let kind = self.rng.pick(&[CutPair, CutPair, CutPair, CutPair, SlowDisk, SlowDisk, Crash, Isolate, OneWay]);
             let fault = self.fault(kind, region).on(*node);
             match kind {
                 // The disk hangs for the whole phase.
@@ -266,9 +240,7 @@ impl Schedule {
                 CutPair => {
                     let kept = self.rng.pick(quorum);
                     let lost = roles.iter().filter(|peer| ![kept, *node].contains(peer));
-                    faults.extend(
-                        lost.map(|peer| fault.clone().with("to", format!("{region}/{peer}"))),
-                    );
+                    faults.extend(lost.map(|peer| fault.clone().with("to", format!("{region}/{peer}"))));
                 }
                 _ => faults.push(fault),
             }

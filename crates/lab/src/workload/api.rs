@@ -37,8 +37,7 @@ const BACKOFF_DOUBLINGS_MAX: u32 = 7;
 /// The date in the credential scope of a root user's requests. The lab's nodes accept any credentials, and verify
 /// neither the date nor the signature of these.
 const CREDENTIAL_DATE: &str = "20270115";
-const PLACEHOLDER_SIGNATURE: &str =
-    "0000000000000000000000000000000000000000000000000000000000000000";
+const PLACEHOLDER_SIGNATURE: &str = "0000000000000000000000000000000000000000000000000000000000000000";
 
 /// The parameters and destination of one KMS call.
 #[derive(Clone, Copy)]
@@ -66,9 +65,7 @@ pub struct Caller {
 
 impl Caller {
     fn account(&self) -> String {
-        self.account
-            .clone()
-            .unwrap_or_else(|| names::account().to_string())
+        self.account.clone().unwrap_or_else(|| names::account().to_string())
     }
 }
 
@@ -123,12 +120,7 @@ impl RecordingClient {
 
     /// Makes a call with up to `attempts` attempts, and retries only after a transient error. The outcome stays unknown
     /// if an earlier attempt may have been applied and no later one got a definite response.
-    pub async fn call(
-        &mut self,
-        request: Request<'_>,
-        attempts: u32,
-        rng: &mut SeededRng,
-    ) -> Outcome {
+    pub async fn call(&mut self, request: Request<'_>, attempts: u32, rng: &mut SeededRng) -> Outcome {
         let is_retry = false;
         let (mut outcome, mut is_transient) = self.recorded_attempt(request, is_retry).await;
         for retry in 1..attempts {
@@ -140,10 +132,7 @@ impl RecordingClient {
             let is_retry = true;
             let next;
             (next, is_transient) = self.recorded_attempt(request, is_retry).await;
-            if !matches!(
-                (&outcome, &next),
-                (Outcome::Unknown(_), Outcome::NotDone(_))
-            ) {
+            if !matches!((&outcome, &next), (Outcome::Unknown(_), Outcome::NotDone(_))) {
                 outcome = next;
             }
         }
@@ -158,13 +147,7 @@ impl RecordingClient {
         input: &Value,
         reads: ReadMode,
     ) -> Outcome {
-        let request = Request {
-            region: location.region,
-            node: Some(location.node),
-            operation,
-            input,
-            reads,
-        };
+        let request = Request { region: location.region, node: Some(location.node), operation, input, reads };
         let is_retry = false;
         let (outcome, _) = self.recorded_attempt(request, is_retry).await;
         outcome
@@ -173,30 +156,17 @@ impl RecordingClient {
     /// Sends one IAM request through the endpoint, as the account's root user. It is neither retried nor recorded, and
     /// the outcome omits the response.
     pub(crate) async fn call_iam(&mut self, action: &str, parameters: &[(&str, &str)]) -> Outcome {
-        let request = Request {
-            region: 0,
-            node: None,
-            operation: action,
-            input: &Value::Null,
-            reads: ReadMode::Linearizable,
-        };
+        let request =
+            Request { region: 0, node: None, operation: action, input: &Value::Null, reads: ReadMode::Linearizable };
         let http = self
             .request_builder(request, &self.caller.account(), "iam")
             .header("content-type", "application/x-www-form-urlencoded");
         let mut form = format!("Action={action}&Version=2010-05-08");
-        form.extend(
-            parameters
-                .iter()
-                .map(|(name, value)| format!("&{name}={}", percent_encode(value))),
-        );
+        form.extend(parameters.iter().map(|(name, value)| format!("&{name}={}", percent_encode(value))));
         match self.send(request, http, form).await {
             Ok(response) => {
                 let error = serde_json::json!({ "__type": member(response.body(), "Code") });
-                outcome_of(
-                    response.status().as_u16(),
-                    response.status().is_server_error(),
-                    error,
-                )
+                outcome_of(response.status().as_u16(), response.status().is_server_error(), error)
             }
             Err(outcome) => outcome,
         }
@@ -218,58 +188,39 @@ impl RecordingClient {
         let (outcome, is_transient) = self.attempt(request).await;
         self.recorder.end_call(self.last_call, &outcome);
         self.attempts = if is_retry { self.attempts + 1 } else { 1 };
-        self.had_unknown_attempt =
-            is_retry && self.had_unknown_attempt || matches!(outcome, Outcome::Unknown(_));
+        self.had_unknown_attempt = is_retry && self.had_unknown_attempt || matches!(outcome, Outcome::Unknown(_));
         (outcome, is_transient)
     }
 
     /// Makes one attempt, subject to the injected API faults.
     async fn attempt(&mut self, request: Request<'_>) -> Attempt {
         let mut names = Value::Null;
-        let routed = Request {
-            node: None,
-            ..request
-        };
+        let routed = Request { node: None, ..request };
         if self.cluster().api_faults.filters_by_name()
-            && let Ok(Outcome::Done(resolved)) =
-                self.execute(routed, Some(RESOLVE_NAMES_HEADER)).await
+            && let Ok(Outcome::Done(resolved)) = self.execute(routed, Some(RESOLVE_NAMES_HEADER)).await
         {
             names = resolved;
         }
         if self.caller.role.is_some() {
-            let sts = Request {
-                operation: "AssumeRole",
-                ..request
-            };
-            for point in [
-                InjectionPoint::BeforeExecution,
-                InjectionPoint::AfterExecution,
-            ] {
-                if let Some((reason, is_transient)) =
-                    self.injected_error(sts, &Value::Null, point).await
-                {
+            let sts = Request { operation: "AssumeRole", ..request };
+            for point in [InjectionPoint::BeforeExecution, InjectionPoint::AfterExecution] {
+                if let Some((reason, is_transient)) = self.injected_error(sts, &Value::Null, point).await {
                     return (Outcome::NotDone(reason), is_transient);
                 }
             }
         }
-        if let Some((reason, is_transient)) = self
-            .injected_error(request, &names, InjectionPoint::BeforeExecution)
-            .await
+        if let Some((reason, is_transient)) =
+            self.injected_error(request, &names, InjectionPoint::BeforeExecution).await
         {
             return (Outcome::NotDone(reason), is_transient);
         }
         let outcome = self
-            .execute(
-                request,
-                self.has_default_reads
-                    .then_some(CONSISTENCY_IS_DEFAULT_HEADER),
-            )
+            .execute(request, self.has_default_reads.then_some(CONSISTENCY_IS_DEFAULT_HEADER))
             .await
             .unwrap_or_else(|outcome| outcome);
         if outcome.response().is_some()
-            && let Some((reason, is_transient)) = self
-                .injected_error(request, &names, InjectionPoint::AfterExecution)
-                .await
+            && let Some((reason, is_transient)) =
+                self.injected_error(request, &names, InjectionPoint::AfterExecution).await
         {
             return (Outcome::Unknown(reason), is_transient);
         }
@@ -291,11 +242,7 @@ impl RecordingClient {
         names: &Value,
         point: InjectionPoint,
     ) -> Option<(String, bool)> {
-        let ClusterMap {
-            api_faults,
-            regions,
-            ..
-        } = self.cluster();
+        let ClusterMap { api_faults, regions, .. } = self.cluster();
         if !api_faults.has_active() {
             return None;
         }
@@ -312,122 +259,72 @@ impl RecordingClient {
                 let is_transient = error.status >= 500 || error.code.starts_with("Throttling");
                 (error.code.to_owned(), is_transient)
             }),
-            Err(_) => Some((
-                "no response in time, because of an injected fault".to_owned(),
-                true,
-            )),
+            Err(_) => Some(("no response in time, because of an injected fault".to_owned(), true)),
         }
     }
 
     /// Sends the request, after assuming the caller's role if there is one. Returns `Err` with the outcome if the call
     /// got no usable response. `flag` is the name of a header to set.
-    async fn execute(
-        &mut self,
-        request: Request<'_>,
-        flag: Option<HeaderName>,
-    ) -> Result<Outcome, Outcome> {
+    async fn execute(&mut self, request: Request<'_>, flag: Option<HeaderName>) -> Result<Outcome, Outcome> {
         let account = self.caller.account();
         // Without a role, the account ID serves as the access key ID.
         let http = self
             .request_builder(request, &account, "kms")
             .header("content-type", "application/x-amz-json-1.1")
             .header(&ASKS_DECISION_HEADER, Detail::Brief.header_value())
-            .header(
-                "x-amz-target",
-                format!("TrentService.{}", request.operation),
-            )
+            .header("x-amz-target", format!("TrentService.{}", request.operation))
             .header("x-keyrum-consistency", request.reads.name());
-        let mut http = flag
-            .into_iter()
-            .fold(http, |http, name| http.header(name, "true"));
+        let mut http = flag.into_iter().fold(http, |http, name| http.header(name, "true"));
         let input = request.input.to_string();
         if let Some(role) = self.caller.role.clone() {
             let session = self.assume_role(request, &account, &role).await?;
-            let (region, now) = (
-                &self.cluster().regions[request.region],
-                self.host.world.clock.now(),
-            );
+            let (region, now) = (&self.cluster().regions[request.region], self.host.world.clock.now());
             let signed = session.sign(http, &input, region, now);
-            http = signed.ok_or_else(|| {
-                Outcome::NotDone(format!(
-                    "cannot sign as the role {role}: a header is invalid"
-                ))
-            })?;
+            http = signed
+                .ok_or_else(|| Outcome::NotDone(format!("cannot sign as the role {role}: a header is invalid")))?;
         }
         let mut response = self.send(request, http, input).await?;
         if let Some(decision) = CallDecision::take_from(response.headers_mut()) {
             self.recorder.set_decision(self.last_call, decision);
         }
-        let is_unknown = response
-            .headers()
-            .get("x-keyrum-outcome")
-            .is_some_and(|value| value == "unknown");
+        let is_unknown = response.headers().get("x-keyrum-outcome").is_some_and(|value| value == "unknown");
         let body = if response.body().is_empty() {
             Value::Null
         } else {
-            serde_json::from_slice(response.body())
-                .map_err(|error| Outcome::Unknown(error.to_string()))?
+            serde_json::from_slice(response.body()).map_err(|error| Outcome::Unknown(error.to_string()))?
         };
         Ok(outcome_of(response.status().as_u16(), is_unknown, body))
     }
 
     /// Returns a new session. STS is always called through the endpoint.
-    async fn assume_role(
-        &mut self,
-        request: Request<'_>,
-        account: &str,
-        role: &str,
-    ) -> Result<Session, Outcome> {
-        let request = Request {
-            node: None,
-            ..request
-        };
+    async fn assume_role(&mut self, request: Request<'_>, account: &str, role: &str) -> Result<Session, Outcome> {
+        let request = Request { node: None, ..request };
         let http = |client: &Self| {
-            client
-                .request_builder(request, account, "sts")
-                .header("content-type", "application/x-www-form-urlencoded")
+            client.request_builder(request, account, "sts").header("content-type", "application/x-www-form-urlencoded")
         };
         let path = Vec::from_iter(role.split('/').map(percent_encode)).join("/");
         let arn = names::iam_arn(account, &format!("role/{path}"));
         let form = |action: &str, parameter: &str| {
             format!("Action={action}&Version=2011-06-15&RoleSessionName=lab&{parameter}={arn}")
         };
-        let mut response = self
-            .send(request, http(self), form("AssumeRole", "RoleArn"))
-            .await?;
+        let mut response = self.send(request, http(self), form("AssumeRole", "RoleArn")).await?;
         // A role that does not trust the root user may trust a service.
         if response.status() == hyper::StatusCode::FORBIDDEN {
-            response = self
-                .send(request, http(self), form(CREATE_SESSION, "Role"))
-                .await?;
+            response = self.send(request, http(self), form(CREATE_SESSION, "Role")).await?;
         }
-        let cause = || {
-            format!(
-                "cannot assume the role {role}: {}",
-                member(response.body(), "Message").unwrap_or_default()
-            )
-        };
+        let cause =
+            || format!("cannot assume the role {role}: {}", member(response.body(), "Message").unwrap_or_default());
         Session::from_response(response.body()).ok_or_else(|| Outcome::NotDone(cause()))
     }
 
     /// Starts an HTTP request whose `Authorization` header selects the access key, Region and service. The signature is
     /// a placeholder.
-    fn request_builder(
-        &self,
-        request: Request<'_>,
-        key: &str,
-        service: &str,
-    ) -> hyper::http::request::Builder {
-        let scope = format!(
-            "{key}/{CREDENTIAL_DATE}/{}/{service}/aws4_request",
-            self.cluster().regions[request.region]
-        );
-        let authorization = format!(
-            "AWS4-HMAC-SHA256 Credential={scope}, SignedHeaders=host, Signature={PLACEHOLDER_SIGNATURE}"
-        );
-        hyper::Request::post("/")
-            .header("host", "localhost")
-            .header("authorization", authorization)
+    fn request_builder(&self, request: Request<'_>, key: &str, service: &str) -> hyper::http::request::Builder {
+        let scope =
+            format!("{key}/{CREDENTIAL_DATE}/{}/{service}/aws4_request", self.cluster().regions[request.region]);
+        let authorization =
+            format!("AWS4-HMAC-SHA256 Credential={scope}, SignedHeaders=host, Signature={PLACEHOLDER_SIGNATURE}");
+        hyper::Request::post("/").header("host", "localhost").header("authorization", authorization)
     }
 
     /// Sends an HTTP request to the request's node or to the endpoint. Returns `Err` with the outcome if there is no
@@ -438,25 +335,12 @@ impl RecordingClient {
         http: hyper::http::request::Builder,
         body: String,
     ) -> Result<Response<Bytes>, Outcome> {
-        let http = http
-            .body(Bytes::from(body))
-            .map_err(|error| Outcome::NotDone(error.to_string()))?;
+        let http = http.body(Bytes::from(body)).map_err(|error| Outcome::NotDone(error.to_string()))?;
         match request.node {
             None => timeout(RESPONSE_TIMEOUT, self.host.route(http))
                 .await
                 .map_err(|_| Outcome::Unknown("no response in time".to_owned())),
-            Some(node) => {
-                self.connection
-                    .send(
-                        &self.host,
-                        NodeLocation {
-                            region: request.region,
-                            node,
-                        },
-                        http,
-                    )
-                    .await
-            }
+            Some(node) => self.connection.send(&self.host, NodeLocation { region: request.region, node }, http).await,
         }
     }
 }
@@ -469,10 +353,7 @@ pub fn outcome_of(status: u16, unknown: bool, body: Value) -> Outcome {
     let message = field("message") + &field("Message");
     match status {
         200 => Outcome::Done(body),
-        400..500 => Outcome::Refused {
-            error: field("__type"),
-            message,
-        },
+        400..500 => Outcome::Refused { error: field("__type"), message },
         _ if unknown => Outcome::Unknown(field("__type")),
         _ => Outcome::NotDone(format!("{}: {message}", field("__type"))),
     }

@@ -66,12 +66,10 @@ impl WorkloadClient {
                     Route::Endpoint => break None,
                     Route::Random => break Some(self.rng.pick(&members)),
                     Route::Node(NodeChoice::Number(node)) => break Some(node),
-                    Route::Node(role) => {
-                        match role.select_from(&members, (context.leader_of)(region)) {
-                            Ok(node) => break Some(node),
-                            Err(_) => sleep(RETRY_INTERVAL).await,
-                        }
-                    }
+                    Route::Node(role) => match role.select_from(&members, (context.leader_of)(region)) {
+                        Ok(node) => break Some(node),
+                        Err(_) => sleep(RETRY_INTERVAL).await,
+                    },
                 }
             };
         }
@@ -81,8 +79,7 @@ impl WorkloadClient {
     /// pinned to is still in the cluster.
     pub(crate) fn is_working(&self) -> bool {
         let is_member = |node| self.api.cluster().nodes_of(self.home).contains(&node);
-        self.phase.get() == Phase::Load
-            && (self.route == Route::Random || self.nodes[self.home].is_none_or(is_member))
+        self.phase.get() == Phase::Load && (self.route == Route::Random || self.nodes[self.home].is_none_or(is_member))
     }
 
     pub(crate) fn region_count(&self) -> usize {
@@ -91,11 +88,7 @@ impl WorkloadClient {
 
     /// Returns a random Region among those that the client may call.
     pub(crate) fn random_region(&mut self) -> usize {
-        if self.stays_home {
-            self.home
-        } else {
-            self.rng.index(self.nodes.len())
-        }
+        if self.stays_home { self.home } else { self.rng.index(self.nodes.len()) }
     }
 
     pub(crate) fn region_name(&self, region: usize) -> String {
@@ -119,24 +112,10 @@ impl WorkloadClient {
 
     /// Makes a call in the given Region. A client with the route `Random` does not retry, and switches to the next node
     /// if it gets no definite response, that is, neither a success nor a rejection.
-    pub(crate) async fn call_in(
-        &mut self,
-        region: usize,
-        operation: Operation,
-        input: Value,
-    ) -> Outcome {
-        let request = Request {
-            region,
-            node: self.nodes[region],
-            operation: operation.name(),
-            input: &input,
-            reads: self.reads,
-        };
-        let attempts = if self.route == Route::Random {
-            1
-        } else {
-            SDK_ATTEMPTS
-        };
+    pub(crate) async fn call_in(&mut self, region: usize, operation: Operation, input: Value) -> Outcome {
+        let request =
+            Request { region, node: self.nodes[region], operation: operation.name(), input: &input, reads: self.reads };
+        let attempts = if self.route == Route::Random { 1 } else { SDK_ATTEMPTS };
         let outcome = self.api.call(request, attempts, &mut self.rng).await;
         if self.api.had_unknown_attempt {
             self.last_unknown_at = Some(Instant::now());

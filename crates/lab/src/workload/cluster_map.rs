@@ -62,10 +62,7 @@ pub struct ClusterMap {
 impl ClusterMap {
     /// Creates the map of a cluster with these Regions, without any nodes.
     pub fn new(regions: Vec<String>) -> Self {
-        Self {
-            regions,
-            ..Self::default()
-        }
+        Self { regions, ..Self::default() }
     }
 
     /// Tells the clients which of AWS's behavior the cluster emulates.
@@ -75,10 +72,7 @@ impl ClusterMap {
     }
 
     /// Lets clients ask the nodes for the names of a request's key and caller, by which API faults select requests.
-    pub fn with_trusted_routes(
-        mut self,
-        route_to: impl Fn(String) -> Option<ProxyTarget> + 'static,
-    ) -> Self {
+    pub fn with_trusted_routes(mut self, route_to: impl Fn(String) -> Option<ProxyTarget> + 'static) -> Self {
         self.trusted_routes = Some(Box::new(route_to));
         self
     }

@@ -79,10 +79,7 @@ impl WorkloadKind {
 
     /// Returns whether the clients of this kind share keys that a setup client creates, instead of creating their own.
     fn shares_keys(self) -> bool {
-        !matches!(
-            self,
-            Self::KeyStores | Self::Sessions | Self::Families | Self::Identities
-        )
+        !matches!(self, Self::KeyStores | Self::Sessions | Self::Families | Self::Identities)
     }
 
     /// All kinds.
@@ -283,10 +280,7 @@ impl SharedState {
 
     fn publish(&self, key: usize, text: &str) {
         let mut artifacts = self.artifacts.borrow_mut();
-        artifacts.push(Artifact {
-            key,
-            text: text.to_owned(),
-        });
+        artifacts.push(Artifact { key, text: text.to_owned() });
         let excess = artifacts.len().saturating_sub(ARTIFACTS_MAX);
         artifacts.drain(..excess);
     }
@@ -307,8 +301,7 @@ impl Workload {
     /// Returns one workload of each kind that shares keys and can run with this number of Regions. It omits
     /// `imports`, whose RSA key pairs would delay the other clients.
     pub fn one_of_each_kind(regions: usize) -> Vec<Self> {
-        let fits =
-            |kind: &WorkloadKind| kind.shares_keys() && (regions > 1 || !kind.is_multi_region());
+        let fits = |kind: &WorkloadKind| kind.shares_keys() && (regions > 1 || !kind.is_multi_region());
         WorkloadKind::ALL
             .into_iter()
             .filter(fits)
@@ -322,10 +315,7 @@ impl Workload {
     pub fn standard(regions: usize) -> Vec<Self> {
         // Columns: kind, number of clients, route.
         let groups: &[_] = match regions {
-            1 => &[
-                (WorkloadKind::Sessions, 3, Route::Endpoint),
-                (WorkloadKind::Sessions, 8, Route::Random),
-            ],
+            1 => &[(WorkloadKind::Sessions, 3, Route::Endpoint), (WorkloadKind::Sessions, 8, Route::Random)],
             _ => &[
                 (WorkloadKind::Sessions, regions, Route::Endpoint),
                 (WorkloadKind::Sessions, 3, Route::Random),
@@ -333,23 +323,12 @@ impl Workload {
                 (WorkloadKind::Families, 4, Route::Random),
             ],
         };
-        groups
-            .iter()
-            .map(|&(kind, clients, route)| Self {
-                clients,
-                route,
-                ..Self::new(kind)
-            })
-            .collect()
+        groups.iter().map(|&(kind, clients, route)| Self { clients, route, ..Self::new(kind) }).collect()
     }
 
     /// Returns a workload with one client that uses custom key stores.
     pub fn key_stores() -> Self {
-        Self {
-            clients: 1,
-            region: Some(0),
-            ..Self::new(WorkloadKind::KeyStores)
-        }
+        Self { clients: 1, region: Some(0), ..Self::new(WorkloadKind::KeyStores) }
     }
 
     /// Returns a workload of this kind with the default settings.
@@ -379,20 +358,13 @@ impl Workload {
         let group_count = match self.kind {
             _ if self.region.is_some() || self.kind.is_multi_region() => 1,
             WorkloadKind::Imports => 1,
-            WorkloadKind::Grants | WorkloadKind::PolicyRaces => {
-                (self.clients / 2).clamp(1, regions)
-            }
+            WorkloadKind::Grants | WorkloadKind::PolicyRaces => (self.clients / 2).clamp(1, regions),
             _ => self.clients.min(regions),
         };
         let groups: Vec<Rc<SharedState>> = (0..group_count).map(|_| Rc::default()).collect();
         // The tasks are numbered in three ranges: the writing clients, the readers, and one setup client per group.
-        let writers_and_readers =
-            self.clients + self.readers.as_ref().map_or(0, |readers| readers.clients);
-        let setup_count = if self.kind.shares_keys() {
-            group_count
-        } else {
-            0
-        };
+        let writers_and_readers = self.clients + self.readers.as_ref().map_or(0, |readers| readers.clients);
+        let setup_count = if self.kind.shares_keys() { group_count } else { 0 };
         let client_task = |nth: usize| {
             // Within its range, each task is assigned to a group in round-robin order.
             let index_in_range = if nth >= writers_and_readers {
@@ -411,9 +383,7 @@ impl Workload {
                 index_in_group: index_in_range / group_count,
                 home: self.region.unwrap_or(group),
                 is_setup: nth >= writers_and_readers,
-                writers_in_group: (0..self.clients)
-                    .filter(|other| other % group_count == group)
-                    .count(),
+                writers_in_group: (0..self.clients).filter(|other| other % group_count == group).count(),
                 host: context.hosts[host].clone(),
                 context: context.clone(),
                 shared: groups[group].clone(),
@@ -422,8 +392,6 @@ impl Workload {
             let progress = worker.progress.clone();
             (host, Box::pin(worker.run()) as ClientTask, progress)
         };
-        (0..writers_and_readers + setup_count)
-            .map(client_task)
-            .collect()
+        (0..writers_and_readers + setup_count).map(client_task).collect()
     }
 }

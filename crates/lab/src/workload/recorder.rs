@@ -113,15 +113,15 @@ impl Recorder {
     /// Returns a message that the history is incomplete, if it has reached its size limit.
     pub fn overflow(&self) -> Option<String> {
         (self.call_count() >= CALLS_MAX).then(|| {
-            format!("only the first {CALLS_MAX} calls were recorded and checked; run more seeds instead of a longer run")
+            format!(
+                "only the first {CALLS_MAX} calls were recorded and checked; run more seeds instead of a longer run"
+            )
         })
     }
 
     /// Returns a request or response with fingerprints in place of its secrets.
     pub fn redact(&self, value: &Value) -> Value {
-        self.0
-            .as_ref()
-            .map_or(Value::Null, |inner| inner.without_secrets(value))
+        self.0.as_ref().map_or(Value::Null, |inner| inner.without_secrets(value))
     }
 
     /// Registers a client with this name, and returns its number.
@@ -141,10 +141,7 @@ impl Recorder {
 
     /// Returns the clients that are not measured.
     pub fn unmeasured(&self) -> BTreeSet<usize> {
-        self.0
-            .as_ref()
-            .map(|inner| inner.recording().unmeasured.clone())
-            .unwrap_or_default()
+        self.0.as_ref().map(|inner| inner.recording().unmeasured.clone()).unwrap_or_default()
     }
 
     /// Returns the microseconds since the start of the run. Each call returns a higher value than the previous one, so
@@ -185,8 +182,7 @@ impl Recorder {
             recording.calls.len(),
             recording.clients[call.client],
             call.region,
-            call.node
-                .map_or("endpoint".to_owned(), |node| node.to_string()),
+            call.node.map_or("endpoint".to_owned(), |node| node.to_string()),
             call.reads.as_deref().unwrap_or("default"),
             call.operation,
             for_trace(&call.input)
@@ -251,9 +247,7 @@ impl Recorder {
 
     /// Returns the number of calls that have started.
     pub fn call_count(&self) -> usize {
-        self.0
-            .as_ref()
-            .map_or(0, |inner| inner.recording().calls.len())
+        self.0.as_ref().map_or(0, |inner| inner.recording().calls.len())
     }
 
     /// Returns the calls whose outcome is unknown, including those that are still in flight.
@@ -262,10 +256,7 @@ impl Recorder {
             return Vec::new();
         };
         let recording = inner.recording();
-        let unknown = recording
-            .calls
-            .iter()
-            .filter(|call| matches!(call.outcome, Outcome::Unknown(_)));
+        let unknown = recording.calls.iter().filter(|call| matches!(call.outcome, Outcome::Unknown(_)));
         unknown.cloned().collect()
     }
 
@@ -275,10 +266,7 @@ impl Recorder {
             return Vec::new();
         };
         let recording = inner.recording();
-        let creations = recording
-            .calls
-            .iter()
-            .filter(|call| call.operation == "CreateKey");
+        let creations = recording.calls.iter().filter(|call| call.operation == "CreateKey");
         let ids = creations.filter_map(|call| match &call.outcome {
             Outcome::Done(response) => response["KeyMetadata"]["KeyId"].as_str(),
             _ => None,
@@ -293,19 +281,13 @@ impl Recorder {
             return Default::default();
         };
         let mut recording = inner.recording();
-        (
-            std::mem::take(&mut recording.clients),
-            std::mem::take(&mut recording.calls),
-        )
+        (std::mem::take(&mut recording.clients), std::mem::take(&mut recording.calls))
     }
 }
 
 /// Returns a request or response without the field of an import that would make two traces of one seed differ.
 fn for_trace(value: &Value) -> Cow<'_, Value> {
-    let Some(fields) = value
-        .as_object()
-        .filter(|fields| fields.contains_key(UNSEEDED))
-    else {
+    let Some(fields) = value.as_object().filter(|fields| fields.contains_key(UNSEEDED)) else {
         return Cow::Borrowed(value);
     };
     let mut fields = fields.clone();
@@ -324,21 +306,13 @@ impl Inner {
             Value::Object(members) => {
                 let member = |(name, value): (&String, &Value)| {
                     let hidden = FINGERPRINTED.binary_search(&name.as_str()).is_ok()
-                        || name == "TagValue"
-                            && members.get("TagKey").is_some_and(|tag| tag == MATERIAL_TAG);
-                    let value = if hidden {
-                        self.fingerprints(value)
-                    } else {
-                        self.without_secrets(value)
-                    };
+                        || name == "TagValue" && members.get("TagKey").is_some_and(|tag| tag == MATERIAL_TAG);
+                    let value = if hidden { self.fingerprints(value) } else { self.without_secrets(value) };
                     (name.clone(), value)
                 };
                 Value::Object(members.iter().map(member).collect())
             }
-            Value::Array(items) => items
-                .iter()
-                .map(|item| self.without_secrets(item))
-                .collect(),
+            Value::Array(items) => items.iter().map(|item| self.without_secrets(item)).collect(),
             other => other.clone(),
         }
     }
@@ -409,10 +383,7 @@ mod tests {
         ["secret", "secret", "other"].into_iter().for_each(record);
         let (_, calls) = recorder.take();
         let serialized = serde_json::to_string(&calls).unwrap();
-        assert!(
-            !serialized.contains("secret") && !serialized.contains("other"),
-            "{serialized}"
-        );
+        assert!(!serialized.contains("secret") && !serialized.contains("other"), "{serialized}");
         assert_eq!(calls[0].input["KeyId"], "k");
         assert_eq!(calls[0].input, calls[1].input);
         assert_eq!(calls[0].outcome, calls[1].outcome);
@@ -428,10 +399,7 @@ mod tests {
         let shapes = model["shapes"].as_object().unwrap();
         let mut seen = 0;
         let public_fields = ["AccessKeyId"];
-        for members in shapes
-            .values()
-            .filter_map(|shape| shape["members"].as_object())
-        {
+        for members in shapes.values().filter_map(|shape| shape["members"].as_object()) {
             for (name, member) in members {
                 let shape = &shapes[member["shape"].as_str().unwrap()];
                 let secret = shape["type"] == "blob" || shape["sensitive"] == true;

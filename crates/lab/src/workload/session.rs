@@ -3,9 +3,7 @@
 use hyper::header::{AUTHORIZATION, HeaderName};
 use hyper::http::request::Builder;
 use keyrum_server::protocol::query_response::member;
-use keyrum_sigv4::{
-    ALGORITHM, CanonicalRequest, SignedHeaders, date, derive_signing_key, sha256, string_to_sign,
-};
+use keyrum_sigv4::{ALGORITHM, CanonicalRequest, SignedHeaders, date, derive_signing_key, sha256, string_to_sign};
 use keyrum_types::{UnixMillis, hex};
 use ring::hmac;
 
@@ -27,26 +25,15 @@ impl Session {
     }
 
     /// Replaces the credentials of a KMS request with this session's. Returns `None` if a header is invalid.
-    pub(super) fn sign(
-        &self,
-        request: Builder,
-        body: &str,
-        region: &str,
-        now: UnixMillis,
-    ) -> Option<Builder> {
+    pub(super) fn sign(&self, request: Builder, body: &str, region: &str, now: UnixMillis) -> Option<Builder> {
         let timestamp = date::basic(now.0 / 1000);
-        let mut request = request
-            .header("x-amz-date", date::as_str(&timestamp))
-            .header("x-amz-security-token", &self.token);
+        let mut request =
+            request.header("x-amz-date", date::as_str(&timestamp)).header("x-amz-security-token", &self.token);
         let headers = request.headers_mut()?;
         headers.remove(AUTHORIZATION);
         // The endpoint may change Keyrum's own headers.
-        let mut names = Vec::from_iter(
-            headers
-                .keys()
-                .map(HeaderName::as_str)
-                .filter(|name| !name.starts_with("x-keyrum-")),
-        );
+        let mut names =
+            Vec::from_iter(headers.keys().map(HeaderName::as_str).filter(|name| !name.starts_with("x-keyrum-")));
         names.sort_unstable();
         let names = names.join(";");
         let canonical_request = CanonicalRequest {
@@ -61,19 +48,11 @@ impl Session {
         };
         let (mut canonical, mut text) = (Vec::new(), Vec::new());
         canonical_request.write_to(&mut canonical).ok()?;
-        let scope = format!(
-            "{}/{region}/kms/aws4_request",
-            &date::as_str(&timestamp)[.."YYYYMMDD".len()]
-        );
+        let scope = format!("{}/{region}/kms/aws4_request", &date::as_str(&timestamp)[.."YYYYMMDD".len()]);
         string_to_sign(&timestamp, &scope, &sha256(&canonical), &mut text);
-        let key = hmac::Key::new(
-            hmac::HMAC_SHA256,
-            &*derive_signing_key(self.secret.as_bytes(), &scope),
-        );
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &*derive_signing_key(self.secret.as_bytes(), &scope));
         let (id, signature) = (&self.access_key, hex(hmac::sign(&key, &text).as_ref()));
-        let value = format!(
-            "{ALGORITHM} Credential={id}/{scope}, SignedHeaders={names}, Signature={signature}"
-        );
+        let value = format!("{ALGORITHM} Credential={id}/{scope}, SignedHeaders={names}, Signature={signature}");
         Some(request.header(AUTHORIZATION, value))
     }
 }

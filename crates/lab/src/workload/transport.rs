@@ -46,22 +46,13 @@ impl ClientHost {
     /// Returns a host that reaches the cluster's nodes through `world`, which supplies the real or simulated network
     /// and clock.
     pub fn new(world: World, cluster: Rc<ClusterMap>) -> Rc<Self> {
-        Rc::new(Self {
-            world,
-            cluster,
-            router: Router::default(),
-            name_router: Router::default(),
-        })
+        Rc::new(Self { world, cluster, router: Router::default(), name_router: Router::default() })
     }
 
     /// Sends a request through the endpoint's router.
     pub(super) async fn route(&self, request: Request<Bytes>) -> Response<Bytes> {
         let asks_names = request.headers().contains_key(RESOLVE_NAMES_HEADER);
-        let router = if asks_names {
-            &self.name_router
-        } else {
-            &self.router
-        };
+        let router = if asks_names { &self.name_router } else { &self.router };
         let (nodes, proxy) = router.proxy.get_or_init(|| {
             let nodes = ProxyTargets::new(&self.world);
             let mut proxy = Proxy::new(nodes.clone(), ProxyTimeouts::default(), None);
@@ -74,32 +65,18 @@ impl ClientHost {
         // Update the router's targets if the cluster's nodes have changed.
         if router.version.replace(cluster.version()) != cluster.version() {
             let region_targets = |(region, name): (usize, &String)| {
-                let locations = cluster
-                    .nodes_of(region)
-                    .into_iter()
-                    .map(|node| NodeLocation { region, node });
+                let locations = cluster.nodes_of(region).into_iter().map(|node| NodeLocation { region, node });
                 let nodes = locations.filter_map(|location| {
                     let addr = cluster.address(location)?;
                     // A node would execute a request for names from an untrusted client, so it must get none.
                     if asks_names {
                         return cluster.trusted_routes.as_ref()?(addr);
                     }
-                    Some(ProxyTarget {
-                        addr,
-                        token: None,
-                        mutual_tls: None,
-                    })
+                    Some(ProxyTarget { addr, token: None, mutual_tls: None })
                 });
                 Some((name.parse().ok()?, nodes.collect()))
             };
-            nodes.set(
-                cluster
-                    .regions
-                    .iter()
-                    .enumerate()
-                    .filter_map(region_targets)
-                    .collect(),
-            );
+            nodes.set(cluster.regions.iter().enumerate().filter_map(region_targets).collect());
         }
         let (parts, body) = request.into_parts();
         let request = IncomingRequest {
@@ -128,9 +105,7 @@ impl Connection {
         location: NodeLocation,
         request: Request<Bytes>,
     ) -> Result<Response<Bytes>, Outcome> {
-        let reusable = self
-            .0
-            .take_if(|(to, open)| *to == location && open.is_reusable());
+        let reusable = self.0.take_if(|(to, open)| *to == location && open.is_reusable());
         self.0 = None;
         let Some(address) = host.cluster.address(location) else {
             return Err(Outcome::NotDone("there is no such node".to_owned()));
@@ -141,9 +116,7 @@ impl Connection {
                 Ok(Ok(sender)) => sender,
                 Ok(Err(error)) => return Err(Outcome::NotDone(format!("cannot connect: {error}"))),
                 Err(_) => {
-                    return Err(Outcome::NotDone(
-                        "the connection attempt timed out".to_owned(),
-                    ));
+                    return Err(Outcome::NotDone("the connection attempt timed out".to_owned()));
                 }
             },
         };
@@ -162,7 +135,5 @@ impl Connection {
 
 async fn connect(world: &World, address: &str) -> std::io::Result<client::Connection> {
     let stream = world.network.connect(address).await?;
-    client::Connection::open(stream)
-        .await
-        .map_err(std::io::Error::other)
+    client::Connection::open(stream).await.map_err(std::io::Error::other)
 }

@@ -15,13 +15,10 @@ use tokio::time::{sleep, sleep_until};
 use super::api::RecordingClient;
 use super::client::{Route, WorkloadClient};
 use super::kinds::{
-    alias_moves, counters, families, fresh_keys, grants, identities, imports, key_lifecycle,
-    key_stores, lists, policy_races, primary_moves, sessions,
+    alias_moves, counters, families, fresh_keys, grants, identities, imports, key_lifecycle, key_stores, lists,
+    policy_races, primary_moves, sessions,
 };
-use super::{
-    ClientHost, ClientProgress, Phase, Readers, SharedState, Workload, WorkloadContext,
-    WorkloadKind,
-};
+use super::{ClientHost, ClientProgress, Phase, Readers, SharedState, Workload, WorkloadContext, WorkloadKind};
 use crate::formatting::millis;
 use crate::seeded_rng::SeededRng;
 use crate::state_checks::Finding;
@@ -72,17 +69,13 @@ impl Worker {
                 self.wait_for_final_reads(&mut client).await;
                 self.final_reads(&mut client).await;
             }
-            WorkloadKind::Identities if self.reader_config().is_none() => {
-                identities::run(&self, client).await
-            }
+            WorkloadKind::Identities if self.reader_config().is_none() => identities::run(&self, client).await,
             WorkloadKind::Sessions => sessions::run(&self, client).await,
             WorkloadKind::Families => {
                 let rival = self.create_client(&format!("{role}, racing")).await;
                 families::run(&self, client, rival).await
             }
-            WorkloadKind::KeyStores if self.reader_config().is_none() => {
-                key_stores::run(&self, client).await
-            }
+            WorkloadKind::KeyStores if self.reader_config().is_none() => key_stores::run(&self, client).await,
             // All other clients work on shared keys, so they wait until those exist.
             _ => {
                 while !self.shared.ready.get() && client.is_working() {
@@ -112,9 +105,7 @@ impl Worker {
             context.recorder.exclude_from_metrics(number);
         }
         let mut api = RecordingClient::new(self.host.clone(), context.recorder.clone(), number);
-        api.caller.account = self
-            .is_guest()
-            .then(|| crate::names::guest_account().to_owned());
+        api.caller.account = self.is_guest().then(|| crate::names::guest_account().to_owned());
         let mut client = WorkloadClient {
             rng: SeededRng::new(context.seed, &name),
             api,
@@ -138,10 +129,7 @@ impl Worker {
             client.switch_nodes();
         }
         let (least, most) = self.workload.pause;
-        sleep(Duration::from_millis(
-            client.rng.between(millis(least), millis(most)),
-        ))
-        .await;
+        sleep(Duration::from_millis(client.rng.between(millis(least), millis(most)))).await;
     }
 
     /// Waits until the final reads may begin, and prepares the client for them.
@@ -165,39 +153,24 @@ impl Worker {
 
     /// Chooses the read mode of the next calls, unless the scenario has chosen one.
     pub(super) fn choose_read_mode(&self, client: &mut WorkloadClient) {
-        let random_mode = if client.rng.percent(30) {
-            ReadMode::Lease
-        } else {
-            ReadMode::Linearizable
-        };
+        let random_mode = if client.rng.percent(30) { ReadMode::Lease } else { ReadMode::Linearizable };
         client.reads = self.workload.reads.unwrap_or(random_mode);
     }
 
     /// Reports a finding of `check` for each of the client's recent errors that is not in `expected`, the errors that
     /// the state of its keys can explain.
-    pub(super) fn check_rejections(
-        &self,
-        client: &mut WorkloadClient,
-        check: &'static str,
-        expected: &[&str],
-    ) {
+    pub(super) fn check_rejections(&self, client: &mut WorkloadClient, check: &'static str, expected: &[&str]) {
         for (operation, outcome) in client.rejections.drain(..) {
             if !expected.contains(&outcome.error().unwrap_or_default()) {
                 let message = format_args!("{}: {operation} was {outcome}", self.name);
-                self.progress
-                    .findings
-                    .borrow_mut()
-                    .push(Finding::new(check, message));
+                self.progress.findings.borrow_mut().push(Finding::new(check, message));
             }
         }
     }
 
     /// Returns whether the client calls from the guest account, instead of the account that owns the keys.
     fn is_guest(&self) -> bool {
-        let has_guests = matches!(
-            self.workload.kind,
-            WorkloadKind::Grants | WorkloadKind::PolicyRaces
-        );
+        let has_guests = matches!(self.workload.kind, WorkloadKind::Grants | WorkloadKind::PolicyRaces);
         let is_writer = self.index < self.workload.clients;
         // Every second writer is a guest.
         has_guests && is_writer && self.index_in_group % 2 == 1
@@ -205,41 +178,24 @@ impl Worker {
 
     /// Returns the readers' configuration if this client is one of the workload's read-only clients.
     fn reader_config(&self) -> Option<&Readers> {
-        self.workload
-            .readers
-            .as_ref()
-            .filter(|_| self.index >= self.workload.clients && !self.is_setup)
+        self.workload.readers.as_ref().filter(|_| self.index >= self.workload.clients && !self.is_setup)
     }
 
     /// Creates the shared keys.
     async fn set_up(&self, client: &mut WorkloadClient) {
         let kind = self.workload.kind;
         // Each counter has its own key.
-        let key_count = if kind == WorkloadKind::Counters {
-            self.writers_in_group
-        } else {
-            self.workload.key_count
-        };
+        let key_count = if kind == WorkloadKind::Counters { self.writers_in_group } else { self.workload.key_count };
         // A guest from another account must name a key by its ARN.
-        let id_field = if matches!(kind, WorkloadKind::Grants | WorkloadKind::PolicyRaces) {
-            "Arn"
-        } else {
-            "KeyId"
-        };
+        let id_field = if matches!(kind, WorkloadKind::Grants | WorkloadKind::PolicyRaces) { "Arn" } else { "KeyId" };
         for _ in (0..key_count).take_while(|_| self.context.phase.get() == Phase::Load) {
             let description = self.shared.unique_name(&self.name);
-            let mut input =
-                json!({ "Description": description, "MultiRegion": kind.is_multi_region() });
+            let mut input = json!({ "Description": description, "MultiRegion": kind.is_multi_region() });
             if kind == WorkloadKind::Imports {
                 input["Origin"] = json!("EXTERNAL");
             }
-            let created = client
-                .call_until_definite(client.home, Operation::CreateKey, input)
-                .await;
-            let Some(key) = created
-                .as_ref()
-                .and_then(|response| response["KeyMetadata"][id_field].as_str())
-            else {
+            let created = client.call_until_definite(client.home, Operation::CreateKey, input).await;
+            let Some(key) = created.as_ref().and_then(|response| response["KeyMetadata"][id_field].as_str()) else {
                 return;
             };
             if kind.is_multi_region() {
@@ -269,24 +225,13 @@ impl Worker {
                 lists::step(client, shared, name, paginates).await
             }
             WorkloadKind::Counters => {
-                counters::step(
-                    client,
-                    &shared.key(self.index_in_group % shared.key_count()),
-                )
-                .await
+                counters::step(client, &shared.key(self.index_in_group % shared.key_count())).await
             }
-            WorkloadKind::FreshKeys => {
-                fresh_keys::step(client, shared, name, fresh_keys::FRESH_TRIES).await
-            }
-            WorkloadKind::PatientKeys => {
-                fresh_keys::step(client, shared, name, fresh_keys::PATIENT_TRIES).await
-            }
+            WorkloadKind::FreshKeys => fresh_keys::step(client, shared, name, fresh_keys::FRESH_TRIES).await,
+            WorkloadKind::PatientKeys => fresh_keys::step(client, shared, name, fresh_keys::PATIENT_TRIES).await,
             WorkloadKind::Imports => imports::step(client, shared, &*self.host.world.entropy).await,
             // These have their own loops.
-            WorkloadKind::KeyStores
-            | WorkloadKind::Sessions
-            | WorkloadKind::Families
-            | WorkloadKind::Identities => {}
+            WorkloadKind::KeyStores | WorkloadKind::Sessions | WorkloadKind::Families | WorkloadKind::Identities => {}
         }
     }
 
@@ -327,21 +272,13 @@ impl Worker {
         for key in 0..shared.key_count() {
             let input = json!({ "KeyId": shared.key(key) });
             match self.workload.kind {
-                WorkloadKind::KeyLifecycle | WorkloadKind::Counters => {
-                    key_lifecycle::final_reads(client, input).await
-                }
+                WorkloadKind::KeyLifecycle | WorkloadKind::Counters => key_lifecycle::final_reads(client, input).await,
                 WorkloadKind::Imports => imports::final_reads(client, &shared.key(key)).await,
                 WorkloadKind::PrimaryMoves => drop(primary_moves::final_reads(client, input).await),
-                WorkloadKind::Grants => drop(
-                    client
-                        .call_until_definite(home, Operation::ListGrants, input)
-                        .await,
-                ),
-                WorkloadKind::PolicyRaces => drop(
-                    client
-                        .call_until_definite(home, Operation::GetKeyPolicy, input)
-                        .await,
-                ),
+                WorkloadKind::Grants => drop(client.call_until_definite(home, Operation::ListGrants, input).await),
+                WorkloadKind::PolicyRaces => {
+                    drop(client.call_until_definite(home, Operation::GetKeyPolicy, input).await)
+                }
                 WorkloadKind::AliasMoves
                 | WorkloadKind::Lists
                 | WorkloadKind::FreshKeys

@@ -114,9 +114,7 @@ pub enum NodeError {
         cause: String,
     },
     /// The TLS certificate of the KMS API cannot be loaded.
-    #[error(
-        "{0}; specify two PEM files, one with the certificate chain and one with the private key"
-    )]
+    #[error("{0}; specify two PEM files, one with the certificate chain and one with the private key")]
     Tls(#[from] TlsError),
     /// One of the Region's key files cannot be read.
     #[error(transparent)]

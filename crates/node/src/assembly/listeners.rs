@@ -25,13 +25,11 @@ pub(super) async fn listen<H: keyrum_server::http::Handler>(
     handler: H,
     options: Options,
 ) -> Result<Server, NodeError> {
-    Server::start(world, &address.to_string(), handler, options)
-        .await
-        .map_err(|cause| NodeError::Listen {
-            node: node.clone(),
-            at: address,
-            cause,
-        })
+    Server::start(world, &address.to_string(), handler, options).await.map_err(|cause| NodeError::Listen {
+        node: node.clone(),
+        at: address,
+        cause,
+    })
 }
 
 /// Waits for a limited time until a node's ports are free, because a previous process of the node releases its store
@@ -58,14 +56,7 @@ pub(super) fn peers_world(world: &World, record: &NodeRecord) -> World {
 
 /// Fails if the node's listen address does not belong to this host.
 pub(super) fn check_address(node: &NodeName, ip: IpAddr) -> Result<(), NodeError> {
-    if ports::is_local_ip(ip) {
-        Ok(())
-    } else {
-        Err(NodeError::AddressNotLocal {
-            node: node.clone(),
-            ip,
-        })
-    }
+    if ports::is_local_ip(ip) { Ok(()) } else { Err(NodeError::AddressNotLocal { node: node.clone(), ip }) }
 }
 
 /// Returns the `World` for the listener of the KMS API, whose network applies any injected client faults.

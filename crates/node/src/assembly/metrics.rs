@@ -37,11 +37,7 @@ impl NodeInstruments {
 
     /// Returns the parts of the node that an endpoint in the same process needs to serve requests.
     pub fn served_node(&self) -> ServedNode {
-        ServedNode {
-            service: self.service.clone(),
-            audit: self.auditor(),
-            client_faults: self.storage.faults.clone(),
-        }
+        ServedNode { service: self.service.clone(), audit: self.auditor(), client_faults: self.storage.faults.clone() }
     }
 
     fn auditor(&self) -> Option<Arc<dyn Auditor>> {
@@ -68,8 +64,7 @@ impl NodeMetricsSource for NodeInstruments {
 impl Storage {
     async fn disk_metrics(&self) -> DiskMetrics {
         let path = self.path.clone();
-        let sizes =
-            move || ["log", "history", "snapshots"].map(|name| directory_bytes(&path.join(name)));
+        let sizes = move || ["log", "history", "snapshots"].map(|name| directory_bytes(&path.join(name)));
         let [log_bytes, history_bytes, snapshots_bytes] = self.blocking.run(sizes).await;
         let space = self.space().await;
         DiskMetrics {

@@ -12,8 +12,7 @@ use keyrum_peers::{NodeName, TlsCredentials};
 use keyrum_runtime::World;
 use keyrum_server::http::{Options, ProxyToken, Tls};
 use keyrum_service::{
-    AttestationRoots, DiscoveredRegions, KeyStoreBackends, RemoteRegionConfig, RequestQuotas,
-    Settings,
+    AttestationRoots, DiscoveredRegions, KeyStoreBackends, RemoteRegionConfig, RequestQuotas, Settings,
 };
 use keyrum_state::Enforcement;
 use keyrum_types::Region;
@@ -21,9 +20,7 @@ use keyrum_types::Region;
 use super::blueprint::Blueprint;
 use super::listeners::peers_world;
 use super::startup_checks::StartFiles;
-use super::{
-    NodeError, StartupFiles, Storage, admin_limits, api_options, endpoint_settings, store_config,
-};
+use super::{NodeError, StartupFiles, Storage, admin_limits, api_options, endpoint_settings, store_config};
 use crate::data::{DataDir, NodeRecord, RegionRecord};
 use crate::topology::Topology;
 
@@ -39,25 +36,15 @@ pub(super) fn read(
     let node = ListedNode::find(data_dir, topology, name);
     let record = &node.record;
     if data_dir.has_lost_data(name) {
-        return Err(NodeError::DataMissing {
-            node: name.clone(),
-            store: storage.path.clone(),
-        });
+        return Err(NodeError::DataMissing { node: name.clone(), store: storage.path.clone() });
     }
     let files = StartupFiles::read(world, data_dir, topology, name, unlock)?;
-    let service = node.service_settings(
-        &storage,
-        files.attestation_roots,
-        files.domain_keys,
-        files.key_stores,
-    );
+    let service = node.service_settings(&storage, files.attestation_roots, files.domain_keys, files.key_stores);
     let is_multi_host = data_dir.record().is_multi_host();
     // Only a multi-host cluster uses the node's TLS credentials for more than its peer connections.
     let credentials = files.links.credentials().cloned().filter(|_| is_multi_host);
-    let remote_regions =
-        node.remote_region_config(files.region_key, files.pinned, credentials.clone());
-    let (api, admin) =
-        listener_options(topology, &files.admin_token, files.tls, credentials.clone());
+    let remote_regions = node.remote_region_config(files.region_key, files.pinned, credentials.clone());
+    let (api, admin) = listener_options(topology, &files.admin_token, files.tls, credentials.clone());
     let audit = topology.audit.as_ref();
     Ok(Blueprint {
         name: name.clone(),
@@ -73,10 +60,7 @@ pub(super) fn read(
         keyring: files.keyring,
         key_file: data_dir.domain_key_file(&name.region),
         group: node.group_config(),
-        links: files.links.with_simulated_latency(
-            topology.simulated_links(&name.region),
-            world.entropy.clone(),
-        ),
+        links: files.links.with_simulated_latency(topology.simulated_links(&name.region), world.entropy.clone()),
         propagation_delay: topology.propagation_delay,
         remote_regions,
         service,
@@ -86,8 +70,7 @@ pub(super) fn read(
         api: (record.listen_address(record.api), api),
         admin: (record.listen_address(record.admin), admin),
         admin_token: files.admin_token,
-        host_routes: credentials
-            .map(|credentials| data_dir.host_handlers(world, name, credentials)),
+        host_routes: credentials.map(|credentials| data_dir.host_handlers(world, name, credentials)),
         ports: record.listeners().into_iter().collect(),
     })
 }
@@ -103,19 +86,9 @@ struct ListedNode<'a> {
 
 impl<'a> ListedNode<'a> {
     fn find(data_dir: &'a DataDir, topology: &'a Topology, name: &'a NodeName) -> Self {
-        let record = data_dir
-            .node(name)
-            .expect("the caller took the node's name from this data directory");
-        let region = data_dir
-            .region(&name.region)
-            .expect("a listed node's Region is listed too");
-        Self {
-            data_dir,
-            topology,
-            name,
-            record,
-            region,
-        }
+        let record = data_dir.node(name).expect("the caller took the node's name from this data directory");
+        let region = data_dir.region(&name.region).expect("a listed node's Region is listed too");
+        Self { data_dir, topology, name, record, region }
     }
 
     fn group_config(&self) -> GroupConfig {
@@ -130,8 +103,7 @@ impl<'a> ListedNode<'a> {
             // Normally only the initial members bootstrap a Region. A reset, which deletes all data of a single-host
             // cluster, makes the nodes that were added later bootstrap too.
             bootstrap: !region.bootstrapped
-                && (region.initial_members.contains(&name.id)
-                    || !data_dir.record().is_multi_host()),
+                && (region.initial_members.contains(&name.id) || !data_dir.record().is_multi_host()),
             snapshot_every: self.topology.snapshot_entries,
             timing: self.topology.timing(),
         }
@@ -151,11 +123,7 @@ impl<'a> ListedNode<'a> {
             attestation_roots: Arc::new(attestation_roots),
             custom_tags: topology.custom_tags,
             // The first Region is where the cluster's accounts, users and roles are written.
-            identity_home: data_dir
-                .record()
-                .regions
-                .first()
-                .map(|home| home.name.clone()),
+            identity_home: data_dir.record().regions.first().map(|home| home.name.clone()),
             is_added_region: self.region.is_added_later,
             has_identity_file: topology.identities.is_some(),
             propagation_affects_writes: topology.propagation_affects_writes,

@@ -35,8 +35,7 @@ impl RuleFollower {
     pub(super) async fn apply(&self, service: &Service) {
         self.apply_network_rules();
         for (rule, fault) in self.covering_rules() {
-            let is_complete =
-                self.is_injected(&rule) && self.rules.has_state(rule.number, &self.node.region);
+            let is_complete = self.is_injected(&rule) && self.rules.has_state(rule.number, &self.node.region);
             if fault.captures_state() && !is_complete {
                 let state = self.state_at_injection(rule.number, service).await;
                 let capture = service.faults().capture_for(&fault, Some(state)).await;
@@ -77,11 +76,7 @@ impl RuleFollower {
     /// Injects a rule's fault for the rule's remaining time, unless the node already has it.
     fn inject(&self, rule: &FaultRule, fault: Fault, capture: Option<Capture>) {
         let now = self.world.clock.now();
-        let request = NodeFaultRequest {
-            number: Some(rule.number),
-            fault,
-            for_ms: rule.left_ms(now),
-        };
+        let request = NodeFaultRequest { number: Some(rule.number), fault, for_ms: rule.left_ms(now) };
         let is_new = self.faults.inject_with_capture(request, capture).is_ok();
         // The rule may have been cleared since it was read.
         let is_same = |active: &FaultRule| active.number == rule.number;

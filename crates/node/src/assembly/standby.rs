@@ -61,8 +61,7 @@ impl StandbyNode {
         unlock: &Unlock,
     ) -> StartFuture<'static> {
         let (storage, group) = (self.storage.clone(), self.group.clone());
-        let blueprint =
-            read_blueprint::read(storage, world, data_dir, topology, &self.name, unlock);
+        let blueprint = read_blueprint::read(storage, world, data_dir, topology, &self.name, unlock);
         Box::pin(async move { RunningNode::serve(blueprint?, group).await })
     }
 }

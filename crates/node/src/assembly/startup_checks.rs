@@ -13,9 +13,7 @@ use keyrum_store::{Store, StoreError};
 use tokio::time::{Instant, sleep};
 
 use super::blueprint::Blueprint;
-use super::{
-    DOMAIN_KEY_FINGERPRINT, NodeError, PREVIOUS_PROCESS_POLL_INTERVAL, PREVIOUS_PROCESS_WAIT,
-};
+use super::{DOMAIN_KEY_FINGERPRINT, NodeError, PREVIOUS_PROCESS_POLL_INTERVAL, PREVIOUS_PROCESS_WAIT};
 use crate::data::{io_at, read_restored_state};
 use crate::files;
 
@@ -109,11 +107,7 @@ async fn install_restored_state(blueprint: &Blueprint, store: &Store) -> Result<
         let (initial_region, state) = read_restored_state(&file, &region)?;
         state.install(
             &store,
-            initial_region
-                .nodes
-                .iter()
-                .map(|blueprint| (blueprint.id, blueprint.peer_address()))
-                .collect(),
+            initial_region.nodes.iter().map(|blueprint| (blueprint.id, blueprint.peer_address())).collect(),
         )?;
         Ok(files::remove_all(&file).map_err(io_at(&file))?)
     };
@@ -125,10 +119,7 @@ async fn install_restored_state(blueprint: &Blueprint, store: &Store) -> Result<
 async fn open(blueprint: &Blueprint) -> Result<Store, NodeError> {
     let deadline = Instant::now() + PREVIOUS_PROCESS_WAIT;
     loop {
-        let (storage, starts) = (
-            Arc::clone(&blueprint.storage),
-            Arc::clone(&blueprint.start_record),
-        );
+        let (storage, starts) = (Arc::clone(&blueprint.storage), Arc::clone(&blueprint.start_record));
         let mut config = blueprint.store.clone();
         config.switches = blueprint.world.switches();
         let open_store = move || {
@@ -157,30 +148,20 @@ pub(super) fn check_domain_key(
     keyring: &DomainKeyring,
     key_file: &Path,
 ) -> Result<(), NodeError> {
-    let unusable = |problem: String| NodeError::DomainKeyFingerprint {
-        store: store_dir.to_owned(),
-        problem,
-    };
+    let unusable = |problem: String| NodeError::DomainKeyFingerprint { store: store_dir.to_owned(), problem };
     let stored_fingerprint = match store.meta(DOMAIN_KEY_FINGERPRINT)? {
         None => None,
-        Some(bytes) => Some(<[u8; 8]>::try_from(&bytes[..]).map_err(|_| {
-            unusable(format!(
-                "corrupt: it has {} bytes instead of 8",
-                bytes.len()
-            ))
-        })?),
+        Some(bytes) => Some(
+            <[u8; 8]>::try_from(&bytes[..])
+                .map_err(|_| unusable(format!("corrupt: it has {} bytes instead of 8", bytes.len())))?,
+        ),
     };
     match stored_fingerprint.map(|expected| keyring.check(Fingerprint(expected))) {
         Some(Ok(())) => Ok(()),
         // Nothing is sealed yet, so a different fingerprint can be replaced. This happens if a new node was first
         // started with a wrong domain key, and so received no data from its Region.
-        None | Some(Err(_)) if is_new(store) => {
-            Ok(store.put_meta(DOMAIN_KEY_FINGERPRINT, &keyring.fingerprint().0)?)
-        }
-        Some(Err(cause)) => Err(NodeError::WrongDomainKey {
-            file: key_file.to_owned(),
-            cause,
-        }),
+        None | Some(Err(_)) if is_new(store) => Ok(store.put_meta(DOMAIN_KEY_FINGERPRINT, &keyring.fingerprint().0)?),
+        Some(Err(cause)) => Err(NodeError::WrongDomainKey { file: key_file.to_owned(), cause }),
         None => Err(unusable("missing".to_owned())),
     }
 }

@@ -40,10 +40,8 @@ impl StartupFiles {
         unlock: &Unlock,
     ) -> Result<Self, NodeError> {
         let token_file = data_dir.admin_token_file(name);
-        let token = std::fs::read_to_string(&token_file).map_err(|cause| NodeError::Token {
-            file: token_file,
-            cause,
-        })?;
+        let token =
+            std::fs::read_to_string(&token_file).map_err(|cause| NodeError::Token { file: token_file, cause })?;
         let key_file = data_dir.domain_key_file(&name.region);
         let (domain_keys, keyring) = DomainKeyFile::open(&key_file, unlock, world.entropy.clone())?;
         let region_key_file = data_dir.region_key_file(&name.region);
@@ -51,10 +49,7 @@ impl StartupFiles {
         let pinned = data_dir.pinned_keys(&name.region)?;
         region_key
             .check(pinned[&name.region])
-            .map_err(|cause| NodeError::WrongRegionKey {
-                file: region_key_file,
-                cause,
-            })?;
+            .map_err(|cause| NodeError::WrongRegionKey { file: region_key_file, cause })?;
         let links = Links::mutual_tls(
             &data_dir.certs(),
             &data_dir.record().cluster_id,
@@ -70,10 +65,7 @@ impl StartupFiles {
             pinned,
             links,
             attestation_roots: attestation_roots(topology.attestation_root.as_deref())?,
-            key_stores: topology
-                .key_stores
-                .load_backends()
-                .map_err(NodeError::KeyStores)?,
+            key_stores: topology.key_stores.load_backends().map_err(NodeError::KeyStores)?,
             tls: api_tls(topology)?,
         })
     }

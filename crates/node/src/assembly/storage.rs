@@ -36,16 +36,9 @@ pub struct Storage {
 
 impl Storage {
     /// Returns the storage of a node on the real disk.
-    pub(super) fn for_node(
-        world: &World,
-        data_dir: &DataDir,
-        topology: &Topology,
-        name: &NodeName,
-    ) -> Arc<Self> {
+    pub(super) fn for_node(world: &World, data_dir: &DataDir, topology: &Topology, name: &NodeName) -> Arc<Self> {
         // Only test clusters, which set `test_clock`, support fault injection. Other nodes avoid its overhead.
-        let faults = topology
-            .test_clock
-            .then(|| Faults::new(&name.region, world.entropy.clone()));
+        let faults = topology.test_clock.then(|| Faults::new(&name.region, world.entropy.clone()));
         let disk = match &faults {
             None => RealDisk::shared(),
             Some(faults) => FailingDisk::wrap(RealDisk::shared(), faults.disk().clone()),
@@ -61,26 +54,12 @@ impl Storage {
         let syncs = SyncHistogram::default();
         let histogram = syncs.clone();
         let disk = TimedDisk::wrap(disk, Arc::new(move |duration| histogram.observe(duration)));
-        Arc::new(Self {
-            syncs,
-            disk,
-            path: data_dir.store(name),
-            faults,
-            rule_follower,
-            blocking: world.blocking,
-        })
+        Arc::new(Self { syncs, disk, path: data_dir.store(name), faults, rule_follower, blocking: world.blocking })
     }
 
     /// Returns the storage of a node on a simulated disk, which injects its own faults.
     pub fn simulated(disk: Arc<dyn Disk>, path: PathBuf, blocking: Blocking) -> Arc<Self> {
-        Arc::new(Self {
-            disk,
-            path,
-            faults: None,
-            rule_follower: None,
-            blocking,
-            syncs: SyncHistogram::default(),
-        })
+        Arc::new(Self { disk, path, faults: None, rule_follower: None, blocking, syncs: SyncHistogram::default() })
     }
 
     /// Returns the size and free space of the node's file system.
@@ -127,7 +106,6 @@ impl Storage {
 
     /// Returns whether a restart failed because the disk is full again.
     pub async fn is_full_again(self: &Arc<Self>, error: &NodeError) -> bool {
-        matches!(error, NodeError::Store(error) if error.is_out_of_space())
-            || !self.has_free_space().await
+        matches!(error, NodeError::Store(error) if error.is_out_of_space()) || !self.has_free_space().await
     }
 }

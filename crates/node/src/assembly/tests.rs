@@ -23,26 +23,17 @@ impl Entropy for ConstantEntropy {
 fn history_is_bounded_only_in_new_clusters() {
     let retention = |history, is_bounded| store_config(history, is_bounded).history;
     let (new_cluster, old_cluster) = (true, false);
-    assert_eq!(
-        retention(History::Bounded, new_cluster),
-        Retention::Bytes(HISTORY_BYTES_MAX)
-    );
+    assert_eq!(retention(History::Bounded, new_cluster), Retention::Bytes(HISTORY_BYTES_MAX));
     assert_eq!(retention(History::Bounded, old_cluster), Retention::All);
     assert_eq!(retention(History::All, new_cluster), Retention::All);
-    assert_eq!(
-        retention(History::Entries(5), new_cluster),
-        Retention::Entries(5)
-    );
+    assert_eq!(retention(History::Entries(5), new_cluster), Retention::Entries(5));
 }
 
 /// Appends a placeholder log entry, and waits until it is written. A store counts as new until it has an entry after
 /// index 0.
 fn append(store: &Store, index: u64) {
     let (sender, done) = std::sync::mpsc::channel();
-    let row = LogRow {
-        index,
-        bytes: vec![1].into(),
-    };
+    let row = LogRow { index, bytes: vec![1].into() };
     let appended = Box::new(move |result| sender.send(result).unwrap());
     store.append(vec![row], vec![1], appended);
     done.recv().unwrap().unwrap();
@@ -71,10 +62,7 @@ fn store_rejects_a_different_domain_key() {
     append(&data, 1);
     check(&data, &right).unwrap();
     let message = check(&data, &wrong).unwrap_err();
-    assert!(
-        message.starts_with("file: ") && message.contains("wrong domain key"),
-        "{message}"
-    );
+    assert!(message.starts_with("file: ") && message.contains("wrong domain key"), "{message}");
 
     // A fingerprint that does not have 8 bytes is reported, and is not replaced.
     for corrupt in [&[][..], &[1; 7], &[1; 9]] {

@@ -39,9 +39,7 @@ pub(super) fn is_disposable(root: &Path, path: &Path) -> bool {
     let matches = |pattern: &&str| {
         let parts = || pattern.split('/');
         parts().count() == relative.iter().count()
-            && parts()
-                .zip(relative)
-                .all(|(part, name)| part == "*" || part == name)
+            && parts().zip(relative).all(|(part, name)| part == "*" || part == name)
     };
     DISPOSABLE.iter().any(matches) || is_temporary(relative)
 }
@@ -63,9 +61,7 @@ fn is_temporary(relative: &Path) -> bool {
 pub(super) fn unexpected_entries(root: &Path, copy: &Path, recursive: &[PathBuf]) -> Vec<PathBuf> {
     let (mut unexpected, mut pending) = (Vec::new(), directory_entries(root));
     while let Some(path) = pending.pop() {
-        let is_copied = path
-            .strip_prefix(root)
-            .is_ok_and(|relative| copy.join(relative).exists());
+        let is_copied = path.strip_prefix(root).is_ok_and(|relative| copy.join(relative).exists());
         if !is_copied && !is_disposable(root, &path) {
             unexpected.push(path);
         } else if is_copied && !recursive.contains(&path) {
@@ -85,15 +81,7 @@ mod tests {
     fn no_key_is_disposable() {
         let root = Path::new("/data");
         let key = |name| root.join("key-stores/proxy/keys").join(name);
-        for name in [
-            "lock",
-            "output",
-            "troubles",
-            "faults.json",
-            "a.tmp",
-            "backup.2024.tmp",
-            "a.draft",
-        ] {
+        for name in ["lock", "output", "troubles", "faults.json", "a.tmp", "backup.2024.tmp", "a.draft"] {
             assert!(!is_disposable(root, &key(name)), "{name}");
         }
         assert!(is_disposable(root, &key("foo.0.4711#tmp")));

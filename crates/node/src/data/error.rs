@@ -254,11 +254,7 @@ pub enum DataError {
 }
 
 fn describe_host_mode(is_multi_host: bool) -> &'static str {
-    if is_multi_host {
-        "on several hosts"
-    } else {
-        "on one host"
-    }
+    if is_multi_host { "on several hosts" } else { "on one host" }
 }
 
 fn pid_suffix(pid: Option<u32>) -> String {
@@ -269,15 +265,13 @@ fn pid_suffix(pid: Option<u32>) -> String {
 fn owner_hint(path: &Path) -> Option<String> {
     let metadata = path.ancestors().find_map(|path| path.metadata().ok())?;
     let (owner, user) = (metadata.uid(), rustix::process::geteuid().as_raw());
-    (owner != user)
-        .then(|| format!("; it is owned by user {owner}, and this process runs as user {user}"))
+    (owner != user).then(|| format!("; it is owned by user {owner}, and this process runs as user {user}"))
 }
 
 /// Returns the message for an I/O error in the data directory, with advice on how to fix it.
 fn describe_io_error(path: &Path, cause: &io::Error) -> String {
     use io::ErrorKind::{
-        AlreadyExists, NotADirectory, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem,
-        StorageFull,
+        AlreadyExists, NotADirectory, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull,
     };
     let advice = "pass another data directory with --data";
     let at = path.display();
@@ -291,14 +285,10 @@ fn describe_io_error(path: &Path, cause: &io::Error) -> String {
         }
         PermissionDenied | ReadOnlyFilesystem => {
             let hint = owner_hint(path).unwrap_or_default();
-            format!(
-                "{at} cannot be used ({cause}{hint}): give this user write permission, or {advice}"
-            )
+            format!("{at} cannot be used ({cause}{hint}): give this user write permission, or {advice}")
         }
         StorageFull | QuotaExceeded => {
-            format!(
-                "{at} cannot be written because the disk is full ({cause}): free up space, or {advice}"
-            )
+            format!("{at} cannot be written because the disk is full ({cause}): free up space, or {advice}")
         }
         _ => format!("{at} cannot be used ({cause}): {advice}"),
     }

@@ -16,20 +16,13 @@ pub struct FileList(pub(super) Vec<(PathBuf, Zeroizing<Vec<u8>>)>);
 
 impl FileList {
     /// Reads the files at `paths`, relative to `root`. All of them must exist.
-    pub(super) fn read(
-        root: &Path,
-        paths: impl IntoIterator<Item = PathBuf>,
-    ) -> Result<Self, DataError> {
+    pub(super) fn read(root: &Path, paths: impl IntoIterator<Item = PathBuf>) -> Result<Self, DataError> {
         let read = |path: PathBuf| {
             let from = root.join(&path);
             let bytes = std::fs::read(&from).map_err(io_at(&from))?;
             Ok((path, Zeroizing::new(bytes)))
         };
-        paths
-            .into_iter()
-            .map(read)
-            .collect::<Result<_, _>>()
-            .map(Self)
+        paths.into_iter().map(read).collect::<Result<_, _>>().map(Self)
     }
 
     /// Adds the files of another list.
@@ -43,22 +36,13 @@ impl FileList {
     }
 
     pub(super) fn get(&self, path: &Path) -> Option<&[u8]> {
-        self.0
-            .iter()
-            .find(|(known, _)| known == path)
-            .map(|(_, bytes)| &bytes[..])
+        self.0.iter().find(|(known, _)| known == path).map(|(_, bytes)| &bytes[..])
     }
 
     pub(super) fn encode(&self) -> Zeroizing<Vec<u8>> {
-        let headers = self
-            .0
-            .iter()
-            .map(|(path, bytes)| format!("{} {}\n", path.display(), bytes.len()));
+        let headers = self.0.iter().map(|(path, bytes)| format!("{} {}\n", path.display(), bytes.len()));
         let headers: Vec<String> = headers.collect();
-        let parts = headers
-            .iter()
-            .zip(&self.0)
-            .flat_map(|(header, (_, bytes))| [header.as_bytes(), bytes]);
+        let parts = headers.iter().zip(&self.0).flat_map(|(header, (_, bytes))| [header.as_bytes(), bytes]);
         // Allocate once, so that no reallocation leaves a copy of a secret in memory.
         Zeroizing::new(parts.collect::<Vec<&[u8]>>().concat())
     }
@@ -68,15 +52,10 @@ impl FileList {
         let mut files = Vec::new();
         while !content.is_empty() {
             let header_end = content.iter().position(|byte| *byte == b'\n')?;
-            let (path, length) = std::str::from_utf8(&content[..header_end])
-                .ok()?
-                .rsplit_once(' ')?;
+            let (path, length) = std::str::from_utf8(&content[..header_end]).ok()?.rsplit_once(' ')?;
             let (bytes, rest) = content[header_end + 1..].split_at_checked(length.parse().ok()?)?;
             let path = PathBuf::from(path);
-            if !path
-                .components()
-                .all(|part| matches!(part, Component::Normal(_)))
-            {
+            if !path.components().all(|part| matches!(part, Component::Normal(_))) {
                 return None;
             }
             files.push((path, Zeroizing::new(bytes.to_vec())));
@@ -86,11 +65,7 @@ impl FileList {
     }
 
     /// Writes the files that `should_write` selects below `root`, durably.
-    pub(super) fn write(
-        &self,
-        root: &Path,
-        should_write: impl Fn(&Path) -> bool,
-    ) -> Result<(), DataError> {
+    pub(super) fn write(&self, root: &Path, should_write: impl Fn(&Path) -> bool) -> Result<(), DataError> {
         for (path, bytes) in self.0.iter().filter(|(path, _)| should_write(path)) {
             let to = root.join(path);
             let directory = to.parent().unwrap_or(root);

@@ -22,26 +22,17 @@ const GITIGNORE: &str = ".gitignore";
 const IGNORE_ALL: &str = "*\n";
 
 /// The `.gitignore` that names Keyrum's files in a `certs` directory that the user's project also uses.
-const IGNORE_CERTIFICATES: &str =
-    "/.gitignore\n/authority.*\n/endpoint.*\n/operator.*\n/*-node-*\n/lock\n";
+const IGNORE_CERTIFICATES: &str = "/.gitignore\n/authority.*\n/endpoint.*\n/operator.*\n/*-node-*\n/lock\n";
 
 /// The files of a mock XKS proxy.
-const XKS_PROXY_FILES: [&str; 4] = [
-    "certificate-key.pem",
-    "certificate.pem",
-    "credential.json",
-    "keys",
-];
+const XKS_PROXY_FILES: [&str; 4] = ["certificate-key.pem", "certificate.pem", "credential.json", "keys"];
 
 /// Hides a data directory's contents from Git. It never fails, because the cluster works without the file.
 pub fn hide_from_git(root: &Path) {
     let entries = directory_entries(root);
     // `certs` has its own `.gitignore` only if an earlier call found that the user shares the data directory.
     let was_shared = root.join("certs").join(GITIGNORE).exists();
-    if !was_shared
-        && !contains_working_directory(root)
-        && entries.iter().all(|entry| belongs_to_keyrum(root, entry))
-    {
+    if !was_shared && !contains_working_directory(root) && entries.iter().all(|entry| belongs_to_keyrum(root, entry)) {
         create_gitignore(root, IGNORE_ALL);
     }
     // The user shares the directory, so hide Keyrum's subdirectories individually. If `certs` has the user's files too,
@@ -58,10 +49,7 @@ pub fn hide_from_git(root: &Path) {
 /// Hides the files of a mock XKS proxy from Git.
 pub fn hide_xks_proxy_from_git(directory: &Path) {
     let names = XKS_PROXY_FILES.into_iter().chain([GITIGNORE]);
-    create_gitignore(
-        directory,
-        &names.map(|name| format!("/{name}\n")).collect::<String>(),
-    );
+    create_gitignore(directory, &names.map(|name| format!("/{name}\n")).collect::<String>());
 }
 
 /// Returns whether a directory exists and is empty, except for Keyrum's `.gitignore`, which `rm DIR/*` leaves behind.
@@ -91,39 +79,24 @@ fn contains_working_directory(root: &Path) -> bool {
 
 /// Returns whether an entry of the data directory belongs to Keyrum, and not to the user.
 fn belongs_to_keyrum(root: &Path, entry: &Path) -> bool {
-    let files = [
-        RECORD_FILE,
-        SPARE_RECORD_FILE,
-        ORIGINAL_RECORD,
-        STACK_FILES,
-        "domain-key.rotating",
-    ];
+    let files = [RECORD_FILE, SPARE_RECORD_FILE, ORIGINAL_RECORD, STACK_FILES, "domain-key.rotating"];
     // A topology file that was there before the cluster is the user's.
     let is_own_topology = entry.ends_with(TOPOLOGY) && root.join(RECORD_FILE).exists();
     // Disposable entries, such as the lock file, are Keyrum's. The exception is `certs`, which the user may share.
     let is_own_disposable = !entry.ends_with("certs") && disposable::is_disposable(root, entry);
-    files.iter().any(|name| entry.ends_with(name))
-        || is_own_topology
-        || is_keyrum_directory(entry)
-        || is_own_disposable
+    files.iter().any(|name| entry.ends_with(name)) || is_own_topology || is_keyrum_directory(entry) || is_own_disposable
 }
 
 /// Returns whether an entry is a subdirectory with only Keyrum's files: the CA from a backup, the mock key stores,
 /// Keyrum's certificates, or a Region's directory.
 fn is_keyrum_directory(entry: &Path) -> bool {
     let name = entry.file_name().unwrap_or_default().to_string_lossy();
-    let has_keys = || {
-        ["domain.key", super::REGION_KEY]
-            .iter()
-            .any(|key| entry.join(key).exists())
-    };
+    let has_keys = || ["domain.key", super::REGION_KEY].iter().any(|key| entry.join(key).exists());
     let has_only_own_certificates = || {
         directory_entries(entry).iter().all(|file| {
             let name = file.file_name().unwrap_or_default().to_string_lossy();
             name.contains("-node-")
-                || [".", "authority.", "endpoint.", "operator.", "lock"]
-                    .iter()
-                    .any(|own| name.starts_with(own))
+                || [".", "authority.", "endpoint.", "operator.", "lock"].iter().any(|own| name.starts_with(own))
         })
     };
     entry.is_dir()
@@ -161,10 +134,7 @@ mod tests {
         fs::write(certs.join("my-ca.pem"), "text").unwrap();
         hide_from_git(root.path());
         assert!(!is_hidden(root.path()));
-        assert_eq!(
-            fs::read_to_string(certs.join(GITIGNORE)).unwrap(),
-            IGNORE_CERTIFICATES
-        );
+        assert_eq!(fs::read_to_string(certs.join(GITIGNORE)).unwrap(), IGNORE_CERTIFICATES);
     }
 
     /// Catches keys that stay visible to Git, a user's files that become hidden, and a replaced `.gitignore`.
@@ -176,10 +146,7 @@ mod tests {
             for directory in ["certs", "us-east-1"] {
                 fs::create_dir(root.join(directory)).unwrap();
             }
-            for file in ["lock", RECORD_FILE, "us-east-1/domain.key"]
-                .into_iter()
-                .chain(users_file)
-            {
+            for file in ["lock", RECORD_FILE, "us-east-1/domain.key"].into_iter().chain(users_file) {
                 fs::write(root.join(file), "text").unwrap();
             }
             if users_file.is_some() {
@@ -187,14 +154,9 @@ mod tests {
                 fs::create_dir(root.join("eu-west-1")).unwrap();
             }
             hide_from_git(root);
-            let hidden =
-                ["", "certs", "us-east-1", "eu-west-1"].map(|name| is_hidden(&root.join(name)));
+            let hidden = ["", "certs", "us-east-1", "eu-west-1"].map(|name| is_hidden(&root.join(name)));
             let is_shared = users_file.is_some();
-            assert_eq!(
-                hidden,
-                [!is_shared, is_shared, is_shared, false],
-                "{users_file:?}"
-            );
+            assert_eq!(hidden, [!is_shared, is_shared, is_shared, false], "{users_file:?}");
         }
     }
 }

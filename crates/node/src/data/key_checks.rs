@@ -22,9 +22,7 @@ impl DataDir {
             Err(KeyFileError::Missing { .. }) => {}
             Err(error) => return Err(error.into()),
         }
-        Ok(keyrum_crypto::missing_active_version(
-            &self.domain_key_file(region),
-        )?)
+        Ok(keyrum_crypto::missing_active_version(&self.domain_key_file(region))?)
     }
 
     /// Checks that both key files exist and hold the Region's keys. A copy would be useless without them.
@@ -43,21 +41,12 @@ impl DataDir {
     }
 
     /// Fails if `actual`, the public key in `file`, differs from the Region's pinned key.
-    fn check_region_key(
-        &self,
-        region: &Region,
-        file: PathBuf,
-        actual: RegionPublicKey,
-    ) -> Result<(), DataError> {
+    fn check_region_key(&self, region: &Region, file: PathBuf, actual: RegionPublicKey) -> Result<(), DataError> {
         match self.pinned_key(region) {
             Some(pinned) if pinned != actual => {
                 let mut regions = self.record.regions.iter().map(|region| &region.name);
                 let owner = regions.find(|other| self.pinned_key(other) == Some(actual));
-                Err(DataError::OtherRegionKey {
-                    file,
-                    region: region.clone(),
-                    of: owner.cloned(),
-                })
+                Err(DataError::OtherRegionKey { file, region: region.clone(), of: owner.cloned() })
             }
             _ => Ok(()),
         }

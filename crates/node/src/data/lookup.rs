@@ -44,10 +44,7 @@ impl DataDir {
 
     /// Returns the public keys of the Regions that the Region `own` knows, including its own. Each key was *pinned*,
     /// that is, recorded in `cluster.json`, when its Region was created.
-    pub fn pinned_keys(
-        &self,
-        own: &Region,
-    ) -> Result<BTreeMap<Region, RegionPublicKey>, DataError> {
+    pub fn pinned_keys(&self, own: &Region) -> Result<BTreeMap<Region, RegionPublicKey>, DataError> {
         let pinned = |region: &RegionRecord| {
             let text = region.public_key.as_deref().unwrap_or_default();
             let key = text.parse().map_err(|error| DataError::Unreadable {
@@ -63,9 +60,7 @@ impl DataDir {
 
     /// Returns a node's directory.
     pub fn node_dir(&self, node: &NodeName) -> PathBuf {
-        self.root
-            .join(node.region.as_str())
-            .join(format!("node-{}", node.id))
+        self.root.join(node.region.as_str()).join(format!("node-{}", node.id))
     }
 
     /// Returns the directory of a node's store, which holds its log, snapshots and history.
@@ -115,9 +110,7 @@ impl DataDir {
         let is_recorded = self.node(node).is_some_and(|record| record.started);
         // A file that cannot be inspected is assumed to exist. Opening the store then reports the error.
         let exists = |file: PathBuf| file.try_exists().unwrap_or(true);
-        let started = is_recorded
-            || exists(self.last_start_file(node))
-            || exists(self.store_marker_file(node));
+        let started = is_recorded || exists(self.last_start_file(node)) || exists(self.store_marker_file(node));
         started && !self.has_store(node)
     }
 
@@ -129,11 +122,7 @@ impl DataDir {
     }
 
     /// Returns whether the nodes that satisfy `is_present` are a quorum of a Region's recorded nodes.
-    pub(crate) fn is_quorum(
-        &self,
-        region: &Region,
-        is_present: impl Fn(&NodeName) -> bool,
-    ) -> bool {
+    pub(crate) fn is_quorum(&self, region: &Region, is_present: impl Fn(&NodeName) -> bool) -> bool {
         let mut nodes = self.nodes();
         nodes.retain(|node| node.region == *region);
         let voters: Voters = nodes.iter().map(|node| node.id).collect();
@@ -150,8 +139,7 @@ impl DataDir {
     /// Returns the `HOST:PORT` of a node's admin API. For an unknown node, the port is 0, on which nothing listens.
     pub fn admin_address(&self, node: &NodeName) -> String {
         let unreachable = || localhost().with_port(0);
-        self.node(node)
-            .map_or_else(unreachable, |record| record.admin_address())
+        self.node(node).map_or_else(unreachable, |record| record.admin_address())
     }
 
     /// Returns the path of a node's admin token.
@@ -162,28 +150,18 @@ impl DataDir {
     /// Returns a node's record, which has its address and ports.
     pub fn node(&self, node: &NodeName) -> Option<NodeRecord> {
         let region = self.region(&node.region)?;
-        region
-            .nodes
-            .iter()
-            .find(|record| record.id == node.id)
-            .cloned()
+        region.nodes.iter().find(|record| record.id == node.id).cloned()
     }
 
     /// Returns a Region's record.
     pub fn region(&self, name: &Region) -> Option<&RegionRecord> {
-        self.record
-            .regions
-            .iter()
-            .find(|region| region.name == *name)
+        self.record.regions.iter().find(|region| region.name == *name)
     }
 
     /// Returns the nodes of all Regions, in the order of `cluster.json`.
     pub fn nodes(&self) -> Vec<NodeName> {
         let names_in = |region: &RegionRecord| -> Vec<NodeName> {
-            let name = |node: &NodeRecord| NodeName {
-                region: region.name.clone(),
-                id: node.id,
-            };
+            let name = |node: &NodeRecord| NodeName { region: region.name.clone(), id: node.id };
             region.nodes.iter().map(name).collect()
         };
         self.record.regions.iter().flat_map(names_in).collect()
@@ -192,10 +170,7 @@ impl DataDir {
     /// Returns the peer address of each node of a Region.
     pub fn peers(&self, region: &Region) -> BTreeMap<NodeId, String> {
         let nodes = self.region(region).map_or(&[][..], |region| &region.nodes);
-        nodes
-            .iter()
-            .map(|node| (node.id, node.peer_address()))
-            .collect()
+        nodes.iter().map(|node| (node.id, node.peer_address())).collect()
     }
 
     /// Returns the peer addresses of the nodes of all other Regions, except added Regions that are not bootstrapped
@@ -203,8 +178,6 @@ impl DataDir {
     pub fn remote_regions(&self, region: &Region) -> BTreeMap<Region, BTreeMap<NodeId, String>> {
         let others = self.record.regions.iter();
         let others = others.filter(|other| other.name != *region && other.is_visible_to_others());
-        others
-            .map(|other| (other.name.clone(), self.peers(&other.name)))
-            .collect()
+        others.map(|other| (other.name.clone(), self.peers(&other.name))).collect()
     }
 }

@@ -28,10 +28,7 @@ impl ClusterRecord {
     pub(super) fn apply_addresses(&mut self, topology: &Topology) {
         for region in &mut self.regions {
             for node in &mut region.nodes {
-                let name = NodeName {
-                    region: region.name.clone(),
-                    id: node.id,
-                };
+                let name = NodeName { region: region.name.clone(), id: node.id };
                 if let Some(plan) = plan_of(topology, &name) {
                     node.address = plan.address;
                     node.bind = plan.bind;
@@ -47,11 +44,7 @@ impl ClusterRecord {
             if self.removed_regions.contains(&region.name) {
                 continue;
             }
-            let Some(known) = self
-                .regions
-                .iter_mut()
-                .find(|known| known.name == region.name)
-            else {
+            let Some(known) = self.regions.iter_mut().find(|known| known.name == region.name) else {
                 self.regions.push(region);
                 continue;
             };
@@ -78,8 +71,7 @@ impl DataDir {
     /// admin token.
     pub fn is_own(&self, node: &NodeName) -> bool {
         !self.record.is_multi_host()
-            || self.admin_token_file(node).exists()
-                && certs::has_node(&self.certs(), &node.region, node.id)
+            || self.admin_token_file(node).exists() && certs::has_node(&self.certs(), &node.region, node.id)
     }
 
     /// Returns the given nodes, and all other nodes that share an address with one of them.
@@ -116,25 +108,15 @@ impl DataDir {
             return Ok(());
         }
         let nodes: Vec<_> = nodes.iter().map(NodeName::to_string).collect();
-        Err(DataError::CertificatesLost {
-            dir: self.certs(),
-            nodes: nodes.join(" "),
-        })
+        Err(DataError::CertificatesLost { dir: self.certs(), nodes: nodes.join(" ") })
     }
 
     /// Returns the nodes whose certificates are revoked.
     pub fn revoked_nodes(&self) -> RemovedNodes {
         let regions = self.record.regions.iter();
-        let nodes = regions.flat_map(|region| {
-            region.removed.iter().map(|&id| NodeName {
-                region: region.name.clone(),
-                id,
-            })
-        });
-        RemovedNodes {
-            nodes: nodes.collect(),
-            regions: self.record.removed_regions.clone(),
-        }
+        let nodes =
+            regions.flat_map(|region| region.removed.iter().map(|&id| NodeName { region: region.name.clone(), id }));
+        RemovedNodes { nodes: nodes.collect(), regions: self.record.removed_regions.clone() }
     }
 
     /// Creates any missing certificates for these nodes and for operators.
@@ -144,10 +126,7 @@ impl DataDir {
             self.check_certificates()?;
         }
         // The CA's private key stays on the host where the cluster was created. No other host would trust a new CA.
-        if self.record.is_multi_host()
-            && !certs::is_authority_missing(&certs_dir)
-            && !certs::can_sign(&certs_dir)
-        {
+        if self.record.is_multi_host() && !certs::is_authority_missing(&certs_dir) && !certs::can_sign(&certs_dir) {
             return Err(DataError::CannotSign { dir: certs_dir });
         }
         let names = nodes.iter().map(|node| (node.region.clone(), node.id));
@@ -169,10 +148,7 @@ impl DataDir {
         if is_multi_host == topology.is_multi_host() || !record.has_started() {
             return Ok(());
         }
-        Err(DataError::HostModeMismatch {
-            dir: root.to_owned(),
-            is_multi_host,
-        })
+        Err(DataError::HostModeMismatch { dir: root.to_owned(), is_multi_host })
     }
 
     /// Updates the nodes' addresses and ports in `cluster.json` from the topology. Does nothing in a single-host
@@ -182,11 +158,8 @@ impl DataDir {
             return Ok(self);
         }
         // Another node on this host may be starting.
-        let _lock = if self.record.is_multi_host() {
-            lock_within(&self.root, COMMAND_WAIT)?
-        } else {
-            lock(&self.root)?
-        };
+        let _lock =
+            if self.record.is_multi_host() { lock_within(&self.root, COMMAND_WAIT)? } else { lock(&self.root)? };
         if let Some(record) = read_record(&self.root)? {
             self.record = record;
         }

@@ -4,18 +4,13 @@ use std::path::Path;
 
 use keyrum_types::{NodeId, Region};
 
-use super::{
-    ClusterRecord, DataError, NodeRecord, directory_entries, has_data, left_file, region_has_data,
-};
+use super::{ClusterRecord, DataError, NodeRecord, directory_entries, has_data, left_file, region_has_data};
 use crate::output;
 
 /// Adds the nodes that joined after the record was written, because their Raft groups may need them for a quorum.
 /// Removes the nodes that have left since then. Fails if there is data of an unlisted Region, because a Region's record
 /// cannot be rebuilt from its data.
-pub(super) fn reconcile_with_data(
-    root: &Path,
-    record: &mut ClusterRecord,
-) -> Result<(), DataError> {
+pub(super) fn reconcile_with_data(root: &Path, record: &mut ClusterRecord) -> Result<(), DataError> {
     if record.resetting {
         return Ok(());
     }
@@ -23,8 +18,7 @@ pub(super) fn reconcile_with_data(
     for dir in directory_entries(root) {
         let region = file_name(&dir).and_then(|name| name.parse::<Region>().ok());
         let is_known = |region: &Region| {
-            record.removed_regions.contains(region)
-                || record.regions.iter().any(|listed| listed.name == *region)
+            record.removed_regions.contains(region) || record.regions.iter().any(|listed| listed.name == *region)
         };
         if let Some(region) = region.filter(|region| !is_known(region))
             && region_has_data(root, &region)
@@ -50,9 +44,7 @@ pub(super) fn reconcile_with_data(
         // Add the unlisted nodes that have data, unless they have left too.
         for dir in directory_entries(&root.join(region.name.as_str())) {
             let id = file_name(&dir).and_then(|name| name.strip_prefix("node-")?.parse().ok());
-            let is_known = |id: &NodeId| {
-                region.removed.contains(id) || region.nodes.iter().any(|node| node.id == *id)
-            };
+            let is_known = |id: &NodeId| region.removed.contains(id) || region.nodes.iter().any(|node| node.id == *id);
             let Some(id) = id.filter(|id| !is_known(id) && has_data(&dir)) else {
                 continue;
             };
@@ -60,10 +52,7 @@ pub(super) fn reconcile_with_data(
                 region.removed.push(id);
                 continue;
             }
-            region.nodes.push(NodeRecord {
-                started: true,
-                ..NodeRecord::without_ports(id)
-            });
+            region.nodes.push(NodeRecord { started: true, ..NodeRecord::without_ports(id) });
             output::print_stderr(&format!(
                 "keyrum: cluster.json is older than the data in {}: node {}/{id} has since been added and will be \
                  started with the other nodes",

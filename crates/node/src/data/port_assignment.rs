@@ -12,11 +12,7 @@ use crate::topology::{NodePlan, Topology};
 impl DataDir {
     /// Sets the address and ports of every node in the record. Port 0 means "not specified" in the topology, and "not
     /// assigned yet" in the record. Fails if a port that the topology specifies is in use.
-    pub(super) fn assign_ports(
-        &mut self,
-        topology: &Topology,
-        entropy: &dyn Entropy,
-    ) -> Result<(), DataError> {
+    pub(super) fn assign_ports(&mut self, topology: &Topology, entropy: &dyn Entropy) -> Result<(), DataError> {
         if topology.is_multi_host() {
             // The topology specifies all ports, and most of them are on other hosts.
             self.record.apply_addresses(topology);
@@ -25,9 +21,7 @@ impl DataDir {
         // The processes of the previous run may still be releasing their ports.
         let nodes = self.record.regions.iter().flat_map(|region| &region.nodes);
         let previous_listeners = nodes.flat_map(NodeRecord::listeners);
-        let previous_listeners: Vec<_> = previous_listeners
-            .filter(|listener| listener.port() != 0)
-            .collect();
+        let previous_listeners: Vec<_> = previous_listeners.filter(|listener| listener.port() != 0).collect();
         ports::wait_for_previous_ports(&previous_listeners);
         // Keep the allocator away from the ports that the topology specifies.
         let allocator = &mut self.ports;
@@ -40,10 +34,7 @@ impl DataDir {
         let mut unassigned = Vec::new();
         for region in &mut self.record.regions {
             for node in &mut region.nodes {
-                let name = NodeName {
-                    region: region.name.clone(),
-                    id: node.id,
-                };
+                let name = NodeName { region: region.name.clone(), id: node.id };
                 let plan = plan_of(topology, &name);
                 if let Some(plan) = &plan {
                     node.address = plan.address.clone();
@@ -59,10 +50,7 @@ impl DataDir {
                 ] {
                     if requested != 0 {
                         if !ports::is_free((address, requested).into()) {
-                            return Err(DataError::PortInUse {
-                                port: requested,
-                                node: name,
-                            });
+                            return Err(DataError::PortInUse { port: requested, node: name });
                         }
                         *port = requested;
                     } else if *port == 0 || !allocator.try_reuse((address, *port).into()) {
@@ -80,14 +68,6 @@ impl DataDir {
 
 /// Returns a node's entry in the topology.
 pub(super) fn plan_of(topology: &Topology, node: &NodeName) -> Option<NodePlan> {
-    let region = topology
-        .regions
-        .iter()
-        .find(|region| *region.name.get_ref() == node.region)?;
-    region
-        .nodes
-        .iter()
-        .map(toml::Spanned::get_ref)
-        .find(|plan| plan.id == node.id)
-        .cloned()
+    let region = topology.regions.iter().find(|region| *region.name.get_ref() == node.region)?;
+    region.nodes.iter().map(toml::Spanned::get_ref).find(|plan| plan.id == node.id).cloned()
 }

@@ -75,10 +75,7 @@ pub struct RegionRecord {
 impl RegionRecord {
     /// Returns the record of a Region that has never been started. Its nodes have no ports yet.
     pub(super) fn new(name: &Region, initial_members: Vec<NodeId>, is_added_later: bool) -> Self {
-        let nodes = initial_members
-            .iter()
-            .copied()
-            .map(NodeRecord::without_ports);
+        let nodes = initial_members.iter().copied().map(NodeRecord::without_ports);
         Self {
             name: name.clone(),
             nodes: nodes.collect(),
@@ -121,15 +118,7 @@ pub struct NodeRecord {
 impl NodeRecord {
     /// Returns the record of a node that has never been started.
     pub(super) fn without_ports(id: NodeId) -> Self {
-        Self {
-            id,
-            address: localhost(),
-            bind: None,
-            api: 0,
-            peer: 0,
-            admin: 0,
-            started: false,
-        }
+        Self { id, address: localhost(), bind: None, api: 0, peer: 0, admin: 0, started: false }
     }
 
     /// Returns the `HOST:PORT` of the node's KMS API.
@@ -215,27 +204,21 @@ impl ClusterRecord {
 
     /// Returns the text of `cluster.json`.
     pub(super) fn render(&self) -> Vec<u8> {
-        let mut text = serde_json::to_vec_pretty(self)
-            .expect("a cluster record can always be serialized as JSON");
+        let mut text = serde_json::to_vec_pretty(self).expect("a cluster record can always be serialized as JSON");
         text.push(b'\n');
         text
     }
 
     /// Returns whether the record shows that a node may have run.
     pub fn has_started(&self) -> bool {
-        let has_started = |region: &RegionRecord| {
-            region.bootstrapped || region.nodes.iter().any(|node| node.started)
-        };
+        let has_started = |region: &RegionRecord| region.bootstrapped || region.nodes.iter().any(|node| node.started);
         // In a multi-host cluster, other hosts may already have received their nodes.
         self.resetting || self.is_multi_host() || self.regions.iter().any(has_started)
     }
 
     /// Returns a human-readable list of the Regions and their initial members.
     pub fn describe(&self) -> String {
-        let regions = self
-            .regions
-            .iter()
-            .map(|r| (&r.name, r.initial_members.clone()));
+        let regions = self.regions.iter().map(|r| (&r.name, r.initial_members.clone()));
         describe(regions)
     }
 
@@ -312,8 +295,7 @@ pub(super) fn check_topology_and_find_new_regions(
     requested.retain(|(name, _)| !record.removed_regions.contains(*name));
     let names: BTreeSet<_> = requested.iter().map(|(name, _)| *name).collect();
     // The topology must list every required Region, each with its initial members.
-    let may_be_omitted =
-        |region: &RegionRecord| region.is_added_later && unlisted == UnlistedRegions::Run;
+    let may_be_omitted = |region: &RegionRecord| region.is_added_later && unlisted == UnlistedRegions::Run;
     let mut unlisted_regions = record.regions.iter().filter(|r| !names.contains(&r.name));
     let omits_required_region = !unlisted_regions.all(may_be_omitted);
     let has_different_nodes = requested.iter().any(|(name, ids)| {
@@ -321,32 +303,19 @@ pub(super) fn check_topology_and_find_new_regions(
         region.is_some_and(|region| sorted(region.initial_members.clone()) != sorted(ids.clone()))
     });
     // The original Regions must keep their order, and an added Region must not displace the first of them.
-    let original_regions = record
-        .regions
-        .iter()
-        .filter(|region| !region.is_added_later);
+    let original_regions = record.regions.iter().filter(|region| !region.is_added_later);
     let requested_order = requested.iter().map(|(name, _)| *name);
-    let requested_order = requested_order.filter(|name| {
-        existing
-            .get(name)
-            .is_some_and(|region| !region.is_added_later)
-    });
-    let keeps_order = original_regions
-        .map(|region| &region.name)
-        .eq(requested_order);
+    let requested_order =
+        requested_order.filter(|name| existing.get(name).is_some_and(|region| !region.is_added_later));
+    let keeps_order = original_regions.map(|region| &region.name).eq(requested_order);
     let keeps_first_region = requested.first().is_none_or(|(name, _)| {
-        record
-            .regions
-            .first()
-            .is_some_and(|first| first.name == **name || first.is_added_later)
+        record.regions.first().is_some_and(|first| first.name == **name || first.is_added_later)
     });
 
     if omits_required_region || has_different_nodes || !keeps_order || !keeps_first_region {
         let mut description = describe(requested.iter().map(|(name, ids)| (*name, ids.clone())));
         if !omits_required_region && !has_different_nodes {
-            description.push_str(
-                " in this order (the order matters: the first Region receives unsigned requests)",
-            );
+            description.push_str(" in this order (the order matters: the first Region receives unsigned requests)");
         }
         return Err(DataError::OtherCluster {
             dir: root.to_owned(),
@@ -354,13 +323,9 @@ pub(super) fn check_topology_and_find_new_regions(
             requested: description,
         });
     }
-    let new = requested
-        .into_iter()
-        .filter(|(name, _)| !existing.contains_key(name));
+    let new = requested.into_iter().filter(|(name, _)| !existing.contains_key(name));
     let is_added_later = true;
-    Ok(new
-        .map(|(name, ids)| RegionRecord::new(name, ids, is_added_later))
-        .collect())
+    Ok(new.map(|(name, ids)| RegionRecord::new(name, ids, is_added_later)).collect())
 }
 
 /// The name of the record's file.
@@ -415,14 +380,10 @@ fn read_file(file: PathBuf) -> Result<Option<ClusterRecord>, DataError> {
     };
     match serde_json::from_slice::<ClusterRecord>(&text) {
         Ok(record) if record.format == FORMAT => Ok(Some(record)),
-        Ok(record) => Err(DataError::Unreadable {
-            file,
-            what: format!("its format version {} is not supported", record.format),
-        }),
-        Err(error) => Err(DataError::Unreadable {
-            file,
-            what: error.to_string(),
-        }),
+        Ok(record) => {
+            Err(DataError::Unreadable { file, what: format!("its format version {} is not supported", record.format) })
+        }
+        Err(error) => Err(DataError::Unreadable { file, what: error.to_string() }),
     }
 }
 

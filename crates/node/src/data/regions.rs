@@ -22,8 +22,8 @@ use keyrum_peers::NodeName;
 use keyrum_types::{Entropy, NodeId, Region};
 
 use super::{
-    ClusterRecord, DataDir, DataError, NodeRecord, RegionRecord, UnlistedRegions,
-    check_topology_and_find_new_regions, io_at, region_has_data,
+    ClusterRecord, DataDir, DataError, NodeRecord, RegionRecord, UnlistedRegions, check_topology_and_find_new_regions,
+    io_at, region_has_data,
 };
 use crate::files;
 use crate::topology::Topology;
@@ -41,11 +41,8 @@ pub(super) fn add_new_regions(
         // Drop an added Region that the topology omits, if none of its nodes has ever run. It is left from a failed
         // start.
         let is_listed = |name: &Region| topology.regions.iter().any(|r| r.name.get_ref() == name);
-        let has_started =
-            |region: &RegionRecord| region.bootstrapped || region_has_data(root, &region.name);
-        updated.regions.retain(|region| {
-            !region.is_added_later || is_listed(&region.name) || has_started(region)
-        });
+        let has_started = |region: &RegionRecord| region.bootstrapped || region_has_data(root, &region.name);
+        updated.regions.retain(|region| !region.is_added_later || is_listed(&region.name) || has_started(region));
     }
     let new = check_topology_and_find_new_regions(root, &updated, topology, unlisted)?;
     for region in &new {
@@ -61,10 +58,7 @@ pub(super) fn add_new_regions(
 /// data.
 pub(super) fn check_no_data(root: &Path, region: &Region) -> Result<(), DataError> {
     if region_has_data(root, region) {
-        Err(DataError::UnlistedRegionData {
-            region: region.clone(),
-            dir: root.join(region.as_str()),
-        })
+        Err(DataError::UnlistedRegionData { region: region.clone(), dir: root.join(region.as_str()) })
     } else {
         Ok(())
     }
@@ -80,10 +74,7 @@ impl DataDir {
     ) -> Result<(), DataError> {
         self.check_not_removed(name)?;
         if self.region(name).is_some() {
-            return Err(DataError::RegionExists {
-                region: name.clone(),
-                existing: self.record.describe_current(),
-            });
+            return Err(DataError::RegionExists { region: name.clone(), existing: self.record.describe_current() });
         }
         check_no_data(&self.root, name)?;
         // A Region that is added later is hidden from the other Regions until its bootstrap.
@@ -100,11 +91,7 @@ impl DataDir {
     }
 
     /// Generates a domain key for each of these Regions that has none. The Regions must not have data yet.
-    pub(super) fn create_domain_keys(
-        &self,
-        regions: &[Region],
-        entropy: &dyn Entropy,
-    ) -> Result<(), DataError> {
+    pub(super) fn create_domain_keys(&self, regions: &[Region], entropy: &dyn Entropy) -> Result<(), DataError> {
         for region in regions {
             let path = self.domain_key_file(region);
             if !path.exists() {
@@ -118,9 +105,7 @@ impl DataDir {
 
     pub(super) fn check_not_removed(&self, name: &Region) -> Result<(), DataError> {
         if self.record.removed_regions.contains(name) {
-            Err(DataError::RegionRemoved {
-                region: name.clone(),
-            })
+            Err(DataError::RegionRemoved { region: name.clone() })
         } else {
             Ok(())
         }
@@ -141,23 +126,16 @@ impl DataDir {
 
     /// Returns whether a Region has been added but not yet bootstrapped.
     pub fn is_joining(&self, region: &Region) -> bool {
-        self.region(region)
-            .is_some_and(|region| !region.is_visible_to_others())
+        self.region(region).is_some_and(|region| !region.is_visible_to_others())
     }
 
     /// Deletes a Region that could not be bootstrapped, as if it had never been added. All of its nodes must be
     /// stopped.
     pub fn undo_add_region(&mut self, name: &Region) -> Result<(), DataError> {
-        assert!(
-            self.is_joining(name),
-            "cannot undo the addition of a Region that other Regions may already know"
-        );
+        assert!(self.is_joining(name), "cannot undo the addition of a Region that other Regions may already know");
         let nodes = self.region(name).map(|region| region.nodes.clone());
         for node in nodes.unwrap_or_default() {
-            self.remove_data(&NodeName {
-                region: name.clone(),
-                id: node.id,
-            })?;
+            self.remove_data(&NodeName { region: name.clone(), id: node.id })?;
         }
         // After a crash at this point, the next start bootstraps the Region after all, because its secrets still exist.
         self.record.regions.retain(|region| region.name != *name);

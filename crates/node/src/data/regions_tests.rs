@@ -35,9 +35,7 @@ fn a_region_is_known_once_it_is_bootstrapped() {
     data_dir.record_bootstrapped().unwrap();
     let (east, new) = (region("us-east-1"), region("us-west-2"));
     let pinned = data_dir.pinned_keys(&east).unwrap();
-    data_dir
-        .add_region(&new, vec![1, 2], &CountingEntropy)
-        .unwrap();
+    data_dir.add_region(&new, vec![1, 2], &CountingEntropy).unwrap();
     let again = data_dir.add_region(&new, vec![1], &CountingEntropy);
     assert!(matches!(again, Err(DataError::RegionExists { .. })));
 
@@ -61,9 +59,7 @@ fn a_region_is_known_once_it_is_bootstrapped() {
 
     // The original topology still works, but only if unlisted Regions are allowed.
     assert_eq!(names(&claim(root.path(), &requested).unwrap()).len(), 3);
-    let message = claim_strictly(root.path(), &requested)
-        .unwrap_err()
-        .to_string();
+    let message = claim_strictly(root.path(), &requested).unwrap_err().to_string();
     assert!(message.contains("us-west-2"), "{message}");
     // A topology that lists the new Region must have the same nodes for it: two, not one.
     let all = topology(&["us-east-1", "us-west-2", "eu-west-1"], 1);
@@ -80,9 +76,7 @@ fn adding_a_region_can_be_undone_before_bootstrap() {
     data_dir.record_bootstrapped().unwrap();
     let before = data_dir.record().clone();
     let new = region("us-west-2");
-    data_dir
-        .add_region(&new, vec![1], &CountingEntropy)
-        .unwrap();
+    data_dir.add_region(&new, vec![1], &CountingEntropy).unwrap();
     let node: NodeName = "us-west-2/1".parse().unwrap();
     std::fs::create_dir_all(data_dir.store(&node)).unwrap();
     // Interrupt the undo after the nodes' data has been deleted.
@@ -121,10 +115,7 @@ fn a_topology_can_add_a_region() {
     let data = root.path().join("us-west-2/node-1");
     std::fs::create_dir_all(&data).unwrap();
     std::fs::write(data.join("started"), "").unwrap();
-    for claimed in [
-        claim_strictly(root.path(), &three),
-        claim(root.path(), &three),
-    ] {
+    for claimed in [claim_strictly(root.path(), &three), claim(root.path(), &three)] {
         assert!(matches!(claimed, Err(DataError::UnlistedRegionData { .. })));
     }
 }

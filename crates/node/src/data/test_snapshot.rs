@@ -35,10 +35,7 @@ impl DataSnapshot {
 impl DataDir {
     /// Returns the size that a snapshot would have, in bytes.
     pub fn snapshot_bytes(&self) -> u64 {
-        let sizes = self
-            .data_files()
-            .into_iter()
-            .filter_map(|path| path.metadata().ok());
+        let sizes = self.data_files().into_iter().filter_map(|path| path.metadata().ok());
         sizes.map(|file| file.len()).sum()
     }
 
@@ -50,33 +47,21 @@ impl DataDir {
         };
         Ok(DataSnapshot {
             regions: self.record.regions.clone(),
-            files: self
-                .data_files()
-                .into_iter()
-                .map(read)
-                .collect::<Result<_, DataError>>()?,
+            files: self.data_files().into_iter().map(read).collect::<Result<_, DataError>>()?,
         })
     }
 
     /// Returns whether each Region of a snapshot still has the same nodes, which [`restore`](Self::restore) requires.
     pub fn has_nodes_of(&self, snapshot: &DataSnapshot) -> bool {
-        let ids =
-            |region: &RegionRecord| region.nodes.iter().map(|node| node.id).collect::<Vec<_>>();
+        let ids = |region: &RegionRecord| region.nodes.iter().map(|node| node.id).collect::<Vec<_>>();
         let mut saved = snapshot.regions.iter();
-        saved.all(|saved| {
-            self.region(&saved.name)
-                .is_some_and(|current| ids(current) == ids(saved))
-        })
+        saved.all(|saved| self.region(&saved.name).is_some_and(|current| ids(current) == ids(saved)))
     }
 
     /// Replaces the cluster's data with a snapshot. A Region that was added after the snapshot becomes empty. All nodes
     /// must be stopped. The restore begins as a reset, which deletes all data. After a crash the next start finishes
     /// that reset, so old and new data are never mixed.
-    pub fn restore(
-        &mut self,
-        snapshot: &DataSnapshot,
-        entropy: &dyn Entropy,
-    ) -> Result<(), DataError> {
+    pub fn restore(&mut self, snapshot: &DataSnapshot, entropy: &dyn Entropy) -> Result<(), DataError> {
         self.begin_reset()?;
         self.remove_keys_and_history()?;
         self.restore_key_stores(snapshot)?;
@@ -88,8 +73,7 @@ impl DataDir {
         }
         for saved in &snapshot.regions {
             let region = self.region_mut(&saved.name)?;
-            (region.bootstrapped, region.public_key) =
-                (saved.bootstrapped, saved.public_key.clone());
+            (region.bootstrapped, region.public_key) = (saved.bootstrapped, saved.public_key.clone());
             for (node, saved) in region.nodes.iter_mut().zip(&saved.nodes) {
                 node.started = saved.started;
             }
@@ -107,44 +91,28 @@ impl DataDir {
                 files::remove_all(&path).map_err(io_at(&path))?;
             }
         }
-        let mut saved = snapshot
-            .files
-            .iter()
-            .filter(|(path, _)| path.starts_with(&directory));
+        let mut saved = snapshot.files.iter().filter(|(path, _)| path.starts_with(&directory));
         saved.try_for_each(|(path, bytes)| write(path, bytes).map_err(io_at(path)))
     }
 
     /// Reads the domain key and the Region key of every Region.
     pub fn key_file_contents(&self) -> KeyFileContents {
         let regions = self.record.regions.iter().map(|region| &region.name);
-        let paths =
-            regions.flat_map(|name| [self.domain_key_file(name), self.region_key_file(name)]);
+        let paths = regions.flat_map(|name| [self.domain_key_file(name), self.region_key_file(name)]);
         let paths = paths.chain([self.root.join("domain-key.rotating")]);
-        KeyFileContents(
-            paths
-                .map(|path| fs::read(path).ok().map(Zeroizing::new))
-                .collect(),
-        )
+        KeyFileContents(paths.map(|path| fs::read(path).ok().map(Zeroizing::new)).collect())
     }
 
     /// Returns the files that hold the cluster's state.
     fn data_files(&self) -> Vec<PathBuf> {
         let regions = self.record.regions.iter();
-        let region_entries =
-            regions.flat_map(|region| directory_entries(&self.root.join(region.name.as_str())));
-        let markers = self
-            .nodes()
-            .into_iter()
-            .map(|node| self.store_marker_file(&node));
-        let individual_files = region_entries
-            .chain(markers)
-            .chain([self.root.join("domain-key.rotating")]);
-        let individual_files = individual_files
-            .filter(|path| path.is_file() && !disposable::is_disposable(&self.root, path));
+        let region_entries = regions.flat_map(|region| directory_entries(&self.root.join(region.name.as_str())));
+        let markers = self.nodes().into_iter().map(|node| self.store_marker_file(&node));
+        let individual_files = region_entries.chain(markers).chain([self.root.join("domain-key.rotating")]);
+        let individual_files =
+            individual_files.filter(|path| path.is_file() && !disposable::is_disposable(&self.root, path));
         let recursive = self.recursive_directories().into_iter();
-        individual_files
-            .chain(recursive.flat_map(|directory| files_below(&self.root, &directory)))
-            .collect()
+        individual_files.chain(recursive.flat_map(|directory| files_below(&self.root, &directory))).collect()
     }
 }
 
@@ -152,13 +120,7 @@ impl DataDir {
 pub(super) fn files_below(root: &Path, directory: &Path) -> Vec<PathBuf> {
     let entries = directory_entries(directory).into_iter();
     let entries = entries.filter(|path| !disposable::is_disposable(root, path));
-    let files = entries.flat_map(|path| {
-        if path.is_dir() {
-            files_below(root, &path)
-        } else {
-            vec![path]
-        }
-    });
+    let files = entries.flat_map(|path| if path.is_dir() { files_below(root, &path) } else { vec![path] });
     files.collect()
 }
 
@@ -171,12 +133,7 @@ fn write(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let directory = path.parent().unwrap_or(path);
     files::create_private_dir(directory)?;
     let mut options = OpenOptions::new();
-    let mut file = options
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(path)?;
+    let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(path)?;
     file.write_all(bytes)?;
     durability::sync(|| file.sync_all())?;
     files::sync_dir(directory)

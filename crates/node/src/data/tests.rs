@@ -36,10 +36,7 @@ impl Entropy for CountingEntropy {
         if let Ok(block) = bytes.try_into() {
             return choose_port_block(block);
         }
-        bytes
-            .iter_mut()
-            .enumerate()
-            .for_each(|(at, byte)| *byte = at as u8);
+        bytes.iter_mut().enumerate().for_each(|(at, byte)| *byte = at as u8);
     }
 }
 
@@ -59,10 +56,7 @@ impl Entropy for UniqueEntropy {
 pub(super) fn topology(regions: &[&str], nodes: u64) -> Topology {
     let regions: Vec<Region> = regions.iter().map(|name| name.parse().unwrap()).collect();
     let bind = Ipv4Addr::LOCALHOST.into();
-    let regions: Vec<_> = regions
-        .iter()
-        .map(|region| (region.clone(), (1..=nodes).collect()))
-        .collect();
+    let regions: Vec<_> = regions.iter().map(|region| (region.clone(), (1..=nodes).collect())).collect();
     Topology::for_dev(&regions, 0, bind, "000000000000".parse().unwrap()).unwrap()
 }
 
@@ -80,12 +74,8 @@ fn ports_are_remembered() {
     drop(first);
     let second = claim(root.path(), &requested).unwrap();
     assert_eq!(*second.record(), record);
-    let mut ports: Vec<_> = record
-        .regions
-        .iter()
-        .flat_map(|r| &r.nodes)
-        .flat_map(|n| [n.api, n.peer, n.admin])
-        .collect();
+    let mut ports: Vec<_> =
+        record.regions.iter().flat_map(|r| &r.nodes).flat_map(|n| [n.api, n.peer, n.admin]).collect();
     ports.sort_unstable();
     ports.dedup();
     assert_eq!(ports.len(), 18, "six nodes need three distinct ports each");
@@ -131,22 +121,13 @@ fn other_regions_or_nodes_are_rejected() {
         (topology(&["eu-west-1"], 3), "eu-west-1 (nodes 1, 2, 3)"),
     ] {
         let text = claim(root.path(), &requested).unwrap_err().to_string();
-        assert!(
-            text.contains("contains us-east-1 (nodes 1, 2, 3), but "),
-            "{text}"
-        );
-        assert!(
-            text.contains(description) && text.contains("--data"),
-            "{text}"
-        );
+        assert!(text.contains("contains us-east-1 (nodes 1, 2, 3), but "), "{text}");
+        assert!(text.contains(description) && text.contains("--data"), "{text}");
         assert!(!text.contains("in this order"), "{text}");
     }
     // The same Regions in a different order are rejected too.
     let root = tempfile::tempdir().unwrap();
-    drop(used_data_dir(
-        root.path(),
-        &topology(&["us-east-1", "eu-west-1"], 1),
-    ));
+    drop(used_data_dir(root.path(), &topology(&["us-east-1", "eu-west-1"], 1)));
     let other = topology(&["eu-west-1", "us-east-1"], 1);
     let text = claim(root.path(), &other).unwrap_err().to_string();
     assert!(text.contains("us-east-1 (node 1) in this order"), "{text}");
@@ -178,10 +159,7 @@ fn a_failed_start_has_no_lasting_effect() {
     drop(claim(&root, &requested).unwrap());
     let other = topology(&["eu-west-1", "us-east-1"], 1);
     let data_dir = claim(&root, &other).unwrap();
-    assert_eq!(
-        data_dir.record().describe(),
-        "eu-west-1 (node 1) and us-east-1 (node 1)"
-    );
+    assert_eq!(data_dir.record().describe(), "eu-west-1 (node 1) and us-east-1 (node 1)");
     drop(data_dir);
     // A directory that was not empty is kept.
     std::fs::write(root.join("note"), "").unwrap();
@@ -199,19 +177,12 @@ fn io_errors_include_advice() {
     let name = file.display().to_string();
     for path in [file.clone(), file.join("below"), file.join("far/below")] {
         let message = claim(&path, &topology(&["us-east-1"], 1)).unwrap_err();
-        let expected =
-            format!("{name} is a file, not a directory: pass another data directory with --data");
+        let expected = format!("{name} is a file, not a directory: pass another data directory with --data");
         assert_eq!(message.to_string(), expected);
     }
     for (kind, part) in [
-        (
-            io::ErrorKind::PermissionDenied,
-            "give this user write permission",
-        ),
-        (
-            io::ErrorKind::ReadOnlyFilesystem,
-            "give this user write permission",
-        ),
+        (io::ErrorKind::PermissionDenied, "give this user write permission"),
+        (io::ErrorKind::ReadOnlyFilesystem, "give this user write permission"),
         (io::ErrorKind::StorageFull, "disk is full"),
         (io::ErrorKind::Other, "cannot be used"),
     ] {
@@ -224,10 +195,7 @@ fn io_errors_include_advice() {
 
 /// Catches two processes that write to the same data directory.
 #[test]
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a thread acts as a killed process that releases the lock late"
-)]
+#[expect(clippy::disallowed_methods, reason = "a thread acts as a killed process that releases the lock late")]
 fn only_one_process_can_claim_a_directory() {
     let root = tempfile::tempdir().unwrap();
     let requested = topology(&["us-east-1"], 1);
@@ -253,10 +221,7 @@ fn a_node_id_is_never_used_twice() {
     data_dir.add_node(&four, &CountingEntropy).unwrap();
     assert!(data_dir.add_node(&four, &CountingEntropy).is_err());
     data_dir.remove_node(&four).unwrap();
-    let text = data_dir
-        .add_node(&four, &CountingEntropy)
-        .unwrap_err()
-        .to_string();
+    let text = data_dir.add_node(&four, &CountingEntropy).unwrap_err().to_string();
     assert!(text.contains("add us-east-1/5 instead"), "{text}");
     let five: NodeName = "us-east-1/5".parse().unwrap();
     data_dir.add_node(&five, &CountingEntropy).unwrap();
@@ -294,10 +259,7 @@ fn secrets_are_private() {
     assert_eq!(mode(&data_dir.node_dir(node)), 0o700);
     let token = std::fs::read_to_string(data_dir.admin_token_file(node)).unwrap();
     data_dir.prepare_node(node, &CountingEntropy).unwrap();
-    assert_eq!(
-        std::fs::read_to_string(data_dir.admin_token_file(node)).unwrap(),
-        token
-    );
+    assert_eq!(std::fs::read_to_string(data_dir.admin_token_file(node)).unwrap(), token);
 }
 
 /// Catches a node that restarts empty after its store was deleted or emptied. Also catches a node that is rejected
@@ -313,49 +275,28 @@ fn a_deleted_store_is_detected() {
         files::create_private_dir(&store).unwrap();
         std::fs::write(store.join("mark"), "").unwrap();
     };
-    assert!(
-        !data_dir.has_lost_data(&node),
-        "a node that never had a store is reported as having lost it"
-    );
+    assert!(!data_dir.has_lost_data(&node), "a node that never had a store is reported as having lost it");
     create_store();
-    assert!(
-        !data_dir.has_lost_data(&node),
-        "a store without a `started` marker is reported as lost"
-    );
+    assert!(!data_dir.has_lost_data(&node), "a store without a `started` marker is reported as lost");
     files::touch(&data_dir.store_marker_file(&node)).unwrap();
     files::touch(&data_dir.store_marker_file(&node)).unwrap();
-    assert!(
-        !data_dir.has_lost_data(&node),
-        "an existing store is reported as lost"
-    );
+    assert!(!data_dir.has_lost_data(&node), "an existing store is reported as lost");
     std::fs::remove_file(store.join("mark")).unwrap();
-    assert!(
-        data_dir.has_lost_data(&node),
-        "an emptied store directory was not detected"
-    );
+    assert!(data_dir.has_lost_data(&node), "an emptied store directory was not detected");
     std::fs::remove_dir(&store).unwrap();
-    assert!(
-        data_dir.has_lost_data(&node),
-        "a deleted store directory was not detected"
-    );
+    assert!(data_dir.has_lost_data(&node), "a deleted store directory was not detected");
 
     // A reset also deletes the evidence that the node had a store.
     create_store();
     data_dir.record_bootstrapped().unwrap();
     data_dir.reset(&CountingEntropy).unwrap();
     assert!(!store.exists() && !data_dir.store_marker_file(&node).exists());
-    assert!(
-        !data_dir.has_lost_data(&node),
-        "a reset is reported as lost data"
-    );
+    assert!(!data_dir.has_lost_data(&node), "a reset is reported as lost data");
 
     create_store();
     data_dir.record_bootstrapped().unwrap();
     std::fs::remove_dir_all(&store).unwrap();
-    assert!(
-        data_dir.has_lost_data(&node),
-        "the deletion of a store that cluster.json records was not detected"
-    );
+    assert!(data_dir.has_lost_data(&node), "the deletion of a store that cluster.json records was not detected");
 }
 
 /// Catches a node that restarts empty after its whole directory was deleted, before `cluster.json` recorded that it has
@@ -367,16 +308,10 @@ fn a_deleted_node_directory_is_detected() {
     let four: NodeName = "us-east-1/4".parse().unwrap();
     data_dir.add_node(&four, &CountingEntropy).unwrap();
     data_dir.prepare_node(&four, &CountingEntropy).unwrap();
-    assert_eq!(
-        (data_dir.last_start(&four), data_dir.has_lost_data(&four)),
-        (0, false)
-    );
+    assert_eq!((data_dir.last_start(&four), data_dir.has_lost_data(&four)), (0, false));
     files::replace(&data_dir.last_start_file(&four), b"17").unwrap();
     std::fs::remove_dir_all(data_dir.node_dir(&four)).unwrap();
-    assert_eq!(
-        (data_dir.last_start(&four), data_dir.has_lost_data(&four)),
-        (17, true)
-    );
+    assert_eq!((data_dir.last_start(&four), data_dir.has_lost_data(&four)), (17, true));
     data_dir.undo_add_node(&four).unwrap();
     data_dir.add_node(&four, &CountingEntropy).unwrap();
     assert!(!data_dir.has_lost_data(&four));
@@ -398,8 +333,7 @@ pub(super) fn used_data_dir(root: &Path, requested: &Topology) -> (DataDir, Vec<
     data_dir.record_bootstrapped().unwrap();
     let paths = data_dir.keys_and_history();
     assert!(
-        paths.iter().all(|path| path.exists())
-            && paths.len() == 4 * data_dir.nodes().len() + requested.regions.len()
+        paths.iter().all(|path| path.exists()) && paths.len() == 4 * data_dir.nodes().len() + requested.regions.len()
     );
     (data_dir, paths)
 }
@@ -431,10 +365,7 @@ fn data_without_a_record_is_left_alone() {
             std::fs::write(root.path().join("cluster.json"), text).unwrap();
         }
         drop(claim(root.path(), &requested).unwrap());
-        assert_eq!(
-            std::fs::read(root.path().join("cluster.json")).unwrap(),
-            record
-        );
+        assert_eq!(std::fs::read(root.path().join("cluster.json")).unwrap(), record);
     }
     // Without the spare copy, the directory is rejected and stays unchanged.
     std::fs::remove_file(root.path().join("lock")).unwrap();
@@ -447,10 +378,7 @@ fn data_without_a_record_is_left_alone() {
     let read_error = DataDir::read_for_node(root.path(), &node).unwrap_err();
     for message in [claim_error.to_string(), read_error.to_string()] {
         assert!(message.contains("cluster.json is missing"), "{message}");
-        assert!(
-            message.contains("restore") && message.contains("node-1"),
-            "{message}"
-        );
+        assert!(message.contains("restore") && message.contains("node-1"), "{message}");
     }
     assert_eq!(files_below(root.path()), before);
     std::fs::write(root.path().join("cluster.json"), record).unwrap();
@@ -478,8 +406,7 @@ fn an_interrupted_reset_is_finished_by_the_next_start() {
     // Each case has the number of deleted paths, whether the next path was partly deleted, and the number of
     // regenerated domain keys. There are 26 paths: four for each of the six nodes, and two domain keys.
     let removing = (0..=26).flat_map(|deleted| [(deleted, false, 0), (deleted, true, 0)]);
-    for (deleted, is_next_partial, regenerated) in removing.chain([(26, false, 1), (26, false, 2)])
-    {
+    for (deleted, is_next_partial, regenerated) in removing.chain([(26, false, 1), (26, false, 2)]) {
         let case = format!(
             "deleted paths: {deleted}, next path partly deleted: {is_next_partial}, regenerated keys: {regenerated}"
         );
@@ -496,11 +423,7 @@ fn an_interrupted_reset_is_finished_by_the_next_start() {
             let _ = std::fs::remove_file(next.join("mark"));
         }
         for region in &before.regions[..regenerated] {
-            keyrum_crypto::create_domain_key(
-                &data_dir.domain_key_file(&region.name),
-                &CountingEntropy,
-            )
-            .unwrap();
+            keyrum_crypto::create_domain_key(&data_dir.domain_key_file(&region.name), &CountingEntropy).unwrap();
         }
         drop(data_dir);
 
@@ -514,31 +437,17 @@ fn an_interrupted_reset_is_finished_by_the_next_start() {
         let mut expected = before;
         for region in &mut expected.regions {
             region.bootstrapped = false;
-            region
-                .nodes
-                .iter_mut()
-                .for_each(|node| node.started = false);
+            region.nodes.iter_mut().for_each(|node| node.started = false);
         }
         assert_eq!(*data_dir.record(), expected, "{case}");
         for node in data_dir.nodes() {
-            assert!(
-                !data_dir.store(&node).exists(),
-                "{case}: {node} has old data"
-            );
-            assert!(
-                !data_dir.has_lost_data(&node),
-                "{case}: {node} would not start"
-            );
+            assert!(!data_dir.store(&node).exists(), "{case}: {node} has old data");
+            assert!(!data_dir.has_lost_data(&node), "{case}: {node} would not start");
         }
         for region in &expected.regions {
             let key = data_dir.domain_key_file(&region.name);
-            keyrum_crypto::DomainKeyFile::protection(&key)
-                .unwrap_or_else(|error| panic!("{case}: {error}"));
-            assert_ne!(
-                std::fs::read(key).unwrap(),
-                old_key,
-                "{case}: the old domain key survived the reset"
-            );
+            keyrum_crypto::DomainKeyFile::protection(&key).unwrap_or_else(|error| panic!("{case}: {error}"));
+            assert_ne!(std::fs::read(key).unwrap(), old_key, "{case}: the old domain key survived the reset");
         }
         drop(data_dir);
         assert!(DataDir::read_for_node(root.path(), &node).is_ok(), "{case}");
@@ -583,13 +492,7 @@ fn another_regions_key_files_are_rejected() {
     let root = tempfile::tempdir().unwrap();
     // Give the Regions different keys.
     let requested = topology(&["us-east-1", "eu-west-1"], 1);
-    let data_dir = DataDir::claim(
-        root.path(),
-        &requested,
-        UnlistedRegions::Run,
-        &UniqueEntropy::default(),
-    )
-    .unwrap();
+    let data_dir = DataDir::claim(root.path(), &requested, UnlistedRegions::Run, &UniqueEntropy::default()).unwrap();
     let [here, there]: [Region; 2] = ["us-east-1", "eu-west-1"].map(|name| name.parse().unwrap());
     assert_eq!(data_dir.check_key_files(&here).unwrap(), None);
     // Overwrite this Region's key file with that of the other Region.
@@ -601,10 +504,7 @@ fn another_regions_key_files_are_rejected() {
         let copying = data_dir.begin_copy(&to, &CountingEntropy, CancelFlag::default());
         copying.map(drop).map_err(|error| error.to_string())
     };
-    for message in [
-        data_dir.check_key_files(&here).unwrap_err().to_string(),
-        copy().unwrap_err(),
-    ] {
+    for message in [data_dir.check_key_files(&here).unwrap_err().to_string(), copy().unwrap_err()] {
         assert!(message.contains("but that of eu-west-1"), "{message}");
     }
     // A missing file passes the check, but prevents a copy.
@@ -620,9 +520,7 @@ fn a_cancelled_copy_leaves_nothing() {
     let data_dir = claim(&root.path().join("d"), &topology(&["us-east-1"], 1)).unwrap();
     let cancel = CancelFlag::default();
     let to = root.path().join("copy");
-    let copying = data_dir
-        .begin_copy(&to, &OtherEntropy, cancel.clone())
-        .unwrap();
+    let copying = data_dir.begin_copy(&to, &OtherEntropy, cancel.clone()).unwrap();
     copying.copy_files().unwrap();
     cancel.store(true, Ordering::Relaxed);
     let message = copying.finish().unwrap_err().to_string();
@@ -674,11 +572,7 @@ fn a_region_without_quorum_data_is_not_copied() {
     let root = tempfile::tempdir().unwrap();
     let (data_dir, _) = used_data_dir(&root.path().join("d"), &topology(&["us-east-1"], 3));
     let copy = |name| {
-        let copying = data_dir.begin_copy(
-            &root.path().join(name),
-            &OtherEntropy,
-            CancelFlag::default(),
-        );
+        let copying = data_dir.begin_copy(&root.path().join(name), &OtherEntropy, CancelFlag::default());
         copying.map(drop).map_err(|error| error.to_string())
     };
     let delete_store = |id| {
@@ -689,8 +583,5 @@ fn a_region_without_quorum_data_is_not_copied() {
     copy("one").unwrap();
     delete_store(3);
     let message = copy("two").unwrap_err();
-    assert!(
-        message.contains("2 of the 3 nodes of us-east-1"),
-        "{message}"
-    );
+    assert!(message.contains("2 of the 3 nodes of us-east-1"), "{message}");
 }

@@ -36,9 +36,7 @@ impl SeedSource {
             None => (Some(&*target), None),
         };
         let parse_region = |name: &str| {
-            name.parse().map_err(|_| {
-                format!("{name:?} is not a Region name; write a name such as @eu-west-1=FILE")
-            })
+            name.parse().map_err(|_| format!("{name:?} is not a Region name; write a name such as @eu-west-1=FILE"))
         };
         let source = Self {
             path: OsStr::from_bytes(path).into(),
@@ -68,9 +66,7 @@ impl SeedSource {
 
 fn parse_stack_name(name: &str) -> Result<String, String> {
     if Region::from_aws_name(name).is_some() {
-        return Err(format!(
-            "{name} is a Region, but stands in the place of the stack name; write @{name}=FILE"
-        ));
+        return Err(format!("{name} is a Region, but stands in the place of the stack name; write @{name}=FILE"));
     }
     let is_valid = name.starts_with(|c: char| c.is_ascii_alphabetic())
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
@@ -82,11 +78,7 @@ fn parse_stack_name(name: &str) -> Result<String, String> {
 
 impl From<PathBuf> for SeedSource {
     fn from(path: PathBuf) -> Self {
-        Self {
-            path,
-            stack: None,
-            region: None,
-        }
+        Self { path, stack: None, region: None }
     }
 }
 

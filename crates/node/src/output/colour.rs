@@ -8,10 +8,7 @@ use std::io::{self, IsTerminal};
 const COLOURS: [(u8, &str); 3] = [
     (32, "ok safe passed ready alive yes running ALLOWED"),
     (33, "INCONCLUSIVE flaky degraded paused DECIDED"),
-    (
-        31,
-        "FAILED FAIL HANG DUPLICATE HARM NOT DENIED DIFFERS VERIFIED unavailable outage no killed stopped silent",
-    ),
+    (31, "FAILED FAIL HANG DUPLICATE HARM NOT DENIED DIFFERS VERIFIED unavailable outage no killed stopped silent"),
 ];
 
 /// Returns whether to use colour on a stream. `NO_COLOR` and `TERM=dumb` turn it off.
@@ -23,11 +20,7 @@ pub fn is_enabled(stream: &impl IsTerminal) -> bool {
 
 /// Colours the verdicts in a text, if standard output uses colour. The text must already be escaped.
 pub fn highlight(text: &str) -> String {
-    if is_enabled(&io::stdout()) {
-        add_colours(text)
-    } else {
-        text.to_owned()
-    }
+    if is_enabled(&io::stdout()) { add_colours(text) } else { text.to_owned() }
 }
 
 /// Colours each listed word that is in upper case, or that ends a line, a table cell or a label. The same word in the
@@ -59,12 +52,9 @@ mod tests {
     /// Catches a verdict without colour, colour in the middle of a sentence, and a green "not ready".
     #[test]
     fn only_verdicts_are_coloured() {
-        let text =
-            "seed 5 FAILED: no key\nx/1  paused  no:down\nx/1: not ready: it stopped early\né ok";
+        let text = "seed 5 FAILED: no key\nx/1  paused  no:down\nx/1: not ready: it stopped early\né ok";
         assert_eq!(
-            add_colours(text)
-                .replace("\x1b[0m", ">")
-                .replace("\x1b[", "<"),
+            add_colours(text).replace("\x1b[0m", ">").replace("\x1b[", "<"),
             "seed 5 <31mFAILED>: no key\nx/1  <33mpaused>  <31mno>:down\nx/1: not ready: it stopped early\né <32mok>"
         );
     }

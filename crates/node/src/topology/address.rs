@@ -62,18 +62,12 @@ impl FromStr for Address {
     type Err = InvalidAddress;
 
     fn from_str(text: &str) -> Result<Self, InvalidAddress> {
-        let invalid = || InvalidAddress {
-            text: text.to_owned(),
-        };
+        let invalid = || InvalidAddress { text: text.to_owned() };
         if let Ok(ip) = text.parse::<IpAddr>() {
             let reachable = !ip.is_unspecified() && !ip.is_multicast();
-            return reachable
-                .then_some(Self::Ip(ip.to_canonical()))
-                .ok_or_else(invalid);
+            return reachable.then_some(Self::Ip(ip.to_canonical())).ok_or_else(invalid);
         }
-        is_host_name(text)
-            .then(|| Self::Name(text.to_owned()))
-            .ok_or_else(invalid)
+        is_host_name(text).then(|| Self::Name(text.to_owned())).ok_or_else(invalid)
     }
 }
 

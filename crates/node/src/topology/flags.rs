@@ -13,20 +13,12 @@ use crate::deployment::Deployment;
 impl Topology {
     /// Parses the `text` of `file`, in which the TOML lines `settings` replace the top-level settings of the same names.
     /// Also returns the resulting text.
-    pub fn parse_with(
-        file: &Path,
-        text: &str,
-        settings: &str,
-    ) -> Result<(Self, String), TopologyError> {
+    pub fn parse_with(file: &Path, text: &str, settings: &str) -> Result<(Self, String), TopologyError> {
         let merged = format!("{settings}{}", remove_settings(text, settings));
         let added_lines = settings.lines().count();
         match Self::parse(file, &merged) {
             Ok(topology) => Ok((topology, merged)),
-            Err(TopologyError::Invalid {
-                file,
-                line: Some(line),
-                what,
-            }) => {
+            Err(TopologyError::Invalid { file, line: Some(line), what }) => {
                 let line = (line > added_lines).then(|| line - added_lines);
                 Err(TopologyError::Invalid { file, line, what })
             }
@@ -69,14 +61,11 @@ fn remove_settings(text: &str, replacements: &str) -> String {
     // The caller reports a syntax error, when it parses the result.
     let (table, _) = DeTable::parse_recoverable(text);
     let (replacements, _) = DeTable::parse_recoverable(replacements);
-    let replaced = table.get_ref().iter().filter(|(name, value)| {
-        !value.get_ref().is_table() && replacements.get_ref().contains_key(&**name.get_ref())
-    });
+    let replaced = table
+        .get_ref()
+        .iter()
+        .filter(|(name, value)| !value.get_ref().is_table() && replacements.get_ref().contains_key(&**name.get_ref()));
     let spans = Vec::from_iter(replaced.map(|(name, value)| name.span().start..value.span().end));
-    let is_kept =
-        |(at, c): &(usize, char)| *c == '\n' || !spans.iter().any(|span| span.contains(at));
-    text.char_indices()
-        .filter(is_kept)
-        .map(|(_, c)| c)
-        .collect()
+    let is_kept = |(at, c): &(usize, char)| *c == '\n' || !spans.iter().any(|span| span.contains(at));
+    text.char_indices().filter(is_kept).map(|(_, c)| c).collect()
 }

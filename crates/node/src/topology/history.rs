@@ -72,10 +72,7 @@ mod tests {
     #[test]
     fn sizes_need_a_unit() {
         let parsed = ["200MiB", "2 GB", "1Gi"].map(super::parse_size);
-        assert_eq!(
-            parsed,
-            [Some(200 << 20), Some(2_000_000_000), Some(1 << 30)]
-        );
+        assert_eq!(parsed, [Some(200 << 20), Some(2_000_000_000), Some(1 << 30)]);
         for text in ["200", "MiB", "1.5GiB", "-1MiB", "5m", "99999999999999GiB"] {
             assert_eq!(super::parse_size(text), None, "{text}");
         }

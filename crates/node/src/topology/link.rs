@@ -35,18 +35,10 @@ pub struct LinkPlan {
 }
 
 /// Validates the links between the given Regions. An error has the byte offset of the invalid link and a description.
-pub fn check(
-    links: &[Spanned<LinkPlan>],
-    regions: &BTreeSet<&Region>,
-) -> Result<(), (usize, String)> {
+pub fn check(links: &[Spanned<LinkPlan>], regions: &BTreeSet<&Region>) -> Result<(), (usize, String)> {
     let mut pairs = BTreeSet::new();
     for link in links {
-        let LinkPlan {
-            between: [one, other],
-            round_trip_ms,
-            jitter_ms,
-            loss,
-        } = link.get_ref();
+        let LinkPlan { between: [one, other], round_trip_ms, jitter_ms, loss } = link.get_ref();
         let invalid = |problem: String| Err((link.span().start, problem));
         for region in [one, other] {
             if !regions.contains(region) {
@@ -54,9 +46,7 @@ pub fn check(
             }
         }
         if one == other {
-            return invalid(format!(
-                "a link must connect two different Regions, not {one} and {one}"
-            ));
+            return invalid(format!("a link must connect two different Regions, not {one} and {one}"));
         }
         if !pairs.insert([one.min(other), one.max(other)]) {
             return invalid(format!("the link between {one} and {other} is given twice"));
@@ -68,9 +58,7 @@ pub fn check(
             ));
         }
         if !(0.0..=LOSS_MAX).contains(loss) {
-            return invalid(format!(
-                "the `loss` of a link between Regions must be 0 to {LOSS_MAX}, not {loss}"
-            ));
+            return invalid(format!("the `loss` of a link between Regions must be 0 to {LOSS_MAX}, not {loss}"));
         }
     }
     Ok(())
@@ -80,9 +68,7 @@ pub fn check(
 pub fn round_trip_ms<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
     match u32::deserialize(from)? {
         ms @ ..=ROUND_TRIP_MS_MAX => Ok(ms),
-        _ => Err(de::Error::custom(format!(
-            "a round-trip time must be at most {ROUND_TRIP_MS_MAX} ms"
-        ))),
+        _ => Err(de::Error::custom(format!("a round-trip time must be at most {ROUND_TRIP_MS_MAX} ms"))),
     }
 }
 
@@ -112,9 +98,7 @@ pub fn simulated_links(
         jitter: Duration::ZERO,
         loss: 0.0,
     };
-    to_other_regions
-        .chain((node_round_trip_ms > 0).then(|| (from.clone(), within_region)))
-        .collect()
+    to_other_regions.chain((node_round_trip_ms > 0).then(|| (from.clone(), within_region))).collect()
 }
 
 fn two_regions<'de, D: Deserializer<'de>>(from: D) -> Result<[Region; 2], D::Error> {
@@ -144,8 +128,7 @@ mod tests {
         // `file` builds a topology with two valid links, and with an optional third link on line 5.
         let head = "credentials = \"any\"\nlink = [\n";
         let near = r#"{ between = ["us-east-1", "eu-west-1"], round_trip_ms = 80, loss = 0.001 },"#;
-        let far =
-            r#"{ between = ["us-west-2", "eu-west-1"], round_trip_ms = 390, jitter_ms = 10 },"#;
+        let far = r#"{ between = ["us-west-2", "eu-west-1"], round_trip_ms = 390, jitter_ms = 10 },"#;
         let file = |third_link: &str| format!("{head}{near}\n{far}\n{third_link}\n]\n{regions}");
         let topology = Topology::parse(Path::new("x.toml"), &file("")).unwrap();
         let links_from = |name: &str| topology.simulated_links(&name.parse().unwrap());
@@ -168,22 +151,10 @@ mod tests {
             format!(r#"{{ between = ["{one}", "{other}"], round_trip_ms = {rest} }}"#)
         };
         for (third_link, expected_message) in [
-            (
-                link("us-east-1", "us-east-1", "1"),
-                "a link must connect two",
-            ),
-            (
-                link("us-east-1", "eu-west-2", "1"),
-                "the cluster has no Region eu-west-2",
-            ),
-            (
-                link("eu-west-1", "us-east-1", "1"),
-                "the link between eu-west-1 and us-east-1 is",
-            ),
-            (
-                link("us-east-1", "nowhere", "1"),
-                "\"nowhere\" is not a Region",
-            ),
+            (link("us-east-1", "us-east-1", "1"), "a link must connect two"),
+            (link("us-east-1", "eu-west-2", "1"), "the cluster has no Region eu-west-2"),
+            (link("eu-west-1", "us-east-1", "1"), "the link between eu-west-1 and us-east-1 is"),
+            (link("us-east-1", "nowhere", "1"), "\"nowhere\" is not a Region"),
             (
                 link("us-east-1", "us-west-2", "401"),
                 "the round-trip time of a link between Regions must be at most 400",
@@ -196,28 +167,16 @@ mod tests {
                 link("us-east-1", "us-west-2", "1, loss = 0.6"),
                 "the `loss` of a link between Regions must be 0 to 0.5, not 0.6",
             ),
-            (
-                link("us-east-1", "us-west-2", "1, loss = -0.1"),
-                "the `loss` of a link between Regions must be 0 to 0.5",
-            ),
-            (
-                link("us-east-1", "us-west-2", "1, loss = nan"),
-                "the `loss` of a link between Regions must be 0 to 0.5",
-            ),
+            (link("us-east-1", "us-west-2", "1, loss = -0.1"), "the `loss` of a link between Regions must be 0 to 0.5"),
+            (link("us-east-1", "us-west-2", "1, loss = nan"), "the `loss` of a link between Regions must be 0 to 0.5"),
             (link("us-east-1", "us-west-2", "-1"), "invalid value"),
         ] {
             let text = parse_error(&file(&third_link));
-            assert!(
-                text.starts_with(&format!("x.toml, line 5: {expected_message}")),
-                "{third_link}: {text}"
-            );
+            assert!(text.starts_with(&format!("x.toml, line 5: {expected_message}")), "{third_link}: {text}");
         }
         // TOML's other syntax for a list of tables.
         let table = "[[link]]\nbetween = [\"us-east-1\", \"us-west-2\"]\nround_trip_ms = 401\n";
         let text = parse_error(&format!("credentials = \"any\"\n{regions}{table}"));
-        assert!(
-            text.starts_with("x.toml, line 11: the round-trip time"),
-            "{text}"
-        );
+        assert!(text.starts_with("x.toml, line 11: the round-trip time"), "{text}");
     }
 }

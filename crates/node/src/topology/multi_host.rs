@@ -34,7 +34,8 @@ impl Topology {
                 return Err((
                     ErrorLocation::Offset(node.span().start),
                     "a node that listens on a non-loopback address requires `address`, the address at which other \
-                     hosts reach it".to_owned(),
+                     hosts reach it"
+                        .to_owned(),
                 ));
             }
         }
@@ -55,11 +56,7 @@ impl Topology {
                         ),
                     ));
                 }
-                let ports = [
-                    ("api", plan.api),
-                    ("peer", plan.peer),
-                    ("admin", plan.admin),
-                ];
+                let ports = [("api", plan.api), ("peer", plan.peer), ("admin", plan.admin)];
                 let unset = ports.iter().filter(|(_, port)| *port == 0);
                 let missing_ports: Vec<_> = unset.map(|(field, _)| *field).collect();
                 if !missing_ports.is_empty() {

@@ -3,9 +3,7 @@
 use super::*;
 
 fn parse_error(text: &str) -> String {
-    Topology::parse(Path::new("x.toml"), text)
-        .unwrap_err()
-        .to_string()
+    Topology::parse(Path::new("x.toml"), text).unwrap_err().to_string()
 }
 
 /// Catches an example topology that is invalid, or does not match its file name.
@@ -51,10 +49,7 @@ fn read_modes_apply_per_cluster_and_per_node() {
         ("reads = \"lease\"", ReadMode::Lease),
         ("propagation_delay = \"0s\"", ReadMode::Linearizable),
         (delay, ReadMode::Eventual),
-        (
-            &format!("{delay}\nreads = \"linearizable\""),
-            ReadMode::Linearizable,
-        ),
+        (&format!("{delay}\nreads = \"linearizable\""), ReadMode::Linearizable),
     ] {
         let topology = parse(settings);
         let region = "us-east-1".parse().unwrap();
@@ -71,18 +66,12 @@ fn read_modes_apply_per_cluster_and_per_node() {
     // Both duration settings reject invalid values.
     for field in ["propagation_delay", "hold_transient"] {
         for (value, expected_message) in [
-            (
-                "\"301s\"",
-                "the duration 301s is too long: the maximum is 5m",
-            ),
+            ("\"301s\"", "the duration 301s is too long: the maximum is 5m"),
             ("\"soon\"", "expected number"),
             ("30", "invalid type: integer `30`"),
         ] {
             let text = parse_error(&format!("port = 1\n{field} = {value}\n{region}{nodes}"));
-            assert!(
-                text.starts_with(&format!("x.toml, line 2: {expected_message}")),
-                "{text}"
-            );
+            assert!(text.starts_with(&format!("x.toml, line 2: {expected_message}")), "{text}");
         }
     }
 }
@@ -102,25 +91,13 @@ fn weakest_reads_and_origins_are_validated() {
             "",
             "line 2: the default read mode with a propagation delay is eventual",
         ),
-        (
-            weakest.to_owned(),
-            ", reads = \"local\"",
-            "line 6: the default read mode is local, which is weaker",
-        ),
-        (
-            "allow_origins = [\"*\"]".to_owned(),
-            "",
-            "line 1: \"*\" is not a valid web origin",
-        ),
+        (weakest.to_owned(), ", reads = \"local\"", "line 6: the default read mode is local, which is weaker"),
+        ("allow_origins = [\"*\"]".to_owned(), "", "line 1: \"*\" is not a valid web origin"),
     ] {
         let text = parse_error(&file(&settings, node_fields));
-        assert!(
-            text.starts_with(&format!("x.toml, {expected_message}")),
-            "{text}"
-        );
+        assert!(text.starts_with(&format!("x.toml, {expected_message}")), "{text}");
     }
-    let settings =
-        format!("reads = \"lease\"\n{weakest}\nallow_origins = [\"http://localhost:3000\"]");
+    let settings = format!("reads = \"lease\"\n{weakest}\nallow_origins = [\"http://localhost:3000\"]");
     let topology = Topology::parse(Path::new("x.toml"), &file(&settings, "")).unwrap();
     assert_eq!(topology.weakest_reads, ReadMode::Lease);
     assert_eq!(topology.allow_origins.len(), 1);
@@ -131,49 +108,23 @@ fn weakest_reads_and_origins_are_validated() {
 fn errors_name_file_and_line() {
     let head = "credentials = \"any\"\n[[region]]\nname = \"us-east-1\"\n";
     let text = parse_error(&format!("{head}nodes = [{{ id = 1 }}]\nprot = 1\n"));
-    assert!(
-        text.starts_with("x.toml, line 5: unknown field `prot`"),
-        "{text}"
-    );
-    let text = parse_error(&format!(
-        "{head}nodes = [\n {{ id = 1 }},\n {{ id = 1 }}]\n"
-    ));
-    assert!(
-        text.starts_with("x.toml, line 6: the node us-east-1/1 is listed twice"),
-        "{text}"
-    );
+    assert!(text.starts_with("x.toml, line 5: unknown field `prot`"), "{text}");
+    let text = parse_error(&format!("{head}nodes = [\n {{ id = 1 }},\n {{ id = 1 }}]\n"));
+    assert!(text.starts_with("x.toml, line 6: the node us-east-1/1 is listed twice"), "{text}");
     let text = parse_error("credentials = \"any\"\n[[region]]\nname = \"x\"\nnodes = []\n");
-    assert!(
-        text.starts_with("x.toml, line 3: \"x\" is not a Region name"),
-        "{text}"
-    );
+    assert!(text.starts_with("x.toml, line 3: \"x\" is not a Region name"), "{text}");
     let text = parse_error("history = \"some\"\nregion = []\n");
-    assert!(
-        text.starts_with("x.toml, line 1: invalid value: string \"some\""),
-        "{text}"
-    );
+    assert!(text.starts_with("x.toml, line 1: invalid value: string \"some\""), "{text}");
     let rest = format!("{head}nodes = [{{ id = 1 }}]\n");
-    for (setting, cause) in [
-        ("heartbeat = '1s'", "a third"),
-        ("election_timeout = '5ms'", "100ms"),
-    ] {
+    for (setting, cause) in [("heartbeat = '1s'", "a third"), ("election_timeout = '5ms'", "100ms")] {
         let text = parse_error(&format!("port = 1\n{setting}\n{rest}"));
-        assert!(
-            text.starts_with("x.toml, line 2") && text.contains(cause),
-            "{text}"
-        );
+        assert!(text.starts_with("x.toml, line 2") && text.contains(cause), "{text}");
     }
     let text = parse_error(&format!("port = 1\n snapshot_entries = 0\n{rest}"));
-    assert!(
-        text.starts_with("x.toml, line 2: snapshot_entries"),
-        "{text}"
-    );
+    assert!(text.starts_with("x.toml, line 2: snapshot_entries"), "{text}");
     let declared = rest.replace("any", "declared");
     let text = parse_error(&format!("port = 1\n\n{declared}"));
-    assert!(
-        text.starts_with("x.toml, line 3: no identities are declared"),
-        "{text}"
-    );
+    assert!(text.starts_with("x.toml, line 3: no identities are declared"), "{text}");
     let text = parse_error(&format!("{head}nodes = [{{ id = 1, api = 9, peer = 9 }}]"));
     assert!(text.contains("line 4: port 9 is used twice"), "{text}");
 }
@@ -189,15 +140,9 @@ fn nodes_have_addresses() {
     };
     let ports = "api = 1, peer = 2, admin = 3";
     for (nodes, expected, is_multi_host) in [
+        ("{ id = 1 }, { id = 2, address = \"127.0.0.2\" }".to_owned(), ["127.0.0.1", "127.0.0.2"], false),
         (
-            "{ id = 1 }, { id = 2, address = \"127.0.0.2\" }".to_owned(),
-            ["127.0.0.1", "127.0.0.2"],
-            false,
-        ),
-        (
-            format!(
-                "{{ id = 1, address = \"10.0.0.1\", {ports} }}, {{ id = 2, address = \"b.test\", {ports} }}"
-            ),
+            format!("{{ id = 1, address = \"10.0.0.1\", {ports} }}, {{ id = 2, address = \"b.test\", {ports} }}"),
             ["10.0.0.1", "b.test"],
             true,
         ),
@@ -210,13 +155,9 @@ fn nodes_have_addresses() {
     }
     for invalid in ["0.0.0.0", "localhost", "127.0.0.2:80", ""] {
         let text = parse_error(&file(&format!("{{ id = 1, address = \"{invalid}\" }}")));
-        let expected_message = format!(
-            "\"{invalid}\" is not a valid node address: use an IP address such as \"127.0.0.2\""
-        );
-        assert!(
-            text.starts_with(&format!("x.toml, line 5: \"{invalid}\" is not a valid")),
-            "{text}"
-        );
+        let expected_message =
+            format!("\"{invalid}\" is not a valid node address: use an IP address such as \"127.0.0.2\"");
+        assert!(text.starts_with(&format!("x.toml, line 5: \"{invalid}\" is not a valid")), "{text}");
         assert!(text.contains(&expected_message), "{text}");
     }
 }
@@ -225,9 +166,7 @@ fn nodes_have_addresses() {
 /// confirmation.
 #[test]
 fn multi_host_topologies_need_addresses_ports_and_credentials() {
-    let file = |head: &str, nodes: &str| {
-        format!("{head}\n[[region]]\nname = \"us-east-1\"\nnodes = [\n{nodes}]\n")
-    };
+    let file = |head: &str, nodes: &str| format!("{head}\n[[region]]\nname = \"us-east-1\"\nnodes = [\n{nodes}]\n");
     let any = "credentials = \"any\"";
     let complete_node = "{ id = 1, address = \"10.0.0.1\", api = 1, peer = 2, admin = 3 },\n";
     for (head, nodes, expected_message) in [
@@ -246,25 +185,15 @@ fn multi_host_topologies_need_addresses_ports_and_credentials() {
             "{ id = 1, bind = \"0.0.0.0\" }",
             "line 5: a node that listens on a non-loopback address requires `address`",
         ),
-        (
-            any,
-            complete_node,
-            "line 1: credentials = \"any\" would let",
-        ),
+        (any, complete_node, "line 1: credentials = \"any\" would let"),
     ] {
         let text = parse_error(&file(head, nodes));
-        assert!(
-            text.starts_with(&format!("x.toml, {expected_message}")),
-            "{text}"
-        );
+        assert!(text.starts_with(&format!("x.toml, {expected_message}")), "{text}");
     }
     let confirmed = format!("{any}\nanybody_on_the_network = true");
     let topology = Topology::parse(Path::new("x.toml"), &file(&confirmed, complete_node)).unwrap();
     assert!(topology.warning().is_some());
-    let declared = Topology::parse(
-        Path::new("x.toml"),
-        &file("identities = \"i\"", complete_node),
-    );
+    let declared = Topology::parse(Path::new("x.toml"), &file("identities = \"i\"", complete_node));
     assert_eq!(declared.unwrap().warning(), None);
 }
 
@@ -272,13 +201,9 @@ fn multi_host_topologies_need_addresses_ports_and_credentials() {
 #[test]
 fn credentials_must_be_configured() {
     let text = parse_error("[[region]]\nname = \"us-east-1\"\nnodes = [{ id = 1 }]\n");
-    assert!(
-        text.starts_with("x.toml: no identities are declared"),
-        "{text}"
-    );
+    assert!(text.starts_with("x.toml: no identities are declared"), "{text}");
     assert!(text.contains("set credentials = \"any\""), "{text}");
-    let with_identities =
-        "identities = \"i.toml\"\n[[region]]\nname = \"us-east-1\"\nnodes = [{ id = 1 }]\n";
+    let with_identities = "identities = \"i.toml\"\n[[region]]\nname = \"us-east-1\"\nnodes = [{ id = 1 }]\n";
     let topology = Topology::parse(Path::new("x.toml"), with_identities).unwrap();
     assert_eq!(topology.credentials, Credentials::Declared);
 }

@@ -40,9 +40,7 @@ impl ClusterCerts {
         days: Option<u64>,
     ) -> Result<Certificate, Failure> {
         if !self.data_dir.is_own(node) {
-            return self
-                .renew_remote(rotation, node, CertOwner::Node, days)
-                .await;
+            return self.renew_remote(rotation, node, CertOwner::Node, days).await;
         }
         let (region, validity) = (&node.region, self.validity(days));
         Ok(if certs::is_replacing_authority(&self.data_dir.certs()) {
@@ -56,8 +54,7 @@ impl ClusterCerts {
     /// authenticate to the nodes with that certificate.
     pub(super) async fn renew_operators(&mut self, rotation: &CertRotation) -> Result<(), Failure> {
         for node in self.remote_nodes() {
-            self.renew_remote(rotation, &node, CertOwner::Operators, None)
-                .await?;
+            self.renew_remote(rotation, &node, CertOwner::Operators, None).await?;
         }
         rotation.renew_operator_with_next_authority()?;
         // Recreate the admin clients, so that this command uses its new operator certificate.
@@ -66,10 +63,7 @@ impl ClusterCerts {
     }
 
     /// Sends this host's set of trusted CAs to the nodes of all other hosts.
-    pub(super) async fn distribute_trust(
-        &mut self,
-        rotation: &CertRotation,
-    ) -> Result<(), Failure> {
+    pub(super) async fn distribute_trust(&mut self, rotation: &CertRotation) -> Result<(), Failure> {
         let request = rotation.trust_request()?;
         for node in self.remote_nodes() {
             self.send(&node, &request).await?;
@@ -94,22 +88,13 @@ impl ClusterCerts {
         owner: CertOwner,
         days: Option<u64>,
     ) -> Result<Certificate, Failure> {
-        let CertResponse::Key(key) = self.send(node, &CertRequest::Key { whose: owner }).await?
-        else {
+        let CertResponse::Key(key) = self.send(node, &CertRequest::Key { whose: owner }).await? else {
             return Err(CertsError::NodeTooOld { node: node.clone() }.into());
         };
         // An operator certificate names all nodes of its host, so query the node for that list.
-        let nodes_on_host = self
-            .admin(node)
-            .exchange_gossip(&self.data_dir.gossip())
-            .await?
-            .own_nodes();
-        let (issued, certificate) =
-            rotation.sign(node, &nodes_on_host, owner, key, self.validity(days))?;
-        let install = CertRequest::Take {
-            whose: owner,
-            certificate,
-        };
+        let nodes_on_host = self.admin(node).exchange_gossip(&self.data_dir.gossip()).await?.own_nodes();
+        let (issued, certificate) = rotation.sign(node, &nodes_on_host, owner, key, self.validity(days))?;
+        let install = CertRequest::Take { whose: owner, certificate };
         self.send(node, &install).await?;
         Ok(issued)
     }
@@ -119,9 +104,7 @@ impl ClusterCerts {
     async fn send(&self, node: &NodeName, request: &CertRequest) -> Result<CertResponse, Failure> {
         let response = self.admin(node).send_cert_request(request).await;
         response.map_err(|error| match error {
-            AdminError::UnexpectedResponse { .. } => {
-                CertsError::NodeTooOld { node: node.clone() }.into()
-            }
+            AdminError::UnexpectedResponse { .. } => CertsError::NodeTooOld { node: node.clone() }.into(),
             error => error.into(),
         })
     }

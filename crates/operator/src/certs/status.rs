@@ -66,25 +66,17 @@ pub async fn status(directory: &Path, json: bool) -> Result<String, Failure> {
     };
     for node in cluster_certs.data_dir.nodes() {
         let condition = cluster_certs.process_state(&node).await;
-        let entry = cluster_certs
-            .node_status(&node, condition, now, &mut report.warnings)
-            .await;
+        let entry = cluster_certs.node_status(&node, condition, now, &mut report.warnings).await;
         report.nodes.push(entry);
     }
     match certs::authorities(&cluster_certs.data_dir.certs()) {
         Ok(authorities) => {
             for certificate in authorities {
                 let days_left = days_left(&certificate, now);
-                report.warnings.extend(expiry_warning(
-                    "the CA certificate",
-                    days_left,
-                    " --authority",
-                ));
+                report.warnings.extend(expiry_warning("the CA certificate", days_left, " --authority"));
                 let trusts = |entry: &&NodeCertStatus| {
                     let credentials = entry.tls.as_ref();
-                    credentials.is_some_and(|credentials| {
-                        credentials.trusted.contains(&certificate.fingerprint)
-                    })
+                    credentials.is_some_and(|credentials| credentials.trusted.contains(&certificate.fingerprint))
                 };
                 let trusting = report.nodes.iter().filter(trusts);
                 report.authorities.push(AuthorityStatus {
@@ -103,11 +95,7 @@ pub async fn status(directory: &Path, json: bool) -> Result<String, Failure> {
                 .to_owned(),
         );
     }
-    Ok(if json {
-        format!("{}\n", serde_json::to_string_pretty(&report)?)
-    } else {
-        table(&report)
-    })
+    Ok(if json { format!("{}\n", serde_json::to_string_pretty(&report)?) } else { table(&report) })
 }
 
 impl ClusterCerts {
@@ -144,19 +132,11 @@ impl ClusterCerts {
             file.is_some_and(|file| file.fingerprint == credentials.presented.fingerprint)
         };
         let state = match &credentials {
-            Some(credentials)
-                if matches_file(credentials) && credentials.outdated_connections > 0 =>
-            {
-                format!(
-                    "in use; {} connections still use a previous certificate",
-                    credentials.outdated_connections
-                )
+            Some(credentials) if matches_file(credentials) && credentials.outdated_connections > 0 => {
+                format!("in use; {} connections still use a previous certificate", credentials.outdated_connections)
             }
             Some(credentials) if matches_file(credentials) => "in use".to_owned(),
-            Some(credentials) => format!(
-                "the node still uses {}",
-                abbreviate(&credentials.presented.fingerprint)
-            ),
+            Some(credentials) => format!("the node still uses {}", abbreviate(&credentials.presented.fingerprint)),
             None => condition.map_or_else(|| "does not respond".to_owned(), String::from),
         };
         // The node did not report the certificate that it uses, so check the expiry of the file instead.
@@ -164,13 +144,7 @@ impl ClusterCerts {
             let text = days_left.and_then(|days| expiry_warning(&node.to_string(), days, ""));
             all_warnings.extend(text);
         }
-        NodeCertStatus {
-            node: node.to_string(),
-            file,
-            days_left,
-            tls: credentials,
-            state,
-        }
+        NodeCertStatus { node: node.to_string(), file, days_left, tls: credentials, state }
     }
 }
 
@@ -185,9 +159,7 @@ pub fn warnings(credentials: &TlsStatus, now: UnixMillis) -> impl Iterator<Item 
         )
     });
     let days = days_left(&credentials.presented, now);
-    problem
-        .into_iter()
-        .chain(expiry_warning("its certificate", days, ""))
+    problem.into_iter().chain(expiry_warning("its certificate", days, ""))
 }
 
 /// Returns a warning if the certificate `subject` expires soon or has expired. `flag` is appended to the suggested
@@ -208,9 +180,7 @@ fn days_left(certificate: &Certificate, now: UnixMillis) -> i64 {
 
 /// Returns a prefix of a fingerprint that is long enough to tell certificates apart.
 pub(super) fn abbreviate(fingerprint: &str) -> &str {
-    fingerprint
-        .get(..FINGERPRINT_PREFIX_LEN)
-        .unwrap_or(fingerprint)
+    fingerprint.get(..FINGERPRINT_PREFIX_LEN).unwrap_or(fingerprint)
 }
 
 fn format_date(seconds: u64) -> String {
@@ -224,27 +194,12 @@ fn table(report: &CertsReport) -> String {
     let cells = |certificate: &Certificate| {
         [
             abbreviate(&certificate.fingerprint).to_owned(),
-            certificate
-                .serial
-                .get(..SERIAL_PREFIX_LEN)
-                .unwrap_or(&certificate.serial)
-                .to_owned(),
+            certificate.serial.get(..SERIAL_PREFIX_LEN).unwrap_or(&certificate.serial).to_owned(),
             format_date(certificate.not_before),
             format_date(certificate.not_after),
         ]
     };
-    let mut rows = vec![
-        [
-            "",
-            "FINGERPRINT",
-            "SERIAL",
-            "FROM",
-            "UNTIL",
-            "DAYS LEFT",
-            "NOW",
-        ]
-        .map(str::to_owned),
-    ];
+    let mut rows = vec![["", "FINGERPRINT", "SERIAL", "FROM", "UNTIL", "DAYS LEFT", "NOW"].map(str::to_owned)];
     for authority in &report.authorities {
         let [fingerprint, serial, from, until] = cells(&authority.certificate);
         let trusting = match authority.trusted_by.len() {
@@ -253,22 +208,12 @@ fn table(report: &CertsReport) -> String {
             _ => format!("trusted by {}", authority.trusted_by.join(", ")),
         };
         let days = authority.days_left.to_string();
-        rows.push([
-            "authority".to_owned(),
-            fingerprint,
-            serial,
-            from,
-            until,
-            days,
-            trusting,
-        ]);
+        rows.push(["authority".to_owned(), fingerprint, serial, from, until, days, trusting]);
     }
     for entry in &report.nodes {
         let none = || ["-"; 4].map(str::to_owned);
         let [fingerprint, serial, from, until] = entry.file.as_ref().map_or_else(none, cells);
-        let days = entry
-            .days_left
-            .map_or_else(|| "-".to_owned(), |days| days.to_string());
+        let days = entry.days_left.map_or_else(|| "-".to_owned(), |days| days.to_string());
         let (node, state) = (entry.node.clone(), entry.state.clone());
         rows.push([node, fingerprint, serial, from, until, days, state]);
     }

@@ -31,17 +31,10 @@ impl RotationProgress {
         let file = data_dir.join("domain-key.rotating");
         let saved = std::fs::read(&file).ok();
         let saved: Option<Self> = saved.and_then(|text| serde_json::from_slice(&text).ok());
-        let valid_ms =
-            u64::try_from(VALID_FOR.as_millis()).expect("one day in milliseconds fits in a u64");
+        let valid_ms = u64::try_from(VALID_FOR.as_millis()).expect("one day in milliseconds fits in a u64");
         let saved = saved.filter(|saved| now.0.saturating_sub(saved.at.0) < valid_ms);
-        let new = || Self {
-            at: now,
-            ..Self::default()
-        };
-        Self {
-            file,
-            ..saved.unwrap_or_else(new)
-        }
+        let new = || Self { at: now, ..Self::default() };
+        Self { file, ..saved.unwrap_or_else(new) }
     }
 
     /// Returns the version to which the command has started to rotate `region`.

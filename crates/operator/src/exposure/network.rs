@@ -17,15 +17,9 @@ pub struct Exposure {
 
 /// Describes the addresses that other machines can reach; returns `None` if all are loopback addresses.
 pub fn describe(listeners: &[SocketAddr]) -> Option<String> {
-    let reachable = listeners
-        .iter()
-        .filter(|addr| !addr.ip().to_canonical().is_loopback());
+    let reachable = listeners.iter().filter(|addr| !addr.ip().to_canonical().is_loopback());
     let reachable: Vec<_> = reachable.map(SocketAddr::to_string).collect();
-    let scope = if listeners.iter().any(|addr| addr.ip().is_unspecified()) {
-        " (all network interfaces)"
-    } else {
-        ""
-    };
+    let scope = if listeners.iter().any(|addr| addr.ip().is_unspecified()) { " (all network interfaces)" } else { "" };
     (!reachable.is_empty()).then(|| reachable.join(", ") + scope)
 }
 
@@ -41,23 +35,12 @@ impl Exposure {
         let addresses = describe(listeners)?;
         let accepts_any_key = self.credentials == Credentials::Any;
         let abilities = [
-            (
-                accepts_any_key,
-                "use, change and delete every key, with any credentials",
-            ),
-            (
-                self.control,
-                "inject faults, move the clock, and erase all keys with POST /_keyrum/reset",
-            ),
-            (
-                accepts_any_key && self.console,
-                "control the cluster from the console",
-            ),
+            (accepts_any_key, "use, change and delete every key, with any credentials"),
+            (self.control, "inject faults, move the clock, and erase all keys with POST /_keyrum/reset"),
+            (accepts_any_key && self.console, "control the cluster from the console"),
             (true, "read health and metrics"),
         ];
-        let abilities = abilities
-            .into_iter()
-            .filter_map(|(applies, text)| applies.then_some(text));
+        let abilities = abilities.into_iter().filter_map(|(applies, text)| applies.then_some(text));
         let abilities = abilities.collect::<Vec<_>>().join("; ");
         let advice = if accepts_any_key {
             "Restrict access to the port, or use --bind 127.0.0.1"
@@ -78,11 +61,7 @@ mod tests {
     #[test]
     fn the_warning_fits_the_address_and_the_credentials() {
         let warning = |addr: &str, credentials| {
-            let exposure = Exposure {
-                credentials,
-                control: false,
-                console: true,
-            };
+            let exposure = Exposure { credentials, control: false, console: true };
             exposure.warning(&[addr.parse().unwrap()])
         };
         for addr in ["127.0.0.2:1", "[::1]:1", "[::ffff:127.0.0.1]:1"] {
@@ -93,11 +72,7 @@ mod tests {
                 let text = warning(addr, credentials).unwrap();
                 assert!(text.contains(addr), "{text}");
                 for risk in ["every key", "console"] {
-                    assert_eq!(
-                        text.contains(risk),
-                        credentials == Credentials::Any,
-                        "{text}"
-                    );
+                    assert_eq!(text.contains(risk), credentials == Credentials::Any, "{text}");
                 }
             }
         }

@@ -35,12 +35,7 @@ pub async fn declare_initial_identities(node: AdminClient, file: PathBuf) {
         let Ok(identity_list) = node.identities().await else {
             continue;
         };
-        if identity_list
-            .accounts
-            .iter()
-            .any(|account| account.declared != Some(false))
-            && failed_attempts == 0
-        {
+        if identity_list.accounts.iter().any(|account| account.declared != Some(false)) && failed_attempts == 0 {
             // Identities exist, but an interrupted declaration may have created only some of them. In that case, the
             // node reports that it is not ready, with the cause `Joining`, and the declaration is repeated below.
             match node.status().await.map(|status| status.not_ready) {

@@ -71,14 +71,10 @@ impl LineIndex {
                         add(key.id.get_ref().clone(), key.id.span().start);
                     }
                     let policies = member.policies.into_iter();
-                    let policies =
-                        policies.map(|(name, text)| (format!("the policy {name}"), text));
-                    let trust = member
-                        .trust
-                        .map(|text| ("the trust policy".to_owned(), text));
+                    let policies = policies.map(|(name, text)| (format!("the policy {name}"), text));
+                    let trust = member.trust.map(|text| ("the trust policy".to_owned(), text));
                     let boundary = member.boundary;
-                    let boundary =
-                        boundary.map(|text| ("the permissions boundary".to_owned(), text));
+                    let boundary = boundary.map(|text| ("the permissions boundary".to_owned(), text));
                     for (policy, text) in policies.chain(trust).chain(boundary) {
                         let phrase = format!("{name} is invalid: {policy}");
                         add(phrase, text.span().start);

@@ -17,34 +17,19 @@ pub(super) enum KeyFilesError {
     RegionRequired { available: Vec<Region> },
     #[error("nothing was changed: {} is a backup of {found}, not of \
              {requested}; check --from and --region", from.display())]
-    WrongRegion {
-        from: PathBuf,
-        found: Region,
-        requested: Region,
-    },
+    WrongRegion { from: PathBuf, found: Region, requested: Region },
     #[error("nothing was changed: {} is a backup of another cluster: its Region key differs from the one that \
              cluster.json records for {region}; check --from and --data", from.display())]
     WrongCluster { from: PathBuf, region: Region },
     #[error("nothing was changed: {} contains the domain key {found}, but the data of {region} is encrypted under \
              {expected}; use a backup of that domain key", from.display())]
-    WrongDomainKey {
-        from: PathBuf,
-        region: Region,
-        found: Fingerprint,
-        expected: Fingerprint,
-    },
+    WrongDomainKey { from: PathBuf, region: Region, found: Fingerprint, expected: Fingerprint },
     #[error("nothing was changed: {} lacks version {version} of the domain key, which encrypts the keys of \
              {region}, so a backup of this file could not decrypt them. If the Region is running, use `keyrum \
              domain-key backup --running` to fetch the domain key from the nodes' memory. Otherwise, look for the \
              version in an earlier backup", file.display())]
-    VersionMissingFromFile {
-        region: Region,
-        file: PathBuf,
-        version: u32,
-    },
-    #[error(
-        "nothing was changed: no node of {region} responds; check the nodes with `keyrum cluster status`"
-    )]
+    VersionMissingFromFile { region: Region, file: PathBuf, version: u32 },
+    #[error("nothing was changed: no node of {region} responds; check the nodes with `keyrum cluster status`")]
     NoNodeResponds { region: Region },
     #[error(
         "nothing was changed: no reachable node of {region} has version {version} of the domain key, which encrypts \
@@ -52,10 +37,7 @@ pub(super) enum KeyFilesError {
     )]
     VersionMissingFromNodes { region: Region, version: u32 },
     #[error("nothing was changed: cannot write the share file {}: {cause}", file.display())]
-    ShareWriteFailed {
-        file: PathBuf,
-        cause: std::io::Error,
-    },
+    ShareWriteFailed { file: PathBuf, cause: std::io::Error },
     #[error(
         "nothing was changed: the share file {} already exists, and may still be needed to unlock a domain key file \
          or a backup. Choose another directory with --shares-dir, and add `--region {region}` if other Regions are \

@@ -10,28 +10,18 @@ use keyrum_types::Region;
 
 /// Returns " on this host" for a multi-host cluster, and otherwise an empty string, for use in messages.
 pub(super) fn host_qualifier(data_dir: &DataDir) -> &'static str {
-    if data_dir.record().is_multi_host() {
-        " on this host"
-    } else {
-        ""
-    }
+    if data_dir.record().is_multi_host() { " on this host" } else { "" }
 }
 
 /// Prints the other hosts that have key files of `region`, or of any Region if it is `None`.
-pub(super) fn print_other_hosts(
-    data_dir: &DataDir,
-    region: Option<&Region>,
-) -> std::io::Result<()> {
+pub(super) fn print_other_hosts(data_dir: &DataDir, region: Option<&Region>) -> std::io::Result<()> {
     let mut hosts = BTreeMap::<String, Vec<_>>::new();
     for node in data_dir.nodes() {
         if !data_dir.is_own(&node)
             && region.is_none_or(|region| *region == node.region)
             && let Some(record) = data_dir.node(&node)
         {
-            hosts
-                .entry(record.address.to_string())
-                .or_default()
-                .push(node);
+            hosts.entry(record.address.to_string()).or_default().push(node);
         }
     }
     hosts.iter().try_for_each(|(host, nodes)| {

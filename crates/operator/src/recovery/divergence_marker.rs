@@ -15,13 +15,9 @@ use crate::recovery::force_quorum;
 
 #[derive(Debug, thiserror::Error)]
 enum RecoverError {
-    #[error(
-        "this data directory holds no node's data; run the command on the host of the stopped node"
-    )]
+    #[error("this data directory holds no node's data; run the command on the host of the stopped node")]
     NoData,
-    #[error(
-        "{0} of the nodes could not be recovered; the lines above give the cause and the next step"
-    )]
+    #[error("{0} of the nodes could not be recovered; the lines above give the cause and the next step")]
     Incomplete(usize),
 }
 

@@ -9,9 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use futures_util::future::join_all;
-use keyrum_consensus::{
-    StoredGroupInfo, check_owner, force_single_member, has_unreliable_marker, read_group_info,
-};
+use keyrum_consensus::{StoredGroupInfo, check_owner, force_single_member, has_unreliable_marker, read_group_info};
 use keyrum_control::discovery::RunningCluster;
 use keyrum_node::data::DataDir;
 use keyrum_node::output;
@@ -32,22 +30,15 @@ enum ForceQuorumError {
     ClusterRunning,
     #[error("nothing was changed: {node} is running; stop it first")]
     NodeRunning { node: NodeName },
-    #[error(
-        "nothing was changed: this data directory has no data of {node}; run the command on that node's machine"
-    )]
+    #[error("nothing was changed: this data directory has no data of {node}; run the command on that node's machine")]
     NoData { node: NodeName },
-    #[error(
-        "nothing was changed: {node} is not a voter in its Region's Raft group; the voters are {voters}"
-    )]
+    #[error("nothing was changed: {node} is not a voter in its Region's Raft group; the voters are {voters}")]
     NotVoter { node: NodeName, voters: String },
     #[error(
         "nothing was changed: {node} is not lost, because {reason}. It may hold acknowledged writes that forcing a quorum \
          would discard; remove it from --lost"
     )]
-    NotLost {
-        node: NodeName,
-        reason: &'static str,
-    },
+    NotLost { node: NodeName, reason: &'static str },
     #[error(
         "nothing was changed: {remaining} of {voters} voters remain, which is still a quorum; start them, and remove the \
          lost nodes with `keyrum cluster remove`"
@@ -99,9 +90,7 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
     }
     let discarded = loss.check(&world).await?;
     // All checks have passed. Rewrite the survivor's membership, and record the removal of the other nodes.
-    let record = data_dir
-        .node(node)
-        .expect("`has_data` confirmed that the data directory records the node");
+    let record = data_dir.node(node).expect("`has_data` confirmed that the data directory records the node");
     let other_regions: BTreeSet<_> = data_dir.remote_regions(&node.region).into_keys().collect();
     let reconcile_hint = if other_regions.is_empty() {
         String::new()
@@ -139,10 +128,7 @@ struct QuorumLoss<'a> {
 impl QuorumLoss<'_> {
     /// Returns the voters that the survivor knows of.
     fn voters(&self) -> Vec<NodeName> {
-        let node_name = |id: &NodeId| NodeName {
-            region: self.survivor.region.clone(),
-            id: *id,
-        };
+        let node_name = |id: &NodeId| NodeName { region: self.survivor.region.clone(), id: *id };
         let group = &self.survivor_group;
         let mut voters = group.voters.all();
         // The survivor may have been removing itself when the other nodes were lost.
@@ -154,15 +140,10 @@ impl QuorumLoss<'_> {
     fn is_already_forced(&self) -> bool {
         let (data_dir, node) = (self.data_dir, self.survivor);
         let was_member = |other: &NodeName| {
-            let region = data_dir
-                .region(&node.region)
-                .filter(|_| other.region == node.region && other != node);
-            region.is_some_and(|region| {
-                data_dir.node(other).is_some() || region.removed.contains(&other.id)
-            })
+            let region = data_dir.region(&node.region).filter(|_| other.region == node.region && other != node);
+            region.is_some_and(|region| data_dir.node(other).is_some() || region.removed.contains(&other.id))
         };
-        self.survivor_group.voters.all() == BTreeSet::from([node.id])
-            && self.lost.iter().all(was_member)
+        self.survivor_group.voters.all() == BTreeSet::from([node.id]) && self.lost.iter().all(was_member)
     }
 
     /// Fails if any evidence speaks against forcing a quorum. Returns the nodes that forcing it removes.
@@ -173,10 +154,7 @@ impl QuorumLoss<'_> {
         // it does not list as a voter could be one.
         let mut possible_new_voters = data_dir.nodes();
         possible_new_voters.retain(|other| other.region == node.region && !voters.contains(other));
-        let lost_voters: Vec<_> = lost
-            .iter()
-            .filter(|other| !possible_new_voters.contains(other))
-            .collect();
+        let lost_voters: Vec<_> = lost.iter().filter(|other| !possible_new_voters.contains(other)).collect();
         // The survivor and all other nodes in --lost must be voters.
         let mut expected_voters = lost_voters.iter().copied().chain([node]);
         if let Some(other) = expected_voters.find(|other| !voters.contains(other)) {
@@ -206,8 +184,7 @@ impl QuorumLoss<'_> {
             };
             self.check_not_newer(other, end)?;
         }
-        self.check_new_voters(world, &possible_new_voters, &log_ends)
-            .await?;
+        self.check_new_voters(world, &possible_new_voters, &log_ends).await?;
         Ok(discarded)
     }
 
@@ -215,8 +192,7 @@ impl QuorumLoss<'_> {
     /// count as lost although it may have the newest log.
     fn check_none_recoverable(&self, nodes: &[NodeName]) -> Result<(), Failure> {
         for other in nodes.iter().filter(|other| has_data(self.data_dir, other)) {
-            if matches!(open_store(self.data_dir, other), Ok(store) if has_unreliable_marker(&store)?)
-            {
+            if matches!(open_store(self.data_dir, other), Ok(store) if has_unreliable_marker(&store)?) {
                 let node = other.clone();
                 return Err(ForceQuorumError::Recoverable { node }.into());
             }
@@ -233,11 +209,7 @@ impl QuorumLoss<'_> {
         }
         if let Some(node) = lost.iter().find(|node| log_ends.contains_key(node)) {
             let reason = "it responds or its data is in this data directory";
-            return Err(ForceQuorumError::NotLost {
-                node: node.clone(),
-                reason,
-            }
-            .into());
+            return Err(ForceQuorumError::NotLost { node: node.clone(), reason }.into());
         }
         Ok(())
     }
@@ -250,10 +222,7 @@ impl QuorumLoss<'_> {
         log_ends: &BTreeMap<NodeName, LogEnd>,
     ) -> Result<(), Failure> {
         let cluster = RunningCluster::standalone(self.data_dir)?;
-        for (other, end) in log_ends
-            .iter()
-            .filter(|(other, _)| possible_new_voters.contains(other))
-        {
+        for (other, end) in log_ends.iter().filter(|(other, _)| possible_new_voters.contains(other)) {
             let voters = match cluster
                 .admin(world, other)
                 .expect("the node comes from the data directory's list of nodes")
@@ -287,11 +256,7 @@ pub(crate) fn has_data(data_dir: &DataDir, node: &NodeName) -> bool {
 
 /// Opens a node's store. Fails if the node is running, or if the store belongs to another node or cluster.
 pub(crate) fn open_store(data_dir: &DataDir, node: &NodeName) -> Result<Store, Failure> {
-    let opened = Store::open(
-        RealDisk::shared(),
-        &data_dir.store(node),
-        StoreConfig::default(),
-    );
+    let opened = Store::open(RealDisk::shared(), &data_dir.store(node), StoreConfig::default());
     let store = opened.map_err(|error| match error {
         StoreError::Locked { .. } => ForceQuorumError::NodeRunning { node: node.clone() }.into(),
         other => Failure::from(other),
@@ -312,10 +277,7 @@ async fn fetch_log_ends(
         let admin = cluster.admin(world, node)?;
         let status = admin.status().await.ok();
         let last = match status {
-            Some(status) => Some(LogEnd {
-                leader: status.last_log_leader,
-                index: status.last_log,
-            }),
+            Some(status) => Some(LogEnd { leader: status.last_log_leader, index: status.last_log }),
             None if has_data(data_dir, node) => {
                 let store = open_store(data_dir, node).ok()?;
                 read_group_info(&store).ok().as_ref().map(LogEnd::from)
@@ -336,10 +298,7 @@ struct LogEnd {
 
 impl From<&StoredGroupInfo> for LogEnd {
     fn from(group_info: &StoredGroupInfo) -> Self {
-        Self {
-            leader: group_info.last_log_leader,
-            index: group_info.last_log,
-        }
+        Self { leader: group_info.last_log_leader, index: group_info.last_log }
     }
 }
 
@@ -358,10 +317,7 @@ mod tests {
     /// Catches a forced quorum that prefers a deposed leader's uncommitted entries to acknowledged ones.
     #[test]
     fn the_later_leader_wins_over_the_longer_log() {
-        let end = |leader, index| LogEnd {
-            leader,
-            index: Some(index),
-        };
+        let end = |leader, index| LogEnd { leader, index: Some(index) };
         // A leader is a pair of term and node ID. Both deposed leaders have longer logs, but compare lower.
         let current = end(Some((4, 2)), 10);
         for deposed in [end(Some((3, 3)), 50), end(Some((4, 1)), 50)] {

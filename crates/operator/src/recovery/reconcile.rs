@@ -37,10 +37,7 @@ pub async fn run(cluster: RunningCluster, region: &Region) -> Result<(), Failure
             Err(cause) => failures.push(not_resumed_error(region, &other, &cause)),
         }
     }
-    let removed = DataDir::read(cluster.directory())?
-        .record()
-        .removed_regions
-        .clone();
+    let removed = DataDir::read(cluster.directory())?.record().removed_regions.clone();
     reconciler.removed.extend(removed);
     failures.extend(reconcile(reconciler, region, &cluster.order).await?);
     output::print(
@@ -51,8 +48,7 @@ pub async fn run(cluster: RunningCluster, region: &Region) -> Result<(), Failure
 }
 
 fn not_resumed_error(region: &Region, other: &Region, cause: &dyn Display) -> Failure {
-    format!("replication between {region} and {other} has not resumed: {cause}. {RERUN_HINT}")
-        .into()
+    format!("replication between {region} and {other} has not resumed: {cause}. {RERUN_HINT}").into()
 }
 
 /// Runs the procedure on the reconciler's Regions, and returns the failures that did not stop it. `cluster_regions`
@@ -66,29 +62,20 @@ pub async fn reconcile(
     // can run.
     let mut lowest_feature_level = u32::MAX;
     for admin in reconciler.regions.values() {
-        lowest_feature_level =
-            lowest_feature_level.min(admin.status().await?.feature_level.unwrap_or(0));
+        lowest_feature_level = lowest_feature_level.min(admin.status().await?.feature_level.unwrap_or(0));
     }
     // The planted bug, which only tests enable, skips the reconciliation.
-    let can_reconcile = Feature::Reconciliation.applies_at(lowest_feature_level)
-        && !planted::is(Bug::ReconcileOnlyResends);
+    let can_reconcile =
+        Feature::Reconciliation.applies_at(lowest_feature_level) && !planted::is(Bug::ReconcileOnlyResends);
     if can_reconcile {
         // `region` may have lost its fence against a removed Region, so collect the removals that any Region reports.
-        let removed = reconciler
-            .views()
-            .await?
-            .into_values()
-            .flat_map(|view| view.removed);
-        reconciler
-            .removed
-            .extend(removed.filter(|removed| !cluster_regions.contains(removed)));
+        let removed = reconciler.views().await?.into_values().flat_map(|view| view.removed);
+        reconciler.removed.extend(removed.filter(|removed| !cluster_regions.contains(removed)));
     }
     // Merge the identities before messages flow again. Otherwise the home Region's messages would overwrite the
     // revocations that it has lost.
     let home = if Feature::IdentityMerge.applies_at(lowest_feature_level) {
-        merge_identities(&reconciler, &cluster_regions[0])
-            .await
-            .map_err(|cause| format!("{cause}. {RERUN_HINT}"))?
+        merge_identities(&reconciler, &cluster_regions[0]).await.map_err(|cause| format!("{cause}. {RERUN_HINT}"))?
     } else {
         output::print_stderr(&format!(
             "keyrum: a Region is below feature level {}, so identities are not merged, and revoked access \
@@ -116,10 +103,7 @@ pub async fn reconcile(
 }
 
 /// Merges the identities into their home Region, and returns that Region, unless there is none or it is unreachable.
-async fn merge_identities(
-    reconciler: &Reconciler,
-    first_region: &Region,
-) -> Result<Option<Region>, Failure> {
+async fn merge_identities(reconciler: &Reconciler, first_region: &Region) -> Result<Option<Region>, Failure> {
     let home = reconciler.identity_home(first_region).await?;
     let home = home.filter(|home| reconciler.regions.contains_key(home));
     if let Some(home) = &home {
@@ -137,16 +121,11 @@ async fn pairs_to_reconnect(
     lowest_feature_level: u32,
 ) -> Result<Vec<(Region, Region)>, Failure> {
     let others = reconciler.regions.keys().filter(|other| *other != region);
-    let mut pairs: Vec<_> = others
-        .map(|other| (region.clone(), other.clone()))
-        .collect();
+    let mut pairs: Vec<_> = others.map(|other| (region.clone(), other.clone())).collect();
     // Keys can be reconciled only once all messages flow, so also reconnect every other Region that has lost writes.
     if Feature::IdentityMerge.applies_at(lowest_feature_level) {
         for (lost, other) in reconciler.unreconciled_pairs().await? {
-            if lost != *region
-                && other != *region
-                && !pairs.contains(&(other.clone(), lost.clone()))
-            {
+            if lost != *region && other != *region && !pairs.contains(&(other.clone(), lost.clone())) {
                 pairs.push((lost, other));
             }
         }
@@ -163,16 +142,11 @@ async fn reconnect(
 ) -> Result<Vec<Failure>, Failure> {
     let mut failures = Vec::new();
     for (region, other) in pairs {
-        if ![region, other]
-            .iter()
-            .all(|end| reconciler.regions.contains_key(end))
-        {
+        if ![region, other].iter().all(|end| reconciler.regions.contains_key(end)) {
             continue;
         }
         match reconciler.reconnect(region, other, resend_keys).await {
-            Ok(()) => reconciler.report(format_args!(
-                "replication between {region} and {other} has resumed"
-            ))?,
+            Ok(()) => reconciler.report(format_args!("replication between {region} and {other} has resumed"))?,
             Err(cause) => {
                 failures.push(not_resumed_error(region, other, &cause));
                 reconciler.regions.remove(other);
@@ -184,11 +158,7 @@ async fn reconnect(
 
 /// Restores the fences against removed Regions, resends the identities, waits for all messages, and reconciles the
 /// multi-Region keys.
-async fn reconcile_keys(
-    reconciler: Reconciler,
-    first_region: &Region,
-    home: Option<Region>,
-) -> Result<(), Failure> {
+async fn reconcile_keys(reconciler: Reconciler, first_region: &Region, home: Option<Region>) -> Result<(), Failure> {
     reconciler.fence(first_region).await?;
     if let Some(home) = home.filter(|home| reconciler.regions.contains_key(home)) {
         reconciler.resend_identities(&home).await?;
@@ -198,10 +168,7 @@ async fn reconcile_keys(
     if outcome.repaired.is_empty() {
         reconciler.report("no multi-Region key was changed")?
     } else {
-        reconciler.report(format_args!(
-            "reconciled these multi-Region keys: {}",
-            list_keys(&outcome.repaired)
-        ))?
+        reconciler.report(format_args!("reconciled these multi-Region keys: {}", list_keys(&outcome.repaired)))?
     }
     region_removal::check_finished(&outcome)
 }

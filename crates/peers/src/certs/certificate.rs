@@ -44,10 +44,7 @@ impl Certificate {
     pub fn read_all(path: &Path) -> Result<Vec<Self>, CertsError> {
         let from_der = |der: &CertificateDer<'_>| Self::from_der(der);
         let certificates = read_pem(path).and_then(|ders| ders.iter().map(from_der).collect());
-        certificates.map_err(|reason| CertsError::Corrupt {
-            path: path.to_owned(),
-            reason,
-        })
+        certificates.map_err(|reason| CertsError::Corrupt { path: path.to_owned(), reason })
     }
 }
 
@@ -63,14 +60,9 @@ pub(crate) fn read_pem(path: &Path) -> Result<Vec<CertificateDer<'static>>, Stri
 
 /// Returns the DER certificates in a PEM text, in order. Fails if there are none.
 pub(crate) fn parse_pem(text: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    let certificates: Vec<_> = CertificateDer::pem_slice_iter(text.as_bytes())
-        .collect::<Result<_, _>>()
-        .map_err(|error| error.to_string())?;
-    if certificates.is_empty() {
-        Err("the file contains no certificate".to_owned())
-    } else {
-        Ok(certificates)
-    }
+    let certificates: Vec<_> =
+        CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>().map_err(|error| error.to_string())?;
+    if certificates.is_empty() { Err("the file contains no certificate".to_owned()) } else { Ok(certificates) }
 }
 
 /// Extracts the fields from a DER certificate. Source: RFC 5280, section 4.1.
@@ -81,10 +73,7 @@ fn parse(encoded: &[u8]) -> der::Result<Certificate> {
     let to_be_signed = AnyRef::decode(&mut certificate)?;
     let mut fields = SliceReader::new(to_be_signed.value())?;
     // The fields come in a fixed order. Skip the first one, the version, which is optional.
-    let version_tag = Tag::ContextSpecific {
-        constructed: true,
-        number: TagNumber(0),
-    };
+    let version_tag = Tag::ContextSpecific { constructed: true, number: TagNumber(0) };
     if Tag::peek(&fields)? == version_tag {
         AnyRef::decode(&mut fields)?;
     }
@@ -129,9 +118,7 @@ fn common_name(subject: &[u8]) -> der::Result<String> {
             let attribute = AnyRef::decode(&mut attributes)?;
             let mut fields = SliceReader::new(attribute.value())?;
             let attribute_type = AnyRef::decode(&mut fields)?;
-            if attribute_type.tag() == Tag::ObjectIdentifier
-                && attribute_type.value() == COMMON_NAME
-            {
+            if attribute_type.tag() == Tag::ObjectIdentifier && attribute_type.value() == COMMON_NAME {
                 let value = AnyRef::decode(&mut fields)?;
                 return Ok(String::from_utf8_lossy(value.value()).into_owned());
             }
@@ -154,11 +141,7 @@ mod tests {
         let key = KeyPair::generate().unwrap();
         let epoch = rcgen::date_time_ymd(1970, 1, 1);
         // Dates before 2050 are encoded differently from later ones.
-        for (from, until) in [
-            (0, 1_700_000_000),
-            (1_700_000_000, 2_524_608_000),
-            (2_524_608_001, 67_090_000_000),
-        ] {
+        for (from, until) in [(0, 1_700_000_000), (1_700_000_000, 2_524_608_000), (2_524_608_001, 67_090_000_000)] {
             let mut params = CertificateParams::new(vec!["a.test".to_owned()]).unwrap();
             params.distinguished_name.push(DnType::CommonName, "näme");
             params.serial_number = Some(SerialNumber::from_slice(&[0xf1, 2]));
@@ -169,15 +152,9 @@ mod tests {
             assert_eq!((read.not_before, read.not_after), (from, until));
             assert_eq!((&*read.subject, &*read.serial), ("näme", "f102"));
             assert_eq!(read.fingerprint.len(), 64);
-            assert_eq!(
-                read.public_key,
-                rcgen::PublicKeyData::subject_public_key_info(&key)
-            );
+            assert_eq!(read.public_key, rcgen::PublicKeyData::subject_public_key_info(&key));
             for length in 0..generated.der().len() {
-                assert!(
-                    Certificate::from_der(&generated.der()[..length]).is_err(),
-                    "{length}"
-                );
+                assert!(Certificate::from_der(&generated.der()[..length]).is_err(), "{length}");
             }
         }
     }

@@ -46,14 +46,10 @@ pub fn ensure_endpoint(dir: &Path, now: UnixMillis) -> Result<(PathBuf, PathBuf)
     }
     let generate_error = |error: rcgen::Error| CertsError::Generate(error.to_string());
     // Backdate by a day, for clients whose clocks are behind.
-    let validity = Validity {
-        from: now.saturating_sub(DAY),
-        until: now + VALID_DAYS * DAY,
-    };
+    let validity = Validity { from: now.saturating_sub(DAY), until: now + VALID_DAYS * DAY };
     let usages = [ExtendedKeyUsagePurpose::ServerAuth];
     let mut params = leaf_params("keyrum".to_owned(), &usages, Some(validity))?;
-    let params_with_names =
-        CertificateParams::new(NAMES.map(str::to_owned)).map_err(generate_error)?;
+    let params_with_names = CertificateParams::new(NAMES.map(str::to_owned)).map_err(generate_error)?;
     params.subject_alt_names = params_with_names.subject_alt_names;
     params.is_ca = rcgen::IsCa::ExplicitNoCa;
     let key = KeyPair::generate().map_err(generate_error)?;

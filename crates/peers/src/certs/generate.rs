@@ -11,15 +11,14 @@ use std::time::Duration;
 
 use keyrum_types::{NodeId, Region, durability};
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PublicKeyData,
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+    PublicKeyData,
 };
 
 use super::certificate::{Certificate, pem_text};
 use super::error::CertsError;
 use super::paths::{
-    authority_key_path, authority_path, host_name, next_path, node_paths, operator_name,
-    operator_paths, server_name,
+    authority_key_path, authority_path, host_name, next_path, node_paths, operator_name, operator_paths, server_name,
 };
 use crate::node_name::NodeName;
 
@@ -40,9 +39,7 @@ pub fn has_node(dir: &Path, region: &Region, node: NodeId) -> bool {
 /// Returns the names of the files that another host needs to run these nodes.
 pub fn files_for(nodes: &[(Region, NodeId)]) -> Vec<PathBuf> {
     let no_dir = Path::new("");
-    let pairs = nodes
-        .iter()
-        .map(|(region, node)| node_paths(no_dir, region, *node));
+    let pairs = nodes.iter().map(|(region, node)| node_paths(no_dir, region, *node));
     let files = pairs.flat_map(|(cert, key)| [cert, key]);
     files.chain([authority_path(no_dir)]).collect()
 }
@@ -55,26 +52,16 @@ pub fn has_operator(dir: &Path) -> bool {
 
 /// Issues an operator certificate for another host, which is valid until all of `nodes` have been removed. Returns the
 /// name and contents of the certificate file and of the key file.
-pub fn issue_operator(
-    dir: &Path,
-    cluster_id: &str,
-    nodes: &[NodeName],
-) -> Result<[(PathBuf, String); 2], CertsError> {
+pub fn issue_operator(dir: &Path, cluster_id: &str, nodes: &[NodeName]) -> Result<[(PathBuf, String); 2], CertsError> {
     let generate_error = |error: rcgen::Error| CertsError::Generate(error.to_string());
     let key = KeyPair::generate().map_err(generate_error)?;
     let cert = operator_params(cluster_id, nodes)?.signed_by(&key, &signer(dir, cluster_id)?);
     let (cert_path, key_path) = operator_paths(Path::new(""));
-    Ok([
-        (cert_path, cert.map_err(generate_error)?.pem()),
-        (key_path, key.serialize_pem()),
-    ])
+    Ok([(cert_path, cert.map_err(generate_error)?.pem()), (key_path, key.serialize_pem())])
 }
 
 /// Returns the parameters of an operator certificate that names `nodes`, the nodes of its host.
-pub(super) fn operator_params(
-    cluster_id: &str,
-    nodes: &[NodeName],
-) -> Result<CertificateParams, CertsError> {
+pub(super) fn operator_params(cluster_id: &str, nodes: &[NodeName]) -> Result<CertificateParams, CertsError> {
     let mut params = leaf_params(operator_name(cluster_id), OPERATOR_USAGES, None)?;
     for node in nodes {
         let name = host_name(cluster_id, node).try_into();
@@ -86,10 +73,7 @@ pub(super) fn operator_params(
 
 /// Returns the names of the files that make a host the certificate authority.
 pub fn authority_files() -> [PathBuf; 4] {
-    let (cert, key) = (
-        authority_path(Path::new("")),
-        authority_key_path(Path::new("")),
-    );
+    let (cert, key) = (authority_path(Path::new("")), authority_key_path(Path::new("")));
     [next_path(&cert), next_path(&key), cert, key]
 }
 
@@ -115,10 +99,7 @@ pub fn can_sign(dir: &Path) -> bool {
 pub fn remove_if_of_other_cluster(dir: &Path, cluster_id: &str) -> Result<(), CertsError> {
     let subject_of = |path: &Path| Some(Certificate::read_all(path).ok()?.pop()?.subject);
     let subject = subject_of(&authority_path(dir)).unwrap_or_default();
-    let Some(other) = subject
-        .strip_prefix(AUTHORITY_NAME_PREFIX)
-        .filter(|id| *id != cluster_id)
-    else {
+    let Some(other) = subject.strip_prefix(AUTHORITY_NAME_PREFIX).filter(|id| *id != cluster_id) else {
         return Ok(());
     };
     let _lock = lock(dir)?;
@@ -126,9 +107,7 @@ pub fn remove_if_of_other_cluster(dir: &Path, cluster_id: &str) -> Result<(), Ce
     for entry in fs::read_dir(dir).map_err(file_error(dir))? {
         let path = entry.map_err(file_error(dir))?.path();
         let is_leaf = |name: String| name.ends_with(&format!(".{other}.keyrum.internal"));
-        if path.extension().is_some_and(|extension| extension == "pem")
-            && subject_of(&path).is_some_and(is_leaf)
-        {
+        if path.extension().is_some_and(|extension| extension == "pem") && subject_of(&path).is_some_and(is_leaf) {
             remove(&path)?;
         }
     }
@@ -152,10 +131,7 @@ pub fn ensure_operator(dir: &Path, cluster_id: &str) -> Result<(), CertsError> {
 /// `cluster_id` may hold letters, digits and hyphens. Private keys get mode 0600.
 pub fn ensure(dir: &Path, cluster_id: &str, nodes: &[(Region, NodeId)]) -> Result<(), CertsError> {
     // The directory is private, because write access would let a user issue any certificate.
-    let created = fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(dir);
+    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
     created.map_err(file_error(dir))?;
     let has_files = |(region, node): &(Region, NodeId)| has_node(dir, region, *node);
     let has_authority = || authority_path(dir).exists() && authority_key_path(dir).exists();
@@ -168,13 +144,9 @@ pub fn ensure(dir: &Path, cluster_id: &str, nodes: &[(Region, NodeId)]) -> Resul
         remove(&next_path(&authority_path(dir)))?;
         remove(&next_path(&authority_key_path(dir)))?;
         // Certificates from a previous CA are invalid under a new one. After a crash, nothing would reveal them.
-        let of_nodes = nodes
-            .iter()
-            .map(|(region, node)| node_paths(dir, region, *node).0);
+        let of_nodes = nodes.iter().map(|(region, node)| node_paths(dir, region, *node).0);
         let previous = of_nodes.chain([operator_paths(dir).0, authority_path(dir)]);
-        previous
-            .filter(|path| path.exists())
-            .try_for_each(|path| remove(&path))?;
+        previous.filter(|path| path.exists()).try_for_each(|path| remove(&path))?;
         generate_authority(cluster_id, &authority_path(dir), &authority_key_path(dir))?;
     }
     let issuer = signer(dir, cluster_id)?;
@@ -186,31 +158,23 @@ pub fn ensure(dir: &Path, cluster_id: &str, nodes: &[(Region, NodeId)]) -> Resul
 
 /// Renames the new key into place if an interrupted renewal left only that step undone. Otherwise the next renewal
 /// would overwrite the only key that matches the certificate.
-pub(super) fn finish_interrupted_renewal(
-    cert_path: &Path,
-    key_path: &Path,
-) -> Result<(), CertsError> {
+pub(super) fn finish_interrupted_renewal(cert_path: &Path, key_path: &Path) -> Result<(), CertsError> {
     let next = next_path(key_path);
     let (Ok(certificate), Ok(key)) = (Certificate::read_all(cert_path), read_key(&next)) else {
         return Ok(());
     };
     match certificate.first() {
-        Some(certificate) if certificate.public_key == key.subject_public_key_info() => {
-            rename(&next, key_path)
-        }
+        Some(certificate) if certificate.public_key == key.subject_public_key_info() => rename(&next, key_path),
         Some(_) | None => Ok(()),
     }
 }
 
 /// A node uses its certificate both as a TLS server and as a TLS client.
-pub(super) const NODE_USAGES: &[ExtendedKeyUsagePurpose] = &[
-    ExtendedKeyUsagePurpose::ServerAuth,
-    ExtendedKeyUsagePurpose::ClientAuth,
-];
+pub(super) const NODE_USAGES: &[ExtendedKeyUsagePurpose] =
+    &[ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
 
 /// An operator is only ever a TLS client.
-pub(super) const OPERATOR_USAGES: &[ExtendedKeyUsagePurpose] =
-    &[ExtendedKeyUsagePurpose::ClientAuth];
+pub(super) const OPERATOR_USAGES: &[ExtendedKeyUsagePurpose] = &[ExtendedKeyUsagePurpose::ClientAuth];
 
 /// A certificate's validity period, in seconds since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -288,16 +252,10 @@ pub(super) fn leaf_params(
 }
 
 /// Generates a self-signed CA, and writes its key and certificate.
-pub(super) fn generate_authority(
-    cluster_id: &str,
-    cert_path: &Path,
-    key_path: &Path,
-) -> Result<(), CertsError> {
+pub(super) fn generate_authority(cluster_id: &str, cert_path: &Path, key_path: &Path) -> Result<(), CertsError> {
     let generate_error = |error: rcgen::Error| CertsError::Generate(error.to_string());
     let key = KeyPair::generate().map_err(generate_error)?;
-    let cert = authority_params(cluster_id)
-        .self_signed(&key)
-        .map_err(generate_error)?;
+    let cert = authority_params(cluster_id).self_signed(&key).map_err(generate_error)?;
     write_file(key_path, &key.serialize_pem(), 0o600)?;
     write_file(cert_path, &cert.pem(), 0o644)
 }
@@ -306,20 +264,15 @@ pub(super) fn generate_authority(
 /// a rotation when only that one is trusted.
 pub(super) fn signer(dir: &Path, cluster_id: &str) -> Result<Issuer<'static, KeyPair>, CertsError> {
     let (cert_path, key_path) = (authority_path(dir), authority_key_path(dir));
-    let unusable = |path: &Path, reason: String| CertsError::Authority {
-        path: path.to_owned(),
-        dir: dir.to_owned(),
-        reason,
-    };
+    let unusable =
+        |path: &Path, reason: String| CertsError::Authority { path: path.to_owned(), dir: dir.to_owned(), reason };
     let trusted = Certificate::read_all(&cert_path).map_err(|error| match error {
         CertsError::Corrupt { path, reason } => unusable(&path, reason),
         other => other,
     })?;
     let is_trusted = |key: &KeyPair| {
         let public_key = key.subject_public_key_info();
-        trusted
-            .iter()
-            .any(|trusted| trusted.public_key == public_key)
+        trusted.iter().any(|trusted| trusted.public_key == public_key)
     };
     let key = read_key(&key_path).map_err(|reason| unusable(&key_path, reason))?;
     if is_trusted(&key) {
@@ -328,10 +281,7 @@ pub(super) fn signer(dir: &Path, cluster_id: &str) -> Result<Issuer<'static, Key
     match read_key(&next_path(&key_path)) {
         Ok(next) if is_trusted(&next) => Ok(Issuer::new(authority_params(cluster_id), next)),
         _ => {
-            let reason = format!(
-                "the file does not contain the private key of {}",
-                cert_path.display()
-            );
+            let reason = format!("the file does not contain the private key of {}", cert_path.display());
             Err(unusable(&key_path, reason))
         }
     }
@@ -347,14 +297,8 @@ pub(super) fn authority_params(cluster_id: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     // A path length of 0 lets the CA sign only leaf certificates.
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    params.distinguished_name.push(
-        DnType::CommonName,
-        format!("{AUTHORITY_NAME_PREFIX}{cluster_id}"),
-    );
-    params.key_usages = vec![
-        KeyUsagePurpose::KeyCertSign,
-        KeyUsagePurpose::DigitalSignature,
-    ];
+    params.distinguished_name.push(DnType::CommonName, format!("{AUTHORITY_NAME_PREFIX}{cluster_id}"));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
     params
 }
 
@@ -362,18 +306,11 @@ pub(super) fn authority_params(cluster_id: &str) -> CertificateParams {
 /// process dies.
 pub(super) fn lock(dir: &Path) -> Result<File, CertsError> {
     let path = dir.join("lock");
-    let open = fs::OpenOptions::new()
-        .create(true)
-        .truncate(false)
-        .write(true)
-        .mode(0o600)
-        .open(&path);
+    let open = fs::OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(&path);
     let file = open.map_err(file_error(&path))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(CertsError::Busy {
-            dir: dir.to_owned(),
-        }),
+        Err(TryLockError::WouldBlock) => Err(CertsError::Busy { dir: dir.to_owned() }),
         Err(TryLockError::Error(source)) => Err(file_error(&path)(source)),
     }
 }
@@ -383,11 +320,7 @@ pub(super) fn write_file(path: &Path, text: &str, mode: u32) -> Result<(), Certs
     let written = (|| {
         let temporary = path.with_extension("tmp");
         let _ = fs::remove_file(&temporary);
-        let mut file = fs::OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(mode)
-            .open(&temporary)?;
+        let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
         file.write_all(text.as_bytes())?;
         durability::sync(|| file.sync_all())?;
         fs::rename(&temporary, path)?;

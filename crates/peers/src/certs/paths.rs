@@ -21,23 +21,14 @@ const HOST_OF: &str = "host-of.";
 
 /// Returns the name that ties an operator certificate to a node of its host.
 pub(crate) fn host_name(cluster_id: &str, node: &NodeName) -> String {
-    format!(
-        "{HOST_OF}{}",
-        server_name(cluster_id, &node.region, node.id)
-    )
+    format!("{HOST_OF}{}", server_name(cluster_id, &node.region, node.id))
 }
 
 /// Parses the node from a name that [`host_name`] returned.
 pub(crate) fn hosted_node(name: &str) -> Option<NodeName> {
-    let mut labels = name
-        .strip_prefix(HOST_OF)?
-        .strip_prefix("node-")?
-        .split('.');
+    let mut labels = name.strip_prefix(HOST_OF)?.strip_prefix("node-")?.split('.');
     let id = labels.next()?.parse().ok()?;
-    Some(NodeName {
-        region: labels.next()?.parse().ok()?,
-        id,
-    })
+    Some(NodeName { region: labels.next()?.parse().ok()?, id })
 }
 
 /// Returns the DNS name in a voucher, the certificate with which the current CA endorses the next CA's key.
@@ -53,10 +44,7 @@ pub(crate) fn operator_paths(dir: &Path) -> (PathBuf, PathBuf) {
 /// Returns the paths of a node's certificate and its private key.
 pub(crate) fn node_paths(dir: &Path, region: &Region, node: NodeId) -> (PathBuf, PathBuf) {
     let stem = format!("{region}-node-{node}");
-    (
-        dir.join(format!("{stem}.pem")),
-        dir.join(format!("{stem}.key")),
-    )
+    (dir.join(format!("{stem}.pem")), dir.join(format!("{stem}.key")))
 }
 
 /// Returns the path of the file with the trusted CAs.

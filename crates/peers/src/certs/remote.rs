@@ -15,12 +15,10 @@ use serde::{Deserialize, Serialize};
 use super::certificate::{Certificate, parse_pem, pem_text, read_pem};
 use super::error::CertsError;
 use super::generate::{
-    NODE_USAGES, Validity, file_error, finish_interrupted_renewal, leaf_params, lock,
-    operator_params, read_key, remove, rename, signer, write_file,
+    NODE_USAGES, Validity, file_error, finish_interrupted_renewal, leaf_params, lock, operator_params, read_key,
+    remove, rename, signer, write_file,
 };
-use super::paths::{
-    authority_path, next_authority_name, next_path, node_paths, operator_paths, server_name,
-};
+use super::paths::{authority_path, next_authority_name, next_path, node_paths, operator_paths, server_name};
 use super::rotation::CertRotation;
 use crate::node_name::NodeName;
 use crate::tls_credentials;
@@ -101,11 +99,9 @@ impl CertRotation {
             signer(&self.dir, &self.cluster_id)?
         };
         let params = match whose {
-            CertOwner::Node => leaf_params(
-                server_name(&self.cluster_id, &node.region, node.id),
-                NODE_USAGES,
-                validity,
-            )?,
+            CertOwner::Node => {
+                leaf_params(server_name(&self.cluster_id, &node.region, node.id), NODE_USAGES, validity)?
+            }
             CertOwner::Operators => operator_params(&self.cluster_id, nodes_on_host)?,
         };
         let generate_error = |error: rcgen::Error| CertsError::Generate(error.to_string());
@@ -120,11 +116,7 @@ impl CertRotation {
         let path = authority_path(&self.dir);
         Ok(CertRequest::Trust {
             authorities: pem_text(&path).map_err(file_error(&path))?,
-            voucher: if super::is_replacing_authority(&self.dir) {
-                Some(self.vouch()?)
-            } else {
-                None
-            },
+            voucher: if super::is_replacing_authority(&self.dir) { Some(self.vouch()?) } else { None },
         })
     }
 
@@ -134,8 +126,7 @@ impl CertRotation {
         let next = self.next_key()?;
         let name = next_authority_name(&self.cluster_id);
         let issuer = signer(&self.dir, &self.cluster_id)?;
-        let voucher = leaf_params(name, &[ExtendedKeyUsagePurpose::ServerAuth], None)?
-            .signed_by(&next, &issuer);
+        let voucher = leaf_params(name, &[ExtendedKeyUsagePurpose::ServerAuth], None)?.signed_by(&next, &issuer);
         Ok(voucher.map_err(generate_error)?.pem())
     }
 }
@@ -154,11 +145,7 @@ pub struct CertRequestHandler<'m> {
 
 impl CertRequestHandler<'_> {
     /// Executes a request while holding the lock on the certificate directory.
-    pub fn handle(
-        &self,
-        request: &CertRequest,
-        now: UnixMillis,
-    ) -> Result<CertResponse, CertsError> {
+    pub fn handle(&self, request: &CertRequest, now: UnixMillis) -> Result<CertResponse, CertsError> {
         let _lock = lock(self.dir)?;
         match request {
             CertRequest::Key { whose } => {
@@ -173,10 +160,7 @@ impl CertRequestHandler<'_> {
                 self.install(*whose, certificate, now)?;
                 Ok(CertResponse::Done)
             }
-            CertRequest::Trust {
-                authorities,
-                voucher,
-            } => {
+            CertRequest::Trust { authorities, voucher } => {
                 self.trust(authorities, voucher.as_deref(), now)?;
                 Ok(CertResponse::Done)
             }
@@ -191,12 +175,7 @@ impl CertRequestHandler<'_> {
     }
 
     /// Installs a certificate and its staged key, if they match and a trusted CA has signed the certificate.
-    fn install(
-        &self,
-        whose: CertOwner,
-        certificate: &str,
-        now: UnixMillis,
-    ) -> Result<(), CertsError> {
+    fn install(&self, whose: CertOwner, certificate: &str, now: UnixMillis) -> Result<(), CertsError> {
         let (cert, key) = self.paths(whose);
         let (staged_cert, staged_key) = (next_path(&cert), next_path(&key));
         write_file(&staged_cert, certificate, 0o644)?;
@@ -214,44 +193,24 @@ impl CertRequestHandler<'_> {
             && match whose {
                 CertOwner::Node => {
                     let name = server_name(self.cluster_id, self.region, self.node);
-                    tls_credentials::is_valid_node_cert(
-                        &staged_cert,
-                        &staged_key,
-                        &authority,
-                        &name,
-                        now,
-                    )
+                    tls_credentials::is_valid_node_cert(&staged_cert, &staged_key, &authority, &name, now)
                 }
-                CertOwner::Operators => tls_credentials::is_valid_operator_cert(
-                    &staged_cert,
-                    &staged_key,
-                    &authority,
-                    now,
-                ),
+                CertOwner::Operators => {
+                    tls_credentials::is_valid_operator_cert(&staged_cert, &staged_key, &authority, now)
+                }
             };
         if !is_valid {
             remove(&staged_cert)?;
-            return Err(CertsError::Untrusted {
-                what: "a certificate",
-                dir: self.dir.to_owned(),
-            });
+            return Err(CertsError::Untrusted { what: "a certificate", dir: self.dir.to_owned() });
         }
         rename(&staged_cert, &cert)?;
         rename(&staged_key, &key)
     }
 
     /// Replaces the trusted CAs, if each new CA is either already trusted or vouched for by a trusted CA.
-    fn trust(
-        &self,
-        authorities: &str,
-        voucher: Option<&str>,
-        now: UnixMillis,
-    ) -> Result<(), CertsError> {
+    fn trust(&self, authorities: &str, voucher: Option<&str>, now: UnixMillis) -> Result<(), CertsError> {
         let path = authority_path(self.dir);
-        let untrusted = || CertsError::Untrusted {
-            what: "a CA certificate",
-            dir: self.dir.to_owned(),
-        };
+        let untrusted = || CertsError::Untrusted { what: "a CA certificate", dir: self.dir.to_owned() };
         let trusted = Certificate::read_all(&path)?;
         // The public key in the voucher, if a trusted CA has signed that voucher.
         let vouched_key = voucher.and_then(|voucher| {
@@ -263,9 +222,7 @@ impl CertRequestHandler<'_> {
         });
         for offered in parse_pem(authorities).map_err(|_| untrusted())? {
             let offered = Certificate::from_der(&offered).map_err(|_| untrusted())?;
-            let is_trusted = trusted
-                .iter()
-                .any(|ca| ca.fingerprint == offered.fingerprint);
+            let is_trusted = trusted.iter().any(|ca| ca.fingerprint == offered.fingerprint);
             let is_vouched_for = vouched_key.as_ref() == Some(&offered.public_key);
             if !is_trusted && !is_vouched_for {
                 return Err(untrusted());
@@ -299,27 +256,16 @@ mod tests {
             ensure_operator(dir, "c").unwrap();
         }
         fs::create_dir(&remote_host).unwrap();
-        for file in files_for(&names[1..])
-            .into_iter()
-            .chain(<[PathBuf; 2]>::from(operator_paths(Path::new(""))))
-        {
+        for file in files_for(&names[1..]).into_iter().chain(<[PathBuf; 2]>::from(operator_paths(Path::new("")))) {
             fs::copy(signing_host.join(&file), remote_host.join(&file)).unwrap();
         }
-        let handler = CertRequestHandler {
-            dir: &remote_host,
-            cluster_id: "c",
-            region: &region,
-            node: 2,
-        };
+        let handler = CertRequestHandler { dir: &remote_host, cluster_id: "c", region: &region, node: 2 };
         let renew = |signer_dir: &Path, whose| {
-            let CertResponse::Key(key) = handler.handle(&CertRequest::Key { whose }, NOW).unwrap()
-            else {
+            let CertResponse::Key(key) = handler.handle(&CertRequest::Key { whose }, NOW).unwrap() else {
                 panic!("the response to a key request has no public key")
             };
             let rotation = CertRotation::begin(signer_dir, "c").unwrap();
-            let (_, certificate) = rotation
-                .sign(&"us-east-1/2".parse().unwrap(), &[], whose, key, None)
-                .unwrap();
+            let (_, certificate) = rotation.sign(&"us-east-1/2".parse().unwrap(), &[], whose, key, None).unwrap();
             handler.handle(&CertRequest::Take { whose, certificate }, NOW)
         };
         // Only a renewal by the signing host replaces the certificate and its key.
@@ -339,16 +285,8 @@ mod tests {
             rotation.next_authority().unwrap();
             rotation.trust_next_too().unwrap();
             let request = rotation.trust_request().unwrap();
-            let CertRequest::Trust {
-                authorities: text, ..
-            } = request.clone()
-            else {
-                panic!("{request:?}")
-            };
-            let unvouched = CertRequest::Trust {
-                authorities: text,
-                voucher: None,
-            };
+            let CertRequest::Trust { authorities: text, .. } = request.clone() else { panic!("{request:?}") };
+            let unvouched = CertRequest::Trust { authorities: text, voucher: None };
             assert!(handler.handle(&unvouched, NOW).is_err());
             assert_eq!(handler.handle(&request, NOW).is_ok(), trusted_ca_count == 2);
             assert_eq!(authorities(&remote_host).unwrap().len(), trusted_ca_count);

@@ -15,12 +15,10 @@ use rcgen::{Issuer, PublicKeyData};
 use super::certificate::{Certificate, pem_text};
 use super::error::CertsError;
 use super::generate::{
-    Validity, authority_params, file_error, finish_interrupted_renewal, generate_authority,
-    generate_node, generate_operator, lock, read_key, remove, rename, signer, write_file,
+    Validity, authority_params, file_error, finish_interrupted_renewal, generate_authority, generate_node,
+    generate_operator, lock, read_key, remove, rename, signer, write_file,
 };
-use super::paths::{
-    authority_key_path, authority_path, next_path, node_paths, operator_paths, server_name,
-};
+use super::paths::{authority_key_path, authority_path, next_path, node_paths, operator_paths, server_name};
 use crate::tls_credentials;
 
 /// Exclusive access to the certificate directory, for a process that rotates certificates. Dropping it releases the
@@ -35,20 +33,11 @@ pub struct CertRotation {
 impl CertRotation {
     /// Locks the certificate directory. Fails if another process holds the lock.
     pub fn begin(dir: &Path, cluster_id: &str) -> Result<Self, CertsError> {
-        Ok(Self {
-            dir: dir.to_owned(),
-            cluster_id: cluster_id.to_owned(),
-            _lock: lock(dir)?,
-        })
+        Ok(Self { dir: dir.to_owned(), cluster_id: cluster_id.to_owned(), _lock: lock(dir)? })
     }
 
     /// Replaces a node's key and certificate with new ones that the current CA signs.
-    pub fn renew(
-        &self,
-        region: &Region,
-        node: NodeId,
-        validity: Option<Validity>,
-    ) -> Result<Certificate, CertsError> {
+    pub fn renew(&self, region: &Region, node: NodeId, validity: Option<Validity>) -> Result<Certificate, CertsError> {
         let issuer = signer(&self.dir, &self.cluster_id)?;
         let name = (region.clone(), node);
         generate_node(&self.dir, &self.cluster_id, &name, &issuer, validity)
@@ -131,10 +120,7 @@ impl CertRotation {
 
     /// Returns an issuer that signs as the next CA.
     pub(super) fn next_issuer(&self) -> Result<Issuer<'static, rcgen::KeyPair>, CertsError> {
-        Ok(Issuer::new(
-            authority_params(&self.cluster_id),
-            self.next_key()?,
-        ))
+        Ok(Issuer::new(authority_params(&self.cluster_id), self.next_key()?))
     }
 
     /// Returns the next CA's private key. It is already in the current CA's key file if the rotation's last step was
@@ -155,11 +141,7 @@ impl CertRotation {
 }
 
 /// Reads a node's certificate from its file.
-pub fn node_certificate(
-    dir: &Path,
-    region: &Region,
-    node: NodeId,
-) -> Result<Certificate, CertsError> {
+pub fn node_certificate(dir: &Path, region: &Region, node: NodeId) -> Result<Certificate, CertsError> {
     let (cert, _) = node_paths(dir, region, node);
     let mut certificates = Certificate::read_all(&cert)?;
     Ok(certificates.remove(0))
@@ -221,16 +203,12 @@ mod tests {
         let old_key = fs::read(&key).unwrap();
         let rotation = CertRotation::begin(&dir, "c").unwrap();
         rotation.next_authority().unwrap();
-        let renewed = rotation
-            .renew_with_next_authority(&region, id, None, NOW)
-            .unwrap();
+        let renewed = rotation.renew_with_next_authority(&region, id, None, NOW).unwrap();
         // Undo the renewal's last rename, which leaves the new certificate next to the old key.
         rename(&key, &next_path(&key)).unwrap();
         fs::write(&key, &old_key).unwrap();
         assert!(!key_matches());
-        let again = rotation
-            .renew_with_next_authority(&region, id, None, NOW)
-            .unwrap();
+        let again = rotation.renew_with_next_authority(&region, id, None, NOW).unwrap();
         assert_eq!(again, renewed, "a valid certificate was replaced");
         assert!(key_matches());
         assert!(!next_path(&key).exists());
@@ -248,11 +226,7 @@ mod tests {
             // Renew nodes 1 and 2.
             2 | 3 => {
                 let id = step_number as NodeId - 1;
-                drop(
-                    rotation
-                        .renew_with_next_authority(&region, id, None, NOW)
-                        .unwrap(),
-                );
+                drop(rotation.renew_with_next_authority(&region, id, None, NOW).unwrap());
             }
             4 => rotation.trust_next_only().unwrap(),
             // Run only the first half of `promote_next_authority`.
@@ -285,9 +259,7 @@ mod tests {
             let next = rotation.next_authority().unwrap();
             rotation.trust_next_too().unwrap();
             for id in 1..=3 {
-                rotation
-                    .renew_with_next_authority(&region, id, None, NOW)
-                    .unwrap();
+                rotation.renew_with_next_authority(&region, id, None, NOW).unwrap();
             }
             rotation.trust_next_only().unwrap();
             rotation.promote_next_authority().unwrap();
@@ -299,10 +271,7 @@ mod tests {
             }
             drop(rotation);
             ensure(&dir, "c", &[node(4)]).unwrap();
-            assert!(
-                is_trusted(&dir, 4, &dir),
-                "a node that was added after the rotation is not trusted"
-            );
+            assert!(is_trusted(&dir, 4, &dir), "a node that was added after the rotation is not trusted");
             // Every key file is private, and no staged file remains.
             for entry in fs::read_dir(&dir).unwrap() {
                 let path = entry.unwrap().path();

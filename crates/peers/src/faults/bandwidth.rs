@@ -21,11 +21,7 @@ const SLICES_PER_SECOND: u64 = 100;
 /// How far in the past a reservation may start. Timers fire late, so without this a link would stay below its rate.
 const BURST: Duration = Duration::from_millis(5);
 
-const UNITS: [(&str, u64); 3] = [
-    ("Gbit", 1_000_000_000),
-    ("Mbit", 1_000_000),
-    ("kbit", 1_000),
-];
+const UNITS: [(&str, u64); 3] = [("Gbit", 1_000_000_000), ("Mbit", 1_000_000), ("kbit", 1_000)];
 
 /// Bits per second, from 1 kbit/s to 100 Gbit/s.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,9 +60,7 @@ impl FromStr for Rate {
     fn from_str(text: &str) -> Result<Self, InvalidRate> {
         let text = text.strip_suffix("/s").unwrap_or(text);
         let (number, unit) = text.split_at(text.find(char::is_alphabetic).ok_or(InvalidRate)?);
-        let unit = UNITS
-            .iter()
-            .find(|(name, _)| name.eq_ignore_ascii_case(unit));
+        let unit = UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit));
         let (_, bits) = unit.ok_or(InvalidRate)?;
         let number: f64 = number.trim().parse().map_err(|_| InvalidRate)?;
         Self::try_from((number * *bits as f64).round() as u64)
@@ -91,10 +85,7 @@ pub struct LinkLimit {
 impl LinkLimit {
     /// Returns the limit of an idle link.
     pub fn new(rate: Rate) -> Arc<Self> {
-        Arc::new(Self {
-            rate,
-            free_at: Mutex::default(),
-        })
+        Arc::new(Self { rate, free_at: Mutex::default() })
     }
 
     /// Reserves the link for `bytes`, and returns how long it takes until they have passed.
@@ -131,13 +122,8 @@ impl Throttle {
         // Reserve the next slice under every limit, and wait for the slowest of them.
         if self.reserved == 0 {
             self.reserved = waiting.min(slice);
-            let wait = limits
-                .iter()
-                .map(|limit| limit.reserve(self.reserved, now))
-                .max();
-            self.timer = wait
-                .filter(|wait| !wait.is_zero())
-                .map(|wait| Box::pin(sleep(wait)));
+            let wait = limits.iter().map(|limit| limit.reserve(self.reserved, now)).max();
+            self.timer = wait.filter(|wait| !wait.is_zero()).map(|wait| Box::pin(sleep(wait)));
         }
         if let Some(timer) = &mut self.timer {
             ready!(timer.as_mut().poll(cx));

@@ -24,9 +24,7 @@ pub struct CapturedFault {
 impl CapturedFault {
     /// Counts one effect of the fault.
     pub fn count_effect(&self) {
-        self.counts
-            .operations_delayed
-            .fetch_add(1, Ordering::Relaxed);
+        self.counts.operations_delayed.fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -38,12 +36,8 @@ impl Faults {
         }
         let table = lock(&self.table);
         let wanted = table.entries.iter().filter(|entry| is_wanted(&entry.fault));
-        let captured = wanted.filter_map(|entry| {
-            Some(CapturedFault {
-                capture: entry.capture.clone()?,
-                counts: entry.counts.clone(),
-            })
-        });
+        let captured = wanted
+            .filter_map(|entry| Some(CapturedFault { capture: entry.capture.clone()?, counts: entry.counts.clone() }));
         captured.collect()
     }
 

@@ -30,11 +30,7 @@ impl Faults {
 
     /// Waits for as long as a request (`In`) or a response (`Out`) with a body of `body_bytes` bytes takes to cross a
     /// client's connection under the active faults.
-    pub fn cross_client_link(
-        self: &Arc<Self>,
-        direction: Direction,
-        body_bytes: usize,
-    ) -> BoxFuture<'static, ()> {
+    pub fn cross_client_link(self: &Arc<Self>, direction: Direction, body_bytes: usize) -> BoxFuture<'static, ()> {
         let (client, node) = duplex(BUFFER_BYTES);
         let client: BoxStream = Box::new(client);
         let (node, _) = self.wrap(Box::new(node), Some(RemoteEnd::Clients));

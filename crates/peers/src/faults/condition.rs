@@ -54,11 +54,7 @@ impl Condition {
     /// Draws the one-way delay for `bytes`, and counts the lost segments.
     pub(super) fn draw_delay(&self, bytes: usize, entropy: &dyn Entropy) -> Duration {
         // `SimulatedLink` takes round-trip values, and halves them for one direction.
-        let link = SimulatedLink {
-            round_trip: self.delay * 2,
-            jitter: self.jitter * 2,
-            loss: self.loss,
-        };
+        let link = SimulatedLink { round_trip: self.delay * 2, jitter: self.jitter * 2, loss: self.loss };
         let (delay, lost) = transit_time(&link, bytes, entropy);
         for counts in self.lost_by.iter().filter(|_| lost > 0) {
             counts.segments_lost.fetch_add(lost, Ordering::Relaxed);
@@ -72,9 +68,7 @@ impl Condition {
             counts.bytes_held.fetch_add(bytes as u64, Ordering::Relaxed);
         }
         for counts in &self.delayed_by {
-            counts
-                .bytes_delayed
-                .fetch_add(bytes as u64, Ordering::Relaxed);
+            counts.bytes_delayed.fetch_add(bytes as u64, Ordering::Relaxed);
         }
         self.draw_delay(bytes, entropy)
     }

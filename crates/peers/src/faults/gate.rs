@@ -112,10 +112,7 @@ impl Lane {
     }
 
     fn wake(&mut self) {
-        for waker in [self.consumer.take(), self.producer.take()]
-            .into_iter()
-            .flatten()
-        {
+        for waker in [self.consumer.take(), self.producer.take()].into_iter().flatten() {
             waker.wake();
         }
     }
@@ -143,11 +140,7 @@ pub(crate) struct Gate {
 }
 
 impl Gate {
-    pub(super) fn new(
-        faults: Arc<Faults>,
-        stream: BoxStream,
-        remote: Option<RemoteEnd>,
-    ) -> Arc<Self> {
+    pub(super) fn new(faults: Arc<Faults>, stream: BoxStream, remote: Option<RemoteEnd>) -> Arc<Self> {
         let state = GateState {
             stream,
             remote,
@@ -156,11 +149,7 @@ impl Gate {
             outbound: Lane::default(),
             is_pump_running: false,
         };
-        Arc::new(Self {
-            faults,
-            state: Mutex::new(state),
-            dropped: Notify::new(),
-        })
+        Arc::new(Self { faults, state: Mutex::new(state), dropped: Notify::new() })
     }
 
     /// Identifies the other end, so that its faults apply from now on.
@@ -237,11 +226,7 @@ impl Gate {
         match item {
             QueueItem::Bytes(bytes, offset) => {
                 let (limits, now) = (&lane.condition.limits, self.faults.started.elapsed());
-                let allowed =
-                    ready!(
-                        lane.throttle
-                            .poll_allowance(cx, limits, bytes.len() - *offset, now)
-                    );
+                let allowed = ready!(lane.throttle.poll_allowance(cx, limits, bytes.len() - *offset, now));
                 let count = buf.remaining().min(allowed);
                 buf.put_slice(&bytes[*offset..*offset + count]);
                 *offset += count;
@@ -260,11 +245,7 @@ impl Gate {
 
     /// Writes directly to the socket if no fault applies. Otherwise queues the bytes for the pump task, and waits only
     /// if the queue is full.
-    fn poll_write(
-        self: &Arc<Self>,
-        cx: &mut Context<'_>,
-        bytes: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
+    fn poll_write(self: &Arc<Self>, cx: &mut Context<'_>, bytes: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
         let state = &mut *lock(&self.state);
         self.refresh_conditions(state);
         let lane = &mut state.outbound;
@@ -283,9 +264,7 @@ impl Gate {
         }
         let data: Vec<u8> = bytes.iter().flat_map(|part| part.iter().copied()).collect();
         let count = data.len();
-        let delay = lane
-            .condition
-            .count_and_draw_delay(count, &*self.faults.entropy);
+        let delay = lane.condition.count_and_draw_delay(count, &*self.faults.entropy);
         lane.push(delay, QueueItem::Bytes(data, 0));
         self.wake_or_start_pump(state);
         Poll::Ready(Ok(count))
@@ -347,15 +326,8 @@ impl Gate {
             let written = match item {
                 QueueItem::Bytes(bytes, offset) => {
                     let (limits, now) = (&lane.condition.limits, self.faults.started.elapsed());
-                    let allowed = ready!(lane.throttle.poll_allowance(
-                        cx,
-                        limits,
-                        bytes.len() - *offset,
-                        now
-                    ));
-                    match Pin::new(&mut state.stream)
-                        .poll_write(cx, &bytes[*offset..*offset + allowed])
-                    {
+                    let allowed = ready!(lane.throttle.poll_allowance(cx, limits, bytes.len() - *offset, now));
+                    match Pin::new(&mut state.stream).poll_write(cx, &bytes[*offset..*offset + allowed]) {
                         Poll::Pending => return Poll::Pending,
                         Poll::Ready(Ok(count)) => {
                             *offset += count;
@@ -424,21 +396,13 @@ impl Drop for GatedStream {
 }
 
 impl AsyncRead for GatedStream {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         self.0.poll_read(cx, buf)
     }
 }
 
 impl AsyncWrite for GatedStream {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.0.poll_write(cx, &[io::IoSlice::new(bytes)])
     }
 

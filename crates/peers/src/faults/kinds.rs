@@ -34,10 +34,7 @@ impl fmt::Display for NodeOrRegion {
 
 impl From<NodeName> for NodeOrRegion {
     fn from(node: NodeName) -> Self {
-        Self {
-            region: node.region,
-            node: Some(node.id),
-        }
+        Self { region: node.region, node: Some(node.id) }
     }
 }
 
@@ -219,18 +216,14 @@ impl TryFrom<String> for HeldKey {
 
     fn try_from(text: String) -> Result<Self, String> {
         let parts = match Arn::parse(&text) {
-            Some(Arn {
-                account,
-                resource: Resource::Key(id),
-                ..
-            }) => account.parse().ok().map(Some).zip(id.parse().ok()),
+            Some(Arn { account, resource: Resource::Key(id), .. }) => {
+                account.parse().ok().map(Some).zip(id.parse().ok())
+            }
             _ => text.parse().ok().map(|id| (None, id)),
         };
         match parts {
             Some((account, id)) => Ok(Self { text, account, id }),
-            None => Err(format!(
-                "`{text}` is not a key ID or key ARN; use the KeyId or Arn that DescribeKey returns"
-            )),
+            None => Err(format!("`{text}` is not a key ID or key ARN; use the KeyId or Arn that DescribeKey returns")),
         }
     }
 }
@@ -312,15 +305,9 @@ impl Fault {
     pub fn links(&self) -> Option<(&FaultScope, Direction)> {
         match self {
             Fault::Cut { with, direction }
-            | Fault::Delay {
-                with, direction, ..
-            }
-            | Fault::Lose {
-                with, direction, ..
-            }
-            | Fault::Bandwidth {
-                with, direction, ..
-            } => Some((with, *direction)),
+            | Fault::Delay { with, direction, .. }
+            | Fault::Lose { with, direction, .. }
+            | Fault::Bandwidth { with, direction, .. } => Some((with, *direction)),
             Fault::SyncFails { .. }
             | Fault::DiskFull { .. }
             | Fault::SlowDisk { .. }
@@ -347,9 +334,9 @@ impl Fault {
             Fault::Lose { share, .. } if !(*share > 0.0 && *share <= 1.0) => {
                 invalid("the packet loss fraction must be above 0 and at most 1")
             }
-            Fault::Delay {
-                by_ms, jitter_ms, ..
-            } if *by_ms > max_ms || *jitter_ms > max_ms || by_ms + jitter_ms == 0 => {
+            Fault::Delay { by_ms, jitter_ms, .. }
+                if *by_ms > max_ms || *jitter_ms > max_ms || by_ms + jitter_ms == 0 =>
+            {
                 invalid("the delay must be above 0 and at most 5 minutes")
             }
             Fault::SlowDisk { by_ms } if *by_ms > max_ms || *by_ms == 0 => {
@@ -366,54 +353,30 @@ impl Fault {
 
     /// Returns whether the node stops once the fault takes effect.
     pub fn stops_node(&self) -> bool {
-        matches!(
-            self,
-            Self::SyncFails { .. } | Self::DiskFull { .. } | Self::ReadFails { .. }
-        )
+        matches!(self, Self::SyncFails { .. } | Self::DiskFull { .. } | Self::ReadFails { .. })
     }
 
     /// Describes the fault from the point of view of its node.
     pub fn describe(&self) -> String {
         match self {
-            Fault::Cut {
-                with: scope,
-                direction,
-            } => format!(
-                "cut from {}{}",
-                describe_scope(scope),
-                direction_suffix(*direction)
-            ),
-            Fault::Delay {
-                with: scope,
-                direction,
-                by_ms,
-                jitter_ms,
-            } => {
+            Fault::Cut { with: scope, direction } => {
+                format!("cut from {}{}", describe_scope(scope), direction_suffix(*direction))
+            }
+            Fault::Delay { with: scope, direction, by_ms, jitter_ms } => {
                 let jitter = match jitter_ms {
                     0 => String::new(),
                     jitter => format!(" plus up to {} of jitter", format_millis(*jitter)),
                 };
                 let (by, suffix) = (format_millis(*by_ms), direction_suffix(*direction));
-                format!(
-                    "delay of {by}{jitter} on connections with {}{suffix}",
-                    describe_scope(scope)
-                )
+                format!("delay of {by}{jitter} on connections with {}{suffix}", describe_scope(scope))
             }
-            Fault::Lose {
-                with: scope,
-                direction,
-                share,
-            } => format!(
+            Fault::Lose { with: scope, direction, share } => format!(
                 "{}% packet loss on connections with {}{}",
                 share * 100.0,
                 describe_scope(scope),
                 direction_suffix(*direction)
             ),
-            Fault::Bandwidth {
-                with: scope,
-                direction,
-                bits_per_second,
-            } => format!(
+            Fault::Bandwidth { with: scope, direction, bits_per_second } => format!(
                 "bandwidth limited to {bits_per_second} on connections with {}{}",
                 describe_scope(scope),
                 direction_suffix(*direction)
@@ -432,22 +395,13 @@ impl Fault {
             }
             Fault::Outage { .. } => "outage: cut from all other Regions".to_owned(),
             Fault::Lag => "lag: new writes are invisible".to_owned(),
-            Fault::Hold {
-                key,
-                pending_rotations,
-            } => Self::describe_hold(key.as_ref(), *pending_rotations),
+            Fault::Hold { key, pending_rotations } => Self::describe_hold(key.as_ref(), *pending_rotations),
         }
     }
 
     fn describe_hold(key: Option<&HeldKey>, pending_rotations: bool) -> String {
-        let rotations = if pending_rotations {
-            " and pending rotations"
-        } else {
-            ""
-        };
-        let of_key = key
-            .map(|key| format!(" of key {}", key.id))
-            .unwrap_or_default();
+        let rotations = if pending_rotations { " and pending rotations" } else { "" };
+        let of_key = key.map(|key| format!(" of key {}", key.id)).unwrap_or_default();
         format!("hold: transient states{rotations}{of_key} do not end")
     }
 }

@@ -65,8 +65,7 @@ mod tests {
         let cuts = shape.blocked_pairs(count).unwrap();
         let cut = |one: usize, other: usize| {
             cuts.iter().any(|(node, others)| {
-                (*node == one && others.contains(&other))
-                    || (*node == other && others.contains(&one))
+                (*node == one && others.contains(&other)) || (*node == other && others.contains(&one))
             })
         };
         let row = |one| {
@@ -80,10 +79,7 @@ mod tests {
     #[test]
     fn shapes_block_the_expected_pairs() {
         assert_eq!(matrix(3, PartitionShape::Halves), ["..x", "..x", "xx."]);
-        assert_eq!(
-            matrix(4, PartitionShape::Halves),
-            ["..xx", "..xx", "xx..", "xx.."]
-        );
+        assert_eq!(matrix(4, PartitionShape::Halves), ["..xx", "..xx", "xx..", "xx.."]);
         assert_eq!(matrix(3, PartitionShape::Minority), [".xx", "x..", "x.."]);
         let five = ["..xxx", "..xxx", "xx...", "xx...", "xx..."];
         assert_eq!(matrix(5, PartitionShape::Minority), five);

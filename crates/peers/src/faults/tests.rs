@@ -11,19 +11,12 @@ fn faults() -> Arc<Faults> {
 }
 
 fn request(fault: Fault) -> NodeFaultRequest {
-    NodeFaultRequest {
-        number: None,
-        fault,
-        for_ms: None,
-    }
+    NodeFaultRequest { number: None, fault, for_ms: None }
 }
 
 fn peer(name: &str) -> NodeName {
     let target: NodeOrRegion = name.parse().unwrap();
-    NodeName {
-        region: target.region,
-        id: target.node.unwrap(),
-    }
+    NodeName { region: target.region, id: target.node.unwrap() }
 }
 
 fn scope_of(names: &[&str]) -> FaultScope {
@@ -31,10 +24,7 @@ fn scope_of(names: &[&str]) -> FaultScope {
 }
 
 fn cut(scope: FaultScope, direction: Direction) -> NodeFaultRequest {
-    request(Fault::Cut {
-        with: scope,
-        direction,
-    })
+    request(Fault::Cut { with: scope, direction })
 }
 
 /// Returns both ends of a connection with a peer. The first end belongs to the node that has the faults.
@@ -54,31 +44,19 @@ async fn receives_nothing(stream: &mut (impl tokio::io::AsyncRead + Unpin)) -> b
 /// that affects another peer, and held bytes that are not counted.
 #[tokio::test(start_paused = true)]
 async fn a_partition_holds_sent_bytes() {
-    for (direction, blocks_inbound, blocks_outbound) in [
-        (Direction::Both, true, true),
-        (Direction::In, true, false),
-        (Direction::Out, false, true),
-    ] {
+    for (direction, blocks_inbound, blocks_outbound) in
+        [(Direction::Both, true, true), (Direction::In, true, false), (Direction::Out, false, true)]
+    {
         let faults = faults();
         let (mut local, mut remote) = connected(&faults, "us-east-1/2");
         let (mut unaffected_local, mut unaffected_remote) = connected(&faults, "us-east-1/3");
-        let number = faults
-            .inject(cut(scope_of(&["us-east-1/2"]), direction))
-            .unwrap();
+        let number = faults.inject(cut(scope_of(&["us-east-1/2"]), direction)).unwrap();
         assert!(!faults.active()[0].effects.took_effect());
         remote.write_all(&[1]).await.unwrap();
         local.write_all(&[2]).await.unwrap();
         local.flush().await.unwrap();
-        assert_eq!(
-            receives_nothing(&mut local).await,
-            blocks_inbound,
-            "{direction:?}"
-        );
-        assert_eq!(
-            receives_nothing(&mut remote).await,
-            blocks_outbound,
-            "{direction:?}"
-        );
+        assert_eq!(receives_nothing(&mut local).await, blocks_inbound, "{direction:?}");
+        assert_eq!(receives_nothing(&mut remote).await, blocks_outbound, "{direction:?}");
         // The connection to another peer is unaffected.
         unaffected_remote.write_all(&[3]).await.unwrap();
         assert_eq!(unaffected_local.read_u8().await.unwrap(), 3);
@@ -111,9 +89,7 @@ async fn a_partition_holds_a_close() {
         (byte, local)
     });
     tokio::task::yield_now().await;
-    faults
-        .inject(cut(FaultScope::Nodes, Direction::Both))
-        .unwrap();
+    faults.inject(cut(FaultScope::Nodes, Direction::Both)).unwrap();
     remote.write_all(&[1]).await.unwrap();
     sleep(Duration::from_secs(60)).await;
     assert!(!reading.is_finished());
@@ -123,37 +99,21 @@ async fn a_partition_holds_a_close() {
 
     // A close is held together with the bytes that precede it.
 
-    faults
-        .inject(cut(FaultScope::Nodes, Direction::Both))
-        .unwrap();
+    faults.inject(cut(FaultScope::Nodes, Direction::Both)).unwrap();
     local.write_all(&[2]).await.unwrap();
     drop(local);
-    assert!(
-        receives_nothing(&mut remote).await,
-        "a byte or the close crossed the partition"
-    );
+    assert!(receives_nothing(&mut remote).await, "a byte or the close crossed the partition");
     faults.clear(None);
     assert_eq!(remote.read_u8().await.unwrap(), 2);
-    assert!(
-        remote.read_u8().await.is_err(),
-        "the close did not arrive after the partition was cleared"
-    );
+    assert!(remote.read_u8().await.is_err(), "the close did not arrive after the partition was cleared");
 
     // A close is held even if no bytes precede it.
     let (local, mut remote) = connected(&faults, "us-east-1/2");
-    faults
-        .inject(cut(FaultScope::Nodes, Direction::Both))
-        .unwrap();
+    faults.inject(cut(FaultScope::Nodes, Direction::Both)).unwrap();
     drop(local);
-    assert!(
-        receives_nothing(&mut remote).await,
-        "a close without queued bytes crossed the partition"
-    );
+    assert!(receives_nothing(&mut remote).await, "a close without queued bytes crossed the partition");
     faults.clear(None);
-    assert!(
-        remote.read_u8().await.is_err(),
-        "the close did not arrive after the partition was cleared"
-    );
+    assert!(remote.read_u8().await.is_err(), "the close did not arrive after the partition was cleared");
 }
 
 /// Catches a delay that has no effect, adds up over the bytes in flight, or persists after it is cleared.
@@ -161,12 +121,7 @@ async fn a_partition_holds_a_close() {
 async fn a_delay_applies_to_each_direction() {
     let faults = faults();
     let (mut local, mut remote) = connected(&faults, "eu-west-1/1");
-    let fault = Fault::Delay {
-        with: FaultScope::OtherRegions,
-        direction: Direction::Both,
-        by_ms: 100,
-        jitter_ms: 0,
-    };
+    let fault = Fault::Delay { with: FaultScope::OtherRegions, direction: Direction::Both, by_ms: 100, jitter_ms: 0 };
     faults.inject(request(fault)).unwrap();
     let started = Instant::now();
     for byte in 0..5 {
@@ -196,11 +151,7 @@ async fn a_delay_applies_to_each_direction() {
 async fn a_lost_segment_is_retransmitted() {
     let faults = faults();
     let (mut local, mut remote) = connected(&faults, "us-east-1/2");
-    let fault = Fault::Lose {
-        with: FaultScope::Nodes,
-        direction: Direction::Out,
-        share: 1.0,
-    };
+    let fault = Fault::Lose { with: FaultScope::Nodes, direction: Direction::Out, share: 1.0 };
     faults.inject(request(fault)).unwrap();
     let started = Instant::now();
     local.write_all(&[1, 2]).await.unwrap();
@@ -214,16 +165,10 @@ async fn a_lost_segment_is_retransmitted() {
 #[tokio::test(start_paused = true)]
 async fn a_fault_expires_and_invalid_faults_are_rejected() {
     let faults = faults();
-    let one_second_cut = |number| NodeFaultRequest {
-        number,
-        for_ms: Some(1000),
-        ..cut(FaultScope::Nodes, Direction::Both)
-    };
+    let one_second_cut =
+        |number| NodeFaultRequest { number, for_ms: Some(1000), ..cut(FaultScope::Nodes, Direction::Both) };
     assert_eq!(faults.inject(one_second_cut(Some(4))), Ok(4));
-    assert_eq!(
-        faults.inject(one_second_cut(Some(4))),
-        Err(InjectFaultError::NumberInUse(4))
-    );
+    assert_eq!(faults.inject(one_second_cut(Some(4))), Err(InjectFaultError::NumberInUse(4)));
     assert_eq!(faults.inject(one_second_cut(None)), Ok(5));
     let (mut local, mut remote) = connected(&faults, "us-east-1/2");
     local.write_all(&[1]).await.unwrap();
@@ -235,26 +180,13 @@ async fn a_fault_expires_and_invalid_faults_are_rejected() {
     // Clear fault 1 early. Its expiry timer must not clear the next fault, which gets the same number.
     faults.inject(one_second_cut(Some(1))).unwrap();
     faults.clear(Some(1));
-    faults
-        .inject(cut(FaultScope::Nodes, Direction::In))
-        .unwrap();
+    faults.inject(cut(FaultScope::Nodes, Direction::In)).unwrap();
     sleep(Duration::from_secs(5)).await;
     assert_eq!(faults.active().len(), 1);
 
-    let zero_loss = Fault::Lose {
-        with: FaultScope::Nodes,
-        direction: Direction::Both,
-        share: 0.0,
-    };
-    for invalid in [
-        request(zero_loss),
-        request(Fault::SlowDisk { by_ms: 0 }),
-        cut(scope_of(&[]), Direction::Both),
-    ] {
-        assert!(matches!(
-            faults.inject(invalid),
-            Err(InjectFaultError::Invalid(_))
-        ));
+    let zero_loss = Fault::Lose { with: FaultScope::Nodes, direction: Direction::Both, share: 0.0 };
+    for invalid in [request(zero_loss), request(Fault::SlowDisk { by_ms: 0 }), cut(scope_of(&[]), Direction::Both)] {
+        assert!(matches!(faults.inject(invalid), Err(InjectFaultError::Invalid(_))));
     }
 }
 
@@ -265,15 +197,9 @@ async fn a_partition_blocks_new_connections() {
     let faults = faults();
     let (near, mut far) = tokio::io::duplex(1 << 16);
     let (mut stream, gate) = faults.incoming(Box::new(near));
-    faults
-        .inject(cut(FaultScope::Nodes, Direction::Out))
-        .unwrap();
+    faults.inject(cut(FaultScope::Nodes, Direction::Out)).unwrap();
     far.write_all(&[1]).await.unwrap();
-    assert_eq!(
-        stream.read_u8().await.unwrap(),
-        1,
-        "the handshake of an unidentified peer was blocked"
-    );
+    assert_eq!(stream.read_u8().await.unwrap(), 1, "the handshake of an unidentified peer was blocked");
     let admitted = faults.admit(&gate, &peer("us-east-1/3")).await;
     let error = admitted.unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::NetworkUnreachable);
@@ -290,14 +216,9 @@ async fn a_partition_blocks_new_connections() {
     connecting.await.unwrap();
     // Once the incoming peer is identified, faults apply to its connection.
     faults.admit(&gate, &peer("us-east-1/3")).await.unwrap();
-    faults
-        .inject(cut(FaultScope::Nodes, Direction::In))
-        .unwrap();
+    faults.inject(cut(FaultScope::Nodes, Direction::In)).unwrap();
     far.write_all(&[2]).await.unwrap();
-    assert!(
-        receives_nothing(&mut stream).await,
-        "the partition does not affect the identified peer"
-    );
+    assert!(receives_nothing(&mut stream).await, "the partition does not affect the identified peer");
 }
 
 /// Catches node faults that affect clients, and client faults that affect nodes.
@@ -306,9 +227,7 @@ fn scopes_distinguish_clients_from_nodes() {
     let faults = faults();
     let node = RemoteEnd::Peer(peer("us-east-1/2"));
     // Returns whether the scope includes the node, and whether it includes the clients.
-    let in_scope = |scope: FaultScope| {
-        [&node, &RemoteEnd::Clients].map(|other| faults.is_in_scope(&scope, other))
-    };
+    let in_scope = |scope: FaultScope| [&node, &RemoteEnd::Clients].map(|other| faults.is_in_scope(&scope, other));
     assert_eq!(in_scope(FaultScope::Nodes), [true, false]);
     assert_eq!(in_scope(FaultScope::Clients), [false, true]);
     assert_eq!(in_scope(FaultScope::OtherRegions), [false, false]);
@@ -324,31 +243,14 @@ fn fault_requests_parse_from_json() {
     let scope = scope_of(&["us-east-1/2", "eu-west-1"]);
     assert_eq!(parsed.for_ms, Some(5));
     let direction = Direction::In;
-    assert_eq!(
-        parsed.fault,
-        Fault::Cut {
-            with: scope,
-            direction
-        }
-    );
+    assert_eq!(parsed.fault, Fault::Cut { with: scope, direction });
     for (text, fault) in [
         (r#"{"fault":"sync-fails"}"#, Fault::SyncFails { after: 0 }),
-        (
-            r#"{"fault":"slow-disk","by_ms":3}"#,
-            Fault::SlowDisk { by_ms: 3 },
-        ),
+        (r#"{"fault":"slow-disk","by_ms":3}"#, Fault::SlowDisk { by_ms: 3 }),
     ] {
-        assert_eq!(
-            serde_json::from_str::<NodeFaultRequest>(text)
-                .unwrap()
-                .fault,
-            fault
-        );
+        assert_eq!(serde_json::from_str::<NodeFaultRequest>(text).unwrap().fault, fault);
     }
-    assert!(
-        serde_json::from_str::<NodeFaultRequest>(r#"{"fault":"cut","with":{"these":["x"]}}"#)
-            .is_err()
-    );
+    assert!(serde_json::from_str::<NodeFaultRequest>(r#"{"fault":"cut","with":{"these":["x"]}}"#).is_err());
 }
 
 /// Sends one megabit, and returns how many tenths of a second it took to arrive.
@@ -370,12 +272,8 @@ async fn bandwidth_is_shared_per_link_and_direction() {
     let other = connected(&faults, "us-east-1/3");
     // Each pair is (local end, remote end). `a` and `b` share one link's outbound limit, so they take 2 s. `c` is
     // inbound and `other` is on another link, so each takes 1 s.
-    let tenths_of_a_second = tokio::join!(
-        transfer(a.0, a.1),
-        transfer(b.0, b.1),
-        transfer(c.1, c.0),
-        transfer(other.0, other.1)
-    );
+    let tenths_of_a_second =
+        tokio::join!(transfer(a.0, a.1), transfer(b.0, b.1), transfer(c.1, c.0), transfer(other.0, other.1));
     assert_eq!(tenths_of_a_second, (20, 20, 10, 10));
     assert_eq!(faults.active()[0].effects.bytes_delayed, 500_000);
     // A transfer finishes as soon as the fault is cleared, after 0.3 s.

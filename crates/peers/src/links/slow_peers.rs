@@ -31,10 +31,7 @@ const SLOW_HANDSHAKES_MAX: usize = 64;
 const EXTRA_TIME_FACTOR: u32 = 32;
 
 /// Opens a stream with `connect` and runs `handshake` on it, until that succeeds or either returns an error.
-pub(super) async fn dial<S, T, C, H>(
-    connect: impl Fn() -> C,
-    handshake: impl Fn(S) -> H,
-) -> io::Result<T>
+pub(super) async fn dial<S, T, C, H>(connect: impl Fn() -> C, handshake: impl Fn(S) -> H) -> io::Result<T>
 where
     C: Future<Output = io::Result<S>>,
     H: Future<Output = io::Result<T>>,
@@ -79,10 +76,7 @@ pub(super) struct SlowHandshakes {
 
 impl SlowHandshakes {
     /// Runs an incoming handshake until it ends or times out, or until too many later ones are slow too.
-    pub(super) async fn run<T>(
-        &self,
-        handshake: impl Future<Output = io::Result<T>>,
-    ) -> io::Result<T> {
+    pub(super) async fn run<T>(&self, handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
         let mut handshake = pin!(handshake);
         if let Ok(result) = timeout(HANDSHAKE_TIMEOUT, &mut handshake).await {
             return result;
@@ -106,10 +100,7 @@ impl SlowHandshakes {
                 *extra_time = Duration::max(*extra_time, allowed * EXTRA_TIME_FACTOR);
             }
         }
-        Err(io::Error::new(
-            io::ErrorKind::TimedOut,
-            "the handshake timed out",
-        ))
+        Err(io::Error::new(io::ErrorKind::TimedOut, "the handshake timed out"))
     }
 }
 
@@ -140,18 +131,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_link_opens_soon_after_a_partition() {
         let healed_at = Instant::now() + HOUR;
-        let connect = || async {
-            if Instant::now() < healed_at {
-                pending().await
-            } else {
-                Ok(())
-            }
-        };
+        let connect = || async { if Instant::now() < healed_at { pending().await } else { Ok(()) } };
         let dialing = dial(connect, |()| succeed_after(Duration::ZERO));
-        timeout(HOUR + CONNECT_INTERVAL, dialing)
-            .await
-            .unwrap()
-            .unwrap();
+        timeout(HOUR + CONNECT_INTERVAL, dialing).await.unwrap().unwrap();
     }
 
     /// Catches silent connections that pile up, or that keep a slow peer out.

@@ -24,9 +24,7 @@ use tokio::time::Instant;
 use crate::codec;
 use crate::links::{Dialed, Links, Purpose};
 use crate::node_name::NodeName;
-use crate::rpc::frame::{
-    NO_CALL, QUEUE_FRAMES, RECONNECT, RESPONSE, frame, read_frame, write_frames,
-};
+use crate::rpc::frame::{NO_CALL, QUEUE_FRAMES, RECONNECT, RESPONSE, frame, read_frame, write_frames};
 use crate::rpc::kind::RpcKind;
 
 /// How long a peer may leave all calls without a response before the connection counts as broken. A shorter call that
@@ -144,8 +142,7 @@ impl PendingCalls {
     /// Returns whether the peer has left all requests without a response for [`SILENCE_MAX`] and for the slack. The
     /// planted bug, which only tests enable, disables this check.
     fn is_silent(&self) -> bool {
-        self.silent_since
-            .is_some_and(|since| since.elapsed() >= SILENCE_MAX.max(self.slack()))
+        self.silent_since.is_some_and(|since| since.elapsed() >= SILENCE_MAX.max(self.slack()))
             && !planted::is(Bug::SilenceTrusted)
     }
 }
@@ -176,8 +173,7 @@ impl Drop for CallGuard<'_> {
         let Self(connection, number) = *self;
         let mut pending = lock(&connection.pending);
         // Probes queue behind a large delivery, which alone knows how long the silence may last.
-        let is_queued = connection.purpose == Purpose::Courier
-            && pending.callers.range(..number).next().is_some();
+        let is_queued = connection.purpose == Purpose::Courier && pending.callers.range(..number).next().is_some();
         if pending.callers.remove(&number).is_some() && pending.is_silent() && !is_queued {
             connection.dead.store(true, Ordering::Release);
         }
@@ -233,8 +229,7 @@ impl PeerClient {
         let deadline = Instant::now() + timeout;
         let connection = self.connection_within(timeout).await?;
         let slack = lock(&connection.pending).slack();
-        self.exchange(&connection, kind, request, deadline + slack)
-            .await
+        self.exchange(&connection, kind, request, deadline + slack).await
     }
 
     /// Returns the round-trip time to the node, if there is a connection.
@@ -251,11 +246,7 @@ impl PeerClient {
         deadline: Instant,
     ) -> Result<A, CallError> {
         let (node, sent_at) = (self.inner.target.id, Instant::now());
-        let no_response = |reason: &str, waited| CallError::NoResponse {
-            node,
-            reason: reason.to_owned(),
-            waited,
-        };
+        let no_response = |reason: &str, waited| CallError::NoResponse { node, reason: reason.to_owned(), waited };
         let number = connection.next_number.fetch_add(1, Ordering::Relaxed);
         let frame = frame(number, kind as u8, request);
         let (response, response_receiver) = oneshot::channel();
@@ -278,10 +269,7 @@ impl PeerClient {
             Ok(Ok(Err(reason))) => return Err(CallError::Failed { node, reason }),
             Ok(Err(_)) => return Err(no_response("the connection was lost", None)),
             Err(_) => {
-                return Err(no_response(
-                    "the request timed out",
-                    Some(sent_at.elapsed()),
-                ));
+                return Err(no_response("the request timed out", Some(sent_at.elapsed())));
             }
         };
         {
@@ -304,9 +292,7 @@ impl PeerClient {
     /// Starts connecting for later calls, unless a connection exists or is being opened.
     pub fn connect_in_background(&self) {
         if let Ok(slot) = self.inner.connection.clone().try_lock_owned()
-            && !slot
-                .as_ref()
-                .is_some_and(|connection| connection.is_usable())
+            && !slot.as_ref().is_some_and(|connection| connection.is_usable())
         {
             self.spawn_connect(slot);
         }
@@ -333,12 +319,10 @@ impl PeerClient {
         if let Some(connection) = slot.as_ref().filter(|connection| connection.is_usable()) {
             return Ok(connection.clone());
         }
-        self.spawn_connect(slot)
-            .await
-            .map_err(|_| CallError::Unreachable {
-                node: self.inner.target.id,
-                reason: "this node is shutting down".to_owned(),
-            })?
+        self.spawn_connect(slot).await.map_err(|_| CallError::Unreachable {
+            node: self.inner.target.id,
+            reason: "this node is shutting down".to_owned(),
+        })?
     }
 
     /// Connects in a task of its own, so that the attempt outlives a caller with a short timeout.
@@ -418,17 +402,10 @@ impl ClientInner {
     /// Dials the peer, and starts the tasks that write requests, read responses and renew the connection after a
     /// certificate change.
     async fn open_connection(self: &Arc<Self>) -> Result<Arc<Connection>, CallError> {
-        let unreachable = |reason: String| CallError::Unreachable {
-            node: self.target.id,
-            reason,
-        };
-        let addr =
-            (self.addr)().ok_or_else(|| unreachable("the node's address is unknown".into()))?;
+        let unreachable = |reason: String| CallError::Unreachable { node: self.target.id, reason };
+        let addr = (self.addr)().ok_or_else(|| unreachable("the node's address is unknown".into()))?;
         // Subscribe before the handshake, so that a certificate change during the handshake is not missed.
-        let changes = self
-            .links
-            .credentials()
-            .map(|credentials| credentials.changes());
+        let changes = self.links.credentials().map(|credentials| credentials.changes());
         let network = &*self.world.network;
         let connect = self.links.dial(network, &addr, &self.target, self.purpose);
         let dialed = tokio::select! {
@@ -436,44 +413,27 @@ impl ClientInner {
             dialed = connect => dialed.map_err(|error| error.to_string()),
             () = self.wait_until_obsolete(&addr) => Err("the address is no longer in use".to_owned()),
         };
-        let Dialed { stream, round_trip } =
-            dialed.map_err(|error| unreachable(format!("{addr}: {error}")))?;
+        let Dialed { stream, round_trip } = dialed.map_err(|error| unreachable(format!("{addr}: {error}")))?;
         let (frames, outgoing) = mpsc::channel(QUEUE_FRAMES);
         let (drop_signal, dropped) = oneshot::channel();
         let connection = Arc::new(Connection {
             frames,
             _drop_signal: drop_signal,
             purpose: self.purpose,
-            pending: Mutex::new(PendingCalls {
-                round_trip,
-                ..PendingCalls::default()
-            }),
+            pending: Mutex::new(PendingCalls { round_trip, ..PendingCalls::default() }),
             next_number: AtomicU64::new(0),
             dead: AtomicBool::new(false),
         });
         let (reader, writer) = tokio::io::split(stream);
         spawn(write_frames(writer, outgoing));
         let (reconnect_signal, reconnect_requested) = oneshot::channel();
-        spawn(read_responses(
-            reader,
-            Arc::downgrade(&connection),
-            reconnect_signal,
-            dropped,
-        ));
+        spawn(read_responses(reader, Arc::downgrade(&connection), reconnect_signal, dropped));
         if self.purpose == Purpose::Courier && round_trip >= slow_link::SLOW_ROUND_TRIP {
-            spawn(slow_link::replace_once_fast(
-                Arc::downgrade(self),
-                Arc::downgrade(&connection),
-            ));
+            spawn(slow_link::replace_once_fast(Arc::downgrade(self), Arc::downgrade(&connection)));
         }
         if let Some(changes) = changes {
             let (client, old_connection) = (Arc::downgrade(self), Arc::downgrade(&connection));
-            spawn(renew_connection(
-                client,
-                old_connection,
-                changes,
-                reconnect_requested,
-            ));
+            spawn(renew_connection(client, old_connection, changes, reconnect_requested));
         }
         Ok(connection)
     }
@@ -486,11 +446,7 @@ impl ClientInner {
     }
 
     /// Stores `replacement` in place of the old connection, unless an RPC has replaced that connection already.
-    async fn replace(
-        &self,
-        old_connection: &Weak<Connection>,
-        replacement: Option<Arc<Connection>>,
-    ) {
+    async fn replace(&self, old_connection: &Weak<Connection>, replacement: Option<Arc<Connection>>) {
         let mut slot = self.connection.lock().await;
         if slot.as_ref().map(Arc::as_ptr) == Some(old_connection.as_ptr()) {
             *slot = replacement;

@@ -47,10 +47,7 @@ pub(crate) const RECONNECT: u8 = 254;
 pub(crate) const NO_CALL: u64 = u64::MAX;
 
 /// Writes queued frames in batches, until the queue or the connection closes.
-pub(crate) async fn write_frames(
-    mut writer: WriteHalf<BoxStream>,
-    mut frames: mpsc::Receiver<Vec<u8>>,
-) {
+pub(crate) async fn write_frames(mut writer: WriteHalf<BoxStream>, mut frames: mpsc::Receiver<Vec<u8>>) {
     while let Some(mut batch) = frames.recv().await {
         while batch.len() < BATCH_BYTES
             && let Ok(more) = frames.try_recv()
@@ -80,37 +77,23 @@ pub(crate) fn frame_header(number: u64, kind: u8) -> Vec<u8> {
 
 /// Fills in the length of a frame whose body is complete.
 pub(crate) fn finish_frame(mut frame: Vec<u8>) -> Vec<u8> {
-    let length =
-        u32::try_from(frame.len() - LENGTH_BYTES).expect("records are far smaller than 4 GiB");
+    let length = u32::try_from(frame.len() - LENGTH_BYTES).expect("records are far smaller than 4 GiB");
     frame[..LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
     frame
 }
 
 /// Reads one frame, and returns its number, kind and body.
-pub(crate) async fn read_frame<R: AsyncRead + Unpin>(
-    reader: &mut R,
-) -> io::Result<(u64, u8, Vec<u8>)> {
+pub(crate) async fn read_frame<R: AsyncRead + Unpin>(reader: &mut R) -> io::Result<(u64, u8, Vec<u8>)> {
     let mut header = [0; HEADER_BYTES];
     reader.read_exact(&mut header).await?;
-    let length = u32::from_be_bytes(
-        header[..LENGTH_BYTES]
-            .try_into()
-            .expect("the slice has the 4 bytes of a u32"),
-    ) as usize;
+    let length =
+        u32::from_be_bytes(header[..LENGTH_BYTES].try_into().expect("the slice has the 4 bytes of a u32")) as usize;
     let body_length = length
         .checked_sub(HEADER_BYTES - LENGTH_BYTES)
         .filter(|_| length <= FRAME_BYTES_MAX)
-        .ok_or_else(|| {
-            io::Error::new(
-                io::ErrorKind::InvalidData,
-                "a peer sent a frame with an invalid size",
-            )
-        })?;
-    let number = u64::from_be_bytes(
-        header[LENGTH_BYTES..KIND_OFFSET]
-            .try_into()
-            .expect("the slice has the 8 bytes of a u64"),
-    );
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a peer sent a frame with an invalid size"))?;
+    let number =
+        u64::from_be_bytes(header[LENGTH_BYTES..KIND_OFFSET].try_into().expect("the slice has the 8 bytes of a u64"));
     let mut body = vec![0; body_length];
     reader.read_exact(&mut body).await?;
     Ok((number, header[KIND_OFFSET], body))

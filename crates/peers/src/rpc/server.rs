@@ -10,8 +10,7 @@ use tokio::io::ReadHalf;
 use tokio::sync::mpsc;
 
 use crate::rpc::frame::{
-    FAILURE, NO_CALL, QUEUE_FRAMES, RECONNECT, RESPONSE, finish_frame, frame_header, read_frame,
-    write_frames,
+    FAILURE, NO_CALL, QUEUE_FRAMES, RECONNECT, RESPONSE, finish_frame, frame_header, read_frame, write_frames,
 };
 use crate::rpc::kind::RpcKind;
 

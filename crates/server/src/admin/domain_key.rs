@@ -112,10 +112,7 @@ impl DomainKeyReport {
 
     /// Returns how many secrets are still sealed under versions other than the active one.
     pub fn secrets_to_reencrypt(&self) -> u64 {
-        let old = self
-            .versions
-            .iter()
-            .filter(|report| report.version != self.active_version);
+        let old = self.versions.iter().filter(|report| report.version != self.active_version);
         old.map(|report| report.secret_count).sum()
     }
 }
@@ -140,9 +137,7 @@ pub(super) async fn status(service: &Service) -> Result<Value, AdminError> {
         in_memory: version.in_memory,
         in_file: Some(version.in_file),
         destroyable_at_ms: match version.stage {
-            DomainKeyStage::Retired { since: retired_at } => {
-                Some(retired_at.plus_ms(IMPORT_TOKEN_GRACE_MS).0)
-            }
+            DomainKeyStage::Retired { since: retired_at } => Some(retired_at.plus_ms(IMPORT_TOKEN_GRACE_MS).0),
             _ => None,
         },
     });
@@ -156,10 +151,7 @@ pub(super) async fn status(service: &Service) -> Result<Value, AdminError> {
 }
 
 /// Executes an action.
-pub(super) async fn change(
-    service: &Service,
-    action: DomainKeyAction,
-) -> Result<Value, AdminError> {
+pub(super) async fn change(service: &Service, action: DomainKeyAction) -> Result<Value, AdminError> {
     let version = match action {
         DomainKeyAction::Rotate => service.domain_key().rotate_domain_key().await?,
         DomainKeyAction::Abandon { version } => {
@@ -184,17 +176,13 @@ fn export_keys(service: &Service, to: &str) -> Result<Value, AdminError> {
     let exported = service.secrets().export_keys(to);
     let exported = exported.map_err(|reason| AdminError(400, reason))?;
     let parts = exported.parts.iter().map(|part| STANDARD.encode(&part.0));
-    Ok(json!(WrappedKeys {
-        active_version: exported.active_version,
-        parts: parts.collect(),
-    }))
+    Ok(json!(WrappedKeys { active_version: exported.active_version, parts: parts.collect() }))
 }
 
 impl From<DomainKeyError> for AdminError {
     fn from(error: DomainKeyError) -> Self {
         let status = match &error {
-            DomainKeyError::Refused(Refusal::FeatureLevelTooLow { .. })
-            | DomainKeyError::Service(_) => 503,
+            DomainKeyError::Refused(Refusal::FeatureLevelTooLow { .. }) | DomainKeyError::Service(_) => 503,
             DomainKeyError::Refused(_) => 409,
             DomainKeyError::Storage(_) => 500,
         };

@@ -38,24 +38,18 @@ pub(super) fn list(faults: Option<&Arc<Faults>>) -> Result<Value, AdminError> {
 }
 
 /// Injects the fault that `body` describes, and returns its number.
-pub(super) async fn inject(
-    service: &Service,
-    faults: Option<&Arc<Faults>>,
-    body: &[u8],
-) -> Result<Value, AdminError> {
+pub(super) async fn inject(service: &Service, faults: Option<&Arc<Faults>>, body: &[u8]) -> Result<Value, AdminError> {
     let faults = require_faults(faults)?;
     let request: NodeFaultRequest = parse_body(body)?;
     // Some faults, such as a lag, must capture the node's state at the moment of injection.
     let capture = service.faults().capture_for(&request.fault, None).await;
-    let number = faults
-        .inject_with_capture(request, capture)
-        .map_err(|error| {
-            let status = match error {
-                InjectFaultError::NumberInUse(_) => 409,
-                InjectFaultError::Invalid(_) => 400,
-            };
-            AdminError(status, error.to_string())
-        })?;
+    let number = faults.inject_with_capture(request, capture).map_err(|error| {
+        let status = match error {
+            InjectFaultError::NumberInUse(_) => 409,
+            InjectFaultError::Invalid(_) => 400,
+        };
+        AdminError(status, error.to_string())
+    })?;
     Ok(json!({ "number": number }))
 }
 
@@ -77,34 +71,16 @@ pub(super) async fn clear(
         Some(query) => {
             let number = query.strip_prefix("number=").and_then(|n| n.parse().ok());
             Some(number.ok_or_else(|| {
-                AdminError(
-                    400,
-                    format!("invalid query {query:?}: expected number=N, where N is the number of a fault"),
-                )
+                AdminError(400, format!("invalid query {query:?}: expected number=N, where N is the number of a fault"))
             })?)
         }
     };
     let cleared = faults.clear(number);
     // A test may take the home Region down next, after which this node could not learn that it has missed nothing.
-    if cleared
-        .iter()
-        .any(|active| matches!(active.fault, Fault::Outage { .. }))
-    {
-        let _ = timeout(
-            CATCH_UP_TIMEOUT,
-            service.identities().wait_for_missed_identities(),
-        )
-        .await;
+    if cleared.iter().any(|active| matches!(active.fault, Fault::Outage { .. })) {
+        let _ = timeout(CATCH_UP_TIMEOUT, service.identities().wait_for_missed_identities()).await;
     }
-    let held_rotations = |active: &ActiveNodeFault| {
-        matches!(
-            active.fault,
-            Fault::Hold {
-                pending_rotations: true,
-                ..
-            }
-        )
-    };
+    let held_rotations = |active: &ActiveNodeFault| matches!(active.fault, Fault::Hold { pending_rotations: true, .. });
     if cleared.iter().any(held_rotations) {
         // After a failure, the leader completes them as soon as it can.
         let _ = timeout(CATCH_UP_TIMEOUT, service.scheduler().finish_rotations()).await;

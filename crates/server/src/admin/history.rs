@@ -73,42 +73,21 @@ pub struct LogEntry {
 pub(super) async fn search(service: &Service, request: LogRequest) -> Result<Value, AdminError> {
     let group = service.group();
     // Messages are listed only on request, and only for a search by key.
-    let key = request
-        .search
-        .filter
-        .key_id
-        .filter(|_| request.with_messages);
+    let key = request.search.filter.key_id.filter(|_| request.with_messages);
     let matches = run_search(group, request).await?;
     let waiting = match key {
-        Some(key) => {
-            service
-                .inspect_state(move |state| messages::undelivered(state, key))
-                .await
-        }
+        Some(key) => service.inspect_state(move |state| messages::undelivered(state, key)).await,
         None => Vec::new(),
     };
-    let begins = group
-        .history_status()
-        .ranges
-        .first()
-        .map_or(0, |range| range.0);
-    Ok(json!(LogResponse {
-        matches,
-        begins,
-        waiting
-    }))
+    let begins = group.history_status().ranges.first().map_or(0, |range| range.0);
+    Ok(json!(LogResponse { matches, begins, waiting }))
 }
 
 /// Handles `GET /log`. Returns one page of the history after its last gap.
 pub(super) async fn page(group: &Group, query: &str) -> Result<Value, AdminError> {
     let (mut from, mut filter) = (0, HistoryFilter::default());
     for (name, value) in form_pairs(query) {
-        let invalid = |expected: &str| {
-            AdminError(
-                400,
-                format!("the query parameter {name}={value} is not {expected}"),
-            )
-        };
+        let invalid = |expected: &str| AdminError(400, format!("the query parameter {name}={value} is not {expected}"));
         match name.as_str() {
             "from" => from = value.parse().map_err(|_| invalid("a log index"))?,
             "key_id" => filter.key_id = Some(value.parse().map_err(|_| invalid("a key ID"))?),
@@ -116,76 +95,33 @@ pub(super) async fn page(group: &Group, query: &str) -> Result<Value, AdminError
         }
     }
     let begins = group.history_begins();
-    let search = HistorySearch {
-        filter,
-        range: (begins.max(from), LogIndex::MAX),
-        newest_first: false,
-        limit: ENTRIES_MAX,
-    };
-    let result = run_search(
-        group,
-        LogRequest {
-            search,
-            with_messages: false,
-        },
-    )
-    .await?;
-    Ok(json!(LogPage {
-        begins,
-        entries: result.entries,
-        next: result.rest.map(|(next, _)| next),
-    }))
+    let search =
+        HistorySearch { filter, range: (begins.max(from), LogIndex::MAX), newest_first: false, limit: ENTRIES_MAX };
+    let result = run_search(group, LogRequest { search, with_messages: false }).await?;
+    Ok(json!(LogPage { begins, entries: result.entries, next: result.rest.map(|(next, _)| next) }))
 }
 
 /// Handles `POST /log/rows`. Returns the undecoded rows from a log index on, as a binary record.
 pub(super) async fn rows(group: &Group, from: LogIndex) -> Result<Value, AdminError> {
     let part = group.history_part(from).await;
-    Ok(recovery_body(
-        &part.map_err(|reason| AdminError(503, reason.to_string()))?,
-    ))
+    Ok(recovery_body(&part.map_err(|reason| AdminError(503, reason.to_string()))?))
 }
 
 /// Searches the history for at most [`ENTRIES_MAX`] entries, and converts them to the form that is shown to users.
-async fn run_search(
-    group: &Group,
-    request: LogRequest,
-) -> Result<HistoryMatches<LogEntry>, AdminError> {
-    let LogRequest {
-        mut search,
-        with_messages,
-    } = request;
+async fn run_search(group: &Group, request: LogRequest) -> Result<HistoryMatches<LogEntry>, AdminError> {
+    let LogRequest { mut search, with_messages } = request;
     search.limit = search.limit.clamp(1, ENTRIES_MAX);
     let filter = search.filter.clone();
     let result = group.search_history(search).await;
-    let HistoryMatches {
-        entries,
-        bytes,
-        rest,
-        indexing,
-    } = result.map_err(|reason| AdminError(503, reason.to_string()))?;
+    let HistoryMatches { entries, bytes, rest, indexing } =
+        result.map_err(|reason| AdminError(503, reason.to_string()))?;
     let state = group.state();
-    let entries = entries
-        .iter()
-        .map(|entry| to_log_entry(&state, entry, &filter, with_messages))
-        .collect();
-    Ok(HistoryMatches {
-        entries,
-        bytes,
-        rest,
-        indexing,
-    })
+    let entries = entries.iter().map(|entry| to_log_entry(&state, entry, &filter, with_messages)).collect();
+    Ok(HistoryMatches { entries, bytes, rest, indexing })
 }
 
-fn to_log_entry(
-    state: &State,
-    entry: &HistoryEntry,
-    filter: &HistoryFilter,
-    with_messages: bool,
-) -> LogEntry {
-    let shown = entry
-        .events
-        .iter()
-        .filter(|event| filter.matches_event(event));
+fn to_log_entry(state: &State, entry: &HistoryEntry, filter: &HistoryFilter, with_messages: bool) -> LogEntry {
+    let shown = entry.events.iter().filter(|event| filter.matches_event(event));
     let key = filter.key_id.filter(|_| with_messages);
     LogEntry {
         index: entry.index,
@@ -193,9 +129,7 @@ fn to_log_entry(
         caller: entry.caller.clone(),
         command: entry.command.clone(),
         events: shown.map(|event| event_json(state, event)).collect(),
-        exchanges: key
-            .map(|key| messages::exchanges(entry, key))
-            .unwrap_or_default(),
+        exchanges: key.map(|key| messages::exchanges(entry, key)).unwrap_or_default(),
     }
 }
 
@@ -209,10 +143,7 @@ mod tests {
     /// Catches a search for one key that returns another key's events, or that misses an alias that was moved.
     #[test]
     fn a_search_finds_all_events_of_a_key() {
-        let key = |byte| KeyRef {
-            account: "000000000000".parse().unwrap(),
-            id: KeyId::single_region([byte; 16]),
-        };
+        let key = |byte| KeyRef { account: "000000000000".parse().unwrap(), id: KeyId::single_region([byte; 16]) };
         let (one, other) = (key(1), key(2));
         let entry = HistoryEntry {
             index: 7,
@@ -233,24 +164,16 @@ mod tests {
             origin: None,
         };
         let names = |key_id: Option<KeyId>| {
-            let filter = HistoryFilter {
-                key_id,
-                ..HistoryFilter::default()
-            };
+            let filter = HistoryFilter { key_id, ..HistoryFilter::default() };
             let with_messages = false;
             let state = State::new("us-east-1".parse().unwrap());
-            let events = to_log_entry(&state, &entry, &filter, with_messages)
-                .events
-                .into_iter();
+            let events = to_log_entry(&state, &entry, &filter, with_messages).events.into_iter();
             let names = events.map(|event| event["event"].as_str().unwrap().to_owned());
             filter.matches(&entry).then(|| names.collect::<Vec<_>>())
         };
         assert_eq!(names(None).unwrap().len(), 4);
         assert_eq!(names(Some(one.id)).unwrap(), ["KeyEnabled", "AliasUpdated"]);
-        assert_eq!(
-            names(Some(other.id)).unwrap(),
-            ["AliasUpdated", "KeyDisabled"]
-        );
+        assert_eq!(names(Some(other.id)).unwrap(), ["AliasUpdated", "KeyDisabled"]);
         assert_eq!(names(Some(key(3).id)), None);
     }
 }

@@ -7,9 +7,7 @@ mod responses;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use keyrum_service::{
-    AccessKeyPlan, AccountPlan, IdentityError, RolePlan, Service, ServiceError, UserPlan,
-};
+use keyrum_service::{AccessKeyPlan, AccountPlan, IdentityError, RolePlan, Service, ServiceError, UserPlan};
 use keyrum_state::{IdentityName, Refusal};
 use keyrum_types::{AccountId, PrincipalError, PrincipalName};
 use serde::{Deserialize, Serialize};
@@ -18,8 +16,8 @@ use tokio::time::Instant;
 use zeroize::Zeroizing;
 
 pub use self::responses::{
-    ApplySummary, DifferingIdentity, GeneratedAccessKey, IdentityChange, IdentityList,
-    ListedAccessKey, ListedAccount, ListedPrincipal, ListedRole, ListedUser, ReplicationStatus,
+    ApplySummary, DifferingIdentity, GeneratedAccessKey, IdentityChange, IdentityList, ListedAccessKey, ListedAccount,
+    ListedPrincipal, ListedRole, ListedUser, ReplicationStatus,
 };
 use super::AdminError;
 
@@ -63,10 +61,7 @@ struct AccountForm {
 
 /// An access key of an account's root user or of an IAM user.
 #[derive(Clone, Deserialize, Serialize)]
-#[serde(
-    deny_unknown_fields,
-    expecting = "a table such as { id = \"AKIA...\" }"
-)]
+#[serde(deny_unknown_fields, expecting = "a table such as { id = \"AKIA...\" }")]
 struct KeyForm {
     /// The access key id: 16 to 128 letters, digits and underscores. The id must be unique, must not consist only of
     /// digits, and must not start with `ASIA`.
@@ -208,9 +203,7 @@ fn check_unique(plan: &[AccountPlan]) -> Result<(), IdentityFileError> {
         return Err(IdentityFileError::DuplicateIdentity { name });
     }
     match access_key_ids.windows(2).find(|pair| pair[0] == pair[1]) {
-        Some(pair) => Err(IdentityFileError::DuplicateAccessKey {
-            id: pair[0].clone(),
-        }),
+        Some(pair) => Err(IdentityFileError::DuplicateAccessKey { id: pair[0].clone() }),
         None => Ok(()),
     }
 }
@@ -218,11 +211,7 @@ fn check_unique(plan: &[AccountPlan]) -> Result<(), IdentityFileError> {
 impl AccountForm {
     fn plan(&self) -> Result<AccountPlan, IdentityFileError> {
         let account: AccountId =
-            self.id
-                .parse()
-                .map_err(|_| IdentityFileError::InvalidAccountId {
-                    id: self.id.clone(),
-                })?;
+            self.id.parse().map_err(|_| IdentityFileError::InvalidAccountId { id: self.id.clone() })?;
         Ok(AccountPlan {
             account,
             alias: self.alias.clone(),
@@ -278,10 +267,7 @@ fn policy_texts(documents: &BTreeMap<String, Document>) -> BTreeMap<String, Stri
 /// The body of `POST /identities`. The `name` of an identity is a [`PrincipalName`], and an `id` is an access key ID.
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "kebab-case", deny_unknown_fields)]
-#[expect(
-    missing_docs,
-    reason = "the comments of the enum and its variants describe the fields"
-)]
+#[expect(missing_docs, reason = "the comments of the enum and its variants describe the fields")]
 pub enum IdentityAction {
     /// Creates the identities of a file. With `replace`, it also overwrites those that differ.
     Apply {
@@ -298,11 +284,7 @@ pub enum IdentityAction {
     /// Deletes an access key.
     DeleteAccessKey { id: String },
     /// Sets the text of the inline policy named `policy` to `document`.
-    PutPolicy {
-        name: String,
-        policy: String,
-        document: String,
-    },
+    PutPolicy { name: String, policy: String, document: String },
     /// Deletes the inline policy named `policy`.
     DeletePolicy { name: String, policy: String },
 }
@@ -314,9 +296,7 @@ async fn require_name(service: &Service, text: &str) -> Result<IdentityName, Adm
         Err(PrincipalError::Unknown(..)) => {
             let state = service.log().latest_identities().await?;
             let arns = state.principal_arns();
-            let expanded = text
-                .parse()
-                .and_then(|name| state.stacks().expand(name, &arns));
+            let expanded = text.parse().and_then(|name| state.stacks().expand(name, &arns));
             expanded.and_then(|name| parse_name(&name.to_string(), &arns))
         }
         name => name,
@@ -364,23 +344,14 @@ pub(crate) fn identity_of(principal: &PrincipalName) -> Option<IdentityName> {
 pub(super) async fn change(service: &Service, action: IdentityAction) -> Result<Value, AdminError> {
     let mut response = IdentityChange::default();
     let changed_identities = match action {
-        IdentityAction::Apply {
-            identities,
-            replace,
-        } => {
+        IdentityAction::Apply { identities, replace } => {
             let plan = identities.plan();
             let plan = plan.map_err(|error| AdminError(400, error.to_string()))?;
-            let report = service
-                .identities()
-                .apply_identities(&plan, replace)
-                .await?;
+            let report = service.identities().apply_identities(&plan, replace).await?;
             let differing = report
                 .differing
                 .iter()
-                .map(|(name, fields)| DifferingIdentity {
-                    name: name.to_string(),
-                    fields: to_strings(fields),
-                });
+                .map(|(name, fields)| DifferingIdentity { name: name.to_string(), fields: to_strings(fields) });
             response.applied = Some(ApplySummary {
                 created: to_strings(&report.created),
                 replaced: to_strings(&report.replaced),
@@ -404,10 +375,7 @@ pub(super) async fn change(service: &Service, action: IdentityAction) -> Result<
         }
         IdentityAction::SetAccessKey { id, active } => {
             let owner = service.identities().access_key_owner(&id).await?;
-            service
-                .identities()
-                .set_access_key_active(&id, active)
-                .await?;
+            service.identities().set_access_key_active(&id, active).await?;
             vec![owner]
         }
         IdentityAction::DeleteAccessKey { id } => {
@@ -415,25 +383,15 @@ pub(super) async fn change(service: &Service, action: IdentityAction) -> Result<
             service.identities().delete_access_key(&id).await?;
             vec![owner]
         }
-        IdentityAction::PutPolicy {
-            name,
-            policy,
-            document,
-        } => {
+        IdentityAction::PutPolicy { name, policy, document } => {
             let name = require_name(service, &name).await?;
             let document = Some(document.as_str());
-            service
-                .identities()
-                .put_identity_policy(&name, &policy, document)
-                .await?;
+            service.identities().put_identity_policy(&name, &policy, document).await?;
             vec![name]
         }
         IdentityAction::DeletePolicy { name, policy } => {
             let name = require_name(service, &name).await?;
-            service
-                .identities()
-                .put_identity_policy(&name, &policy, None)
-                .await?;
+            service.identities().put_identity_policy(&name, &policy, None).await?;
             vec![name]
         }
     };
@@ -443,15 +401,9 @@ pub(super) async fn change(service: &Service, action: IdentityAction) -> Result<
 
 /// Waits for a change to reach the other Regions, and returns which have it. The change is committed, so a failure to
 /// query them is not an error.
-async fn wait_for_replication(
-    service: &Service,
-    changed: &[IdentityName],
-) -> Option<ReplicationStatus> {
+async fn wait_for_replication(service: &Service, changed: &[IdentityName]) -> Option<ReplicationStatus> {
     let deadline = Instant::now() + PROPAGATION_TIMEOUT;
-    let replication = service
-        .identities()
-        .wait_for_identity_replication(changed, deadline)
-        .await;
+    let replication = service.identities().wait_for_identity_replication(changed, deadline).await;
     replication.ok().map(|replication| ReplicationStatus {
         applied_in: to_strings(&replication.applied),
         pending_in: to_strings(&replication.pending),
@@ -476,12 +428,13 @@ impl From<IdentityError> for AdminError {
             IdentityError::NoSuchAccessKey { .. }
             | IdentityError::NoSuchPolicy { .. }
             | IdentityError::CannotHave { .. } => 400,
-            IdentityError::PlanRejected(refusal)
-            | IdentityError::Service(ServiceError::Refused(refusal)) => match refusal {
-                Refusal::FeatureLevelTooLow { .. } => 503,
-                Refusal::NotReconciled { .. } => 409,
-                _ => 400,
-            },
+            IdentityError::PlanRejected(refusal) | IdentityError::Service(ServiceError::Refused(refusal)) => {
+                match refusal {
+                    Refusal::FeatureLevelTooLow { .. } => 503,
+                    Refusal::NotReconciled { .. } => 409,
+                    _ => 400,
+                }
+            }
             IdentityError::Service(_) => 503,
         };
         Self(status, error.to_string())
@@ -500,10 +453,7 @@ mod tests {
         let role = IdentityName::Role(account, "ops".to_owned());
         for (text, name) in [
             ("111122223333", IdentityName::Account(account)),
-            (
-                "arn:aws:iam::111122223333:root",
-                IdentityName::Account(account),
-            ),
+            ("arn:aws:iam::111122223333:root", IdentityName::Account(account)),
             ("111122223333:user/ada", user.clone()),
             ("arn:aws:iam::111122223333:user/eng/ada", user),
             ("111122223333:role/ops", role.clone()),
@@ -511,14 +461,9 @@ mod tests {
         ] {
             assert_eq!(parse_name(text, &[]), Ok(name), "{text}");
         }
-        for bad in [
-            "",
-            "ada",
-            "1111",
-            "111122223333:ada",
-            "111122223333:mfa/m",
-            "arn:aws:sts::111122223333:assumed-role/a/b",
-        ] {
+        for bad in
+            ["", "ada", "1111", "111122223333:ada", "111122223333:mfa/m", "arn:aws:sts::111122223333:assumed-role/a/b"]
+        {
             assert!(parse_name(bad, &[]).is_err(), "{bad}");
         }
     }
@@ -536,36 +481,21 @@ mod tests {
         .plan();
         let plan = plan.ok().unwrap();
         let [account] = &plan[..] else { panic!() };
-        assert_eq!(
-            account.access_keys[0].secret.as_ref().unwrap().as_str(),
-            "s"
-        );
+        assert_eq!(account.access_keys[0].secret.as_ref().unwrap().as_str(), "s");
         assert!(account.access_keys[0].active);
         let user = &account.users[0];
-        assert_eq!(
-            (user.path.as_str(), user.policies["p"].as_str()),
-            ("/", r#"{"Statement":[]}"#)
-        );
+        assert_eq!((user.path.as_str(), user.policies["p"].as_str()), ("/", r#"{"Statement":[]}"#));
         let role = &account.roles[0];
-        assert_eq!(
-            (role.trust.as_str(), role.session_seconds_max),
-            ("{}", Some(7200))
-        );
+        assert_eq!((role.trust.as_str(), role.session_seconds_max), ("{}", Some(7200)));
 
         // An invalid account ID, a duplicate user and a duplicate access key are each rejected.
         let error_of = |value: Value| form(value).plan().err().unwrap();
         let account = |more: Value| {
             let mut account = json!({ "id": "111122223333" });
-            account
-                .as_object_mut()
-                .unwrap()
-                .extend(more.as_object().unwrap().clone());
+            account.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
             json!({ "account": [account] })
         };
-        assert!(matches!(
-            error_of(json!({ "account": [{ "id": "1" }] })),
-            IdentityFileError::InvalidAccountId { .. }
-        ));
+        assert!(matches!(error_of(json!({ "account": [{ "id": "1" }] })), IdentityFileError::InvalidAccountId { .. }));
         let duplicates = json!([{ "name": "a" }, { "name": "a" }]);
         assert!(matches!(
             error_of(account(json!({ "user": duplicates }))),
@@ -574,9 +504,6 @@ mod tests {
         let key = json!([{ "id": "AKIA1" }]);
         let user = json!([{ "name": "a", "access_keys": key }]);
         let both = account(json!({ "access_keys": key, "user": user }));
-        assert!(matches!(
-            error_of(both),
-            IdentityFileError::DuplicateAccessKey { .. }
-        ));
+        assert!(matches!(error_of(both), IdentityFileError::DuplicateAccessKey { .. }));
     }
 }

@@ -30,12 +30,7 @@ impl PastQuery {
     fn parse(query: &str) -> Result<Self, AdminError> {
         let (mut key, mut at, mut from) = (None, LogIndex::MAX, 0);
         for (name, value) in form_pairs(query) {
-            let invalid = || {
-                AdminError(
-                    400,
-                    format!("the query parameter {name}={value} is not valid"),
-                )
-            };
+            let invalid = || AdminError(400, format!("the query parameter {name}={value} is not valid"));
             match name.as_str() {
                 "key_id" => key = Some(value.parse::<KeyId>().map_err(|_| invalid())?),
                 "at" => at = value.parse().map_err(|_| invalid())?,
@@ -45,8 +40,7 @@ impl PastQuery {
                 }
             }
         }
-        let key =
-            key.ok_or_else(|| AdminError(400, "the query parameter key_id is missing".to_owned()))?;
+        let key = key.ok_or_else(|| AdminError(400, "the query parameter key_id is missing".to_owned()))?;
         Ok(Self { key, at, from })
     }
 }
@@ -62,42 +56,23 @@ pub(super) async fn key_at_index(group: &Group, query: &str) -> Result<Value, Ad
     let replay_start = find_replay_start(group, at);
 
     // Replay the key's events in batches, and remember the last entry that refers to the key.
-    let filter = HistoryFilter {
-        key_id: Some(key),
-        ..HistoryFilter::default()
-    };
+    let filter = HistoryFilter { key_id: Some(key), ..HistoryFilter::default() };
     let mut remaining = Some((from.max(replay_start), at));
     let mut replayed: Option<(KeyRef, Replay)> = None;
     let mut last_entry = None;
     while let Some(range) = remaining {
-        let search = HistorySearch {
-            filter: filter.clone(),
-            range,
-            newest_first: false,
-            limit: BATCH_SIZE,
-        };
+        let search = HistorySearch { filter: filter.clone(), range, newest_first: false, limit: BATCH_SIZE };
         let unavailable = |reason: &dyn ToString| AdminError(503, reason.to_string());
-        let batch = group
-            .search_history(search)
-            .await
-            .map_err(|reason| unavailable(&reason))?;
+        let batch = group.search_history(search).await.map_err(|reason| unavailable(&reason))?;
         remaining = batch.rest;
         for entry in batch.entries {
             let mut event_keys = entry.events.iter().flat_map(|event| event.keys());
             let Some(key_ref) = event_keys.find(|key_ref| key_ref.id == key) else {
                 continue;
             };
-            let (_, replay) = replayed.get_or_insert_with(|| {
-                (
-                    key_ref,
-                    Replay::of_key(group.region().clone(), feature_level, key_ref),
-                )
-            });
-            entry
-                .events
-                .iter()
-                .try_for_each(|event| replay.add(event))
-                .map_err(|error| unavailable(&error))?;
+            let (_, replay) = replayed
+                .get_or_insert_with(|| (key_ref, Replay::of_key(group.region().clone(), feature_level, key_ref)));
+            entry.events.iter().try_for_each(|event| replay.add(event)).map_err(|error| unavailable(&error))?;
             last_entry = Some(entry);
         }
     }
@@ -113,9 +88,10 @@ pub(super) async fn key_at_index(group: &Group, query: &str) -> Result<Value, Ad
         ));
     };
     let state = replayed.state();
-    let deleted = last_entry.events.iter().any(
-        |event| matches!(event, keyrum_state::Event::KeyDeleted { key, .. } if *key == key_ref),
-    );
+    let deleted = last_entry
+        .events
+        .iter()
+        .any(|event| matches!(event, keyrum_state::Event::KeyDeleted { key, .. } if *key == key_ref));
     match state.key(key_ref) {
         Some(_) => Ok(key_json(state, &current_state, key_ref, &last_entry)),
         None if deleted => Ok(json!({ "entry": entry_json(&last_entry), "deleted": true })),
@@ -130,13 +106,8 @@ fn find_replay_start(group: &Group, at: LogIndex) -> LogIndex {
     let retained = group.history_status().covered_ranges();
     let newest_end = retained.last().map(|range| range.1);
     // `within` clips the ranges to its bounds, so a range that contains `at` ends at `at`.
-    let range = retained
-        .within(0, at)
-        .last()
-        .filter(|(_, end)| *end == at || Some(*end) == newest_end);
-    range
-        .or(retained.within(at, LogIndex::MAX).first())
-        .map_or(group.history_begins(), |(start, _)| start)
+    let range = retained.within(0, at).last().filter(|(_, end)| *end == at || Some(*end) == newest_end);
+    range.or(retained.within(at, LogIndex::MAX).first()).map_or(group.history_begins(), |(start, _)| start)
 }
 
 fn history_trimmed_message(key: KeyId, history_start: LogIndex) -> String {
@@ -153,19 +124,12 @@ fn entry_json(entry: &HistoryEntry) -> Value {
 /// Returns the key's state in the JSON shapes of the KMS API's responses. The replayed `state` has no identities,
 /// so `current` supplies the ARNs of principals.
 fn key_json(state: &State, current: &State, key_ref: KeyRef, last_entry: &HistoryEntry) -> Value {
-    let key = state
-        .key(key_ref)
-        .expect("the caller has checked that the key exists");
+    let key = state.key(key_ref).expect("the caller has checked that the key exists");
     let mut metadata = ObjectWriter::new();
     operations::write_metadata(&mut metadata, &KeyMetadata::from_state(key, state));
     let metadata: Value = serde_json::from_slice(&metadata.finish()).unwrap_or_default();
-    let aliases = state
-        .aliases_of(key_ref, None)
-        .map(|(alias, _)| json!({ "AliasName": alias.as_str() }));
-    let tags = key
-        .tags
-        .iter()
-        .map(|(name, value)| json!({ "TagKey": name, "TagValue": value }));
+    let aliases = state.aliases_of(key_ref, None).map(|(alias, _)| json!({ "AliasName": alias.as_str() }));
+    let tags = key.tags.iter().map(|(name, value)| json!({ "TagKey": name, "TagValue": value }));
     let grants = state.grants_on(key_ref, None).map(|grant| {
         let (aws, service) = match current.unbind_grant(&grant.terms).grantee {
             GrantPrincipal::Aws(arn) => (Some(arn), None),

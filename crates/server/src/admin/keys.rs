@@ -55,12 +55,10 @@ fn sort_column(name: &str) -> Option<SortColumn> {
         "description" => |_, key| (key.description.to_lowercase().into(), 0),
         "state" => |state, key| (state.effective_state(key).name().into(), 0),
         "spec" => |_, key| (key.spec.name().into(), 0),
-        "regionality" => {
-            |state, key| match (state.managed_alias(key.reference()), key.multi_region) {
-                (Some(_), _) => ("AWS".into(), 0),
-                (None, role) => (role.map_or("SINGLE", |role| role.name()).into(), 0),
-            }
-        }
+        "regionality" => |state, key| match (state.managed_alias(key.reference()), key.multi_region) {
+            (Some(_), _) => ("AWS".into(), 0),
+            (None, role) => (role.map_or("SINGLE", |role| role.name()).into(), 0),
+        },
         "rotation" => |state, key| ("".into(), rotation_days(state, key).unwrap_or(u64::MAX)),
         "created" => |_, key| ("".into(), key.created.0),
         _ => return None,
@@ -90,17 +88,13 @@ impl KeyListQuery {
         let text = |name: &str| query.get(name).map_or("", String::as_str);
         let offset = match text("from") {
             "" => 0,
-            from => from
-                .parse()
-                .map_err(|_| format!("the query parameter from={from} is not a number"))?,
+            from => from.parse().map_err(|_| format!("the query parameter from={from} is not a number"))?,
         };
         // A leading minus sign reverses the order.
         let descending = text("sort").strip_prefix('-');
         let sort = match descending.unwrap_or(text("sort")) {
             "" => None,
-            column => Some(
-                sort_column(column).ok_or_else(|| format!("keys cannot be sorted by {column}"))?,
-            ),
+            column => Some(sort_column(column).ok_or_else(|| format!("keys cannot be sorted by {column}"))?),
         };
         let words = text("search").split_whitespace().map(str::to_lowercase);
         let ids = text("ids").split(',').filter(|id| !id.is_empty());
@@ -138,11 +132,7 @@ pub(super) fn page(state: &State, query: &KeyListQuery) -> KeyPage {
     });
     let mut candidates: Vec<_> = candidates.collect();
     let compare = |one: &Candidate<'_>, other: &Candidate<'_>| {
-        let by_column = if query.is_descending {
-            other.value.cmp(&one.value)
-        } else {
-            one.value.cmp(&other.value)
-        };
+        let by_column = if query.is_descending { other.value.cmp(&one.value) } else { one.value.cmp(&other.value) };
         by_column.then_with(|| one.age.cmp(&other.age))
     };
     // Sort only the keys up to the end of the requested page.
@@ -167,18 +157,13 @@ fn matches_all_words(state: &State, key: &Key, words: &[String]) -> bool {
         return true;
     }
     let mut text = format!("{} {} {}", key.id, key.description, key.account);
-    let tags = key
-        .tags
-        .iter()
-        .flat_map(|(name, value)| [name.as_str(), value]);
+    let tags = key.tags.iter().flat_map(|(name, value)| [name.as_str(), value]);
     for part in aliases(state, key).map(AliasName::as_str).chain(tags) {
         text.push(' ');
         text.push_str(part);
     }
     let text = text.to_lowercase();
-    words
-        .iter()
-        .all(|word| text.contains(word) || matches_arn(state, key, word))
+    words.iter().all(|word| text.contains(word) || matches_arn(state, key, word))
 }
 
 /// Returns whether a word is the start of the key's ARN, or the whole ARN of one of its aliases.
@@ -186,14 +171,11 @@ fn matches_arn(state: &State, key: &Key, word: &str) -> bool {
     let (region, account) = (state.region(), key.account);
     word.starts_with("arn:")
         && (key_arn(region, account, key.id).starts_with(word)
-            || aliases(state, key)
-                .any(|alias| alias_arn(region, account, alias).eq_ignore_ascii_case(word)))
+            || aliases(state, key).any(|alias| alias_arn(region, account, alias).eq_ignore_ascii_case(word)))
 }
 
 fn aliases<'s>(state: &'s State, key: &Key) -> impl Iterator<Item = &'s AliasName> {
-    state
-        .aliases_of(key.reference(), None)
-        .map(|(name, _)| name)
+    state.aliases_of(key.reference(), None).map(|(name, _)| name)
 }
 
 /// Returns the period of a key's automatic rotation, if that is enabled.
@@ -230,9 +212,9 @@ fn family_json(key: &Key, family: &Family) -> Value {
         let mut materials = key.materials.iter();
         materials.any(|material| !confirmed.contains(&material.id))
     };
-    let members = family.roster.iter().map(|(region, entry)| {
-        json!({ "region": region.as_str(), "lacks_material": lacks_material(&entry.confirmed) })
-    });
+    let members = family.roster.iter().map(
+        |(region, entry)| json!({ "region": region.as_str(), "lacks_material": lacks_material(&entry.confirmed) }),
+    );
     let (move_stage, other_region) = match &family.transition {
         Transition::Settled => (None, None),
         Transition::Requested { to, .. } => (Some("requested"), Some(to.as_str())),

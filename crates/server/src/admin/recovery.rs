@@ -73,44 +73,22 @@ pub fn recovery_record<T: DeserializeOwned>(body: &Value) -> Result<T, String> {
 
 /// Decodes and executes a [`RecoveryRequest`], and returns the encoded response.
 pub(super) async fn respond(service: &Service, body: &Value) -> Result<Value, AdminError> {
-    let request = recovery_record(body)
-        .map_err(|error| AdminError(400, format!("invalid request body: {error}")))?;
+    let request = recovery_record(body).map_err(|error| AdminError(400, format!("invalid request body: {error}")))?;
     let unavailable = |error: &dyn ToString| AdminError(503, error.to_string());
     // These requests inspect the local state, so first wait until it contains every committed write.
-    if let RecoveryRequest::Region | RecoveryRequest::Keys(_) | RecoveryRequest::IdentityVersions =
-        request
-    {
-        service
-            .group()
-            .read(ReadMode::Linearizable)
-            .await
-            .map_err(|error| unavailable(&error))?;
+    if let RecoveryRequest::Region | RecoveryRequest::Keys(_) | RecoveryRequest::IdentityVersions = request {
+        service.group().read(ReadMode::Linearizable).await.map_err(|error| unavailable(&error))?;
     }
     Ok(match request {
-        RecoveryRequest::Region => {
-            service
-                .inspect_state(|state| recovery_body(&state.region_view()))
-                .await
-        }
+        RecoveryRequest::Region => service.inspect_state(|state| recovery_body(&state.region_view())).await,
         RecoveryRequest::Keys(query) => {
-            service
-                .inspect_state(move |state| recovery_body(&state.key_views(&query)))
-                .await
+            service.inspect_state(move |state| recovery_body(&state.key_views(&query))).await
         }
-        RecoveryRequest::Step(step) => service
-            .replication()
-            .recover(step)
-            .await
-            .map(|_| recovery_body(&()))?,
+        RecoveryRequest::Step(step) => service.replication().recover(step).await.map(|_| recovery_body(&()))?,
         RecoveryRequest::IdentityVersions => {
             let is_joining = !service.identities().is_admitted();
-            let versions = service
-                .inspect_state(|state| state.identity_versions())
-                .await;
-            recovery_body(&IdentityVersions {
-                is_joining,
-                ..versions
-            })
+            let versions = service.inspect_state(|state| state.identity_versions()).await;
+            recovery_body(&IdentityVersions { is_joining, ..versions })
         }
         RecoveryRequest::ExportIdentities(to, names) => {
             let exported = service.replication().export_identities(&to, &names).await;
@@ -118,51 +96,28 @@ pub(super) async fn respond(service: &Service, body: &Value) -> Result<Value, Ad
         }
         RecoveryRequest::MergeIdentities(from, exported) => {
             let step = |from, versions| RecoveryStep::MergeIdentities { from, versions };
-            let merged = service
-                .replication()
-                .merge_identities(from, exported, step)
-                .await;
+            let merged = service.replication().merge_identities(from, exported, step).await;
             recovery_body(&merged.map_err(|error| unavailable(&error))?)
         }
-        RecoveryRequest::StageIdentities {
-            from,
-            exported,
-            is_first,
-        } => {
-            let step = |from, versions| RecoveryStep::StageIdentities {
-                from,
-                versions,
-                is_first,
-            };
+        RecoveryRequest::StageIdentities { from, exported, is_first } => {
+            let step = |from, versions| RecoveryStep::StageIdentities { from, versions, is_first };
             let staged = service.replication().merge_identities(from, exported, step);
             recovery_body(&staged.await.map_err(|error| unavailable(&error))?)
         }
-        RecoveryRequest::PinLog => recovery_body(
-            &service
-                .replication()
-                .pin_log()
-                .await
-                .map_err(|error| unavailable(&error))?,
-        ),
+        RecoveryRequest::PinLog => {
+            recovery_body(&service.replication().pin_log().await.map_err(|error| unavailable(&error))?)
+        }
         RecoveryRequest::PauseDeliveries(is_paused) => {
             service.replication().pause_deliveries(is_paused);
             recovery_body(&())
         }
         RecoveryRequest::Pin => recovery_body(&service.replication().pin_state().await?),
         RecoveryRequest::Chunk(handle) => {
-            let chunk = service
-                .replication()
-                .next_chunk(handle)
-                .await
-                .map_err(|error| unavailable(&error))?;
+            let chunk = service.replication().next_chunk(handle).await.map_err(|error| unavailable(&error))?;
             recovery_body(&chunk.map(|bytes| Chunk(bytes.into())))
         }
         RecoveryRequest::AcceptClock => {
-            service
-                .group()
-                .accept_clock()
-                .await
-                .map_err(|error| unavailable(&error))?;
+            service.group().accept_clock().await.map_err(|error| unavailable(&error))?;
             recovery_body(&())
         }
     })

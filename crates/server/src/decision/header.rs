@@ -50,9 +50,7 @@ impl Detail {
     /// Returns the detail that a request's headers ask for.
     pub fn asked_in(headers: &HeaderMap) -> Option<Self> {
         let value = headers.get(&ASKS_DECISION_HEADER)?;
-        [Self::Brief, Self::Full]
-            .into_iter()
-            .find(|detail| detail.header_value() == value)
+        [Self::Brief, Self::Full].into_iter().find(|detail| detail.header_value() == value)
     }
 }
 
@@ -65,8 +63,7 @@ impl CallFacts {
             return short;
         }
         let text = json!(self.decision(region, caller, denial)).to_string();
-        HeaderValue::try_from(text.replace('\x7f', "\\u007f"))
-            .expect("JSON escapes all other control characters")
+        HeaderValue::try_from(text.replace('\x7f', "\\u007f")).expect("JSON escapes all other control characters")
     }
 
     fn short_form(&self, region: &Region, caller: &Caller) -> Option<HeaderValue> {
@@ -124,20 +121,12 @@ mod tests {
     /// Catches a fact that the short form loses, and a name that cannot be put into a header.
     #[test]
     fn both_forms_round_trip() {
-        let (region, account) = (
-            "cn-north-1".parse().unwrap(),
-            "111122223333".parse().unwrap(),
-        );
+        let (region, account) = ("cn-north-1".parse().unwrap(), "111122223333".parse().unwrap());
         let id = "1234abcd-12ab-34cd-56ef-1234567890ab".parse().unwrap();
         let (key, root) = (Some(KeyRef { account, id }), Caller::root(&region, account));
         let mut callers = vec![root; 6];
-        for (caller, name) in callers
-            .iter_mut()
-            .zip([VIA_SERVICE, SOURCE_ARN, UNDECLARED_ROLE])
-        {
-            caller
-                .conditions
-                .insert(name.to_owned(), vec!["x".to_owned()]);
+        for (caller, name) in callers.iter_mut().zip([VIA_SERVICE, SOURCE_ARN, UNDECLARED_ROLE]) {
+            caller.conditions.insert(name.to_owned(), vec!["x".to_owned()]);
         }
         callers[3].arn += "/a \u{e9}";
         callers[4].arn += "\r\n\x7f";
@@ -148,11 +137,7 @@ mod tests {
                 (key, None, Some(UsedView::Lag)),
                 (key, key, None),
             ] {
-                let facts = CallFacts {
-                    key,
-                    destination_key,
-                    view,
-                };
+                let facts = CallFacts { key, destination_key, view };
                 let decoded = CallDecision::decode(facts.encode(&region, caller, None).as_bytes());
                 assert_eq!(decoded, Some(facts.decision(&region, caller, None)));
             }

@@ -58,10 +58,7 @@ impl DeniedCall {
         let id = self.trace.requested_move()?;
         let request: Value = serde_json::from_slice(&self.body).ok()?;
         let region = request["PrimaryRegion"].as_str()?.parse().ok()?;
-        let text = service
-            .group()
-            .denial_of_move(&region, id, &self.caller, OTHER_REGION_WAIT)
-            .await?;
+        let text = service.group().denial_of_move(&region, id, &self.caller, OTHER_REGION_WAIT).await?;
         let (denial, mut explanation): (Denial, Explanation) = serde_json::from_str(&text).ok()?;
         explanation.region = service.region().to_string();
         explanation.message = Some(self.error.message.to_string());
@@ -80,68 +77,31 @@ impl DeniedCall {
         };
         // A key that another account does not have is checked against an empty policy, which nobody could correct.
         trace.denial.take_if(|check| {
-            check.evidence.resource == "*"
-                && check.evidence.denied == Some(DeniedReason::NoResourceBasedPolicy)
+            check.evidence.resource == "*" && check.evidence.denied == Some(DeniedReason::NoResourceBasedPolicy)
         });
         let (mut denial, mut explanation) = match (by_new_primary, trace.denial) {
             (Some(described), _) => described,
             (None, Some(check)) => describe(*check, self.operation, caller, self.error),
             (None, None) => {
-                let denial = Denial {
-                    reason: self.error.message.to_string(),
-                    ..Denial::default()
-                };
-                let result = DryRunResult {
-                    outcome: Err(self.error),
-                    evidence: Vec::new(),
-                };
-                (
-                    denial,
-                    report::explanation(&group.state(), self.operation, caller, &result),
-                )
+                let denial = Denial { reason: self.error.message.to_string(), ..Denial::default() };
+                let result = DryRunResult { outcome: Err(self.error), evidence: Vec::new() };
+                (denial, report::explanation(&group.state(), self.operation, caller, &result))
             }
         };
-        let arn = trace
-            .key
-            .map(|key| key_arn(service.region(), key.account, key.id));
+        let arn = trace.key.map(|key| key_arn(service.region(), key.account, key.id));
         explanation.question = Some(question(self.operation, caller, &self.body, arn));
-        denial.advice = explanation
-            .advice
-            .iter()
-            .take(ADVICE_LINES_MAX)
-            .cloned()
-            .collect();
-        for text in denial
-            .advice
-            .iter_mut()
-            .chain(&mut denial.sid)
-            .chain([&mut denial.reason])
-        {
+        denial.advice = explanation.advice.iter().take(ADVICE_LINES_MAX).cloned().collect();
+        for text in denial.advice.iter_mut().chain(&mut denial.sid).chain([&mut denial.reason]) {
             truncate(text, TEXT_BYTES_MAX);
         }
-        ExplainedDenial {
-            denial,
-            explanation,
-            key: trace.key,
-        }
+        ExplainedDenial { denial, explanation, key: trace.key }
     }
 }
 
-fn describe(
-    check: DeniedCheck,
-    operation: &OperationModel,
-    caller: &Caller,
-    error: ApiError,
-) -> (Denial, Explanation) {
+fn describe(check: DeniedCheck, operation: &OperationModel, caller: &Caller, error: ApiError) -> (Denial, Explanation) {
     let denial = report::denial(&check.state, caller, &check.evidence);
-    let result = DryRunResult {
-        outcome: Err(error),
-        evidence: vec![check.evidence],
-    };
-    (
-        denial,
-        report::explanation(&check.state, operation, caller, &result),
-    )
+    let result = DryRunResult { outcome: Err(error), evidence: vec![check.evidence] };
+    (denial, report::explanation(&check.state, operation, caller, &result))
 }
 
 /// Describes this Region's denial of a primary move, for the node that received the request.
@@ -154,19 +114,12 @@ pub fn describe_denied_move(check: DeniedCheck, caller: &Caller) -> String {
 
 /// Returns the question for a denied request. Its `omitted` member lists the request members that may affect the
 /// decision but are not included.
-fn question(
-    operation: &OperationModel,
-    caller: &Caller,
-    body: &[u8],
-    key_arn: Option<String>,
-) -> Value {
+fn question(operation: &OperationModel, caller: &Caller, body: &[u8], key_arn: Option<String>) -> Value {
     let (mut request, omitted) = public_members(operation, body);
     // A request can name its key through a ciphertext or a grant token alone, and the question has neither. In that
     // case, name the key that the request was checked against.
     let members = Model::get().members(operation.input);
-    let key_member = members
-        .iter()
-        .find(|member| ["KeyId", "SourceKeyId"].contains(&member.name));
+    let key_member = members.iter().find(|member| ["KeyId", "SourceKeyId"].contains(&member.name));
     if let Some((member, arn)) = key_member.zip(key_arn) {
         let key = request.entry(member.name);
         key.or_insert_with(|| json!(arn));
@@ -181,18 +134,12 @@ fn question(
 }
 
 /// Returns the members of a request that are not secret, and the names of the omitted ones that authorization reads.
-fn public_members(
-    operation: &OperationModel,
-    body: &[u8],
-) -> (Map<String, Value>, Vec<&'static str>) {
+fn public_members(operation: &OperationModel, body: &[u8]) -> (Map<String, Value>, Vec<&'static str>) {
     let model = Model::get();
     let mut provided: Map<String, Value> = serde_json::from_slice(body).unwrap_or_default();
     let (mut included, mut omitted, mut free_bytes) = (Map::new(), Vec::new(), MEMBERS_BYTES_MAX);
     for member in model.members(operation.input) {
-        let Some(mut value) = provided
-            .remove(member.name)
-            .filter(|value| !value.is_null())
-        else {
+        let Some(mut value) = provided.remove(member.name).filter(|value| !value.is_null()) else {
             continue;
         };
         let is_secret = |shape| {
@@ -264,16 +211,10 @@ mod tests {
         request["Plaintext"] = json!("c2VjcmV0");
         request["GrantTokens"] = json!(["token"]);
         request["Unknown"] = json!("text");
-        assert_eq!(
-            public_members_of("Encrypt", &request),
-            (public, vec!["GrantTokens"])
-        );
+        assert_eq!(public_members_of("Encrypt", &request), (public, vec!["GrantTokens"]));
 
         let tags = json!({ "Tags": [{ "TagKey": CUSTOM_MATERIAL_TAG, "TagValue": "c2VjcmV0" }] });
-        assert_eq!(
-            public_members_of("CreateKey", &tags).0,
-            json!({ "Tags": [] })
-        );
+        assert_eq!(public_members_of("CreateKey", &tags).0, json!({ "Tags": [] }));
 
         let store = json!({
             "CustomKeyStoreName": "name",
@@ -281,17 +222,10 @@ mod tests {
             "XksProxyAuthenticationCredential": { "AccessKeyId": "id", "RawSecretAccessKey": "secret" },
         });
         let name = json!({ "CustomKeyStoreName": "name" });
-        assert_eq!(
-            public_members_of("CreateCustomKeyStore", &store),
-            (name, vec![])
-        );
+        assert_eq!(public_members_of("CreateCustomKeyStore", &store), (name, vec![]));
 
-        let recipient =
-            |bytes: usize| json!({ "Recipient": { "AttestationDocument": "A".repeat(bytes) } });
-        assert_eq!(
-            public_members_of("Decrypt", &recipient(4)),
-            (recipient(4), vec![])
-        );
+        let recipient = |bytes: usize| json!({ "Recipient": { "AttestationDocument": "A".repeat(bytes) } });
+        assert_eq!(public_members_of("Decrypt", &recipient(4)), (recipient(4), vec![]));
         let too_large = public_members_of("Decrypt", &recipient(MEMBERS_BYTES_MAX));
         assert_eq!(too_large, (json!({}), vec!["Recipient"]));
     }

@@ -96,27 +96,18 @@ pub(crate) struct DryRunResult {
 
 /// Returns the explanation for a question. The error is an HTTP status and a message: 400 for an invalid question, or
 /// 503 if the Region cannot evaluate it.
-pub(crate) async fn explain_question(
-    service: &Service,
-    question: Question,
-) -> Result<Explanation, (u16, String)> {
+pub(crate) async fn explain_question(service: &Service, question: Question) -> Result<Explanation, (u16, String)> {
     let bad_request = |message: String| (400, message);
     let operation = find_operation(&question.operation).map_err(bad_request)?;
     let state = service.group().read(ReadMode::Linearizable).await;
     let state = state.map_err(|error| (503, error.to_string()))?;
     let mut caller = resolve_caller(service, &state, &question).map_err(bad_request)?;
-    let builder = request::RequestBuilder {
-        service,
-        state: &state,
-        operation,
-    };
+    let builder = request::RequestBuilder { service, state: &state, operation };
     let request = builder.build(&question, &mut caller).await;
     let request = Value::Object(request.map_err(bad_request)?);
     let context = dry_run_context(caller);
     let dry_run_result = if question.as_new_primary {
-        new_primary::dry_run(service, operation, &context, &request)
-            .await
-            .map_err(bad_request)?
+        new_primary::dry_run(service, operation, &context, &request).await.map_err(bad_request)?
     } else {
         dry_run(service, operation, &context, request.to_string().as_bytes()).await
     };
@@ -127,8 +118,7 @@ pub(crate) async fn explain_question(
     }
     let mut explanation = report::explanation(&state, operation, &context.caller, &dry_run_result);
     explanation.request = Some(request);
-    explanation.not_evaluated =
-        not_evaluated::list(service, &question, &context.caller, &explanation).await;
+    explanation.not_evaluated = not_evaluated::list(service, &question, &context.caller, &explanation).await;
     if dry_run_result.outcome.is_ok() {
         new_primary::mark_pending(&mut explanation);
     }
@@ -145,10 +135,7 @@ async fn dry_run(
     let mut input = match validate::check(operation, body) {
         Ok(input) => input,
         Err(error) => {
-            return DryRunResult {
-                outcome: Err(error),
-                evidence: Vec::new(),
-            };
+            return DryRunResult { outcome: Err(error), evidence: Vec::new() };
         }
     };
     input.set_flag("DryRun");
@@ -184,10 +171,7 @@ fn find_operation(text: &str) -> Result<&'static OperationModel, String> {
     let mut operations = Model::get().operations().iter();
     let matching = operations.find(|operation| normalize(operation.name) == normalized);
     matching.ok_or_else(|| {
-        let known = Model::get()
-            .operations()
-            .iter()
-            .map(|operation| operation.name);
+        let known = Model::get().operations().iter().map(|operation| operation.name);
         let hint = match keyrum_types::similar_names(name, known)[..] {
             [] => "use an API operation name such as Encrypt or CreateGrant".to_owned(),
             ref similar => format!("did you mean {}?", similar.join(", ")),
@@ -197,18 +181,10 @@ fn find_operation(text: &str) -> Result<&'static OperationModel, String> {
 }
 
 /// Returns the caller of the request that a question asks about.
-fn resolve_caller(
-    service: &Service,
-    state: &keyrum_state::State,
-    question: &Question,
-) -> Result<Caller, String> {
-    let principal =
-        Some(question.principal.as_str()).filter(|name| keyrum_authz::is_service_name(name));
-    let call = ServiceCall {
-        via: question.via_service.as_deref(),
-        principal,
-        source_arn: question.source_arn.as_deref(),
-    };
+fn resolve_caller(service: &Service, state: &keyrum_state::State, question: &Question) -> Result<Caller, String> {
+    let principal = Some(question.principal.as_str()).filter(|name| keyrum_authz::is_service_name(name));
+    let call =
+        ServiceCall { via: question.via_service.as_deref(), principal, source_arn: question.source_arn.as_deref() };
     let mut caller = match principal {
         Some(_) => Caller::root(state.region(), service_account(state, question)?),
         None => resolve_principal(service, state, question).map_err(|error| error.to_string())?,
@@ -220,29 +196,18 @@ fn resolve_caller(
 
 /// Returns the account in which a service looks up the question's key, because a service has none of its own.
 fn service_account(state: &keyrum_state::State, question: &Question) -> Result<AccountId, String> {
-    let in_request = ["KeyId", "SourceKeyId"]
-        .iter()
-        .find_map(|member| question.request.get(*member)?.as_str());
+    let in_request = ["KeyId", "SourceKeyId"].iter().find_map(|member| question.request.get(*member)?.as_str());
     let Some(key) = question.key.as_deref().or(in_request) else {
-        return Err(
-            "a service can be allowed only by a key's policy or grants; specify a key".to_owned(),
-        );
+        return Err("a service can be allowed only by a key's policy or grants; specify a key".to_owned());
     };
-    if let Some(account) = key
-        .split(':')
-        .nth(4)
-        .and_then(|account| account.parse().ok())
-    {
+    if let Some(account) = key.split(':').nth(4).and_then(|account| account.parse().ok()) {
         return Ok(account);
     }
     let is_named = |candidate: &Key| {
         let mut aliases = state.aliases_of(candidate.reference(), None);
         key.parse() == Ok(candidate.id) || aliases.any(|(alias, _)| alias.as_str() == key)
     };
-    let mut accounts = state
-        .all_keys()
-        .filter(|key| is_named(key))
-        .map(|key| key.account);
+    let mut accounts = state.all_keys().filter(|key| is_named(key)).map(|key| key.account);
     match (accounts.next(), accounts.next()) {
         (Some(account), None) => Ok(account),
         _ => Err(format!(
@@ -267,11 +232,7 @@ fn resolve_principal(
     // An undeclared role is one that was assumed without being defined in Keyrum, so it is not in the state. A question
     // about its session names the role in this condition key.
     let undeclared = || {
-        let arn = question
-            .conditions
-            .get(UNDECLARED_ROLE)?
-            .as_slice()
-            .first()?;
+        let arn = question.conditions.get(UNDECLARED_ROLE)?.as_slice().first()?;
         identities.undeclared_caller(role_account?, arn, session)
     };
     match name.resolve(&state.principal_arns()) {

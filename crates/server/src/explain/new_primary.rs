@@ -15,8 +15,7 @@ use crate::protocol::model::OperationModel;
 /// Returns the Region in which a request also needs a permission, if it moves a primary key there.
 pub(super) fn region_of(explanation: &Explanation) -> Option<Region> {
     let name = explanation.request.as_ref()?["PrimaryRegion"].as_str()?;
-    let is_move = explanation.operation == Operation::UpdatePrimaryRegion.name()
-        && name != explanation.region;
+    let is_move = explanation.operation == Operation::UpdatePrimaryRegion.name() && name != explanation.region;
     name.parse().ok().filter(|_| is_move)
 }
 
@@ -37,18 +36,13 @@ pub(super) async fn dry_run(
     context: &RequestContext,
     request: &Value,
 ) -> Result<DryRunResult, String> {
-    let is_target = operation.id == Operation::UpdatePrimaryRegion
-        && request["PrimaryRegion"] == service.region().as_str();
-    let id = request["KeyId"]
-        .as_str()
-        .and_then(|text| text.rsplit('/').next()?.parse().ok());
+    let is_target =
+        operation.id == Operation::UpdatePrimaryRegion && request["PrimaryRegion"] == service.region().as_str();
+    let id = request["KeyId"].as_str().and_then(|text| text.rsplit('/').next()?.parse().ok());
     let id = id.filter(|_| is_target).ok_or(
         "as_new_primary requires UpdatePrimaryRegion with a key ID or ARN, and with this Region as PrimaryRegion",
     )?;
-    let key = KeyRef {
-        account: context.caller.account,
-        id,
-    };
+    let key = KeyRef { account: context.caller.account, id };
     let (outcome, evidence) = with_evidence(service.preview_as_new_primary(context, key)).await;
     let outcome = outcome.map_err(|error| api_error(service, context, operation.name, error));
     Ok(DryRunResult { outcome, evidence })
@@ -64,24 +58,15 @@ impl Explanation {
         self.not_evaluated.retain(|text| *text != note(&region));
         match other {
             Ok(mut other) => {
-                (self.allowed, self.message, self.pending_region) =
-                    (other.allowed, other.message, None);
+                (self.allowed, self.message, self.pending_region) = (other.allowed, other.message, None);
                 self.decisions.extend(other.decisions);
-                self.advice.extend(
-                    other
-                        .advice
-                        .iter()
-                        .map(|advice| format!("In {region}: {advice}")),
-                );
-                other
-                    .not_evaluated
-                    .retain(|text| !self.not_evaluated.contains(text));
+                self.advice.extend(other.advice.iter().map(|advice| format!("In {region}: {advice}")));
+                other.not_evaluated.retain(|text| !self.not_evaluated.contains(text));
                 self.not_evaluated.extend(other.not_evaluated);
             }
             Err(cause) => {
                 self.allowed = None;
-                self.not_evaluated
-                    .push(format!("{} Cause: {cause}", note(&region)));
+                self.not_evaluated.push(format!("{} Cause: {cause}", note(&region)));
             }
         }
     }

@@ -5,8 +5,7 @@
 //! for one requirement that the request does not meet.
 
 use keyrum_authz::{
-    DeniedReason, EvaluatedStatement, Evidence, PolicySource, PrincipalMatch, UnmetRequirement,
-    match_grant_principal,
+    DeniedReason, EvaluatedStatement, Evidence, PolicySource, PrincipalMatch, UnmetRequirement, match_grant_principal,
 };
 use keyrum_service::CUSTOM_MATERIAL_TAG;
 use keyrum_state::{Caller, Feature, GrantPrincipal, Key, KeyRef, State};
@@ -37,29 +36,16 @@ pub(super) fn explanation(
     let context = ExplanationContext { state, caller };
     let denied = matches!(&dry_run.outcome, Err(error) if error.code == "AccessDeniedException");
     let reached_authorization = !dry_run.evidence.is_empty() || dry_run.outcome.is_ok();
-    let message = dry_run.outcome.as_ref().err().map(|error| {
-        if error.message.is_empty() {
-            error.code
-        } else {
-            &*error.message
-        }
-    });
-    let decisions: Vec<_> = dry_run
-        .evidence
-        .iter()
-        .map(|item| context.decision(item))
-        .collect();
+    let message =
+        dry_run.outcome.as_ref().err().map(|error| if error.message.is_empty() { error.code } else { &*error.message });
+    let decisions: Vec<_> = dry_run.evidence.iter().map(|item| context.decision(item)).collect();
     // A denial ends the operation, so the last decision is the one to give advice on.
     let denial = dry_run.evidence.last().filter(|_| denied);
     Explanation {
         operation: operation.name.to_owned(),
         principal: caller.arn.clone(),
         region: state.region().as_str().to_owned(),
-        allowed: if denied {
-            Some(false)
-        } else {
-            reached_authorization.then_some(true)
-        },
+        allowed: if denied { Some(false) } else { reached_authorization.then_some(true) },
         message: message.map(str::to_owned),
         decisions,
         advice: denial.map_or_else(Vec::new, |denial| context.advice(denial)),
@@ -81,18 +67,13 @@ pub(super) fn denial(state: &State, caller: &Caller, evidence: &Evidence) -> Den
         DeniedReason::DeniedByIdentityPolicy
         | DeniedReason::DeniedByResourcePolicy
         | DeniedReason::DeniedBySessionPolicy
-        | DeniedReason::DeniedByPermissionsBoundary => {
-            deny.as_ref().map(|deny| deny.policy.clone())
-        }
+        | DeniedReason::DeniedByPermissionsBoundary => deny.as_ref().map(|deny| deny.policy.clone()),
         DeniedReason::NoCaller | DeniedReason::RegionOnly => None,
     });
     Denial {
         action: Some(qualified_action(evidence)),
         resource: Some(evidence.resource.clone()),
-        reason: evidence
-            .denied
-            .map(|reason| reason.to_string())
-            .unwrap_or_default(),
+        reason: evidence.denied.map(|reason| reason.to_string()).unwrap_or_default(),
         policy,
         statement: deny.as_ref().map(|deny| deny.number),
         sid: deny.and_then(|deny| deny.sid.as_str().map(str::to_owned)),
@@ -102,11 +83,7 @@ pub(super) fn denial(state: &State, caller: &Caller, evidence: &Evidence) -> Den
 
 /// Returns a decision's action with its service prefix.
 fn qualified_action(evidence: &Evidence) -> String {
-    format!(
-        "{}:{}",
-        keyrum_authz::service_of(evidence.action),
-        evidence.action
-    )
+    format!("{}:{}", keyrum_authz::service_of(evidence.action), evidence.action)
 }
 
 struct ExplanationContext<'a> {
@@ -120,9 +97,7 @@ impl ExplanationContext<'_> {
         // List a matching Deny first, because it determines the result.
         evaluated.sort_by_key(|item| !item.denies());
         let statements = evaluated.into_iter();
-        let statements: Vec<_> = statements
-            .map(|item| self.explain_statement(evidence, item))
-            .collect();
+        let statements: Vec<_> = statements.map(|item| self.explain_statement(evidence, item)).collect();
         let key = self.key(evidence);
         let grant = evidence.grant.zip(key);
         let grant = grant.and_then(|(id, key)| self.state.grant(key.reference(), id));
@@ -143,11 +118,7 @@ impl ExplanationContext<'_> {
         }
     }
 
-    fn explain_statement(
-        &self,
-        evidence: &Evidence,
-        evaluated: &EvaluatedStatement,
-    ) -> ExplainedStatement {
+    fn explain_statement(&self, evidence: &Evidence, evaluated: &EvaluatedStatement) -> ExplainedStatement {
         let (policy, text) = self.policy(evidence, evaluated.policy);
         let statement = statement_at(&text, evaluated.index);
         ExplainedStatement {
@@ -156,10 +127,7 @@ impl ExplanationContext<'_> {
             sid: statement["Sid"].clone(),
             effect: if evaluated.is_deny { "Deny" } else { "Allow" }.to_owned(),
             applies: evaluated.unmet.is_none(),
-            why_not: evaluated
-                .unmet
-                .as_ref()
-                .map(|unmet| describe_mismatch(unmet, &statement)),
+            why_not: evaluated.unmet.as_ref().map(|unmet| describe_mismatch(unmet, &statement)),
             statement,
         }
     }
@@ -173,24 +141,17 @@ impl ExplanationContext<'_> {
         let (principal, permissions) = match parts[..] {
             ["user", .., name] => {
                 let user = self.state.user(account, name);
-                (
-                    format!("user {name}"),
-                    user.map(|user| (&user.policies, &user.boundary, &user.iam)),
-                )
+                (format!("user {name}"), user.map(|user| (&user.policies, &user.boundary, &user.iam)))
             }
             ["assumed-role", name, _] => {
                 let role = self.state.role(account, name);
-                (
-                    format!("role {name}"),
-                    role.map(|role| (&role.policies, &role.boundary, &role.iam)),
-                )
+                (format!("role {name}"), role.map(|role| (&role.policies, &role.boundary, &role.iam)))
             }
             _ => (format!("account {account}"), None),
         };
         match source {
             PolicySource::Identity(index) => {
-                let policy = permissions
-                    .and_then(|(inline, _, iam)| self.state.policies_of(inline, iam).nth(index));
+                let policy = permissions.and_then(|(inline, _, iam)| self.state.policies_of(inline, iam).nth(index));
                 let owner = match policy.and_then(|policy| policy.group) {
                     Some(group) => format!("group {group}"),
                     None => principal,
@@ -200,26 +161,17 @@ impl ExplanationContext<'_> {
                 (format!("policy {name} of {owner}"), text.to_owned())
             }
             PolicySource::Boundary => {
-                let boundary = permissions.and_then(|(_, document, iam)| {
-                    self.state.boundary_of(document.as_ref(), iam)?
-                });
+                let boundary =
+                    permissions.and_then(|(_, document, iam)| self.state.boundary_of(document.as_ref(), iam)?);
                 let text = boundary.map_or("", |boundary| boundary.text());
-                (
-                    format!("permissions boundary of {principal}"),
-                    text.to_owned(),
-                )
+                (format!("permissions boundary of {principal}"), text.to_owned())
             }
             PolicySource::Session(index) => {
                 let text = self.caller.details.session_policies.get(index);
-                (
-                    "session policy".to_owned(),
-                    text.cloned().unwrap_or_default(),
-                )
+                ("session policy".to_owned(), text.cloned().unwrap_or_default())
             }
             PolicySource::Resource => {
-                let text = self
-                    .key(evidence)
-                    .map(|key| self.state.key_policy_document(key));
+                let text = self.key(evidence).map(|key| self.state.key_policy_document(key));
                 ("key policy".to_owned(), text.unwrap_or_default())
             }
         }
@@ -231,10 +183,7 @@ impl ExplanationContext<'_> {
         let Resource::Key(id) = arn.resource else {
             return None;
         };
-        let key_ref = KeyRef {
-            account: arn.account.parse().ok()?,
-            id: id.parse().ok()?,
-        };
+        let key_ref = KeyRef { account: arn.account.parse().ok()?, id: id.parse().ok()? };
         self.state.key(key_ref).map(|key| &**key)
     }
 
@@ -251,20 +200,14 @@ impl ExplanationContext<'_> {
             (None, arn) => arn,
         };
         let requester = self.state.resolve_caller(self.caller);
-        let role = requester
-            .as_ref()
-            .and_then(|requester| requester.requester().role_arn.map(str::to_owned));
+        let role = requester.as_ref().and_then(|requester| requester.requester().role_arn.map(str::to_owned));
         let principal = role.as_ref().unwrap_or(&self.caller.arn);
         let permission = format!("allows {} on {resource_label}", qualified_action(evidence));
         let identity_policy = format!("an identity policy for {principal} that {permission}");
-        let key_policy_or_grant =
-            format!("a key policy statement or a grant that allows this action for {principal}");
+        let key_policy_or_grant = format!("a key policy statement or a grant that allows this action for {principal}");
         let is_service = self.caller.is_service();
-        let is_cross_account =
-            !is_service && key.is_some_and(|key| key.account != self.caller.account);
-        let mut aliases = key
-            .into_iter()
-            .flat_map(|key| self.state.aliases_of(key.reference(), None));
+        let is_cross_account = !is_service && key.is_some_and(|key| key.account != self.caller.account);
+        let mut aliases = key.into_iter().flat_map(|key| self.state.aliases_of(key.reference(), None));
         let is_aws_managed = aliases.any(|(alias, _)| alias.as_str().starts_with("alias/aws/"));
         // Choose the main suggestion. For an explicit Deny it is the only one, because no Allow could help.
         let main_advice = match reason {
@@ -275,10 +218,13 @@ impl ExplanationContext<'_> {
                 return vec![self.explicit_deny_advice(evidence)];
             }
             DeniedReason::NoResourceBasedPolicy if is_service && is_aws_managed => {
-                format!("The policy of an AWS managed key cannot be changed. Use a customer managed key with {key_policy_or_grant}.")
+                format!(
+                    "The policy of an AWS managed key cannot be changed. Use a customer managed key with {key_policy_or_grant}."
+                )
             }
             DeniedReason::NoIdentityBasedPolicy if is_service => {
-                "A service principal has no identity policies, so it cannot call this operation. Call it as a role.".to_owned()
+                "A service principal has no identity policies, so it cannot call this operation. Call it as a role."
+                    .to_owned()
             }
             DeniedReason::NoIdentityBasedPolicy if key.is_some() && !is_cross_account => {
                 format!("Add {identity_policy}. Alternatively, add {key_policy_or_grant}.")
@@ -286,9 +232,7 @@ impl ExplanationContext<'_> {
             DeniedReason::NoIdentityBasedPolicy => format!("Add {identity_policy}."),
             DeniedReason::NoResourceBasedPolicy => {
                 let is_identity_allow = |item: &EvaluatedStatement| {
-                    matches!(item.policy, PolicySource::Identity(_))
-                        && !item.is_deny
-                        && item.unmet.is_none()
+                    matches!(item.policy, PolicySource::Identity(_)) && !item.is_deny && item.unmet.is_none()
                 };
                 if is_cross_account && !evidence.statements.iter().any(is_identity_allow) {
                     format!(
@@ -341,9 +285,7 @@ impl ExplanationContext<'_> {
     fn unevaluated_policies(&self) -> impl Iterator<Item = String> {
         let identity = self.state.identity(&self.caller.identity_name());
         let iam = identity.and_then(|record| record.identity.iam_settings());
-        let arns = iam
-            .into_iter()
-            .flat_map(|iam| self.state.policy_arns_of(iam));
+        let arns = iam.into_iter().flat_map(|iam| self.state.policy_arns_of(iam));
         arns.filter(|arn| self.state.is_unevaluated_policy(arn)).map(|arn| {
             format!(
                 "Keyrum does not evaluate the AWS managed policy {arn}, so it allows nothing here. If it allows this \
@@ -359,28 +301,20 @@ impl ExplanationContext<'_> {
             use DeniedReason as Reason;
             let is_missing_allow = matches!(
                 (reason, item.policy),
-                (
-                    Reason::NoIdentityBasedPolicy,
-                    PolicySource::Identity(_) | PolicySource::Resource
-                ) | (Reason::NoResourceBasedPolicy, PolicySource::Resource)
+                (Reason::NoIdentityBasedPolicy, PolicySource::Identity(_) | PolicySource::Resource)
+                    | (Reason::NoResourceBasedPolicy, PolicySource::Resource)
                     | (Reason::NoSessionPolicy, PolicySource::Session(_))
                     | (Reason::NoPermissionsBoundary, PolicySource::Boundary)
             );
             is_missing_allow && !item.is_deny
         };
-        let near_matches = evidence
-            .statements
-            .iter()
-            .filter(is_relevant)
-            .filter_map(|evaluated| {
-                let unmet = evaluated.unmet.as_ref()?;
-                let (_, text) = self.policy(evidence, evaluated.policy);
-                let why = describe_mismatch(unmet, &statement_at(&text, evaluated.index));
-                let label = self.statement_label(evidence, evaluated);
-                Some(format!(
-                    "Near match: {label} would allow the request, but {why}."
-                ))
-            });
+        let near_matches = evidence.statements.iter().filter(is_relevant).filter_map(|evaluated| {
+            let unmet = evaluated.unmet.as_ref()?;
+            let (_, text) = self.policy(evidence, evaluated.policy);
+            let why = describe_mismatch(unmet, &statement_at(&text, evaluated.index));
+            let label = self.statement_label(evidence, evaluated);
+            Some(format!("Near match: {label} would allow the request, but {why}."))
+        });
         near_matches.collect()
     }
 
@@ -396,18 +330,12 @@ impl ExplanationContext<'_> {
         let (Some(key), Some(requester)) = (self.key(evidence), &requester) else {
             return Vec::new();
         };
-        let key_grants = self
-            .state
-            .grants_on(key.reference(), None)
-            .take(GRANTS_SEARCHED_MAX);
+        let key_grants = self.state.grants_on(key.reference(), None).take(GRANTS_SEARCHED_MAX);
         // Match grantees by the same rules as authorization, which depend on the Region's feature level.
         let caller_grants = key_grants.filter(|grant| match &grant.terms.grantee {
             GrantPrincipal::Aws(name) => {
-                match_grant_principal(
-                    name,
-                    &requester.requester(),
-                    self.state.has(Feature::CorrectedEvaluation),
-                ) != PrincipalMatch::NoMatch
+                match_grant_principal(name, &requester.requester(), self.state.has(Feature::CorrectedEvaluation))
+                    != PrincipalMatch::NoMatch
             }
             GrantPrincipal::Service(name) => {
                 keyrum_authz::regional_service_name(self.state.region(), &self.caller.arn) == *name
@@ -417,11 +345,7 @@ impl ExplanationContext<'_> {
         // own account.
         let caller_grants = caller_grants.filter(|grant| Some(grant.id) != evidence.grant);
         let near_matches = caller_grants.take(GRANTS_REPORTED_MAX).map(|grant| {
-            let name = grant
-                .terms
-                .name
-                .clone()
-                .unwrap_or_else(|| grant.id.to_string());
+            let name = grant.terms.name.clone().unwrap_or_else(|| grant.id.to_string());
             let includes_operation = GrantOperation::from_name(evidence.action)
                 .is_some_and(|operation| grant.terms.operations.contains(&operation));
             if includes_operation {
@@ -468,9 +392,7 @@ fn describe_resources(statement: &Value) -> String {
         Some(excluded) => ("all except ", excluded),
         None => ("", &statement["Resource"]),
     };
-    let resources = resources
-        .as_array()
-        .map_or(std::slice::from_ref(resources), Vec::as_slice);
+    let resources = resources.as_array().map_or(std::slice::from_ref(resources), Vec::as_slice);
     let names: Vec<_> = resources.iter().filter_map(Value::as_str).collect();
     let (shown, more) = names.split_at(names.len().min(RESOURCES_REPORTED_MAX));
     match (shown.join(", "), more.len()) {
@@ -483,30 +405,18 @@ fn describe_resources(statement: &Value) -> String {
 /// Describes why a statement does not apply to the request.
 fn describe_mismatch(unmet: &UnmetRequirement, statement: &Value) -> String {
     match unmet {
-        UnmetRequirement::Resource => format!(
-            "the statement applies to other resources: {}",
-            describe_resources(statement)
-        ),
-        UnmetRequirement::UnparsableConditions => {
-            "the statement's conditions cannot be parsed".to_owned()
+        UnmetRequirement::Resource => {
+            format!("the statement applies to other resources: {}", describe_resources(statement))
         }
-        UnmetRequirement::Condition {
-            operator,
-            key,
-            values,
-        } => {
+        UnmetRequirement::UnparsableConditions => "the statement's conditions cannot be parsed".to_owned(),
+        UnmetRequirement::Condition { operator, key, values } => {
             let members = statement["Condition"][operator].as_object();
-            let condition =
-                members.and_then(|all| all.iter().find(|(name, _)| name.eq_ignore_ascii_case(key)));
-            let (name, expected) = condition
-                .map_or((key.as_str(), "?".to_owned()), |(name, value)| {
-                    (name, value.to_string())
-                });
+            let condition = members.and_then(|all| all.iter().find(|(name, _)| name.eq_ignore_ascii_case(key)));
+            let (name, expected) =
+                condition.map_or((key.as_str(), "?".to_owned()), |(name, value)| (name, value.to_string()));
             let actual = match &values[..] {
                 [] => "the request has no value for that condition key".to_owned(),
-                _ if key.ends_with(CUSTOM_MATERIAL_TAG) => {
-                    "the request has other key material".to_owned()
-                }
+                _ if key.ends_with(CUSTOM_MATERIAL_TAG) => "the request has other key material".to_owned(),
                 values => format!("the request has {}", values.join(", ")),
             };
             format!("the {operator} condition requires {name} {expected}, and {actual}")

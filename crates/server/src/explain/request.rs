@@ -13,10 +13,7 @@ use crate::protocol::model::{Kind, Model, OperationModel, ShapeId};
 
 /// The condition keys whose values come from a request member, each with the name of that member.
 const MEMBER_CONDITION_KEYS: [(&str, &str); 20] = [
-    (
-        "kms:bypasspolicylockoutsafetycheck",
-        "BypassPolicyLockoutSafetyCheck",
-    ),
+    ("kms:bypasspolicylockoutsafetycheck", "BypassPolicyLockoutSafetyCheck"),
     ("kms:datakeypairspec", "KeyPairSpec"),
     ("kms:encryptionalgorithm", "EncryptionAlgorithm"),
     ("kms:expirationmodel", "ExpirationModel"),
@@ -32,10 +29,7 @@ const MEMBER_CONDITION_KEYS: [(&str, &str); 20] = [
     ("kms:retiringprincipal", "RetiringPrincipal"),
     ("kms:retiringserviceprincipal", "RetiringServicePrincipal"),
     ("kms:rotationperiodindays", "RotationPeriodInDays"),
-    (
-        "kms:schedulekeydeletionpendingwindowindays",
-        "PendingWindowInDays",
-    ),
+    ("kms:schedulekeydeletionpendingwindowindays", "PendingWindowInDays"),
     ("kms:signingalgorithm", "SigningAlgorithm"),
     ("kms:wrappingalgorithm", "WrappingAlgorithm"),
     ("kms:wrappingkeyspec", "WrappingKeySpec"),
@@ -68,10 +62,7 @@ const DERIVED_CONDITION_KEYS: [&str; 10] = [
 const KEY_MEMBERS: [&str; 4] = ["KeyId", "SourceKeyId", "DestinationKeyId", "TargetKeyId"];
 
 /// Pairs of members of which a request has only one. The first is assumed unless the question has the second.
-const ALTERNATIVES: [(&str, &str); 2] = [
-    ("GranteePrincipal", "GranteeServicePrincipal"),
-    ("NumberOfBytes", "KeySpec"),
-];
+const ALTERNATIVES: [(&str, &str); 2] = [("GranteePrincipal", "GranteeServicePrincipal"), ("NumberOfBytes", "KeySpec")];
 
 /// The placeholder for a string whose value does not matter.
 const PLACEHOLDER: &str = "what-if";
@@ -85,24 +76,14 @@ pub(super) struct RequestBuilder<'a> {
 
 impl RequestBuilder<'_> {
     /// Returns the complete request. Condition keys that do not correspond to a request member are set on `caller`.
-    pub(super) async fn build(
-        &self,
-        question: &Question,
-        caller: &mut Caller,
-    ) -> Result<Map<String, Value>, String> {
+    pub(super) async fn build(&self, question: &Question, caller: &mut Caller) -> Result<Map<String, Value>, String> {
         let mut request = question.request.clone();
         let name = self.operation.name;
 
         // Put the question's key into every member that names a key or an alias.
-        let resolved = question
-            .key
-            .as_deref()
-            .map(|text| self.resolve_key(text, caller));
+        let resolved = question.key.as_deref().map(|text| self.resolve_key(text, caller));
         if let Some((text, _)) = &resolved {
-            let mut members = KEY_MEMBERS
-                .iter()
-                .filter(|member| self.has_member(member))
-                .peekable();
+            let mut members = KEY_MEMBERS.iter().filter(|member| self.has_member(member)).peekable();
             if members.peek().is_none() && !self.has_member("AliasName") {
                 return Err(format!("{name} does not operate on a key; omit the key"));
             }
@@ -110,10 +91,7 @@ impl RequestBuilder<'_> {
                 insert_if_absent(&mut request, member, || json!(text));
             }
         }
-        if let Some(alias) = question
-            .key
-            .as_ref()
-            .filter(|key| key.starts_with("alias/"))
+        if let Some(alias) = question.key.as_ref().filter(|key| key.starts_with("alias/"))
             && self.has_member("AliasName")
             && self.operation.id != Operation::CreateAlias
         {
@@ -130,18 +108,16 @@ impl RequestBuilder<'_> {
         // Add defaults for the members that are still absent.
         let key = resolved.and_then(|(_, key)| key);
         for (member, value) in self.default_members(key, caller).await {
-            let is_excluded = ALTERNATIVES.iter().any(|(assumed, alternative)| {
-                *assumed == member && request.contains_key(*alternative)
-            });
+            let is_excluded = ALTERNATIVES
+                .iter()
+                .any(|(assumed, alternative)| *assumed == member && request.contains_key(*alternative));
             if self.has_member(member) && !is_excluded {
                 insert_if_absent(&mut request, member, || value);
             }
         }
         // A dry run can do without a ciphertext.
         if self.has_member("DryRunModifiers") && !request.contains_key("CiphertextBlob") {
-            insert_if_absent(&mut request, "DryRunModifiers", || {
-                json!(["IGNORE_CIPHERTEXT"])
-            });
+            insert_if_absent(&mut request, "DryRunModifiers", || json!(["IGNORE_CIPHERTEXT"]));
         }
         self.fill_required_members(&mut request)?;
         Ok(request)
@@ -156,14 +132,10 @@ impl RequestBuilder<'_> {
                 continue;
             }
             if KEY_MEMBERS.contains(&member.name) {
-                return Err(format!(
-                    "{name} requires a key; specify a key ID, key ARN or alias"
-                ));
+                return Err(format!("{name} requires a key; specify a key ID, key ARN or alias"));
             }
             if member.name == "AliasName" {
-                return Err(format!(
-                    "{name} operates on an alias; specify the key as alias/NAME"
-                ));
+                return Err(format!("{name} operates on an alias; specify the key as alias/NAME"));
             }
             request.insert(member.name.to_owned(), placeholder_value(member.shape));
         }
@@ -191,8 +163,7 @@ impl RequestBuilder<'_> {
             self.state.all_keys().find(|key| key.id == id)
         });
         // The operations that take grant tokens also accept an alias, except CreateGrant.
-        let accepts_alias =
-            self.has_member("GrantTokens") && self.operation.id != Operation::CreateGrant;
+        let accepts_alias = self.has_member("GrantTokens") && self.operation.id != Operation::CreateGrant;
         let is_alias = text.contains("alias/");
         match resolved_key {
             Some(key) if !is_alias || !accepts_alias => {
@@ -204,18 +175,13 @@ impl RequestBuilder<'_> {
     }
 
     /// Returns plausible values for the members that the question may have omitted.
-    async fn default_members(
-        &self,
-        key: Option<&Key>,
-        caller: &Caller,
-    ) -> Vec<(&'static str, Value)> {
+    async fn default_members(&self, key: Option<&Key>, caller: &Caller) -> Vec<(&'static str, Value)> {
         let own_region = self.state.region();
         let mut defaults = match self.operation.id {
             Operation::CreateAlias => vec![("AliasName", json!(format!("alias/{PLACEHOLDER}")))],
-            Operation::CreateGrant => vec![
-                ("GranteePrincipal", json!(caller.arn)),
-                ("Operations", json!(["DescribeKey"])),
-            ],
+            Operation::CreateGrant => {
+                vec![("GranteePrincipal", json!(caller.arn)), ("Operations", json!(["DescribeKey"]))]
+            }
             Operation::GenerateDataKey | Operation::GenerateDataKeyWithoutPlaintext => {
                 vec![("NumberOfBytes", json!(32))]
             }
@@ -228,10 +194,7 @@ impl RequestBuilder<'_> {
             Operation::ListRetirableGrants => vec![("RetiringPrincipal", json!(caller.arn))],
             Operation::PutKeyPolicy => {
                 let account = key.map_or(caller.account, |key| key.account);
-                vec![(
-                    "Policy",
-                    json!(keyrum_authz::default_policy(own_region, account)),
-                )]
+                vec![("Policy", json!(keyrum_authz::default_policy(own_region, account)))]
             }
             Operation::ReplicateKey | Operation::UpdatePrimaryRegion => {
                 let regions = self.service.replication().look_up_remote_regions().await;
@@ -242,8 +205,7 @@ impl RequestBuilder<'_> {
                     .iter()
                     .filter(|region| *region != own_region)
                     .min_by_key(|region| {
-                        family.is_some_and(|family| family.roster.contains_key(*region))
-                            != needs_replica
+                        family.is_some_and(|family| family.roster.contains_key(*region)) != needs_replica
                     })
                     .unwrap_or(own_region);
                 let other = json!(other.as_str());
@@ -262,32 +224,18 @@ impl RequestBuilder<'_> {
     fn default_members_for_key(&self, key: &Key) -> Vec<(&'static str, Value)> {
         let mut defaults = Vec::new();
         let (spec, reference) = (key.spec, key.reference());
-        let member_entry =
-            |algorithm: Option<&'static str>, member| algorithm.map(|name| (member, json!(name)));
-        defaults.extend(member_entry(
-            spec.signing_algorithms().first().map(|item| item.name()),
-            "SigningAlgorithm",
-        ));
-        defaults.extend(member_entry(
-            spec.mac_algorithms().first().map(|item| item.name()),
-            "MacAlgorithm",
-        ));
+        let member_entry = |algorithm: Option<&'static str>, member| algorithm.map(|name| (member, json!(name)));
+        defaults.extend(member_entry(spec.signing_algorithms().first().map(|item| item.name()), "SigningAlgorithm"));
+        defaults.extend(member_entry(spec.mac_algorithms().first().map(|item| item.name()), "MacAlgorithm"));
         if key.usage == keyrum_types::KeyUsage::EncryptDecrypt {
             let algorithm = spec.encryption_algorithms().first().map(|item| item.name());
-            for member in [
-                "EncryptionAlgorithm",
-                "SourceEncryptionAlgorithm",
-                "DestinationEncryptionAlgorithm",
-            ] {
+            for member in ["EncryptionAlgorithm", "SourceEncryptionAlgorithm", "DestinationEncryptionAlgorithm"] {
                 defaults.extend(member_entry(algorithm, member));
             }
         }
         let alias = self.state.aliases_of(reference, None).next();
         defaults.extend(alias.map(|(name, _)| ("AliasName", json!(AliasName::as_str(name)))));
-        if matches!(
-            self.operation.id,
-            Operation::RetireGrant | Operation::RevokeGrant
-        ) {
+        if matches!(self.operation.id, Operation::RetireGrant | Operation::RevokeGrant) {
             let grant = self.state.grants_on(reference, None).next();
             defaults.extend(grant.map(|grant| ("GrantId", json!(grant.id.to_string()))));
         }
@@ -295,21 +243,9 @@ impl RequestBuilder<'_> {
     }
 
     /// Adds a pair to each encryption context that the operation accepts.
-    fn set_encryption_context(
-        &self,
-        key: &str,
-        value: &str,
-        request: &mut Map<String, Value>,
-    ) -> Result<(), String> {
-        let members = [
-            "EncryptionContext",
-            "SourceEncryptionContext",
-            "DestinationEncryptionContext",
-        ];
-        let mut members = members
-            .into_iter()
-            .filter(|member| self.has_member(member))
-            .peekable();
+    fn set_encryption_context(&self, key: &str, value: &str, request: &mut Map<String, Value>) -> Result<(), String> {
+        let members = ["EncryptionContext", "SourceEncryptionContext", "DestinationEncryptionContext"];
+        let mut members = members.into_iter().filter(|member| self.has_member(member)).peekable();
         if members.peek().is_none() {
             return Err(format!(
                 "{} does not accept an encryption context; omit the encryption context",
@@ -335,9 +271,8 @@ impl RequestBuilder<'_> {
         caller: &mut Caller,
     ) -> Result<(), String> {
         let lower = key.to_ascii_lowercase();
-        let first = values
-            .first()
-            .ok_or_else(|| format!("the condition key {key} has no value; specify at least one"))?;
+        let first =
+            values.first().ok_or_else(|| format!("the condition key {key} has no value; specify at least one"))?;
         if lower == SESSION_POLICIES {
             caller.details.session_policies = values.to_vec();
             return Ok(());
@@ -355,9 +290,7 @@ impl RequestBuilder<'_> {
         if lower.starts_with(tag_prefix) && self.has_member("Tags") {
             let tag = json!({ "TagKey": key[tag_prefix.len()..], "TagValue": first });
             let tags = request.entry("Tags").or_insert_with(|| json!([]));
-            tags.as_array_mut()
-                .ok_or("the request parameter Tags must be a JSON array")?
-                .push(tag);
+            tags.as_array_mut().ok_or("the request parameter Tags must be a JSON array")?.push(tag);
             return Ok(());
         }
         // A condition key that mirrors a request member sets that member.
@@ -366,16 +299,9 @@ impl RequestBuilder<'_> {
             _ => &[],
         };
         let tag_keys = [("aws:tagkeys", "TagKeys")];
-        let mut members = MEMBER_CONDITION_KEYS
-            .iter()
-            .chain(operation_keys)
-            .chain(&tag_keys);
-        if let Some((_, member)) =
-            members.find(|(known, member)| *known == lower && self.has_member(member))
-        {
-            let shape = self
-                .member_shape(member)
-                .expect("the search above found this member in the operation");
+        let mut members = MEMBER_CONDITION_KEYS.iter().chain(operation_keys).chain(&tag_keys);
+        if let Some((_, member)) = members.find(|(known, member)| *known == lower && self.has_member(member)) {
+            let shape = self.member_shape(member).expect("the search above found this member in the operation");
             let value = parse_as_shape(shape, values).ok_or_else(|| {
                 format!(
                     "{first:?} is not a valid value for the condition key {key}; use a value of \
@@ -390,17 +316,10 @@ impl RequestBuilder<'_> {
 
     /// Sets a condition key that describes the caller: `kms:ViaService`, or a global key that Keyrum does not derive.
     /// Fails for any other key.
-    fn set_caller_condition_key(
-        &self,
-        key: &str,
-        values: &[String],
-        caller: &mut Caller,
-    ) -> Result<(), String> {
+    fn set_caller_condition_key(&self, key: &str, values: &[String], caller: &mut Caller) -> Result<(), String> {
         let lower = key.to_ascii_lowercase();
-        let is_settable_global = lower.starts_with("aws:")
-            && !DERIVED_CONDITION_KEYS
-                .iter()
-                .any(|item| lower.starts_with(item));
+        let is_settable_global =
+            lower.starts_with("aws:") && !DERIVED_CONDITION_KEYS.iter().any(|item| lower.starts_with(item));
         if is_settable_global || lower == keyrum_authz::VIA_SERVICE {
             caller.conditions.insert(lower, values.to_vec());
             return Ok(());
@@ -441,9 +360,9 @@ fn placeholder_value(id: ShapeId) -> Value {
     match &shape.kind {
         Kind::Text => match shape.values.as_ref().and_then(|values| values.first()) {
             Some(first) => json!(first),
-            None => json!(PLACEHOLDER.repeat(
-                1 + usize::try_from(shape.min.unwrap_or(0)).unwrap_or(0) / PLACEHOLDER.len()
-            )),
+            None => {
+                json!(PLACEHOLDER.repeat(1 + usize::try_from(shape.min.unwrap_or(0)).unwrap_or(0) / PLACEHOLDER.len()))
+            }
         },
         Kind::Blob => json!("AAAA"),
         Kind::Boolean => json!(false),
@@ -452,8 +371,7 @@ fn placeholder_value(id: ShapeId) -> Value {
         Kind::Map(_) => json!({}),
         Kind::Structure(members) => {
             let required = members.iter().filter(|member| member.required);
-            let members =
-                required.map(|member| (member.name.to_owned(), placeholder_value(member.shape)));
+            let members = required.map(|member| (member.name.to_owned(), placeholder_value(member.shape)));
             Value::Object(members.collect())
         }
     }

@@ -75,10 +75,7 @@ impl<T> Future for Detachable<T> {
         if polled.is_pending() {
             (self.work, self.is_cancellable) = (Some(work), IS_CANCELLABLE.get());
         }
-        self.is_working.store(
-            polled.is_pending() && !self.is_cancellable,
-            Ordering::Relaxed,
-        );
+        self.is_working.store(polled.is_pending() && !self.is_cancellable, Ordering::Relaxed);
         polled
     }
 }

@@ -69,15 +69,11 @@ impl Admission {
     /// Waits for a slot for a new connection.
     pub(super) async fn admit(&self) -> Slot {
         loop {
-            let permit = self.regular_permit().or_else(|| {
-                Some(Permit {
-                    _permit: self.reserve.clone().try_acquire_owned().ok()?,
-                    is_reserve: true,
-                })
-            });
+            let permit = self
+                .regular_permit()
+                .or_else(|| Some(Permit { _permit: self.reserve.clone().try_acquire_owned().ok()?, is_reserve: true }));
             let is_crowded = permit.is_none();
-            self.is_crowded
-                .send_if_modified(|was| std::mem::replace(was, is_crowded) != is_crowded);
+            self.is_crowded.send_if_modified(|was| std::mem::replace(was, is_crowded) != is_crowded);
             match permit {
                 Some(permit) => return Slot(Mutex::new(permit)),
                 None => sleep(RETRY_PAUSE).await,
@@ -91,10 +87,7 @@ impl Admission {
         if open >= RESERVE_MAX && descriptors::are_scarce() {
             return None;
         }
-        Some(Permit {
-            _permit: self.regular.clone().try_acquire_owned().ok()?,
-            is_reserve: false,
-        })
+        Some(Permit { _permit: self.regular.clone().try_acquire_owned().ok()?, is_reserve: false })
     }
 
     /// Moves a connection out of the reserve if a regular slot is free. Returns whether it now has a regular slot.
@@ -110,9 +103,7 @@ impl Admission {
 
     /// Returns the error for a request that a reserve slot does not serve. Only the first one is logged.
     pub(super) fn reject(&self) -> ApiError {
-        self.warning.call_once(|| {
-            tracing::warn!("rejecting requests, because too many client connections are open")
-        });
+        self.warning.call_once(|| tracing::warn!("rejecting requests, because too many client connections are open"));
         overloaded()
     }
 
@@ -121,11 +112,7 @@ impl Admission {
         if lock(&slot.0).is_reserve {
             sleep(RESERVE_HOLD).await;
             // This cannot fail, because `self` owns the sender.
-            let _ = self
-                .is_crowded
-                .subscribe()
-                .wait_for(|is_crowded| *is_crowded)
-                .await;
+            let _ = self.is_crowded.subscribe().wait_for(|is_crowded| *is_crowded).await;
         }
         // A regular slot is never evicted. The connection may have moved to one during the wait.
         if !lock(&slot.0).is_reserve {
@@ -143,8 +130,7 @@ impl Admission {
 /// slot forever.
 pub(super) fn is_for_operators(parts: &Parts) -> bool {
     let path = parts.uri.path();
-    let is_operator_path =
-        path.starts_with("/_keyrum/") || path.starts_with("/_localstack/") || path == METRICS_PATH;
+    let is_operator_path = path.starts_with("/_keyrum/") || path.starts_with("/_localstack/") || path == METRICS_PATH;
     is_operator_path && !is_console_path(parts)
 }
 
@@ -153,8 +139,5 @@ pub fn overloaded() -> ApiError {
     let message = "Keyrum has too many open connections. Nothing was changed. Retry later, close idle connections, or \
                    clear the fault that keeps requests waiting (`keyrum fault heal`). A higher limit on open files \
                    (`ulimit -n`) allows up to 10,000 connections.";
-    ApiError {
-        status: 503,
-        ..ApiError::server("ServiceUnavailable", message)
-    }
+    ApiError { status: 503, ..ApiError::server("ServiceUnavailable", message) }
 }

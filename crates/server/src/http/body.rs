@@ -39,10 +39,7 @@ impl BodyBudget {
         // The budget must fit at least one body of the maximum size.
         let bytes = limits.body_budget_bytes.max(limits.body_bytes_max);
         let units = bytes.div_ceil(BYTES_PER_PERMIT).min(Semaphore::MAX_PERMITS);
-        Self {
-            shared: Semaphore::new(units),
-            finishing: Semaphore::new(FINISHING_MAX),
-        }
+        Self { shared: Semaphore::new(units), finishing: Semaphore::new(FINISHING_MAX) }
     }
 }
 
@@ -95,17 +92,12 @@ impl PartialBody {
         }
         let additional = capacity.saturating_sub(self.buffer.len());
         self.buffer.reserve_exact(additional);
-        self.buffer
-            .extend_from_slice(&std::mem::take(&mut self.first_chunk));
+        self.buffer.extend_from_slice(&std::mem::take(&mut self.first_chunk));
         self.buffer.extend_from_slice(&chunk);
     }
 
     fn into_bytes(self) -> Bytes {
-        if self.buffer.is_empty() {
-            self.first_chunk
-        } else {
-            self.buffer.into()
-        }
+        if self.buffer.is_empty() { self.first_chunk } else { self.buffer.into() }
     }
 }
 
@@ -129,9 +121,7 @@ pub(super) async fn read<'a>(
     if size.lower() > bytes_max as u64 {
         return Err(BodyError::TooLong);
     }
-    let expected_max = size
-        .upper()
-        .and_then(|expected_max| usize::try_from(expected_max).ok());
+    let expected_max = size.upper().and_then(|expected_max| usize::try_from(expected_max).ok());
     let expected_max = expected_max.unwrap_or(bytes_max).min(bytes_max);
     let read_chunks = async {
         let (mut partial, mut reservation) = (PartialBody::default(), Reservation::default());
@@ -158,18 +148,13 @@ pub(super) async fn read<'a>(
         Ok((partial.into_bytes(), reservation))
     };
     // The timer is registered only if the body has not fully arrived yet.
-    timeout(limits.body_timeout, read_chunks)
-        .await
-        .unwrap_or_else(|_| Err(BodyError::Incomplete(timed_out())))
+    timeout(limits.body_timeout, read_chunks).await.unwrap_or_else(|_| Err(BodyError::Incomplete(timed_out())))
 }
 
 fn timed_out() -> ApiError {
     ApiError {
         status: StatusCode::REQUEST_TIMEOUT.as_u16(),
-        ..ApiError::client(
-            "RequestTimeoutException",
-            "The request body did not arrive in time.",
-        )
+        ..ApiError::client("RequestTimeoutException", "The request body did not arrive in time.")
     }
 }
 
@@ -178,10 +163,7 @@ pub(super) fn too_long(limits: &Limits) -> ApiError {
         status: StatusCode::PAYLOAD_TOO_LARGE.as_u16(),
         ..ApiError::client(
             "RequestEntityTooLargeException",
-            format!(
-                "The request body must have at most {} bytes.",
-                limits.body_bytes_max
-            ),
+            format!("The request body must have at most {} bytes.", limits.body_bytes_max),
         )
     }
 }
@@ -189,12 +171,7 @@ pub(super) fn too_long(limits: &Limits) -> ApiError {
 /// Reads and discards the rest of a rejected body in the background. Otherwise, a client that sends its whole request
 /// before reading would get a connection reset instead of the error. `busy` is a guard that keeps the connection from
 /// counting as idle until the body is drained.
-pub(super) fn discard(
-    mut body: Incoming,
-    headers: &HeaderMap,
-    limits: &Limits,
-    busy: impl Send + 'static,
-) {
+pub(super) fn discard(mut body: Incoming, headers: &HeaderMap, limits: &Limits, busy: impl Send + 'static) {
     // A client that sent `Expect: 100-continue` does not send the body.
     if body.is_end_stream() || headers.contains_key(header::EXPECT) {
         return;
@@ -205,9 +182,7 @@ pub(super) fn discard(
             let mut discarded = 0;
             while discarded < bytes_max {
                 match body.frame().await {
-                    Some(Ok(frame)) => {
-                        discarded += frame.data_ref().map_or(0, |data| data.len() as u64)
-                    }
+                    Some(Ok(frame)) => discarded += frame.data_ref().map_or(0, |data| data.len() as u64),
                     _ => return,
                 }
             }

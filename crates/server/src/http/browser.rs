@@ -35,15 +35,12 @@ use crate::protocol::error::ApiError;
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// The preflight header with which older versions of Chrome request access to a private network.
-const REQUEST_PRIVATE_NETWORK: HeaderName =
-    HeaderName::from_static("access-control-request-private-network");
-const ALLOW_PRIVATE_NETWORK: HeaderName =
-    HeaderName::from_static("access-control-allow-private-network");
+const REQUEST_PRIVATE_NETWORK: HeaderName = HeaderName::from_static("access-control-request-private-network");
+const ALLOW_PRIVATE_NETWORK: HeaderName = HeaderName::from_static("access-control-allow-private-network");
 
 /// The response headers that pages may read: those of AWS KMS, and Keyrum's own.
-const EXPOSED_HEADERS: HeaderValue = HeaderValue::from_static(
-    "x-amzn-RequestId, x-amzn-ErrorType, x-amzn-ErrorMessage, Date, x-keyrum-outcome",
-);
+const EXPOSED_HEADERS: HeaderValue =
+    HeaderValue::from_static("x-amzn-RequestId, x-amzn-ErrorType, x-amzn-ErrorMessage, Date, x-keyrum-outcome");
 
 /// The path prefixes of the routes for operators.
 const OPERATOR_PATHS: [&str; 3] = ["/_keyrum/", LOCALSTACK_RESET, METRICS_PATH];
@@ -53,14 +50,8 @@ const OPERATOR_PATHS: [&str; 3] = ["/_keyrum/", LOCALSTACK_RESET, METRICS_PATH];
 /// it.
 ///
 /// Source: RFC 6761, 6762 and 8375; ICANN, `.internal`.
-const TRUSTED_DOMAINS: [&str; 6] = [
-    "localhost",
-    "local",
-    "internal",
-    "test",
-    "home.arpa",
-    "localhost.localstack.cloud",
-];
+const TRUSTED_DOMAINS: [&str; 6] =
+    ["localhost", "local", "internal", "test", "home.arpa", "localhost.localstack.cloud"];
 
 /// The maximum number of rejected origins that a server logs. Without a limit, any page could flood the log.
 const WARNINGS_MAX: u32 = 20;
@@ -84,8 +75,7 @@ impl FromStr for WebOrigin {
         let invalid = || InvalidWebOrigin(text.to_owned());
         // This rejects `*` and `null`, which would match any page.
         let uri: Uri = text.parse().map_err(|_| invalid())?;
-        let (Some(scheme), Some(host), "/" | "") = (uri.scheme_str(), uri.host(), uri.path())
-        else {
+        let (Some(scheme), Some(host), "/" | "") = (uri.scheme_str(), uri.host(), uri.path()) else {
             return Err(invalid());
         };
         let has_only_origin_parts = uri.query().is_none() && !text.contains(['@', '*', '#']);
@@ -93,10 +83,7 @@ impl FromStr for WebOrigin {
             return Err(invalid());
         }
         let (scheme, host) = (scheme.to_ascii_lowercase(), host.to_ascii_lowercase());
-        let is_default_port = matches!(
-            (&*scheme, uri.port_u16()),
-            ("http", Some(80)) | ("https", Some(443))
-        );
+        let is_default_port = matches!((&*scheme, uri.port_u16()), ("http", Some(80)) | ("https", Some(443)));
         let port = uri.port_u16().filter(|_| !is_default_port);
         let port = port.map_or_else(String::new, |port| format!(":{port}"));
         Ok(Self(format!("{scheme}://{host}{port}")))
@@ -113,20 +100,12 @@ pub(super) struct BrowserPolicy {
 
 impl BrowserPolicy {
     pub(super) fn new(allowed: Vec<WebOrigin>, for_operators: bool) -> Self {
-        Self {
-            allowed,
-            for_operators,
-            rejected_origin_count: AtomicU32::new(0),
-        }
+        Self { allowed, for_operators, rejected_origin_count: AtomicU32::new(0) }
     }
 
     /// Accepts or rejects a request. If it is a cross-origin request from an allowed page, returns that origin.
     /// `is_loopback` states whether the request comes from this machine.
-    pub(super) fn admit(
-        &self,
-        parts: &Parts,
-        is_loopback: bool,
-    ) -> Result<Option<HeaderValue>, ApiError> {
+    pub(super) fn admit(&self, parts: &Parts, is_loopback: bool) -> Result<Option<HeaderValue>, ApiError> {
         let headers = &parts.headers;
         let mut origins = headers.get_all(header::ORIGIN).iter();
         let (origin, second_origin) = (origins.next(), origins.next());
@@ -141,10 +120,7 @@ impl BrowserPolicy {
         // The routes for operators reject all web pages. As in LocalStack, a POST to the health endpoint is a restart.
         let mut operator_paths = OPERATOR_PATHS.into_iter();
         let is_restart = parts.uri.path() == LOCALSTACK_HEALTH && parts.method == Method::POST;
-        if self.for_operators
-            || is_restart
-            || operator_paths.any(|prefix| parts.uri.path().starts_with(prefix))
-        {
+        if self.for_operators || is_restart || operator_paths.any(|prefix| parts.uri.path().starts_with(prefix)) {
             // `none` means that the user typed the address.
             if origin.is_some() || site.is_some_and(|site| site != b"none") {
                 return Err(forbidden(format!(
@@ -154,8 +130,7 @@ impl BrowserPolicy {
             }
             // Remote scrapers may use any name for this host, and can reach the port anyway. Only a page in a local
             // browser would gain access through DNS rebinding.
-            let allows_any_host =
-                !is_loopback && parts.uri.path() == METRICS_PATH && !self.for_operators;
+            let allows_any_host = !is_loopback && parts.uri.path() == METRICS_PATH && !self.for_operators;
             return match untrusted_host(parts) {
                 _ if allows_any_host => Ok(None),
                 None => Ok(None),
@@ -173,15 +148,10 @@ impl BrowserPolicy {
                  cors, as the AWS SDK for JavaScript does.",
             )),
             (None, _) => Ok(None),
-            (Some(origin), _) if second_origin.is_none() && self.allows(origin) => {
-                Ok(Some(origin.clone()))
-            }
+            (Some(origin), _) if second_origin.is_none() && self.allows(origin) => Ok(Some(origin.clone())),
             (Some(origin), _) => {
                 if self.rejected_origin_count.fetch_add(1, Ordering::Relaxed) < WARNINGS_MAX {
-                    tracing::warn!(
-                        ?origin,
-                        "rejected a request from a web page whose origin is not allowed"
-                    );
+                    tracing::warn!(?origin, "rejected a request from a web page whose origin is not allowed");
                 }
                 let origin = String::from_utf8_lossy(origin.as_bytes());
                 Err(forbidden(format!(
@@ -211,16 +181,12 @@ fn admit_to_console(parts: &Parts) -> Result<(), ApiError> {
     let host = host.or_else(|| Some(parts.uri.authority()?.as_str().as_bytes()));
     let is_own = |origin: &HeaderValue| {
         let origin = origin.as_bytes();
-        let origin_host = origin
-            .strip_prefix(b"http://")
-            .or_else(|| origin.strip_prefix(b"https://"));
+        let origin_host = origin.strip_prefix(b"http://").or_else(|| origin.strip_prefix(b"https://"));
         origin_host.is_some() && origin_host == host
     };
     let site = headers.get(FETCH_SITE).map(HeaderValue::as_bytes);
     let is_same_origin = matches!(site, None | Some(b"none" | b"same-origin"));
-    if headers.get_all(header::ORIGIN).iter().all(is_own)
-        && (is_same_origin || paths::is_navigation(parts))
-    {
+    if headers.get_all(header::ORIGIN).iter().all(is_own) && (is_same_origin || paths::is_navigation(parts)) {
         return Ok(());
     }
     Err(forbidden(
@@ -230,10 +196,7 @@ fn admit_to_console(parts: &Parts) -> Result<(), ApiError> {
 }
 
 fn forbidden(message: impl Into<std::borrow::Cow<'static, str>>) -> ApiError {
-    ApiError {
-        status: StatusCode::FORBIDDEN.as_u16(),
-        ..ApiError::client("AccessDeniedException", message)
-    }
+    ApiError { status: StatusCode::FORBIDDEN.as_u16(), ..ApiError::client("AccessDeniedException", message) }
 }
 
 /// Returns the host that a request addresses, if an attacker could have registered that name.
@@ -264,16 +227,12 @@ fn is_trusted_host(host: &str) -> bool {
         rest.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
     };
     // No top-level domain begins with a digit, so such a host is an IP address.
-    last_label.starts_with(|first: char| first.is_ascii_digit())
-        || TRUSTED_DOMAINS.into_iter().any(within)
+    last_label.starts_with(|first: char| first.is_ascii_digit()) || TRUSTED_DOMAINS.into_iter().any(within)
 }
 
 /// Returns whether a request is a CORS preflight request.
 pub(super) fn is_preflight(parts: &Parts) -> bool {
-    parts.method == Method::OPTIONS
-        && parts
-            .headers
-            .contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
+    parts.method == Method::OPTIONS && parts.headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
 }
 
 /// Returns the preflight response for an allowed origin. It permits all requested headers.
@@ -281,10 +240,7 @@ pub(super) fn preflight_response(parts: &Parts) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::default());
     *response.status_mut() = StatusCode::NO_CONTENT;
     let headers = response.headers_mut();
-    headers.insert(
-        header::ACCESS_CONTROL_ALLOW_METHODS,
-        HeaderValue::from_static("GET, POST"),
-    );
+    headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST"));
     if let Some(requested) = parts.headers.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {
         headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, requested.clone());
     }
@@ -292,10 +248,7 @@ pub(super) fn preflight_response(parts: &Parts) -> Response<Full<Bytes>> {
         headers.insert(ALLOW_PRIVATE_NETWORK, HeaderValue::from_static("true"));
     }
     // Two hours, the longest time for which Chrome caches the result.
-    headers.insert(
-        header::ACCESS_CONTROL_MAX_AGE,
-        HeaderValue::from_static("7200"),
-    );
+    headers.insert(header::ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static("7200"));
     response
 }
 

@@ -66,11 +66,7 @@ async fn foreign_pages_are_rejected_and_sdks_are_accepted() {
         ("/", &[("origin", "null")], 403),
         ("/", &[("origin", ALLOWED_ORIGIN), ("origin", evil)], 403),
         ("/", &[("sec-fetch-site", "cross-site")], 403),
-        (
-            "/",
-            &[("origin", ALLOWED_ORIGIN), ("sec-fetch-site", "cross-site")],
-            200,
-        ),
+        ("/", &[("origin", ALLOWED_ORIGIN), ("sec-fetch-site", "cross-site")], 200),
         ("/", &[("sec-fetch-site", "none")], 200),
         // Node's `fetch` sends this header.
         ("/", &[("sec-fetch-mode", "cors")], 200),
@@ -82,59 +78,27 @@ async fn foreign_pages_are_rejected_and_sdks_are_accepted() {
         ("/_keyrum/reset", &[("host", "evil.example:4599")], 403),
         ("/_keyrum/reset", &[("origin", evil)], 403),
         ("/_localstack/state/reset", &[("origin", evil)], 403),
-        (
-            "/_localstack/state/reset",
-            &[("host", "localhost.localstack.cloud:4566")],
-            200,
-        ),
-        (
-            "/_localstack/state/reset",
-            &[("host", "evil.localstack.cloud:4566")],
-            403,
-        ),
+        ("/_localstack/state/reset", &[("host", "localhost.localstack.cloud:4566")], 200),
+        ("/_localstack/state/reset", &[("host", "evil.localstack.cloud:4566")], 403),
         // A script that waits for startup may use any name for this host.
         ("/_localstack/info", &[("host", "ci.example.com")], 200),
         ("/_keyrum/reset", &[("origin", ALLOWED_ORIGIN)], 403),
-        (
-            "/_keyrum/reset",
-            &[("origin", "http://localhost:4599")],
-            403,
-        ),
+        ("/_keyrum/reset", &[("origin", "http://localhost:4599")], 403),
         ("/_keyrum/reset", &[("sec-fetch-site", "same-origin")], 403),
         ("/_keyrum/health", &[("sec-fetch-site", "none")], 200),
         // The console accepts only its own page.
-        (
-            "/_keyrum/console/api",
-            &[("origin", "http://localhost:4599")],
-            200,
-        ),
+        ("/_keyrum/console/api", &[("origin", "http://localhost:4599")], 200),
         ("/_keyrum/console/api", &[("origin", ALLOWED_ORIGIN)], 403),
-        (
-            "/_keyrum/console/api",
-            &[("origin", evil), ("host", "evil.example:4599")],
-            403,
-        ),
-        (
-            "/_keyrum/console/api",
-            &[("sec-fetch-site", "cross-site")],
-            403,
-        ),
+        ("/_keyrum/console/api", &[("origin", evil), ("host", "evil.example:4599")], 403),
+        ("/_keyrum/console/api", &[("sec-fetch-site", "cross-site")], 403),
     ] {
         let response = send(&world, "POST", path, headers).await;
-        assert_eq!(
-            response.status, status,
-            "{path} {headers:?}: {}",
-            response.body
-        );
+        assert_eq!(response.status, status, "{path} {headers:?}: {}", response.body);
         let says_not_executed = response.body.contains("Nothing was done");
         assert_eq!(says_not_executed, status == 403, "{}", response.body);
         let allowed_origin = response.header("access-control-allow-origin");
         let is_allowed_page = status == 200 && headers.contains(&("origin", ALLOWED_ORIGIN));
-        assert_eq!(
-            allowed_origin,
-            if is_allowed_page { ALLOWED_ORIGIN } else { "" },
-            "{path} {headers:?}"
-        );
+        assert_eq!(allowed_origin, if is_allowed_page { ALLOWED_ORIGIN } else { "" }, "{path} {headers:?}");
     }
 }
 
@@ -143,11 +107,9 @@ async fn foreign_pages_are_rejected_and_sdks_are_accepted() {
 async fn an_operator_listener_rejects_all_pages() {
     let world = world();
     let _server = start_server(&world, Routes::OperatorsOnly).await;
-    for (headers, status) in [
-        (&[("host", ADDR)][..], 200),
-        (&[("origin", ALLOWED_ORIGIN)], 403),
-        (&[("host", "evil.example")], 403),
-    ] {
+    for (headers, status) in
+        [(&[("host", ADDR)][..], 200), (&[("origin", ALLOWED_ORIGIN)], 403), (&[("host", "evil.example")], 403)]
+    {
         let response = send(&world, "GET", "/status", headers).await;
         assert_eq!(response.status, status, "{headers:?}");
     }
@@ -184,10 +146,7 @@ async fn allowed_origins_get_cors_headers() {
         assert!(exposed.contains(name), "{exposed}");
     }
     // The preflight fails for another origin, and for a route for operators.
-    for (path, origin) in [
-        ("/", "http://localhost:3001"),
-        ("/_keyrum/reset", ALLOWED_ORIGIN),
-    ] {
+    for (path, origin) in [("/", "http://localhost:3001"), ("/_keyrum/reset", ALLOWED_ORIGIN)] {
         let response = send(&world, "OPTIONS", path, &preflight_headers(origin)).await;
         assert_eq!(response.status, 403, "{path}");
         assert_eq!(response.header("access-control-allow-origin"), "");
@@ -220,10 +179,7 @@ fn origins_are_normalized_like_a_browser() {
         "file:///x",
     ] {
         let message = normalize(invalid).unwrap_err().to_string();
-        assert!(
-            message.contains("such as http://localhost:3000"),
-            "{message}"
-        );
+        assert!(message.contains("such as http://localhost:3000"), "{message}");
     }
 }
 

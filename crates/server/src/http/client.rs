@@ -124,15 +124,8 @@ impl Wake for Signal {
 
 impl Driver {
     fn new(io: Io) -> Self {
-        let signal = Arc::new(Signal {
-            is_raised: AtomicBool::new(true),
-            waiting_task: AtomicWaker::new(),
-        });
-        Self {
-            io: Some(Box::new(io)),
-            waker: signal.clone().into(),
-            signal,
-        }
+        let signal = Arc::new(Signal { is_raised: AtomicBool::new(true), waiting_task: AtomicWaker::new() });
+        Self { io: Some(Box::new(io)), waker: signal.clone().into(), signal }
     }
 
     /// Polls the I/O if the signal is raised, and lowers the signal.
@@ -181,8 +174,7 @@ pub fn exchange(
     body_bytes_max: usize,
 ) -> BoxFuture<'static, Result<Response<Bytes>, ClientError>> {
     Box::pin(async move {
-        let mut connection =
-            Connection::open_with(stream, Builder::new().max_headers(HEADERS_MAX)).await?;
+        let mut connection = Connection::open_with(stream, Builder::new().max_headers(HEADERS_MAX)).await?;
         Ok(connection.send(request, body_bytes_max).await?)
     })
 }
@@ -194,11 +186,8 @@ where
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<ClientError>,
 {
-    let (sender, io) = Builder::new()
-        .preserve_header_case(true)
-        .max_headers(HEADERS_MAX)
-        .handshake(TokioIo::new(stream))
-        .await?;
+    let (sender, io) =
+        Builder::new().preserve_header_case(true).max_headers(HEADERS_MAX).handshake(TokioIo::new(stream)).await?;
     spawn(io);
     Ok(sender)
 }

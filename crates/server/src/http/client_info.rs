@@ -50,12 +50,7 @@ impl<'a> RequestFacts<'a> {
     /// Collects the details of a request. `access_key_id` comes from its signature, if it has one.
     pub fn from_request(request: &'a IncomingRequest, access_key_id: Option<&'a str>) -> Self {
         let parts = &request.parts;
-        let text = |name| {
-            parts
-                .headers
-                .get(name)
-                .and_then(|value: &HeaderValue| value.to_str().ok())
-        };
+        let text = |name| parts.headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
         let authority = || parts.uri.authority().map(|authority| authority.as_str());
         Self {
             access_key_id,
@@ -85,40 +80,16 @@ const VERSIONS: [&str; 2] = ["TLSv1.3", "TLSv1.2"];
 const SUITES: [(&str, &str); 9] = [
     ("TLS13_AES_256_GCM_SHA384", "TLS_AES_256_GCM_SHA384"),
     ("TLS13_AES_128_GCM_SHA256", "TLS_AES_128_GCM_SHA256"),
-    (
-        "TLS13_CHACHA20_POLY1305_SHA256",
-        "TLS_CHACHA20_POLY1305_SHA256",
-    ),
-    (
-        "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
-        "ECDHE-ECDSA-AES256-GCM-SHA384",
-    ),
-    (
-        "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
-        "ECDHE-ECDSA-AES128-GCM-SHA256",
-    ),
-    (
-        "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256",
-        "ECDHE-ECDSA-CHACHA20-POLY1305",
-    ),
-    (
-        "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
-        "ECDHE-RSA-AES256-GCM-SHA384",
-    ),
-    (
-        "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
-        "ECDHE-RSA-AES128-GCM-SHA256",
-    ),
-    (
-        "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256",
-        "ECDHE-RSA-CHACHA20-POLY1305",
-    ),
+    ("TLS13_CHACHA20_POLY1305_SHA256", "TLS_CHACHA20_POLY1305_SHA256"),
+    ("TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384", "ECDHE-ECDSA-AES256-GCM-SHA384"),
+    ("TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256", "ECDHE-ECDSA-AES128-GCM-SHA256"),
+    ("TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256", "ECDHE-ECDSA-CHACHA20-POLY1305"),
+    ("TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384", "ECDHE-RSA-AES256-GCM-SHA384"),
+    ("TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", "ECDHE-RSA-AES128-GCM-SHA256"),
+    ("TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256", "ECDHE-RSA-CHACHA20-POLY1305"),
 ];
-const KEY_EXCHANGE_GROUPS: [(NamedGroup, &str); 3] = [
-    (NamedGroup::X25519, "x25519"),
-    (NamedGroup::secp256r1, "secp256r1"),
-    (NamedGroup::secp384r1, "secp384r1"),
-];
+const KEY_EXCHANGE_GROUPS: [(NamedGroup, &str); 3] =
+    [(NamedGroup::X25519, "x25519"), (NamedGroup::secp256r1, "secp256r1"), (NamedGroup::secp384r1, "secp384r1")];
 
 impl TlsFacts {
     /// Returns the parameters that were negotiated with a client.
@@ -148,14 +119,8 @@ impl TlsFacts {
     fn parse(version: &str, suite: &str, group: &str) -> Option<Self> {
         Some(Self {
             version: VERSIONS.into_iter().find(|name| *name == version)?,
-            cipher_suite: SUITES
-                .iter()
-                .find(|(_, name)| *name == suite)
-                .map_or(NONE, |(_, name)| name),
-            key_exchange: KEY_EXCHANGE_GROUPS
-                .iter()
-                .find(|(_, name)| *name == group)
-                .map_or(NONE, |(_, name)| name),
+            cipher_suite: SUITES.iter().find(|(_, name)| *name == suite).map_or(NONE, |(_, name)| name),
+            key_exchange: KEY_EXCHANGE_GROUPS.iter().find(|(_, name)| *name == group).map_or(NONE, |(_, name)| name),
         })
     }
 }
@@ -203,14 +168,9 @@ impl ClientInfo {
             Some(IpAddr::V4(Ipv4Addr::LOCALHOST)) => "127.0.0.1",
             Some(source) => &source.to_string(),
         };
-        let [version, suite, group] = self.tls.map_or([NONE; 3], |tls| {
-            [tls.version, tls.cipher_suite, tls.key_exchange]
-        });
-        let logged = if self.is_logged_by_proxy {
-            LOGGED
-        } else {
-            NONE
-        };
+        let [version, suite, group] =
+            self.tls.map_or([NONE; 3], |tls| [tls.version, tls.cipher_suite, tls.key_exchange]);
+        let logged = if self.is_logged_by_proxy { LOGGED } else { NONE };
         let text = [token, source, version, suite, group, logged].join(" ");
         if let Ok(mut value) = HeaderValue::try_from(text) {
             value.set_sensitive(true);
@@ -234,10 +194,7 @@ impl ProxyToken {
     pub fn from_admin_token(admin_token: &str) -> Self {
         let secret = hmac::Key::new(hmac::HMAC_SHA256, admin_token.trim().as_bytes());
         let text = hex(hmac::sign(&secret, b"keyrum proxy token").as_ref());
-        Self {
-            secret: Arc::new(SecretToken::new(&text)),
-            text: text.into(),
-        }
+        Self { secret: Arc::new(SecretToken::new(&text)), text: text.into() }
     }
 
     /// Returns whether `presented` equals this token. The comparison takes constant time.
@@ -274,11 +231,7 @@ pub(super) fn take_forwarded_client(
     }
     let source = fields.next()?.parse().ok();
     let tls = TlsFacts::parse(fields.next()?, fields.next()?, fields.next()?);
-    Some(ClientInfo {
-        source,
-        tls,
-        is_logged_by_proxy: fields.next() == Some(LOGGED),
-    })
+    Some(ClientInfo { source, tls, is_logged_by_proxy: fields.next() == Some(LOGGED) })
 }
 
 #[cfg(test)]
@@ -308,71 +261,37 @@ mod tests {
             let mut headers = HeaderMap::new();
             token.set_header(&client, &mut headers);
             let mut copy = headers.clone();
-            assert_eq!(
-                take_forwarded_client(&mut headers, Some(&same_token), without_certificate),
-                Some(client)
-            );
+            assert_eq!(take_forwarded_client(&mut headers, Some(&same_token), without_certificate), Some(client));
             assert!(headers.is_empty());
-            assert_eq!(
-                take_forwarded_client(&mut headers, Some(&same_token), without_certificate),
-                None
-            );
+            assert_eq!(take_forwarded_client(&mut headers, Some(&same_token), without_certificate), None);
 
             // A node with another token, or with none, ignores the header and removes it too.
             let other_token = ProxyToken::from_admin_token("abd");
-            assert_eq!(
-                take_forwarded_client(&mut copy.clone(), Some(&other_token), without_certificate),
-                None
-            );
-            assert_eq!(
-                take_forwarded_client(&mut copy, None, without_certificate),
-                None
-            );
+            assert_eq!(take_forwarded_client(&mut copy.clone(), Some(&other_token), without_certificate), None);
+            assert_eq!(take_forwarded_client(&mut copy, None, without_certificate), None);
             assert!(copy.is_empty());
 
             // A header without a token requires a certificate.
             client.set_header_without_token(&mut headers);
             let mut copy = headers.clone();
-            assert_eq!(
-                take_forwarded_client(&mut headers, Some(&token), with_certificate),
-                Some(client)
-            );
-            assert_eq!(
-                take_forwarded_client(&mut copy, Some(&token), without_certificate),
-                None
-            );
+            assert_eq!(take_forwarded_client(&mut headers, Some(&token), with_certificate), Some(client));
+            assert_eq!(take_forwarded_client(&mut copy, Some(&token), without_certificate), None);
         }
 
         // Forged headers are ignored, including one that contains the admin token itself.
         let mut headers = HeaderMap::new();
-        for value in [
-            "",
-            "- 192.0.2.1 - - -",
-            " 192.0.2.1 - - -",
-            "abc 192.0.2.1 - - -",
-        ] {
+        for value in ["", "- 192.0.2.1 - - -", " 192.0.2.1 - - -", "abc 192.0.2.1 - - -"] {
             headers.insert(FORWARDED_HEADER, value.parse().unwrap());
-            assert_eq!(
-                take_forwarded_client(&mut headers, Some(&token), without_certificate),
-                None,
-                "{value}"
-            );
+            assert_eq!(take_forwarded_client(&mut headers, Some(&token), without_certificate), None, "{value}");
         }
     }
 
     /// Catches an IPv4 client whose address is misreported because it connected to an IPv6 listener.
     #[test]
     fn ipv4_mapped_addresses_are_normalized() {
-        let source_of = |address: &str| {
-            ClientInfo::new(address, None)
-                .source
-                .map(|ip| ip.to_string())
-        };
+        let source_of = |address: &str| ClientInfo::new(address, None).source.map(|ip| ip.to_string());
         assert_eq!(source_of("192.0.2.7:1"), Some("192.0.2.7".to_owned()));
-        assert_eq!(
-            source_of("[::ffff:192.0.2.7]:1"),
-            Some("192.0.2.7".to_owned())
-        );
+        assert_eq!(source_of("[::ffff:192.0.2.7]:1"), Some("192.0.2.7".to_owned()));
         assert_eq!(source_of("[2001:db8::1]:1"), Some("2001:db8::1".to_owned()));
         assert_eq!(source_of("memory"), None);
     }

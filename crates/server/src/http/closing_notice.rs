@@ -22,8 +22,7 @@ pub const CLOSING_HEADER: HeaderName = HeaderName::from_static("x-keyrum-closing
 
 /// The bytes of the notice. It is also a valid API error, because a proxy of an older version passes it to its client.
 static NOTICE: LazyLock<Vec<u8>> = LazyLock::new(|| {
-    let error =
-        ApiError::dependency_timeout("The node is stopping. Nothing was changed.".to_owned());
+    let error = ApiError::dependency_timeout("The node is stopping. Nothing was changed.".to_owned());
     let (status, body) = (error.status, error.body());
     let head = format!(
         "HTTP/1.1 {status} \r\n{}: true\r\nconnection: close\r\ncontent-type: application/x-amz-json-1.1\r\n\
@@ -42,11 +41,7 @@ pub(super) struct Notice {
 
 impl Notice {
     /// Writes the rest of the notice. The responses to all executed requests must already have been written.
-    pub(super) fn poll_write(
-        &mut self,
-        stream: &mut BoxStream,
-        cx: &mut Context<'_>,
-    ) -> Poll<io::Result<()>> {
+    pub(super) fn poll_write(&mut self, stream: &mut BoxStream, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.written < NOTICE.len() {
             match ready!(Pin::new(&mut *stream).poll_write(cx, &NOTICE[self.written..]))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),

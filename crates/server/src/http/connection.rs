@@ -43,8 +43,8 @@ use super::forwarder::Destination;
 use super::hangup::ReadAhead;
 use super::request_uid::{RequestUid, UidSource};
 use super::{
-    HEADERS_MAX, IncomingRequest, Limits, ServerStage, Shared, Tls, browser, client_info,
-    error_response, event_stream, forwarder, header_case,
+    HEADERS_MAX, IncomingRequest, Limits, ServerStage, Shared, Tls, browser, client_info, error_response, event_stream,
+    forwarder, header_case,
 };
 use crate::paths::{LIVENESS_PATH, READINESS_PATH, RESOLVE_NAMES_HEADER};
 use crate::protocol::error::ApiError;
@@ -133,9 +133,8 @@ pub(super) async fn serve(
         let (shared, activity) = (shared.clone(), activity.clone());
         let has_regular_slot = shared.admission.try_upgrade_to_regular(slot);
         let server = (!shared.drops_abandoned).then(|| activity.stages.clone());
-        let work = async move {
-            Ok::<_, Infallible>(respond(&shared, activity, info, has_regular_slot, request).await)
-        };
+        let work =
+            async move { Ok::<_, Infallible>(respond(&shared, activity, info, has_regular_slot, request).await) };
         Detachable::new(Box::pin(work), is_working.clone(), server)
     });
     let mut connection = pin!(builder.serve_connection(io, service));
@@ -207,33 +206,14 @@ fn connection_builder(shared: &Shared) -> auto::Builder<Spawner> {
 /// Waits until an HTTP/1 client has closed its sending direction during a request, and the connection should be
 /// dropped. Unless too many connections are half-closed, the request first gets [`HALF_CLOSED_WAIT`], and then runs
 /// until it reaches a wait that is safe to cancel.
-async fn wait_for_hangup(
-    shared: &Shared,
-    activity: &Activity,
-    input: &Mutex<ReadAhead>,
-    is_working: &AtomicBool,
-) {
+async fn wait_for_hangup(shared: &Shared, activity: &Activity, input: &Mutex<ReadAhead>, is_working: &AtomicBool) {
     // Read ahead only while an HTTP/1 request is in progress, because at other times hyper does the reading. The
     // loop in `serve` polls this future after each poll of the connection.
     let is_waiting = || activity.running.load(Relaxed) > 0 && !activity.is_http2.load(Relaxed);
-    poll_fn(|cx| {
-        if is_waiting() {
-            lock(input).poll_end(cx)
-        } else {
-            Poll::Pending
-        }
-    })
-    .await;
+    poll_fn(|cx| if is_waiting() { lock(input).poll_end(cx) } else { Poll::Pending }).await;
     if let Some(_permit) = shared.admission.keep_half_closed() {
         sleep(HALF_CLOSED_WAIT).await;
-        poll_fn(|_| {
-            if is_waiting() && !is_working.load(Relaxed) {
-                Poll::Ready(())
-            } else {
-                Poll::Pending
-            }
-        })
-        .await;
+        poll_fn(|_| if is_waiting() && !is_working.load(Relaxed) { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 }
 
@@ -268,13 +248,8 @@ impl<'a> IdleTracker<'a> {
         let started_now = activity.started.load(Relaxed);
         let busy = activity.running.load(Relaxed) > 0 || started_now != self.started_at_last_check;
         self.started_at_last_check = started_now;
-        self.idle_time = if busy {
-            Duration::ZERO
-        } else {
-            self.idle_time + self.check_interval
-        };
-        let has_partial_head =
-            activity.has_partial_head.load(Relaxed) && !activity.is_http2.load(Relaxed);
+        self.idle_time = if busy { Duration::ZERO } else { self.idle_time + self.check_interval };
+        let has_partial_head = activity.has_partial_head.load(Relaxed) && !activity.is_http2.load(Relaxed);
         if has_partial_head && self.idle_time > self.limits.head_timeout {
             tracing::debug!(from = %peer_addr, "timed out reading the request headers");
             IdleAction::CloseNow
@@ -331,11 +306,7 @@ async fn open_in_time(
 
 /// Performs the TLS handshake, if the listener has TLS and the client starts one. A plain HTTP connection is usually
 /// accepted even if TLS is required, so that its requests can get an error response.
-async fn open(
-    shared: &Shared,
-    mut stream: BoxStream,
-    peer_addr: &str,
-) -> io::Result<(BoxStream, ConnectionInfo)> {
+async fn open(shared: &Shared, mut stream: BoxStream, peer_addr: &str) -> io::Result<(BoxStream, ConnectionInfo)> {
     let plain = |lacks_required_tls| ConnectionInfo {
         client: ClientInfo::new(peer_addr, None),
         lacks_required_tls,
@@ -347,10 +318,7 @@ async fn open(
         return Ok((stream, plain(lacks_required_tls)));
     }
     let first_byte = stream.read_u8().await?;
-    let stream = PeekedStream {
-        first: Some(first_byte),
-        stream,
-    };
+    let stream = PeekedStream { first: Some(first_byte), stream };
     if first_byte != TLS_HANDSHAKE && tls.is_some_and(|tls| !tls.responds_to_plain_http()) {
         return Err(io::Error::other("the client did not start a TLS handshake"));
     }
@@ -361,16 +329,12 @@ async fn open(
     let handshake = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
     // Only the cluster's own proxies address a node by its internal name.
     let hello = handshake.client_hello();
-    let is_remote_proxy = hello
-        .server_name()
-        .is_some_and(|name| name.ends_with(NODE_NAME_SUFFIX));
+    let is_remote_proxy = hello.server_name().is_some_and(|name| name.ends_with(NODE_NAME_SUFFIX));
     let config = match (remote_proxies.filter(|_| is_remote_proxy), tls) {
         (Some(credentials), _) => credentials.for_operators()?,
         (None, Some(tls)) => tls.current()?,
         (None, None) => {
-            return Err(io::Error::other(
-                "TLS is not enabled for clients on this port",
-            ));
+            return Err(io::Error::other("TLS is not enabled for clients on this port"));
         }
     };
     let is_remote_proxy = is_remote_proxy && remote_proxies.is_some();
@@ -387,9 +351,7 @@ async fn open(
 /// Returns whether a request is a health check from this host. Container health checks do not have the certificate, so
 /// they may use plain HTTP.
 fn is_local_health_check(client: &ClientInfo, parts: &Parts) -> bool {
-    client.is_loopback()
-        && parts.method == Method::GET
-        && matches!(parts.uri.path(), READINESS_PATH | LIVENESS_PATH)
+    client.is_loopback() && parts.method == Method::GET && matches!(parts.uri.path(), READINESS_PATH | LIVENESS_PATH)
 }
 
 /// The facts that decide how a request is served. They are known before its body is read.
@@ -416,11 +378,8 @@ impl Triage {
         has_regular_slot: bool,
         parts: &mut Parts,
     ) -> Self {
-        let proxied_client = client_info::take_forwarded_client(
-            &mut parts.headers,
-            shared.proxy.as_ref(),
-            info.is_remote_proxy,
-        );
+        let proxied_client =
+            client_info::take_forwarded_client(&mut parts.headers, shared.proxy.as_ref(), info.is_remote_proxy);
         // This header makes the node return the names of a request's keys instead of executing the request. Only a
         // trusted proxy may send it.
         if proxied_client.is_none() {
@@ -432,28 +391,19 @@ impl Triage {
         let destination = forwarder.map_or(Destination::Own, |to| to.destination(parts));
         // The upstream server applies its own rules for web pages. A preflight for `/` does not name its service, so
         // this server responds to it if it allows the page.
-        let is_for_upstream = matches!(
-            destination,
-            Destination::Upstream | Destination::Application
-        );
-        let may_be_own_preflight = destination == Destination::Upstream
-            && browser::is_preflight(parts)
-            && parts.uri.path() == "/";
+        let is_for_upstream = matches!(destination, Destination::Upstream | Destination::Application);
+        let may_be_own_preflight =
+            destination == Destination::Upstream && browser::is_preflight(parts) && parts.uri.path() == "/";
         // A trusted proxy has already checked the request's web origin.
         let web_origin = if proxied_client.is_some() || is_for_upstream && !may_be_own_preflight {
             Ok(None)
         } else {
-            shared
-                .browser_policy
-                .admit(parts, info.client.is_loopback())
+            shared.browser_policy.admit(parts, info.client.is_loopback())
         };
-        let lacks_required_tls = info.lacks_required_tls
-            && proxied_client.is_none()
-            && !is_local_health_check(&info.client, parts);
-        let is_over_limit =
-            !(has_regular_slot || shared.for_operators || admission::is_for_operators(parts));
-        let is_allowed_preflight =
-            matches!(web_origin, Ok(Some(_))) && browser::is_preflight(parts);
+        let lacks_required_tls =
+            info.lacks_required_tls && proxied_client.is_none() && !is_local_health_check(&info.client, parts);
+        let is_over_limit = !(has_regular_slot || shared.for_operators || admission::is_for_operators(parts));
+        let is_allowed_preflight = matches!(web_origin, Ok(Some(_))) && browser::is_preflight(parts);
         let must_respond_here = lacks_required_tls || is_over_limit || is_allowed_preflight;
         Self {
             proxied_client,
@@ -532,13 +482,10 @@ async fn respond(
             body::discard(body, &parts.headers, &shared.limits, ());
             triage.over_limit_response(shared).map(Either::Left)
         }
-        Ok(_) if triage.is_allowed_preflight => {
-            browser::preflight_response(&parts).map(Either::Left)
-        }
+        Ok(_) if triage.is_allowed_preflight => browser::preflight_response(&parts).map(Either::Left),
         Ok(_) => match body::read(&shared.body_budget, &shared.limits, &mut body).await {
             Ok((body, _reservation)) => {
-                if let (Some(forwarder), Destination::DependsOnBody) =
-                    (forwarder, triage.destination)
+                if let (Some(forwarder), Destination::DependsOnBody) = (forwarder, triage.destination)
                     && !forwarder.is_own(&parts, &body)
                 {
                     let body = Either::Right(Full::new(body));
@@ -619,11 +566,7 @@ struct ObservedStream {
 
 impl ObservedStream {
     fn new(input: Arc<Mutex<ReadAhead>>, activity: Arc<Activity>) -> Self {
-        Self {
-            input,
-            activity,
-            notice: Notice::default(),
-        }
+        Self { input, activity, notice: Notice::default() }
     }
 
     /// Sends the closing notice, if a stopping server is ending a proxy's connection between two requests.
@@ -633,20 +576,12 @@ impl ObservedStream {
             && !activity.is_http2.load(Relaxed)
             && activity.running.load(Relaxed) == 0
             && *activity.stages.borrow() == ServerStage::Draining;
-        if is_due {
-            self.notice.poll_write(&mut lock(&self.input).stream, cx)
-        } else {
-            Poll::Ready(Ok(()))
-        }
+        if is_due { self.notice.poll_write(&mut lock(&self.input).stream, cx) } else { Poll::Ready(Ok(())) }
     }
 }
 
 impl AsyncRead for ObservedStream {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
         let polled = lock(&self.input).poll_read(cx, buf);
         if buf.filled().len() > before {
@@ -713,11 +648,7 @@ impl BreakableStream {
 }
 
 impl AsyncRead for BreakableStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_read(cx, buf)
     }
 }
@@ -737,11 +668,7 @@ struct PeekedStream {
 }
 
 impl AsyncRead for PeekedStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if buf.remaining() > 0
             && let Some(first) = self.first.take()
         {

@@ -51,10 +51,7 @@ impl Breaker {
     }
 
     /// Returns the response to send. Breaks the connection if the response has a [`Breakage`] extension.
-    pub(super) async fn apply(
-        self: &Arc<Self>,
-        response: Response<Full<Bytes>>,
-    ) -> Response<ResponseBody> {
+    pub(super) async fn apply(self: &Arc<Self>, response: Response<Full<Bytes>>) -> Response<ResponseBody> {
         match response.extensions().get::<Breakage>() {
             None => response.map(Either::Left),
             Some(Breakage::Reset) => {

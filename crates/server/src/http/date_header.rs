@@ -17,10 +17,7 @@ pub(super) struct DateCache {
 
 impl DateCache {
     pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
-        Self {
-            clock,
-            latest: Mutex::new((0, format_date(0))),
-        }
+        Self { clock, latest: Mutex::new((0, format_date(0))) }
     }
 
     pub(super) fn header(&self) -> HeaderValue {
@@ -37,8 +34,7 @@ impl DateCache {
 /// Formats seconds since 1970 in the fixed format of RFC 9110, section 5.6.7.
 fn format_date(seconds: u64) -> HeaderValue {
     let text = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(seconds.min(LAST_SECOND)));
-    HeaderValue::from_maybe_shared(hyper::body::Bytes::from(text))
-        .expect("an HTTP date is a valid header value")
+    HeaderValue::from_maybe_shared(hyper::body::Bytes::from(text)).expect("an HTTP date is a valid header value")
 }
 
 #[cfg(test)]

@@ -65,15 +65,10 @@ mod tests {
 
     impl Handler for Ticking {
         fn handle(&self, _: IncomingRequest) -> BoxFuture<'_, Response<Full<Bytes>>> {
-            Box::pin(async {
-                build_response(200, HeaderValue::from_static("text/plain"), b"once".into())
-            })
+            Box::pin(async { build_response(200, HeaderValue::from_static("text/plain"), b"once".into()) })
         }
 
-        fn event_stream<'a>(
-            &'a self,
-            _: &'a IncomingRequest,
-        ) -> BoxFuture<'a, Option<EventStream>> {
+        fn event_stream<'a>(&'a self, _: &'a IncomingRequest) -> BoxFuture<'a, Option<EventStream>> {
             let ticks = stream::unfold(0, async |tick| {
                 sleep(Duration::from_secs(20)).await;
                 Some((tick.to_string(), tick + 1))
@@ -98,17 +93,11 @@ mod tests {
         // Nine ticks of 20 seconds take more than twice the idle timeout.
         for tick in 0..9 {
             let frame = response.frame().await.unwrap().unwrap();
-            assert_eq!(
-                frame.into_data().unwrap(),
-                format!("data: {tick}\n\n").as_bytes()
-            );
+            assert_eq!(frame.into_data().unwrap(), format!("data: {tick}\n\n").as_bytes());
         }
         let begin = Instant::now();
         server.stop().await;
         assert!(begin.elapsed() < Duration::from_secs(1));
-        assert!(
-            response.frame().await.is_none(),
-            "the stream did not end cleanly at shutdown"
-        );
+        assert!(response.frame().await.is_none(), "the stream did not end cleanly at shutdown");
     }
 }

@@ -27,19 +27,11 @@ pub(super) struct ReadAhead {
 
 impl ReadAhead {
     pub(super) fn new(stream: BoxStream) -> Self {
-        Self {
-            stream,
-            ahead: Vec::new(),
-            has_ended: false,
-        }
+        Self { stream, ahead: Vec::new(), has_ended: false }
     }
 
     /// Reads on behalf of hyper, starting with any input that was read ahead.
-    pub(super) fn poll_read(
-        &mut self,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
+    pub(super) fn poll_read(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.ahead.is_empty() && !self.has_ended {
             return Pin::new(&mut self.stream).poll_read(cx, buf);
         }

@@ -43,14 +43,9 @@ fn parse_sample() -> Extensions {
     });
     let stream = TokioIo::new(tokio::io::join(SAMPLE, Vec::new()));
     let mut builder = Builder::new();
-    builder
-        .preserve_header_case(true)
-        .half_close(true)
-        .auto_date_header(false);
+    builder.preserve_header_case(true).half_close(true).auto_date_header(false);
     builder.serve_connection(stream, service).now_or_never();
-    parsed
-        .into_inner()
-        .expect("hyper parses the sample in one poll")
+    parsed.into_inner().expect("hyper parses the sample in one poll")
 }
 
 /// Makes hyper write a response's header names in the case that AWS uses.

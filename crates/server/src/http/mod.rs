@@ -88,10 +88,7 @@ impl<H: Handler + ?Sized> Handler for Arc<H> {
         H::handle(self, request)
     }
 
-    fn event_stream<'a>(
-        &'a self,
-        request: &'a IncomingRequest,
-    ) -> BoxFuture<'a, Option<EventStream>> {
+    fn event_stream<'a>(&'a self, request: &'a IncomingRequest) -> BoxFuture<'a, Option<EventStream>> {
         H::event_stream(self, request)
     }
 }
@@ -173,10 +170,7 @@ pub struct Options {
 
 impl From<Limits> for Options {
     fn from(limits: Limits) -> Self {
-        Self {
-            limits,
-            ..Self::default()
-        }
+        Self { limits, ..Self::default() }
     }
 }
 
@@ -240,22 +234,9 @@ impl Server {
         Box::pin(Self::listen(world, addr, handler, options))
     }
 
-    async fn listen(
-        world: &World,
-        addr: &str,
-        handler: Box<dyn Handler>,
-        options: Options,
-    ) -> io::Result<Self> {
-        let Options {
-            limits,
-            tls,
-            proxy,
-            remote_proxies,
-            origins,
-            for_operators,
-            drops_abandoned,
-            forwarder,
-        } = options;
+    async fn listen(world: &World, addr: &str, handler: Box<dyn Handler>, options: Options) -> io::Result<Self> {
+        let Options { limits, tls, proxy, remote_proxies, origins, for_operators, drops_abandoned, forwarder } =
+            options;
         let listener = world.network.listen(addr).await?;
         let local = listener.local_addr()?;
         let shutdown_timeout = limits.shutdown_timeout;
@@ -279,13 +260,7 @@ impl Server {
         });
         let (stage, stages) = watch::channel(ServerStage::Serving);
         let accepting = spawn(accept(listener, shared, stages));
-        Ok(Self {
-            local,
-            stage,
-            accepting,
-            ended,
-            shutdown_timeout,
-        })
+        Ok(Self { local, stage, accepting, ended, shutdown_timeout })
     }
 
     /// Returns the address that the server listens on.
@@ -300,10 +275,7 @@ impl Server {
         self.accepting.abort();
         let _ = (&mut self.accepting).await;
         self.stage.send_replace(ServerStage::Draining);
-        if tokio::time::timeout(self.shutdown_timeout, self.ended.recv())
-            .await
-            .is_err()
-        {
+        if tokio::time::timeout(self.shutdown_timeout, self.ended.recv()).await.is_err() {
             tracing::warn!(addr = %self.local, "shutdown interrupted requests in flight");
         }
     }
@@ -317,11 +289,7 @@ impl Drop for Server {
 }
 
 /// Accepts connections until the task is aborted, and serves each one in its own task.
-async fn accept(
-    mut listener: Box<dyn Listener>,
-    shared: Arc<Shared>,
-    stages: watch::Receiver<ServerStage>,
-) {
+async fn accept(mut listener: Box<dyn Listener>, shared: Arc<Shared>, stages: watch::Receiver<ServerStage>) {
     loop {
         let (stream, peer_addr) = match listener.accept().await {
             Ok(accepted) => accepted,

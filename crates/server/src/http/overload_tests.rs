@@ -61,18 +61,9 @@ impl Handler for Probe {
 }
 
 async fn start(world: &World) -> (Server, Arc<Probe>) {
-    let limits = Limits {
-        connections_max: CONNECTIONS,
-        shutdown_timeout: 60 * SECOND,
-        ..Limits::default()
-    };
+    let limits = Limits { connections_max: CONNECTIONS, shutdown_timeout: 60 * SECOND, ..Limits::default() };
     let probe = Arc::<Probe>::default();
-    (
-        Server::start(world, ADDR, probe.clone(), limits)
-            .await
-            .unwrap(),
-        probe,
-    )
+    (Server::start(world, ADDR, probe.clone(), limits).await.unwrap(), probe)
 }
 
 fn get(path: &str) -> Request<Full<Bytes>> {
@@ -85,11 +76,7 @@ fn raw_request(path: &str) -> Vec<u8> {
 }
 
 async fn status(world: &World, path: &str) -> u16 {
-    Client::http1(world, ADDR)
-        .await
-        .send(get(path))
-        .await
-        .status
+    Client::http1(world, ADDR).await.send(get(path)).await.status
 }
 
 /// Sends a request, and leaves before the response.
@@ -108,10 +95,7 @@ async fn work_is_finished_and_waits_are_cancelled() {
     }
     // Unread input must not hide the end of the connection.
     let pipelined = [raw_request("/wait"), raw_request("/")].concat();
-    assert_eq!(
-        exchange(&world, ADDR, &pipelined, 5 * SECOND).await,
-        Some(Vec::new())
-    );
+    assert_eq!(exchange(&world, ADDR, &pipelined, 5 * SECOND).await, Some(Vec::new()));
     // The waits have been cancelled and the connections are free again, but the `/work` requests continue.
     let work_requests = 2 * CONNECTIONS;
     sleep(5 * SECOND).await;
@@ -166,17 +150,11 @@ async fn the_control_api_is_reachable_at_the_connection_limit() {
             stream.write_all(&sent).await.unwrap();
             connections.push(stream);
         }
-        assert_eq!(
-            timeout(5 * SECOND, status(&world, "/_keyrum/faults")).await,
-            Ok(200)
-        );
+        assert_eq!(timeout(5 * SECOND, status(&world, "/_keyrum/faults")).await, Ok(200));
         // Other requests are rejected while the limit is reached, and succeed on the same connection afterwards.
         let mut late = Client::http1(&world, ADDR).await;
         let rejected = late.send(get("/")).await;
-        assert!(
-            rejected.status == 503 && rejected.body.contains("too many open connections"),
-            "{rejected:?}"
-        );
+        assert!(rejected.status == 503 && rejected.body.contains("too many open connections"), "{rejected:?}");
         drop(connections);
         sleep(5 * SECOND).await;
         assert_eq!(late.send(get("/")).await.status, 200);

@@ -21,19 +21,13 @@ impl UidSource {
     pub(super) fn new(entropy: &dyn Entropy) -> Self {
         let mut random = [0; 16];
         entropy.fill(&mut random);
-        Self {
-            random,
-            count: AtomicU64::new(0),
-        }
+        Self { random, count: AtomicU64::new(0) }
     }
 
     pub(super) fn next(&self) -> RequestUid {
         let count = self.count.fetch_add(1, Ordering::Relaxed);
         let (high, low) = self.random.split_at(8);
-        let low = u64::from_be_bytes(
-            low.try_into()
-                .expect("the second half of 16 bytes has 8 bytes"),
-        );
+        let low = u64::from_be_bytes(low.try_into().expect("the second half of 16 bytes has 8 bytes"));
         let mut bytes = [0; 16];
         bytes[..8].copy_from_slice(high);
         // The UUID variant overwrites the top two bits, which is safe because no connection serves 2^62 requests.
@@ -107,17 +101,8 @@ mod tests {
     #[test]
     fn ids_are_uuids_and_differ() {
         let source = UidSource::new(&Ones);
-        assert_eq!(
-            source.next().to_string(),
-            "ffffffff-ffff-4fff-bfff-ffffffffffff"
-        );
-        assert_eq!(
-            source.next().to_string(),
-            "ffffffff-ffff-4fff-8000-000000000000"
-        );
-        assert_eq!(
-            source.next().to_string(),
-            "ffffffff-ffff-4fff-8000-000000000001"
-        );
+        assert_eq!(source.next().to_string(), "ffffffff-ffff-4fff-bfff-ffffffffffff");
+        assert_eq!(source.next().to_string(), "ffffffff-ffff-4fff-8000-000000000000");
+        assert_eq!(source.next().to_string(), "ffffffff-ffff-4fff-8000-000000000001");
     }
 }

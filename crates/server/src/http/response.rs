@@ -30,26 +30,19 @@ pub fn error_response(error: &ApiError) -> Response<Full<Bytes>> {
 /// Adds the outcome header to an error's response if the request may have taken effect.
 pub(crate) fn mark_outcome(response: &mut Response<Full<Bytes>>, error: &ApiError) {
     if error.outcome_unknown {
-        response
-            .headers_mut()
-            .insert(OUTCOME_HEADER, HeaderValue::from_static("unknown"));
+        response.headers_mut().insert(OUTCOME_HEADER, HeaderValue::from_static("unknown"));
     }
 }
 
 /// Returns a response with any status and content type. A status outside 100 to 999 becomes 500.
-pub fn build_response(
-    status: u16,
-    content_type: HeaderValue,
-    body: Vec<u8>,
-) -> Response<Full<Bytes>> {
+pub fn build_response(status: u16, content_type: HeaderValue, body: Vec<u8>) -> Response<Full<Bytes>> {
     let mut headers = HeaderMap::with_capacity(8);
     headers.insert(header::CONTENT_TYPE, content_type);
     headers.insert(header::CACHE_CONTROL, CACHE);
     headers.insert(header::EXPIRES, EXPIRES);
     headers.insert(header::PRAGMA, PRAGMA);
     let mut response = Response::new(Full::new(Bytes::from(body)));
-    *response.status_mut() =
-        StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     *response.headers_mut() = headers;
     response
 }

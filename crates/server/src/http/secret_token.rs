@@ -14,9 +14,7 @@ impl SecretToken {
     pub fn matches(&self, presented: &[u8]) -> bool {
         let presented = digest(presented);
         let pairs = presented.as_ref().iter().zip(self.0.as_ref());
-        pairs.fold(0, |differences, (presented, own)| {
-            differences | (presented ^ own)
-        }) == 0
+        pairs.fold(0, |differences, (presented, own)| differences | (presented ^ own)) == 0
     }
 }
 

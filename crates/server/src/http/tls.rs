@@ -88,19 +88,13 @@ impl Tls {
     pub fn load(certificate: &Path, key: &Path) -> Result<Self, TlsError> {
         let stamps = FileStamps::of([certificate, key]);
         let (config, expires_at) = load_config(certificate, key)?;
-        Ok(Self::required(CertificateSource::Files(Arc::new(
-            CertificateFiles {
-                certificate: certificate.to_owned(),
-                key: key.to_owned(),
-                config: ArcSwap::from_pointee(config),
-                expires_at: expires_at.into(),
-                last_check: Mutex::new(FileCheck {
-                    next_check: Instant::now() + CHECK_INTERVAL,
-                    stamps,
-                    error: None,
-                }),
-            },
-        ))))
+        Ok(Self::required(CertificateSource::Files(Arc::new(CertificateFiles {
+            certificate: certificate.to_owned(),
+            key: key.to_owned(),
+            config: ArcSwap::from_pointee(config),
+            expires_at: expires_at.into(),
+            last_check: Mutex::new(FileCheck { next_check: Instant::now() + CHECK_INTERVAL, stamps, error: None }),
+        }))))
     }
 
     /// Returns the configuration for a listener that accepts only the cluster's operators, from any host.
@@ -109,18 +103,12 @@ impl Tls {
     }
 
     fn required(source: CertificateSource) -> Self {
-        Self {
-            source,
-            is_optional: false,
-        }
+        Self { source, is_optional: false }
     }
 
     /// Makes a listener serve plain HTTP too, on the same port.
     pub fn optional(self) -> Self {
-        Self {
-            is_optional: true,
-            ..self
-        }
+        Self { is_optional: true, ..self }
     }
 
     /// Returns whether a listener serves plain HTTP too.
@@ -200,10 +188,7 @@ impl CertificateFiles {
 
 /// Loads the files, and returns the configuration and the certificate's expiry time.
 fn load_config(certificate: &Path, key: &Path) -> Result<(ServerConfig, u64), TlsError> {
-    let file_error = |path: &Path, reason: String| TlsError::File {
-        path: path.to_owned(),
-        reason,
-    };
+    let file_error = |path: &Path, reason: String| TlsError::File { path: path.to_owned(), reason };
     let pair_error = |error: rustls::Error| TlsError::Pair {
         certificate: certificate.to_owned(),
         key: key.to_owned(),
@@ -218,16 +203,11 @@ fn load_config(certificate: &Path, key: &Path) -> Result<(ServerConfig, u64), Tl
         .collect::<Result<_, _>>()
         .map_err(|error| file_error(certificate, error.to_string()))?;
     if chain.is_empty() {
-        return Err(file_error(
-            certificate,
-            "the file contains no certificate".to_owned(),
-        ));
+        return Err(file_error(certificate, "the file contains no certificate".to_owned()));
     }
     let expires_at = Certificate::from_der(&chain[0]).map_or(0, |parsed| parsed.not_after);
     let private_key = read_pem(key)?;
-    if private_key.contains("-----BEGIN ENCRYPTED ")
-        || private_key.contains("Proc-Type: 4,ENCRYPTED")
-    {
+    if private_key.contains("-----BEGIN ENCRYPTED ") || private_key.contains("Proc-Type: 4,ENCRYPTED") {
         let reason = "the private key has a password, and Keyrum does not prompt for one: remove it with \
              `openssl pkey -in FILE`";
         return Err(file_error(key, reason.to_owned()));

@@ -18,8 +18,8 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use super::{
-    ClientInfo, Handler, IncomingRequest, Limits, Options, ProxyToken, RequestFacts, Server, Tls,
-    TlsError, json_response,
+    ClientInfo, Handler, IncomingRequest, Limits, Options, ProxyToken, RequestFacts, Server, Tls, TlsError,
+    json_response,
 };
 
 const ADDR: &str = "127.0.0.1:4599";
@@ -33,9 +33,7 @@ struct TestCertificate {
 
 impl TestCertificate {
     fn new() -> Self {
-        let files = Self {
-            dir: tempfile::tempdir().unwrap(),
-        };
+        let files = Self { dir: tempfile::tempdir().unwrap() };
         files.renew();
         files
     }
@@ -98,33 +96,22 @@ async fn send_over_tls(
         .with_root_certificates(roots)
         .with_no_client_auth();
     config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
-    let stream = world
-        .network
-        .connect(ADDR)
-        .await
-        .map_err(|error| error.to_string())?;
+    let stream = world.network.connect(ADDR).await.map_err(|error| error.to_string())?;
     let name = ServerName::try_from("localhost").unwrap();
-    let connected = TlsConnector::from(Arc::new(config))
-        .connect(name, stream)
-        .await;
+    let connected = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
     let mut stream = connected.map_err(|error| error.to_string())?;
     let negotiated = stream.get_ref().1.alpn_protocol().map(<[u8]>::to_vec);
     if negotiated.as_deref() == Some(b"h2") {
         return Ok((negotiated, String::new()));
     }
-    let request =
-        b"POST / HTTP/1.1\r\nhost: localhost\r\ncontent-length: 3\r\nconnection: close\r\n\r\nabc";
+    let request = b"POST / HTTP/1.1\r\nhost: localhost\r\ncontent-length: 3\r\nconnection: close\r\n\r\nabc";
     stream.write_all(request).await.unwrap();
     let mut response = String::new();
-    stream
-        .read_to_string(&mut response)
-        .await
-        .map_err(|error| error.to_string())?;
+    stream.read_to_string(&mut response).await.map_err(|error| error.to_string())?;
     Ok((negotiated, response))
 }
 
-const TLS_VERSIONS: [&SupportedProtocolVersion; 2] =
-    [&rustls::version::TLS13, &rustls::version::TLS12];
+const TLS_VERSIONS: [&SupportedProtocolVersion; 2] = [&rustls::version::TLS13, &rustls::version::TLS12];
 
 /// Catches an unsupported TLS or HTTP version, and reported TLS details that differ from the connection's.
 #[tokio::test]
@@ -132,9 +119,7 @@ async fn both_tls_and_http_versions_are_supported() {
     let (world, files) = (world(), TestCertificate::new());
     let cert = files.renew();
     let _server = start(&world, files.tls().unwrap()).await;
-    let (negotiated, response) = send_over_tls(&world, &cert, &TLS_VERSIONS, &[b"h2", b"http/1.1"])
-        .await
-        .unwrap();
+    let (negotiated, response) = send_over_tls(&world, &cert, &TLS_VERSIONS, &[b"h2", b"http/1.1"]).await.unwrap();
     assert_eq!((negotiated.as_deref(), &*response), (Some(&b"h2"[..]), ""));
     // Each TLS version serves HTTP/1.1, with and without ALPN. The final 3 is the length of the request body.
     for (versions, expected) in [
@@ -148,18 +133,12 @@ async fn both_tls_and_http_versions_are_supported() {
         ),
     ] {
         for protocols in [&[&b"http/1.1"[..]][..], &[]] {
-            let (_, response) = send_over_tls(&world, &cert, versions, protocols)
-                .await
-                .unwrap();
+            let (_, response) = send_over_tls(&world, &cert, versions, protocols).await.unwrap();
             assert!(response.ends_with(expected), "{response}");
         }
     }
     // The server does not support this protocol.
-    assert!(
-        send_over_tls(&world, &cert, &TLS_VERSIONS, &[b"spdy/1"])
-            .await
-            .is_err()
-    );
+    assert!(send_over_tls(&world, &cert, &TLS_VERSIONS, &[b"spdy/1"]).await.is_err());
 }
 
 /// Catches a plain HTTP request that is served or gets no explanation, and a local proxy that is rejected.
@@ -168,9 +147,7 @@ async fn plain_http_requests_get_an_error() {
     let (world, files) = (world(), TestCertificate::new());
     let _server = start(&world, files.tls().unwrap()).await;
     let exchange = async |extra_header: &str| {
-        let bytes = format!(
-            "POST / HTTP/1.1\r\nhost: localhost\r\ncontent-length: 3\r\n{extra_header}\r\nabc"
-        );
+        let bytes = format!("POST / HTTP/1.1\r\nhost: localhost\r\ncontent-length: 3\r\n{extra_header}\r\nabc");
         let wait = Duration::from_secs(200);
         let response = keyrum_http_fixtures::exchange(&world, ADDR, bytes.as_bytes(), wait).await;
         String::from_utf8(response.unwrap()).unwrap()
@@ -202,11 +179,7 @@ async fn new_certificates_are_used_and_broken_ones_are_not() {
     let first = files.renew();
     let tls = files.tls().unwrap();
     let _server = start(&world, tls.clone()).await;
-    let serves = async |cert: &CertificateDer<'static>| {
-        send_over_tls(&world, cert, &TLS_VERSIONS, &[])
-            .await
-            .is_ok()
-    };
+    let serves = async |cert: &CertificateDer<'static>| send_over_tls(&world, cert, &TLS_VERSIONS, &[]).await.is_ok();
     let check_interval = tokio::time::sleep(PAST_CHECK_INTERVAL);
     assert!(serves(&first).await);
     // The files are checked at most once per second.
@@ -220,11 +193,7 @@ async fn new_certificates_are_used_and_broken_ones_are_not() {
     let [old_cert, old_key] = [fs::read(&cert).unwrap(), fs::read(&key).unwrap()];
     let third = files.renew();
     let new_key = fs::read(&key).unwrap();
-    for broken in [
-        &old_key[..],
-        b"",
-        b"-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n",
-    ] {
+    for broken in [&old_key[..], b"", b"-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n"] {
         fs::write(&key, broken).unwrap();
         tokio::time::sleep(PAST_CHECK_INTERVAL).await;
         assert!(serves(&second).await && !serves(&third).await);
@@ -257,10 +226,7 @@ fn errors_name_the_unusable_file() {
         Err(error) => error.to_string(),
     };
     // rcgen's certificates expire in the year 4096.
-    assert_eq!(
-        files.tls().unwrap().certificate_expiry(),
-        Some(67_090_118_400)
-    );
+    assert_eq!(files.tls().unwrap().certificate_expiry(), Some(67_090_118_400));
     assert!(load_error(&key, &key).contains("key.pem: the file contains no certificate"));
     assert!(load_error(&cert, &cert).contains("cert.pem: the file contains no private key"));
     let locked = fs::read_to_string(&key).unwrap();

@@ -10,8 +10,7 @@ use crate::protocol::query::{Member, Members};
 
 fn keys_of(owner: &mut Identity) -> &mut Vec<AccessKey> {
     match owner {
-        Identity::User(User { access_keys, .. })
-        | Identity::Account(Account { access_keys, .. }) => access_keys,
+        Identity::User(User { access_keys, .. }) | Identity::Account(Account { access_keys, .. }) => access_keys,
         _ => unreachable!("the operation acts on a user or a root user"),
     }
 }
@@ -21,9 +20,7 @@ fn find(call: &Call<'_, '_>) -> Result<(Identity, usize), ApiError> {
     let (owner, id) = (call.target()?, call.text("AccessKeyId"));
     match owner.access_keys().iter().position(|key| key.id == id) {
         Some(index) => Ok((owner, index)),
-        None => Err(no_such_entity(format!(
-            "The Access Key with id {id} cannot be found."
-        ))),
+        None => Err(no_such_entity(format!("The Access Key with id {id} cannot be found."))),
     }
 }
 
@@ -31,10 +28,7 @@ fn describe(call: &Call<'_, '_>, key: &AccessKey) -> Members {
     vec![
         ("UserName", Member::text(&call.name)),
         ("AccessKeyId", Member::text(&key.id)),
-        (
-            "Status",
-            Member::text(if key.active { "Active" } else { "Inactive" }),
-        ),
+        ("Status", Member::text(if key.active { "Active" } else { "Inactive" })),
         ("CreateDate", Member::Date(key.created)),
     ]
 }
@@ -48,17 +42,10 @@ pub(super) fn create(call: &mut Call<'_, '_>) -> Outcome {
              an identity file.",
         ));
     }
-    call.check_quota(
-        "AccessKeysPerUser",
-        owner.access_keys().len() + 1,
-        ACCESS_KEYS_MAX,
-    )?;
+    call.check_quota("AccessKeysPerUser", owner.access_keys().len() + 1, ACCESS_KEYS_MAX)?;
     let upstream = |element| call.request.upstream_value(element).map(str::to_owned);
     let new = match upstream("AccessKeyId").zip(upstream("SecretAccessKey")) {
-        Some((id, secret)) => NewAccessKey {
-            id,
-            secret: secret.into(),
-        },
+        Some((id, secret)) => NewAccessKey { id, secret: secret.into() },
         None => call.transaction.new_access_key(),
     };
     let key = call.transaction.seal_access_key(&new);
@@ -71,13 +58,8 @@ pub(super) fn create(call: &mut Call<'_, '_>) -> Outcome {
 
 pub(super) fn list(call: &mut Call<'_, '_>) -> Outcome {
     let owner = call.target()?;
-    let items = owner
-        .access_keys()
-        .iter()
-        .map(|key| (format!("{:020}{}", key.created.0, key.id), key));
-    call.page("AccessKeyMetadata", items, |key| {
-        Member::Group(describe(call, key))
-    })
+    let items = owner.access_keys().iter().map(|key| (format!("{:020}{}", key.created.0, key.id), key));
+    call.page("AccessKeyMetadata", items, |key| Member::Group(describe(call, key)))
 }
 
 pub(super) fn update(call: &mut Call<'_, '_>) -> Outcome {
@@ -97,15 +79,11 @@ pub(super) fn last_used(call: &mut Call<'_, '_>) -> Outcome {
     // AWS does not reveal whether an access key exists in another account.
     find(call).map_err(|_| {
         let (caller, id) = (&call.transaction.caller.arn, call.text("AccessKeyId"));
-        let message = format!("User: {caller} is not authorized to perform: iam:GetAccessKeyLastUsed on resource: access key {id}");
+        let message = format!(
+            "User: {caller} is not authorized to perform: iam:GetAccessKeyLastUsed on resource: access key {id}"
+        );
         ApiError::client("AccessDenied", message)
     })?;
-    let last_used = vec![
-        ("ServiceName", Member::text("N/A")),
-        ("Region", Member::text("N/A")),
-    ];
-    Ok(vec![
-        ("UserName", Member::text(&call.name)),
-        ("AccessKeyLastUsed", Member::Group(last_used)),
-    ])
+    let last_used = vec![("ServiceName", Member::text("N/A")), ("Region", Member::text("N/A"))];
+    Ok(vec![("UserName", Member::text(&call.name)), ("AccessKeyLastUsed", Member::Group(last_used))])
 }

@@ -5,13 +5,9 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use keyrum_authz::{
-    ConditionValues, IamDocument, MalformedPolicy, Policy, PolicyKind, check_for_iam,
-};
+use keyrum_authz::{ConditionValues, IamDocument, MalformedPolicy, Policy, PolicyKind, check_for_iam};
 use keyrum_service::IamTransaction;
-use keyrum_state::{
-    Account, Identity, IdentityName, ManagedPolicy, PolicyArn, State, StoredPolicy, policy_length,
-};
+use keyrum_state::{Account, Identity, IdentityName, ManagedPolicy, PolicyArn, State, StoredPolicy, policy_length};
 use keyrum_types::{AccountId, UnixMillis};
 
 use super::entity::Entity;
@@ -43,10 +39,7 @@ pub(super) struct Call<'c, 'a> {
 
 impl<'c, 'a> Call<'c, 'a> {
     /// Finds the request's target, and checks that the caller may act on it.
-    pub(super) fn authorize(
-        transaction: &'c mut IamTransaction<'a>,
-        request: &'c Request,
-    ) -> Result<Self, ApiError> {
+    pub(super) fn authorize(transaction: &'c mut IamTransaction<'a>, request: &'c Request) -> Result<Self, ApiError> {
         let mut call = Self {
             state: transaction.state,
             account: transaction.caller.account,
@@ -78,9 +71,7 @@ impl<'c, 'a> Call<'c, 'a> {
         self.request
             .name()
             .strip_prefix("Create")
-            .is_some_and(|entity| {
-                entity == self.kind.members().one || entity == "ServiceLinkedRole"
-            })
+            .is_some_and(|entity| entity == self.kind.members().one || entity == "ServiceLinkedRole")
     }
 
     /// Returns whether the operation has a parameter. One that it ignores must not satisfy a condition.
@@ -90,12 +81,7 @@ impl<'c, 'a> Call<'c, 'a> {
             "CreatePolicy" | "CreateInstanceProfile" => "Tags",
             _ => "",
         };
-        let mut names = self
-            .request
-            .operation
-            .required
-            .split(' ')
-            .chain(optional.split(' '));
+        let mut names = self.request.operation.required.split(' ').chain(optional.split(' '));
         names.any(|name| name == parameter)
     }
 
@@ -119,23 +105,14 @@ impl<'c, 'a> Call<'c, 'a> {
             }
             (Kind::Policy, _) => return self.find_policy(),
             // Keyrum does not know the caller of a request that another emulator has accepted.
-            (Kind::User, name)
-                if operation == "GetAccessKeyLastUsed" || name.is_none() && self.is_upstream() =>
-            {
-                let owner = self
-                    .state
-                    .access_key(self.text("AccessKeyId"))
-                    .map(|(_, owner, _)| owner.name());
-                owner
-                    .filter(|owner| owner.account() == Some(account))
-                    .unwrap_or(IdentityName::Account(account))
+            (Kind::User, name) if operation == "GetAccessKeyLastUsed" || name.is_none() && self.is_upstream() => {
+                let owner = self.state.access_key(self.text("AccessKeyId")).map(|(_, owner, _)| owner.name());
+                owner.filter(|owner| owner.account() == Some(account)).unwrap_or(IdentityName::Account(account))
             }
             (Kind::User, Some(name)) => IdentityName::User(account, name.to_owned()),
             (Kind::User, None) => match self.transaction.caller.identity_name() {
                 IdentityName::Role(..) => {
-                    return Err(ApiError::validation(
-                        "Must specify userName when calling with non-User credentials",
-                    ));
+                    return Err(ApiError::validation("Must specify userName when calling with non-User credentials"));
                 }
                 own => own,
             },
@@ -168,9 +145,7 @@ impl<'c, 'a> Call<'c, 'a> {
 
     /// Looks up the target by its name. `path` applies unless the request is about an existing entity.
     fn set_target(&mut self, path: &str, name: &str) {
-        let target = self
-            .transaction
-            .get(self.kind.identity_name(self.account, name));
+        let target = self.transaction.get(self.kind.identity_name(self.account, name));
         let existing = target.filter(|_| !self.is_creation()).map(Entity::of);
         let (path, name) = existing.map_or((path, name), |entity| (entity.path, entity.name));
         (self.arn, self.name) = (self.arn_for(path, name), name.to_owned());
@@ -186,21 +161,14 @@ impl<'c, 'a> Call<'c, 'a> {
 
     /// Gives the target the name in the parameter `new_name`, and the path in `NewPath`. The caller needs the operation's
     /// permission on the new ARN too.
-    pub(super) fn rename(
-        &mut self,
-        new_name: &str,
-        path: &mut String,
-        name: &mut String,
-    ) -> Result<(), ApiError> {
+    pub(super) fn rename(&mut self, new_name: &str, path: &mut String, name: &mut String) -> Result<(), ApiError> {
         if let Some(new_path) = self.optional("NewPath") {
             new_path.clone_into(path);
         }
         let new_name = self.optional(new_name).unwrap_or(name).to_owned();
         self.require(self.request.name(), &self.arn_for(path, &new_name))?;
         if new_name != *name {
-            let other = self
-                .transaction
-                .get(self.kind.identity_name(self.account, &new_name));
+            let other = self.transaction.get(self.kind.identity_name(self.account, &new_name));
             if other.is_some() && !new_name.eq_ignore_ascii_case(name) {
                 return Err(self.name_taken(&new_name));
             }
@@ -214,13 +182,9 @@ impl<'c, 'a> Call<'c, 'a> {
         let arn = self.text("PolicyArn");
         let parsed = parse_policy_arn(arn)?;
         if parsed.account.is_none() && self.request.is_write() {
-            return Err(ApiError::client(
-                "AccessDenied",
-                "Cannot change policies outside your own account.",
-            ));
+            return Err(ApiError::client("AccessDenied", "Cannot change policies outside your own account."));
         }
-        self.transaction
-            .get(IdentityName::Policy(self.account, parsed.name.to_owned()));
+        self.transaction.get(IdentityName::Policy(self.account, parsed.name.to_owned()));
         let found = self.managed_policy(arn);
         self.arn = found.as_ref().map_or(arn, |(arn, _)| arn).to_owned();
         self.target = found.map(|(_, policy)| Identity::Policy(policy));
@@ -231,25 +195,14 @@ impl<'c, 'a> Call<'c, 'a> {
     pub(super) fn managed_policy(&self, arn: &str) -> Option<(String, ManagedPolicy)> {
         let parsed = PolicyArn::parse(arn).filter(|parsed| parsed.partition == self.partition())?;
         if parsed.account.is_some() {
-            let policy = self
-                .state
-                .managed_policy(arn)
-                .filter(|policy| policy.account == self.account)?;
+            let policy = self.state.managed_policy(arn).filter(|policy| policy.account == self.account)?;
             return Some((policy.arn(parsed.partition), policy.clone()));
         }
         let document = self.state.managed_policy_document(arn)?.clone();
         let hash = keyrum_sigv4::hex(&keyrum_sigv4::sha256(parsed.name.as_bytes()));
         let policy = ManagedPolicy {
-            id: format!(
-                "ANPA{}",
-                String::from_utf8_lossy(&hash[..17]).to_uppercase()
-            ),
-            ..first_version(
-                self.account,
-                (parsed.path, parsed.name),
-                document,
-                UnixMillis(0),
-            )
+            id: format!("ANPA{}", String::from_utf8_lossy(&hash[..17]).to_uppercase()),
+            ..first_version(self.account, (parsed.path, parsed.name), document, UnixMillis(0))
         };
         Some((arn.to_owned(), policy))
     }
@@ -265,17 +218,10 @@ impl<'c, 'a> Call<'c, 'a> {
     fn conditions(&self) -> BTreeMap<String, ConditionValues<'static>> {
         let mut conditions = BTreeMap::new();
         let mut add = |key: String, value: &str| {
-            conditions.insert(
-                key.to_ascii_lowercase(),
-                ConditionValues::One(value.to_owned().into()),
-            );
+            conditions.insert(key.to_ascii_lowercase(), ConditionValues::One(value.to_owned().into()));
         };
         let target = self.target.as_ref().filter(|_| !self.is_creation());
-        for (key, value) in target
-            .map(Entity::of)
-            .into_iter()
-            .flat_map(|entity| entity.tags)
-        {
+        for (key, value) in target.map(Entity::of).into_iter().flat_map(|entity| entity.tags) {
             add(format!("aws:ResourceTag/{key}"), value);
             add(format!("iam:ResourceTag/{key}"), value);
         }
@@ -283,35 +229,19 @@ impl<'c, 'a> Call<'c, 'a> {
         if takes("AWSServiceName") {
             add("iam:AWSServiceName".to_owned(), self.text("AWSServiceName"));
         }
-        let tags = if takes("Tags") {
-            self.tags()
-        } else {
-            BTreeMap::new()
-        };
+        let tags = if takes("Tags") { self.tags() } else { BTreeMap::new() };
         for (key, value) in &tags {
             add(format!("aws:RequestTag/{key}"), value);
         }
         if takes("PolicyArn") && self.kind != Kind::Policy {
-            add(
-                "iam:PolicyARN".to_owned(),
-                &self.policy_arn_as_stored(self.text("PolicyArn")),
-            );
+            add("iam:PolicyARN".to_owned(), &self.policy_arn_as_stored(self.text("PolicyArn")));
         }
-        let boundary = self
-            .optional("PermissionsBoundary")
-            .filter(|_| takes("PermissionsBoundary"));
+        let boundary = self.optional("PermissionsBoundary").filter(|_| takes("PermissionsBoundary"));
         if let Some(arn) = boundary.or_else(|| target?.iam_settings()?.boundary_arn.as_deref()) {
-            add(
-                "iam:PermissionsBoundary".to_owned(),
-                &self.policy_arn_as_stored(arn),
-            );
+            add("iam:PermissionsBoundary".to_owned(), &self.policy_arn_as_stored(arn));
         }
         let removed = parameters::tag_keys(&self.request.form).filter(|_| takes("TagKeys"));
-        let keys: Vec<_> = tags
-            .keys()
-            .chain(removed)
-            .map(|key| key.clone().into())
-            .collect();
+        let keys: Vec<_> = tags.keys().chain(removed).map(|key| key.clone().into()).collect();
         if !keys.is_empty() {
             conditions.insert("aws:tagkeys".to_owned(), ConditionValues::Many(keys));
         }
@@ -320,8 +250,7 @@ impl<'c, 'a> Call<'c, 'a> {
 
     /// Returns a policy's ARN as IAM spells it, or unchanged if the policy does not exist.
     pub(super) fn policy_arn_as_stored(&self, arn: &str) -> String {
-        self.managed_policy(arn)
-            .map_or_else(|| arn.to_owned(), |(arn, _)| arn)
+        self.managed_policy(arn).map_or_else(|| arn.to_owned(), |(arn, _)| arn)
     }
 
     pub(super) fn partition(&self) -> &'a str {
@@ -334,12 +263,7 @@ impl<'c, 'a> Call<'c, 'a> {
     }
 
     pub(super) fn arn_of_kind(&self, kind: Kind, path: &str, name: &str) -> String {
-        format!(
-            "arn:{}:iam::{}:{}{path}{name}",
-            self.partition(),
-            self.account,
-            kind.resource_type()
-        )
+        format!("arn:{}:iam::{}:{}{path}{name}", self.partition(), self.account, kind.resource_type())
     }
 
     pub(super) fn optional(&self, parameter: &str) -> Option<&'c str> {
@@ -353,10 +277,7 @@ impl<'c, 'a> Call<'c, 'a> {
 
     /// Returns the tags in the request.
     pub(super) fn tags(&self) -> BTreeMap<String, String> {
-        query::parse_tags(&self.request.form)
-            .unwrap_or_default()
-            .into_iter()
-            .collect()
+        query::parse_tags(&self.request.form).unwrap_or_default().into_iter().collect()
     }
 
     /// Returns a copy of the target, or the error for a target that does not exist.
@@ -390,18 +311,12 @@ impl<'c, 'a> Call<'c, 'a> {
             let is_allowed = |byte: u8| byte.is_ascii_uppercase() || byte.is_ascii_digit();
             id.starts_with(prefix) && (16..=32).contains(&id.len()) && id.bytes().all(is_allowed)
         };
-        let upstream = self
-            .request
-            .upstream_value(self.kind.members().id)
-            .filter(is_valid);
+        let upstream = self.request.upstream_value(self.kind.members().id).filter(is_valid);
         Ok(upstream.map_or_else(|| self.transaction.new_unique_id(prefix), str::to_owned))
     }
 
     pub(super) fn name_taken(&self, name: &str) -> ApiError {
-        conflict(
-            "EntityAlreadyExists",
-            format!("{:?} with name {name} already exists.", self.kind),
-        )
+        conflict("EntityAlreadyExists", format!("{:?} with name {name} already exists.", self.kind))
     }
 
     /// Returns whether another emulator has already accepted the request.
@@ -410,48 +325,29 @@ impl<'c, 'a> Call<'c, 'a> {
     }
 
     /// Checks that an amount is within the quota that IAM calls `quota`.
-    pub(super) fn check_quota(
-        &self,
-        quota: &str,
-        amount: usize,
-        limit: usize,
-    ) -> Result<(), ApiError> {
+    pub(super) fn check_quota(&self, quota: &str, amount: usize, limit: usize) -> Result<(), ApiError> {
         if amount <= limit || self.is_upstream() {
             Ok(())
         } else {
-            Err(conflict(
-                "LimitExceeded",
-                format!("Cannot exceed quota for {quota}: {limit}"),
-            ))
+            Err(conflict("LimitExceeded", format!("Cannot exceed quota for {quota}: {limit}")))
         }
     }
 
     /// Rejects a deletion if the target still has something that must be removed first.
     pub(super) fn check_deletable(&self, is_blocked: bool, step: &str) -> Result<(), ApiError> {
         if is_blocked && !self.is_upstream() {
-            Err(conflict(
-                "DeleteConflict",
-                format!("Cannot delete entity, must {step} first."),
-            ))
+            Err(conflict("DeleteConflict", format!("Cannot delete entity, must {step} first.")))
         } else {
             Ok(())
         }
     }
 
     /// Returns the identity policy in the parameter `PolicyDocument`, if it is valid and fits a quota.
-    pub(super) fn policy_document(
-        &self,
-        quota: &str,
-        chars_max: usize,
-    ) -> Result<StoredPolicy, ApiError> {
+    pub(super) fn policy_document(&self, quota: &str, chars_max: usize) -> Result<StoredPolicy, ApiError> {
         let text = self.text("PolicyDocument");
         self.check_quota(quota, policy_length(text), chars_max)?;
         Policy::parse(text, PolicyKind::Identity).map_err(|error| malformed(error, text))?;
-        let document = if self.kind == Kind::Policy {
-            IamDocument::Managed
-        } else {
-            IamDocument::Inline
-        };
+        let document = if self.kind == Kind::Policy { IamDocument::Managed } else { IamDocument::Inline };
         self.check_document(text, document)?;
         Ok(text.into())
     }
@@ -461,8 +357,7 @@ impl<'c, 'a> Call<'c, 'a> {
         if self.is_upstream() {
             return Ok(());
         }
-        check_for_iam(text, document)
-            .map_err(|message| ApiError::client("MalformedPolicyDocument", message))
+        check_for_iam(text, document).map_err(|message| ApiError::client("MalformedPolicyDocument", message))
     }
 
     /// Returns whether a path passes the request's `PathPrefix` filter.
@@ -482,16 +377,10 @@ impl<'c, 'a> Call<'c, 'a> {
         };
         let first = self.optional("Marker").map_or(Some(String::new()), decode);
         let first = first.ok_or_else(|| ApiError::validation("Invalid Marker."))?;
-        let mut rest = items
-            .into_iter()
-            .collect::<BTreeMap<_, _>>()
-            .split_off(&first)
-            .into_iter();
+        let mut rest = items.into_iter().collect::<BTreeMap<_, _>>().split_off(&first).into_iter();
         let count = self.text("MaxItems").parse().unwrap_or(PAGE_ITEMS_DEFAULT);
         let page = rest.by_ref().take(count).map(|(_, item)| item).collect();
-        let marker = rest
-            .next()
-            .map(|(key, _)| URL_SAFE_NO_PAD.encode(format!("{MARKER_PREFIX}{key}")));
+        let marker = rest.next().map(|(key, _)| URL_SAFE_NO_PAD.encode(format!("{MARKER_PREFIX}{key}")));
         let mut members = vec![("IsTruncated", Member::Boolean(marker.is_some()))];
         members.extend(marker.map(|marker| ("Marker", Member::text(marker))));
         Ok((page, members))
@@ -541,10 +430,7 @@ pub(super) fn parse_policy_arn(arn: &str) -> Result<PolicyArn<'_>, ApiError> {
 fn not_found(kind: Kind, name: &str) -> ApiError {
     no_such_entity(match kind {
         Kind::InstanceProfile => format!("Instance Profile {name} cannot be found."),
-        _ => format!(
-            "The {} with name {name} cannot be found.",
-            kind.resource_type()
-        ),
+        _ => format!("The {} with name {name} cannot be found.", kind.resource_type()),
     })
 }
 
@@ -562,20 +448,10 @@ pub(super) fn encoded_document(text: &str) -> Member<'static> {
 }
 
 pub(super) fn describe_tag((key, value): (&String, &String)) -> Member<'static> {
-    Member::Group(vec![
-        ("Key", Member::text(key)),
-        ("Value", Member::text(value)),
-    ])
+    Member::Group(vec![("Key", Member::text(key)), ("Value", Member::text(value))])
 }
 
 /// Returns the member `Tags`, which IAM omits if there are no tags.
-pub(super) fn tags_member(
-    tags: &BTreeMap<String, String>,
-) -> Option<(&'static str, Member<'static>)> {
-    (!tags.is_empty()).then(|| {
-        (
-            "Tags",
-            Member::List(tags.iter().map(describe_tag).collect()),
-        )
-    })
+pub(super) fn tags_member(tags: &BTreeMap<String, String>) -> Option<(&'static str, Member<'static>)> {
+    (!tags.is_empty()).then(|| ("Tags", Member::List(tags.iter().map(describe_tag).collect())))
 }

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use keyrum_state::{
-    Group, IamSettings, Identity, InstanceProfile, ManagedPolicy, Role, StoredPolicy, User,
-};
+use keyrum_state::{Group, IamSettings, Identity, InstanceProfile, ManagedPolicy, Role, StoredPolicy, User};
 use keyrum_types::UnixMillis;
 
 use super::Kind;
@@ -31,51 +29,14 @@ impl<'e> Entity<'e> {
             Identity::Account(_) | Identity::SessionKey(_) => (Kind::Account, &NO_TAGS),
         };
         let (path, name, id, created) = match identity {
-            Identity::User(User {
-                path,
-                name,
-                id,
-                created,
-                ..
-            })
-            | Identity::Role(Role {
-                path,
-                name,
-                id,
-                created,
-                ..
-            })
-            | Identity::Group(Group {
-                path,
-                name,
-                id,
-                created,
-                ..
-            })
-            | Identity::InstanceProfile(InstanceProfile {
-                path,
-                name,
-                id,
-                created,
-                ..
-            })
-            | Identity::Policy(ManagedPolicy {
-                path,
-                name,
-                id,
-                created,
-                ..
-            }) => (&**path, &**name, &**id, *created),
+            Identity::User(User { path, name, id, created, .. })
+            | Identity::Role(Role { path, name, id, created, .. })
+            | Identity::Group(Group { path, name, id, created, .. })
+            | Identity::InstanceProfile(InstanceProfile { path, name, id, created, .. })
+            | Identity::Policy(ManagedPolicy { path, name, id, created, .. }) => (&**path, &**name, &**id, *created),
             Identity::Account(_) | Identity::SessionKey(_) => ("/", "root", "", UnixMillis(0)),
         };
-        Self {
-            kind,
-            path,
-            name,
-            id,
-            created,
-            tags,
-        }
+        Self { kind, path, name, id, created, tags }
     }
 }
 
@@ -90,10 +51,7 @@ impl<'p> Permissions<'p> {
         match identity {
             Identity::User(User { policies, iam, .. })
             | Identity::Role(Role { policies, iam, .. })
-            | Identity::Group(Group { policies, iam, .. }) => Self {
-                inline: policies,
-                iam,
-            },
+            | Identity::Group(Group { policies, iam, .. }) => Self { inline: policies, iam },
             _ => unreachable!("the operation requires the name of a user, role or group"),
         }
     }

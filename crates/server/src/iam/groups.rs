@@ -26,20 +26,13 @@ pub(super) fn create(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 fn target(call: &Call<'_, '_>) -> Result<Group, ApiError> {
-    let Identity::Group(group) = call.target()? else {
-        unreachable!("the operation requires a group name")
-    };
+    let Identity::Group(group) = call.target()? else { unreachable!("the operation requires a group name") };
     Ok(group)
 }
 
 fn members<'a>(call: &Call<'_, 'a>, group: &Group) -> impl Iterator<Item = &'a Identity> {
-    let users = call
-        .state
-        .identities_like(Kind::User.identity_name(call.account, ""));
-    users.filter(|user| {
-        user.iam_settings()
-            .is_some_and(|iam| iam.groups.contains(&group.id))
-    })
+    let users = call.state.identities_like(Kind::User.identity_name(call.account, ""));
+    users.filter(|user| user.iam_settings().is_some_and(|iam| iam.groups.contains(&group.id)))
 }
 
 pub(super) fn get(call: &mut Call<'_, '_>) -> Outcome {
@@ -63,9 +56,7 @@ pub(super) fn delete(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 fn named_user(call: &mut Call<'_, '_>) -> Result<User, ApiError> {
-    let Identity::User(user) = call.other(Kind::User)? else {
-        unreachable!("the identity was looked up as a user")
-    };
+    let Identity::User(user) = call.other(Kind::User)? else { unreachable!("the identity was looked up as a user") };
     Ok(user.clone())
 }
 
@@ -83,9 +74,7 @@ pub(super) fn remove_user(call: &mut Call<'_, '_>) -> Outcome {
         Ok(group) => _ = groups.remove(&group.id),
         // A group that was lost with a log has no name any more, and its members are denied everything until they leave.
         Err(not_found) => {
-            let lost = groups
-                .iter()
-                .find(|id| call.state.group_with_id(id).is_none());
+            let lost = groups.iter().find(|id| call.state.group_with_id(id).is_none());
             groups.remove(&lost.cloned().ok_or(not_found)?);
         }
     }
@@ -95,9 +84,5 @@ pub(super) fn remove_user(call: &mut Call<'_, '_>) -> Outcome {
 pub(super) fn list_for_user(call: &mut Call<'_, '_>) -> Outcome {
     let user = call.target()?;
     let ids = user.iam_settings().into_iter().flat_map(|iam| &iam.groups);
-    principals::page_of(
-        call,
-        "Groups",
-        ids.filter_map(|id| call.state.identity_with_id(id)),
-    )
+    principals::page_of(call, "Groups", ids.filter_map(|id| call.state.identity_with_id(id)))
 }

@@ -2,8 +2,8 @@
 
 use super::call::{Call, Outcome};
 use super::{
-    API_VERSION, Kind, access_keys, groups, instance_profiles, no_such_entity, permissions,
-    policies, principals, service_linked,
+    API_VERSION, Kind, access_keys, groups, instance_profiles, no_such_entity, permissions, policies, principals,
+    service_linked,
 };
 use crate::protocol::query::{Form, Member};
 
@@ -30,9 +30,7 @@ impl Operation {
 
     /// Returns the operation that a request's `Action` and `Version` name.
     pub(crate) fn of_form(form: &Form) -> Option<&'static Self> {
-        let is_known_version = form
-            .get("Version")
-            .is_none_or(|version| version == API_VERSION);
+        let is_known_version = form.get("Version").is_none_or(|version| version == API_VERSION);
         let name = form.get("Action").filter(|_| is_known_version)?;
         Self::ALL.iter().find(|operation| operation.name == name)
     }
@@ -165,27 +163,17 @@ const OPERATIONS: &[Operation] = operations! {
 fn list_account_aliases(call: &mut Call<'_, '_>) -> Outcome {
     let account = call.state.account(call.account);
     let alias = account.and_then(|account| account.alias.as_ref());
-    call.page(
-        "AccountAliases",
-        alias.map(|alias| (alias.clone(), alias)),
-        Member::text,
-    )
+    call.page("AccountAliases", alias.map(|alias| (alias.clone(), alias)), Member::text)
 }
 
 fn list_nothing(call: &mut Call<'_, '_>, list: &'static str) -> Outcome {
     call.target()?;
-    Ok(vec![
-        (list, Member::List(Vec::new())),
-        ("IsTruncated", Member::Boolean(false)),
-    ])
+    Ok(vec![(list, Member::List(Vec::new())), ("IsTruncated", Member::Boolean(false))])
 }
 
 fn no_login_profile(call: &mut Call<'_, '_>) -> Outcome {
     call.target()?;
-    Err(no_such_entity(format!(
-        "Login Profile for User {} cannot be found.",
-        call.name
-    )))
+    Err(no_such_entity(format!("Login Profile for User {} cannot be found.", call.name)))
 }
 
 #[cfg(test)]
@@ -197,14 +185,8 @@ mod tests {
     fn the_reference_lists_every_operation_and_aws_policy() {
         let page = include_str!("../../../../docs/reference/iam.md");
         let words: Vec<_> = page.split(|c: char| !c.is_ascii_alphanumeric()).collect();
-        let policies = keyrum_state::aws_policies()
-            .iter()
-            .map(|policy| policy.name);
-        for name in OPERATIONS
-            .iter()
-            .map(|operation| operation.name)
-            .chain(policies)
-        {
+        let policies = keyrum_state::aws_policies().iter().map(|policy| policy.name);
+        for name in OPERATIONS.iter().map(|operation| operation.name).chain(policies) {
             assert!(words.contains(&name), "{name}");
         }
     }

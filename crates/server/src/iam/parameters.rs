@@ -36,13 +36,9 @@ fn constraint(request: &Request, parameter: &str) -> Option<Constraint> {
     use Constraint::{Number, OneOf, Text};
     let (kind, name) = (request.operation.kind, request.operation.name);
     Some(match parameter {
-        "UserName" if !SHORT_USER_NAMES.split(' ').any(|short| short == name) => {
-            Text(1..=128, NAME)
-        }
+        "UserName" if !SHORT_USER_NAMES.split(' ').any(|short| short == name) => Text(1..=128, NAME),
         "UserName" | "NewUserName" | "RoleName" => Text(1..=64, NAME),
-        "PolicyName" | "GroupName" | "NewGroupName" | "InstanceProfileName" | "AWSServiceName" => {
-            Text(1..=128, NAME)
-        }
+        "PolicyName" | "GroupName" | "NewGroupName" | "InstanceProfileName" | "AWSServiceName" => Text(1..=128, NAME),
         "CustomSuffix" => Text(1..=64, NAME),
         "DeletionTaskId" => Text(1..=1000, ANY),
         "Path" if kind == Kind::Policy => Text(1..=512, POLICY_PATH),
@@ -60,33 +56,20 @@ fn constraint(request: &Request, parameter: &str) -> Option<Constraint> {
         "MaxItems" => Number(1..=1000),
         "MaxSessionDuration" => Number(3600..=43_200),
         "AssignmentStatus" => OneOf(&["Assigned", "Unassigned", "Any"]),
-        "SetAsDefault" | "OnlyAttached" | "AllUsers" | "ResetMaxSigninSessionDuration" => {
-            OneOf(&["true", "false"])
-        }
+        "SetAsDefault" | "OnlyAttached" | "AllUsers" | "ResetMaxSigninSessionDuration" => OneOf(&["true", "false"]),
         "Status" => OneOf(&["Active", "Inactive"]),
         "Scope" => OneOf(&["All", "AWS", "Local"]),
         "PolicyUsageFilter" => OneOf(&["PermissionsPolicy", "PermissionsBoundary"]),
-        "EntityFilter" => OneOf(&[
-            "User",
-            "Role",
-            "Group",
-            "LocalManagedPolicy",
-            "AWSManagedPolicy",
-        ]),
+        "EntityFilter" => OneOf(&["User", "Role", "Group", "LocalManagedPolicy", "AWSManagedPolicy"]),
         _ => return None,
     })
 }
 
 /// Returns whether a whole text matches a pattern. Each pattern is compiled once.
 fn matches(pattern: &'static str, text: &str) -> bool {
-    static COMPILED: LazyLock<std::sync::Mutex<BTreeMap<&str, Regex>>> =
-        LazyLock::new(Default::default);
-    let compile =
-        || Regex::new(&format!("^(?:{pattern})$")).expect("the patterns are valid constants");
-    keyrum_runtime::lock(&COMPILED)
-        .entry(pattern)
-        .or_insert_with(compile)
-        .is_match(text)
+    static COMPILED: LazyLock<std::sync::Mutex<BTreeMap<&str, Regex>>> = LazyLock::new(Default::default);
+    let compile = || Regex::new(&format!("^(?:{pattern})$")).expect("the patterns are valid constants");
+    keyrum_runtime::lock(&COMPILED).entry(pattern).or_insert_with(compile).is_match(text)
 }
 
 impl Constraint {
@@ -129,10 +112,7 @@ pub(super) fn validate(request: &Request) -> Result<(), ApiError> {
     let (form, operation) = (&request.form, request.operation);
     for required in operation.required.split_whitespace() {
         // The members of a list have names such as `Tags.member.1.Key`.
-        if !form
-            .keys()
-            .any(|name| name.split('.').next() == Some(required))
-        {
+        if !form.keys().any(|name| name.split('.').next() == Some(required)) {
             return Err(violation(required, "not be null"));
         }
     }
@@ -140,38 +120,21 @@ pub(super) fn validate(request: &Request) -> Result<(), ApiError> {
         constraint(request, name).map_or(Ok(()), |constraint| constraint.check(name, value))?;
     }
     if form.contains_key("MaxSigninSessionDuration") && request.upstream_response.is_none() {
-        return Err(invalid_input(
-            "MaxSigninSessionDuration is not supported, because Keyrum has no sign-in.",
-        ));
+        return Err(invalid_input("MaxSigninSessionDuration is not supported, because Keyrum has no sign-in."));
     }
     let tags = query::parse_tags(form)?;
-    let keys: Vec<_> = tags
-        .iter()
-        .map(|(key, _)| key)
-        .chain(tag_keys(form))
-        .collect();
+    let keys: Vec<_> = tags.iter().map(|(key, _)| key).chain(tag_keys(form)).collect();
     if keys.len() > TAGS_MAX {
-        return Err(violation(
-            "Tags",
-            &format!("have length less than or equal to {TAGS_MAX}"),
-        ));
+        return Err(violation("Tags", &format!("have length less than or equal to {TAGS_MAX}")));
     }
-    keys.iter()
-        .try_for_each(|key| Constraint::Text(1..=128, TAG).check("Tags.member.key", key))?;
+    keys.iter().try_for_each(|key| Constraint::Text(1..=128, TAG).check("Tags.member.key", key))?;
     for (index, (key, value)) in tags.iter().enumerate() {
         Constraint::Text(0..=256, TAG).check("Tags.member.value", value)?;
         if key.to_ascii_lowercase().starts_with("aws:") {
-            return Err(invalid_input(
-                "Tag keys beginning with aws: are reserved for system use.",
-            ));
+            return Err(invalid_input("Tag keys beginning with aws: are reserved for system use."));
         }
-        if tags[..index]
-            .iter()
-            .any(|(other, _)| other.eq_ignore_ascii_case(key))
-        {
-            return Err(invalid_input(
-                "Duplicate tag keys found. Please note that Tag keys are case insensitive.",
-            ));
+        if tags[..index].iter().any(|(other, _)| other.eq_ignore_ascii_case(key)) {
+            return Err(invalid_input("Duplicate tag keys found. Please note that Tag keys are case insensitive."));
         }
     }
     Ok(())
@@ -179,34 +142,18 @@ pub(super) fn validate(request: &Request) -> Result<(), ApiError> {
 
 /// Returns the members of the list `TagKeys`.
 pub(super) fn tag_keys(form: &Form) -> impl Iterator<Item = &String> {
-    form.iter()
-        .filter(|(name, _)| name.starts_with("TagKeys.member."))
-        .map(|(_, key)| key)
+    form.iter().filter(|(name, _)| name.starts_with("TagKeys.member.")).map(|(_, key)| key)
 }
 
 /// Returns the known parameters as JSON, with the names that CloudTrail gives them, or no bytes if there are none.
 pub(super) fn for_audit(request: &Request) -> Vec<u8> {
     let form = &request.form;
-    let known = form
-        .iter()
-        .filter(|(name, _)| constraint(request, name).is_some());
-    let mut parameters: Map<_, _> = known
-        .map(|(name, value)| (lower_camel_case(name), json!(value)))
-        .collect();
+    let known = form.iter().filter(|(name, _)| constraint(request, name).is_some());
+    let mut parameters: Map<_, _> = known.map(|(name, value)| (lower_camel_case(name), json!(value))).collect();
     let tags = query::parse_tags(form).unwrap_or_default();
-    let tags = tags
-        .iter()
-        .map(|(key, value)| json!({ "key": key, "value": value }))
-        .collect();
-    let lists: [(_, Vec<_>); 2] = [
-        ("tags", tags),
-        ("tagKeys", tag_keys(form).map(|key| json!(key)).collect()),
-    ];
+    let tags = tags.iter().map(|(key, value)| json!({ "key": key, "value": value })).collect();
+    let lists: [(_, Vec<_>); 2] = [("tags", tags), ("tagKeys", tag_keys(form).map(|key| json!(key)).collect())];
     let lists = lists.into_iter().filter(|(_, items)| !items.is_empty());
     parameters.extend(lists.map(|(name, items)| (name.to_owned(), Value::Array(items))));
-    if parameters.is_empty() {
-        Vec::new()
-    } else {
-        Value::Object(parameters).to_string().into_bytes()
-    }
+    if parameters.is_empty() { Vec::new() } else { Value::Object(parameters).to_string().into_bytes() }
 }

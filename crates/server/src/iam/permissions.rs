@@ -24,31 +24,14 @@ pub(super) fn put_inline(call: &mut Call<'_, '_>) -> Outcome {
         _ => POLICIES_CHARS_MAX,
     };
     let quota = format!("InlinePolicySizePer{:?}", call.kind);
-    let (name, document) = (
-        call.text("PolicyName"),
-        call.policy_document(&quota, chars_max)?,
-    );
+    let (name, document) = (call.text("PolicyName"), call.policy_document(&quota, chars_max)?);
     let mut target = call.target()?;
     let inline = Permissions::of(&mut target).inline;
     inline.retain(|other, _| !other.eq_ignore_ascii_case(name));
     inline.insert(name.to_owned(), document);
-    call.check_quota(
-        &quota,
-        inline
-            .values()
-            .map(|policy| policy_length(policy.text()))
-            .sum(),
-        chars_max,
-    )?;
-    if inline
-        .values()
-        .map(|policy| policy.text().len())
-        .sum::<usize>()
-        > INLINE_BYTES_MAX
-    {
-        let message = format!(
-            "The inline policies exceed {INLINE_BYTES_MAX} bytes. Remove white space from them."
-        );
+    call.check_quota(&quota, inline.values().map(|policy| policy_length(policy.text())).sum(), chars_max)?;
+    if inline.values().map(|policy| policy.text().len()).sum::<usize>() > INLINE_BYTES_MAX {
+        let message = format!("The inline policies exceed {INLINE_BYTES_MAX} bytes. Remove white space from them.");
         return Err(conflict("LimitExceeded", message));
     }
     call.put(target)
@@ -57,16 +40,9 @@ pub(super) fn put_inline(call: &mut Call<'_, '_>) -> Outcome {
 /// Returns the stored name of the inline policy that the request names in any case.
 fn inline_name(call: &Call<'_, '_>, permissions: &Permissions<'_>) -> Result<String, ApiError> {
     let name = call.text("PolicyName");
-    let found = permissions
-        .inline
-        .keys()
-        .find(|other| other.eq_ignore_ascii_case(name));
-    let missing = || {
-        no_such_entity(format!(
-            "The {} policy with name {name} cannot be found.",
-            call.kind.resource_type()
-        ))
-    };
+    let found = permissions.inline.keys().find(|other| other.eq_ignore_ascii_case(name));
+    let missing =
+        || no_such_entity(format!("The {} policy with name {name} cannot be found.", call.kind.resource_type()));
     found.cloned().ok_or_else(missing)
 }
 
@@ -76,10 +52,7 @@ pub(super) fn get_inline(call: &mut Call<'_, '_>) -> Outcome {
     let name = inline_name(call, &permissions)?;
     Ok(vec![
         (call.kind.members().name, Member::text(&call.name)),
-        (
-            "PolicyDocument",
-            encoded_document(permissions.inline[&name].text()),
-        ),
+        ("PolicyDocument", encoded_document(permissions.inline[&name].text())),
         ("PolicyName", Member::text(name)),
     ])
 }
@@ -87,11 +60,7 @@ pub(super) fn get_inline(call: &mut Call<'_, '_>) -> Outcome {
 pub(super) fn list_inline(call: &mut Call<'_, '_>) -> Outcome {
     let mut target = call.target()?;
     let names = Permissions::of(&mut target).inline.keys();
-    call.page(
-        "PolicyNames",
-        names.map(|name| (name.clone(), name)),
-        Member::text,
-    )
+    call.page("PolicyNames", names.map(|name| (name.clone(), name)), Member::text)
 }
 
 pub(super) fn delete_inline(call: &mut Call<'_, '_>) -> Outcome {
@@ -112,31 +81,21 @@ pub(super) fn attachable(call: &Call<'_, '_>, arn: &str) -> Result<String, ApiEr
              KMS actions in AWS, copy its statements into a policy of your own"
         );
     }
-    call.managed_policy(arn)
-        .map(|(arn, _)| arn)
-        .ok_or_else(|| no_such_policy(arn))
+    call.managed_policy(arn).map(|(arn, _)| arn).ok_or_else(|| no_such_policy(arn))
 }
 
 pub(super) fn attach(call: &mut Call<'_, '_>) -> Outcome {
     let mut target = call.target()?;
     let attached = &mut Permissions::of(&mut target).iam.attached;
     attached.insert(attachable(call, call.text("PolicyArn"))?);
-    call.check_quota(
-        &format!("PoliciesPer{:?}", call.kind),
-        attached.len(),
-        ATTACHED_MAX,
-    )?;
+    call.check_quota(&format!("PoliciesPer{:?}", call.kind), attached.len(), ATTACHED_MAX)?;
     call.put(target)
 }
 
 pub(super) fn detach(call: &mut Call<'_, '_>) -> Outcome {
     let (mut target, arn) = (call.target()?, call.text("PolicyArn"));
     parse_policy_arn(arn)?;
-    if Permissions::of(&mut target)
-        .iam
-        .attached
-        .remove(&call.policy_arn_as_stored(arn))
-    {
+    if Permissions::of(&mut target).iam.attached.remove(&call.policy_arn_as_stored(arn)) {
         call.put(target)
     } else {
         Err(no_such_entity(format!("Policy {arn} was not found.")))
@@ -145,30 +104,17 @@ pub(super) fn detach(call: &mut Call<'_, '_>) -> Outcome {
 
 pub(super) fn list_attached(call: &mut Call<'_, '_>) -> Outcome {
     let mut target = call.target()?;
-    let items = Permissions::of(&mut target)
-        .iam
-        .attached
-        .iter()
-        .filter_map(|arn| {
-            let parsed = PolicyArn::parse(arn).filter(|parsed| call.matches_path(parsed.path))?;
-            let members = vec![
-                ("PolicyName", Member::text(parsed.name)),
-                ("PolicyArn", Member::text(arn)),
-            ];
-            Some((
-                format!("{} {}", parsed.name, parsed.account.is_some()),
-                members,
-            ))
-        });
+    let items = Permissions::of(&mut target).iam.attached.iter().filter_map(|arn| {
+        let parsed = PolicyArn::parse(arn).filter(|parsed| call.matches_path(parsed.path))?;
+        let members = vec![("PolicyName", Member::text(parsed.name)), ("PolicyArn", Member::text(arn))];
+        Some((format!("{} {}", parsed.name, parsed.account.is_some()), members))
+    });
     call.page("AttachedPolicies", items, Member::Group)
 }
 
 pub(super) fn put_boundary(call: &mut Call<'_, '_>) -> Outcome {
     let mut target = call.target()?;
-    replace_boundary(
-        &mut target,
-        Some(attachable(call, call.text("PermissionsBoundary"))?),
-    );
+    replace_boundary(&mut target, Some(attachable(call, call.text("PermissionsBoundary"))?));
     call.put(target)
 }
 
@@ -178,22 +124,15 @@ pub(super) fn delete_boundary(call: &mut Call<'_, '_>) -> Outcome {
         call.put(target)
     } else {
         let (kind, name) = (call.kind.resource_type(), &call.name);
-        Err(no_such_entity(format!(
-            "The {kind} {name} has no permissions boundary."
-        )))
+        Err(no_such_entity(format!("The {kind} {name} has no permissions boundary.")))
     }
 }
 
 /// Replaces the permissions boundary, which may be a document from an identity file. Returns whether there was one.
 fn replace_boundary(identity: &mut Identity, arn: Option<String>) -> bool {
-    let (Identity::User(User { boundary, iam, .. }) | Identity::Role(Role { boundary, iam, .. })) =
-        identity
-    else {
+    let (Identity::User(User { boundary, iam, .. }) | Identity::Role(Role { boundary, iam, .. })) = identity else {
         unreachable!("the operation requires the name of a user or role")
     };
-    let (document, arn) = (
-        boundary.take(),
-        std::mem::replace(&mut iam.boundary_arn, arn),
-    );
+    let (document, arn) = (boundary.take(), std::mem::replace(&mut iam.boundary_arn, arn));
     document.is_some() || arn.is_some()
 }

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use keyrum_state::{
-    BOUNDARY_CHARS_MAX, Identity, IdentityName, ManagedPolicy, POLICY_VERSIONS_MAX, PolicyVersion,
-    aws_policies,
+    BOUNDARY_CHARS_MAX, Identity, IdentityName, ManagedPolicy, POLICY_VERSIONS_MAX, PolicyVersion, aws_policies,
 };
 
 use super::call::{Call, Outcome, encoded_document, first_version, tags_member};
@@ -24,12 +23,8 @@ struct Usage {
 fn usages<'a>(call: &Call<'_, 'a>) -> BTreeMap<&'a str, Usage> {
     let mut usages = BTreeMap::<_, Usage>::new();
     for (_, iam) in call.state.iam_settings(call.account) {
-        iam.attached
-            .iter()
-            .for_each(|arn| usages.entry(arn.as_str()).or_default().attachments += 1);
-        iam.boundary_arn
-            .iter()
-            .for_each(|arn| usages.entry(arn.as_str()).or_default().boundaries += 1);
+        iam.attached.iter().for_each(|arn| usages.entry(arn.as_str()).or_default().attachments += 1);
+        iam.boundary_arn.iter().for_each(|arn| usages.entry(arn.as_str()).or_default().boundaries += 1);
     }
     usages
 }
@@ -44,32 +39,20 @@ fn matches_usage(call: &Call<'_, '_>, is_attached: bool, is_boundary: bool) -> b
 }
 
 fn target(call: &Call<'_, '_>) -> Result<ManagedPolicy, ApiError> {
-    let Identity::Policy(policy) = call.target()? else {
-        unreachable!("the operation requires a policy ARN")
-    };
+    let Identity::Policy(policy) = call.target()? else { unreachable!("the operation requires a policy ARN") };
     Ok(policy)
 }
 
 fn describe(arn: &str, policy: &ManagedPolicy, usage: Usage) -> Members {
-    let updated = policy
-        .versions
-        .values()
-        .last()
-        .map_or(policy.created, |version| version.created);
+    let updated = policy.versions.values().last().map_or(policy.created, |version| version.created);
     vec![
         ("PolicyName", Member::text(&policy.name)),
         ("PolicyId", Member::text(&policy.id)),
         ("Arn", Member::text(arn)),
         ("Path", Member::text(&policy.path)),
-        (
-            "DefaultVersionId",
-            Member::text(format!("v{}", policy.default_version)),
-        ),
+        ("DefaultVersionId", Member::text(format!("v{}", policy.default_version))),
         ("AttachmentCount", Member::Number(usage.attachments)),
-        (
-            "PermissionsBoundaryUsageCount",
-            Member::Number(usage.boundaries),
-        ),
+        ("PermissionsBoundaryUsageCount", Member::Number(usage.boundaries)),
         ("IsAttachable", Member::Boolean(true)),
         ("CreateDate", Member::Date(policy.created)),
         ("UpdateDate", Member::Date(updated)),
@@ -78,17 +61,8 @@ fn describe(arn: &str, policy: &ManagedPolicy, usage: Usage) -> Members {
 
 /// Returns the target with the members that lists omit.
 fn describe_fully(call: &Call<'_, '_>, policy: &ManagedPolicy) -> Members {
-    let mut members = describe(
-        &call.arn,
-        policy,
-        usages(call).remove(&*call.arn).unwrap_or_default(),
-    );
-    members.extend(
-        policy
-            .description
-            .iter()
-            .map(|text| ("Description", Member::text(text))),
-    );
+    let mut members = describe(&call.arn, policy, usages(call).remove(&*call.arn).unwrap_or_default());
+    members.extend(policy.description.iter().map(|text| ("Description", Member::text(text))));
     // Unlike CreatePolicy, GetPolicy returns the list even if it is empty.
     let no_tags = (call.request.name() == "GetPolicy").then(|| ("Tags", Member::List(Vec::new())));
     members.extend(tags_member(&policy.tags).or(no_tags));
@@ -102,12 +76,7 @@ pub(super) fn create(call: &mut Call<'_, '_>) -> Outcome {
         id: call.claim_name("ANPA")?,
         description: call.optional("Description").map(str::to_owned),
         tags: call.tags(),
-        ..first_version(
-            call.account,
-            (path, &call.name),
-            document,
-            call.transaction.now(),
-        )
+        ..first_version(call.account, (path, &call.name), document, call.transaction.now())
     };
     let result = describe_fully(call, &policy);
     call.put(Identity::Policy(policy))?;
@@ -120,53 +89,28 @@ pub(super) fn get(call: &mut Call<'_, '_>) -> Outcome {
 
 pub(super) fn list(call: &mut Call<'_, '_>) -> Outcome {
     let (usages, partition) = (usages(call), call.partition());
-    let own = call
-        .state
-        .identities_like(IdentityName::Policy(call.account, String::new()))
-        .map(Entity::of);
+    let own = call.state.identities_like(IdentityName::Policy(call.account, String::new())).map(Entity::of);
     let own = own.map(|policy| call.arn_for(policy.path, policy.name));
     let aws_prefix = format!("arn:{partition}:iam::aws:policy");
-    let evaluated = aws_policies()
-        .iter()
-        .map(|policy| format!("{aws_prefix}{}{}", policy.path, policy.name));
-    let arns = own
-        .chain(evaluated)
-        .chain(usages.keys().map(|arn| (*arn).to_owned()));
-    let must_be_used =
-        call.text("OnlyAttached") == "true" || call.optional("PolicyUsageFilter").is_some();
+    let evaluated = aws_policies().iter().map(|policy| format!("{aws_prefix}{}{}", policy.path, policy.name));
+    let arns = own.chain(evaluated).chain(usages.keys().map(|arn| (*arn).to_owned()));
+    let must_be_used = call.text("OnlyAttached") == "true" || call.optional("PolicyUsageFilter").is_some();
     let items = arns.filter_map(|arn| {
         let (arn, policy) = call.managed_policy(&arn)?;
         let usage = usages.get(&*arn).copied().unwrap_or_default();
-        let other_scope = if arn.starts_with(&aws_prefix) {
-            "Local"
-        } else {
-            "AWS"
-        };
+        let other_scope = if arn.starts_with(&aws_prefix) { "Local" } else { "AWS" };
         let is_listed = call.text("Scope") != other_scope
             && call.matches_path(&policy.path)
             && (!must_be_used || matches_usage(call, usage.attachments > 0, usage.boundaries > 0));
-        is_listed.then(|| {
-            (
-                format!("{other_scope} {}", policy.name.to_ascii_lowercase()),
-                (arn, policy, usage),
-            )
-        })
+        is_listed.then(|| (format!("{other_scope} {}", policy.name.to_ascii_lowercase()), (arn, policy, usage)))
     });
-    call.page("Policies", items, |(arn, policy, usage)| {
-        Member::Group(describe(&arn, &policy, usage))
-    })
+    call.page("Policies", items, |(arn, policy, usage)| Member::Group(describe(&arn, &policy, usage)))
 }
 
 pub(super) fn delete(call: &mut Call<'_, '_>) -> Outcome {
     let policy = target(call)?;
-    call.check_deletable(
-        usages(call).contains_key(&*call.arn),
-        "detach it from all users, groups and roles",
-    )?;
-    call.check_deletable(
-        policy.versions.len() > 1,
-        "delete all versions except the default one",
-    )?;
+    call.check_deletable(usages(call).contains_key(&*call.arn), "detach it from all users, groups and roles")?;
+    call.check_deletable(policy.versions.len() > 1, "delete all versions except the default one")?;
     call.transaction.delete = Some(IdentityName::Policy(call.account, policy.name));
     Ok(Vec::new())
 }
@@ -174,10 +118,7 @@ pub(super) fn delete(call: &mut Call<'_, '_>) -> Outcome {
 fn describe_version(policy: &ManagedPolicy, number: u32) -> Members {
     vec![
         ("VersionId", Member::text(format!("v{number}"))),
-        (
-            "IsDefaultVersion",
-            Member::Boolean(number == policy.default_version),
-        ),
+        ("IsDefaultVersion", Member::Boolean(number == policy.default_version)),
         ("CreateDate", Member::Date(policy.versions[&number].created)),
     ]
 }
@@ -185,42 +126,21 @@ fn describe_version(policy: &ManagedPolicy, number: u32) -> Members {
 /// Returns the target, and the number of the version that the request names.
 fn find_version(call: &Call<'_, '_>) -> Result<(ManagedPolicy, u32), ApiError> {
     let (policy, id) = (target(call)?, call.text("VersionId"));
-    match policy
-        .versions
-        .keys()
-        .copied()
-        .find(|number| format!("v{number}") == id)
-    {
+    match policy.versions.keys().copied().find(|number| format!("v{number}") == id) {
         Some(number) => Ok((policy, number)),
-        None => Err(no_such_entity(format!(
-            "Policy {} version {id} does not exist or is not attachable.",
-            call.arn
-        ))),
+        None => Err(no_such_entity(format!("Policy {} version {id} does not exist or is not attachable.", call.arn))),
     }
 }
 
 pub(super) fn create_version(call: &mut Call<'_, '_>) -> Outcome {
     let document = call.policy_document("PolicySize", BOUNDARY_CHARS_MAX)?;
     let mut policy = target(call)?;
-    call.check_quota(
-        "VersionsPerPolicy",
-        policy.versions.len() + 1,
-        POLICY_VERSIONS_MAX,
-    )?;
+    call.check_quota("VersionsPerPolicy", policy.versions.len() + 1, POLICY_VERSIONS_MAX)?;
     // Later requests use the other emulator's number, and it may reuse that of a deleted version.
-    let upstream = call
-        .request
-        .upstream_value("VersionId")
-        .and_then(|id| id.strip_prefix('v')?.parse().ok());
+    let upstream = call.request.upstream_value("VersionId").and_then(|id| id.strip_prefix('v')?.parse().ok());
     let number = upstream.unwrap_or(policy.last_version.saturating_add(1));
     policy.last_version = policy.last_version.max(number);
-    policy.versions.insert(
-        number,
-        PolicyVersion {
-            document,
-            created: call.transaction.now(),
-        },
-    );
+    policy.versions.insert(number, PolicyVersion { document, created: call.transaction.now() });
     if call.text("SetAsDefault") == "true" {
         policy.default_version = number;
     }
@@ -232,39 +152,25 @@ pub(super) fn create_version(call: &mut Call<'_, '_>) -> Outcome {
 pub(super) fn get_version(call: &mut Call<'_, '_>) -> Outcome {
     let (policy, number) = find_version(call)?;
     let mut version = describe_version(&policy, number);
-    version.push((
-        "Document",
-        encoded_document(policy.versions[&number].document.text()),
-    ));
+    version.push(("Document", encoded_document(policy.versions[&number].document.text())));
     Ok(vec![("PolicyVersion", Member::Group(version))])
 }
 
 pub(super) fn list_versions(call: &mut Call<'_, '_>) -> Outcome {
     let policy = target(call)?;
-    let newest_first = policy
-        .versions
-        .keys()
-        .map(|number| (format!("{:010}", u32::MAX - number), *number));
-    call.page("Versions", newest_first, |number| {
-        Member::Group(describe_version(&policy, number))
-    })
+    let newest_first = policy.versions.keys().map(|number| (format!("{:010}", u32::MAX - number), *number));
+    call.page("Versions", newest_first, |number| Member::Group(describe_version(&policy, number)))
 }
 
 pub(super) fn set_default_version(call: &mut Call<'_, '_>) -> Outcome {
     let (policy, default_version) = find_version(call)?;
-    call.put(Identity::Policy(ManagedPolicy {
-        default_version,
-        ..policy
-    }))
+    call.put(Identity::Policy(ManagedPolicy { default_version, ..policy }))
 }
 
 pub(super) fn delete_version(call: &mut Call<'_, '_>) -> Outcome {
     let (mut policy, number) = find_version(call)?;
     if number == policy.default_version {
-        return Err(conflict(
-            "DeleteConflict",
-            "Cannot delete the default version of a policy.",
-        ));
+        return Err(conflict("DeleteConflict", "Cannot delete the default version of a policy."));
     }
     policy.versions.remove(&number);
     call.put(Identity::Policy(policy))
@@ -272,41 +178,18 @@ pub(super) fn delete_version(call: &mut Call<'_, '_>) -> Outcome {
 
 pub(super) fn list_entities(call: &mut Call<'_, '_>) -> Outcome {
     target(call)?;
-    let items = call
-        .state
-        .iam_settings(call.account)
-        .filter_map(|(identity, iam)| {
-            let Entity {
-                kind, path, name, ..
-            } = Entity::of(identity);
-            let is_listed = call
-                .optional("EntityFilter")
-                .is_none_or(|filter| filter == kind.members().one)
-                && call.matches_path(path)
-                && matches_usage(
-                    call,
-                    iam.attached.contains(&call.arn),
-                    iam.boundary_arn.as_ref() == Some(&call.arn),
-                );
-            let member = || Member::Group(principals::name_and_id(identity).into());
-            is_listed.then(|| {
-                (
-                    format!("{kind:?} {}", name.to_ascii_lowercase()),
-                    (kind, member()),
-                )
-            })
-        });
+    let items = call.state.iam_settings(call.account).filter_map(|(identity, iam)| {
+        let Entity { kind, path, name, .. } = Entity::of(identity);
+        let is_listed = call.optional("EntityFilter").is_none_or(|filter| filter == kind.members().one)
+            && call.matches_path(path)
+            && matches_usage(call, iam.attached.contains(&call.arn), iam.boundary_arn.as_ref() == Some(&call.arn));
+        let member = || Member::Group(principals::name_and_id(identity).into());
+        is_listed.then(|| (format!("{kind:?} {}", name.to_ascii_lowercase()), (kind, member())))
+    });
     let (mut page, mut members) = call.select_page(items)?;
-    for (list, kind) in [
-        ("PolicyGroups", Kind::Group),
-        ("PolicyUsers", Kind::User),
-        ("PolicyRoles", Kind::Role),
-    ] {
+    for (list, kind) in [("PolicyGroups", Kind::Group), ("PolicyUsers", Kind::User), ("PolicyRoles", Kind::Role)] {
         let entities = page.extract_if(.., |(other, _)| *other == kind);
-        members.push((
-            list,
-            Member::List(entities.map(|(_, member)| member).collect()),
-        ));
+        members.push((list, Member::List(entities.map(|(_, member)| member).collect())));
     }
     Ok(members)
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use keyrum_authz::IamDocument;
 use keyrum_state::{
-    Enforcement, IamSettings, Identity, InstanceProfile, ManagedPolicy, Role, SESSION_SECONDS_MIN,
-    StoredPolicy, User, policy_length,
+    Enforcement, IamSettings, Identity, InstanceProfile, ManagedPolicy, Role, SESSION_SECONDS_MIN, StoredPolicy, User,
+    policy_length,
 };
 
 use super::call::{Call, Outcome, describe_tag, encoded_document, malformed, tags_member};
@@ -45,43 +45,26 @@ pub(super) fn create_role(call: &mut Call<'_, '_>) -> Outcome {
         tags: call.tags(),
         policies: BTreeMap::new(),
         boundary: None,
-        session_seconds_max: call
-            .text("MaxSessionDuration")
-            .parse()
-            .unwrap_or(SESSION_SECONDS_MIN),
-        iam: IamSettings {
-            description: description(call),
-            ..initial_settings(call)?
-        },
+        session_seconds_max: call.text("MaxSessionDuration").parse().unwrap_or(SESSION_SECONDS_MIN),
+        iam: IamSettings { description: description(call), ..initial_settings(call)? },
     };
     put_and_describe(call, Identity::Role(role))
 }
 
 fn initial_settings(call: &Call<'_, '_>) -> Result<IamSettings, ApiError> {
-    let boundary = call
-        .optional("PermissionsBoundary")
-        .map(|arn| permissions::attachable(call, arn));
-    Ok(IamSettings {
-        boundary_arn: boundary.transpose()?,
-        ..IamSettings::default()
-    })
+    let boundary = call.optional("PermissionsBoundary").map(|arn| permissions::attachable(call, arn));
+    Ok(IamSettings { boundary_arn: boundary.transpose()?, ..IamSettings::default() })
 }
 
 pub(super) fn description(call: &Call<'_, '_>) -> Option<String> {
-    call.optional("Description")
-        .filter(|text| !text.is_empty())
-        .map(str::to_owned)
+    call.optional("Description").filter(|text| !text.is_empty()).map(str::to_owned)
 }
 
 fn trust_policy(call: &Call<'_, '_>, parameter: &str) -> Result<StoredPolicy, ApiError> {
     let text = call.text(parameter);
     call.check_quota("ACLSizePerRole", policy_length(text), TRUST_CHARS_MAX)?;
     // Another emulator may have roles that Keyrum lacks. They cannot call Keyrum, so trusting them is harmless.
-    let enforcement = if call.is_upstream() {
-        Enforcement::DeclaredAccounts
-    } else {
-        call.transaction.enforcement()
-    };
+    let enforcement = if call.is_upstream() { Enforcement::DeclaredAccounts } else { call.transaction.enforcement() };
     let stored = call.state.store_trust_policy(text, enforcement);
     let stored = stored.map_err(|error| malformed(error, text))?;
     call.check_document(text, IamDocument::Trust)?;
@@ -106,14 +89,9 @@ fn describe_fully(call: &Call<'_, '_>, identity: &Identity) -> Outcome {
         // Deviation: the use of roles is not recorded.
         members.push(("RoleLastUsed", Member::Group(Vec::new())));
     }
-    if let Some(arn) = identity
-        .iam_settings()
-        .and_then(|iam| iam.boundary_arn.as_ref())
-    {
-        let boundary = vec![
-            ("PermissionsBoundaryType", Member::text("Policy")),
-            ("PermissionsBoundaryArn", Member::text(arn)),
-        ];
+    if let Some(arn) = identity.iam_settings().and_then(|iam| iam.boundary_arn.as_ref()) {
+        let boundary =
+            vec![("PermissionsBoundaryType", Member::text("Policy")), ("PermissionsBoundaryArn", Member::text(arn))];
         members.push(("PermissionsBoundary", Member::Group(boundary)));
     }
     Ok(vec![(call.kind.members().one, Member::Group(members))])
@@ -123,19 +101,9 @@ fn describe_fully(call: &Call<'_, '_>, identity: &Identity) -> Outcome {
 pub(super) fn describe(call: &Call<'_, '_>, identity: &Identity) -> Members {
     if let Identity::Account(root) = identity {
         let (id, arn) = (Member::text(root.account), Member::text(&call.arn));
-        return vec![
-            ("UserId", id),
-            ("Arn", arn),
-            ("CreateDate", Member::Date(root.created)),
-        ];
+        return vec![("UserId", id), ("Arn", arn), ("CreateDate", Member::Date(root.created))];
     }
-    let Entity {
-        kind,
-        path,
-        name,
-        created,
-        ..
-    } = Entity::of(identity);
+    let Entity { kind, path, name, created, .. } = Entity::of(identity);
     let mut members = Vec::from(name_and_id(identity));
     members.extend([
         ("Path", Member::text(path)),
@@ -143,20 +111,9 @@ pub(super) fn describe(call: &Call<'_, '_>, identity: &Identity) -> Members {
         ("CreateDate", Member::Date(created)),
     ]);
     if let Identity::Role(role) = identity {
-        members.push((
-            "AssumeRolePolicyDocument",
-            encoded_document(&call.state.trust_policy_document(role)),
-        ));
-        members.push((
-            "MaxSessionDuration",
-            Member::Number(role.session_seconds_max.into()),
-        ));
-        members.extend(
-            role.iam
-                .description
-                .iter()
-                .map(|text| ("Description", Member::text(text))),
-        );
+        members.push(("AssumeRolePolicyDocument", encoded_document(&call.state.trust_policy_document(role))));
+        members.push(("MaxSessionDuration", Member::Number(role.session_seconds_max.into())));
+        members.extend(role.iam.description.iter().map(|text| ("Description", Member::text(text))));
     }
     if let Identity::InstanceProfile(profile) = identity {
         let role = instance_profiles::role_of(call, profile);
@@ -170,16 +127,11 @@ pub(super) fn describe(call: &Call<'_, '_>, identity: &Identity) -> Members {
 pub(super) fn name_and_id(identity: &Identity) -> [(&'static str, Member<'static>); 2] {
     let Entity { kind, name, id, .. } = Entity::of(identity);
     let members = kind.members();
-    [
-        (members.name, Member::text(name)),
-        (members.id, Member::text(id)),
-    ]
+    [(members.name, Member::text(name)), (members.id, Member::text(id))]
 }
 
 pub(super) fn list(call: &mut Call<'_, '_>) -> Outcome {
-    let all = call
-        .state
-        .identities_like(call.kind.identity_name(call.account, ""));
+    let all = call.state.identities_like(call.kind.identity_name(call.account, ""));
     let listed = all.filter(|identity| call.matches_path(Entity::of(identity).path));
     page_of(call, call.kind.members().list, listed)
 }
@@ -190,25 +142,18 @@ pub(super) fn page_of<'i>(
     list: &'static str,
     identities: impl Iterator<Item = &'i Identity>,
 ) -> Outcome {
-    let items =
-        identities.map(|identity| (Entity::of(identity).name.to_ascii_lowercase(), identity));
-    call.page(list, items, |identity| {
-        Member::Group(describe(call, identity))
-    })
+    let items = identities.map(|identity| (Entity::of(identity).name.to_ascii_lowercase(), identity));
+    call.page(list, items, |identity| Member::Group(describe(call, identity)))
 }
 
 pub(super) fn update_user(call: &mut Call<'_, '_>) -> Outcome {
-    let Identity::User(mut user) = call.target()? else {
-        unreachable!("the operation requires a user name")
-    };
+    let Identity::User(mut user) = call.target()? else { unreachable!("the operation requires a user name") };
     call.rename("NewUserName", &mut user.path, &mut user.name)?;
     call.put(Identity::User(user))
 }
 
 pub(super) fn target_role(call: &Call<'_, '_>) -> Result<Role, ApiError> {
-    let Identity::Role(role) = call.target()? else {
-        unreachable!("the operation requires a role name")
-    };
+    let Identity::Role(role) = call.target()? else { unreachable!("the operation requires a role name") };
     Ok(role)
 }
 
@@ -217,10 +162,7 @@ pub(super) fn update_role(call: &mut Call<'_, '_>) -> Outcome {
     if call.optional("Description").is_some() {
         role.iam.description = description(call);
     }
-    role.session_seconds_max = call
-        .text("MaxSessionDuration")
-        .parse()
-        .unwrap_or(role.session_seconds_max);
+    role.session_seconds_max = call.text("MaxSessionDuration").parse().unwrap_or(role.session_seconds_max);
     call.put(Identity::Role(role))
 }
 
@@ -231,10 +173,7 @@ pub(super) fn update_role_description(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 pub(super) fn update_trust_policy(call: &mut Call<'_, '_>) -> Outcome {
-    let role = Role {
-        trust: trust_policy(call, "PolicyDocument")?,
-        ..target_role(call)?
-    };
+    let role = Role { trust: trust_policy(call, "PolicyDocument")?, ..target_role(call)? };
     call.put(Identity::Role(role))
 }
 
@@ -242,9 +181,7 @@ pub(super) fn update_trust_policy(call: &mut Call<'_, '_>) -> Outcome {
 pub(super) fn delete(call: &mut Call<'_, '_>) -> Outcome {
     let mut target = call.target()?;
     call.check_deletable(!target.access_keys().is_empty(), "delete access keys")?;
-    let is_in_profile = instance_profiles::profiles_of(call, &target)
-        .next()
-        .is_some();
+    let is_in_profile = instance_profiles::profiles_of(call, &target).next().is_some();
     call.check_deletable(is_in_profile, "remove roles from instance profile")?;
     let Permissions { inline, iam } = Permissions::of(&mut target);
     let is_in_group = call.state.groups_of(iam).next().is_some();
@@ -261,19 +198,11 @@ pub(super) fn tag(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 pub(super) fn untag(call: &mut Call<'_, '_>) -> Outcome {
-    replace_tags(
-        call,
-        parameters::tag_keys(&call.request.form).cloned().collect(),
-        BTreeMap::new(),
-    )
+    replace_tags(call, parameters::tag_keys(&call.request.form).cloned().collect(), BTreeMap::new())
 }
 
 /// Removes tags from the target, ignoring the case of their keys, and then adds tags.
-fn replace_tags(
-    call: &mut Call<'_, '_>,
-    removed: Vec<String>,
-    added: BTreeMap<String, String>,
-) -> Outcome {
+fn replace_tags(call: &mut Call<'_, '_>, removed: Vec<String>, added: BTreeMap<String, String>) -> Outcome {
     let mut target = call.target()?;
     if let Identity::User(User { tags, .. })
     | Identity::Role(Role { tags, .. })
@@ -283,10 +212,7 @@ fn replace_tags(
         tags.retain(|key, _| !removed.iter().any(|other| other.eq_ignore_ascii_case(key)));
         tags.extend(added);
         if tags.len() > TAGS_MAX {
-            return Err(conflict(
-                "LimitExceeded",
-                format!("The number of tags has reached the limit of {TAGS_MAX}."),
-            ));
+            return Err(conflict("LimitExceeded", format!("The number of tags has reached the limit of {TAGS_MAX}.")));
         }
     }
     call.put(target)
@@ -294,12 +220,5 @@ fn replace_tags(
 
 pub(super) fn list_tags(call: &mut Call<'_, '_>) -> Outcome {
     let target = call.target()?;
-    call.page(
-        "Tags",
-        Entity::of(&target)
-            .tags
-            .iter()
-            .map(|tag| (tag.0.clone(), tag)),
-        describe_tag,
-    )
+    call.page("Tags", Entity::of(&target).tags.iter().map(|tag| (tag.0.clone(), tag)), describe_tag)
 }

@@ -50,13 +50,8 @@ const SERVICES: &str = "\
 
 /// Returns the role's name without its prefix, and its policy's name.
 fn definition(principal: &str) -> Result<(&'static str, &'static str), ApiError> {
-    let rows = || {
-        SERVICES
-            .lines()
-            .filter_map(|row| row.trim().split_once(' '))
-    };
-    let found =
-        rows().find(|(service, _)| principal.strip_suffix(".amazonaws.com") == Some(service));
+    let rows = || SERVICES.lines().filter_map(|row| row.trim().split_once(' '));
+    let found = rows().find(|(service, _)| principal.strip_suffix(".amazonaws.com") == Some(service));
     found.and_then(|(_, rest)| rest.split_once(' ')).ok_or_else(|| {
         let known: Vec<_> = rows().map(|(service, _)| service).collect();
         invalid_input(format!(
@@ -72,17 +67,8 @@ pub(super) fn implied_role(call: &Call<'_, '_>) -> Result<Option<(String, String
     let (service, name) = match call.request.name() {
         "CreateServiceLinkedRole" => {
             let service = call.text("AWSServiceName");
-            let suffix = call
-                .optional("CustomSuffix")
-                .map(|suffix| format!("_{suffix}"));
-            (
-                service,
-                format!(
-                    "{NAME_PREFIX}{}{}",
-                    definition(service)?.0,
-                    suffix.unwrap_or_default()
-                ),
-            )
+            let suffix = call.optional("CustomSuffix").map(|suffix| format!("_{suffix}"));
+            (service, format!("{NAME_PREFIX}{}{}", definition(service)?.0, suffix.unwrap_or_default()))
         }
         "GetServiceLinkedRoleDeletionStatus" => {
             let [service, name, _] = parse_task(call)?;
@@ -97,9 +83,7 @@ pub(super) fn implied_role(call: &Call<'_, '_>) -> Result<Option<(String, String
 fn parse_task<'c>(call: &Call<'c, '_>) -> Result<[&'c str; 3], ApiError> {
     match call.text("DeletionTaskId").split('/').collect::<Vec<_>>()[..] {
         ["task", "aws-service-role", service, name, id] => Ok([service, name, id]),
-        _ => Err(invalid_input(
-            "The DeletionTaskId must be one that DeleteServiceLinkedRole has returned.",
-        )),
+        _ => Err(invalid_input("The DeletionTaskId must be one that DeleteServiceLinkedRole has returned.")),
     }
 }
 
@@ -117,11 +101,7 @@ pub(super) fn create(call: &mut Call<'_, '_>) -> Outcome {
         )));
     }
     let service = call.text("AWSServiceName");
-    let policy = format!(
-        "arn:{}:iam::aws:policy{PATH_PREFIX}{}",
-        call.partition(),
-        definition(service)?.1
-    );
+    let policy = format!("arn:{}:iam::aws:policy{PATH_PREFIX}{}", call.partition(), definition(service)?.1);
     let role = Role {
         id: call.claim_name("AROA")?,
         account: call.account,
@@ -147,10 +127,7 @@ pub(super) fn delete(call: &mut Call<'_, '_>) -> Outcome {
     let target = call.target()?;
     let role = Entity::of(&target);
     if !is_linked(&role) {
-        return Err(no_such_entity(format!(
-            "The role {} is not a service-linked role.",
-            role.name
-        )));
+        return Err(no_such_entity(format!("The role {} is not a service-linked role.", role.name)));
     }
     call.transaction.delete = Some(target.name());
     let task = format!("task{}{}/{}", role.path, role.name, role.id);
@@ -159,23 +136,16 @@ pub(super) fn delete(call: &mut Call<'_, '_>) -> Outcome {
 
 pub(super) fn deletion_status(call: &mut Call<'_, '_>) -> Outcome {
     let [_, name, id] = parse_task(call)?;
-    let has_existed = call
-        .state
-        .identity_update(&Kind::Role.identity_name(call.account, name))
-        .is_some();
+    let has_existed = call.state.identity_update(&Kind::Role.identity_name(call.account, name)).is_some();
     if has_existed && call.state.identity_with_id(id).is_none() {
         Ok(vec![("Status", Member::text("SUCCEEDED"))])
     } else {
-        Err(no_such_entity(format!(
-            "Cannot find the deletion task of the role {name}."
-        )))
+        Err(no_such_entity(format!("Cannot find the deletion task of the role {name}.")))
     }
 }
 
 fn is_linked(entity: &Entity<'_>) -> bool {
-    entity.kind == Kind::Role
-        && entity.path.starts_with(PATH_PREFIX)
-        && entity.name.starts_with(NAME_PREFIX)
+    entity.kind == Kind::Role && entity.path.starts_with(PATH_PREFIX) && entity.name.starts_with(NAME_PREFIX)
 }
 
 /// Rejects a request that would change what the service defines. Another emulator's decision stands.

@@ -30,9 +30,7 @@ pub enum UpstreamWrite {
 pub fn classify_upstream_write(parts: &Parts, body: &[u8]) -> Result<UpstreamWrite, ApiError> {
     let form = query::form(parts, body);
     let action = form.get("Action").cloned().unwrap_or_default();
-    if UNRELATED_ENTITIES
-        .split(' ')
-        .any(|entity| action.ends_with(entity))
+    if UNRELATED_ENTITIES.split(' ').any(|entity| action.ends_with(entity))
         || UNRELATED_OPERATIONS.split(' ').any(|name| name == action)
     {
         return Ok(UpstreamWrite::Unrelated);
@@ -56,10 +54,7 @@ fn as_role_operation(mut form: Form, response: &str) -> Form {
             let service = form.get("AWSServiceName").map_or("", String::as_str);
             changes.extend([
                 ("Action", "CreateRole".to_owned()),
-                (
-                    "AssumeRolePolicyDocument",
-                    service_linked::trust_policy(service),
-                ),
+                ("AssumeRolePolicyDocument", service_linked::trust_policy(service)),
             ]);
             for name in ["RoleName", "Path"] {
                 changes.extend(element(response, name).map(|value| (name, value.to_owned())));
@@ -67,11 +62,7 @@ fn as_role_operation(mut form: Form, response: &str) -> Form {
         }
         _ => {}
     }
-    form.extend(
-        changes
-            .into_iter()
-            .map(|(name, value)| (name.to_owned(), value)),
-    );
+    form.extend(changes.into_iter().map(|(name, value)| (name.to_owned(), value)));
     form
 }
 
@@ -84,20 +75,13 @@ fn element<'r>(response: &'r str, name: &str) -> Option<&'r str> {
 impl Request {
     /// Parses a request that the upstream has accepted with this XML response. The request then uses the IDs and the
     /// secret in the response, replaces an entity of the same name, and is exempt from adjustable quotas.
-    pub fn accepted_upstream(
-        parts: &Parts,
-        body: &[u8],
-        response: &[u8],
-    ) -> Result<Self, ApiError> {
+    pub fn accepted_upstream(parts: &Parts, body: &[u8], response: &[u8]) -> Result<Self, ApiError> {
         let response = zeroize::Zeroizing::new(String::from_utf8_lossy(response).into_owned());
         let mut form = as_role_operation(query::form(parts, body), &response);
         if let Some(user) = element(&response, "UserName") {
             form.entry("UserName".to_owned()).or_insert(user.to_owned());
         }
-        Ok(Self {
-            upstream_response: Some(response),
-            ..Self::from_form(parts, form)?
-        })
+        Ok(Self { upstream_response: Some(response), ..Self::from_form(parts, form)? })
     }
 
     /// Returns the text of the first element of this name in the upstream's response.

@@ -27,8 +27,7 @@ pub use requests::{RequestMetrics, RequestTimer, error_of};
 pub use totals::RequestTotals;
 
 /// The content type of the response. Source: the exposition formats of Prometheus, "Text-based format".
-const CONTENT_TYPE: HeaderValue =
-    HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
 
 /// The metrics of this process, which the `prometheus` crate collects only on Linux.
 static PROCESS: LazyLock<Registry> = LazyLock::new(|| {
@@ -71,20 +70,10 @@ impl Families {
         family.mut_metric().push(metric);
     }
 
-    fn gauge(
-        &mut self,
-        name_and_help: (&'static str, &'static str),
-        labels: &[(&str, &str)],
-        value: impl SampleValue,
-    ) {
+    fn gauge(&mut self, name_and_help: (&'static str, &'static str), labels: &[(&str, &str)], value: impl SampleValue) {
         let mut gauge = Gauge::default();
         gauge.set_value(value.to_f64());
-        self.add(
-            MetricType::GAUGE,
-            name_and_help,
-            labels,
-            Metric::from_gauge(gauge),
-        );
+        self.add(MetricType::GAUGE, name_and_help, labels, Metric::from_gauge(gauge));
     }
 }
 
@@ -122,11 +111,7 @@ pub fn render(
 ) -> String {
     let mut families = Families::default();
     if let Some(certificate_expiry) = certificate_expiry {
-        families.gauge(
-            nodes::CERTIFICATE_EXPIRY,
-            &[nodes::API_CERTIFICATE_LABEL],
-            certificate_expiry,
-        );
+        families.gauge(nodes::CERTIFICATE_EXPIRY, &[nodes::API_CERTIFICATE_LABEL], certificate_expiry);
     }
     for region in regions {
         let name_and_help = (
@@ -140,18 +125,13 @@ pub fn render(
         nodes::add_node(&mut families, node);
     }
     let version = [("version", env!("CARGO_PKG_VERSION"))];
-    let name_and_help = (
-        "keyrum_build_info",
-        "The version of Keyrum, in the `version` label. The value is always 1.",
-    );
+    let name_and_help = ("keyrum_build_info", "The version of Keyrum, in the `version` label. The value is always 1.");
     families.gauge(name_and_help, &version, 1_u64);
     let mut all: Vec<_> = families.0.into_values().collect();
     all.extend(request_metrics.gather());
     all.extend(PROCESS.gather());
     // Encoding fails only for a family without samples or with mixed types, and there is no such family.
-    TextEncoder::new()
-        .encode_to_string(&all)
-        .unwrap_or_default()
+    TextEncoder::new().encode_to_string(&all).unwrap_or_default()
 }
 
 /// Merges the metrics of nodes in other processes into a listener's own. Only their samples with a `node` label are

@@ -66,25 +66,17 @@ pub(super) const CERTIFICATE_EXPIRY: (&str, &str) = (
 /// The label that distinguishes the certificate for API clients from the certificates between nodes.
 pub(super) const API_CERTIFICATE_LABEL: (&str, &str) = ("shown_to", "callers");
 
-const SYNC_DURATION: (&str, &str) = (
-    "keyrum_log_sync_duration_seconds",
-    "Time that the node's disk takes to sync Raft log entries, in seconds.",
-);
+const SYNC_DURATION: (&str, &str) =
+    ("keyrum_log_sync_duration_seconds", "Time that the node's disk takes to sync Raft log entries, in seconds.");
 
 /// The upper bounds of the sync latency buckets, in seconds. They range from a fast SSD to a disk that stalls its
 /// Region.
-const SYNC_BUCKETS: [f64; 12] = [
-    0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.5, 1.0,
-];
+const SYNC_BUCKETS: [f64; 12] = [0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.5, 1.0];
 
 impl Default for SyncHistogram {
     fn default() -> Self {
-        let options =
-            HistogramOpts::new(SYNC_DURATION.0, SYNC_DURATION.1).buckets(SYNC_BUCKETS.to_vec());
-        Self(
-            Histogram::with_opts(options)
-                .expect("the histogram's name and buckets are valid constants"),
-        )
+        let options = HistogramOpts::new(SYNC_DURATION.0, SYNC_DURATION.1).buckets(SYNC_BUCKETS.to_vec());
+        Self(Histogram::with_opts(options).expect("the histogram's name and buckets are valid constants"))
     }
 }
 
@@ -99,10 +91,8 @@ impl SyncHistogram {
 fn add_readiness(families: &mut Families, node: &NodeMetrics, node_labels: [(&str, &str); 2]) {
     let NodeMetrics { status, disk, .. } = node;
     let current = status.not_ready.as_ref().map(|why| why.cause);
-    let name_and_help = (
-        "keyrum_node_ready",
-        "Whether the node is ready to serve requests: 1 if it is ready, otherwise 0.",
-    );
+    let name_and_help =
+        ("keyrum_node_ready", "Whether the node is ready to serve requests: 1 if it is ready, otherwise 0.");
     families.gauge(name_and_help, &node_labels, current.is_none());
     for cause in Cause::ALL {
         let name_and_help = (
@@ -118,38 +108,21 @@ fn add_readiness(families: &mut Families, node: &NodeMetrics, node_labels: [(&st
         "Number of seconds by which the node's clock is ahead of the clocks of a majority of its Region's nodes. \
          The value is negative if the clock is behind.",
     );
-    families.gauge(
-        name_and_help,
-        &node_labels,
-        status.clock_skew_ms as f64 / 1000.0,
-    );
+    families.gauge(name_and_help, &node_labels, status.clock_skew_ms as f64 / 1000.0);
     let name_and_help = (
         "keyrum_log_oldest_unsynced_seconds",
         "Time for which the node's oldest unsynced Raft log entry or vote has been waiting for the disk, in seconds. \
          The value is 0 if no write is waiting.",
     );
-    families.gauge(
-        name_and_help,
-        &node_labels,
-        status.oldest_unsynced_ms as f64 / 1000.0,
-    );
+    families.gauge(name_and_help, &node_labels, status.oldest_unsynced_ms as f64 / 1000.0);
     if let Some(now) = status.machine_clock {
-        let name_and_help = (
-            "keyrum_clock_timestamp_seconds",
-            "System time of the node's machine, in Unix seconds.",
-        );
+        let name_and_help = ("keyrum_clock_timestamp_seconds", "System time of the node's machine, in Unix seconds.");
         families.gauge(name_and_help, &node_labels, now.0 as f64 / 1000.0);
     }
     if let Some((free, total)) = disk.free_bytes.zip(disk.total_bytes) {
-        let name_and_help = (
-            "keyrum_disk_free_bytes",
-            "Free space on the file system that holds the node's data.",
-        );
+        let name_and_help = ("keyrum_disk_free_bytes", "Free space on the file system that holds the node's data.");
         families.gauge(name_and_help, &node_labels, free);
-        let name_and_help = (
-            "keyrum_disk_size_bytes",
-            "Size of the file system that holds the node's data.",
-        );
+        let name_and_help = ("keyrum_disk_size_bytes", "Size of the file system that holds the node's data.");
         families.gauge(name_and_help, &node_labels, total);
     }
 }
@@ -169,16 +142,8 @@ fn add_raft_status(families: &mut Families, status: &NodeStatus, node_labels: [(
         u64::from(status.leads_quorum()),
     );
     gauge("keyrum_term", "The node's current Raft term.", status.term);
-    gauge(
-        "keyrum_voters",
-        "Number of voters in the node's current Raft configuration.",
-        status.voters.len() as u64,
-    );
-    gauge(
-        "keyrum_log_last_index",
-        "Index of the last entry in the node's Raft log.",
-        status.last_log.unwrap_or(0),
-    );
+    gauge("keyrum_voters", "Number of voters in the node's current Raft configuration.", status.voters.len() as u64);
+    gauge("keyrum_log_last_index", "Index of the last entry in the node's Raft log.", status.last_log.unwrap_or(0));
     gauge(
         "keyrum_log_committed_index",
         "Index of the last log entry that the node knows to be committed.",
@@ -205,11 +170,7 @@ fn add_raft_status(families: &mut Families, status: &NodeStatus, node_labels: [(
 fn add_storage(families: &mut Families, node: &NodeMetrics, node_labels: [(&str, &str); 2]) {
     let NodeMetrics { status, disk, .. } = node;
     let mut gauge = |name, help, value: u64| families.gauge((name, help), &node_labels, value);
-    gauge(
-        "keyrum_log_size_bytes",
-        "Size of the node's Raft log files.",
-        disk.log_bytes,
-    );
+    gauge("keyrum_log_size_bytes", "Size of the node's Raft log files.", disk.log_bytes);
     gauge(
         "keyrum_history_size_bytes",
         "Size of the node's event history files, which record the results of applied log entries.",
@@ -224,20 +185,14 @@ fn add_storage(families: &mut Families, node: &NodeMetrics, node_labels: [(&str,
     gauge(
         "keyrum_history_first_index",
         "Index of the first log entry in the node's event history. It rises when the history is trimmed.",
-        history
-            .and_then(|history| Some(history.ranges.first()?.0))
-            .unwrap_or(0),
+        history.and_then(|history| Some(history.ranges.first()?.0)).unwrap_or(0),
     );
     gauge(
         "keyrum_history_gap_entries",
         "Number of log entries in the gaps of the node's event history. It falls to 0 as the node fetches them from its peers, unless no peer has them.",
         history.map_or(0, |history| history.covered_ranges().gaps().count()),
     );
-    gauge(
-        "keyrum_snapshots_size_bytes",
-        "Size of the node's snapshot files.",
-        disk.snapshots_bytes,
-    );
+    gauge("keyrum_snapshots_size_bytes", "Size of the node's snapshot files.", disk.snapshots_bytes);
 }
 
 /// Adds a node's injected faults and the problems that need an operator.
@@ -289,10 +244,8 @@ pub(super) fn add_node(families: &mut Families, node: &NodeMetrics) {
     changes.set_value(status.leader_changes as f64);
     let mut metric = Metric::default();
     metric.set_counter(changes);
-    let name_and_help = (
-        "keyrum_leader_changes_total",
-        "Number of leader changes that the node has observed since it started.",
-    );
+    let name_and_help =
+        ("keyrum_leader_changes_total", "Number of leader changes that the node has observed since it started.");
     families.add(MetricType::COUNTER, name_and_help, &node_labels, metric);
 
     let mut syncs = Metric::default();
@@ -301,10 +254,7 @@ pub(super) fn add_node(families: &mut Families, node: &NodeMetrics) {
 
     for (state, count) in &status.keys_by_state {
         let labels = [node_labels[0], node_labels[1], ("state", state)];
-        let name_and_help = (
-            "keyrum_keys",
-            "Number of keys in the Region across all accounts, by key state.",
-        );
+        let name_and_help = ("keyrum_keys", "Number of keys in the Region across all accounts, by key state.");
         families.gauge(name_and_help, &labels, *count);
     }
     // Only the leader delivers messages, and knows how long they have waited.

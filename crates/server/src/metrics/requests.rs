@@ -22,9 +22,8 @@ use crate::ApiAction;
 use crate::protocol::model::{Model, OperationModel};
 
 /// The upper bounds of the latency buckets, in seconds. They range from an Encrypt on an idle machine to a timeout.
-pub(super) const LATENCY_BUCKETS: [f64; 14] = [
-    0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0,
-];
+pub(super) const LATENCY_BUCKETS: [f64; 14] =
+    [0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0];
 
 /// The label for an operation or Region that does not exist.
 const UNKNOWN: &str = "unknown";
@@ -71,20 +70,12 @@ impl RequestTimer {
 
     /// Starts to time a KMS request.
     pub fn kms(operation: &OperationModel) -> Self {
-        Self {
-            operation_number: Some(operation.number),
-            ..Self::other(operation.name)
-        }
+        Self { operation_number: Some(operation.number), ..Self::other(operation.name) }
     }
 
     /// Starts to time a request for a rare operation outside KMS. Its metrics are not cached.
     pub(crate) fn other(operation: &'static str) -> Self {
-        Self {
-            started: Instant::now(),
-            operation,
-            operation_number: None,
-            region: None,
-        }
+        Self { started: Instant::now(), operation, operation_number: None, region: None }
     }
 
     /// Starts to time a request whose operation is not known, or not known yet.
@@ -123,8 +114,7 @@ impl Default for RequestMetrics {
         let infallible = "the metric's name and labels are valid constants";
         Self {
             count: IntCounterVec::new(count, &["operation", "region", "result"]).expect(infallible),
-            faulted: IntCounterVec::new(faulted, &["operation", "region", "result"])
-                .expect(infallible),
+            faulted: IntCounterVec::new(faulted, &["operation", "region", "result"]).expect(infallible),
             latency: HistogramVec::new(latency, &["operation", "region"]).expect(infallible),
             regions: ArcSwap::default(),
         }
@@ -157,9 +147,7 @@ impl RequestMetrics {
             latency.observe(seconds);
         }
         let result = error.unwrap_or(RESULT_OK);
-        let count = self
-            .count
-            .with_label_values(&[timer.operation, region, result]);
+        let count = self.count.with_label_values(&[timer.operation, region, result]);
         count.inc();
         duration
     }
@@ -179,9 +167,7 @@ impl RequestMetrics {
     fn success_metrics(&self, timer: &RequestTimer) -> SuccessMetrics {
         let region = timer.region.as_ref().map_or(UNKNOWN, Region::as_str);
         SuccessMetrics {
-            count: self
-                .count
-                .with_label_values(&[timer.operation, region, RESULT_OK]),
+            count: self.count.with_label_values(&[timer.operation, region, RESULT_OK]),
             latency: self.latency.with_label_values(&[timer.operation, region]),
         }
     }
@@ -192,10 +178,7 @@ impl RequestMetrics {
             let mut regions = Vec::clone(regions);
             if !regions.iter().any(|cached| cached.region == *region) {
                 let operations = Model::get().operations().iter().map(|_| OnceLock::new());
-                regions.push(Arc::new(RegionCache {
-                    region: region.clone(),
-                    operations: operations.collect(),
-                }));
+                regions.push(Arc::new(RegionCache { region: region.clone(), operations: operations.collect() }));
             }
             regions
         });
@@ -217,11 +200,7 @@ impl RequestMetrics {
 
 /// Extracts the error name from the body of a KMS error, or of an STS error in XML or JSON.
 fn error_name(body: &str) -> &str {
-    let delimiters = [
-        ("\"__type\":\"", '"'),
-        ("<Code>", '<'),
-        ("\"Code\":\"", '"'),
-    ];
+    let delimiters = [("\"__type\":\"", '"'), ("<Code>", '<'), ("\"Code\":\"", '"')];
     let mut names = delimiters.into_iter().filter_map(|(before, after)| {
         let (_, rest) = body.split_once(before)?;
         rest.split(after).next()
@@ -272,8 +251,7 @@ mod tests {
                 assert!(page.contains(&line), "{line}{page}");
             }
         }
-        let unknown =
-            "{operation=\"unknown\",region=\"unknown\",result=\"UnknownOperationException\"} 1\n";
+        let unknown = "{operation=\"unknown\",region=\"unknown\",result=\"UnknownOperationException\"} 1\n";
         assert!(page.contains(unknown), "{page}");
     }
 }

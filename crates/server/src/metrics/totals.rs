@@ -41,9 +41,7 @@ impl RequestTotals {
     fn add(&mut self, family: &MetricFamily) {
         for metric in family.get_metric() {
             let labels = metric.get_label().iter();
-            let mut results = labels
-                .filter(|label| label.name() == "result")
-                .map(|label| label.value());
+            let mut results = labels.filter(|label| label.name() == "result").map(|label| label.value());
             if let Some(result) = results.next() {
                 let counted = metric.get_counter().get_value() as u64;
                 match result {
@@ -66,9 +64,8 @@ impl RequestTotals {
 
     /// Returns the totals of the interval since `previous` was read.
     pub fn since(&self, previous: &Self) -> Self {
-        let latency_counts = std::array::from_fn(|nth| {
-            self.latency_counts[nth].saturating_sub(previous.latency_counts[nth])
-        });
+        let latency_counts =
+            std::array::from_fn(|nth| self.latency_counts[nth].saturating_sub(previous.latency_counts[nth]));
         Self {
             succeeded: self.succeeded.saturating_sub(previous.succeeded),
             rejected: self.rejected.saturating_sub(previous.rejected),
@@ -89,9 +86,7 @@ impl RequestTotals {
         for (upper_bound, count) in upper_bounds.zip(self.latency_counts) {
             let count = count as f64;
             if count > 0.0 && remaining <= count {
-                return Some(
-                    (lower_bound + (upper_bound - lower_bound) * remaining / count) * 1000.0,
-                );
+                return Some((lower_bound + (upper_bound - lower_bound) * remaining / count) * 1000.0);
             }
             remaining -= count;
             lower_bound = upper_bound;
@@ -121,22 +116,14 @@ mod tests {
         };
         record_request(None);
         let previous = RequestTotals::read(&metrics);
-        for error in [
-            None,
-            None,
-            Some("NotFoundException"),
-            Some("KMSInternalException"),
-        ] {
+        for error in [None, None, Some("NotFoundException"), Some("KMSInternalException")] {
             record_request(error);
         }
         let since = RequestTotals::read(&metrics).since(&previous);
         assert_eq!((since.succeeded, since.rejected, since.failed), (2, 1, 1));
         assert_eq!(since.latency_counts.iter().sum::<u64>(), 4);
         // These requests ended immediately.
-        assert!(
-            since.latency_quantile_ms(0.99).unwrap() < 100.0,
-            "{since:?}"
-        );
+        assert!(since.latency_quantile_ms(0.99).unwrap() < 100.0, "{since:?}");
         assert_eq!(RequestTotals::default().latency_quantile_ms(0.5), None);
         // A request above the last bucket counts as that bucket's bound, 5 seconds.
         let mut slow = RequestTotals::default();

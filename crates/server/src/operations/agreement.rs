@@ -1,15 +1,11 @@
 //! The wire format of DeriveSharedSecret, Encapsulate and Decapsulate.
 
 use keyrum_service::{
-    DecapsulateInput, DeriveSharedSecretInput, EncapsulateInput, RequestContext, Service,
-    ServiceError,
+    DecapsulateInput, DeriveSharedSecretInput, EncapsulateInput, RequestContext, Service, ServiceError,
 };
 use keyrum_types::{EncapsulationAlgorithm, KeyAgreementAlgorithm};
 
-use super::{
-    public_blob, recipient, required_enum_value, write_secret, write_secret_for_recipient,
-    writer_for,
-};
+use super::{public_blob, recipient, required_enum_value, write_secret, write_secret_for_recipient, writer_for};
 use crate::protocol::fields::Fields;
 
 type OperationResult = Result<Vec<u8>, ServiceError>;
@@ -33,17 +29,11 @@ pub(super) async fn derive_shared_secret(
     response.text("KeyId", &derived.key_arn);
     write_secret(&mut response, "SharedSecret", &derived.shared_secret);
     write_secret_for_recipient(&mut response, &derived.shared_secret);
-    response
-        .text("KeyAgreementAlgorithm", derived.algorithm.name())
-        .text("KeyOrigin", derived.origin.name());
+    response.text("KeyAgreementAlgorithm", derived.algorithm.name()).text("KeyOrigin", derived.origin.name());
     Ok(response.finish())
 }
 
-pub(super) async fn encapsulate(
-    service: &Service,
-    ctx: &RequestContext,
-    input: &mut Fields<'_>,
-) -> OperationResult {
+pub(super) async fn encapsulate(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let algorithm = EncapsulationAlgorithm::from_name;
     let request = EncapsulateInput {
         key_id: input.required_text("KeyId"),
@@ -52,8 +42,7 @@ pub(super) async fn encapsulate(
         dry_run: input.boolean("DryRun").unwrap_or(false),
     };
     let output = service.encapsulate(ctx, request).await?;
-    let mut response =
-        writer_for(output.secret.shared_secret.len() + output.secret.ciphertext.len());
+    let mut response = writer_for(output.secret.shared_secret.len() + output.secret.ciphertext.len());
     response
         .text("KeyId", &output.key_arn)
         .blob("SharedSecret", &output.secret.shared_secret)
@@ -62,11 +51,7 @@ pub(super) async fn encapsulate(
     Ok(response.finish())
 }
 
-pub(super) async fn decapsulate(
-    service: &Service,
-    ctx: &RequestContext,
-    input: &mut Fields<'_>,
-) -> OperationResult {
+pub(super) async fn decapsulate(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let algorithm = EncapsulationAlgorithm::from_name;
     let request = DecapsulateInput {
         key_id: input.required_text("KeyId"),

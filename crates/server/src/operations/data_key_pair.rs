@@ -1,8 +1,7 @@
 //! The wire format of GenerateDataKeyPair and GenerateDataKeyPairWithoutPlaintext.
 
 use keyrum_service::{
-    GenerateDataKeyPairInput, GenerateDataKeyPairOutput, RecipientInput, RequestContext, Service,
-    ServiceError,
+    GenerateDataKeyPairInput, GenerateDataKeyPairOutput, RecipientInput, RequestContext, Service, ServiceError,
 };
 use keyrum_types::DataKeyPairSpec;
 
@@ -29,17 +28,12 @@ pub(super) async fn generate_data_key_pair_without_plaintext(
     input: &mut Fields<'_>,
 ) -> OperationResult {
     let request = pair_input(input, None);
-    let output = service
-        .generate_data_key_pair_without_plaintext(ctx, request)
-        .await?;
+    let output = service.generate_data_key_pair_without_plaintext(ctx, request).await?;
     let with_plaintext = false;
     Ok(pair_response(&output, with_plaintext))
 }
 
-fn pair_input(
-    input: &mut Fields<'_>,
-    recipient: Option<RecipientInput>,
-) -> GenerateDataKeyPairInput {
+fn pair_input(input: &mut Fields<'_>, recipient: Option<RecipientInput>) -> GenerateDataKeyPairInput {
     GenerateDataKeyPairInput {
         key_id: input.required_text("KeyId"),
         context: input.map("EncryptionContext").unwrap_or_default(),

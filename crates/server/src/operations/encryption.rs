@@ -1,25 +1,21 @@
 //! The wire format of Encrypt, Decrypt, ReEncrypt, GenerateDataKey, GenerateDataKeyWithoutPlaintext and GenerateRandom.
 
 use keyrum_service::{
-    DataKeySpec, DecryptInput, EncryptInput, GenerateDataKeyInput, GenerateRandomInput,
-    ReEncryptInput, RecipientInput, RequestContext, Service, ServiceError,
+    DataKeySpec, DecryptInput, EncryptInput, GenerateDataKeyInput, GenerateRandomInput, ReEncryptInput, RecipientInput,
+    RequestContext, Service, ServiceError,
 };
 use keyrum_types::MaterialId;
 
 use super::{
-    encryption_algorithm, ignores_ciphertext, public_blob, recipient, write_secret,
-    write_secret_for_recipient, writer_for,
+    encryption_algorithm, ignores_ciphertext, public_blob, recipient, write_secret, write_secret_for_recipient,
+    writer_for,
 };
 use crate::protocol::fields::Fields;
 use crate::protocol::json::ObjectWriter;
 
 type OperationResult = Result<Vec<u8>, ServiceError>;
 
-pub(super) async fn encrypt(
-    service: &Service,
-    ctx: &RequestContext,
-    input: &mut Fields<'_>,
-) -> OperationResult {
+pub(super) async fn encrypt(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let request = EncryptInput {
         key_id: input.required_text("KeyId"),
         plaintext: input.blob("Plaintext").unwrap_or_default(),
@@ -37,11 +33,7 @@ pub(super) async fn encrypt(
     Ok(response.finish())
 }
 
-pub(super) async fn decrypt(
-    service: &Service,
-    ctx: &RequestContext,
-    input: &mut Fields<'_>,
-) -> OperationResult {
+pub(super) async fn decrypt(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let request = DecryptInput {
         ciphertext: public_blob(input, "CiphertextBlob"),
         context: input.map("EncryptionContext").unwrap_or_default(),
@@ -62,20 +54,14 @@ pub(super) async fn decrypt(
     Ok(response.finish())
 }
 
-pub(super) async fn re_encrypt(
-    service: &Service,
-    ctx: &RequestContext,
-    input: &mut Fields<'_>,
-) -> OperationResult {
+pub(super) async fn re_encrypt(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let request = ReEncryptInput {
         ciphertext: public_blob(input, "CiphertextBlob"),
         source_context: input.map("SourceEncryptionContext").unwrap_or_default(),
         source_key_id: input.text("SourceKeyId"),
         source_algorithm: encryption_algorithm(input, "SourceEncryptionAlgorithm"),
         destination_key_id: input.required_text("DestinationKeyId"),
-        destination_context: input
-            .map("DestinationEncryptionContext")
-            .unwrap_or_default(),
+        destination_context: input.map("DestinationEncryptionContext").unwrap_or_default(),
         destination_algorithm: encryption_algorithm(input, "DestinationEncryptionAlgorithm"),
         grant_tokens: input.texts("GrantTokens").unwrap_or_default(),
         dry_run: input.boolean("DryRun").unwrap_or(false),
@@ -88,16 +74,9 @@ pub(super) async fn re_encrypt(
         .text("SourceKeyId", &output.source_key_arn)
         .text("KeyId", &output.key_arn)
         .text("SourceEncryptionAlgorithm", output.source_algorithm.name())
-        .text(
-            "DestinationEncryptionAlgorithm",
-            output.destination_algorithm.name(),
-        );
+        .text("DestinationEncryptionAlgorithm", output.destination_algorithm.name());
     write_material_id(&mut response, "SourceKeyMaterialId", output.source_material);
-    write_material_id(
-        &mut response,
-        "DestinationKeyMaterialId",
-        output.destination_material,
-    );
+    write_material_id(&mut response, "DestinationKeyMaterialId", output.destination_material);
     Ok(response.finish())
 }
 
@@ -124,13 +103,9 @@ pub(super) async fn generate_data_key_without_plaintext(
     input: &mut Fields<'_>,
 ) -> OperationResult {
     let request = data_key_input(input, None);
-    let output = service
-        .generate_data_key_without_plaintext(ctx, request)
-        .await?;
+    let output = service.generate_data_key_without_plaintext(ctx, request).await?;
     let mut response = writer_for(output.ciphertext.len());
-    response
-        .blob("CiphertextBlob", &output.ciphertext)
-        .text("KeyId", &output.key_arn);
+    response.blob("CiphertextBlob", &output.ciphertext).text("KeyId", &output.key_arn);
     write_material_id(&mut response, "KeyMaterialId", output.material);
     Ok(response.finish())
 }
@@ -153,20 +128,13 @@ pub(super) async fn generate_random(
 }
 
 /// Writes the ID of the key material that was used. The member is omitted for keys that cannot have several versions.
-fn write_material_id(
-    response: &mut ObjectWriter,
-    name: &'static str,
-    material: Option<MaterialId>,
-) {
+fn write_material_id(response: &mut ObjectWriter, name: &'static str, material: Option<MaterialId>) {
     if let Some(material) = material {
         response.text(name, &material.to_string());
     }
 }
 
-fn data_key_input(
-    input: &mut Fields<'_>,
-    recipient: Option<RecipientInput>,
-) -> GenerateDataKeyInput {
+fn data_key_input(input: &mut Fields<'_>, recipient: Option<RecipientInput>) -> GenerateDataKeyInput {
     let spec = |name: String| match name.as_str() {
         "AES_256" => Some(DataKeySpec::Aes256),
         "AES_128" => Some(DataKeySpec::Aes128),
@@ -184,7 +152,5 @@ fn data_key_input(
 }
 
 fn number_of_bytes(input: &mut Fields<'_>) -> Option<u32> {
-    input
-        .integer("NumberOfBytes")
-        .and_then(|bytes| u32::try_from(bytes).ok())
+    input.integer("NumberOfBytes").and_then(|bytes| u32::try_from(bytes).ok())
 }

@@ -44,10 +44,7 @@ pub(super) fn api_error(error: ServiceError, context: ErrorContext<'_>) -> ApiEr
         ServiceError::Throttled => ApiError::throttled(),
         ServiceError::UnknownRole { session, why } => ApiError::client(
             "AccessDeniedException",
-            format!(
-                "User: {session} is not authorized to perform: {} {why}",
-                context.operation
-            ),
+            format!("User: {session} is not authorized to perform: {} {why}", context.operation),
         ),
         ServiceError::Unavailable { why } => ApiError::unavailable(&why),
         // Keyrum's own message.
@@ -63,13 +60,10 @@ pub(super) fn api_error(error: ServiceError, context: ErrorContext<'_>) -> ApiEr
         ServiceError::OtherRegion { region } => not_found(format!("Invalid arn {region}")),
         ServiceError::KeyNotFound { arn } => not_found(format!("Key '{arn}' does not exist")),
         ServiceError::AliasNotFound { arn } => not_found(format!("Alias {arn} is not found.")),
-        ServiceError::AliasNotSupported => ApiError::client(
-            "InvalidArnException",
-            "Key Aliases are not supported for this operation.",
-        ),
-        ServiceError::AliasAsTarget => {
-            ApiError::validation("Aliases must refer to keys. Not aliases")
+        ServiceError::AliasNotSupported => {
+            ApiError::client("InvalidArnException", "Key Aliases are not supported for this operation.")
         }
+        ServiceError::AliasAsTarget => ApiError::validation("Aliases must refer to keys. Not aliases"),
         ServiceError::MalformedArn { text } => not_found(format!("Invalid arn {text}")),
         // An ARN with an invalid account gets the same error as a key of another account.
         ServiceError::NoSuchAccount => not_authorized(
@@ -81,9 +75,7 @@ pub(super) fn api_error(error: ServiceError, context: ErrorContext<'_>) -> ApiEr
                 reason: DeniedReason::NoResourceBasedPolicy,
             },
         ),
-        ServiceError::CrossAccount => {
-            access_denied("This operation cannot be called cross account".to_owned())
-        }
+        ServiceError::CrossAccount => access_denied("This operation cannot be called cross account".to_owned()),
 
         ServiceError::AliasPrefix => ApiError::validation(
             "Alias must start with the prefix \"alias/\". Please see \
@@ -100,25 +92,21 @@ pub(super) fn api_error(error: ServiceError, context: ErrorContext<'_>) -> ApiEr
         ServiceError::UsageRequired => ApiError::validation(
             "You must specify a KeyUsage value for all KMS keys except for symmetric encryption keys.",
         ),
-        ServiceError::UsageNotForSpec { usage, spec } => ApiError::validation(format!(
-            "KeyUsage {usage} is not compatible with KeySpec {spec}"
-        )),
-        ServiceError::SpecNotForOrigin { spec, origin } => ApiError::validation(format!(
-            "KeySpec {spec} is not supported for Origin {origin}"
-        )),
+        ServiceError::UsageNotForSpec { usage, spec } => {
+            ApiError::validation(format!("KeyUsage {usage} is not compatible with KeySpec {spec}"))
+        }
+        ServiceError::SpecNotForOrigin { spec, origin } => {
+            ApiError::validation(format!("KeySpec {spec} is not supported for Origin {origin}"))
+        }
         ServiceError::SpecNotInRegion { spec } => {
             unsupported(format!("KeySpec {spec} is not supported in this Region"))
         }
         // Keyrum's own message.
-        ServiceError::OriginNotForStore => ApiError::validation(
-            "The combination of Origin, CustomKeyStoreId and XksKeyId is not valid.",
-        ),
-        ServiceError::WaitingDaysOutOfRange => {
-            ApiError::validation("PendingWindowInDays must be between 7 and 30")
+        ServiceError::OriginNotForStore => {
+            ApiError::validation("The combination of Origin, CustomKeyStoreId and XksKeyId is not valid.")
         }
-        ServiceError::DataKeySize => {
-            ApiError::validation("Please specify either number of bytes or key spec.")
-        }
+        ServiceError::WaitingDaysOutOfRange => ApiError::validation("PendingWindowInDays must be between 7 and 30"),
+        ServiceError::DataKeySize => ApiError::validation("Please specify either number of bytes or key spec."),
         ServiceError::NumberOfBytesRequired => ApiError::validation("NumberOfBytes is required."),
         ServiceError::KeyIdRequired => ApiError::validation("KeyId must not be null"),
         ServiceError::SourceKeyIdRequired => ApiError::validation("SourceKeyId must not be null"),
@@ -131,73 +119,55 @@ pub(super) fn api_error(error: ServiceError, context: ErrorContext<'_>) -> ApiEr
             ApiError::validation("DryRunModifiers can be used only with DryRun.")
         }
         ServiceError::InvalidContext => ApiError::validation("Invalid EncryptionContext"),
-        ServiceError::IncludeMaterialOfAsymmetric => ApiError::validation(
-            "Input parameter includeKeyMaterial can only be used with symmetric keys.",
-        ),
+        ServiceError::IncludeMaterialOfAsymmetric => {
+            ApiError::validation("Input parameter includeKeyMaterial can only be used with symmetric keys.")
+        }
         ServiceError::InvalidMarker => ApiError::client("InvalidMarkerException", ""),
-        ServiceError::InvalidTagMarker { marker } => ApiError::client(
-            "InvalidMarkerException",
-            format!("Invalid NextMarker: {marker}"),
-        ),
+        ServiceError::InvalidTagMarker { marker } => {
+            ApiError::client("InvalidMarkerException", format!("Invalid NextMarker: {marker}"))
+        }
         ServiceError::TagCharacters => tag_error("Invalid tag"),
 
         ServiceError::NoSuchPolicy => not_found("No such policy exists".to_owned()),
-        ServiceError::RamPolicy => {
-            ApiError::validation("The AWS_RAM policy can only be managed by the RAM service")
-        }
+        ServiceError::RamPolicy => ApiError::validation("The AWS_RAM policy can only be managed by the RAM service"),
         ServiceError::PolicyName => ApiError::validation("Invalid policy name"),
 
-        ServiceError::UsageNotForOperation {
-            arn,
-            usage,
-            operation,
-        } => invalid_key_usage(format!(
-            "{arn} key usage is {usage} which is not valid for {operation}."
-        )),
-        ServiceError::AlgorithmNotForSpec { algorithm, spec } => invalid_key_usage(format!(
-            "Algorithm {algorithm} is incompatible with key spec {spec}."
-        )),
+        ServiceError::UsageNotForOperation { arn, usage, operation } => {
+            invalid_key_usage(format!("{arn} key usage is {usage} which is not valid for {operation}."))
+        }
+        ServiceError::AlgorithmNotForSpec { algorithm, spec } => {
+            invalid_key_usage(format!("Algorithm {algorithm} is incompatible with key spec {spec}."))
+        }
         ServiceError::DataKeyFromAsymmetric => {
             invalid_key_usage("You cannot generate a data key with an asymmetric CMK".to_owned())
         }
-        ServiceError::DataKeyPairFromAsymmetric => invalid_key_usage(
-            "You cannot generate a data key pair with an asymmetric CMK".to_owned(),
-        ),
-        ServiceError::PlaintextTooLong {
-            algorithm,
-            spec,
-            bytes_max,
-        } => ApiError::validation(format!(
+        ServiceError::DataKeyPairFromAsymmetric => {
+            invalid_key_usage("You cannot generate a data key pair with an asymmetric CMK".to_owned())
+        }
+        ServiceError::PlaintextTooLong { algorithm, spec, bytes_max } => ApiError::validation(format!(
             "Algorithm {algorithm} and key spec {spec} cannot encrypt data larger than \
              {bytes_max} bytes."
         )),
-        ServiceError::MessageTypeNotForSpec { message_type, spec } => ApiError::validation(
-            format!("Message type {message_type} is incompatible with key spec {spec}."),
-        ),
-        ServiceError::MessageTypeNotForAlgorithm {
-            message_type,
-            algorithm,
-        } => ApiError::validation(format!(
-            "Message type {message_type} is incompatible with algorithm {algorithm}."
-        )),
-        ServiceError::DigestLength { algorithm } => ApiError::validation(format!(
-            "Digest is invalid length for algorithm {algorithm}."
-        )),
-        ServiceError::MuLength { algorithm } => ApiError::validation(format!(
-            "External Mu is invalid length for algorithm {algorithm}."
-        )),
+        ServiceError::MessageTypeNotForSpec { message_type, spec } => {
+            ApiError::validation(format!("Message type {message_type} is incompatible with key spec {spec}."))
+        }
+        ServiceError::MessageTypeNotForAlgorithm { message_type, algorithm } => {
+            ApiError::validation(format!("Message type {message_type} is incompatible with algorithm {algorithm}."))
+        }
+        ServiceError::DigestLength { algorithm } => {
+            ApiError::validation(format!("Digest is invalid length for algorithm {algorithm}."))
+        }
+        ServiceError::MuLength { algorithm } => {
+            ApiError::validation(format!("External Mu is invalid length for algorithm {algorithm}."))
+        }
         ServiceError::InvalidSignature => ApiError::client("KMSInvalidSignatureException", ""),
         ServiceError::InvalidMac => ApiError::client("KMSInvalidMacException", ""),
         ServiceError::InvalidPeerKey => ApiError::validation(""),
-        ServiceError::ContextWithAsymmetric => ApiError::validation(
-            "EncryptionContext is not supported when encrypting/decrypting with asymmetric CMKs.",
-        ),
+        ServiceError::ContextWithAsymmetric => {
+            ApiError::validation("EncryptionContext is not supported when encrypting/decrypting with asymmetric CMKs.")
+        }
         ServiceError::InvalidCiphertext => ApiError::client("InvalidCiphertextException", ""),
-        ServiceError::EncapsulationLength {
-            spec,
-            expected,
-            bytes,
-        } => ApiError::client(
+        ServiceError::EncapsulationLength { spec, expected, bytes } => ApiError::client(
             "InvalidCiphertextException",
             format!(
                 "SharedSecretCiphertextBlob length mismatch for {spec} KeySpec: expected {expected} \
@@ -209,25 +179,20 @@ pub(super) fn api_error(error: ServiceError, context: ErrorContext<'_>) -> ApiEr
             "The key ID in the request does not identify a CMK that can perform this operation.",
         ),
         ServiceError::RecipientIncomplete { document_given } => {
-            let missing = if document_given {
-                "keyEncryptionAlgorithm"
-            } else {
-                "attestationDocument"
-            };
+            let missing = if document_given { "keyEncryptionAlgorithm" } else { "attestationDocument" };
             ApiError::validation(format!(
                 "1 validation error detected: Value null at 'recipient.{missing}' failed to \
                  satisfy constraint: Member must not be null"
             ))
         }
         // Keyrum's own message.
-        ServiceError::Attestation(error) => ApiError::validation(format!(
-            "The attestation document was not accepted: {error}."
-        )),
+        ServiceError::Attestation(error) => {
+            ApiError::validation(format!("The attestation document was not accepted: {error}."))
+        }
         // Keyrum's own message.
-        ServiceError::InvalidGrantId => ApiError::client(
-            "InvalidGrantIdException",
-            "The grant ID must be 64 lower-case hexadecimal digits.",
-        ),
+        ServiceError::InvalidGrantId => {
+            ApiError::client("InvalidGrantIdException", "The grant ID must be 64 lower-case hexadecimal digits.")
+        }
         // Keyrum's own message.
         ServiceError::GrantParameters { why } => ApiError::validation(why),
         ServiceError::PrincipalMalformed { arn } => invalid_arn(format!("ARN is not valid: {arn}")),
@@ -252,33 +217,29 @@ pub(super) fn api_error(error: ServiceError, context: ErrorContext<'_>) -> ApiEr
             "The request would have succeeded, but the DryRun option is set.",
         ),
 
-        ServiceError::ValidToRequired => ApiError::validation(
-            "A validTo date must be set if the ExpirationModel is KEY_MATERIAL_EXPIRES",
-        ),
-        ServiceError::ValidToForbidden => ApiError::validation(
-            "A validTo date cannot be set if the ExpirationModel is KEY_MATERIAL_DOES_NOT_EXPIRE",
-        ),
-        ServiceError::WrappingNotForSpec {
-            algorithm,
-            wrapping,
-            spec,
-        } => ApiError::validation(format!(
+        ServiceError::ValidToRequired => {
+            ApiError::validation("A validTo date must be set if the ExpirationModel is KEY_MATERIAL_EXPIRES")
+        }
+        ServiceError::ValidToForbidden => {
+            ApiError::validation("A validTo date cannot be set if the ExpirationModel is KEY_MATERIAL_DOES_NOT_EXPIRE")
+        }
+        ServiceError::WrappingNotForSpec { algorithm, wrapping, spec } => ApiError::validation(format!(
             "Wrapping algorithm {algorithm} and wrapping key spec {wrapping} cannot be used to \
              import a {spec} key."
         )),
         ServiceError::InvalidImportToken => ApiError::client("InvalidImportTokenException", ""),
         ServiceError::ExpiredImportToken => ApiError::client("ExpiredImportTokenException", ""),
 
-        ServiceError::OtherPartition => ApiError::validation(
-            "The replica key Region must be in the same AWS partition as the primary key Region.",
-        ),
+        ServiceError::OtherPartition => {
+            ApiError::validation("The replica key Region must be in the same AWS partition as the primary key Region.")
+        }
         ServiceError::RegionNotInCluster { region } => ApiError::validation(format!(
             "Region {region} is not a valid Region or multi-Region keys are not supported in \
              Region {region}."
         )),
-        ServiceError::RegionUnreachable { region } => ApiError::dependency_timeout(format!(
-            "Region {region} is not responding. Nothing was changed."
-        )),
+        ServiceError::RegionUnreachable { region } => {
+            ApiError::dependency_timeout(format!("Region {region} is not responding. Nothing was changed."))
+        }
         // Keyrum's own message.
         ServiceError::RegionsDiverged { region } => ApiError::server(
             "KMSInternalException",
@@ -304,15 +265,12 @@ pub(super) fn api_error(error: ServiceError, context: ErrorContext<'_>) -> ApiEr
         // Keyrum's own message.
         ServiceError::KeyStoreParameters { why } => ApiError::validation(why),
         ServiceError::ProxyFailed { kind: cause, text } => key_store::proxy_error(cause, text),
-        ServiceError::ExternalKeyFailed { kind: cause, text } => {
-            key_store::external_key_error(cause, text)
-        }
+        ServiceError::ExternalKeyFailed { kind: cause, text } => key_store::external_key_error(cause, text),
         ServiceError::KeyStoreBackendFailed { text } => invalid_state(text.to_owned()),
         // Keyrum's own message.
-        ServiceError::ClusterNotFound { id } => ApiError::client(
-            "CloudHsmClusterNotFoundException",
-            format!("The CloudHSM cluster {id} was not found."),
-        ),
+        ServiceError::ClusterNotFound { id } => {
+            ApiError::client("CloudHsmClusterNotFoundException", format!("The CloudHSM cluster {id} was not found."))
+        }
         ServiceError::ClusterNotActive => key_store::cluster_not_active(),
         ServiceError::ClusterTooSmall => key_store::cluster_too_small(),
         ServiceError::ClusterNotRelated => key_store::cluster_not_related(),
@@ -331,18 +289,17 @@ pub(super) fn api_error(error: ServiceError, context: ErrorContext<'_>) -> ApiEr
         ServiceError::ClockTooFar { .. } => {
             unsupported("The Region's clock cannot be moved past the year 9999.".to_owned())
         }
-        ServiceError::DependencyTimeout => ApiError::dependency_timeout(
-            "A quorum of the Region's nodes did not respond in time. Nothing was changed.",
-        ),
+        ServiceError::DependencyTimeout => {
+            ApiError::dependency_timeout("A quorum of the Region's nodes did not respond in time. Nothing was changed.")
+        }
         ServiceError::GenerationTimeout { seconds } => ApiError::dependency_timeout(format!(
             "Key pair generation did not finish within {seconds} s because the host is too busy. Nothing was changed; \
              try again."
         )),
         ServiceError::OutcomeUnknown => outcome_unknown(),
-        ServiceError::Stopped { reason } => ApiError::server(
-            "KMSInternalException",
-            format!("This node cannot serve the request: {reason}"),
-        ),
+        ServiceError::Stopped { reason } => {
+            ApiError::server("KMSInternalException", format!("This node cannot serve the request: {reason}"))
+        }
         ServiceError::DomainKeyMissing { version } => ApiError::server(
             "DependencyTimeoutException",
             format!(
@@ -350,30 +307,19 @@ pub(super) fn api_error(error: ServiceError, context: ErrorContext<'_>) -> ApiEr
                  material. Nothing was changed. Run keyrum domain-key status for recovery steps."
             ),
         ),
-        ServiceError::Internal => ApiError::server(
-            "KMSInternalException",
-            "An internal error occurred. See the node's log for details.",
-        ),
+        ServiceError::Internal => {
+            ApiError::server("KMSInternalException", "An internal error occurred. See the node's log for details.")
+        }
     }
 }
 
 /// Returns the AccessDeniedException for a denial of an action of `service`, with the wording of AWS.
 pub(crate) fn not_authorized(service: &str, denied: &Denied) -> ApiError {
-    let Denied {
-        principal,
-        action,
-        resource,
-        reason,
-    } = denied;
-    let is_cross_account = matches!(
-        resource,
-        DeniedResource::OtherAccount | DeniedResource::OfCiphertext
-    );
+    let Denied { principal, action, resource, reason } = denied;
+    let is_cross_account = matches!(resource, DeniedResource::OtherAccount | DeniedResource::OfCiphertext);
     let reason = match reason {
         // A missing resource must be indistinguishable from one in another account.
-        DeniedReason::NoResourceBasedPolicy | DeniedReason::DeniedByResourcePolicy
-            if is_cross_account =>
-        {
+        DeniedReason::NoResourceBasedPolicy | DeniedReason::DeniedByResourcePolicy if is_cross_account => {
             "because the resource does not exist in this Region, no resource-based policies allow \
              access, or a resource-based policy explicitly denies access"
                 .to_owned()
@@ -390,18 +336,10 @@ pub(crate) fn not_authorized(service: &str, denied: &Denied) -> ApiError {
         DeniedReason::NoPermissionsBoundary => {
             format!("because no permissions boundary allows the {service}:{action} action")
         }
-        DeniedReason::DeniedByIdentityPolicy => {
-            "with an explicit deny in an identity-based policy".to_owned()
-        }
-        DeniedReason::DeniedByResourcePolicy => {
-            "with an explicit deny in a resource-based policy".to_owned()
-        }
-        DeniedReason::DeniedBySessionPolicy => {
-            "with an explicit deny in a session policy".to_owned()
-        }
-        DeniedReason::DeniedByPermissionsBoundary => {
-            "with an explicit deny in a permissions boundary".to_owned()
-        }
+        DeniedReason::DeniedByIdentityPolicy => "with an explicit deny in an identity-based policy".to_owned(),
+        DeniedReason::DeniedByResourcePolicy => "with an explicit deny in a resource-based policy".to_owned(),
+        DeniedReason::DeniedBySessionPolicy => "with an explicit deny in a session policy".to_owned(),
+        DeniedReason::DeniedByPermissionsBoundary => "with an explicit deny in a permissions boundary".to_owned(),
         DeniedReason::NoCaller | DeniedReason::RegionOnly => {
             return ApiError::server(
                 "KMSInternalException",
@@ -415,9 +353,7 @@ pub(crate) fn not_authorized(service: &str, denied: &Denied) -> ApiError {
         DeniedResource::OtherAccount => "this resource".to_owned(),
         DeniedResource::OfCiphertext => "the resource associated with this ciphertext".to_owned(),
     };
-    access_denied(format!(
-        "User: {principal} is not authorized to perform: {service}:{action} on {resource} {reason}"
-    ))
+    access_denied(format!("User: {principal} is not authorized to perform: {service}:{action} on {resource} {reason}"))
 }
 
 /// Returns the error for a key whose state does not allow the operation.
@@ -468,9 +404,7 @@ fn malformed_policy(malformed: &MalformedPolicy) -> ApiError {
 }
 
 fn outcome_unknown() -> ApiError {
-    ApiError::outcome_unknown(
-        "The request was forwarded, but no response arrived. It may still take effect.",
-    )
+    ApiError::outcome_unknown("The request was forwarded, but no response arrived. It may still take effect.")
 }
 
 fn not_found(message: String) -> ApiError {

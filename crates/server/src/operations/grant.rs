@@ -1,8 +1,8 @@
 //! The wire format of CreateGrant, ListGrants, ListRetirableGrants, RetireGrant and RevokeGrant.
 
 use keyrum_service::{
-    CreateGrantInput, GrantEntry, ListGrantsInput, ListRetirableGrantsInput, Page, RequestContext,
-    RetireGrantInput, RevokeGrantInput, Service, ServiceError,
+    CreateGrantInput, GrantEntry, ListGrantsInput, ListRetirableGrantsInput, Page, RequestContext, RetireGrantInput,
+    RevokeGrantInput, Service, ServiceError,
 };
 use keyrum_state::{GrantConstraints, GrantPrincipal};
 use keyrum_types::{GrantOperation, UnixMillis};
@@ -13,11 +13,7 @@ use crate::protocol::json::ObjectWriter;
 
 type OperationResult = Result<Vec<u8>, ServiceError>;
 
-pub(super) async fn create_grant(
-    service: &Service,
-    ctx: &RequestContext,
-    input: &mut Fields<'_>,
-) -> OperationResult {
+pub(super) async fn create_grant(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let operations = input.texts("Operations").unwrap_or_default();
     let operation = |name: &String| {
         GrantOperation::from_name(name)
@@ -36,16 +32,10 @@ pub(super) async fn create_grant(
     };
     // The `lag` fault simulates eventual consistency, from which a request with a grant token is exempt. Only the
     // presence of a token matters here.
-    let has_token = input
-        .texts("GrantTokens")
-        .is_some_and(|tokens| !tokens.is_empty());
-    let created = service
-        .create_grant(&ctx.with_token(has_token), request)
-        .await?;
+    let has_token = input.texts("GrantTokens").is_some_and(|tokens| !tokens.is_empty());
+    let created = service.create_grant(&ctx.with_token(has_token), request).await?;
     let mut response = ObjectWriter::new();
-    response
-        .text("GrantToken", &created.token)
-        .text("GrantId", &created.id.to_string());
+    response.text("GrantToken", &created.token).text("GrantId", &created.id.to_string());
     Ok(response.finish())
 }
 
@@ -58,11 +48,7 @@ fn constraints(input: &mut Fields<'_>) -> GrantConstraints {
     })
 }
 
-pub(super) async fn list_grants(
-    service: &Service,
-    ctx: &RequestContext,
-    input: &mut Fields<'_>,
-) -> OperationResult {
+pub(super) async fn list_grants(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let request = ListGrantsInput {
         key_id: input.required_text("KeyId"),
         grant_id: input.text("GrantId"),
@@ -83,16 +69,10 @@ pub(super) async fn list_retirable_grants(
         retiring_service: input.text("RetiringServicePrincipal"),
         page: page_request(input),
     };
-    Ok(grants_response(
-        &service.list_retirable_grants(ctx, request).await?,
-    ))
+    Ok(grants_response(&service.list_retirable_grants(ctx, request).await?))
 }
 
-pub(super) async fn retire_grant(
-    service: &Service,
-    ctx: &RequestContext,
-    input: &mut Fields<'_>,
-) -> OperationResult {
+pub(super) async fn retire_grant(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let request = RetireGrantInput {
         token: input.text("GrantToken"),
         key_arn: input.text("KeyId"),
@@ -103,11 +83,7 @@ pub(super) async fn retire_grant(
     Ok(EMPTY_BODY)
 }
 
-pub(super) async fn revoke_grant(
-    service: &Service,
-    ctx: &RequestContext,
-    input: &mut Fields<'_>,
-) -> OperationResult {
+pub(super) async fn revoke_grant(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let request = RevokeGrantInput {
         key_id: input.required_text("KeyId"),
         grant_id: input.required_text("GrantId"),
@@ -151,11 +127,7 @@ fn write_grant(response: &mut ObjectWriter, entry: &GrantEntry) {
         .text_if("RetiringPrincipal", aws_principal(retiring).as_deref())
         .text("IssuingAccount", &entry.issuer_arn)
         .texts("Operations", operations.iter().map(|o| o.name()));
-    let GrantConstraints {
-        context_equals,
-        context_subset,
-        source_arn,
-    } = &terms.constraints;
+    let GrantConstraints { context_equals, context_subset, source_arn } = &terms.constraints;
     if terms.constraints != GrantConstraints::default() {
         response.object("Constraints", |response| {
             if let Some(context) = context_subset {
@@ -168,14 +140,8 @@ fn write_grant(response: &mut ObjectWriter, entry: &GrantEntry) {
         });
     }
     response
-        .text_if(
-            "GranteeServicePrincipal",
-            service_principal(grantee).as_deref(),
-        )
-        .text_if(
-            "RetiringServicePrincipal",
-            service_principal(retiring).as_deref(),
-        );
+        .text_if("GranteeServicePrincipal", service_principal(grantee).as_deref())
+        .text_if("RetiringServicePrincipal", service_principal(retiring).as_deref());
 }
 
 #[cfg(test)]
@@ -193,10 +159,7 @@ mod tests {
         let account = "111122223333".parse().unwrap();
         let aws = |name: &str| GrantPrincipal::Aws(format!("arn:aws:iam::111122223333:{name}"));
         let mut grant = Grant {
-            key: KeyRef {
-                account,
-                id: KeyId::single_region([1; 16]),
-            },
+            key: KeyRef { account, id: KeyId::single_region([1; 16]) },
             id: GrantId([0xa1; 32]),
             issuer: account,
             created: UnixMillis(1_789_212_697_616),
@@ -228,9 +191,7 @@ mod tests {
         grant.terms.retiring = Some(aws("root"));
         grant.terms.constraints = GrantConstraints {
             context_equals: Some([("a\"".to_owned(), "1".to_owned())].into()),
-            context_subset: Some(
-                [("b".to_owned(), "2".to_owned()), ("c".into(), "3".into())].into(),
-            ),
+            context_subset: Some([("b".to_owned(), "2".to_owned()), ("c".into(), "3".into())].into()),
             source_arn: Some("SOURCE".to_owned()),
         };
         let full = format!(

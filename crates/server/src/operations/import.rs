@@ -1,8 +1,8 @@
 //! The wire format of GetParametersForImport, ImportKeyMaterial and DeleteImportedKeyMaterial.
 
 use keyrum_service::{
-    DeleteImportedKeyMaterialInput, GetParametersForImportInput, ImportKeyMaterialInput,
-    ImportedKeyMaterialOutput, RequestContext, Service, ServiceError,
+    DeleteImportedKeyMaterialInput, GetParametersForImportInput, ImportKeyMaterialInput, ImportedKeyMaterialOutput,
+    RequestContext, Service, ServiceError,
 };
 use keyrum_types::{ExpirationModel, ImportType, MaterialId, WrappingAlgorithm, WrappingKeySpec};
 
@@ -47,9 +47,7 @@ pub(super) async fn import_key_material(
         material: enum_value(input, "KeyMaterialId", MaterialId::from_hex),
         description: input.text("KeyMaterialDescription"),
     };
-    Ok(material_response(
-        &service.import_key_material(ctx, request).await?,
-    ))
+    Ok(material_response(&service.import_key_material(ctx, request).await?))
 }
 
 pub(super) async fn delete_imported_key_material(
@@ -61,9 +59,7 @@ pub(super) async fn delete_imported_key_material(
         key_id: input.required_text("KeyId"),
         material: enum_value(input, "KeyMaterialId", MaterialId::from_hex),
     };
-    Ok(material_response(
-        &service.delete_imported_key_material(ctx, request).await?,
-    ))
+    Ok(material_response(&service.delete_imported_key_material(ctx, request).await?))
 }
 
 fn material_response(output: &ImportedKeyMaterialOutput) -> Vec<u8> {

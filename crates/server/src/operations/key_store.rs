@@ -1,8 +1,7 @@
 //! The wire format of the operations on custom key stores.
 
 use keyrum_service::{
-    DescribeCustomKeyStoresInput, KeyStoreEntry, KeyStoreInput, ProxyCredential, RequestContext,
-    Service, ServiceError,
+    DescribeCustomKeyStoresInput, KeyStoreEntry, KeyStoreInput, ProxyCredential, RequestContext, Service, ServiceError,
 };
 use keyrum_state::KeyStoreBackend;
 use keyrum_types::{KeyStoreType, XksProxyConnectivity};
@@ -20,11 +19,7 @@ fn common_input(input: &mut Fields<'_>) -> KeyStoreInput {
     KeyStoreInput {
         cluster: input.text("CloudHsmClusterId"),
         password: input.text("KeyStorePassword").map(Zeroizing::new),
-        connectivity: enum_value(
-            input,
-            "XksProxyConnectivity",
-            XksProxyConnectivity::from_name,
-        ),
+        connectivity: enum_value(input, "XksProxyConnectivity", XksProxyConnectivity::from_name),
         endpoint: input.text("XksProxyUriEndpoint"),
         path: input.text("XksProxyUriPath"),
         credential: credential.map(|mut credential| ProxyCredential {
@@ -42,11 +37,7 @@ fn empty_object() -> OperationResult {
     Ok(ObjectWriter::new().finish())
 }
 
-pub(super) async fn create(
-    service: &Service,
-    ctx: &RequestContext,
-    input: &mut Fields<'_>,
-) -> OperationResult {
+pub(super) async fn create(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let request = KeyStoreInput {
         name: Some(input.required_text("CustomKeyStoreName")),
         kind: enum_value(input, "CustomKeyStoreType", KeyStoreType::from_name),
@@ -59,55 +50,32 @@ pub(super) async fn create(
     Ok(response.finish())
 }
 
-pub(super) async fn update(
-    service: &Service,
-    ctx: &RequestContext,
-    input: &mut Fields<'_>,
-) -> OperationResult {
+pub(super) async fn update(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let id = input.required_text("CustomKeyStoreId");
-    let request = KeyStoreInput {
-        name: input.text("NewCustomKeyStoreName"),
-        ..common_input(input)
-    };
+    let request = KeyStoreInput { name: input.text("NewCustomKeyStoreName"), ..common_input(input) };
     service.update_custom_key_store(ctx, &id, request).await?;
     empty_object()
 }
 
-pub(super) async fn connect(
-    service: &Service,
-    ctx: &RequestContext,
-    input: &mut Fields<'_>,
-) -> OperationResult {
+pub(super) async fn connect(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let id = input.required_text("CustomKeyStoreId");
     service.connect_custom_key_store(ctx, &id).await?;
     empty_object()
 }
 
-pub(super) async fn disconnect(
-    service: &Service,
-    ctx: &RequestContext,
-    input: &mut Fields<'_>,
-) -> OperationResult {
+pub(super) async fn disconnect(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let id = input.required_text("CustomKeyStoreId");
     service.disconnect_custom_key_store(ctx, &id).await?;
     empty_object()
 }
 
-pub(super) async fn delete(
-    service: &Service,
-    ctx: &RequestContext,
-    input: &mut Fields<'_>,
-) -> OperationResult {
+pub(super) async fn delete(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let id = input.required_text("CustomKeyStoreId");
     service.delete_custom_key_store(ctx, &id).await?;
     empty_object()
 }
 
-pub(super) async fn describe(
-    service: &Service,
-    ctx: &RequestContext,
-    input: &mut Fields<'_>,
-) -> OperationResult {
+pub(super) async fn describe(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let request = DescribeCustomKeyStoresInput {
         id: input.text("CustomKeyStoreId"),
         name: input.text("CustomKeyStoreName"),
@@ -121,13 +89,9 @@ pub(super) async fn describe(
 }
 
 fn write_key_store(response: &mut ObjectWriter, store: &KeyStoreEntry) {
-    response
-        .text("CustomKeyStoreId", &store.id.to_string())
-        .text("CustomKeyStoreName", &store.name);
+    response.text("CustomKeyStoreId", &store.id.to_string()).text("CustomKeyStoreName", &store.name);
     if let KeyStoreBackend::Cluster(cluster) = &store.backend {
-        response
-            .text("CloudHsmClusterId", &cluster.id)
-            .text("TrustAnchorCertificate", &cluster.trust_anchor);
+        response.text("CloudHsmClusterId", &cluster.id).text("TrustAnchorCertificate", &cluster.trust_anchor);
     }
     response
         .text("ConnectionState", store.connection.name())
@@ -142,14 +106,8 @@ fn write_key_store(response: &mut ObjectWriter, store: &KeyStoreEntry) {
                 .text("AccessKeyId", &proxy.access_key_id)
                 .text("UriEndpoint", &proxy.endpoint)
                 .text("UriPath", &proxy.path)
-                .text_if(
-                    "VpcEndpointServiceName",
-                    service.map(|service| &*service.name),
-                )
-                .text_if(
-                    "VpcEndpointServiceOwner",
-                    service.map(|service| &*service.owner),
-                );
+                .text_if("VpcEndpointServiceName", service.map(|service| &*service.name))
+                .text_if("VpcEndpointServiceOwner", service.map(|service| &*service.owner));
         });
     }
 }

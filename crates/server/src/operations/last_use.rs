@@ -24,15 +24,10 @@ fn usage_response(usage: &GetKeyLastUsageOutput) -> Vec<u8> {
             response
                 .text("Operation", last.operation.name())
                 .time("Timestamp", last.at)
-                .text(
-                    "KmsRequestId",
-                    &RequestUid::from_bytes(last.request).to_string(),
-                );
+                .text("KmsRequestId", &RequestUid::from_bytes(last.request).to_string());
         }
     });
-    response
-        .time("TrackingStartDate", usage.created)
-        .time("KeyCreationDate", usage.created);
+    response.time("TrackingStartDate", usage.created).time("KeyCreationDate", usage.created);
     response.finish()
 }
 
@@ -47,26 +42,17 @@ mod tests {
     /// lacks `KeyLastUsage`.
     #[test]
     fn the_response_matches_the_model() {
-        let mut usage = GetKeyLastUsageOutput {
-            key_id: "ID".to_owned(),
-            last: None,
-            created: UnixMillis(1_789_212_697_000),
-        };
+        let mut usage =
+            GetKeyLastUsageOutput { key_id: "ID".to_owned(), last: None, created: UnixMillis(1_789_212_697_000) };
         let to_json = |usage: &_| String::from_utf8(usage_response(usage)).unwrap();
         let dates = r#""TrackingStartDate":1789212697.000,"KeyCreationDate":1789212697.000}"#;
-        assert_eq!(
-            to_json(&usage),
-            format!(r#"{{"KeyId":"ID","KeyLastUsage":{{}},{dates}"#)
-        );
+        assert_eq!(to_json(&usage), format!(r#"{{"KeyId":"ID","KeyLastUsage":{{}},{dates}"#));
         usage.last = Some(LastUse {
             at: UnixMillis(1_789_212_698_500),
             operation: CryptographicOperation::ReEncrypt,
             request: [0xab; 16],
         });
         let last = r#"{"Operation":"ReEncrypt","Timestamp":1789212698.500,"KmsRequestId":"abababab-abab-abab-abab-abababababab"}"#;
-        assert_eq!(
-            to_json(&usage),
-            format!(r#"{{"KeyId":"ID","KeyLastUsage":{last},{dates}"#)
-        );
+        assert_eq!(to_json(&usage), format!(r#"{{"KeyId":"ID","KeyLastUsage":{last},{dates}"#));
     }
 }

@@ -2,25 +2,19 @@
 //! state.
 
 use keyrum_service::{
-    Algorithms, CreateKeyInput, DescribeKeyInput, Expiration, KeyMetadata, ListKeysInput,
-    MultiRegionConfiguration, RelatedKey, RequestContext, ResourceOwner, ScheduleKeyDeletionInput,
-    Service, ServiceError, UpdateKeyDescriptionInput,
+    Algorithms, CreateKeyInput, DescribeKeyInput, Expiration, KeyMetadata, ListKeysInput, MultiRegionConfiguration,
+    RelatedKey, RequestContext, ResourceOwner, ScheduleKeyDeletionInput, Service, ServiceError,
+    UpdateKeyDescriptionInput,
 };
 use keyrum_types::{KeySpec, KeyUsage, Origin};
 
-use super::{
-    EMPTY_BODY, enum_value, key_input, page_request, tags, write_algorithms, write_pagination,
-};
+use super::{EMPTY_BODY, enum_value, key_input, page_request, tags, write_algorithms, write_pagination};
 use crate::protocol::fields::Fields;
 use crate::protocol::json::ObjectWriter;
 
 type OperationResult = Result<Vec<u8>, ServiceError>;
 
-pub(super) async fn create_key(
-    service: &Service,
-    ctx: &RequestContext,
-    input: &mut Fields<'_>,
-) -> OperationResult {
+pub(super) async fn create_key(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let request = CreateKeyInput {
         policy: input.text("Policy"),
         description: input.text("Description"),
@@ -30,9 +24,7 @@ pub(super) async fn create_key(
         origin: enum_value(input, "Origin", Origin::from_name),
         custom_key_store_id: input.text("CustomKeyStoreId"),
         xks_key_id: input.text("XksKeyId"),
-        bypass_lockout_check: input
-            .boolean("BypassPolicyLockoutSafetyCheck")
-            .unwrap_or(false),
+        bypass_lockout_check: input.boolean("BypassPolicyLockoutSafetyCheck").unwrap_or(false),
         tags: tags(input),
         multi_region: input.boolean("MultiRegion").unwrap_or(false),
     };
@@ -42,11 +34,7 @@ pub(super) async fn create_key(
     Ok(response.finish())
 }
 
-pub(super) async fn describe_key(
-    service: &Service,
-    ctx: &RequestContext,
-    input: &mut Fields<'_>,
-) -> OperationResult {
+pub(super) async fn describe_key(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let request = DescribeKeyInput {
         key_id: input.required_text("KeyId"),
         grant_tokens: input.texts("GrantTokens").unwrap_or_default(),
@@ -57,48 +45,31 @@ pub(super) async fn describe_key(
     Ok(response.finish())
 }
 
-pub(super) async fn list_keys(
-    service: &Service,
-    ctx: &RequestContext,
-    input: &mut Fields<'_>,
-) -> OperationResult {
+pub(super) async fn list_keys(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let owner = |name: String| match name.as_str() {
         "SELF" => Some(ResourceOwner::Own),
         "OTHER_ACCOUNTS_VIA_RAM" => Some(ResourceOwner::OtherAccountsViaRam),
         _ => None,
     };
     let owners = input.texts("ResourceOwners").unwrap_or_default();
-    let request = ListKeysInput {
-        owners: owners.into_iter().filter_map(owner).collect(),
-        page: page_request(input),
-    };
+    let request = ListKeysInput { owners: owners.into_iter().filter_map(owner).collect(), page: page_request(input) };
     let page = service.list_keys(ctx, request).await?;
     let mut response = ObjectWriter::with_capacity(256 + 192 * page.items.len());
     // AWS KMS sends this member too, although the service model omits it.
     response.number("KeyCount", page.items.len() as u64);
     response.objects("Keys", &page.items, |response, key| {
-        response
-            .text("KeyId", &key.key_id.to_string())
-            .text("KeyArn", &key.key_arn);
+        response.text("KeyId", &key.key_id.to_string()).text("KeyArn", &key.key_arn);
     });
     write_pagination(&mut response, &page);
     Ok(response.finish())
 }
 
-pub(super) async fn enable_key(
-    service: &Service,
-    ctx: &RequestContext,
-    input: &mut Fields<'_>,
-) -> OperationResult {
+pub(super) async fn enable_key(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     service.enable_key(ctx, key_input(input)).await?;
     Ok(EMPTY_BODY)
 }
 
-pub(super) async fn disable_key(
-    service: &Service,
-    ctx: &RequestContext,
-    input: &mut Fields<'_>,
-) -> OperationResult {
+pub(super) async fn disable_key(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     service.disable_key(ctx, key_input(input)).await?;
     Ok(EMPTY_BODY)
 }
@@ -167,14 +138,8 @@ pub fn write_metadata(response: &mut ObjectWriter, key: &KeyMetadata) {
             .text_if("CloudHsmClusterId", stored.cluster.as_deref());
     }
     response
-        .text_if(
-            "ExpirationModel",
-            key.expiration.map(|expiration| expiration.model().name()),
-        )
-        .text(
-            "KeyManager",
-            if key.aws_managed { "AWS" } else { "CUSTOMER" },
-        )
+        .text_if("ExpirationModel", key.expiration.map(|expiration| expiration.model().name()))
+        .text("KeyManager", if key.aws_managed { "AWS" } else { "CUSTOMER" })
         .text("CustomerMasterKeySpec", key.spec.name())
         .text("KeySpec", key.spec.name());
     // In the model's order, `MacAlgorithms` comes later than the other algorithm lists.
@@ -184,9 +149,7 @@ pub fn write_metadata(response: &mut ObjectWriter, key: &KeyMetadata) {
     }
     response.boolean("MultiRegion", key.multi_region.is_some());
     if let Some(family) = &key.multi_region {
-        response.object("MultiRegionConfiguration", |response| {
-            write_multi_region_configuration(response, family)
-        });
+        response.object("MultiRegionConfiguration", |response| write_multi_region_configuration(response, family));
     }
     if let Some(days) = key.pending_deletion_window_days {
         response.number("PendingDeletionWindowInDays", days.into());
@@ -204,20 +167,13 @@ pub fn write_metadata(response: &mut ObjectWriter, key: &KeyMetadata) {
     }
 }
 
-fn write_multi_region_configuration(
-    response: &mut ObjectWriter,
-    family: &MultiRegionConfiguration,
-) {
+fn write_multi_region_configuration(response: &mut ObjectWriter, family: &MultiRegionConfiguration) {
     fn write_related_key(response: &mut ObjectWriter, key: &RelatedKey) {
-        response
-            .text("Arn", &key.arn)
-            .text("Region", key.region.as_str());
+        response.text("Arn", &key.arn).text("Region", key.region.as_str());
     }
     response
         .text("MultiRegionKeyType", family.role.name())
-        .object("PrimaryKey", |response| {
-            write_related_key(response, &family.primary)
-        })
+        .object("PrimaryKey", |response| write_related_key(response, &family.primary))
         .objects("ReplicaKeys", &family.replicas, write_related_key);
 }
 

@@ -9,35 +9,18 @@ use crate::protocol::json::ObjectWriter;
 
 type OperationResult = Result<Vec<u8>, ServiceError>;
 
-pub(super) async fn generate_mac(
-    service: &Service,
-    ctx: &RequestContext,
-    input: &mut Fields<'_>,
-) -> OperationResult {
+pub(super) async fn generate_mac(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let output = service.generate_mac(ctx, mac_input(input)).await?;
     let mut response = writer_for(output.mac.len());
-    response
-        .blob("Mac", &output.mac)
-        .text("MacAlgorithm", output.algorithm.name())
-        .text("KeyId", &output.key_arn);
+    response.blob("Mac", &output.mac).text("MacAlgorithm", output.algorithm.name()).text("KeyId", &output.key_arn);
     Ok(response.finish())
 }
 
-pub(super) async fn verify_mac(
-    service: &Service,
-    ctx: &RequestContext,
-    input: &mut Fields<'_>,
-) -> OperationResult {
-    let request = VerifyMacInput {
-        message: mac_input(input),
-        mac: public_blob(input, "Mac").unwrap_or_default(),
-    };
+pub(super) async fn verify_mac(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+    let request = VerifyMacInput { message: mac_input(input), mac: public_blob(input, "Mac").unwrap_or_default() };
     let verified = service.verify_mac(ctx, request).await?;
     let mut response = ObjectWriter::new();
-    response
-        .text("KeyId", &verified.key_arn)
-        .boolean("MacValid", true)
-        .text("MacAlgorithm", verified.algorithm.name());
+    response.text("KeyId", &verified.key_arn).boolean("MacValid", true).text("MacAlgorithm", verified.algorithm.name());
     Ok(response.finish())
 }
 

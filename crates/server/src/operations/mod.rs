@@ -30,9 +30,8 @@ use std::future::ready;
 use futures_util::FutureExt as _;
 use keyrum_runtime::BoxFuture;
 use keyrum_service::{
-    Algorithms, AssumeRoleInput, AssumeRoleOutput, GetSessionTokenInput, KeyInput, Page,
-    PageRequest, RecipientInput, RequestContext, SecretOutput, Service, ServiceError,
-    TemporaryCredentials,
+    Algorithms, AssumeRoleInput, AssumeRoleOutput, GetSessionTokenInput, KeyInput, Page, PageRequest, RecipientInput,
+    RequestContext, SecretOutput, Service, ServiceError, TemporaryCredentials,
 };
 use keyrum_state::{Caller, KeyRef};
 use keyrum_types::{EncryptionAlgorithm, Operation};
@@ -55,24 +54,12 @@ impl CredentialSource for Service {
         confirm_unknown: bool,
     ) -> BoxFuture<'a, Result<ResolvedAccessKey, CredentialError>> {
         // This node can almost always decide from its own state, without waiting.
-        if let Some(lookup) =
-            self.identities()
-                .local_credentials(access_key, session_token, confirm_unknown)
-        {
-            return Box::pin(ready(
-                lookup
-                    .map(ResolvedAccessKey::from)
-                    .map_err(CredentialError::from),
-            ));
+        if let Some(lookup) = self.identities().local_credentials(access_key, session_token, confirm_unknown) {
+            return Box::pin(ready(lookup.map(ResolvedAccessKey::from).map_err(CredentialError::from)));
         }
         Box::pin(async move {
-            let lookup = self
-                .identities()
-                .latest_credentials(access_key, session_token)
-                .await;
-            lookup
-                .map(ResolvedAccessKey::from)
-                .map_err(CredentialError::from)
+            let lookup = self.identities().latest_credentials(access_key, session_token).await;
+            lookup.map(ResolvedAccessKey::from).map_err(CredentialError::from)
         })
     }
 
@@ -145,9 +132,7 @@ fn dispatch<'a>(
         GenerateDataKeyPairWithoutPlaintext => {
             data_key_pair::generate_data_key_pair_without_plaintext(kms, ctx, input).boxed()
         }
-        GenerateDataKeyWithoutPlaintext => {
-            encryption::generate_data_key_without_plaintext(kms, ctx, input).boxed()
-        }
+        GenerateDataKeyWithoutPlaintext => encryption::generate_data_key_without_plaintext(kms, ctx, input).boxed(),
         GenerateMac => mac::generate_mac(kms, ctx, input).boxed(),
         GenerateRandom => encryption::generate_random(kms, ctx, input).boxed(),
         GetKeyLastUsage => last_use::get_key_last_usage(kms, ctx, input).boxed(),
@@ -188,9 +173,7 @@ impl Backend for Service {
     }
 
     fn check_iam_writable(&self) -> Result<(), ApiError> {
-        self.identities()
-            .check_no_outage()
-            .map_err(|error| ApiError::unavailable(&error.to_string()))
+        self.identities().check_no_outage().map_err(|error| ApiError::unavailable(&error.to_string()))
     }
 
     fn is_lagging(&self) -> bool {
@@ -214,17 +197,9 @@ impl Backend for Service {
     }
 
     fn admission(&self) -> Option<BoxFuture<'_, Result<(), ApiError>>> {
-        let not_ready = |error| {
-            ApiError::dependency_timeout(format!(
-                "The Region is not ready: {error}. Nothing was changed."
-            ))
-        };
-        let wait = async move {
-            self.identities()
-                .wait_until_admitted()
-                .await
-                .map_err(not_ready)
-        };
+        let not_ready =
+            |error| ApiError::dependency_timeout(format!("The Region is not ready: {error}. Nothing was changed."));
+        let wait = async move { self.identities().wait_until_admitted().await.map_err(not_ready) };
         (!self.identities().is_admitted()).then(|| Box::pin(wait) as _)
     }
 
@@ -251,12 +226,7 @@ impl Backend for Service {
         })
     }
 
-    fn key_names(
-        &self,
-        context: &RequestContext,
-        texts: &[&str],
-        ciphertext: Option<&[u8]>,
-    ) -> Vec<String> {
+    fn key_names(&self, context: &RequestContext, texts: &[&str], ciphertext: Option<&[u8]>) -> Vec<String> {
         self.log().key_names(context, texts, ciphertext)
     }
 
@@ -284,13 +254,8 @@ impl Backend for Service {
     ) -> BoxFuture<'a, Result<CallerIdentity, ApiError>> {
         Box::pin(async move {
             let identity = self.identities().get_caller_identity(context).await;
-            let identity =
-                identity.map_err(|error| api_error(self, context, "GetCallerIdentity", error))?;
-            Ok(CallerIdentity {
-                account: identity.account.to_string(),
-                arn: identity.arn,
-                user_id: identity.user_id,
-            })
+            let identity = identity.map_err(|error| api_error(self, context, "GetCallerIdentity", error))?;
+            Ok(CallerIdentity { account: identity.account.to_string(), arn: identity.arn, user_id: identity.user_id })
         })
     }
 
@@ -319,12 +284,7 @@ impl Backend for Service {
     }
 }
 
-pub(crate) fn api_error(
-    service: &Service,
-    context: &RequestContext,
-    operation: &str,
-    error: ServiceError,
-) -> ApiError {
+pub(crate) fn api_error(service: &Service, context: &RequestContext, operation: &str, error: ServiceError) -> ApiError {
     let error_context = errors::ErrorContext {
         region: service.region(),
         account: context.caller.account,
@@ -339,17 +299,13 @@ const EMPTY_BODY: Vec<u8> = Vec::new();
 
 /// Returns the input of an operation whose only parameter is `KeyId`.
 fn key_input(input: &mut Fields<'_>) -> KeyInput {
-    KeyInput {
-        key_id: input.required_text("KeyId"),
-    }
+    KeyInput { key_id: input.required_text("KeyId") }
 }
 
 /// Returns the pagination parameters of a list request.
 fn page_request(input: &mut Fields<'_>) -> PageRequest {
     PageRequest {
-        limit: input
-            .integer("Limit")
-            .and_then(|limit| u32::try_from(limit).ok()),
+        limit: input.integer("Limit").and_then(|limit| u32::try_from(limit).ok()),
         marker: input.text("Marker"),
     }
 }
@@ -363,12 +319,7 @@ fn write_pagination<T>(response: &mut ObjectWriter, page: &Page<T>) {
 /// Returns a request's tags, in the order in which they were sent.
 fn tags(input: &mut Fields<'_>) -> Vec<(String, String)> {
     let tag = |mut tag: Fields<'_>| (tag.required_text("TagKey"), tag.required_text("TagValue"));
-    input
-        .structures("Tags")
-        .unwrap_or_default()
-        .into_iter()
-        .map(tag)
-        .collect()
+    input.structures("Tags").unwrap_or_default().into_iter().map(tag).collect()
 }
 
 /// Returns the encryption algorithm in a member, or SYMMETRIC_DEFAULT if the member is absent.
@@ -378,29 +329,19 @@ fn encryption_algorithm(input: &mut Fields<'_>, name: &str) -> EncryptionAlgorit
 }
 
 /// Parses an enumeration member. Returns `None` if the member is absent or `from_name` does not know its value.
-fn enum_value<T>(
-    input: &mut Fields<'_>,
-    name: &str,
-    from_name: impl FnOnce(&str) -> Option<T>,
-) -> Option<T> {
+fn enum_value<T>(input: &mut Fields<'_>, name: &str, from_name: impl FnOnce(&str) -> Option<T>) -> Option<T> {
     input.text(name).and_then(|name| from_name(&name))
 }
 
 /// Parses an enumeration member that the service model requires.
-fn required_enum_value<T>(
-    input: &mut Fields<'_>,
-    name: &str,
-    from_name: impl FnOnce(&str) -> Option<T>,
-) -> T {
+fn required_enum_value<T>(input: &mut Fields<'_>, name: &str, from_name: impl FnOnce(&str) -> Option<T>) -> T {
     enum_value(input, name, from_name)
         .expect("the validator accepts only the model's values, and Keyrum knows all of them")
 }
 
 /// Takes a blob that is not secret, and so need not be zeroed on drop.
 fn public_blob(input: &mut Fields<'_>, name: &str) -> Option<Vec<u8>> {
-    input
-        .blob(name)
-        .map(|mut blob: Blob| std::mem::take(&mut *blob))
+    input.blob(name).map(|mut blob: Blob| std::mem::take(&mut *blob))
 }
 
 /// Returns a writer with capacity for blobs of this total size in Base64, plus a few short members.
@@ -445,27 +386,17 @@ fn write_algorithms(response: &mut ObjectWriter, algorithms: Algorithms) {
     }
     match algorithms {
         Algorithms::Encryption(listed) => {
-            list(response, "EncryptionAlgorithms", listed, |algorithm| {
-                algorithm.name()
-            });
+            list(response, "EncryptionAlgorithms", listed, |algorithm| algorithm.name());
         }
         Algorithms::Signing(listed) => {
-            list(response, "SigningAlgorithms", listed, |algorithm| {
-                algorithm.name()
-            });
+            list(response, "SigningAlgorithms", listed, |algorithm| algorithm.name());
         }
-        Algorithms::Mac(listed) => list(response, "MacAlgorithms", listed, |algorithm| {
-            algorithm.name()
-        }),
+        Algorithms::Mac(listed) => list(response, "MacAlgorithms", listed, |algorithm| algorithm.name()),
         Algorithms::KeyAgreement(listed) => {
-            list(response, "KeyAgreementAlgorithms", listed, |algorithm| {
-                algorithm.name()
-            });
+            list(response, "KeyAgreementAlgorithms", listed, |algorithm| algorithm.name());
         }
         Algorithms::Encapsulation(listed) => {
-            list(response, "EncapsulationAlgorithms", listed, |algorithm| {
-                algorithm.name()
-            });
+            list(response, "EncapsulationAlgorithms", listed, |algorithm| algorithm.name());
         }
     }
 }
@@ -473,16 +404,14 @@ fn write_algorithms(response: &mut ObjectWriter, algorithms: Algorithms) {
 /// Returns whether a request's `DryRunModifiers` allow it to omit the ciphertext.
 fn ignores_ciphertext(input: &mut Fields<'_>) -> bool {
     let modifiers = input.texts("DryRunModifiers").unwrap_or_default();
-    modifiers
-        .iter()
-        .any(|modifier| modifier == "IGNORE_CIPHERTEXT")
+    modifiers.iter().any(|modifier| modifier == "IGNORE_CIPHERTEXT")
 }
 
 #[cfg(test)]
 mod tests {
     use keyrum_types::{
-        DataKeyPairSpec, EncapsulationAlgorithm, GrantOperation, KeyAgreementAlgorithm, KeySpec,
-        KeyUsage, MacAlgorithm, MessageType, Origin, SigningAlgorithm,
+        DataKeyPairSpec, EncapsulationAlgorithm, GrantOperation, KeyAgreementAlgorithm, KeySpec, KeyUsage,
+        MacAlgorithm, MessageType, Origin, SigningAlgorithm,
     };
 
     use super::*;

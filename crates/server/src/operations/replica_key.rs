@@ -1,8 +1,6 @@
 //! The wire format of ReplicateKey and UpdatePrimaryRegion.
 
-use keyrum_service::{
-    ReplicateKeyInput, RequestContext, Service, ServiceError, UpdatePrimaryRegionInput,
-};
+use keyrum_service::{ReplicateKeyInput, RequestContext, Service, ServiceError, UpdatePrimaryRegionInput};
 
 use super::lifecycle::write_metadata;
 use super::{EMPTY_BODY, tags};
@@ -18,9 +16,7 @@ pub(super) async fn replicate_key(
         key_id: input.required_text("KeyId"),
         region: input.required_text("ReplicaRegion"),
         policy: input.text("Policy"),
-        bypass_lockout_check: input
-            .boolean("BypassPolicyLockoutSafetyCheck")
-            .unwrap_or(false),
+        bypass_lockout_check: input.boolean("BypassPolicyLockoutSafetyCheck").unwrap_or(false),
         description: input.text("Description"),
         tags: tags(input),
     };
@@ -43,10 +39,8 @@ pub(super) async fn update_primary_region(
     ctx: &RequestContext,
     input: &mut Fields<'_>,
 ) -> Result<Vec<u8>, ServiceError> {
-    let request = UpdatePrimaryRegionInput {
-        key_id: input.required_text("KeyId"),
-        region: input.required_text("PrimaryRegion"),
-    };
+    let request =
+        UpdatePrimaryRegionInput { key_id: input.required_text("KeyId"), region: input.required_text("PrimaryRegion") };
     service.update_primary_region(ctx, request).await?;
     Ok(EMPTY_BODY)
 }

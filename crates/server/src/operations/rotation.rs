@@ -2,8 +2,8 @@
 //! ListKeyRotations.
 
 use keyrum_service::{
-    EnableKeyRotationInput, Expiration, GetKeyRotationStatusOutput, IncludeKeyMaterial,
-    KeyMaterialState, ListKeyRotationsInput, RequestContext, RotationEntry, Service, ServiceError,
+    EnableKeyRotationInput, Expiration, GetKeyRotationStatusOutput, IncludeKeyMaterial, KeyMaterialState,
+    ListKeyRotationsInput, RequestContext, RotationEntry, Service, ServiceError,
 };
 use keyrum_types::RotationDays;
 
@@ -20,9 +20,7 @@ pub(super) async fn enable_key_rotation(
 ) -> OperationResult {
     let request = EnableKeyRotationInput {
         key_id: input.required_text("KeyId"),
-        period: input
-            .integer("RotationPeriodInDays")
-            .and_then(|days| RotationDays::new(days).ok()),
+        period: input.integer("RotationPeriodInDays").and_then(|days| RotationDays::new(days).ok()),
     };
     service.enable_key_rotation(ctx, request).await?;
     Ok(EMPTY_BODY)
@@ -53,17 +51,13 @@ pub(super) async fn get_key_rotation_status(
     ctx: &RequestContext,
     input: &mut Fields<'_>,
 ) -> OperationResult {
-    let status = service
-        .get_key_rotation_status(ctx, key_input(input))
-        .await?;
+    let status = service.get_key_rotation_status(ctx, key_input(input)).await?;
     Ok(status_response(&status))
 }
 
 fn status_response(status: &GetKeyRotationStatusOutput) -> Vec<u8> {
     let mut response = ObjectWriter::new();
-    response
-        .boolean("KeyRotationEnabled", status.automatic.is_some())
-        .text("KeyId", &status.key_arn);
+    response.boolean("KeyRotationEnabled", status.automatic.is_some()).text("KeyId", &status.key_arn);
     if let Some(automatic) = &status.automatic {
         response
             .number("RotationPeriodInDays", automatic.period.days().into())
@@ -96,22 +90,18 @@ pub(super) async fn list_key_rotations(
 }
 
 fn write_rotation(response: &mut ObjectWriter, entry: &RotationEntry) {
-    response
-        .text("KeyId", &entry.key_arn)
-        .text("KeyMaterialId", &entry.material.to_string());
+    response.text("KeyId", &entry.key_arn).text("KeyMaterialId", &entry.material.to_string());
     let import = entry.import.as_ref();
     let expiration = import.and_then(|import| import.expiration);
     if let Some(import) = import {
-        response
-            .text_if("KeyMaterialDescription", import.description.as_deref())
-            .text(
-                "ImportState",
-                // Only material that is currently imported has an expiration model.
-                match expiration {
-                    Some(_) => "IMPORTED",
-                    None => "PENDING_IMPORT",
-                },
-            );
+        response.text_if("KeyMaterialDescription", import.description.as_deref()).text(
+            "ImportState",
+            // Only material that is currently imported has an expiration model.
+            match expiration {
+                Some(_) => "IMPORTED",
+                None => "PENDING_IMPORT",
+            },
+        );
     }
     response
         .text(
@@ -120,20 +110,13 @@ fn write_rotation(response: &mut ObjectWriter, entry: &RotationEntry) {
                 KeyMaterialState::Current => "CURRENT",
                 KeyMaterialState::NonCurrent => "NON_CURRENT",
                 KeyMaterialState::PendingRotation => "PENDING_ROTATION",
-                KeyMaterialState::PendingImportAndRotation => {
-                    "PENDING_MULTI_REGION_IMPORT_AND_ROTATION"
-                }
+                KeyMaterialState::PendingImportAndRotation => "PENDING_MULTI_REGION_IMPORT_AND_ROTATION",
             },
         )
-        .text_if(
-            "ExpirationModel",
-            expiration.map(|expiration| expiration.model().name()),
-        )
+        .text_if("ExpirationModel", expiration.map(|expiration| expiration.model().name()))
         .time_if("ValidTo", expiration.and_then(Expiration::date));
     if let Some((at, kind)) = entry.rotation {
-        response
-            .time("RotationDate", at)
-            .text("RotationType", kind.name());
+        response.time("RotationDate", at).text("RotationType", kind.name());
     }
 }
 
@@ -150,18 +133,13 @@ mod tests {
     /// Catches a rotation status whose members or member order differ from those of AWS KMS.
     #[test]
     fn the_rotation_status_matches_aws() {
-        let mut status = GetKeyRotationStatusOutput {
-            key_arn: ARN.to_owned(),
-            automatic: None,
-            on_demand_started: None,
-        };
+        let mut status =
+            GetKeyRotationStatusOutput { key_arn: ARN.to_owned(), automatic: None, on_demand_started: None };
         let to_json = |status: &_| String::from_utf8(status_response(status)).unwrap();
         let disabled = format!(r#"{{"KeyRotationEnabled":false,"KeyId":"{ARN}"}}"#);
         assert_eq!(to_json(&status), disabled);
-        status.automatic = Some(AutomaticRotation {
-            period: RotationDays::DEFAULT,
-            next: UnixMillis(1_820_748_697_616),
-        });
+        status.automatic =
+            Some(AutomaticRotation { period: RotationDays::DEFAULT, next: UnixMillis(1_820_748_697_616) });
         let enabled_prefix = format!(
             r#"{{"KeyRotationEnabled":true,"KeyId":"{ARN}","RotationPeriodInDays":365,"NextRotationDate":1820748697.616"#
         );
@@ -183,18 +161,11 @@ mod tests {
         };
         let entries = [
             entry(0xa1, KeyMaterialState::NonCurrent, None),
-            entry(
-                0xb2,
-                KeyMaterialState::Current,
-                Some((UnixMillis(1_789_212_697_616), RotationKind::OnDemand)),
-            ),
+            entry(0xb2, KeyMaterialState::Current, Some((UnixMillis(1_789_212_697_616), RotationKind::OnDemand))),
             entry(0xc3, KeyMaterialState::PendingRotation, None),
         ];
         let imported = |description: Option<&str>, expiration| {
-            Some(ImportEntry {
-                description: description.map(str::to_owned),
-                expiration,
-            })
+            Some(ImportEntry { description: description.map(str::to_owned), expiration })
         };
         let mut entries = entries.to_vec();
         entries.push(RotationEntry {

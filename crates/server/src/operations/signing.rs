@@ -9,11 +9,7 @@ use crate::protocol::json::ObjectWriter;
 
 type OperationResult = Result<Vec<u8>, ServiceError>;
 
-pub(super) async fn sign(
-    service: &Service,
-    ctx: &RequestContext,
-    input: &mut Fields<'_>,
-) -> OperationResult {
+pub(super) async fn sign(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let signed = service.sign(ctx, sign_input(input)).await?;
     let mut response = writer_for(signed.signature.len());
     response
@@ -23,15 +19,9 @@ pub(super) async fn sign(
     Ok(response.finish())
 }
 
-pub(super) async fn verify(
-    service: &Service,
-    ctx: &RequestContext,
-    input: &mut Fields<'_>,
-) -> OperationResult {
-    let request = VerifyInput {
-        signed: sign_input(input),
-        signature: public_blob(input, "Signature").unwrap_or_default(),
-    };
+pub(super) async fn verify(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+    let request =
+        VerifyInput { signed: sign_input(input), signature: public_blob(input, "Signature").unwrap_or_default() };
     let verified = service.verify(ctx, request).await?;
     let mut response = ObjectWriter::new();
     response

@@ -27,9 +27,7 @@ const ERRORS_OUTSIDE_MODEL: [&str; 15] = [
 /// Returns the names of all errors that a KMS call can receive. A name may occur more than once.
 pub fn kms_error_names() -> impl Iterator<Item = &'static str> {
     let operations = Model::get().operations().iter();
-    operations
-        .flat_map(|operation| operation.error_names())
-        .chain(ERRORS_OUTSIDE_MODEL)
+    operations.flat_map(|operation| operation.error_names()).chain(ERRORS_OUTSIDE_MODEL)
 }
 
 /// An error response of the API.
@@ -49,22 +47,12 @@ pub struct ApiError {
 impl ApiError {
     /// Returns a client error, with status 400.
     pub fn client(code: &'static str, message: impl Into<Cow<'static, str>>) -> Self {
-        Self {
-            status: 400,
-            code,
-            message: message.into(),
-            outcome_unknown: false,
-        }
+        Self { status: 400, code, message: message.into(), outcome_unknown: false }
     }
 
     /// Returns a server error, with status 500.
     pub fn server(code: &'static str, message: impl Into<Cow<'static, str>>) -> Self {
-        Self {
-            status: 500,
-            code,
-            message: message.into(),
-            outcome_unknown: false,
-        }
+        Self { status: 500, code, message: message.into(), outcome_unknown: false }
     }
 
     /// Returns the error for a value that violates a constraint of its member or operation.
@@ -80,10 +68,7 @@ impl ApiError {
     /// Returns the error for a request that an outage or a loss keeps from being served.
     pub fn unavailable(why: &str) -> Self {
         let message = format!("The service is unavailable: {why}. Nothing was changed.");
-        Self {
-            status: 503,
-            ..Self::server("ServiceUnavailable", message)
-        }
+        Self { status: 503, ..Self::server("ServiceUnavailable", message) }
     }
 
     /// Returns the error for a request that exceeds a rate quota.
@@ -103,10 +88,7 @@ impl ApiError {
     ///
     /// Deviation: AWS KMS implements all of them.
     pub fn unimplemented_operation(operation: &str) -> Self {
-        Self::client(
-            "UnsupportedOperationException",
-            format!("Keyrum does not support the operation {operation} yet."),
-        )
+        Self::client("UnsupportedOperationException", format!("Keyrum does not support the operation {operation} yet."))
     }
 
     /// Returns the error for a request that timed out waiting for a node or a Region, and that changed nothing.
@@ -116,10 +98,7 @@ impl ApiError {
 
     /// Returns the error for a request that was forwarded but got no response, and that may still take effect.
     pub fn outcome_unknown(message: impl Into<Cow<'static, str>>) -> Self {
-        Self {
-            outcome_unknown: true,
-            ..Self::server("KMSInternalException", message)
-        }
+        Self { outcome_unknown: true, ..Self::server("KMSInternalException", message) }
     }
 
     /// Returns the JSON body of the error response.

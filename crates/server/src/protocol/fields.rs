@@ -23,35 +23,22 @@ pub struct Fields<'a> {
 impl<'a> Fields<'a> {
     /// Wraps members that have passed validation.
     pub(crate) fn new(members: Members<'a>, model_members: &'static [Member]) -> Self {
-        Self {
-            members,
-            model_members,
-        }
+        Self { members, model_members }
     }
 
     fn nested(members: Members<'a>) -> Self {
-        Self {
-            members,
-            model_members: &[],
-        }
+        Self { members, model_members: &[] }
     }
 
     /// Moves a member's value out, or returns null if the member is absent. If the member is repeated, the last one
     /// wins.
     fn take(&mut self, name: &str) -> Value<'a> {
         debug_assert!(
-            self.model_members.is_empty()
-                || self.model_members.iter().any(|member| member.name == name),
+            self.model_members.is_empty() || self.model_members.iter().any(|member| member.name == name),
             "{name} is not a member of this operation"
         );
-        let member_entry = self
-            .members
-            .iter_mut()
-            .rev()
-            .find(|(member_name, _)| member_name == name);
-        member_entry.map_or(Value::Null, |(_, value)| {
-            std::mem::replace(value, Value::Null)
-        })
+        let member_entry = self.members.iter_mut().rev().find(|(member_name, _)| member_name == name);
+        member_entry.map_or(Value::Null, |(_, value)| std::mem::replace(value, Value::Null))
     }
 
     /// Returns a member's value without removing it.
@@ -68,11 +55,7 @@ impl<'a> Fields<'a> {
 
     /// Takes a string.
     pub(crate) fn text(&mut self, name: &str) -> Option<String> {
-        if let Value::Text(text) = self.take(name) {
-            Some(text.into_owned())
-        } else {
-            None
-        }
+        if let Value::Text(text) = self.take(name) { Some(text.into_owned()) } else { None }
     }
 
     /// Takes a string that the service model requires.
@@ -82,11 +65,7 @@ impl<'a> Fields<'a> {
 
     /// Takes a boolean.
     pub(crate) fn boolean(&mut self, name: &str) -> Option<bool> {
-        if let Value::Bool(value) = self.take(name) {
-            Some(value)
-        } else {
-            None
-        }
+        if let Value::Bool(value) = self.take(name) { Some(value) } else { None }
     }
 
     /// Takes an integer. The validator has enforced any range that the service model defines.
@@ -94,9 +73,7 @@ impl<'a> Fields<'a> {
         let Value::Number(number) = self.take(name) else {
             return None;
         };
-        number
-            .as_integer()
-            .and_then(|whole| i64::try_from(whole).ok())
+        number.as_integer().and_then(|whole| i64::try_from(whole).ok())
     }
 
     /// Takes a timestamp in seconds since 1970, with millisecond precision. An earlier time becomes 0.
@@ -109,11 +86,7 @@ impl<'a> Fields<'a> {
 
     /// Takes a decoded blob.
     pub(crate) fn blob(&mut self, name: &str) -> Option<Blob> {
-        if let Value::Blob(blob) = self.take(name) {
-            Some(blob)
-        } else {
-            None
-        }
+        if let Value::Blob(blob) = self.take(name) { Some(blob) } else { None }
     }
 
     /// Takes a map from strings to strings. If a key is repeated, the last value wins.
@@ -134,11 +107,7 @@ impl<'a> Fields<'a> {
             return None;
         };
         let text = |value| {
-            if let Value::Text(text) = value {
-                Some(text.into_owned())
-            } else {
-                None
-            }
+            if let Value::Text(text) = value { Some(text.into_owned()) } else { None }
         };
         Some(values.into_iter().filter_map(text).collect())
     }
@@ -149,21 +118,13 @@ impl<'a> Fields<'a> {
             return None;
         };
         let fields = |value| {
-            if let Value::Object(members) = value {
-                Some(Fields::nested(members))
-            } else {
-                None
-            }
+            if let Value::Object(members) = value { Some(Fields::nested(members)) } else { None }
         };
         Some(values.into_iter().filter_map(fields).collect())
     }
 
     /// Takes a structure.
     pub(crate) fn structure(&mut self, name: &str) -> Option<Fields<'a>> {
-        if let Value::Object(members) = self.take(name) {
-            Some(Fields::nested(members))
-        } else {
-            None
-        }
+        if let Value::Object(members) = self.take(name) { Some(Fields::nested(members)) } else { None }
     }
 }

@@ -21,14 +21,6 @@ mod tests {
     fn forms_are_decoded() {
         let pairs: Vec<_> = form_pairs("a=b%2Fc+d&&e&f=%zz%4&g=%ff=").collect();
         let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
-        assert_eq!(
-            pairs,
-            [
-                pair("a", "b/c d"),
-                pair("e", ""),
-                pair("f", "%zz%4"),
-                pair("g", "\u{fffd}=")
-            ]
-        );
+        assert_eq!(pairs, [pair("a", "b/c d"), pair("e", ""), pair("f", "%zz%4"), pair("g", "\u{fffd}=")]);
     }
 }

@@ -60,9 +60,7 @@ impl Number {
     pub fn time(self) -> UnixMillis {
         // Casts saturate.
         UnixMillis(match (self.as_integer(), self) {
-            (Some(integer), _) => u64::try_from(integer.max(0))
-                .unwrap_or(u64::MAX)
-                .saturating_mul(1000),
+            (Some(integer), _) => u64::try_from(integer.max(0)).unwrap_or(u64::MAX).saturating_mul(1000),
             (None, Self::Float(float)) => (float * 1000.0).round() as u64,
             (None, Self::Int(_) | Self::Large(_)) => {
                 unreachable!("`as_integer` converts every integer variant")
@@ -89,11 +87,7 @@ pub fn parse(bytes: &[u8]) -> Option<Value<'_>> {
 /// Returns the member called `name`, or the last one if it is repeated. A null value counts as absent.
 pub fn find<'v, 'a>(members: &'v [(Cow<'a, str>, Value<'a>)], name: &str) -> Option<&'v Value<'a>> {
     let (_, value) = members.iter().rev().find(|(known, _)| known == name)?;
-    if matches!(value, Value::Null) {
-        None
-    } else {
-        Some(value)
-    }
+    if matches!(value, Value::Null) { None } else { Some(value) }
 }
 
 impl<'de: 'a, 'a> Deserialize<'de> for Value<'a> {
@@ -124,9 +118,7 @@ impl<'de> Visitor<'de> for ValueVisitor {
     }
 
     fn visit_u64<E>(self, value: u64) -> Result<Self::Value, E> {
-        Ok(Value::Number(
-            i64::try_from(value).map_or(Number::Large(value), Number::Int),
-        ))
+        Ok(Value::Number(i64::try_from(value).map_or(Number::Large(value), Number::Int)))
     }
 
     fn visit_f64<E>(self, value: f64) -> Result<Self::Value, E> {
@@ -210,10 +202,7 @@ impl ObjectWriter {
     pub fn with_capacity(bytes: usize) -> Self {
         let mut out = Vec::with_capacity(bytes);
         out.push(b'{');
-        Self {
-            out,
-            is_first_member: true,
-        }
+        Self { out, is_first_member: true }
     }
 
     /// Ends the object, and returns its bytes.
@@ -273,8 +262,7 @@ impl ObjectWriter {
     /// Writes a boolean.
     pub fn boolean(&mut self, name: &'static str, value: bool) -> &mut Self {
         self.write_name(name);
-        self.out
-            .extend_from_slice(if value { b"true" } else { b"false" });
+        self.out.extend_from_slice(if value { b"true" } else { b"false" });
         self
     }
 
@@ -320,20 +308,12 @@ impl ObjectWriter {
         items: impl IntoIterator<Item = T>,
         mut fill: impl FnMut(&mut Self, T),
     ) -> &mut Self {
-        self.list(name, items, |writer, item| {
-            writer.nested(|writer| fill(writer, item))
-        })
+        self.list(name, items, |writer, item| writer.nested(|writer| fill(writer, item)))
     }
 
     /// Writes a list of strings.
-    pub fn texts<T: AsRef<str>>(
-        &mut self,
-        name: &'static str,
-        items: impl IntoIterator<Item = T>,
-    ) -> &mut Self {
-        self.list(name, items, |writer, item| {
-            write_text(&mut writer.out, item.as_ref())
-        })
+    pub fn texts<T: AsRef<str>>(&mut self, name: &'static str, items: impl IntoIterator<Item = T>) -> &mut Self {
+        self.list(name, items, |writer, item| write_text(&mut writer.out, item.as_ref()))
     }
 
     /// Writes a map from strings to strings.
@@ -457,35 +437,17 @@ mod tests {
         let Some(Value::Object(members)) = parse(br#"{"a":1,"a":2,"b":3,"b":null}"#) else {
             panic!("the text was not parsed as an object");
         };
-        assert!(matches!(
-            find(&members, "a"),
-            Some(Value::Number(Number::Int(2)))
-        ));
+        assert!(matches!(find(&members, "a"), Some(Value::Number(Number::Int(2)))));
         assert!(find(&members, "b").is_none());
     }
 
     /// Catches a string without escapes that is copied, and invalid JSON that is accepted.
     #[test]
     fn plain_text_is_borrowed() {
-        assert!(matches!(
-            parse(br#""plain""#),
-            Some(Value::Text(Cow::Borrowed("plain")))
-        ));
-        assert!(
-            matches!(parse(br#""\u0041""#), Some(Value::Text(Cow::Owned(text))) if text == "A")
-        );
+        assert!(matches!(parse(br#""plain""#), Some(Value::Text(Cow::Borrowed("plain")))));
+        assert!(matches!(parse(br#""\u0041""#), Some(Value::Text(Cow::Owned(text))) if text == "A"));
         let deep = "[".repeat(100_000);
-        for bad in [
-            "",
-            " ",
-            "{",
-            "{} x",
-            "\u{feff}{}",
-            "nul",
-            "1e999",
-            r#""\ud800""#,
-            &deep,
-        ] {
+        for bad in ["", " ", "{", "{} x", "\u{feff}{}", "nul", "1e999", r#""\ud800""#, &deep] {
             assert!(parse(bad.as_bytes()).is_none(), "{bad}");
         }
         assert!(parse(b"{\"a\":\"\xff\"}").is_none());

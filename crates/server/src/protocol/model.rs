@@ -51,12 +51,8 @@ impl OperationModel {
     /// Returns the model of an operation.
     pub fn of(operation: Operation) -> &'static Self {
         static BY_ID: LazyLock<Vec<&OperationModel>> = LazyLock::new(|| {
-            let models = Operation::ALL
-                .iter()
-                .map(|id| Model::get().operation(id.name()));
-            models
-                .collect::<Option<_>>()
-                .expect("the service model has every operation")
+            let models = Operation::ALL.iter().map(|id| Model::get().operation(id.name()));
+            models.collect::<Option<_>>().expect("the service model has every operation")
         });
         BY_ID[operation as usize]
     }
@@ -171,24 +167,8 @@ const SHOWN_VALUES: &[(&str, &[&str])] = &[
             "ML_DSA_SHAKE_256",
         ],
     ),
-    (
-        "EncryptionAlgorithmSpec",
-        &[
-            "RSAES_OAEP_SHA_1",
-            "RSAES_OAEP_SHA_256",
-            "SM2PKE",
-            "SYMMETRIC_DEFAULT",
-        ],
-    ),
-    (
-        "MacAlgorithmSpec",
-        &[
-            "HMAC_SHA_384",
-            "HMAC_SHA_256",
-            "HMAC_SHA_224",
-            "HMAC_SHA_512",
-        ],
-    ),
+    ("EncryptionAlgorithmSpec", &["RSAES_OAEP_SHA_1", "RSAES_OAEP_SHA_256", "SM2PKE", "SYMMETRIC_DEFAULT"]),
+    ("MacAlgorithmSpec", &["HMAC_SHA_384", "HMAC_SHA_256", "HMAC_SHA_224", "HMAC_SHA_512"]),
     (
         // AWS KMS lists the key specs here, not the data key specs.
         "DataKeySpec",
@@ -228,10 +208,7 @@ impl Model {
 
     /// Returns the operation called `name`.
     pub fn operation(&self, name: &str) -> Option<&OperationModel> {
-        let at = self
-            .operations
-            .binary_search_by_key(&sort_key(name), |operation| sort_key(operation.name))
-            .ok()?;
+        let at = self.operations.binary_search_by_key(&sort_key(name), |operation| sort_key(operation.name)).ok()?;
         Some(&self.operations[at])
     }
 
@@ -247,11 +224,7 @@ impl Model {
 
     /// Returns the members of a structure in the model's order, or an empty slice for any other shape.
     pub fn members(&self, id: ShapeId) -> &[Member] {
-        if let Kind::Structure(members) = &self.shape(id).kind {
-            members
-        } else {
-            &[]
-        }
+        if let Kind::Structure(members) = &self.shape(id).kind { members } else { &[] }
     }
 
     /// Builds the tables from the model's JSON. Returns `None` if the JSON lacks the expected structure. A shape's ID
@@ -277,10 +250,7 @@ impl Model {
         let error = |value: &Value<'static>| {
             let name = text_member(as_object(value)?, "shape")?;
             let fault = json::find(object_member(shapes, name)?, "fault");
-            Some(ModelError {
-                name,
-                is_server_error: matches!(fault, Some(Value::Bool(true))),
-            })
+            Some(ModelError { name, is_server_error: matches!(fault, Some(Value::Bool(true))) })
         };
         let mut operations = Vec::new();
         for (_, operation) in object_member(&model, "operations")? {
@@ -303,10 +273,7 @@ impl Model {
         for (number, operation) in operations.iter_mut().enumerate() {
             operation.number = number;
         }
-        Some(Self {
-            operations,
-            shapes: table,
-        })
+        Some(Self { operations, shapes: table })
     }
 }
 
@@ -322,11 +289,7 @@ impl Shape {
     }
 
     /// Parses the shape called `name`. `id` resolves a reference to another shape.
-    fn parse(
-        name: &str,
-        shape: &Members<'static>,
-        id: impl Fn(&Value<'static>) -> Option<ShapeId>,
-    ) -> Option<Self> {
+    fn parse(name: &str, shape: &Members<'static>, id: impl Fn(&Value<'static>) -> Option<ShapeId>) -> Option<Self> {
         let kind = match text_member(shape, "type")? {
             "string" => Kind::Text,
             "blob" => Kind::Blob,
@@ -340,11 +303,7 @@ impl Shape {
                 let mut members = Vec::new();
                 for (name, member) in object_member(shape, "members")? {
                     let name = into_static(name)?;
-                    members.push(Member {
-                        name,
-                        shape: id(member)?,
-                        required: required.contains(&name),
-                    });
+                    members.push(Member { name, shape: id(member)?, required: required.contains(&name) });
                 }
                 Kind::Structure(members)
             }
@@ -360,30 +319,17 @@ impl Shape {
         };
         let mut accepted = text_list_member(shape, "enum");
         let values = (!accepted.is_empty()).then(|| {
-            let shown = SHOWN_VALUES
-                .iter()
-                .find(|(shape_name, _)| *shape_name == name);
+            let shown = SHOWN_VALUES.iter().find(|(shape_name, _)| *shape_name == name);
             let shown = shown.map_or(&accepted[..], |(_, values)| values).join(", ");
-            accepted.extend(
-                ALSO_ACCEPTED
-                    .iter()
-                    .filter(|(shape_name, _)| *shape_name == name)
-                    .map(|(_, also)| also),
-            );
-            EnumValues {
-                accepted,
-                shown: format!("[{shown}]"),
-            }
+            accepted.extend(ALSO_ACCEPTED.iter().filter(|(shape_name, _)| *shape_name == name).map(|(_, also)| also));
+            EnumValues { accepted, shown: format!("[{shown}]") }
         });
         Some(Self {
             kind,
             sensitive: matches!(json::find(shape, "sensitive"), Some(Value::Bool(true))),
             min: number("min"),
             max: number("max"),
-            pattern: pattern.map(|shown| Pattern {
-                shown,
-                compiled: OnceLock::new(),
-            }),
+            pattern: pattern.map(|shown| Pattern { shown, compiled: OnceLock::new() }),
             values,
         })
     }
@@ -444,10 +390,7 @@ fn translate_java_pattern(pattern: &str) -> String {
 }
 
 /// Returns a string of the model with the `'static` lifetime. Most strings borrow from the embedded file.
-#[expect(
-    clippy::ptr_arg,
-    reason = "a `&str` would not show whether the text borrows from the embedded file"
-)]
+#[expect(clippy::ptr_arg, reason = "a `&str` would not show whether the text borrows from the embedded file")]
 fn into_static(text: &std::borrow::Cow<'static, str>) -> Option<&'static str> {
     match text {
         std::borrow::Cow::Borrowed(text) => Some(text),
@@ -457,11 +400,7 @@ fn into_static(text: &std::borrow::Cow<'static, str>) -> Option<&'static str> {
 }
 
 fn as_object<'v>(value: &'v Value<'static>) -> Option<&'v Members<'static>> {
-    if let Value::Object(members) = value {
-        Some(members)
-    } else {
-        None
-    }
+    if let Value::Object(members) = value { Some(members) } else { None }
 }
 
 fn object_member<'v>(members: &'v Members<'static>, name: &str) -> Option<&'v Members<'static>> {
@@ -469,11 +408,7 @@ fn object_member<'v>(members: &'v Members<'static>, name: &str) -> Option<&'v Me
 }
 
 fn text_member(members: &Members<'static>, name: &str) -> Option<&'static str> {
-    if let Value::Text(text) = json::find(members, name)? {
-        into_static(text)
-    } else {
-        None
-    }
+    if let Value::Text(text) = json::find(members, name)? { into_static(text) } else { None }
 }
 
 fn text_list_member(members: &Members<'static>, name: &str) -> Vec<&'static str> {
@@ -481,11 +416,7 @@ fn text_list_member(members: &Members<'static>, name: &str) -> Vec<&'static str>
         return Vec::new();
     };
     let text = |value: &Value<'static>| {
-        if let Value::Text(text) = value {
-            into_static(text)
-        } else {
-            None
-        }
+        if let Value::Text(text) = value { into_static(text) } else { None }
     };
     values.iter().filter_map(text).collect()
 }
@@ -504,10 +435,7 @@ mod tests {
         let Kind::Structure(members) = &model.shape(encrypt.input).kind else {
             panic!("the input of Encrypt is not a structure")
         };
-        let names: Vec<_> = members
-            .iter()
-            .map(|member| (member.name, member.required))
-            .collect();
+        let names: Vec<_> = members.iter().map(|member| (member.name, member.required)).collect();
         assert_eq!(
             names,
             [
@@ -526,12 +454,7 @@ mod tests {
     #[test]
     fn read_only_operations_are_classified() {
         let reads = |operation: &&OperationModel| operation.id.is_read_only();
-        let mut names: Vec<_> = Model::get()
-            .operations()
-            .iter()
-            .filter(reads)
-            .map(|o| o.name)
-            .collect();
+        let mut names: Vec<_> = Model::get().operations().iter().filter(reads).map(|o| o.name).collect();
         names.sort_unstable();
         assert_eq!(
             names.join(" "),
@@ -560,20 +483,10 @@ mod tests {
     #[test]
     fn every_pattern_compiles_and_matches_the_whole_text() {
         let model = Model::get();
-        for pattern in model
-            .shapes
-            .iter()
-            .filter_map(|shape| shape.pattern.as_ref())
-        {
+        for pattern in model.shapes.iter().filter_map(|shape| shape.pattern.as_ref()) {
             pattern.matches("x");
         }
-        let matches = |pattern: &'static str, text| {
-            Pattern {
-                shown: pattern,
-                compiled: OnceLock::new(),
-            }
-            .matches(text)
-        };
+        let matches = |pattern: &'static str, text| Pattern { shown: pattern, compiled: OnceLock::new() }.matches(text);
         assert!(matches("[0-9]{12}", "000000000000"));
         assert!(!matches("[0-9]{12}", "0000000000001"));
         assert!(!matches("^[a-f0-9]+$", "ab\n"));

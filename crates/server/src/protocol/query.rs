@@ -42,11 +42,7 @@ pub(crate) type Form = BTreeMap<String, String>;
 
 /// Returns the parameters in a request's body or, for a presigned URL, in its query.
 pub(crate) fn form(parts: &Parts, body: &[u8]) -> Form {
-    let form = if body.is_empty() {
-        parts.uri.query().unwrap_or_default().as_bytes()
-    } else {
-        body
-    };
+    let form = if body.is_empty() { parts.uri.query().unwrap_or_default().as_bytes() } else { body };
     form_pairs(&String::from_utf8_lossy(form)).collect()
 }
 
@@ -58,18 +54,8 @@ pub(crate) fn parse_list(form: &Form, list: &str, suffix: &str) -> Result<Vec<St
         let Some(rest) = name.strip_prefix(&prefix) else {
             continue;
         };
-        let number = || -> Option<u32> {
-            rest.strip_prefix("member.")?
-                .strip_suffix(suffix)?
-                .parse()
-                .ok()
-        };
-        let invalid = || {
-            ApiError::client(
-                "MalformedInput",
-                format!("{name} is not a valid member of {list}."),
-            )
-        };
+        let number = || -> Option<u32> { rest.strip_prefix("member.")?.strip_suffix(suffix)?.parse().ok() };
+        let invalid = || ApiError::client("MalformedInput", format!("{name} is not a valid member of {list}."));
         values.insert(number().ok_or_else(invalid)?, value.clone());
     }
     Ok(values.into_values().collect())
@@ -82,9 +68,7 @@ pub(crate) fn parse_tags(form: &Form) -> Result<Vec<(String, String)>, ApiError>
         let Some(rest) = name.strip_prefix("Tags.member.") else {
             continue;
         };
-        let number_and_field = rest
-            .split_once('.')
-            .and_then(|(number, field)| Some((number.parse().ok()?, field)));
+        let number_and_field = rest.split_once('.').and_then(|(number, field)| Some((number.parse().ok()?, field)));
         match number_and_field {
             Some((number, "Key")) => tags.entry(number).or_default().0 = Some(value.clone()),
             Some((number, "Value")) => tags.entry(number).or_default().1.clone_from(value),
@@ -157,11 +141,7 @@ pub(crate) fn error_response(
     format: Format,
     namespace: &str,
 ) -> Response<Full<Bytes>> {
-    let error_type = if error.status < 500 {
-        "Sender"
-    } else {
-        "Receiver"
-    };
+    let error_type = if error.status < 500 { "Sender" } else { "Receiver" };
     // STS and IAM use different names for the errors that they share with KMS.
     let code = match error.code {
         "InvalidSignatureException" => "SignatureDoesNotMatch",
@@ -177,15 +157,8 @@ pub(crate) fn error_response(
         status => status,
     };
     let text = |text| Member::Text(Cow::Borrowed(text));
-    let details = vec![
-        ("Type", text(error_type)),
-        ("Code", text(code)),
-        ("Message", text(&*error.message)),
-    ];
-    let members = vec![
-        ("Error", Member::Group(details)),
-        ("RequestId", Member::Text(id.to_string().into())),
-    ];
+    let details = vec![("Type", text(error_type)), ("Code", text(code)), ("Message", text(&*error.message))];
+    let members = vec![("Error", Member::Group(details)), ("RequestId", Member::Text(id.to_string().into()))];
     let mut response = formatted_response(status, format, namespace, ERROR_ROOT, &members);
     mark_outcome(&mut response, error);
     response
@@ -221,9 +194,7 @@ pub(crate) fn xml_response(
     members: &[(&str, Member<'_>)],
 ) -> Response<Full<Bytes>> {
     let mut body = format!("<{name} xmlns=\"{namespace}\">\n");
-    members
-        .iter()
-        .for_each(|(name, member)| write_xml(&mut body, name, member, 1));
+    members.iter().for_each(|(name, member)| write_xml(&mut body, name, member, 1));
     body += &format!("</{name}>\n");
     build_response(status, XML, body.into_bytes())
 }
@@ -238,16 +209,12 @@ fn write_xml(to: &mut String, name: &str, member: &Member<'_>, depth: usize) {
         Member::Date(UnixMillis(at)) => iso_date(at / 1000),
         Member::Group(members) => {
             to.push('\n');
-            members
-                .iter()
-                .for_each(|(name, child)| write_xml(to, name, child, depth + 1));
+            members.iter().for_each(|(name, child)| write_xml(to, name, child, depth + 1));
             indent
         }
         Member::List(items) => {
             to.push('\n');
-            items
-                .iter()
-                .for_each(|item| write_xml(to, "member", item, depth + 1));
+            items.iter().for_each(|item| write_xml(to, "member", item, depth + 1));
             indent
         }
     };
@@ -303,12 +270,7 @@ mod tests {
         for accept in ["application/json", "Application/JSON;q=1, text/plain, */*"] {
             assert_eq!(format_for(accept), Format::Json, "{accept}");
         }
-        for accept in [
-            "*/*",
-            "",
-            "text/xml, application/json",
-            "application/x-json",
-        ] {
+        for accept in ["*/*", "", "text/xml, application/json", "application/x-json"] {
             assert_eq!(format_for(accept), Format::Xml, "{accept}");
         }
         assert_eq!(Format::from_accept_header(&HeaderMap::new()), Format::Xml);
@@ -317,9 +279,6 @@ mod tests {
     /// Catches a caller's text that breaks out of the XML.
     #[test]
     fn text_is_escaped() {
-        assert_eq!(
-            escape("a<b>&\"'\u{1}\u{e9}"),
-            "a&lt;b&gt;&amp;&quot;&apos;?\u{e9}"
-        );
+        assert_eq!(escape("a<b>&\"'\u{1}\u{e9}"), "a&lt;b&gt;&amp;&quot;&apos;?\u{e9}");
     }
 }

@@ -13,11 +13,7 @@ pub fn member(response: &[u8], name: &str) -> Option<String> {
     let text = std::str::from_utf8(response).ok()?;
     let value = match text.split_once(&format!("<{name}>")) {
         Some((_, rest)) => rest.split_once('<')?.0,
-        None => text
-            .split_once(&format!("\"{name}\""))?
-            .1
-            .split('"')
-            .nth(1)?,
+        None => text.split_once(&format!("\"{name}\""))?.1.split('"').nth(1)?,
     };
     Some(value.trim().to_owned())
 }

@@ -54,9 +54,7 @@ pub fn check_with_tags<'a>(
     let count = validator.violations.len();
     let errors = if count == 1 { "error" } else { "errors" };
     let violations = validator.violations.join("; ");
-    Err(ApiError::validation(format!(
-        "{count} validation {errors} detected: {violations}"
-    )))
+    Err(ApiError::validation(format!("{count} validation {errors} detected: {violations}")))
 }
 
 struct Validator {
@@ -128,22 +126,14 @@ impl Validator {
         parent: Option<&Path<'_>>,
     ) -> Result<(), WrongType> {
         let tag_key = json::find(members, "TagKey");
-        let holds_material =
-            matches!(tag_key, Some(Value::Text(key)) if key == CUSTOM_MATERIAL_TAG);
+        let holds_material = matches!(tag_key, Some(Value::Text(key)) if key == CUSTOM_MATERIAL_TAG);
         // An error must not repeat the material under a misspelled tag name either.
-        let is_secret =
-            matches!(tag_key, Some(Value::Text(key)) if key.to_lowercase().contains("custom_key"));
+        let is_secret = matches!(tag_key, Some(Value::Text(key)) if key.to_lowercase().contains("custom_key"));
         for member in self.model.members(id) {
             (self.in_secret_tag, self.in_material_tag) = (is_secret, holds_material);
-            let path = Path {
-                parent,
-                step: Step::Member(member.name),
-            };
+            let path = Path { parent, step: Step::Member(member.name) };
             // If a member is repeated, the last one wins. A null counts as absent.
-            let member_entry = members
-                .iter_mut()
-                .rev()
-                .find(|(name, _)| name == member.name);
+            let member_entry = members.iter_mut().rev().find(|(name, _)| name == member.name);
             match member_entry {
                 Some((_, value)) if !matches!(value, Value::Null) => {
                     self.check_value(member.shape, value, &path)?;
@@ -158,19 +148,13 @@ impl Validator {
 
     /// Validates a value against its shape, and replaces a blob's Base64 text with the decoded bytes. Constraint
     /// violations are recorded; only a wrong JSON type returns an error.
-    fn check_value(
-        &mut self,
-        id: ShapeId,
-        value: &mut Value<'_>,
-        path: &Path<'_>,
-    ) -> Result<(), WrongType> {
+    fn check_value(&mut self, id: ShapeId, value: &mut Value<'_>, path: &Path<'_>) -> Result<(), WrongType> {
         let shape = self.model.shape(id);
         match (&shape.kind, &mut *value) {
             (Kind::Text, Value::Text(text)) => self.check_text(shape, text, path),
             (Kind::Blob, Value::Text(text)) => {
                 let decoded = BASE64.decode(text.as_bytes());
-                let blob =
-                    Blob::new(decoded.map_err(|_| WrongType("Invalid Base64 value".to_owned()))?);
+                let blob = Blob::new(decoded.map_err(|_| WrongType("Invalid Base64 value".to_owned()))?);
                 self.check_length(shape, blob.len(), path, |out| out.push_str("Value"));
                 *value = Value::Blob(blob);
             }
@@ -189,14 +173,7 @@ impl Validator {
             }
             (Kind::Map(entry), Value::Object(members)) => {
                 for (key, value) in members {
-                    self.check_entry(
-                        *entry,
-                        value,
-                        &Path {
-                            parent: Some(path),
-                            step: Step::Key(key),
-                        },
-                    )?;
+                    self.check_entry(*entry, value, &Path { parent: Some(path), step: Step::Key(key) })?;
                 }
             }
             (Kind::Structure(_), Value::Object(members)) => {
@@ -219,14 +196,7 @@ impl Validator {
         self.check_length(shape, count, path, |out| show_list(values, out));
         let before = self.violations.len();
         for (index, value) in values.iter_mut().enumerate() {
-            self.check_entry(
-                entry,
-                value,
-                &Path {
-                    parent: Some(path),
-                    step: Step::Entry(index),
-                },
-            )?;
+            self.check_entry(entry, value, &Path { parent: Some(path), step: Step::Entry(index) })?;
         }
         let entry = self.model.shape(entry);
         if self.violations.len() > before && !matches!(entry.kind, Kind::Structure(_)) {
@@ -250,12 +220,7 @@ impl Validator {
     }
 
     /// Validates an entry of a list or map. Unlike a member, an entry must not be null.
-    fn check_entry(
-        &mut self,
-        id: ShapeId,
-        value: &mut Value<'_>,
-        path: &Path<'_>,
-    ) -> Result<(), WrongType> {
+    fn check_entry(&mut self, id: ShapeId, value: &mut Value<'_>, path: &Path<'_>) -> Result<(), WrongType> {
         if matches!(value, Value::Null) {
             self.report_missing(id, path);
             return Ok(());
@@ -280,11 +245,7 @@ impl Validator {
         if shape.min.is_some() || shape.max.is_some() {
             // The limits count characters. For ASCII text, that is the number of bytes.
             let bytes = text.len();
-            let chars = if text.is_ascii() {
-                bytes
-            } else {
-                text.chars().count()
-            };
+            let chars = if text.is_ascii() { bytes } else { text.chars().count() };
             self.check_length(shape, chars, path, show);
         }
         if let Some(values) = &shape.values
@@ -305,70 +266,38 @@ impl Validator {
         }
     }
 
-    fn check_length(
-        &mut self,
-        shape: &Shape,
-        length: usize,
-        path: &Path<'_>,
-        show: impl Fn(&mut String),
-    ) {
+    fn check_length(&mut self, shape: &Shape, length: usize, path: &Path<'_>, show: impl Fn(&mut String)) {
         self.check_bounds(shape, length as i128, path, "length", show);
     }
 
     /// Records a violation if `size` is outside the shape's limits. `quantity` is the message's word for the size:
     /// `length` or `value`.
-    fn check_bounds(
-        &mut self,
-        shape: &Shape,
-        size: i128,
-        path: &Path<'_>,
-        quantity: &str,
-        show: impl Fn(&mut String),
-    ) {
+    fn check_bounds(&mut self, shape: &Shape, size: i128, path: &Path<'_>, quantity: &str, show: impl Fn(&mut String)) {
         if let Some(min) = shape.min
             && size < i128::from(min)
         {
             self.report(path, &show, |out| {
-                let _ = write!(
-                    out,
-                    "Member must have {quantity} greater than or equal to {min}"
-                );
+                let _ = write!(out, "Member must have {quantity} greater than or equal to {min}");
             });
         }
         if let Some(max) = shape.max
             && size > i128::from(max)
         {
             self.report(path, &show, |out| {
-                let _ = write!(
-                    out,
-                    "Member must have {quantity} less than or equal to {max}"
-                );
+                let _ = write!(out, "Member must have {quantity} less than or equal to {max}");
             });
         }
     }
 
     fn report_missing(&mut self, id: ShapeId, path: &Path<'_>) {
         // For a sensitive member, the message omits even the word `null`.
-        let shown = if self.model.shape(id).sensitive {
-            "Value"
-        } else {
-            "Value null"
-        };
-        self.report(
-            path,
-            |out| out.push_str(shown),
-            |out| out.push_str("Member must not be null"),
-        );
+        let shown = if self.model.shape(id).sensitive { "Value" } else { "Value null" };
+        self.report(path, |out| out.push_str(shown), |out| out.push_str("Member must not be null"));
     }
 
     /// Records a violation. `show` writes the value, and `constraint` writes the violated constraint.
     #[cold]
-    fn report(
-        &mut self,
-        path: &Path<'_>,
-        show: impl FnOnce(&mut String),
-        constraint: impl FnOnce(&mut String),
-    ) {
+    fn report(&mut self, path: &Path<'_>, show: impl FnOnce(&mut String), constraint: impl FnOnce(&mut String)) {
         if self.violations.len() == VIOLATIONS_MAX {
             return;
         }
@@ -399,12 +328,8 @@ fn show_list(values: &[Value<'_>], out: &mut String) {
 /// Returns all constraints on the strings in a list, in the order in which AWS KMS lists them.
 fn entry_constraints(entry: &Shape) -> Vec<String> {
     let length = "Member must have length";
-    let max = entry
-        .max
-        .map(|max| format!("{length} less than or equal to {max}"));
-    let min = entry
-        .min
-        .map(|min| format!("{length} greater than or equal to {min}"));
+    let max = entry.max.map(|max| format!("{length} less than or equal to {max}"));
+    let min = entry.min.map(|min| format!("{length} greater than or equal to {min}"));
     let pattern = entry.pattern.as_ref().map(|pattern| {
         let shown = pattern.shown;
         format!("Member must satisfy regular expression pattern: {shown}")

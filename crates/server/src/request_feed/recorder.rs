@@ -38,11 +38,7 @@ impl FeedRecorder {
         let feed = feed.filter(|feed| feed.is_recording(request.received_at))?;
         Some(Self {
             feed: feed.clone(),
-            entry: FeedEntry {
-                at: request.received_at,
-                operation: operation.name,
-                ..FeedEntry::default()
-            },
+            entry: FeedEntry { at: request.received_at, operation: operation.name, ..FeedEntry::default() },
             is_validated: false,
             explanation: None,
         })
@@ -69,9 +65,7 @@ impl FeedRecorder {
         self.explanation = explanation;
         self.entry.key = match facts.key {
             Some(key) => RequestKey::Id(key.id),
-            None => {
-                key_identifier(&request.body).map_or(RequestKey::Absent, RequestKey::Unresolved)
-            }
+            None => key_identifier(&request.body).map_or(RequestKey::Absent, RequestKey::Unresolved),
         };
         self.entry.facts = facts;
         self.entry.via_service = condition(&caller, VIA_SERVICE);
@@ -83,20 +77,14 @@ impl FeedRecorder {
 
     /// Adds the completed request to the feed, and starts to explain a denial in the background.
     pub fn end(self, error: Option<&ApiError>, duration: Duration) {
-        let Self {
-            feed,
-            mut entry,
-            is_validated,
-            explanation,
-        } = self;
+        let Self { feed, mut entry, is_validated, explanation } = self;
         entry.duration = duration;
-        entry.error = error.map(|error| {
-            if is_validated {
-                (error.code, error.message.to_string())
-            } else {
-                (error.code, String::new())
-            }
-        });
+        entry.error =
+            error.map(
+                |error| {
+                    if is_validated { (error.code, error.message.to_string()) } else { (error.code, String::new()) }
+                },
+            );
         let number = feed.record(entry);
         if let Some(explanation) = explanation {
             let explanation = async move { json!(explanation.await.explanation) };
@@ -118,8 +106,7 @@ impl FeedRecorder {
         let key = key_identifier(&request.body);
         let entry = &mut self.entry;
         entry.principal = claim.map_or(String::new(), |claim| claim.access_key().to_owned());
-        entry.user_agent =
-            String::from_utf8_lossy(agent.map_or(&[], |agent| agent.as_bytes())).into();
+        entry.user_agent = String::from_utf8_lossy(agent.map_or(&[], |agent| agent.as_bytes())).into();
         entry.key = key.map_or(RequestKey::Absent, RequestKey::Unresolved);
         entry.fault = fault;
         // The messages of injected errors do not echo arbitrary input.

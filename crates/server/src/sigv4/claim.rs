@@ -78,11 +78,8 @@ impl<'a> SignatureClaim<'a> {
     pub fn parse(parts: &'a Parts) -> Result<Option<Self>, ApiError> {
         if let Some(header) = parts.headers.get(header::AUTHORIZATION) {
             // `HeaderValue::to_str` would check one byte at a time. hyper has already rejected control characters.
-            let header = str::from_utf8(header.as_bytes())
-                .ok()
-                .filter(|text| text.is_ascii());
-            let header = header
-                .ok_or_else(|| incomplete_signature("The Authorization header is not ASCII."))?;
+            let header = str::from_utf8(header.as_bytes()).ok().filter(|text| text.is_ascii());
+            let header = header.ok_or_else(|| incomplete_signature("The Authorization header is not ASCII."))?;
             return Self::parse_header(header, &parts.headers).map(Some);
         }
         let query = parts.uri.query();
@@ -115,19 +112,10 @@ impl<'a> SignatureClaim<'a> {
                 is_unambiguous &= previous.is_none();
             }
         }
-        let (Some(scope), Some(signed_headers), Some(signature)) =
-            (scope, signed_headers, signature)
-        else {
-            let parameters = [
-                ("Credential", scope),
-                ("Signature", signature),
-                ("SignedHeaders", signed_headers),
-            ];
-            let missing: Vec<&str> = parameters
-                .iter()
-                .filter(|(_, value)| value.is_none())
-                .map(|(name, _)| *name)
-                .collect();
+        let (Some(scope), Some(signed_headers), Some(signature)) = (scope, signed_headers, signature) else {
+            let parameters = [("Credential", scope), ("Signature", signature), ("SignedHeaders", signed_headers)];
+            let missing: Vec<&str> =
+                parameters.iter().filter(|(_, value)| value.is_none()).map(|(name, _)| *name).collect();
             return Err(missing_parameters(text, &missing, headers));
         };
         Ok(Self {
@@ -137,8 +125,7 @@ impl<'a> SignatureClaim<'a> {
             location: Location::Header {
                 headers,
                 text,
-                is_unambiguous: is_unambiguous
-                    && headers.get_all(header::AUTHORIZATION).iter().count() == 1,
+                is_unambiguous: is_unambiguous && headers.get_all(header::AUTHORIZATION).iter().count() == 1,
             },
         })
     }
@@ -203,9 +190,7 @@ impl<'a> SignatureClaim<'a> {
         if self.service() == service {
             return Ok(());
         }
-        Err(invalid_signature(format!(
-            "Credential should be scoped to correct service: '{service}'. "
-        )))
+        Err(invalid_signature(format!("Credential should be scoped to correct service: '{service}'. ")))
     }
 
     /// Returns whether the signature covers this header.
@@ -233,11 +218,7 @@ impl<'a> SignatureClaim<'a> {
     /// Rejects an incomplete or ambiguous claim. Otherwise returns its signing time.
     pub(super) fn check_complete(&self) -> Result<SigningTime<'_>, ApiError> {
         match &self.location {
-            Location::Header {
-                headers,
-                text,
-                is_unambiguous,
-            } => {
+            Location::Header { headers, text, is_unambiguous } => {
                 if !has_date(headers) {
                     return Err(missing_parameters(text, &[], headers));
                 }
@@ -248,22 +229,14 @@ impl<'a> SignatureClaim<'a> {
                     )));
                 }
                 let single_use_headers = [AMZ_DATE, SECURITY_TOKEN];
-                if let Some(name) = single_use_headers
-                    .iter()
-                    .find(|name| headers.get_all(*name).iter().nth(1).is_some())
+                if let Some(name) =
+                    single_use_headers.iter().find(|name| headers.get_all(*name).iter().nth(1).is_some())
                 {
-                    return Err(incomplete_signature(format!(
-                        "The header {name} must appear exactly once."
-                    )));
+                    return Err(incomplete_signature(format!("The header {name} must appear exactly once.")));
                 }
                 let date = headers.get(AMZ_DATE).or_else(|| headers.get(header::DATE));
-                let text = date.map_or(Cow::Borrowed(""), |date| {
-                    String::from_utf8_lossy(date.as_bytes())
-                });
-                Ok(SigningTime {
-                    text,
-                    expires: None,
-                })
+                let text = date.map_or(Cow::Borrowed(""), |date| String::from_utf8_lossy(date.as_bytes()));
+                Ok(SigningTime { text, expires: None })
             }
             Location::Query(query) => query.check_complete(),
         }
@@ -281,16 +254,10 @@ impl PresignedQuery {
             ("X-Amz-Date", &self.date),
         ] {
             if value.is_none() {
-                message.push_str(&format!(
-                    "AWS query-string parameters must include '{name}'. "
-                ));
+                message.push_str(&format!("AWS query-string parameters must include '{name}'. "));
             }
         }
-        if self
-            .algorithm
-            .as_deref()
-            .is_some_and(|name| name != ALGORITHM)
-        {
+        if self.algorithm.as_deref().is_some_and(|name| name != ALGORITHM) {
             message.push_str(&format!("'X-Amz-Algorithm' must be '{ALGORITHM}'. "));
         }
         if self.has_duplicate {
@@ -300,10 +267,7 @@ impl PresignedQuery {
             message.push_str("Re-examine the query-string parameters.");
             return Err(incomplete_signature(message));
         }
-        Ok(SigningTime {
-            text: self.date.as_deref().unwrap_or_default().into(),
-            expires: self.expires.as_deref(),
-        })
+        Ok(SigningTime { text: self.date.as_deref().unwrap_or_default().into(), expires: self.expires.as_deref() })
     }
 }
 
@@ -331,9 +295,7 @@ impl<'a> CredentialScope<'a> {
 
     /// Returns the element before the slash with this index.
     fn part(&self, index: usize) -> &str {
-        let from = index
-            .checked_sub(1)
-            .map_or(0, |previous| self.slashes[previous] + 1);
+        let from = index.checked_sub(1).map_or(0, |previous| self.slashes[previous] + 1);
         &self.text[from..self.slashes[index]]
     }
 }
@@ -346,14 +308,10 @@ fn has_date(headers: &HeaderMap) -> bool {
 fn missing_parameters(header: &str, missing: &[&str], headers: &HeaderMap) -> ApiError {
     let mut message = String::new();
     for name in missing {
-        message.push_str(&format!(
-            "Authorization header requires '{name}' parameter. "
-        ));
+        message.push_str(&format!("Authorization header requires '{name}' parameter. "));
     }
     if !has_date(headers) {
-        message.push_str(
-            "Authorization header requires existence of either a 'X-Amz-Date' or a 'Date' header. ",
-        );
+        message.push_str("Authorization header requires existence of either a 'X-Amz-Date' or a 'Date' header. ");
     }
     incomplete_signature(format!("{message}Authorization={header}"))
 }

@@ -52,8 +52,7 @@ use keyrum_runtime::BoxFuture;
 use keyrum_service::{Secret, is_unverified_token, undeclared_role_of};
 use keyrum_sigv4::date::{self, as_str};
 use keyrum_sigv4::{
-    CanonicalRequest, SignedHeaders, SigningKeyCache, canonical_path, hex, sha256, string_to_sign,
-    unhex,
+    CanonicalRequest, SignedHeaders, SigningKeyCache, canonical_path, hex, sha256, string_to_sign, unhex,
 };
 use keyrum_state::Caller;
 use keyrum_types::UnixMillis;
@@ -147,9 +146,7 @@ pub enum CredentialError {
 impl From<CredentialError> for ApiError {
     fn from(error: CredentialError) -> Self {
         match error {
-            CredentialError::Unknown | CredentialError::MadeUp | CredentialError::Inactive => {
-                unrecognized()
-            }
+            CredentialError::Unknown | CredentialError::MadeUp | CredentialError::Inactive => unrecognized(),
             CredentialError::NotIssuedHere => {
                 let error = unrecognized();
                 let message = format!(
@@ -183,15 +180,10 @@ impl Verifier {
     ) -> Result<Option<Caller>, ApiError> {
         match (accepted, claim) {
             (AcceptedCredentials::Any, None) => Ok(None),
-            (AcceptedCredentials::Any, Some(claim)) if claim.unverified_token().is_some() => {
-                Ok(None)
-            }
+            (AcceptedCredentials::Any, Some(claim)) if claim.unverified_token().is_some() => Ok(None),
             (AcceptedCredentials::Any, Some(claim)) => {
                 let confirm_unknown = false;
-                match credentials
-                    .find(claim.access_key(), claim.token(), confirm_unknown)
-                    .await
-                {
+                match credentials.find(claim.access_key(), claim.token(), confirm_unknown).await {
                     Err(CredentialError::MadeUp) => Ok(None),
                     lookup => {
                         let checked = claim.check(request)?;
@@ -199,16 +191,13 @@ impl Verifier {
                     }
                 }
             }
-            (AcceptedCredentials::Declared, None) => Err(ApiError::client(
-                "MissingAuthenticationTokenException",
-                "Missing Authentication Token",
-            )),
+            (AcceptedCredentials::Declared, None) => {
+                Err(ApiError::client("MissingAuthenticationTokenException", "Missing Authentication Token"))
+            }
             (AcceptedCredentials::Declared, Some(claim)) => {
                 let checked = claim.check(request)?;
                 let confirm_unknown = true;
-                let lookup = credentials
-                    .find(claim.access_key(), claim.token(), confirm_unknown)
-                    .await;
+                let lookup = credentials.find(claim.access_key(), claim.token(), confirm_unknown).await;
                 self.verify(request, claim, &checked, lookup).map(Some)
             }
         }
@@ -223,25 +212,14 @@ impl Verifier {
         checked: &CheckedClaim<'_>,
         lookup: Result<ResolvedAccessKey, CredentialError>,
     ) -> Result<Caller, ApiError> {
-        let secret = lookup
-            .as_ref()
-            .map_or(DUMMY_SECRET, |lookup| &**lookup.secret);
+        let secret = lookup.as_ref().map_or(DUMMY_SECRET, |lookup| &**lookup.secret);
         // All unknown access keys share one cache name, so they do not fill the cache.
-        let cache_name = if lookup.is_ok() {
-            claim.access_key()
-        } else {
-            ""
-        };
+        let cache_name = if lookup.is_ok() { claim.access_key() } else { "" };
         let key = self.keys.get_or_derive(cache_name, claim.scope(), secret);
         let body_hash = sha256(&request.body);
         // The console's page signs as if it called `/`.
-        let path = canonical_path(if is_console_path(&request.parts) {
-            "/"
-        } else {
-            request.parts.uri.path()
-        });
-        let canonical_request =
-            claim.canonical_request(request, &path, &checked.signed_headers, body_hash);
+        let path = canonical_path(if is_console_path(&request.parts) { "/" } else { request.parts.uri.path() });
+        let canonical_request = claim.canonical_request(request, &path, &checked.signed_headers, body_hash);
         let provided_signature = unhex(claim.signature.as_bytes());
         let key = hmac::Key::new(hmac::HMAC_SHA256, &*key);
         // One reused buffer holds first the canonical request, and then the string to sign.
@@ -254,15 +232,12 @@ impl Verifier {
             let hash = sha256(text);
             text.clear();
             string_to_sign(&checked.timestamp, claim.scope(), &hash, text);
-            let is_match =
-                hmac::verify(&key, text, &provided_signature.unwrap_or_default()).is_ok();
+            let is_match = hmac::verify(&key, text, &provided_signature.unwrap_or_default()).is_ok();
             text.shrink_to(BUFFER_BYTES_RETAINED);
             (canonicalized, is_match)
         });
-        let is_valid = is_match
-            && provided_signature.is_some()
-            && canonicalized.is_ok()
-            && body_matches(request, &body_hash);
+        let is_valid =
+            is_match && provided_signature.is_some() && canonicalized.is_ok() && body_matches(request, &body_hash);
         match lookup {
             Err(error) => Err(error.into()),
             Ok(lookup) if is_valid => Ok(lookup.caller),
@@ -293,8 +268,7 @@ impl SignatureClaim<'_> {
     /// headers.
     fn check(&self, request: &IncomingRequest) -> Result<CheckedClaim<'_>, ApiError> {
         let signing_time = self.check_complete()?;
-        let signed_at_seconds =
-            date::parse_basic(&signing_time.text).or_else(|| date::parse_http(&signing_time.text));
+        let signed_at_seconds = date::parse_basic(&signing_time.text).or_else(|| date::parse_http(&signing_time.text));
         let signed_at_seconds = signed_at_seconds.ok_or_else(|| {
             incomplete_signature(format!(
                 "Date must be in ISO-8601 'basic format'. Got '{}'. See http://en.wikipedia.org/wiki/ISO_8601",
@@ -313,8 +287,7 @@ impl SignatureClaim<'_> {
         let signed_headers = SignedHeaders::parse(&self.signed_headers);
         if let Some(name) = signed_headers.first_unsigned_required(&request.parts.headers) {
             return Err(invalid_signature(if name == "host" {
-                "'Host' or ':authority' must be a 'SignedHeader' in the AWS Authorization."
-                    .to_owned()
+                "'Host' or ':authority' must be a 'SignedHeader' in the AWS Authorization.".to_owned()
             } else {
                 format!("'{name}' must be a 'SignedHeader' in the AWS Authorization.")
             }));
@@ -325,10 +298,7 @@ impl SignatureClaim<'_> {
             request.received_at,
             max_clock_skew(self.service()),
         )?;
-        Ok(CheckedClaim {
-            timestamp,
-            signed_headers,
-        })
+        Ok(CheckedClaim { timestamp, signed_headers })
     }
 
     /// Returns the parts of the request that the signature covers.
@@ -365,16 +335,13 @@ fn check_validity_period(
     let lifetime = match expires {
         None => skew,
         Some(text) => {
-            let is_short_decimal =
-                text.len() <= 6 && text.bytes().all(|byte| byte.is_ascii_digit());
+            let is_short_decimal = text.len() <= 6 && text.bytes().all(|byte| byte.is_ascii_digit());
             let seconds = text.parse().ok().filter(|_| is_short_decimal);
-            seconds
-                .filter(|seconds| (1..=EXPIRES_MAX).contains(seconds))
-                .ok_or_else(|| {
-                    incomplete_signature(format!(
-                        "X-Amz-Expires must be a number of seconds from 1 to {EXPIRES_MAX}, got '{text}'."
-                    ))
-                })?
+            seconds.filter(|seconds| (1..=EXPIRES_MAX).contains(seconds)).ok_or_else(|| {
+                incomplete_signature(format!(
+                    "X-Amz-Expires must be a number of seconds from 1 to {EXPIRES_MAX}, got '{text}'."
+                ))
+            })?
         }
     };
     let format_time = date::basic;
@@ -409,9 +376,7 @@ fn body_matches(request: &IncomingRequest, hash: &[u8; 32]) -> bool {
 
 /// Returns the error for an access key that could not be looked up in time.
 fn unavailable() -> ApiError {
-    ApiError::dependency_timeout(
-        "The access key could not be looked up in time. Nothing was changed.",
-    )
+    ApiError::dependency_timeout("The access key could not be looked up in time. Nothing was changed.")
 }
 
 /// Returns the error for a signature that cannot be parsed.
@@ -446,15 +411,9 @@ fn mismatch() -> ApiError {
 
 /// Returns the error for credentials that do not exist, or no longer do.
 pub(crate) fn unrecognized() -> ApiError {
-    ApiError::client(
-        "UnrecognizedClientException",
-        "The security token included in the request is invalid.",
-    )
+    ApiError::client("UnrecognizedClientException", "The security token included in the request is invalid.")
 }
 
 fn expired_token() -> ApiError {
-    ApiError::client(
-        "ExpiredTokenException",
-        "The security token included in the request is expired",
-    )
+    ApiError::client("ExpiredTokenException", "The security token included in the request is expired")
 }

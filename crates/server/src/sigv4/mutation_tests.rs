@@ -31,11 +31,7 @@ const FRAGMENTS: [&str; 20] = [
 
 /// Returns a header's parameters in sorted order, because their order does not matter.
 fn parameters(header: &str) -> Vec<String> {
-    let mut sorted: Vec<String> = header
-        .split([',', ' '])
-        .filter(|part| !part.is_empty())
-        .map(str::to_owned)
-        .collect();
+    let mut sorted: Vec<String> = header.split([',', ' ']).filter(|part| !part.is_empty()).map(str::to_owned).collect();
     sorted.sort();
     sorted
 }
@@ -65,10 +61,7 @@ fn mutated_headers_are_rejected() {
         for _ in 0..=rng.usize(..4) {
             let mut random_position = || {
                 let at = rng.usize(..header.len() + 1);
-                (0..=at)
-                    .rev()
-                    .find(|at| header.is_char_boundary(*at))
-                    .unwrap_or(0)
+                (0..=at).rev().find(|at| header.is_char_boundary(*at)).unwrap_or(0)
             };
             let (one, two) = (random_position(), random_position());
             let (from, to) = (one.min(two), one.max(two));

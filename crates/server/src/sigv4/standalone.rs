@@ -10,10 +10,7 @@ use keyrum_runtime::BoxFuture;
 use keyrum_state::Caller;
 use keyrum_types::UnixMillis;
 
-use super::{
-    AcceptedCredentials, CredentialError, CredentialSource, ResolvedAccessKey, SignatureClaim,
-    Verifier,
-};
+use super::{AcceptedCredentials, CredentialError, CredentialSource, ResolvedAccessKey, SignatureClaim, Verifier};
 use crate::http::{ClientInfo, IncomingRequest, RequestUid};
 
 /// A received request that can be verified.
@@ -49,10 +46,7 @@ impl StandaloneVerifier {
     pub fn new(access_key: &str, secret: &str) -> Self {
         Self {
             verifier: Verifier::default(),
-            key: OneKey {
-                access_key: access_key.to_owned(),
-                secret: secret.to_owned(),
-            },
+            key: OneKey { access_key: access_key.to_owned(), secret: secret.to_owned() },
         }
     }
 
@@ -61,12 +55,8 @@ impl StandaloneVerifier {
         let request = &request.0;
         let claim = SignatureClaim::parse(&request.parts).map_err(|error| error.code)?;
         let accepted = AcceptedCredentials::Declared;
-        let identified = self
-            .verifier
-            .identify(request, claim.as_ref(), accepted, &self.key);
-        let identified = identified
-            .now_or_never()
-            .expect("the lookup in `OneKey` never waits");
+        let identified = self.verifier.identify(request, claim.as_ref(), accepted, &self.key);
+        let identified = identified.now_or_never().expect("the lookup in `OneKey` never waits");
         identified.map(drop).map_err(|error| error.code)
     }
 }
@@ -86,9 +76,7 @@ impl CredentialSource for OneKey {
             Ok(ResolvedAccessKey {
                 secret: Arc::new(self.secret.as_bytes().to_vec().into()),
                 caller: Caller {
-                    account: "000000000000"
-                        .parse()
-                        .expect("twelve digits are a valid account ID"),
+                    account: "000000000000".parse().expect("twelve digits are a valid account ID"),
                     arn: String::new(),
                     conditions: Default::default(),
                     grant_tokens: Vec::new(),

@@ -19,9 +19,7 @@ const IN_HEADER: bool = false;
 
 /// Declared access keys, each with its secret and, for temporary credentials, its session token.
 #[derive(Default)]
-pub(super) struct DeclaredKeys(
-    pub(super) BTreeMap<&'static str, (&'static str, Option<&'static str>)>,
-);
+pub(super) struct DeclaredKeys(pub(super) BTreeMap<&'static str, (&'static str, Option<&'static str>)>);
 
 /// A session token that counts as expired for every declared access key.
 const EXPIRED_TOKEN: &str = "expired";
@@ -58,13 +56,7 @@ impl CredentialSource for DeclaredKeys {
 }
 
 /// Builds a request that arrives in the last millisecond of the second `at`, counted from 1970.
-pub(super) fn incoming(
-    method: &str,
-    target: &str,
-    headers: &[(&str, &str)],
-    body: &str,
-    at: u64,
-) -> IncomingRequest {
+pub(super) fn incoming(method: &str, target: &str, headers: &[(&str, &str)], body: &str, at: u64) -> IncomingRequest {
     let mut request = hyper::Request::builder().method(method).uri(target);
     for (name, value) in headers {
         request = request.header(*name, *value);
@@ -80,17 +72,8 @@ pub(super) fn incoming(
 
 /// Verifies a request as an endpoint that accepts only declared credentials. Returns the caller's ARN.
 pub(super) fn identify(request: &IncomingRequest, keys: &DeclaredKeys) -> Result<String, ApiError> {
-    identify_with(
-        &Verifier::default(),
-        request,
-        keys,
-        AcceptedCredentials::Declared,
-    )
-    .map(|caller| {
-        caller
-            .expect("with declared credentials only, every accepted caller is verified")
-            .arn
-    })
+    identify_with(&Verifier::default(), request, keys, AcceptedCredentials::Declared)
+        .map(|caller| caller.expect("with declared credentials only, every accepted caller is verified").arn)
 }
 
 pub(super) fn identify_with(
@@ -101,17 +84,12 @@ pub(super) fn identify_with(
 ) -> Result<Option<Caller>, ApiError> {
     let claim = SignatureClaim::parse(&request.parts)?;
     let identified = verifier.identify(request, claim.as_ref(), accepted, keys);
-    identified
-        .now_or_never()
-        .expect("the lookup in `DeclaredKeys` never waits")
+    identified.now_or_never().expect("the lookup in `DeclaredKeys` never waits")
 }
 
 /// Returns a permanent access key, with which `TestSigner` signs by default, and a temporary one.
 pub(super) fn keys() -> DeclaredKeys {
-    DeclaredKeys(BTreeMap::from([
-        (ACCESS_KEY, (SECRET, None)),
-        ("ASIATEMPORARY", ("other", Some(TOKEN))),
-    ]))
+    DeclaredKeys(BTreeMap::from([(ACCESS_KEY, (SECRET, None)), ("ASIATEMPORARY", ("other", Some(TOKEN)))]))
 }
 
 /// Builds a signer's request as the server receives it.
@@ -131,16 +109,9 @@ pub(super) trait SignedRequests {
 
 impl SignedRequests for TestSigner {
     fn unsigned_request(&self, query: &str, more: &[(&str, &str)]) -> IncomingRequest {
-        let own = self
-            .headers
-            .iter()
-            .map(|(name, value)| (*name, value.as_str()));
+        let own = self.headers.iter().map(|(name, value)| (*name, value.as_str()));
         let headers: Vec<_> = own.chain(more.iter().copied()).collect();
-        let target = if query.is_empty() {
-            "/".to_owned()
-        } else {
-            format!("/?{query}")
-        };
+        let target = if query.is_empty() { "/".to_owned() } else { format!("/?{query}") };
         incoming(self.method, &target, &headers, &self.body, NOW)
     }
 
@@ -171,10 +142,7 @@ fn presigner() -> TestSigner {
 #[track_caller]
 fn assert_rejected(request: &IncomingRequest, code: &str, message: &str) {
     let error = identify(request, &keys()).unwrap_err();
-    assert_eq!(
-        (error.status, error.code, &*error.message),
-        (400, code, message)
-    );
+    assert_eq!((error.status, error.code, &*error.message), (400, code, message));
 }
 
 #[track_caller]
@@ -191,29 +159,18 @@ fn assert_signature_mismatch(request: &IncomingRequest) {
 #[test]
 fn the_signer_is_identified() {
     let arn = format!("arn:aws:iam::111122223333:user/{ACCESS_KEY}");
-    assert_eq!(
-        identify(&TestSigner::new().request(), &keys()),
-        Ok(arn.clone())
-    );
+    assert_eq!(identify(&TestSigner::new().request(), &keys()), Ok(arn.clone()));
     assert_eq!(identify(&presigner().presigned(""), &keys()), Ok(arn));
     // Temporary credentials, with their token in a header and then in a presigned URL.
     let mut temporary = TestSigner::new();
     (temporary.access_key, temporary.secret) = ("ASIATEMPORARY", "other");
     temporary.set("x-amz-security-token", TOKEN);
     temporary.signed = vec!["host", "x-amz-date", "x-amz-security-token", "x-amz-target"];
-    assert!(
-        identify(&temporary.request(), &keys())
-            .unwrap()
-            .ends_with("ASIATEMPORARY")
-    );
+    assert!(identify(&temporary.request(), &keys()).unwrap().ends_with("ASIATEMPORARY"));
     let mut temporary = presigner();
     (temporary.access_key, temporary.secret) = ("ASIATEMPORARY", "other");
     let token = "&X-Amz-Security-Token=a%2Btoken%2Fof%3D%3Dsome";
-    assert!(
-        identify(&temporary.presigned(token), &keys())
-            .unwrap()
-            .ends_with("ASIATEMPORARY")
-    );
+    assert!(identify(&temporary.presigned(token), &keys()).unwrap().ends_with("ASIATEMPORARY"));
     // A plus in a URL is a space, so this is another token.
     let spaced = "&X-Amz-Security-Token=a+token%2Fof%3D%3Dsome";
     let error = identify(&temporary.presigned(spaced), &keys()).unwrap_err();
@@ -222,17 +179,11 @@ fn the_signer_is_identified() {
     let mut client = TestSigner::new();
     client.body.clear();
     let signed = client.request();
-    let mut parts = hyper::Request::builder()
-        .method("POST")
-        .uri("http://kms.us-east-1.amazonaws.com/");
+    let mut parts = hyper::Request::builder().method("POST").uri("http://kms.us-east-1.amazonaws.com/");
     *parts.headers_mut().unwrap() = signed.parts.headers.clone();
     parts.headers_mut().unwrap().remove("host");
     let parts = parts.body(()).unwrap().into_parts().0;
-    let request = IncomingRequest {
-        parts,
-        body: Bytes::new(),
-        ..signed
-    };
+    let request = IncomingRequest { parts, body: Bytes::new(), ..signed };
     assert!(identify(&request, &keys()).is_ok());
 }
 
@@ -252,11 +203,7 @@ fn signed_content_cannot_be_changed() {
     assert_detected(&|client| client.query = "a=b".to_owned());
     assert_detected(&|client| client.set("x-amz-target", "TrentService.Decrypt"));
     assert_detected(&|client| client.set("host", "kms.us-east-1.amazonaws.com.example"));
-    assert_detected(&|client| {
-        client
-            .headers
-            .push(("x-amz-target", "TrentService.Decrypt".to_owned()))
-    });
+    assert_detected(&|client| client.headers.push(("x-amz-target", "TrentService.Decrypt".to_owned())));
     assert_detected(&|client| client.headers.retain(|(name, _)| *name != "content-type"));
     assert_detected(&|client| client.set("x-amz-date", "20150830T123601Z"));
     // An unsigned header that does not affect the request may change.
@@ -286,13 +233,9 @@ fn the_server_hashes_the_body_itself() {
     let hash = String::from_utf8(hex(&sha256(BODY.as_bytes())).to_vec()).unwrap();
     client.set("x-amz-content-sha256", &hash);
     assert!(identify(&client.request(), &keys()).is_ok());
-    for claimed_hash in [
-        "UNSIGNED-PAYLOAD",
-        "",
-        &hash.to_uppercase(),
-        &"0".repeat(64),
-        "STREAMING-AWS4-HMAC-SHA256-PAYLOAD",
-    ] {
+    for claimed_hash in
+        ["UNSIGNED-PAYLOAD", "", &hash.to_uppercase(), &"0".repeat(64), "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"]
+    {
         client.set("x-amz-content-sha256", claimed_hash);
         assert_signature_mismatch(&client.request());
     }
@@ -304,10 +247,7 @@ fn the_server_hashes_the_body_itself() {
 fn signatures_are_valid_for_five_minutes() {
     let code = "InvalidSignatureException";
     for seconds in [NOW - 300, NOW + 300, NOW] {
-        assert!(
-            identify(&TestSigner::new().signed_at(seconds).request(), &keys()).is_ok(),
-            "{seconds}"
-        );
+        assert!(identify(&TestSigner::new().signed_at(seconds).request(), &keys()).is_ok(), "{seconds}");
     }
     assert_rejected(
         &TestSigner::new().signed_at(NOW - 301).request(),
@@ -350,46 +290,21 @@ fn presigned_urls_expire_as_stated() {
         client.headers.retain(|(name, _)| *name != "x-amz-date");
         client.presigned(expires)
     };
-    for (seconds, expires) in [
-        (3600, "&X-Amz-Expires=3600"),
-        (1, "&X-Amz-Expires=1"),
-        (300, ""),
-        (604_800, "&X-Amz-Expires=604800"),
-    ] {
-        assert!(
-            identify(&presigned_ago(seconds, expires), &keys()).is_ok(),
-            "{expires}"
-        );
+    for (seconds, expires) in
+        [(3600, "&X-Amz-Expires=3600"), (1, "&X-Amz-Expires=1"), (300, ""), (604_800, "&X-Amz-Expires=604800")]
+    {
+        assert!(identify(&presigned_ago(seconds, expires), &keys()).is_ok(), "{expires}");
         let error = identify(&presigned_ago(seconds + 1, expires), &keys()).unwrap_err();
-        assert!(
-            error.message.starts_with("Signature expired: "),
-            "{}",
-            error.message
-        );
+        assert!(error.message.starts_with("Signature expired: "), "{}", error.message);
     }
     assert_rejected(
         &presigned_ago(91, "&X-Amz-Expires=90"),
         "InvalidSignatureException",
         "Signature expired: 20150830T123429Z is now earlier than 20150830T123430Z (20150830T123600Z - 90 sec.)",
     );
-    for expires in [
-        "0",
-        "604801",
-        "-1",
-        "%2B5",
-        "1e3",
-        "",
-        "99999999999999999999",
-    ] {
-        let error = identify(
-            &presigned_ago(0, &format!("&X-Amz-Expires={expires}")),
-            &keys(),
-        );
-        assert_eq!(
-            error.unwrap_err().code,
-            "IncompleteSignatureException",
-            "{expires}"
-        );
+    for expires in ["0", "604801", "-1", "%2B5", "1e3", "", "99999999999999999999"] {
+        let error = identify(&presigned_ago(0, &format!("&X-Amz-Expires={expires}")), &keys());
+        assert_eq!(error.unwrap_err().code, "IncompleteSignatureException", "{expires}");
     }
 }
 
@@ -402,22 +317,14 @@ fn presigned_urls_must_be_complete() {
     for (omitted, name) in [
         ("X-Amz-Algorithm=AWS4-HMAC-SHA256", "X-Amz-Algorithm"),
         ("X-Amz-Date=20150830T123600Z", "X-Amz-Date"),
-        (
-            "X-Amz-SignedHeaders=content-type%3Bhost%3Bx-amz-target",
-            "X-Amz-SignedHeaders",
-        ),
+        ("X-Amz-SignedHeaders=content-type%3Bhost%3Bx-amz-target", "X-Amz-SignedHeaders"),
     ] {
         assert!(complete.contains(omitted), "{complete}");
-        let query = format!(
-            "{}&X-Amz-Signature={signature}",
-            complete.replace(omitted, "")
-        );
+        let query = format!("{}&X-Amz-Signature={signature}", complete.replace(omitted, ""));
         assert_rejected(
             &client.unsigned_request(&query, &[]),
             "IncompleteSignatureException",
-            &format!(
-                "AWS query-string parameters must include '{name}'. Re-examine the query-string parameters."
-            ),
+            &format!("AWS query-string parameters must include '{name}'. Re-examine the query-string parameters."),
         );
     }
     assert_rejected(
@@ -425,19 +332,12 @@ fn presigned_urls_must_be_complete() {
         "IncompleteSignatureException",
         "AWS query-string parameters must include 'X-Amz-Signature'. Re-examine the query-string parameters.",
     );
-    for duplicate in [
-        "X-Amz-Expires=600000",
-        "X-Amz-Signature=00",
-        "X-Amz-Date=20150830T123601Z",
-    ] {
+    for duplicate in ["X-Amz-Expires=600000", "X-Amz-Signature=00", "X-Amz-Date=20150830T123601Z"] {
         let query = format!("{complete}&X-Amz-Signature={signature}&{duplicate}");
         let error = identify(&client.unsigned_request(&query, &[]), &keys()).unwrap_err();
         assert_eq!(error.code, "IncompleteSignatureException", "{duplicate}");
     }
-    let query = format!(
-        "{}&X-Amz-Signature={signature}",
-        complete.replace("SHA256", "SHA1")
-    );
+    let query = format!("{}&X-Amz-Signature={signature}", complete.replace("SHA256", "SHA1"));
     let error = identify(&client.unsigned_request(&query, &[]), &keys()).unwrap_err();
     assert_eq!(error.code, "IncompleteSignatureException");
 }
@@ -450,10 +350,9 @@ fn the_host_and_amz_headers_must_be_signed() {
     client.signed = vec!["x-amz-date", "x-amz-target"];
     let message = "'Host' or ':authority' must be a 'SignedHeader' in the AWS Authorization.";
     assert_rejected(&client.request(), code, message);
-    for (signed, unsigned) in [
-        (vec!["host", "x-amz-date"], "x-amz-target"),
-        (vec!["host", "x-amz-target"], "x-amz-date"),
-    ] {
+    for (signed, unsigned) in
+        [(vec!["host", "x-amz-date"], "x-amz-target"), (vec!["host", "x-amz-target"], "x-amz-date")]
+    {
         client.signed = signed;
         let message = format!("'{unsigned}' must be a 'SignedHeader' in the AWS Authorization.");
         assert_rejected(&client.request(), code, &message);
@@ -494,18 +393,13 @@ fn ambiguous_authorization_headers_are_rejected() {
         let error = identify(&client.with_authorization(&header), &keys()).unwrap_err();
         assert_eq!(error.code, incomplete, "{header}: {error:?}");
     }
-    for (name, value) in [
-        ("authorization", &*authorization),
-        ("x-amz-date", &client.stamp),
-    ] {
+    for (name, value) in [("authorization", &*authorization), ("x-amz-date", &client.stamp)] {
         let more = [("authorization", &*authorization), (name, value)];
         let error = identify(&client.unsigned_request("", &more), &keys()).unwrap_err();
         assert_eq!(error.code, incomplete, "{name}: {error:?}");
     }
     // The order of the three parameters and the whitespace between them do not matter.
-    let mut parts: Vec<_> = authorization["AWS4-HMAC-SHA256 ".len()..]
-        .split(", ")
-        .collect();
+    let mut parts: Vec<_> = authorization["AWS4-HMAC-SHA256 ".len()..].split(", ").collect();
     parts.reverse();
     let header = format!("AWS4-HMAC-SHA256 {}", parts.join(","));
     assert!(identify(&client.with_authorization(&header), &keys()).is_ok());
@@ -515,10 +409,7 @@ fn ambiguous_authorization_headers_are_rejected() {
 #[test]
 fn sts_allows_more_clock_skew_than_kms() {
     let signed_at = |service, at| {
-        let client = TestSigner {
-            service,
-            ..TestSigner::new().signed_at(at)
-        };
+        let client = TestSigner { service, ..TestSigner::new().signed_at(at) };
         identify(&client.request(), &keys())
     };
     for (service, minutes) in [("kms", 5), ("sts", 15)] {
@@ -591,31 +482,18 @@ fn declared_keys_are_verified_even_if_any_credentials_are_accepted() {
     let mut undeclared = wrong_secret.clone();
     undeclared.access_key = "000000000042";
     // If no keys are declared, nothing is verified.
-    for request in [
-        wrong_secret.request(),
-        undeclared.request(),
-        wrong_secret.unsigned_request("", &[]),
-    ] {
+    for request in [wrong_secret.request(), undeclared.request(), wrong_secret.unsigned_request("", &[])] {
         assert_eq!(verify(&request, &none), Ok(false));
     }
     // Otherwise, only the declared keys are verified.
-    assert_eq!(
-        verify(&wrong_secret.request(), &keys()),
-        Err("InvalidSignatureException")
-    );
+    assert_eq!(verify(&wrong_secret.request(), &keys()), Err("InvalidSignatureException"));
     assert_eq!(verify(&TestSigner::new().request(), &keys()), Ok(true));
     assert_eq!(verify(&undeclared.request(), &keys()), Ok(false));
-    assert_eq!(
-        verify(&wrong_secret.unsigned_request("", &[]), &keys()),
-        Ok(false)
-    );
+    assert_eq!(verify(&wrong_secret.unsigned_request("", &[]), &keys()), Ok(false));
     let mut deleted = wrong_secret.clone();
     deleted.access_key = DELETED_KEY;
     for keys in [none, keys()] {
-        assert_eq!(
-            verify(&deleted.request(), &keys),
-            Err("UnrecognizedClientException")
-        );
+        assert_eq!(verify(&deleted.request(), &keys), Err("UnrecognizedClientException"));
     }
 }
 
@@ -625,13 +503,7 @@ fn a_replaced_secret_is_rejected() {
     let verifier = Verifier::default();
     let verify = |client: &TestSigner, secret: &'static str| {
         let keys = DeclaredKeys(BTreeMap::from([(ACCESS_KEY, (secret, None))]));
-        identify_with(
-            &verifier,
-            &client.request(),
-            &keys,
-            AcceptedCredentials::Declared,
-        )
-        .is_ok()
+        identify_with(&verifier, &client.request(), &keys, AcceptedCredentials::Declared).is_ok()
     };
     let (old, mut new) = (TestSigner::new(), TestSigner::new());
     new.secret = "new";

@@ -48,9 +48,7 @@ impl SuiteRequest {
             method: method.to_owned(),
             path: path.to_owned(),
             query: query.bytes().map(wire).collect(),
-            headers: headers
-                .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                .collect(),
+            headers: headers.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
             body: body.to_owned(),
         }
     }
@@ -80,11 +78,7 @@ fn the_published_suite_passes() {
             let token_unsigned = case["context"]["omit_session_token"] == true;
             let parsed = SuiteRequest::parse(published("signed-request"));
             let target = format!("/?{}", parsed.query);
-            let headers: Vec<_> = parsed
-                .headers
-                .iter()
-                .map(|(name, value)| (name.as_str(), value.as_str()))
-                .collect();
+            let headers: Vec<_> = parsed.headers.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
             let at = date::parse_basic("20150830T123600Z").unwrap();
             let request = incoming(&parsed.method, &target, &headers, &parsed.body, at);
             let claim = SignatureClaim::parse(&request.parts).unwrap().unwrap();
@@ -106,11 +100,7 @@ fn the_published_suite_passes() {
             signed.write_to(&mut canonical).unwrap();
             if form == "query" && token_unsigned {
                 // The token was added to the URL after signing, so the canonical request must differ.
-                assert_ne!(
-                    canonical,
-                    published("canonical-request").as_bytes(),
-                    "{name} {form}"
-                );
+                assert_ne!(canonical, published("canonical-request").as_bytes(), "{name} {form}");
                 continue;
             }
             let shown = String::from_utf8(canonical.clone()).unwrap();
@@ -121,18 +111,10 @@ fn the_published_suite_passes() {
             string_to_sign(&date::basic(at), claim.scope(), &hash, &mut to_sign);
             let shown = String::from_utf8(to_sign.clone()).unwrap();
             assert_eq!(shown, published("string-to-sign"), "{name} {form}");
-            let key = super::SigningKeyCache::default().get_or_derive(
-                ACCESS_KEY,
-                claim.scope(),
-                SECRET.as_bytes(),
-            );
+            let key = super::SigningKeyCache::default().get_or_derive(ACCESS_KEY, claim.scope(), SECRET.as_bytes());
             let key = hmac::Key::new(hmac::HMAC_SHA256, &*key);
             let signature: [u8; 32] = hmac::sign(&key, &to_sign).as_ref().try_into().unwrap();
-            assert_eq!(
-                hex(&signature),
-                published("signature").as_bytes(),
-                "{name} {form}"
-            );
+            assert_eq!(hex(&signature), published("signature").as_bytes(), "{name} {form}");
             assert_eq!(unhex(claim.signature.as_bytes()), Some(signature));
             compared += 1;
 

@@ -42,13 +42,8 @@ impl StsAction {
     /// Returns the action that a request's `Action` and `Version` name.
     pub(crate) fn of_form(form: &Form) -> Option<Self> {
         let version = form.get("Version").map_or("", String::as_str);
-        let name = form
-            .get("Action")
-            .filter(|_| matches!(version, "" | API_VERSION))?;
-        Self::ALL
-            .iter()
-            .copied()
-            .find(|action| action.name() == name)
+        let name = form.get("Action").filter(|_| matches!(version, "" | API_VERSION))?;
+        Self::ALL.iter().copied().find(|action| action.name() == name)
     }
 
     pub(crate) fn is_write(self) -> bool {

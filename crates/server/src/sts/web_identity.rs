@@ -39,9 +39,7 @@ impl WebIdentity {
             )));
         }
         let payload = token.split('.').nth(1).unwrap_or_default();
-        let payload = URL_SAFE_NO_PAD
-            .decode(payload.trim_end_matches('='))
-            .unwrap_or_default();
+        let payload = URL_SAFE_NO_PAD.decode(payload.trim_end_matches('=')).unwrap_or_default();
         Ok(Self(serde_json::from_slice(&payload).unwrap_or_default()))
     }
 
@@ -49,8 +47,8 @@ impl WebIdentity {
     pub(super) fn apply_to(&self, input: AssumeRoleInput) -> AssumeRoleInput {
         let tags = &self.0["https://aws.amazon.com/tags"];
         let principal_tags = tags["principal_tags"].as_object().into_iter().flatten();
-        let principal_tags = principal_tags
-            .filter_map(|(key, value)| Some((key.clone(), texts(value).into_iter().next()?)));
+        let principal_tags =
+            principal_tags.filter_map(|(key, value)| Some((key.clone(), texts(value).into_iter().next()?)));
         AssumeRoleInput {
             applicant: Applicant::WebIdentity(self.claims()),
             tags: principal_tags.collect(),
@@ -63,20 +61,15 @@ impl WebIdentity {
 
     fn claims(&self) -> Result<WebIdentityClaims, StsError> {
         let token = &self.0;
-        let (Some(issuer), Some(_), Some(expires), false) = (
-            token["iss"].as_str(),
-            token["sub"].as_str(),
-            seconds(&token["exp"]),
-            texts(&token["aud"]).is_empty(),
-        ) else {
+        let (Some(issuer), Some(_), Some(expires), false) =
+            (token["iss"].as_str(), token["sub"].as_str(), seconds(&token["exp"]), texts(&token["aud"]).is_empty())
+        else {
             return Err(StsError::InvalidToken(
                 "The ID Token provided is not a valid JWT. It needs the claims iss, sub, aud and exp.",
             ));
         };
         let provider = issuer.strip_prefix("https://").unwrap_or(issuer);
-        let names = COMMON_CLAIMS
-            .split(' ')
-            .chain(GITHUB_CLAIMS.split(' ').filter(|_| provider == GITHUB));
+        let names = COMMON_CLAIMS.split(' ').chain(GITHUB_CLAIMS.split(' ').filter(|_| provider == GITHUB));
         let mut values: BTreeMap<_, _> = names.map(|name| (name, texts(&token[name]))).collect();
         // The authorized party takes the place of the audience, which then remains as `oaud`.
         values.insert("aud", texts(token.get("azp").unwrap_or(&token["aud"])));
@@ -92,11 +85,7 @@ impl WebIdentity {
 
     /// Returns the response's members for the claims that the token has.
     pub(super) fn members(&self) -> impl Iterator<Item = (&'static str, &str)> {
-        let claims = [
-            ("SubjectFromWebIdentityToken", "sub"),
-            ("Provider", "iss"),
-            ("Audience", "aud"),
-        ];
+        let claims = [("SubjectFromWebIdentityToken", "sub"), ("Provider", "iss"), ("Audience", "aud")];
         claims.into_iter().filter_map(|(member, claim)| {
             // A claim may be a list, as `aud` often is. Its first entry is used.
             let value = &self.0[claim];
@@ -112,12 +101,6 @@ fn seconds(claim: &Value) -> Option<u64> {
 
 /// Returns the texts of a claim, which is a text or a list of them.
 fn texts(claim: &Value) -> Vec<String> {
-    let items = claim
-        .as_array()
-        .map_or(std::slice::from_ref(claim), Vec::as_slice);
-    items
-        .iter()
-        .filter_map(Value::as_str)
-        .map(str::to_owned)
-        .collect()
+    let items = claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice);
+    items.iter().filter_map(Value::as_str).map(str::to_owned).collect()
 }

@@ -14,10 +14,7 @@ use serde::de::DeserializeOwned;
 
 use sample::{Choice, sample};
 
-const GOLDEN: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/tests/released_forms/golden.txt"
-);
+const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released_forms/golden.txt");
 
 /// The positions of the variants whose nested enums are pinned too.
 const RECOVER: Choice = ("Command", 52);
@@ -36,12 +33,7 @@ fn describe_all<T: DeserializeOwned>(
             break;
         };
         let (bytes, released) = describe(value);
-        writeln!(
-            text,
-            "{name} {position} ({fields})\n  {released}\n  {}",
-            hex(&bytes)
-        )
-        .unwrap();
+        writeln!(text, "{name} {position} ({fields})\n  {released}\n  {}", hex(&bytes)).unwrap();
         assert!(position < 200, "the sample contains no {name}");
     }
     text
@@ -50,16 +42,8 @@ fn describe_all<T: DeserializeOwned>(
 fn command(command: Command) -> (Vec<u8>, String) {
     let name = command.name();
     assert!(Command::names().contains(name), "{name}");
-    let proposal = Proposal {
-        request: RequestId {
-            node: 1,
-            boot: 1,
-            sequence: 1,
-        },
-        caller: None,
-        now: UnixMillis(1),
-        command,
-    };
+    let proposal =
+        Proposal { request: RequestId { node: 1, boot: 1, sequence: 1 }, caller: None, now: UnixMillis(1), command };
     (codec::encode_proposal(&proposal), name.to_owned())
 }
 
@@ -70,10 +54,7 @@ fn event(event: Event) -> (Vec<u8>, String) {
 
 fn refusal(refusal: Refusal) -> (Vec<u8>, String) {
     let message = refusal.to_string();
-    let applied = Applied {
-        outcome: Err(refusal),
-        repeated: false,
-    };
+    let applied = Applied { outcome: Err(refusal), repeated: false };
     (codec::encode_applied(&applied), message)
 }
 

@@ -5,8 +5,8 @@
 
 use serde::de::value::{Error, U32Deserializer};
 use serde::de::{
-    DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, Error as _, MapAccess, SeqAccess,
-    VariantAccess, Visitor,
+    DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, Error as _, MapAccess, SeqAccess, VariantAccess,
+    Visitor,
 };
 
 /// A variant's position in the enum with this name.
@@ -15,10 +15,7 @@ pub(crate) type Choice = (&'static str, u32);
 /// Returns a sample with the chosen variants, and with the first variant of every other enum. Also returns the field
 /// names of the last chosen variant. Returns `None` if an enum has no variant at the chosen position.
 pub(crate) fn sample<T: DeserializeOwned>(choices: &[Choice]) -> Option<(T, String)> {
-    let mut sampler = Sampler {
-        choices: choices.to_vec(),
-        ..Sampler::default()
-    };
+    let mut sampler = Sampler { choices: choices.to_vec(), ..Sampler::default() };
     match T::deserialize(&mut sampler) {
         Ok(value) => Some((value, sampler.fields)),
         Err(_) if sampler.is_past_end => None,
@@ -87,20 +84,12 @@ impl<'de> Deserializer<'de> for &mut Sampler {
         visitor.visit_some(self)
     }
 
-    fn deserialize_unit_struct<V: Visitor<'de>>(
-        self,
-        _: &str,
-        visitor: V,
-    ) -> Result<V::Value, Error> {
+    fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Error> {
         self.wants_fields = false;
         visitor.visit_unit()
     }
 
-    fn deserialize_newtype_struct<V: Visitor<'de>>(
-        self,
-        _: &str,
-        visitor: V,
-    ) -> Result<V::Value, Error> {
+    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Error> {
         visitor.visit_newtype_struct(self)
     }
 
@@ -108,51 +97,26 @@ impl<'de> Deserializer<'de> for &mut Sampler {
         self.deserialize_tuple(1, visitor)
     }
 
-    fn deserialize_tuple<V: Visitor<'de>>(
-        self,
-        left: usize,
-        visitor: V,
-    ) -> Result<V::Value, Error> {
-        visitor.visit_seq(Elements {
-            sampler: self,
-            left,
-        })
+    fn deserialize_tuple<V: Visitor<'de>>(self, left: usize, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_seq(Elements { sampler: self, left })
     }
 
-    fn deserialize_tuple_struct<V: Visitor<'de>>(
-        self,
-        _: &str,
-        length: usize,
-        visitor: V,
-    ) -> Result<V::Value, Error> {
+    fn deserialize_tuple_struct<V: Visitor<'de>>(self, _: &str, length: usize, visitor: V) -> Result<V::Value, Error> {
         self.deserialize_tuple(length, visitor)
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_map(Elements {
-            sampler: self,
-            left: 1,
-        })
+        visitor.visit_map(Elements { sampler: self, left: 1 })
     }
 
-    fn deserialize_struct<V: Visitor<'de>>(
-        self,
-        _: &str,
-        fields: &[&str],
-        visitor: V,
-    ) -> Result<V::Value, Error> {
+    fn deserialize_struct<V: Visitor<'de>>(self, _: &str, fields: &[&str], visitor: V) -> Result<V::Value, Error> {
         if std::mem::take(&mut self.wants_fields) {
             self.fields = fields.join(", ");
         }
         self.deserialize_tuple(fields.len(), visitor)
     }
 
-    fn deserialize_enum<V: Visitor<'de>>(
-        self,
-        name: &str,
-        variants: &[&str],
-        visitor: V,
-    ) -> Result<V::Value, Error> {
+    fn deserialize_enum<V: Visitor<'de>>(self, name: &str, variants: &[&str], visitor: V) -> Result<V::Value, Error> {
         let choice = self.choices.iter().position(|(chosen, _)| *chosen == name);
         self.variant = choice.map_or(0, |choice| self.choices.remove(choice).1);
         self.wants_fields = choice.is_some();
@@ -193,11 +157,7 @@ impl<'de> VariantAccess<'de> for &mut Sampler {
         self.deserialize_tuple(length, visitor)
     }
 
-    fn struct_variant<V: Visitor<'de>>(
-        self,
-        fields: &'static [&'static str],
-        visitor: V,
-    ) -> Result<V::Value, Error> {
+    fn struct_variant<V: Visitor<'de>>(self, fields: &'static [&'static str], visitor: V) -> Result<V::Value, Error> {
         self.deserialize_struct("", fields, visitor)
     }
 }
@@ -211,10 +171,7 @@ struct Elements<'a> {
 impl<'de> SeqAccess<'de> for Elements<'_> {
     type Error = Error;
 
-    fn next_element_seed<S: DeserializeSeed<'de>>(
-        &mut self,
-        seed: S,
-    ) -> Result<Option<S::Value>, Error> {
+    fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
         if self.left == 0 {
             return Ok(None);
         }
@@ -226,10 +183,7 @@ impl<'de> SeqAccess<'de> for Elements<'_> {
 impl<'de> MapAccess<'de> for Elements<'_> {
     type Error = Error;
 
-    fn next_key_seed<S: DeserializeSeed<'de>>(
-        &mut self,
-        seed: S,
-    ) -> Result<Option<S::Value>, Error> {
+    fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
         self.next_element_seed(seed)
     }
 

@@ -27,9 +27,7 @@ impl Scheduler {
     pub(super) async fn complete_released_rotations(&self) -> Result<(), ServiceError> {
         let released = self.faults.released_rotations(&self.group.state());
         for batch in released.chunks(ROTATE_KEYS_MAX) {
-            let complete = command::CompleteRotations {
-                rotations: batch.to_vec(),
-            };
+            let complete = command::CompleteRotations { rotations: batch.to_vec() };
             self.log.propose_as_region(complete.into()).await?;
             self.group.read(ReadMode::Linearizable).await?;
         }

@@ -60,11 +60,7 @@ pub(crate) struct TransientHold {
 
 impl TransientHold {
     pub(crate) fn new(duration: Duration) -> Self {
-        Self {
-            duration,
-            first_arrivals: Mutex::default(),
-            settled_at_ms: AtomicU64::new(0),
-        }
+        Self { duration, first_arrivals: Mutex::default(), settled_at_ms: AtomicU64::new(0) }
     }
 
     /// Returns the number of the first message that must wait, given the events that the delivery would cause.
@@ -95,26 +91,16 @@ fn ended_periods(state: &State, events: &[Event]) -> Vec<(u64, TransientPeriod)>
     let mut periods = Vec::new();
     for event in events {
         match event {
-            Event::MessageApplied {
-                number: message_number,
-                ..
-            } => number = *message_number,
+            Event::MessageApplied { number: message_number, .. } => number = *message_number,
             Event::KeyReplicated { key, family, .. } => {
                 families.insert(key.reference(), (key.state, family));
             }
-            Event::FamilyChanged {
-                key,
-                change,
-                family,
-                state: new_state,
-                ..
-            } => {
+            Event::FamilyChanged { key, change, family, state: new_state, .. } => {
                 let before = families.get(key).copied().or_else(|| {
                     let known = state.key(*key).zip(state.family(*key));
                     known.map(|(key, family)| (key.state, &**family))
                 });
-                let period =
-                    before.and_then(|before| ended_period(*key, change, before, *new_state));
+                let period = before.and_then(|before| ended_period(*key, change, before, *new_state));
                 periods.extend(period.map(|period| (number, period)));
                 families.insert(*key, (*new_state, family));
             }
@@ -140,11 +126,7 @@ fn ended_period(
         // This Region's key became the primary, or applied a record from the primary.
         FamilyChange::SteppedUp | FamilyChange::RecordApplied => {
             let updating = old_state == KeyState::Updating && new_state != KeyState::Updating;
-            updating.then_some(TransientPeriod::Updating(
-                key,
-                family.incarnation,
-                family.stamp.epoch,
-            ))
+            updating.then_some(TransientPeriod::Updating(key, family.incarnation, family.stamp.epoch))
         }
         _ => None,
     }

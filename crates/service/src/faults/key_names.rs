@@ -12,24 +12,14 @@ impl LogClient {
     /// includes `key_ids` themselves.
     ///
     /// This reads the node's possibly stale state. It is meant for matching injected faults, not for authorization.
-    pub fn key_names(
-        &self,
-        ctx: &RequestContext,
-        key_ids: &[&str],
-        ciphertext: Option<&[u8]>,
-    ) -> Vec<String> {
+    pub fn key_names(&self, ctx: &RequestContext, key_ids: &[&str], ciphertext: Option<&[u8]>) -> Vec<String> {
         let region = self.group.region();
         let state = self.group.state();
         let ciphertext_key = ciphertext.and_then(|blob| {
             let name = parse_ciphertext(blob).ok()?.name();
-            Some(KeyRef {
-                account: name.account,
-                id: name.key,
-            })
+            Some(KeyRef { account: name.account, id: name.key })
         });
-        let resolved_keys = key_ids
-            .iter()
-            .filter_map(|key_id| self.resolve_key_for_audit(ctx, key_id));
+        let resolved_keys = key_ids.iter().filter_map(|key_id| self.resolve_key_for_audit(ctx, key_id));
         let mut names: Vec<_> = key_ids.iter().map(|key_id| (*key_id).to_owned()).collect();
         for key in resolved_keys.chain(ciphertext_key) {
             names.push(key.id.to_string());

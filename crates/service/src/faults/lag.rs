@@ -51,10 +51,9 @@ impl FaultEffects {
     pub fn capture(fault: &Fault, state: Arc<State>) -> Option<Capture> {
         Some(match fault {
             _ if !fault.captures_state() => return None,
-            Fault::Hold {
-                key,
-                pending_rotations,
-            } => Arc::new(HoldCapture::new(state, key.clone(), *pending_rotations)),
+            Fault::Hold { key, pending_rotations } => {
+                Arc::new(HoldCapture::new(state, key.clone(), *pending_rotations))
+            }
             _ => state,
         })
     }
@@ -101,11 +100,7 @@ impl FaultEffects {
 
     /// Returns the error of a call that the stale state has rejected, and notes that for the call's record.
     pub(crate) fn stale_rejection(&self, refusal: Refusal) -> ServiceError {
-        note_view(if self.is_lagging() {
-            UsedView::Lag
-        } else {
-            UsedView::Read(ReadMode::Eventual)
-        });
+        note_view(if self.is_lagging() { UsedView::Lag } else { UsedView::Read(ReadMode::Eventual) });
         refusal.into()
     }
 
@@ -121,8 +116,7 @@ impl FaultEffects {
             match decide(stale, Some(caller), self.world.clock.now(), command) {
                 // Ignore these refusals. They come from an outdated domain key version or feature level in the old
                 // state, and not from a write that the caller made.
-                Ok(_)
-                | Err(Refusal::DomainKeyRetired { .. } | Refusal::FeatureLevelTooLow { .. }) => {}
+                Ok(_) | Err(Refusal::DomainKeyRetired { .. } | Refusal::FeatureLevelTooLow { .. }) => {}
                 Err(refusal) => return Err(self.stale_rejection(refusal)),
             }
         }
@@ -138,13 +132,8 @@ impl FaultEffects {
         };
         match (named.into_iter().find(is_hidden), command) {
             (None, _) => Ok(()),
-            (Some(arn), Command::CreateGrant(_)) => {
-                Err(self.stale_rejection(Refusal::NoSuchPrincipal { arn }))
-            }
-            (Some(_), _) => {
-                Err(self
-                    .stale_rejection(Refusal::MalformedPolicy(MalformedPolicy::InvalidPrincipals)))
-            }
+            (Some(arn), Command::CreateGrant(_)) => Err(self.stale_rejection(Refusal::NoSuchPrincipal { arn })),
+            (Some(_), _) => Err(self.stale_rejection(Refusal::MalformedPolicy(MalformedPolicy::InvalidPrincipals))),
         }
     }
 }
@@ -160,10 +149,7 @@ fn principals_of(command: &Command) -> Vec<String> {
         }
     }
     let texts = PolicyTexts::of(command);
-    for policy in texts
-        .iter()
-        .flat_map(|text| Policy::parse(text, PolicyKind::Key))
-    {
+    for policy in texts.iter().flat_map(|text| Policy::parse(text, PolicyKind::Key)) {
         for principal in policy.named_principals() {
             if let NamedPrincipal::Arn(arn) = principal {
                 arns.push(arn.clone());
@@ -177,13 +163,6 @@ impl RequestContext {
     /// Returns the context for a request that may bring a grant token, which exempts it from any lag.
     #[must_use]
     pub fn with_token(&self, has_token: bool) -> Self {
-        Self {
-            mode: if has_token {
-                ReadMode::Linearizable
-            } else {
-                self.mode
-            },
-            ..self.clone()
-        }
+        Self { mode: if has_token { ReadMode::Linearizable } else { self.mode }, ..self.clone() }
     }
 }

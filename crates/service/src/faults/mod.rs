@@ -60,9 +60,7 @@ impl FaultEffects {
 
     /// Returns how many outages this node has had.
     pub(crate) fn outage_count(&self) -> u64 {
-        self.injected
-            .as_ref()
-            .map_or(0, |faults| faults.outage_count())
+        self.injected.as_ref().map_or(0, |faults| faults.outage_count())
     }
 
     /// Returns the minimum duration of transient states, and the keys that it holds.

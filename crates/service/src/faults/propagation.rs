@@ -83,10 +83,7 @@ impl FaultEffects {
         };
         let connections = state.key_stores_in_region().map(|store| &store.connection);
         let in_transition = connections.filter(|connection| {
-            matches!(
-                connection,
-                KeyStoreConnection::Connecting | KeyStoreConnection::Disconnecting
-            )
+            matches!(connection, KeyStoreConnection::Connecting | KeyStoreConnection::Disconnecting)
         });
         Ok(Propagation {
             channels: state.peer_regions().map(channel).collect(),
@@ -116,13 +113,8 @@ impl FaultEffects {
 
 fn message_kind(message: &Message) -> &'static str {
     match message {
-        Message::MoveRequest { .. }
-        | Message::ImportedRecord {
-            request: Some(_), ..
-        } => "move-request",
-        Message::Record { .. } | Message::FirstRecord { .. } | Message::ImportedRecord { .. } => {
-            "record"
-        }
+        Message::MoveRequest { .. } | Message::ImportedRecord { request: Some(_), .. } => "move-request",
+        Message::Record { .. } | Message::FirstRecord { .. } | Message::ImportedRecord { .. } => "record",
         Message::Confirmation { .. } => "confirmation",
         Message::Tombstone { .. } | Message::Ended { .. } => "deletion",
         Message::MoveResponse { .. } => "move-response",

@@ -63,16 +63,9 @@ impl IdentityManager {
         let group = &self.group;
         if self.not_ready_reason().is_some() {
             // The Region may be ready, and this node merely behind.
-            group
-                .read(ReadMode::Linearizable)
-                .await
-                .map_err(|error| error.to_string())?;
+            group.read(ReadMode::Linearizable).await.map_err(|error| error.to_string())?;
             let mut applied = group.applied();
-            let _ = timeout(
-                REQUEST_WAIT,
-                applied.wait_for(|_| self.not_ready_reason().is_none()),
-            )
-            .await;
+            let _ = timeout(REQUEST_WAIT, applied.wait_for(|_| self.not_ready_reason().is_none())).await;
         }
         self.not_ready_reason().map_or(Ok(()), Err)
     }
@@ -168,20 +161,12 @@ impl IdentityManager {
         let group = &self.group;
         let query = |node| Box::pin(group.identity_progress(region, node, QUERY_TIMEOUT));
         let queries: Vec<_> = group.nodes_of(region).into_iter().map(query).collect();
-        if queries.is_empty() {
-            None
-        } else {
-            select_ok(queries).await.ok().map(|(progress, _)| progress)
-        }
+        if queries.is_empty() { None } else { select_ok(queries).await.ok().map(|(progress, _)| progress) }
     }
 
     /// Tells the new Region `to` which messages it must receive to have all identities.
     pub(crate) async fn identity_progress(&self, to: &Region) -> Result<IdentityProgress, String> {
-        let state = self
-            .group
-            .read(ReadMode::Linearizable)
-            .await
-            .map_err(|error| error.to_string())?;
+        let state = self.group.read(ReadMode::Linearizable).await.map_err(|error| error.to_string())?;
         if let Some(reason) = self.not_ready_reason() {
             return Err(reason);
         }

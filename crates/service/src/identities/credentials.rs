@@ -18,9 +18,8 @@ use keyrum_consensus::ReadMode;
 use keyrum_crypto::{SessionTokenKey, session_key_version};
 use keyrum_runtime::lock;
 use keyrum_state::{
-    AccessKey, AccessKeyOwner, AuditDetails, Caller, CallerDetails, ClaimedName, NoFallback,
-    SOURCE_IDENTITY, State, StoredPolicy, TRANSITIVE_TAGS, User, access_key_secret_name,
-    session_key_secret_name,
+    AccessKey, AccessKeyOwner, AuditDetails, Caller, CallerDetails, ClaimedName, NoFallback, SOURCE_IDENTITY, State,
+    StoredPolicy, TRANSITIVE_TAGS, User, access_key_secret_name, session_key_secret_name,
 };
 use keyrum_types::{AccountId, UnixMillis};
 use tokio::time::Instant;
@@ -36,8 +35,7 @@ use crate::identities::IdentityManager;
 const LOOKUPS_PER_SECOND: u32 = 20;
 
 /// The session policy that takes the place of a deleted managed policy.
-const ALLOW_NOTHING: &str =
-    r#"{"Statement":{"Sid":"DeletedPolicy","Effect":"Allow","NotAction":"*","Resource":"*"}}"#;
+const ALLOW_NOTHING: &str = r#"{"Statement":{"Sid":"DeletedPolicy","Effect":"Allow","NotAction":"*","Resource":"*"}}"#;
 
 /// A secret access key. Clones share the bytes, which are zeroed when the last clone is dropped.
 pub type Secret = Arc<Zeroizing<Vec<u8>>>;
@@ -141,10 +139,7 @@ impl IdentityManager {
             Err(CredentialError::MadeUp) => {
                 always_recheck || looks_declared(access_key) && state.accounts().next().is_some()
             }
-            Ok(_)
-            | Err(
-                CredentialError::Inactive | CredentialError::Expired | CredentialError::Service(_),
-            ) => false,
+            Ok(_) | Err(CredentialError::Inactive | CredentialError::Expired | CredentialError::Service(_)) => false,
         };
         let must_recheck = may_be_new && self.access_key_lookups.try_acquire();
         (!must_recheck).then_some(found)
@@ -182,17 +177,11 @@ impl IdentityManager {
         Err(match state.fallback(claimed, self.enforcement()) {
             Ok(()) => CredentialError::MadeUp,
             Err(NoFallback::AllAccountsEnforced) => CredentialError::NotIssuedHere,
-            Err(NoFallback::Exists | NoFallback::Deleted | NoFallback::AccountDeclared) => {
-                CredentialError::Unknown
-            }
+            Err(NoFallback::Exists | NoFallback::Deleted | NoFallback::AccountDeclared) => CredentialError::Unknown,
         })
     }
 
-    fn permanent_credentials(
-        &self,
-        state: &State,
-        id: &str,
-    ) -> Result<Credentials, CredentialError> {
+    fn permanent_credentials(&self, state: &State, id: &str) -> Result<Credentials, CredentialError> {
         let (key, owner, _) = state.access_key(id).ok_or(CredentialError::Unknown)?;
         if !key.active {
             return Err(CredentialError::Inactive);
@@ -206,11 +195,7 @@ impl IdentityManager {
         Ok(Credentials { secret, caller })
     }
 
-    fn access_key_secret(
-        &self,
-        account: AccountId,
-        key: &AccessKey,
-    ) -> Result<Secret, ServiceError> {
+    fn access_key_secret(&self, account: AccountId, key: &AccessKey) -> Result<Secret, ServiceError> {
         let unsealed = self.access_keys.get(
             &key.secret,
             |cached| cached.account == account && *cached.id == *key.id,
@@ -239,9 +224,8 @@ impl IdentityManager {
         let key = self.session_key(state, version)?;
         let unsealed = key.and_then(|key| key.open(token));
         let session = unsealed.and_then(|unsealed| Session::from_bytes(&unsealed));
-        let session = session.filter(|session| {
-            session.access_key == access_key && session.options.is_supported_in(state)
-        });
+        let session =
+            session.filter(|session| session.access_key == access_key && session.options.is_supported_in(state));
         let session = session.ok_or(CredentialError::Unknown)?;
         if self.world.clock.now() >= session.expires {
             return Err(CredentialError::Expired);
@@ -269,10 +253,7 @@ impl IdentityManager {
                 let secret = secret.map_err(|error| unseal_failed(&name, error))?;
                 let key = SessionTokenKey::new(version, &secret);
                 key.ok_or_else(|| {
-                    unusable_secret(
-                        &name,
-                        &"the stored key for encrypting STS session tokens has the wrong length",
-                    )
+                    unusable_secret(&name, &"the stored key for encrypting STS session tokens has the wrong length")
                 })
             },
         )?;
@@ -292,12 +273,9 @@ fn looks_declared(id: &str) -> bool {
 }
 
 /// Returns the `aws:PrincipalTag` condition keys for a caller's tags.
-fn tag_conditions<'t>(
-    tags: impl Iterator<Item = (&'t String, &'t String)>,
-) -> BTreeMap<String, Vec<String>> {
+fn tag_conditions<'t>(tags: impl Iterator<Item = (&'t String, &'t String)>) -> BTreeMap<String, Vec<String>> {
     let key = |name: &str| format!("aws:principaltag/{}", name.to_ascii_lowercase());
-    tags.map(|(name, value)| (key(name), vec![value.clone()]))
-        .collect()
+    tags.map(|(name, value)| (key(name), vec![value.clone()])).collect()
 }
 
 fn caller(account: AccountId, arn: String, unique_id: String) -> Caller {
@@ -306,10 +284,7 @@ fn caller(account: AccountId, arn: String, unique_id: String) -> Caller {
         arn,
         conditions: BTreeMap::new(),
         grant_tokens: Vec::new(),
-        details: CallerDetails {
-            unique_id,
-            ..CallerDetails::default()
-        },
+        details: CallerDetails { unique_id, ..CallerDetails::default() },
     }
 }
 
@@ -340,17 +315,10 @@ pub(crate) fn caller_of_session(state: &State, session: &Session) -> Option<Call
             let user = state.user(account, name).filter(|user| user.id == *id)?;
             caller_of_user(state, user)
         }
-        SessionPrincipal::Role {
-            name,
-            id,
-            session: session_name,
-        } => {
+        SessionPrincipal::Role { name, id, session: session_name } => {
             let role = state.role(account, name).filter(|role| role.id == *id)?;
             let partition = state.region().partition();
-            let (arn, role_arn) = (
-                role.session_arn(partition, session_name),
-                role.arn(partition),
-            );
+            let (arn, role_arn) = (role.session_arn(partition, session_name), role.arn(partition));
             let mut caller = caller_of_role(session, arn, role_arn, format!("{id}:{session_name}"));
             // A session tag overrides the role's tag of the same name.
             for (key, values) in tag_conditions(role.tags.iter()) {
@@ -363,25 +331,16 @@ pub(crate) fn caller_of_session(state: &State, session: &Session) -> Option<Call
 }
 
 /// Returns the caller of a role's session, with the session's tags and source identity.
-pub(super) fn caller_of_role(
-    session: &Session,
-    arn: String,
-    role_arn: String,
-    unique_id: String,
-) -> Caller {
+pub(super) fn caller_of_role(session: &Session, arn: String, role_arn: String, unique_id: String) -> Caller {
     let mut caller = caller(session.account, arn, unique_id);
     let options = &session.options;
     let tags = options.tags.iter().map(|(name, value)| (name, value));
     caller.conditions = tag_conditions(tags.clone());
     let transitive = tags.filter(|(name, _)| options.transitive_keys.contains(name));
     let transitive = transitive.flat_map(|(name, value)| [name.clone(), value.clone()]);
-    for (key, values) in [
-        (TRANSITIVE_TAGS, transitive.collect()),
-        (
-            SOURCE_IDENTITY,
-            Vec::from_iter(options.source_identity.clone()),
-        ),
-    ] {
+    for (key, values) in
+        [(TRANSITIVE_TAGS, transitive.collect()), (SOURCE_IDENTITY, Vec::from_iter(options.source_identity.clone()))]
+    {
         if !values.is_empty() {
             caller.conditions.insert(key.to_owned(), values);
         }

@@ -98,17 +98,14 @@ impl IdentityManager {
         account: AccountId,
         name: &str,
     ) -> Result<Result<(), NoFallback>, ServiceError> {
-        let rule =
-            |state: &State| state.fallback(ClaimedName::Role(account, name), self.enforcement());
+        let rule = |state: &State| state.fallback(ClaimedName::Role(account, name), self.enforcement());
         let state = self.group.state();
         if let Err(reason) = rule(&state) {
             return Ok(Err(reason));
         }
         if state.awaits_reconciliation() {
             let region = self.group.region();
-            let why = format!(
-                "{region} may have lost roles with its log. Run `keyrum cluster reconcile {region}`"
-            );
+            let why = format!("{region} may have lost roles with its log. Run `keyrum cluster reconcile {region}`");
             return Err(ServiceError::Unavailable { why });
         }
         if self.wait_for_missed_identities().await? || self.faults.stale_state(ctx.mode).is_some() {
@@ -133,11 +130,7 @@ impl IdentityManager {
             return Ok(false);
         }
         let mut caught_up = self.caught_up_after.subscribe();
-        if !self.faults.has_outage()
-            && timeout(CATCH_UP_WAIT, caught_up.wait_for(is_caught_up))
-                .await
-                .is_ok()
-        {
+        if !self.faults.has_outage() && timeout(CATCH_UP_WAIT, caught_up.wait_for(is_caught_up)).await.is_ok() {
             return Ok(true);
         }
         let why = format!(
@@ -187,15 +180,10 @@ impl IdentityManager {
                 Some(IdentityProgress::NoneDeclared) => return,
                 Some(IdentityProgress::SentThrough(last)) => {
                     let (group, mut applied) = (&self.group, self.group.applied());
-                    let has_arrived = |_: &_| {
-                        group.state().identities_applied_through(&home) >= last
-                            || self.identity_home() != home
-                    };
+                    let has_arrived =
+                        |_: &_| group.state().identities_applied_through(&home) >= last || self.identity_home() != home;
                     // A home Region that has lost its log may never send that number, so query it again now and then.
-                    if timeout(CATCH_UP_WAIT, applied.wait_for(has_arrived))
-                        .await
-                        .is_ok()
-                    {
+                    if timeout(CATCH_UP_WAIT, applied.wait_for(has_arrived)).await.is_ok() {
                         return;
                     }
                     give_up_at = None;

@@ -39,8 +39,7 @@ pub(super) fn is_generated_access_key_id(id: &str) -> bool {
     let parts = checksum_start.and_then(|at| id.split_at_checked(at));
     // The body is a four-letter prefix, such as `AKIA` or `ASIA`, followed by the random characters.
     parts.is_some_and(|(body, end)| {
-        body.len() == 4 + ACCESS_KEY_ID_RANDOM_CHARS
-            && (id.starts_with('A') && end == checksum(body))
+        body.len() == 4 + ACCESS_KEY_ID_RANDOM_CHARS && (id.starts_with('A') && end == checksum(body))
     })
 }
 
@@ -78,13 +77,7 @@ mod tests {
             assert!(!is_generated_access_key_id(&other), "{other}");
         }
         assert!(is_generated_access_key_id(RELEASED_ID));
-        for foreign in [
-            "",
-            "test",
-            "111122223333",
-            "AKIAIOSFODNN7EXAMPLE",
-            "\u{e9}\u{e9}\u{e9}",
-        ] {
+        for foreign in ["", "test", "111122223333", "AKIAIOSFODNN7EXAMPLE", "\u{e9}\u{e9}\u{e9}"] {
             assert!(!is_generated_access_key_id(foreign), "{foreign}");
         }
     }

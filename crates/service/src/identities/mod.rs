@@ -30,8 +30,8 @@ use keyrum_consensus::Group;
 use keyrum_crypto::{SessionTokenKey, UnsealError};
 use keyrum_runtime::World;
 use keyrum_state::{
-    AccessKey, Command, Enforcement, Event, Feature, Identity, IdentityName, Refusal, SessionKey,
-    StoredPolicy, access_key_secret_name, command, decide, session_key_secret_name,
+    AccessKey, Command, Enforcement, Event, Feature, Identity, IdentityName, Refusal, SessionKey, StoredPolicy,
+    access_key_secret_name, command, decide, session_key_secret_name,
 };
 use keyrum_types::{AccountId, Entropy, Region, UnixMillis};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -46,9 +46,7 @@ use crate::secrets::Secrets;
 use crate::{ServiceError, Settings};
 
 pub use credentials::{CredentialError, Credentials, Secret};
-pub(crate) use credentials::{
-    LookupLimiter, UnsealedAccessKey, caller_of_root, caller_of_session, caller_of_user,
-};
+pub(crate) use credentials::{LookupLimiter, UnsealedAccessKey, caller_of_root, caller_of_session, caller_of_user};
 pub(crate) use ids::generate_access_key_id;
 pub use plan::{AccessKeyPlan, AccountPlan, IdentityReport, RolePlan, UserPlan, check_identities};
 pub(crate) use secret_cache::SecretCache;
@@ -203,11 +201,7 @@ impl IdentityManager {
 
     fn check_home(&self) -> Result<(), IdentityError> {
         let home = self.identity_home();
-        if home == *self.group.region() {
-            Ok(())
-        } else {
-            Err(IdentityError::NotHomeRegion { home })
-        }
+        if home == *self.group.region() { Ok(()) } else { Err(IdentityError::NotHomeRegion { home }) }
     }
 
     /// Checks that this Region is the identities' home, and waits until all of its nodes support identities.
@@ -281,14 +275,7 @@ impl IdentityManager {
         });
         // `IdentityChanged` means that a concurrent request created the key first.
         let expected = Some(ABSENT_REVISION);
-        match self
-            .log
-            .propose_as_region(Command::PutIdentity(command::PutIdentity {
-                identity,
-                expected,
-            }))
-            .await
-        {
+        match self.log.propose_as_region(Command::PutIdentity(command::PutIdentity { identity, expected })).await {
             Ok(_) | Err(ServiceError::Refused(Refusal::IdentityChanged { .. })) => Ok(()),
             Err(ServiceError::Refused(refusal)) => Err(refusal.into()),
             Err(error) => Err(error.into()),
@@ -300,10 +287,7 @@ impl IdentityManager {
     pub async fn delete_identity(&self, name: &IdentityName) -> Result<(), IdentityError> {
         self.check_home()?;
         // Without an expected revision, the deletion also overrides concurrent changes.
-        let delete = Command::DeleteIdentity(command::DeleteIdentity {
-            name: name.clone(),
-            expected: None,
-        });
+        let delete = Command::DeleteIdentity(command::DeleteIdentity { name: name.clone(), expected: None });
         self.log.latest_identities().await?;
         match self.propose_change(delete).await {
             Ok(_) => Ok(()),
@@ -313,10 +297,7 @@ impl IdentityManager {
     }
 
     /// Creates another access key for a user, or for an account's root user.
-    pub async fn create_access_key(
-        &self,
-        owner: &IdentityName,
-    ) -> Result<NewAccessKey, IdentityError> {
+    pub async fn create_access_key(&self, owner: &IdentityName) -> Result<NewAccessKey, IdentityError> {
         let new = self.new_access_key();
         self.change_identity(owner, |current| {
             let mut identity = require_identity(owner, current)?;
@@ -341,16 +322,11 @@ impl IdentityManager {
 
     /// Deletes an access key permanently.
     pub async fn delete_access_key(&self, id: &str) -> Result<(), IdentityError> {
-        self.edit_access_keys(id, |keys| keys.retain(|key| key.id != id))
-            .await
+        self.edit_access_keys(id, |keys| keys.retain(|key| key.id != id)).await
     }
 
     /// Applies `edit` to the access keys of the identity that owns the access key `id`.
-    async fn edit_access_keys(
-        &self,
-        id: &str,
-        edit: impl Fn(&mut Vec<AccessKey>),
-    ) -> Result<(), IdentityError> {
+    async fn edit_access_keys(&self, id: &str, edit: impl Fn(&mut Vec<AccessKey>)) -> Result<(), IdentityError> {
         self.check_home()?;
         let owner = self.access_key_owner(id).await?;
         self.change_identity(&owner, |current| {
@@ -385,23 +361,14 @@ impl IdentityManager {
                 Identity::User(user) => &mut user.policies,
                 Identity::Role(role) => &mut role.policies,
                 Identity::Group(group) => &mut group.policies,
-                Identity::Account(_)
-                | Identity::SessionKey(_)
-                | Identity::Policy(_)
-                | Identity::InstanceProfile(_) => {
-                    return Err(IdentityError::CannotHave {
-                        name: owner.clone(),
-                        what: "policies",
-                    });
+                Identity::Account(_) | Identity::SessionKey(_) | Identity::Policy(_) | Identity::InstanceProfile(_) => {
+                    return Err(IdentityError::CannotHave { name: owner.clone(), what: "policies" });
                 }
             };
             match document {
                 Some(text) => _ = policies.insert(policy.to_owned(), StoredPolicy::from(text)),
                 None if policies.remove(policy).is_none() => {
-                    return Err(IdentityError::NoSuchPolicy {
-                        name: owner.clone(),
-                        policy: policy.to_owned(),
-                    });
+                    return Err(IdentityError::NoSuchPolicy { name: owner.clone(), policy: policy.to_owned() });
                 }
                 None => {}
             }
@@ -439,9 +406,7 @@ impl IdentityManager {
     /// identities and no message about them is still queued for it.
     fn identity_replication(&self, names: &[IdentityName]) -> IdentityReplication {
         let state = self.group.state();
-        let subscribers = state
-            .identity_replication()
-            .map(|record| &record.subscribers);
+        let subscribers = state.identity_replication().map(|record| &record.subscribers);
         let mut replication = IdentityReplication::default();
         replication.applied.insert(self.group.region().clone());
         // The other Regions are those that this node knows, and those that subscribe.
@@ -466,13 +431,7 @@ impl IdentityManager {
         NewAccessKey { id, secret }
     }
 
-    fn seal_access_key(
-        &self,
-        account: AccountId,
-        id: &str,
-        secret: &[u8],
-        active: bool,
-    ) -> AccessKey {
+    fn seal_access_key(&self, account: AccountId, id: &str, secret: &[u8], active: bool) -> AccessKey {
         let name = access_key_secret_name(account, id);
         let entropy = &*self.world.entropy;
         AccessKey {
@@ -498,9 +457,7 @@ fn unusable_secret(name: &str, error: &dyn std::fmt::Display) -> ServiceError {
 fn unseal_failed(name: &str, error: UnsealError) -> ServiceError {
     let failed = unusable_secret(name, &error);
     match error {
-        UnsealError::MissingDomainKeyVersion { version } => {
-            ServiceError::DomainKeyMissing { version }
-        }
+        UnsealError::MissingDomainKeyVersion { version } => ServiceError::DomainKeyMissing { version },
         _ => failed,
     }
 }
@@ -513,10 +470,7 @@ fn stored_by(change: &Command) -> Option<&Identity> {
     }
 }
 
-fn require_identity(
-    name: &IdentityName,
-    current: Option<&Identity>,
-) -> Result<Identity, IdentityError> {
+fn require_identity(name: &IdentityName, current: Option<&Identity>) -> Result<Identity, IdentityError> {
     let missing = || Refusal::NoSuchIdentity { name: name.clone() };
     Ok(current.ok_or_else(missing)?.clone())
 }
@@ -532,10 +486,7 @@ fn access_keys_of<'i>(
         | Identity::SessionKey(_)
         | Identity::Policy(_)
         | Identity::Group(_)
-        | Identity::InstanceProfile(_) => Err(IdentityError::CannotHave {
-            name: name.clone(),
-            what: "access keys",
-        }),
+        | Identity::InstanceProfile(_) => Err(IdentityError::CannotHave { name: name.clone(), what: "access keys" }),
     }
 }
 

@@ -10,8 +10,8 @@ use futures_util::future::join_all;
 use keyrum_authz::{MalformedPolicy, Policy, PolicyKind};
 use keyrum_state::recovery::RecoveryStep;
 use keyrum_state::{
-    AccessKey, Account, Command, Feature, IamSettings, Identity, IdentityName, Refusal, Role,
-    SESSION_SECONDS_MIN, State, StoredPolicy, User, access_key_secret_name, apply_command, command,
+    AccessKey, Account, Command, Feature, IamSettings, Identity, IdentityName, Refusal, Role, SESSION_SECONDS_MIN,
+    State, StoredPolicy, User, access_key_secret_name, apply_command, command,
 };
 use keyrum_types::{AccountId, SealedMaterial, UnixMillis};
 use zeroize::Zeroizing;
@@ -173,17 +173,11 @@ impl PlannedIdentity<'_> {
             None => new_id(prefix),
         };
         let policies = |texts: &BTreeMap<String, String>| {
-            let policy = |(name, text): (&String, &String)| {
-                (name.clone(), StoredPolicy::from(text.as_str()))
-            };
+            let policy = |(name, text): (&String, &String)| (name.clone(), StoredPolicy::from(text.as_str()));
             texts.iter().map(policy).collect()
         };
-        let description =
-            existing.and_then(|existing| existing.iam_settings()?.description.clone());
-        let iam = IamSettings {
-            description,
-            ..IamSettings::default()
-        };
+        let description = existing.and_then(|existing| existing.iam_settings()?.description.clone());
+        let iam = IamSettings { description, ..IamSettings::default() };
         let boundary = |text: &Option<String>| text.as_deref().map(StoredPolicy::from);
         match self {
             PlannedIdentity::Account(plan) => Identity::Account(Account {
@@ -230,11 +224,7 @@ pub fn check_identities(plan: &[AccountPlan]) -> Result<(), Box<(IdentityName, R
 }
 
 /// Tries a plan on a copy of a state. The error names the first identity that would be rejected.
-fn try_plan(
-    state: &State,
-    plan: &[PlannedIdentity<'_>],
-    replace: bool,
-) -> Result<(), Box<(IdentityName, Refusal)>> {
+fn try_plan(state: &State, plan: &[PlannedIdentity<'_>], replace: bool) -> Result<(), Box<(IdentityName, Refusal)>> {
     let mut state = state.clone();
     for (planned, number) in plan.iter().zip(0..) {
         let name = planned.name();
@@ -253,12 +243,8 @@ fn try_plan(
         keys.extend(planned.unplanned_keys(existing));
         // The placeholder for the unique ID is padded with zeros, so it cannot collide with a generated ID, which never
         // contains a 0.
-        let identity =
-            planned.to_identity(existing, keys, |prefix| format!("{prefix}{number:017}"));
-        let put = Command::PutIdentity(command::PutIdentity {
-            identity,
-            expected: None,
-        });
+        let identity = planned.to_identity(existing, keys, |prefix| format!("{prefix}{number:017}"));
+        let put = Command::PutIdentity(command::PutIdentity { identity, expected: None });
         apply_command(&mut state, None, UnixMillis(0), &put)
             .map_err(|refusal| Box::new((name, PolicyTexts::of(&put).locate(refusal))))?;
     }
@@ -267,13 +253,8 @@ fn try_plan(
 
 /// Returns whether an identity, or its account, was deleted.
 fn was_deleted(state: &State, name: &IdentityName) -> bool {
-    let deleted = |name: &IdentityName| {
-        state.identity(name).is_none() && state.deletion_revision(name).is_some()
-    };
-    deleted(name)
-        || name
-            .account()
-            .is_some_and(|id| deleted(&IdentityName::Account(id)))
+    let deleted = |name: &IdentityName| state.identity(name).is_none() && state.deletion_revision(name).is_some();
+    deleted(name) || name.account().is_some_and(|id| deleted(&IdentityName::Account(id)))
 }
 
 /// The result of applying one identity of a plan.
@@ -309,11 +290,7 @@ impl IdentityManager {
     ///
     /// A plan that the state machine would reject fails before anything is changed. An interrupted call leaves only
     /// complete identities, and the next call finishes the work.
-    pub async fn apply_identities(
-        &self,
-        plan: &[AccountPlan],
-        replace: bool,
-    ) -> Result<IdentityReport, IdentityError> {
+    pub async fn apply_identities(&self, plan: &[AccountPlan], replace: bool) -> Result<IdentityReport, IdentityError> {
         // Other Regions would treat the new roles as undeclared. A cluster must still start with its file.
         if replace {
             self.check_no_outage()?;
@@ -328,9 +305,7 @@ impl IdentityManager {
             Ok(()) => {}
             // The cluster must start, or it could never be reconciled.
             Err(refusal @ Refusal::NotReconciled { .. }) if !replace => {
-                tracing::warn!(
-                    "the identity file has new identities, which the next start creates: {refusal}"
-                );
+                tracing::warn!("the identity file has new identities, which the next start creates: {refusal}");
                 self.replication.recover(RecoveryStep::CompleteJoin).await?;
                 return Ok(IdentityReport::default());
             }
@@ -343,9 +318,7 @@ impl IdentityManager {
         // A batch is applied concurrently, so finish the accounts before starting on their users and roles.
         for identities in [accounts, users_and_roles] {
             for batch in identities.chunks(PROPOSAL_BATCH_SIZE) {
-                let applying = batch
-                    .iter()
-                    .map(|planned| self.apply_identity(planned, replace));
+                let applying = batch.iter().map(|planned| self.apply_identity(planned, replace));
                 for (planned, applied) in batch.iter().zip(join_all(applying).await) {
                     report.add(planned.name(), applied?);
                     self.applied_identities.fetch_add(1, Ordering::Relaxed);
@@ -357,10 +330,7 @@ impl IdentityManager {
         roles.retain(|name| matches!(name, IdentityName::Role(..)));
         for batch in roles.chunks(PROPOSAL_BATCH_SIZE) {
             let binding = batch.iter().map(|role| self.bind_trust_policy(role));
-            join_all(binding)
-                .await
-                .into_iter()
-                .collect::<Result<(), _>>()?;
+            join_all(binding).await.into_iter().collect::<Result<(), _>>()?;
         }
         // A new Region waits for its identities before it serves requests. Record that it has them.
         if self.group.state().is_new_region() {
@@ -376,10 +346,7 @@ impl IdentityManager {
                 return Ok(None);
             };
             let trust = StoredPolicy::new(self.group.state().bind_policy(role.trust.text()));
-            let role = (trust != role.trust).then(|| Role {
-                trust,
-                ..role.clone()
-            });
+            let role = (trust != role.trust).then(|| Role { trust, ..role.clone() });
             Ok(role.map(Identity::Role))
         });
         changed.await.map(drop)
@@ -425,21 +392,11 @@ impl IdentityManager {
                 return Ok(None);
             }
             let existing_keys = existing.map_or(&[][..], Identity::access_keys);
-            let account = name
-                .account()
-                .expect("every account, user and role belongs to an account");
-            let key = |plan: &AccessKeyPlan| {
-                self.planned_key(account, plan, existing_keys, &mut generated)
-            };
-            let mut keys = planned
-                .access_keys()
-                .iter()
-                .map(key)
-                .collect::<Result<Vec<_>, _>>()?;
+            let account = name.account().expect("every account, user and role belongs to an account");
+            let key = |plan: &AccessKeyPlan| self.planned_key(account, plan, existing_keys, &mut generated);
+            let mut keys = planned.access_keys().iter().map(key).collect::<Result<Vec<_>, _>>()?;
             keys.extend(planned.unplanned_keys(existing));
-            Ok(Some(planned.to_identity(existing, keys, |prefix| {
-                self.new_unique_id(prefix)
-            })))
+            Ok(Some(planned.to_identity(existing, keys, |prefix| self.new_unique_id(prefix))))
         });
         Ok(match (changed.await?, absent) {
             (false, _) => ApplyOutcome::Unchanged,
@@ -461,19 +418,13 @@ impl IdentityManager {
         if let Some(actual) = actual
             && self.has_planned_secret(account, actual, plan)?
         {
-            return Ok(AccessKey {
-                active: plan.active,
-                ..actual.clone()
-            });
+            return Ok(AccessKey { active: plan.active, ..actual.clone() });
         }
         let secret = match &plan.secret {
             Some(secret) => secret.clone(),
             None => {
                 let secret = super::new_secret(&*self.world.entropy);
-                generated.push(NewAccessKey {
-                    id: plan.id.clone(),
-                    secret: secret.clone(),
-                });
+                generated.push(NewAccessKey { id: plan.id.clone(), secret: secret.clone() });
                 secret
             }
         };
@@ -491,10 +442,7 @@ impl IdentityManager {
             return Ok(true);
         };
         let name = access_key_secret_name(account, &actual.id);
-        let unsealed = self
-            .secrets
-            .keyring()
-            .unseal_identity(&name, &actual.secret);
+        let unsealed = self.secrets.keyring().unseal_identity(&name, &actual.secret);
         let unsealed = unsealed.map_err(|error| super::unseal_failed(&name, error))?;
         Ok(*unsealed == secret.as_bytes())
     }
@@ -521,10 +469,7 @@ impl IdentityManager {
                 compare("path", plan.path == actual.path);
                 compare("tags", plan.tags == actual.tags);
                 compare("policies", same_policies(&plan.policies, &actual.policies));
-                compare(
-                    "boundary",
-                    same_boundary(plan.boundary.as_deref(), actual.boundary.as_ref()),
-                );
+                compare("boundary", same_boundary(plan.boundary.as_deref(), actual.boundary.as_ref()));
             }
             (PlannedIdentity::Role(_, plan), Identity::Role(actual)) => {
                 compare("name", plan.name == actual.name);
@@ -537,37 +482,21 @@ impl IdentityManager {
                         || state.bind_policy(&plan.trust) == state.bind_policy(actual.trust.text()),
                 );
                 compare("policies", same_policies(&plan.policies, &actual.policies));
-                compare(
-                    "boundary",
-                    same_boundary(plan.boundary.as_deref(), actual.boundary.as_ref()),
-                );
+                compare("boundary", same_boundary(plan.boundary.as_deref(), actual.boundary.as_ref()));
                 let seconds = plan.session_seconds_max.unwrap_or(SESSION_SECONDS_MIN);
                 compare("max_session_seconds", seconds == actual.session_seconds_max);
             }
             _ => unreachable!("an identity was looked up by its kind and name"),
         }
-        compare(
-            "managed_policies",
-            existing
-                .iam_settings()
-                .is_none_or(|iam| iam.policy_arns().next().is_none()),
-        );
-        compare(
-            "groups",
-            existing
-                .iam_settings()
-                .is_none_or(|iam| iam.groups.is_empty()),
-        );
+        compare("managed_policies", existing.iam_settings().is_none_or(|iam| iam.policy_arns().next().is_none()));
+        compare("groups", existing.iam_settings().is_none_or(|iam| iam.groups.is_empty()));
         let mut same_keys = true;
         for plan in planned.access_keys() {
             let account = planned.name().account();
             let account = account.expect("every account, user and role belongs to an account");
             let actual = existing.access_keys().iter().find(|key| key.id == plan.id);
             same_keys &= match actual {
-                Some(actual) => {
-                    plan.active == actual.active
-                        && self.has_planned_secret(account, actual, plan)?
-                }
+                Some(actual) => plan.active == actual.active && self.has_planned_secret(account, actual, plan)?,
                 None => false,
             };
         }
@@ -576,16 +505,11 @@ impl IdentityManager {
     }
 }
 
-fn same_policies(
-    planned: &BTreeMap<String, String>,
-    actual: &BTreeMap<String, StoredPolicy>,
-) -> bool {
+fn same_policies(planned: &BTreeMap<String, String>, actual: &BTreeMap<String, StoredPolicy>) -> bool {
     planned.len() == actual.len()
-        && planned.iter().all(|(name, text)| {
-            actual
-                .get(name)
-                .is_some_and(|policy| equals_ignoring_line_endings(text, policy))
-        })
+        && planned
+            .iter()
+            .all(|(name, text)| actual.get(name).is_some_and(|policy| equals_ignoring_line_endings(text, policy)))
 }
 
 fn same_boundary(planned: Option<&str>, actual: Option<&StoredPolicy>) -> bool {

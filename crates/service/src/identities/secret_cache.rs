@@ -41,9 +41,7 @@ impl<T> SecretCache<T> {
         is_match: impl FnOnce(&T) -> bool,
         unseal: impl FnOnce() -> Result<T, E>,
     ) -> Result<Arc<T>, E> {
-        let slots = self
-            .0
-            .get_or_init(|| (0..SLOT_COUNT).map(|_| Mutex::default()).collect());
+        let slots = self.0.get_or_init(|| (0..SLOT_COUNT).map(|_| Mutex::default()).collect());
         let slot = &slots[slot_index(sealed)];
         // A poisoned lock is harmless, because a slot is updated in one assignment.
         let lock = || lock(slot);

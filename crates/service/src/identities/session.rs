@@ -88,9 +88,7 @@ pub(crate) struct SessionOptions {
 impl SessionOptions {
     /// Returns whether the token needs version 2 of the format.
     pub(crate) fn is_extended(&self) -> bool {
-        self.source_identity.is_some()
-            || !self.transitive_keys.is_empty()
-            || !self.policy_arns.is_empty()
+        self.source_identity.is_some() || !self.transitive_keys.is_empty() || !self.policy_arns.is_empty()
     }
 
     /// Returns whether all nodes of the Region can decode the token.
@@ -112,30 +110,13 @@ impl Session {
             options.transitive_keys.len().to_string(),
             options.policy_arns.len().to_string(),
         ];
-        let [
-            issued,
-            expires,
-            policy_count,
-            tag_count,
-            key_count,
-            arn_count,
-        ] = &numbers;
+        let [issued, expires, policy_count, tag_count, key_count, arn_count] = &numbers;
         let (kind, name, id, session) = match &self.principal {
             SessionPrincipal::Root => ("root", "", "", ""),
             SessionPrincipal::User { name, id } => ("user", name.as_str(), id.as_str(), ""),
-            SessionPrincipal::Role { name, id, session } => {
-                ("role", name.as_str(), id.as_str(), session.as_str())
-            }
+            SessionPrincipal::Role { name, id, session } => ("role", name.as_str(), id.as_str(), session.as_str()),
         };
-        let head = [
-            kind,
-            &self.access_key,
-            &self.secret,
-            &account,
-            name,
-            id,
-            session,
-        ];
+        let head = [kind, &self.access_key, &self.secret, &account, name, id, session];
         let pairs = options.tags.iter().flat_map(|(name, value)| [name, value]);
         let mut fields: Vec<&str> = head
             .into_iter()
@@ -157,8 +138,7 @@ impl Session {
         let mut bytes = Zeroizing::new(Vec::with_capacity(1 + length + options.padding));
         bytes.push(version);
         for field in fields {
-            let length =
-                u32::try_from(field.len()).expect("a session field is far shorter than 4 GiB");
+            let length = u32::try_from(field.len()).expect("a session field is far shorter than 4 GiB");
             bytes.extend_from_slice(&length.to_le_bytes());
             bytes.extend_from_slice(field.as_bytes());
         }
@@ -169,14 +149,12 @@ impl Session {
     /// Decodes the output of [`Session::to_bytes`].
     pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (version, rest) = bytes.split_first()?;
-        let mut fields =
-            FieldReader(matches!(*version, VERSION | EXTENDED_VERSION).then_some(rest)?);
+        let mut fields = FieldReader(matches!(*version, VERSION | EXTENDED_VERSION).then_some(rest)?);
         let kind = fields.text()?;
         let access_key = fields.text()?.to_owned();
         let secret = Zeroizing::new(fields.text()?.to_owned());
         let account = fields.text()?.parse().ok()?;
-        let [name, id, session] =
-            [fields.text()?, fields.text()?, fields.text()?].map(str::to_owned);
+        let [name, id, session] = [fields.text()?, fields.text()?, fields.text()?].map(str::to_owned);
         let principal = match kind {
             "root" => SessionPrincipal::Root,
             "user" => SessionPrincipal::User { name, id },
@@ -188,15 +166,10 @@ impl Session {
         let tags = (0..fields.number()?)
             .map(|_| Some((fields.text()?.to_owned(), fields.text()?.to_owned())))
             .collect::<Option<_>>()?;
-        let mut options = SessionOptions {
-            policies,
-            tags,
-            ..SessionOptions::default()
-        };
+        let mut options = SessionOptions { policies, tags, ..SessionOptions::default() };
         if *version == EXTENDED_VERSION {
             let source_identity = fields.text()?;
-            options.source_identity =
-                (!source_identity.is_empty()).then(|| source_identity.to_owned());
+            options.source_identity = (!source_identity.is_empty()).then(|| source_identity.to_owned());
             (options.transitive_keys, options.policy_arns) = (fields.list()?, fields.list()?);
         }
         options.padding = fields.0.len();
@@ -262,15 +235,8 @@ mod tests {
         let [name, id, session_name] = ["r", "AROA1", "s"].map(str::to_owned);
         for principal in [
             SessionPrincipal::Root,
-            SessionPrincipal::User {
-                name: name.clone(),
-                id: id.clone(),
-            },
-            SessionPrincipal::Role {
-                name,
-                id,
-                session: session_name,
-            },
+            SessionPrincipal::User { name: name.clone(), id: id.clone() },
+            SessionPrincipal::Role { name, id, session: session_name },
         ] {
             let is_role = matches!(principal, SessionPrincipal::Role { .. });
             let mut before = session(principal);
@@ -283,17 +249,11 @@ mod tests {
             assert_eq!(bytes[0], if is_role { 2 } else { 1 });
             let after = Session::from_bytes(&bytes).unwrap();
             assert_eq!(after.to_bytes(), bytes);
-            assert_eq!(
-                (&after.principal, after.expires),
-                (&before.principal, before.expires)
-            );
+            assert_eq!((&after.principal, after.expires), (&before.principal, before.expires));
             assert_eq!(after.options, before.options);
             assert_eq!((*after.secret).as_str(), "secret");
             for length in 0..bytes.len() {
-                assert!(
-                    Session::from_bytes(&bytes[..length]).is_none(),
-                    "truncated to {length} bytes"
-                );
+                assert!(Session::from_bytes(&bytes[..length]).is_none(), "truncated to {length} bytes");
             }
             let with = |byte| Session::from_bytes(&[&bytes[..], &[byte]].concat());
             assert!(with(1).is_none() && with(0).unwrap().options.padding == 1);

@@ -8,13 +8,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use keyrum_authz::{
-    AuthorizationRequest, ConditionContext, ConditionValues, Denied, DeniedReason, DeniedResource,
-    ResourceSide, decide,
+    AuthorizationRequest, ConditionContext, ConditionValues, Denied, DeniedReason, DeniedResource, ResourceSide, decide,
 };
 use keyrum_consensus::ReadMode;
 use keyrum_state::{
-    AccessKey, Caller, Command, Enforcement, Feature, Identity, IdentityName, PolicyArn, Refusal,
-    State, command, global_condition_values,
+    AccessKey, Caller, Command, Enforcement, Feature, Identity, IdentityName, PolicyArn, Refusal, State, command,
+    global_condition_values,
 };
 use keyrum_types::{Region, UnixMillis};
 use tokio::time::Instant;
@@ -62,19 +61,12 @@ impl<'a> IamTransaction<'a> {
         conditions: &BTreeMap<String, ConditionValues<'static>>,
     ) -> Result<(), Denied> {
         let (state, caller) = (self.state, self.caller);
-        let iam = self
-            .get(caller.identity_name())
-            .and_then(Identity::iam_settings);
+        let iam = self.get(caller.identity_name()).and_then(Identity::iam_settings);
         for group in iam.into_iter().flat_map(|iam| state.groups_of(iam)) {
             self.get(IdentityName::Group(group.account, group.name.clone()));
         }
         for arn in iam.into_iter().flat_map(|iam| state.policy_arns_of(iam)) {
-            if let Some(PolicyArn {
-                account: Some(account),
-                name,
-                ..
-            }) = PolicyArn::parse(arn)
-            {
+            if let Some(PolicyArn { account: Some(account), name, .. }) = PolicyArn::parse(arn) {
                 self.get(IdentityName::Policy(account, name.to_owned()));
             }
         }
@@ -84,11 +76,7 @@ impl<'a> IamTransaction<'a> {
             resource: DeniedResource::Arn(resource.to_owned()),
             reason: DeniedReason::NoIdentityBasedPolicy,
         })?;
-        let context = IamConditions {
-            state,
-            caller,
-            conditions,
-        };
+        let context = IamConditions { state, caller, conditions };
         let decide_on = |resource| {
             let request = AuthorizationRequest {
                 requester: resolved.requester(),
@@ -101,11 +89,8 @@ impl<'a> IamTransaction<'a> {
             decide(&request, &resolved.identity_policies(), &ResourceSide::None).map(drop)
         };
         // The entity is the same in every partition, so signing for another one must not evade a Deny.
-        let in_own_partition = resource.replacen(
-            state.region().partition(),
-            self.manager.group.region().partition(),
-            1,
-        );
+        let in_own_partition =
+            resource.replacen(state.region().partition(), self.manager.group.region().partition(), 1);
         if in_own_partition != resource
             && let Err(denied) = decide_on(&in_own_partition)
             && matches!(
@@ -145,9 +130,7 @@ impl<'a> IamTransaction<'a> {
         let (account, active) = (self.caller.account, true);
         AccessKey {
             created: self.now(),
-            ..self
-                .manager
-                .seal_access_key(account, &key.id, key.secret.as_bytes(), active)
+            ..self.manager.seal_access_key(account, &key.id, key.secret.as_bytes(), active)
         }
     }
 }
@@ -190,14 +173,9 @@ impl IdentityManager {
     ) -> Result<Result<T, E>, IdentityError> {
         let deadline = Instant::now() + WAIT_MAX;
         self.check_caller(ctx).await?;
-        let (own, region) = (
-            self.group.region(),
-            signed_for.unwrap_or(self.group.region()).iam_region(),
-        );
-        let caller = Caller {
-            arn: (ctx.caller.arn).replacen(own.partition(), region.partition(), 1),
-            ..ctx.caller.clone()
-        };
+        let (own, region) = (self.group.region(), signed_for.unwrap_or(self.group.region()).iam_region());
+        let caller =
+            Caller { arn: (ctx.caller.arn).replacen(own.partition(), region.partition(), 1), ..ctx.caller.clone() };
         // Only a user's or root user's session lacks a role. It would need MFA to call IAM, and Keyrum has no MFA.
         // Source: AWS STS API Reference, GetSessionToken.
         if caller.is_declared()
@@ -219,38 +197,19 @@ impl IdentityManager {
                 based_on: Vec::new(),
             };
             let result = run(&mut transaction);
-            let IamTransaction {
-                based_on,
-                delete,
-                put,
-                ..
-            } = transaction;
-            let mut changed: Vec<_> = put
-                .iter()
-                .map(Identity::name)
-                .chain(delete.clone())
-                .collect();
+            let IamTransaction { based_on, delete, put, .. } = transaction;
+            let mut changed: Vec<_> = put.iter().map(Identity::name).chain(delete.clone()).collect();
             if result.is_err() || changed.is_empty() {
                 return Ok(result);
             }
             self.check_home()?;
             self.check_no_outage()?;
-            let has_groups = put
-                .as_ref()
-                .is_some_and(|put| put.level() >= Feature::Groups.level());
-            let feature = if has_groups {
-                Feature::Groups
-            } else {
-                Feature::IamApi
-            };
+            let has_groups = put.as_ref().is_some_and(|put| put.level() >= Feature::Groups.level());
+            let feature = if has_groups { Feature::Groups } else { Feature::IamApi };
             self.log.require_feature(feature).await?;
             self.ensure_session_key().await?;
             match self
-                .propose_change(Command::ChangeIdentities(command::ChangeIdentities {
-                    based_on,
-                    delete,
-                    put,
-                }))
+                .propose_change(Command::ChangeIdentities(command::ChangeIdentities { based_on, delete, put }))
                 .await
             {
                 Ok(_) => {

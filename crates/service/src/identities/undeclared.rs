@@ -63,12 +63,7 @@ pub(crate) fn token(session: &Session) -> String {
 
 /// Returns the caller of a session, or `None` if the session does not belong to a role.
 pub(crate) fn caller(state: &State, session: &Session) -> Option<Caller> {
-    let SessionPrincipal::Role {
-        name: role_arn,
-        id,
-        session: session_name,
-    } = &session.principal
-    else {
+    let SessionPrincipal::Role { name: role_arn, id, session: session_name } = &session.principal else {
         return None;
     };
     // Anyone can write such a token, so it must not claim the unique ID to which a declared role's access is bound.
@@ -79,34 +74,22 @@ pub(crate) fn caller(state: &State, session: &Session) -> Option<Caller> {
     let partition = role_arn.split(':').nth(1)?;
     let (account, name) = (session.account, role_arn.rsplit('/').next()?);
     let arn = format!("arn:{partition}:sts::{account}:assumed-role/{name}/{session_name}");
-    let mut caller = caller_of_role(
-        session,
-        arn,
-        role_arn.clone(),
-        format!("{id}:{session_name}"),
-    );
-    caller
-        .conditions
-        .insert(UNDECLARED_ROLE.to_owned(), vec![role_arn.clone()]);
+    let mut caller = caller_of_role(session, arn, role_arn.clone(), format!("{id}:{session_name}"));
+    caller.conditions.insert(UNDECLARED_ROLE.to_owned(), vec![role_arn.clone()]);
     Some(with_session(state, caller, session))
 }
 
 impl IdentityManager {
     /// Returns the caller behind the token of an undeclared role's session.
-    pub(crate) fn undeclared_session(
-        &self,
-        access_key: &str,
-        token: &str,
-    ) -> Result<Caller, CredentialError> {
+    pub(crate) fn undeclared_session(&self, access_key: &str, token: &str) -> Result<Caller, CredentialError> {
         // Below this feature level, some nodes may run an older binary, which would evaluate such a caller's commands
         // differently.
         let state = self.group.state();
         if !state.has(Feature::UndeclaredRoles) {
             return Err(CredentialError::Unknown);
         }
-        let session = decode(token).filter(|session| {
-            session.access_key == access_key && session.options.is_supported_in(&state)
-        });
+        let session =
+            decode(token).filter(|session| session.access_key == access_key && session.options.is_supported_in(&state));
         let session = session.ok_or(CredentialError::Unknown)?;
         if self.world.clock.now() >= session.expires {
             return Err(CredentialError::Expired);

@@ -100,11 +100,9 @@ impl Replication {
 
     /// Returns the next chunk of a pinned state, or `None` after the last.
     pub async fn next_chunk(&self, handle: u64) -> Result<Option<Vec<u8>>, &'static str> {
-        const GONE: &str = "the node no longer has the state of this backup, because it restarted or the command stalled";
-        let chunks = lock(&self.backups.pinned)
-            .get(&handle)
-            .cloned()
-            .ok_or(GONE)?;
+        const GONE: &str =
+            "the node no longer has the state of this backup, because it restarted or the command stalled";
+        let chunks = lock(&self.backups.pinned).get(&handle).cloned().ok_or(GONE)?;
         chunks.lock().await.recv().await.ok_or(GONE)
     }
 }

@@ -188,43 +188,26 @@ impl Route {
 
     /// Returns the number of the last message that the other Region is known to have.
     fn received(&self, channel: Channel) -> u64 {
-        let acknowledged = self
-            .acknowledged
-            .map(|acknowledged| acknowledged.last_number);
+        let acknowledged = self.acknowledged.map(|acknowledged| acknowledged.last_number);
         let staged = self.catch_up.as_ref().map(|catch_up| catch_up.received);
         acknowledged.max(staged).unwrap_or(0).max(channel.delivered)
     }
 
     /// Returns the next batch, which follows number `after` and ends before the message `first_held`.
-    fn next_batch(
-        &mut self,
-        state: &State,
-        after: u64,
-        first_held: Option<&u64>,
-    ) -> Vec<(u64, Arc<Message>)> {
+    fn next_batch(&mut self, state: &State, after: u64, first_held: Option<&u64>) -> Vec<(u64, Arc<Message>)> {
         let waiting = match &self.catch_up {
-            Some(catch_up) if catch_up.backlog.last > after => {
-                catch_up.waiting(state, &self.to, after)
-            }
+            Some(catch_up) if catch_up.backlog.last > after => catch_up.waiting(state, &self.to, after),
             _ => {
                 self.catch_up = CatchUp::begin(state, &self.to, after);
-                state
-                    .outbox_after(&self.to, after)
-                    .take(MESSAGES_MAX)
-                    .collect()
+                state.outbox_after(&self.to, after).take(MESSAGES_MAX).collect()
             }
         };
-        first_batch(
-            waiting
-                .into_iter()
-                .take_while(|(number, _)| first_held != Some(number)),
-        )
+        first_batch(waiting.into_iter().take_while(|(number, _)| first_held != Some(number)))
     }
 
     /// Records that the other Region has committed the messages up to number `through`.
     fn acknowledge(&mut self, through: u64) {
-        self.catch_up
-            .take_if(|catch_up| catch_up.backlog.last <= through);
+        self.catch_up.take_if(|catch_up| catch_up.backlog.last <= through);
         if let Some(catch_up) = &mut self.catch_up {
             catch_up.received = through;
             return;
@@ -239,10 +222,7 @@ impl Route {
 }
 
 impl Couriers {
-    pub(crate) fn new(
-        lookup: Option<RemoteRegionLookup>,
-        pinned: BTreeMap<Region, RegionPublicKey>,
-    ) -> Self {
+    pub(crate) fn new(lookup: Option<RemoteRegionLookup>, pinned: BTreeMap<Region, RegionPublicKey>) -> Self {
         Self {
             lookup,
             lookup_lock: tokio::sync::Mutex::default(),
@@ -260,9 +240,7 @@ impl Couriers {
     fn record_waiting(&self, to: &Region, oldest: u64, channel: Channel) {
         let mut statuses = self.statuses();
         let queue_times = &mut statuses.entry(to.clone()).or_default().queue_times;
-        let has_new_messages = queue_times
-            .back()
-            .is_none_or(|(last, _)| *last < channel.sent);
+        let has_new_messages = queue_times.back().is_none_or(|(last, _)| *last < channel.sent);
         if has_new_messages && queue_times.len() < QUEUE_TIMES_MAX {
             queue_times.push_back((channel.sent, Instant::now()));
         }
@@ -386,17 +364,12 @@ impl Replication {
             let after = route.received(channel);
             let held = self.faults.held_messages(&state, &to, after);
             let mut batch = route.next_batch(&state, after, held.first());
-            batch.truncate(
-                self.world
-                    .switches()
-                    .batch_max(Batch::Delivery, MESSAGES_MAX),
-            );
+            batch.truncate(self.world.switches().batch_max(Batch::Delivery, MESSAGES_MAX));
             (channel, after, batch, held)
         };
         // Trim the acknowledged messages from the outbox first, if that is due.
         if let Some(acknowledged) = route.acknowledged {
-            let has_many_untrimmed =
-                acknowledged.last_number.saturating_sub(channel.delivered) >= TRIM_MESSAGES;
+            let has_many_untrimmed = acknowledged.last_number.saturating_sub(channel.delivered) >= TRIM_MESSAGES;
             if has_many_untrimmed || Instant::now() >= acknowledged.trim_at {
                 let through = acknowledged.last_number;
                 let trim = Command::Delivered(command::Delivered { to, through });
@@ -462,20 +435,13 @@ impl Replication {
             let round_trip = group.round_trip_to(&route.to, *node).unwrap_or_default();
             (round_trip.as_secs(), Some(*node) != route.preferred_node)
         });
-        let timeout = if delivery.messages.is_empty() {
-            &mut route.probe_timeout
-        } else {
-            &mut route.batch_timeout
-        };
+        let timeout = if delivery.messages.is_empty() { &mut route.probe_timeout } else { &mut route.batch_timeout };
         let mut waited = None;
         for node in nodes {
             let round_trip = group.round_trip_to(&route.to, node);
             let (started, limit) = (Instant::now(), call_timeout(*timeout, delivery, round_trip));
             match group.deliver(&route.to, node, delivery, limit).await {
-                Ok(_)
-                    if planted::is(Bug::FixedDeliveryTimeout)
-                        && started.elapsed() >= CALL_TIMEOUT =>
-                {
+                Ok(_) if planted::is(Bug::FixedDeliveryTimeout) && started.elapsed() >= CALL_TIMEOUT => {
                     failure = "the request timed out".to_owned();
                 }
                 Ok(receipt) => {
@@ -484,14 +450,9 @@ impl Replication {
                     return Ok(receipt);
                 }
                 Err(error) if error.is_undecodable() => {
-                    failure = format!(
-                        "{} runs an older release, which cannot read a queued message",
-                        route.to
-                    );
+                    failure = format!("{} runs an older release, which cannot read a queued message", route.to);
                 }
-                Err(error) => {
-                    (failure, waited) = (error.to_string(), waited.max(error.timed_out_after))
-                }
+                Err(error) => (failure, waited) = (error.to_string(), waited.max(error.timed_out_after)),
             }
         }
         // No node has succeeded, so the link may be too slow for the timeout.
@@ -534,8 +495,7 @@ impl Replication {
             };
             let oldest = courier_status.queue_times.front();
             channel.oldest_ms = oldest.map(|(_, since)| {
-                u64::try_from(since.elapsed().as_millis())
-                    .expect("a wait in milliseconds fits in a u64")
+                u64::try_from(since.elapsed().as_millis()).expect("a wait in milliseconds fits in a u64")
             });
             channel.last_error.clone_from(&courier_status.last_error);
             channel.broken.clone_from(&courier_status.divergence);

@@ -111,31 +111,21 @@ impl Replication {
             return None;
         }
         let (receipt, _) = select_ok(probes).await.ok()?;
-        self.compare_sequence_numbers(region, channel, receipt)
-            .await
-            .ok()
+        self.compare_sequence_numbers(region, channel, receipt).await.ok()
     }
 
     /// Checks that another Region has not diverged from this one. Also records a newly detected log loss of this
     /// Region, or clears a recorded loss that turns out not to affect the other Region.
-    pub(crate) async fn check_divergence(
-        self: &Arc<Self>,
-        route: &mut Route,
-    ) -> Result<(), DeliveryError> {
+    pub(crate) async fn check_divergence(self: &Arc<Self>, route: &mut Route) -> Result<(), DeliveryError> {
         let region = route.to.clone();
         let (channel, probe) = self.build_probe(&region);
         let receipt = self.send_delivery(route, &probe).await?;
         // Read the latest state, because a new leader may not have applied the entry that records a log loss yet.
         let state = self.group.read(ReadMode::Linearizable).await;
         let state = state.map_err(|error| error.to_string())?;
-        let (is_loss_recorded, feature_level) = (
-            state.sent_before_loss(&region).is_some(),
-            state.feature_level(),
-        );
+        let (is_loss_recorded, feature_level) = (state.sent_before_loss(&region).is_some(), state.feature_level());
         drop(state);
-        let comparison = self
-            .compare_sequence_numbers(&region, channel, receipt.clone())
-            .await?;
+        let comparison = self.compare_sequence_numbers(&region, channel, receipt.clone()).await?;
         // A restart forgets what `step` has released, but a message that has arrived must not be held again.
         if let (Ok(()), Receipt::Committed(received)) = (&comparison, receipt) {
             self.faults.release(&region, received);
@@ -143,11 +133,9 @@ impl Replication {
         let command = match &comparison {
             // This Region lost log entries, but no message that the peer knows of. `ResumeChannel` clears the recorded
             // loss. It only ever raises this Region's numbers to the given ones, so zeros leave them unchanged.
-            Ok(()) if is_loss_recorded => Some(Command::ResumeChannel(command::ResumeChannel {
-                with: region,
-                received: 0,
-                acknowledged: 0,
-            })),
+            Ok(()) if is_loss_recorded => {
+                Some(Command::ResumeChannel(command::ResumeChannel { with: region, received: 0, acknowledged: 0 }))
+            }
             // This Region is the one that lost messages. Record the loss, because new messages would soon raise `sent`
             // to the peer's count and hide it. `Feature::IdentityMerge` is the first feature level (version of the
             // state machine rules) that has this command.
@@ -156,17 +144,12 @@ impl Replication {
                     && !is_loss_recorded
                     && Feature::IdentityMerge.applies_at(feature_level) =>
             {
-                Some(Command::Recover(command::Recover {
-                    step: RecoveryStep::RecordLogLoss([region].into()),
-                }))
+                Some(Command::Recover(command::Recover { step: RecoveryStep::RecordLogLoss([region].into()) }))
             }
             Ok(()) | Err(_) => None,
         };
         if let Some(command) = command {
-            self.log
-                .propose_as_region(command)
-                .await
-                .map_err(|error| error.to_string())?;
+            self.log.propose_as_region(command).await.map_err(|error| error.to_string())?;
         }
         Ok(comparison?)
     }
@@ -204,13 +187,7 @@ impl Replication {
         // This node may merely be behind the rest of its Region.
         let latest = self.group.read(ReadMode::Linearizable).await;
         let latest = latest.map_err(|error| error.to_string())?;
-        Ok(
-            if is_peer_ahead(channel_before_loss(&latest, region), &receipt) {
-                diverged(own, region)
-            } else {
-                Ok(())
-            },
-        )
+        Ok(if is_peer_ahead(channel_before_loss(&latest, region), &receipt) { diverged(own, region) } else { Ok(()) })
     }
 }
 
@@ -243,17 +220,10 @@ mod tests {
     /// flight during the probe.
     #[test]
     fn a_rolled_back_region_is_detected() {
-        let own = Channel {
-            sent: 9,
-            delivered: 7,
-            cursor: 5,
-        };
+        let own = Channel { sent: 9, delivered: 7, cursor: 5 };
         for peer_received in 7..=9 {
             let receipt = Receipt::Committed(peer_received);
-            assert!(
-                !is_peer_behind(own, &receipt) && !is_peer_ahead(own, &receipt),
-                "{peer_received}"
-            );
+            assert!(!is_peer_behind(own, &receipt) && !is_peer_ahead(own, &receipt), "{peer_received}");
         }
         assert!(is_peer_behind(own, &Receipt::Committed(6)));
         assert!(is_peer_ahead(own, &Receipt::Committed(10)));

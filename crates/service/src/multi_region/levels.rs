@@ -47,24 +47,14 @@ pub(super) struct KnownLevel {
 
 impl Replication {
     /// Fails, naming the Region, if one of `regions` may be unable to read messages of the level `needed`.
-    pub(crate) async fn require_level(
-        &self,
-        regions: &[Region],
-        needed: u32,
-    ) -> Result<(), ServiceError> {
-        let checks = regions
-            .iter()
-            .map(|region| self.require_level_of(region, needed));
+    pub(crate) async fn require_level(&self, regions: &[Region], needed: u32) -> Result<(), ServiceError> {
+        let checks = regions.iter().map(|region| self.require_level_of(region, needed));
         try_join_all(checks).await.map(drop)
     }
 
     /// Fails if the Region `to` may be unable to read a message about a key among `events`. These writes have a deadline,
     /// so this queries that Region only during an upgrade from below the message's level.
-    pub(crate) async fn require_readable(
-        &self,
-        to: &Region,
-        events: &[Event],
-    ) -> Result<(), ServiceError> {
+    pub(crate) async fn require_readable(&self, to: &Region, events: &[Event]) -> Result<(), ServiceError> {
         let sent = events.iter().flat_map(|event| match event {
             Event::FamilyChanged { sent, .. } | Event::MessagesSent { sent } => &sent[..],
             _ => &[],
@@ -72,9 +62,7 @@ impl Replication {
         let needed = sent.map(|(_, message)| message.level()).max();
         let upgraded_from = self.group.state().upgraded_from();
         match needed.zip(upgraded_from) {
-            Some((needed, level)) if level < needed => {
-                Box::pin(self.require_level_of(to, needed)).await
-            }
+            Some((needed, level)) if level < needed => Box::pin(self.require_level_of(to, needed)).await,
             _ => Ok(()),
         }
     }
@@ -90,17 +78,10 @@ impl Replication {
         };
         let start = Instant::now();
         loop {
-            let wait = if is_behind() {
-                REQUIRED_WAIT
-            } else {
-                OPTIONAL_WAIT
-            };
+            let wait = if is_behind() { REQUIRED_WAIT } else { OPTIONAL_WAIT };
             self.query_level(region, start + wait).await;
             if !is_behind() {
-                lock(&self.levels)
-                    .entry(region.clone())
-                    .or_default()
-                    .accepted = needed;
+                lock(&self.levels).entry(region.clone()).or_default().accepted = needed;
                 return Ok(());
             }
             if start.elapsed() + RETRY_INTERVAL >= REQUIRED_WAIT {
@@ -114,8 +95,7 @@ impl Replication {
     /// Returns and remembers a Region's level, or returns `None` if none of its nodes reveals it by `deadline`.
     async fn query_level(&self, region: &Region, deadline: Instant) -> Option<u32> {
         let nodes = self.group.nodes_of(region).into_iter();
-        let mut queries: FuturesUnordered<_> =
-            nodes.map(|node| self.query_node(region, node)).collect();
+        let mut queries: FuturesUnordered<_> = nodes.map(|node| self.query_node(region, node)).collect();
         let mut levels = Vec::new();
         while let Ok(Some(level)) = timeout_at(deadline, queries.next()).await {
             levels.extend(level);
@@ -125,35 +105,21 @@ impl Replication {
             }
         }
         let level = levels.into_iter().min()?;
-        lock(&self.levels)
-            .entry(region.clone())
-            .or_default()
-            .reported = Some(level);
+        lock(&self.levels).entry(region.clone()).or_default().reported = Some(level);
         Some(level)
     }
 
     /// Returns the level that a node reports or, if it is too old for that, the highest one that it can decode.
     async fn query_node(&self, region: &Region, node: NodeId) -> Option<u32> {
-        match self
-            .group
-            .feature_level_of(region, node, BACKGROUND_WAIT)
-            .await
-        {
+        match self.group.feature_level_of(region, node, BACKGROUND_WAIT).await {
             Err(error) if error.is_undecodable() => {}
             result => return result.ok(),
         }
         for sample in Message::level_samples().into_iter().rev() {
             let level = sample.level();
             // The receiver skips the number 0 as a duplicate.
-            let delivery = Delivery {
-                messages: vec![(0, sample)],
-                ..Delivery::probe(0)
-            };
-            match self
-                .group
-                .deliver(region, node, &delivery, BACKGROUND_WAIT)
-                .await
-            {
+            let delivery = Delivery { messages: vec![(0, sample)], ..Delivery::probe(0) };
+            match self.group.deliver(region, node, &delivery, BACKGROUND_WAIT).await {
                 Err(error) if error.is_undecodable() => {}
                 result => return result.ok().map(|_| level),
             }
@@ -165,25 +131,14 @@ impl Replication {
     pub(super) async fn track_upgrade(&self) {
         let (group, mut applied) = (&self.group, self.group.applied());
         // The level is raised at most to that of this binary, so no upgrade can begin after that.
-        let _ = applied
-            .wait_for(|_| group.state().feature_level() == FEATURE_LEVEL_SUPPORTED)
-            .await;
+        let _ = applied.wait_for(|_| group.state().feature_level() == FEATURE_LEVEL_SUPPORTED).await;
         while group.state().upgraded_from().is_some() {
             if group.is_leader() {
-                let (regions, deadline) =
-                    (group.remote_regions(), Instant::now() + BACKGROUND_WAIT);
-                let queries = regions
-                    .iter()
-                    .map(|region| self.query_level(region, deadline));
-                if join_all(queries)
-                    .await
-                    .into_iter()
-                    .all(|level| level >= Some(FEATURE_LEVEL_SUPPORTED))
-                {
+                let (regions, deadline) = (group.remote_regions(), Instant::now() + BACKGROUND_WAIT);
+                let queries = regions.iter().map(|region| self.query_level(region, deadline));
+                if join_all(queries).await.into_iter().all(|level| level >= Some(FEATURE_LEVEL_SUPPORTED)) {
                     // If this fails, the next iteration retries it.
-                    let _ = self
-                        .recover(RecoveryStep::CompleteUpgrade(FEATURE_LEVEL_SUPPORTED))
-                        .await;
+                    let _ = self.recover(RecoveryStep::CompleteUpgrade(FEATURE_LEVEL_SUPPORTED)).await;
                 }
             }
             sleep(UPGRADE_POLL_INTERVAL).await;

@@ -23,8 +23,7 @@ use std::time::Duration;
 use keyrum_consensus::{Delivery, ReadMode, Receipt};
 use keyrum_state::recovery::RecoveryStep;
 use keyrum_state::{
-    Command, Event, Feature, IdentityName, IdentityUpdate, KeyRef, Message, RESEND_KEYS_MAX,
-    Refusal, command,
+    Command, Event, Feature, IdentityName, IdentityUpdate, KeyRef, Message, RESEND_KEYS_MAX, Refusal, command,
 };
 use keyrum_types::Region;
 use tokio::time::{Instant, sleep};
@@ -48,10 +47,7 @@ impl Replication {
             Receipt::Committed(number) | Receipt::Missing(number) => number,
         };
         // Query the number of the last message that the peer has recorded as delivered to this Region.
-        let peer_delivered = match self
-            .probe_sequence_numbers(peer, Some(last_received))
-            .await?
-        {
+        let peer_delivered = match self.probe_sequence_numbers(peer, Some(last_received)).await? {
             Receipt::Missing(number) => number,
             Receipt::Committed(_) => last_received,
         };
@@ -71,9 +67,7 @@ impl Replication {
         if self.group.state().feature_level() < needed {
             return Err(Refusal::FeatureLevelTooLow { needed }.into());
         }
-        self.log
-            .propose_as_region(Command::Recover(command::Recover { step }))
-            .await
+        self.log.propose_as_region(Command::Recover(command::Recover { step })).await
     }
 
     /// Returns this Region's versions of some identities, with their secrets wrapped for the Region `to`. They have the
@@ -85,20 +79,11 @@ impl Replication {
     ) -> Result<Vec<(u64, Message)>, String> {
         // This looks up the Region's public key if the Region is unknown.
         self.is_known_region(to).await;
-        let state = self
-            .log
-            .latest_identities()
-            .await
-            .map_err(|error| error.to_string())?;
+        let state = self.log.latest_identities().await.map_err(|error| error.to_string())?;
         let versions = names.iter().filter_map(|name| state.identity_update(name));
-        let messages: Vec<_> = versions
-            .map(|update| (0, Arc::new(Message::Identity(update.into()))))
-            .collect();
+        let messages: Vec<_> = versions.map(|update| (0, Arc::new(Message::Identity(update.into())))).collect();
         let (replication, to) = (self.clone(), to.clone());
-        self.world
-            .blocking
-            .run(move || replication.wrap_batch(&to, &messages))
-            .await
+        self.world.blocking.run(move || replication.wrap_batch(&to, &messages)).await
     }
 
     /// Commits the `step` that merges or stages the identities which the Region `from` has exported. Returns the names
@@ -110,24 +95,16 @@ impl Replication {
         step: impl FnOnce(Region, Vec<IdentityUpdate>) -> RecoveryStep,
     ) -> Result<Vec<IdentityName>, String> {
         let (replication, sender) = (self.clone(), from.clone());
-        let messages = self
-            .world
-            .blocking
-            .run(move || replication.unwrap_batch(&sender, &exported))
-            .await?;
-        let versions = messages
-            .into_iter()
-            .filter_map(|(_, message)| match message {
-                Message::Identity(update) => Some(Arc::unwrap_or_clone(update)),
-                _ => None,
-            });
+        let messages = self.world.blocking.run(move || replication.unwrap_batch(&sender, &exported)).await?;
+        let versions = messages.into_iter().filter_map(|(_, message)| match message {
+            Message::Identity(update) => Some(Arc::unwrap_or_clone(update)),
+            _ => None,
+        });
         let versions = versions.collect();
         let events = self.recover(step(from, versions)).await;
         let events = events.map_err(|error| error.to_string())?;
         let names = events.into_iter().filter_map(|event| match event {
-            Event::IdentityMerged { update, .. } | Event::IdentityStaged { update, .. } => {
-                Some(update.name.clone())
-            }
+            Event::IdentityMerged { update, .. } | Event::IdentityStaged { update, .. } => Some(update.name.clone()),
             _ => None,
         });
         Ok(names.collect())
@@ -151,9 +128,7 @@ impl Replication {
             sleep(BACKOFF_MIN).await;
             receipt = self.send_delivery(&mut route, &probe).await;
         }
-        receipt.map_err(|_| ServiceError::RegionUnreachable {
-            region: region.clone(),
-        })
+        receipt.map_err(|_| ServiceError::RegionUnreachable { region: region.clone() })
     }
 
     /// Resends all multi-Region keys that this Region shares with another, and returns their number.
@@ -163,9 +138,7 @@ impl Replication {
         drop(state);
         for keys in keys.chunks(RESEND_KEYS_MAX) {
             let (to, keys) = (to.clone(), keys.to_vec());
-            self.log
-                .propose_as_region(Command::ResendKeys(command::ResendKeys { to, keys }))
-                .await?;
+            self.log.propose_as_region(Command::ResendKeys(command::ResendKeys { to, keys })).await?;
         }
         Ok(keys.len())
     }

@@ -62,20 +62,14 @@ impl Replication {
             match state.identity_replication() {
                 Some(replication) if replication.home == *group.region() => {
                     let known = group.remote_regions().into_iter();
-                    known
-                        .filter(|region| !replication.subscribers.contains(region))
-                        .collect()
+                    known.filter(|region| !replication.subscribers.contains(region)).collect()
                 }
                 Some(_) | None => return true,
             }
         };
         for region in new_regions {
-            if let Err(error) = self
-                .log
-                .propose_as_region(Command::ShareIdentities(command::ShareIdentities {
-                    with: region,
-                }))
-                .await
+            if let Err(error) =
+                self.log.propose_as_region(Command::ShareIdentities(command::ShareIdentities { with: region })).await
             {
                 tracing::debug!(%error, "cannot replicate identities (accounts, users and roles) to another Region");
                 return false;
@@ -95,11 +89,7 @@ impl Replication {
             replication.world.blocking.run(look_up).await
         });
         let discovered = discovered.await.ok().flatten();
-        if let Some(DiscoveredRegions {
-            addresses,
-            pinned_keys: pinned,
-        }) = discovered
-        {
+        if let Some(DiscoveredRegions { addresses, pinned_keys: pinned }) = discovered {
             self.group.set_remote_regions(&addresses);
             self.couriers.pinned_keys.send_if_modified(|known| {
                 let before = known.len();
@@ -147,24 +137,15 @@ impl Replication {
             }
             outbox.borrow_and_update();
             leader.borrow_and_update();
-            let sharing_failed =
-                group.is_leader() && !self.share_identities_with_new_regions().await;
+            let sharing_failed = group.is_leader() && !self.share_identities_with_new_regions().await;
             if group.is_leader() && self.has_messages_without_courier(&regions_with_courier) {
                 let remote_regions = self.look_up_remote_regions().await;
-                if remote_regions
-                    .iter()
-                    .any(|region| !regions_with_courier.contains(region))
-                {
+                if remote_regions.iter().any(|region| !regions_with_courier.contains(region)) {
                     continue;
                 }
             }
-            let retry = async {
-                if sharing_failed {
-                    sleep(SHARE_RETRY_INTERVAL).await
-                } else {
-                    std::future::pending().await
-                }
-            };
+            let retry =
+                async { if sharing_failed { sleep(SHARE_RETRY_INTERVAL).await } else { std::future::pending().await } };
             let changed = tokio::select! {
                 () = retry => continue,
                 // A courier ends only when the Raft group stops.

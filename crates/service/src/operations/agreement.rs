@@ -4,10 +4,7 @@
 //! as for DeriveSharedSecret.
 
 use keyrum_crypto::{Encapsulated, UsableKey};
-use keyrum_types::{
-    CryptographicOperation, EncapsulationAlgorithm, KeyAgreementAlgorithm, KeyUsage, Origin,
-    key_arn,
-};
+use keyrum_types::{CryptographicOperation, EncapsulationAlgorithm, KeyAgreementAlgorithm, KeyUsage, Origin, key_arn};
 use zeroize::Zeroizing;
 
 use super::key_use_checks::{KeyUseRequest, check_algorithm};
@@ -98,39 +95,24 @@ impl Service {
         ctx: &RequestContext,
         input: DeriveSharedSecretInput,
     ) -> Result<DeriveSharedSecretOutput, ServiceError> {
-        let recipient = self
-            .recipients()
-            .verify_recipient(ctx, input.recipient.as_ref())?;
+        let recipient = self.recipients().verify_recipient(ctx, input.recipient.as_ref())?;
         let key_use = KeyUseRequest {
             operation: CryptographicOperation::DeriveSharedSecret,
             key_id: &input.key_id,
-            conditions: [
-                ("kms:keyagreementalgorithm", input.algorithm.name()),
-                NO_CONDITION,
-            ],
+            conditions: [("kms:keyagreementalgorithm", input.algorithm.name()), NO_CONDITION],
             recipient: recipient.as_ref(),
             usage: KeyUsage::KeyAgreement,
         };
-        let state = self
-            .log()
-            .read_with_grant_tokens(ctx, &input.grant_tokens)
-            .await?;
+        let state = self.log().read_with_grant_tokens(ctx, &input.grant_tokens).await?;
         let (key, material) = key_use.check(&state, &ctx.caller)?;
-        let is_supported = key
-            .spec
-            .key_agreement_algorithms()
-            .contains(&input.algorithm);
+        let is_supported = key.spec.key_agreement_algorithms().contains(&input.algorithm);
         check_algorithm(is_supported, input.algorithm.name(), key)?;
         self.begin_use(ctx, key, material)?;
-        let shared_secret = self
-            .use_private_key(key, material, |usable| usable.agree(&input.public_key))
-            .await?;
+        let shared_secret = self.use_private_key(key, material, |usable| usable.agree(&input.public_key)).await?;
         if input.dry_run {
             return Err(ServiceError::DryRun);
         }
-        let shared_secret = self
-            .recipients()
-            .secret_output(shared_secret, recipient.as_ref())?;
+        let shared_secret = self.recipients().secret_output(shared_secret, recipient.as_ref())?;
         self.uses().record_use(ctx, &state, key, key_use.operation);
         Ok(DeriveSharedSecretOutput {
             key_arn: key_arn(state.region(), key.account, key.id),
@@ -153,15 +135,9 @@ impl Service {
             recipient: None,
             usage: KeyUsage::EncapsulateDecapsulate,
         };
-        let state = self
-            .log()
-            .read_with_grant_tokens(ctx, &input.grant_tokens)
-            .await?;
+        let state = self.log().read_with_grant_tokens(ctx, &input.grant_tokens).await?;
         let (key, material) = key_use.check(&state, &ctx.caller)?;
-        let is_supported = key
-            .spec
-            .encapsulation_algorithms()
-            .contains(&input.algorithm);
+        let is_supported = key.spec.encapsulation_algorithms().contains(&input.algorithm);
         check_algorithm(is_supported, input.algorithm.name(), key)?;
         self.begin_use(ctx, key, material)?;
         if input.dry_run {
@@ -189,28 +165,16 @@ impl Service {
             recipient: None,
             usage: KeyUsage::EncapsulateDecapsulate,
         };
-        let state = self
-            .log()
-            .read_with_grant_tokens(ctx, &input.grant_tokens)
-            .await?;
+        let state = self.log().read_with_grant_tokens(ctx, &input.grant_tokens).await?;
         let (key, material) = key_use.check(&state, &ctx.caller)?;
-        let is_supported = key
-            .spec
-            .encapsulation_algorithms()
-            .contains(&input.algorithm);
+        let is_supported = key.spec.encapsulation_algorithms().contains(&input.algorithm);
         check_algorithm(is_supported, input.algorithm.name(), key)?;
         let (spec, bytes) = (key.spec, input.ciphertext.len());
         if let Some(expected) = spec.encapsulation_bytes().filter(|length| *length != bytes) {
-            return Err(ServiceError::EncapsulationLength {
-                spec,
-                expected,
-                bytes,
-            });
+            return Err(ServiceError::EncapsulationLength { spec, expected, bytes });
         }
         self.begin_use(ctx, key, material)?;
-        let shared_secret = self.use_key(key, material, |usable| {
-            usable.decapsulate(&input.ciphertext)
-        })?;
+        let shared_secret = self.use_key(key, material, |usable| usable.decapsulate(&input.ciphertext))?;
         if input.dry_run {
             return Err(ServiceError::DryRun);
         }

@@ -1,8 +1,8 @@
 //! Defines data key specs, and the lists of algorithms that responses show for a key.
 
 use keyrum_types::{
-    EncapsulationAlgorithm, EncryptionAlgorithm, KeyAgreementAlgorithm, KeySpec, KeyUsage,
-    MacAlgorithm, SigningAlgorithm,
+    EncapsulationAlgorithm, EncryptionAlgorithm, KeyAgreementAlgorithm, KeySpec, KeyUsage, MacAlgorithm,
+    SigningAlgorithm,
 };
 
 /// The type of a data key. Source: AWS KMS API Reference, `DataKeySpec`.
@@ -50,9 +50,7 @@ impl Algorithms {
             KeyUsage::SignVerify => Self::Signing(spec.signing_algorithms()),
             KeyUsage::GenerateVerifyMac => Self::Mac(spec.mac_algorithms()),
             KeyUsage::KeyAgreement => Self::KeyAgreement(spec.key_agreement_algorithms()),
-            KeyUsage::EncapsulateDecapsulate => {
-                Self::Encapsulation(spec.encapsulation_algorithms())
-            }
+            KeyUsage::EncapsulateDecapsulate => Self::Encapsulation(spec.encapsulation_algorithms()),
         }
     }
 }

@@ -1,8 +1,6 @@
 //! Implements CreateAlias, UpdateAlias, DeleteAlias and ListAliases.
 
-use keyrum_state::{
-    Alias, Caller, Command, KeyRef, NoConditions, Refusal, State, command, permit_account,
-};
+use keyrum_state::{Alias, Caller, Command, KeyRef, NoConditions, Refusal, State, command, permit_account};
 use keyrum_types::{AliasName, KeyId, UnixMillis, alias_arn};
 
 use crate::operations::managed_key;
@@ -60,50 +58,23 @@ pub struct AliasTarget {
 
 impl Service {
     /// Creates an alias for a key.
-    pub async fn create_alias(
-        &self,
-        ctx: &RequestContext,
-        input: AliasTargetInput,
-    ) -> Result<(), ServiceError> {
+    pub async fn create_alias(&self, ctx: &RequestContext, input: AliasTargetInput) -> Result<(), ServiceError> {
         let alias = resolve::alias_name(&input.alias)?;
         let target = self.alias_target(ctx, &input.target_key_id)?;
-        self.log()
-            .propose(
-                ctx,
-                Command::CreateAlias(command::CreateAlias { alias, target }),
-            )
-            .await
-            .map(drop)
+        self.log().propose(ctx, Command::CreateAlias(command::CreateAlias { alias, target })).await.map(drop)
     }
 
     /// Points an existing alias to another key.
-    pub async fn update_alias(
-        &self,
-        ctx: &RequestContext,
-        input: AliasTargetInput,
-    ) -> Result<(), ServiceError> {
+    pub async fn update_alias(&self, ctx: &RequestContext, input: AliasTargetInput) -> Result<(), ServiceError> {
         let alias = resolve::alias_name(&input.alias)?;
         let target = self.alias_target(ctx, &input.target_key_id)?;
-        self.log()
-            .propose(
-                ctx,
-                Command::UpdateAlias(command::UpdateAlias { alias, target }),
-            )
-            .await
-            .map(drop)
+        self.log().propose(ctx, Command::UpdateAlias(command::UpdateAlias { alias, target })).await.map(drop)
     }
 
     /// Deletes an alias.
-    pub async fn delete_alias(
-        &self,
-        ctx: &RequestContext,
-        input: DeleteAliasInput,
-    ) -> Result<(), ServiceError> {
+    pub async fn delete_alias(&self, ctx: &RequestContext, input: DeleteAliasInput) -> Result<(), ServiceError> {
         let alias = resolve::alias_name(&input.alias)?;
-        self.log()
-            .propose(ctx, Command::DeleteAlias(command::DeleteAlias { alias }))
-            .await
-            .map(drop)
+        self.log().propose(ctx, Command::DeleteAlias(command::DeleteAlias { alias })).await.map(drop)
     }
 
     /// Lists the aliases of the caller's account, or of one of its keys.
@@ -124,11 +95,12 @@ impl Service {
     }
 
     fn alias_target(&self, ctx: &RequestContext, key_id: &str) -> Result<KeyRef, ServiceError> {
-        resolve::key_id_or_arn(self.region(), ctx.caller.account, key_id, AccountScope::Own)
-            .map_err(|error| match error {
+        resolve::key_id_or_arn(self.region(), ctx.caller.account, key_id, AccountScope::Own).map_err(
+            |error| match error {
                 ServiceError::AliasNotSupported => ServiceError::AliasAsTarget,
                 error => error,
-            })
+            },
+        )
     }
 }
 
@@ -143,8 +115,7 @@ fn list_aliases(
 ) -> Result<Page<AliasEntry>, ServiceError> {
     let account = caller.account;
     let key = input.key_id.as_deref();
-    let key = key
-        .map(|key_id| resolve::key_id_or_arn(state.region(), account, key_id, AccountScope::Own));
+    let key = key.map(|key_id| resolve::key_id_or_arn(state.region(), account, key_id, AccountScope::Own));
     let key = key.transpose()?;
     // Aliases belong to the account, so no key policy applies.
     let _permit = permit_account(state, caller, "ListAliases", "*", &NoConditions)?;
@@ -173,19 +144,11 @@ fn list_aliases(
     Ok(match key {
         None => {
             let entries = managed_key::aliases_with_predefined(state, account, after.as_ref());
-            markers.page(
-                entries.map(|(name, alias)| entry(name, alias)),
-                limit,
-                position,
-            )
+            markers.page(entries.map(|(name, alias)| entry(name, alias)), limit, position)
         }
         Some(key) => {
             let entries = state.aliases_of(key, after.as_ref());
-            markers.page(
-                entries.map(|(name, alias)| entry(name, Some(alias))),
-                limit,
-                position,
-            )
+            markers.page(entries.map(|(name, alias)| entry(name, Some(alias))), limit, position)
         }
     })
 }
@@ -218,10 +181,7 @@ mod tests {
         let mut seen = Vec::new();
         let mut page = PageRequest::default();
         loop {
-            let input = ListAliasesInput {
-                key_id: key_id.map(str::to_owned),
-                page,
-            };
+            let input = ListAliasesInput { key_id: key_id.map(str::to_owned), page };
             let markers = Markers {
                 key: &region.tokens,
                 operation: "ListAliases",
@@ -237,12 +197,7 @@ mod tests {
             }));
             match listed.next_marker {
                 None => return Ok(seen),
-                marker => {
-                    page = PageRequest {
-                        limit: None,
-                        marker,
-                    }
-                }
+                marker => page = PageRequest { limit: None, marker },
             }
         }
     }
@@ -252,12 +207,7 @@ mod tests {
     fn aliases_are_listed_by_account_and_by_key() {
         let mut region = TestRegion::new();
         let (one, two) = (region.key(1), region.key(2));
-        for (name, key) in [
-            ("alias/c", one),
-            ("alias/a", two),
-            ("alias/b", one),
-            ("alias/d", one),
-        ] {
+        for (name, key) in [("alias/c", one), ("alias/a", two), ("alias/b", one), ("alias/d", one)] {
             region.alias(name, key);
         }
         for limit in [1, 2, 3, 4, 5] {
@@ -269,10 +219,7 @@ mod tests {
         let limit = 9;
         assert_eq!(list(&region, OTHER, None, limit), Ok(vec![]));
         let arn = format!("arn:aws:kms:us-east-1:{OWN}:key/{}", one.id);
-        assert_eq!(
-            list(&region, OTHER, Some(&arn), limit),
-            Err(ServiceError::CrossAccount)
-        );
+        assert_eq!(list(&region, OTHER, Some(&arn), limit), Err(ServiceError::CrossAccount));
         let alias = list(&region, OWN, Some("alias/a"), limit);
         assert_eq!(alias, Err(ServiceError::AliasNotSupported));
     }

@@ -22,10 +22,7 @@ impl IdentityManager {
     ///
     /// For a declared caller (one whose identity an operator created), the response proves that the credentials are
     /// valid, so it needs a normal read. For any other caller, this needs no state and no quorum.
-    pub async fn get_caller_identity(
-        &self,
-        ctx: &RequestContext,
-    ) -> Result<GetCallerIdentityOutput, ServiceError> {
+    pub async fn get_caller_identity(&self, ctx: &RequestContext) -> Result<GetCallerIdentityOutput, ServiceError> {
         let caller = &ctx.caller;
         if caller.is_declared() {
             self.check_caller_is_visible(ctx)?;
@@ -37,10 +34,6 @@ impl IdentityManager {
         } else {
             caller.account.to_string()
         };
-        Ok(GetCallerIdentityOutput {
-            account: caller.account,
-            arn: caller.arn.clone(),
-            user_id,
-        })
+        Ok(GetCallerIdentityOutput { account: caller.account, arn: caller.arn.clone(), user_id })
     }
 }

@@ -39,9 +39,7 @@ pub(crate) fn extract(
     partition: &str,
 ) -> Result<CustomKey, ServiceError> {
     let id = tags.iter().find(|(name, _)| name == ID);
-    let id = id
-        .map(|(_, text)| parse_key_id(text, multi_region))
-        .transpose()?;
+    let id = id.map(|(_, text)| parse_key_id(text, multi_region)).transpose()?;
     let mut material_values = Vec::new();
     tags.retain_mut(|(name, value)| {
         let is_material = name == MATERIAL;
@@ -52,9 +50,7 @@ pub(crate) fn extract(
     });
     let material = match &material_values[..] {
         [] => None,
-        [text] if matches!(origin, Origin::AwsKms | Origin::External) => {
-            Some(parse_material(text, spec, partition)?)
-        }
+        [text] if matches!(origin, Origin::AwsKms | Origin::External) => Some(parse_material(text, spec, partition)?),
         [_] => {
             return Err(invalid_tag(format!(
                 "The tag {MATERIAL} is valid only for keys with origin AWS_KMS or EXTERNAL, not {origin}."
@@ -67,36 +63,20 @@ pub(crate) fn extract(
 
 fn parse_key_id(text: &str, multi_region: bool) -> Result<KeyId, ServiceError> {
     let id: KeyId = text.trim().parse().map_err(|_| {
-        invalid_tag(format!(
-            "The tag {ID} must be a lower-case UUID, or mrk- followed by 32 hexadecimal digits."
-        ))
+        invalid_tag(format!("The tag {ID} must be a lower-case UUID, or mrk- followed by 32 hexadecimal digits."))
     })?;
     match (id.is_multi_region(), multi_region) {
-        (true, false) => Err(invalid_tag(format!(
-            "The tag {ID} begins with mrk-, so MultiRegion must be true."
-        ))),
-        (false, true) => Err(invalid_tag(format!(
-            "The tag {ID} of a multi-Region key must begin with mrk-."
-        ))),
+        (true, false) => Err(invalid_tag(format!("The tag {ID} begins with mrk-, so MultiRegion must be true."))),
+        (false, true) => Err(invalid_tag(format!("The tag {ID} of a multi-Region key must begin with mrk-."))),
         _ => Ok(id),
     }
 }
 
-fn parse_material(
-    text: &str,
-    spec: KeySpec,
-    partition: &str,
-) -> Result<MaterialSecret, ServiceError> {
+fn parse_material(text: &str, spec: KeySpec, partition: &str) -> Result<MaterialSecret, ServiceError> {
     let bytes = STANDARD.decode(text.trim()).map(Zeroizing::new);
-    let bytes = bytes.map_err(|_| {
-        invalid_tag(format!(
-            "The value of the tag {MATERIAL} is not valid base64."
-        ))
-    })?;
+    let bytes = bytes.map_err(|_| invalid_tag(format!("The value of the tag {MATERIAL} is not valid base64.")))?;
     parse_supplied_material(spec, partition, &bytes).map_err(|_| {
-        invalid_tag(format!(
-            "The value of the tag {MATERIAL} is not valid key material for key spec {spec}."
-        ))
+        invalid_tag(format!("The value of the tag {MATERIAL} is not valid key material for key spec {spec}."))
     })
 }
 
@@ -117,11 +97,7 @@ mod tests {
 
     /// Runs `extract`, and returns a text with the chosen ID, whether material was chosen, and the names of the
     /// remaining tags.
-    fn describe_extracted(
-        tags: &[(&str, &str)],
-        multi_region: bool,
-        spec: KeySpec,
-    ) -> Result<String, String> {
+    fn describe_extracted(tags: &[(&str, &str)], multi_region: bool, spec: KeySpec) -> Result<String, String> {
         let owned = |&(name, value): &(&str, &str)| (name.to_owned(), value.to_owned());
         let mut tags: Vec<_> = tags.iter().map(owned).collect();
         let custom = extract(&mut tags, multi_region, spec, Origin::AwsKms, "aws");
@@ -141,48 +117,23 @@ mod tests {
         assert_eq!(describe_extracted(&both, SINGLE_REGION, aes), Ok(expected));
         let spaced = format!(" {MULTI_REGION_ID} ");
         let expected = format!("Some({MULTI_REGION_ID:?}) false [{ID:?}]");
-        assert_eq!(
-            describe_extracted(&[(ID, &spaced)], MULTI_REGION, aes),
-            Ok(expected)
-        );
-        assert_eq!(
-            describe_extracted(&[], SINGLE_REGION, aes),
-            Ok("None false []".to_owned())
-        );
+        assert_eq!(describe_extracted(&[(ID, &spaced)], MULTI_REGION, aes), Ok(expected));
+        assert_eq!(describe_extracted(&[], SINGLE_REGION, aes), Ok("None false []".to_owned()));
 
         let short = STANDARD.encode([7; 31]);
         for (tag, multi_region, spec, expected_text) in [
             ((ID, "my-key"), SINGLE_REGION, aes, "a lower-case UUID"),
-            (
-                (ID, MULTI_REGION_ID),
-                SINGLE_REGION,
-                aes,
-                "MultiRegion must be true",
-            ),
+            ((ID, MULTI_REGION_ID), SINGLE_REGION, aes, "MultiRegion must be true"),
             ((ID, UUID), MULTI_REGION, aes, "must begin with mrk-"),
             ((MATERIAL, "?"), SINGLE_REGION, aes, "not valid base64"),
-            (
-                (MATERIAL, &short),
-                SINGLE_REGION,
-                aes,
-                "not valid key material for key spec SYMMETRIC_DEFAULT",
-            ),
-            (
-                (MATERIAL, &material),
-                SINGLE_REGION,
-                KeySpec::EccNistP256,
-                "for key spec ECC_NIST_P256",
-            ),
+            ((MATERIAL, &short), SINGLE_REGION, aes, "not valid key material for key spec SYMMETRIC_DEFAULT"),
+            ((MATERIAL, &material), SINGLE_REGION, KeySpec::EccNistP256, "for key spec ECC_NIST_P256"),
         ] {
             let error = describe_extracted(&[tag], multi_region, spec).unwrap_err();
             assert!(error.contains(expected_text), "{error}");
         }
         let twice = [(MATERIAL, &*material), (MATERIAL, &material)];
-        assert!(
-            describe_extracted(&twice, SINGLE_REGION, aes)
-                .unwrap_err()
-                .contains("duplicate")
-        );
+        assert!(describe_extracted(&twice, SINGLE_REGION, aes).unwrap_err().contains("duplicate"));
         let mut tags = vec![(MATERIAL.to_owned(), material)];
         let in_hsm = extract(&mut tags, SINGLE_REGION, aes, Origin::AwsCloudhsm, "aws");
         assert!(matches!(in_hsm, Err(ServiceError::CustomTag { .. })));

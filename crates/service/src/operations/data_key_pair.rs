@@ -2,9 +2,7 @@
 
 use keyrum_crypto::{CiphertextOrigin, EncryptionContext, UsableKey};
 use keyrum_state::Refusal;
-use keyrum_types::{
-    CryptographicOperation, DataKeyPairSpec, EncryptionAlgorithm, KeyState, MaterialId, key_arn,
-};
+use keyrum_types::{CryptographicOperation, DataKeyPairSpec, EncryptionAlgorithm, KeyState, MaterialId, key_arn};
 
 use super::key_use_checks::EncryptionTarget;
 use crate::request::resolve::KeyAccessRequest;
@@ -73,13 +71,8 @@ impl Service {
         input: GenerateDataKeyPairInput,
         operation: CryptographicOperation,
     ) -> Result<GenerateDataKeyPairOutput, ServiceError> {
-        let recipient = self
-            .recipients()
-            .verify_recipient(ctx, input.recipient.as_ref())?;
-        let state = self
-            .log()
-            .read_with_grant_tokens(ctx, &input.grant_tokens)
-            .await?;
+        let recipient = self.recipients().verify_recipient(ctx, input.recipient.as_ref())?;
+        let state = self.log().read_with_grant_tokens(ctx, &input.grant_tokens).await?;
         let algorithm = EncryptionAlgorithm::SymmetricDefault;
         let destination = EncryptionTarget {
             operation: operation.name(),
@@ -87,10 +80,7 @@ impl Service {
                 action: operation.name(),
                 key_id: &input.key_id,
                 context: Some(&input.context),
-                conditions: [
-                    ("kms:encryptionalgorithm", algorithm.name()),
-                    ("kms:datakeypairspec", input.spec.name()),
-                ],
+                conditions: [("kms:encryptionalgorithm", algorithm.name()), ("kms:datakeypairspec", input.spec.name())],
                 recipient: recipient.as_ref(),
             },
             algorithm,
@@ -108,12 +98,10 @@ impl Service {
             let (key, origin) = (kms_key.reference(), kms_key.origin);
             return Err(Refusal::OriginNotForOperation { key, origin }.into());
         }
-        let material = destination
-            .check_use(&state, kms_key)
-            .map_err(|error| match error {
-                ServiceError::AlgorithmNotForSpec { .. } => ServiceError::DataKeyPairFromAsymmetric,
-                error => error,
-            })?;
+        let material = destination.check_use(&state, kms_key).map_err(|error| match error {
+            ServiceError::AlgorithmNotForSpec { .. } => ServiceError::DataKeyPairFromAsymmetric,
+            error => error,
+        })?;
         ctx.trace.record_key_use(kms_key, material);
         self.quotas().charge_data_key_pair(ctx, input.spec)?;
         if input.dry_run {
@@ -124,21 +112,13 @@ impl Service {
             tracing::error!(%error, "a newly generated data key pair is unusable");
             ServiceError::Internal
         })?;
-        let (Some(private_key), Some(public_key)) = (pair.private_key_der(), pair.public_key_der())
-        else {
+        let (Some(private_key), Some(public_key)) = (pair.private_key_der(), pair.public_key_der()) else {
             return Err(ServiceError::Internal);
         };
         let ciphertext_origin = CiphertextOrigin::GenerateDataKey;
-        let private_key_ciphertext = self.encrypt_locally(
-            kms_key,
-            material,
-            &destination,
-            &private_key,
-            ciphertext_origin,
-        )?;
-        let private_key = self
-            .recipients()
-            .secret_output(private_key, recipient.as_ref())?;
+        let private_key_ciphertext =
+            self.encrypt_locally(kms_key, material, &destination, &private_key, ciphertext_origin)?;
+        let private_key = self.recipients().secret_output(private_key, recipient.as_ref())?;
         self.uses().record_use(ctx, &state, kms_key, operation);
         Ok(GenerateDataKeyPairOutput {
             private_key_ciphertext,

@@ -17,8 +17,8 @@ use std::sync::Arc;
 
 use keyrum_consensus::ReadMode;
 use keyrum_crypto::{
-    CiphertextOrigin, EncryptionContext, KeyOperationError, MaterialSecret, ParsedCiphertext,
-    TwoLayerBlobBuilder, UnsealError, UsableKey, encrypt, parse_ciphertext,
+    CiphertextOrigin, EncryptionContext, KeyOperationError, MaterialSecret, ParsedCiphertext, TwoLayerBlobBuilder,
+    UnsealError, UsableKey, encrypt, parse_ciphertext,
 };
 use keyrum_state::{Key, MaterialVersion, permit_account};
 use keyrum_types::{CryptographicOperation, EncryptionAlgorithm, KeySpec, MaterialId, key_arn};
@@ -26,8 +26,8 @@ use zeroize::Zeroizing;
 
 use crate::operations::key_store::BackendKey;
 use crate::operations::key_use_checks::{
-    CheckedDecryption, DecryptionSource, EncryptionTarget, RawCiphertext, TypedCiphertext,
-    check_re_encrypt, ciphertext_of, data_key_bytes, has_empty_entry, key_name,
+    CheckedDecryption, DecryptionSource, EncryptionTarget, RawCiphertext, TypedCiphertext, check_re_encrypt,
+    ciphertext_of, data_key_bytes, has_empty_entry, key_name,
 };
 use crate::request::resolve::{KeyAccessRequest, NO_CONDITION};
 use crate::secrets::cache::UsableMaterial;
@@ -188,10 +188,7 @@ impl ReEncryptInput {
                 action: "ReEncryptFrom",
                 key_id: self.source_key_id.as_deref().unwrap_or_default(),
                 context: Some(&self.source_context),
-                conditions: [
-                    ("kms:encryptionalgorithm", self.source_algorithm.name()),
-                    NO_CONDITION,
-                ],
+                conditions: [("kms:encryptionalgorithm", self.source_algorithm.name()), NO_CONDITION],
                 recipient: None,
             },
             algorithm: self.source_algorithm,
@@ -207,10 +204,7 @@ impl ReEncryptInput {
                 action: "ReEncryptTo",
                 key_id: &self.destination_key_id,
                 context: Some(&self.destination_context),
-                conditions: [
-                    ("kms:encryptionalgorithm", self.destination_algorithm.name()),
-                    NO_CONDITION,
-                ],
+                conditions: [("kms:encryptionalgorithm", self.destination_algorithm.name()), NO_CONDITION],
                 recipient: None,
             },
             algorithm: self.destination_algorithm,
@@ -221,25 +215,15 @@ impl ReEncryptInput {
 
 impl Service {
     /// Encrypts a small plaintext under a key.
-    pub async fn encrypt(
-        &self,
-        ctx: &RequestContext,
-        input: EncryptInput,
-    ) -> Result<EncryptOutput, ServiceError> {
-        let state = self
-            .log()
-            .read_with_grant_tokens(ctx, &input.grant_tokens)
-            .await?;
+    pub async fn encrypt(&self, ctx: &RequestContext, input: EncryptInput) -> Result<EncryptOutput, ServiceError> {
+        let state = self.log().read_with_grant_tokens(ctx, &input.grant_tokens).await?;
         let destination = EncryptionTarget {
             operation: "Encrypt",
             access: KeyAccessRequest {
                 action: "Encrypt",
                 key_id: &input.key_id,
                 context: Some(&input.context),
-                conditions: [
-                    ("kms:encryptionalgorithm", input.algorithm.name()),
-                    NO_CONDITION,
-                ],
+                conditions: [("kms:encryptionalgorithm", input.algorithm.name()), NO_CONDITION],
                 recipient: None,
             },
             algorithm: input.algorithm,
@@ -256,34 +240,16 @@ impl Service {
         }
         let (plaintext, key_and_material) = (&input.plaintext, (&**key, material));
         let ciphertext = self
-            .encrypt_checked(
-                ctx,
-                store,
-                key_and_material,
-                &destination,
-                plaintext,
-                CiphertextOrigin::Encrypt,
-            )
+            .encrypt_checked(ctx, store, key_and_material, &destination, plaintext, CiphertextOrigin::Encrypt)
             .await?;
-        self.uses()
-            .record_use(ctx, &state, key, CryptographicOperation::Encrypt);
+        self.uses().record_use(ctx, &state, key, CryptographicOperation::Encrypt);
         let key_arn = key_arn(state.region(), key.account, key.id);
-        Ok(EncryptOutput {
-            ciphertext,
-            key_arn,
-            algorithm: input.algorithm,
-        })
+        Ok(EncryptOutput { ciphertext, key_arn, algorithm: input.algorithm })
     }
 
     /// Decrypts a ciphertext from Encrypt, ReEncrypt or GenerateDataKey.
-    pub async fn decrypt(
-        &self,
-        ctx: &RequestContext,
-        input: DecryptInput,
-    ) -> Result<DecryptOutput, ServiceError> {
-        let recipient = self
-            .recipients()
-            .verify_recipient(ctx, input.recipient.as_ref())?;
+    pub async fn decrypt(&self, ctx: &RequestContext, input: DecryptInput) -> Result<DecryptOutput, ServiceError> {
+        let recipient = self.recipients().verify_recipient(ctx, input.recipient.as_ref())?;
         if input.key_id.is_none()
             && (input.ignore_ciphertext || input.algorithm != EncryptionAlgorithm::SymmetricDefault)
         {
@@ -296,31 +262,21 @@ impl Service {
                 action: "Decrypt",
                 key_id: input.key_id.as_deref().unwrap_or_default(),
                 context: Some(&input.context),
-                conditions: [
-                    ("kms:encryptionalgorithm", input.algorithm.name()),
-                    NO_CONDITION,
-                ],
+                conditions: [("kms:encryptionalgorithm", input.algorithm.name()), NO_CONDITION],
                 recipient: recipient.as_ref(),
             },
             algorithm: input.algorithm,
             context: &input.context,
             blob: blob.map(|bytes| self.parse_ciphertext(ctx, bytes)),
         };
-        let mut state = self
-            .log()
-            .read_with_grant_tokens(ctx, &input.grant_tokens)
-            .await?;
+        let mut state = self.log().read_with_grant_tokens(ctx, &input.grant_tokens).await?;
         let mut checked = source.check(&state, &ctx.caller);
         // The ciphertext may use a key or material that this node has not applied yet, so recheck on the latest state.
         if ctx.mode != ReadMode::Linearizable && source.may_be_stale(&checked) {
-            state = self
-                .log()
-                .read_with_mode(ctx, ReadMode::Linearizable)
-                .await?;
+            state = self.log().read_with_mode(ctx, ReadMode::Linearizable).await?;
             checked = source.check(&state, &ctx.caller);
         }
-        ctx.trace
-            .record_ciphertext_key(source.implicit_key(&state, &ctx.caller));
+        ctx.trace.record_ciphertext_key(source.implicit_key(&state, &ctx.caller));
         let checked = checked?;
         self.begin_use(ctx, checked.key, checked.material)?;
         let store = self.backend_key(ctx, &state, checked.key, "Decrypt")?;
@@ -328,11 +284,8 @@ impl Service {
         if input.dry_run {
             return Err(ServiceError::DryRun);
         }
-        let plaintext = self
-            .recipients()
-            .secret_output(plaintext, recipient.as_ref())?;
-        self.uses()
-            .record_use(ctx, &state, checked.key, CryptographicOperation::Decrypt);
+        let plaintext = self.recipients().secret_output(plaintext, recipient.as_ref())?;
+        self.uses().record_use(ctx, &state, checked.key, CryptographicOperation::Decrypt);
         let material = reported_material_id(checked.key, checked.material);
         Ok(DecryptOutput {
             key_arn: key_arn(state.region(), checked.key.account, checked.key.id),
@@ -349,68 +302,42 @@ impl Service {
         input: ReEncryptInput,
     ) -> Result<ReEncryptOutput, ServiceError> {
         if input.source_key_id.is_none()
-            && (input.ignore_ciphertext
-                || input.source_algorithm != EncryptionAlgorithm::SymmetricDefault)
+            && (input.ignore_ciphertext || input.source_algorithm != EncryptionAlgorithm::SymmetricDefault)
         {
             return Err(ServiceError::SourceKeyIdRequired);
         }
         let blob = ciphertext_of(&input.ciphertext, input.dry_run, input.ignore_ciphertext)?;
         let source = input.source(blob.map(|bytes| self.parse_ciphertext(ctx, bytes)));
         let destination = input.destination();
-        let mut state = self
-            .log()
-            .read_with_grant_tokens(ctx, &input.grant_tokens)
-            .await?;
+        let mut state = self.log().read_with_grant_tokens(ctx, &input.grant_tokens).await?;
         let mut checked = check_re_encrypt(&state, &ctx.caller, &source, &destination);
         // The ciphertext may use a key or material that this node has not applied yet, so recheck on the latest state.
         if ctx.mode != ReadMode::Linearizable && source.may_be_stale(&checked) {
-            state = self
-                .log()
-                .read_with_mode(ctx, ReadMode::Linearizable)
-                .await?;
+            state = self.log().read_with_mode(ctx, ReadMode::Linearizable).await?;
             checked = check_re_encrypt(&state, &ctx.caller, &source, &destination);
         }
-        ctx.trace
-            .record_ciphertext_key(source.implicit_key(&state, &ctx.caller));
+        ctx.trace.record_ciphertext_key(source.implicit_key(&state, &ctx.caller));
         let (checked_source, destination_key, destination_material) = checked?;
-        ctx.trace
-            .record_key_use(checked_source.key, checked_source.material);
-        ctx.trace
-            .record_key_use(destination_key, destination_material);
-        self.quotas()
-            .charge_re_encrypt(ctx, checked_source.key, destination_key)?;
+        ctx.trace.record_key_use(checked_source.key, checked_source.material);
+        ctx.trace.record_key_use(destination_key, destination_material);
+        self.quotas().charge_re_encrypt(ctx, checked_source.key, destination_key)?;
         let source_store = self.backend_key(ctx, &state, checked_source.key, "ReEncrypt")?;
         let destination_store = self.backend_key(ctx, &state, destination_key, "ReEncrypt")?;
-        let plaintext = self
-            .decrypt_checked(ctx, source_store, &checked_source, &source)
-            .await?;
+        let plaintext = self.decrypt_checked(ctx, source_store, &checked_source, &source).await?;
         destination.check_plaintext(destination_key, plaintext.len())?;
         if input.dry_run {
             return Err(ServiceError::DryRun);
         }
         let origin = CiphertextOrigin::Encrypt;
         let key_and_material = (&**destination_key, destination_material);
-        let ciphertext = self
-            .encrypt_checked(
-                ctx,
-                destination_store,
-                key_and_material,
-                &destination,
-                &plaintext,
-                origin,
-            )
-            .await?;
+        let ciphertext =
+            self.encrypt_checked(ctx, destination_store, key_and_material, &destination, &plaintext, origin).await?;
         for key in [checked_source.key, destination_key] {
-            self.uses()
-                .record_use(ctx, &state, key, CryptographicOperation::ReEncrypt);
+            self.uses().record_use(ctx, &state, key, CryptographicOperation::ReEncrypt);
         }
         Ok(ReEncryptOutput {
             ciphertext,
-            source_key_arn: key_arn(
-                state.region(),
-                checked_source.key.account,
-                checked_source.key.id,
-            ),
+            source_key_arn: key_arn(state.region(), checked_source.key.account, checked_source.key.id),
             key_arn: key_arn(state.region(), destination_key.account, destination_key.id),
             source_algorithm: input.source_algorithm,
             destination_algorithm: input.destination_algorithm,
@@ -425,8 +352,7 @@ impl Service {
         ctx: &RequestContext,
         input: GenerateDataKeyInput,
     ) -> Result<GenerateDataKeyOutput, ServiceError> {
-        self.generate_data_key_as(ctx, input, CryptographicOperation::GenerateDataKey)
-            .await
+        self.generate_data_key_as(ctx, input, CryptographicOperation::GenerateDataKey).await
     }
 
     /// Generates a data key for GenerateDataKeyWithoutPlaintext. The caller of this method must omit the plaintext from
@@ -448,13 +374,8 @@ impl Service {
         input: GenerateDataKeyInput,
         operation: CryptographicOperation,
     ) -> Result<GenerateDataKeyOutput, ServiceError> {
-        let recipient = self
-            .recipients()
-            .verify_recipient(ctx, input.recipient.as_ref())?;
-        let state = self
-            .log()
-            .read_with_grant_tokens(ctx, &input.grant_tokens)
-            .await?;
+        let recipient = self.recipients().verify_recipient(ctx, input.recipient.as_ref())?;
+        let state = self.log().read_with_grant_tokens(ctx, &input.grant_tokens).await?;
         let algorithm = EncryptionAlgorithm::SymmetricDefault;
         let destination = EncryptionTarget {
             operation: operation.name(),
@@ -471,12 +392,10 @@ impl Service {
         let key = destination.look_up(&state, &ctx.caller)?;
         let bytes = data_key_bytes(input.number_of_bytes, input.spec)?;
         destination.check_parameters(&state, key)?;
-        let material = destination
-            .check_use(&state, key)
-            .map_err(|error| match error {
-                ServiceError::AlgorithmNotForSpec { .. } => ServiceError::DataKeyFromAsymmetric,
-                error => error,
-            })?;
+        let material = destination.check_use(&state, key).map_err(|error| match error {
+            ServiceError::AlgorithmNotForSpec { .. } => ServiceError::DataKeyFromAsymmetric,
+            error => error,
+        })?;
         self.begin_use(ctx, key, material)?;
         let store = self.backend_key(ctx, &state, key, operation.name())?;
         if input.dry_run {
@@ -484,19 +403,8 @@ impl Service {
         }
         let plaintext = self.random_bytes(bytes);
         let (origin, key_and_material) = (CiphertextOrigin::GenerateDataKey, (&**key, material));
-        let ciphertext = self
-            .encrypt_checked(
-                ctx,
-                store,
-                key_and_material,
-                &destination,
-                &plaintext,
-                origin,
-            )
-            .await?;
-        let plaintext = self
-            .recipients()
-            .secret_output(plaintext, recipient.as_ref())?;
+        let ciphertext = self.encrypt_checked(ctx, store, key_and_material, &destination, &plaintext, origin).await?;
+        let plaintext = self.recipients().secret_output(plaintext, recipient.as_ref())?;
         self.uses().record_use(ctx, &state, key, operation);
         let key_arn = key_arn(state.region(), key.account, key.id);
         Ok(GenerateDataKeyOutput {
@@ -516,24 +424,18 @@ impl Service {
         ctx: &RequestContext,
         input: GenerateRandomInput,
     ) -> Result<SecretOutput, ServiceError> {
-        let recipient = self
-            .recipients()
-            .verify_recipient(ctx, input.recipient.as_ref())?;
+        let recipient = self.recipients().verify_recipient(ctx, input.recipient.as_ref())?;
         if !ctx.caller.is_root() || ctx.caller.is_declared() {
             let state = self.log().read(ctx).await?;
-            let access = KeyAccessRequest {
-                recipient: recipient.as_ref(),
-                ..KeyAccessRequest::new("GenerateRandom", "")
-            };
+            let access =
+                KeyAccessRequest { recipient: recipient.as_ref(), ..KeyAccessRequest::new("GenerateRandom", "") };
             let _permit = permit_account(&state, &ctx.caller, access.action, "*", &access)?;
         }
         if ctx.dry_run {
             return Err(ServiceError::DryRun);
         }
         self.quotas().charge_random(ctx)?;
-        let bytes = input
-            .number_of_bytes
-            .ok_or(ServiceError::NumberOfBytesRequired)?;
+        let bytes = input.number_of_bytes.ok_or(ServiceError::NumberOfBytesRequired)?;
         let random = match &input.custom_key_store_id {
             Some(store) => Box::pin(self.random_in_store(ctx, store, bytes)).await?,
             None => self.random_bytes(bytes),
@@ -573,10 +475,7 @@ impl Service {
         checked: &CheckedDecryption<'_>,
         source: &DecryptionSource<'_>,
     ) -> Result<Zeroizing<Vec<u8>>, ServiceError> {
-        match (
-            &*self.cached_material(checked.key, checked.material)?,
-            &checked.ciphertext,
-        ) {
+        match (&*self.cached_material(checked.key, checked.material)?, &checked.ciphertext) {
             (UsableMaterial::Secret(secret), TypedCiphertext::Symmetric(parsed)) => {
                 let Some(store) = store else {
                     return decrypt_symmetric(parsed, secret, source.context);
@@ -596,8 +495,7 @@ impl Service {
                 Ok(blob.decrypt(secret, source.context)?)
             }
             (UsableMaterial::Key(key), TypedCiphertext::Asymmetric(bytes)) => {
-                self.run_private_key_operation(key, |key| key.decrypt(source.algorithm, bytes))
-                    .await
+                self.run_private_key_operation(key, |key| key.decrypt(source.algorithm, bytes)).await
             }
             _ => Err(ServiceError::Internal),
         }
@@ -639,9 +537,7 @@ impl Service {
         match &*self.cached_material(key, material)? {
             UsableMaterial::Secret(secret) => {
                 let (id, name, context) = (material.id, key_name(key), destination.context);
-                Ok(encrypt(
-                    secret, id, name, context, plaintext, origin, entropy,
-                ))
+                Ok(encrypt(secret, id, name, context, plaintext, origin, entropy))
             }
             UsableMaterial::Key(key) => {
                 let ciphertext = key.encrypt(destination.algorithm, plaintext, entropy);
@@ -683,11 +579,7 @@ impl Service {
         work: impl FnOnce(&UsableKey) -> Result<T, KeyOperationError>,
     ) -> Result<T, ServiceError> {
         let result = if key.is_slow() {
-            self.inner
-                .world
-                .blocking
-                .compute_on_calling_thread(|| work(key))
-                .await
+            self.inner.world.blocking.compute_on_calling_thread(|| work(key)).await
         } else {
             work(key)
         };
@@ -701,18 +593,12 @@ impl Service {
         material: &MaterialVersion,
     ) -> Result<Arc<UsableMaterial>, ServiceError> {
         let materials = self.secrets().materials();
-        materials.get(key.reference(), material.id, || {
-            self.load_material(key, material)
-        })
+        materials.get(key.reference(), material.id, || self.load_material(key, material))
     }
 
     /// Unseals the key's material (decrypts it with the Region's domain key), and parses it unless the key is
     /// SYMMETRIC_DEFAULT.
-    pub(super) fn load_material(
-        &self,
-        key: &Key,
-        material: &MaterialVersion,
-    ) -> Result<UsableMaterial, ServiceError> {
+    pub(super) fn load_material(&self, key: &Key, material: &MaterialVersion) -> Result<UsableMaterial, ServiceError> {
         let log_failure = |error: &dyn std::fmt::Display| {
             tracing::error!(key = %key.id, material = %material.id, %error, "cannot use the key material of a KMS key");
         };
@@ -721,9 +607,7 @@ impl Service {
         let secret = secret.map_err(|error| {
             log_failure(&error);
             match error {
-                UnsealError::MissingDomainKeyVersion { version } => {
-                    ServiceError::DomainKeyMissing { version }
-                }
+                UnsealError::MissingDomainKeyVersion { version } => ServiceError::DomainKeyMissing { version },
                 _ => ServiceError::Internal,
             }
         })?;
@@ -745,13 +629,7 @@ pub(super) fn decrypt_symmetric(
     context: &EncryptionContext,
 ) -> Result<Zeroizing<Vec<u8>>, ServiceError> {
     let decrypted = parsed.decrypt(secret, context);
-    decrypted.map_err(|error| {
-        if has_empty_entry(context) {
-            ServiceError::InvalidContext
-        } else {
-            error.into()
-        }
-    })
+    decrypted.map_err(|error| if has_empty_entry(context) { ServiceError::InvalidContext } else { error.into() })
 }
 
 /// Returns the material ID that a response reports, if any.

@@ -14,8 +14,8 @@ use keyrum_authz::DeniedResource;
 use keyrum_consensus::ReadMode;
 use keyrum_crypto::TokenKey;
 use keyrum_state::{
-    Command, Event, Grant, GrantConstraints, GrantPrincipal, KeyRef, NoConditions, Refusal, State,
-    command, cross_account_denial, decide, permit_account, permit_key,
+    Command, Event, Grant, GrantConstraints, GrantPrincipal, KeyRef, NoConditions, Refusal, State, command,
+    cross_account_denial, decide, permit_account, permit_key,
 };
 use keyrum_types::{AccountId, Entropy, GrantId, GrantOperation, KeyId, key_arn};
 
@@ -26,8 +26,8 @@ use crate::{RequestContext, Service, ServiceError};
 mod terms;
 
 use terms::{
-    BOTH_GRANTEES_ERROR, BOTH_RETIRING_PRINCIPALS_ERROR, check_principal_exists,
-    invalid_parameters, named_grant_id, principal_account, service_principal, validate_terms,
+    BOTH_GRANTEES_ERROR, BOTH_RETIRING_PRINCIPALS_ERROR, check_principal_exists, invalid_parameters, named_grant_id,
+    principal_account, service_principal, validate_terms,
 };
 
 /// How many times CreateGrant tries, if an identical named grant keeps being created and removed concurrently.
@@ -148,11 +148,7 @@ impl Service {
             self.inner.world.entropy.fill(&mut random);
             GrantId(random)
         });
-        let command = Command::CreateGrant(command::CreateGrant {
-            key,
-            grant,
-            terms: terms.clone(),
-        });
+        let command = Command::CreateGrant(command::CreateGrant { key, grant, terms: terms.clone() });
         permit_key(&state, &ctx.caller, key, "CreateGrant", &command)?;
         if dry_run {
             return Err(self.dry_run_command(ctx, &state, &command));
@@ -173,12 +169,7 @@ impl Service {
                 }
             };
             if let Some(id) = id {
-                let token = new_token(
-                    self.secrets().token_key(),
-                    &*self.inner.world.entropy,
-                    key,
-                    id,
-                );
+                let token = new_token(self.secrets().token_key(), &*self.inner.world.entropy, key, id);
                 return Ok(CreateGrantOutput { token, id });
             }
         }
@@ -198,14 +189,7 @@ impl Service {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Any)?;
         let state = self.log().read(ctx).await?;
         permit_key(&state, &ctx.caller, key, "ListGrants", &NoConditions)?;
-        list_grants(
-            &state,
-            self.secrets().token_key(),
-            ctx.caller.account,
-            key,
-            &input,
-            limit,
-        )
+        list_grants(&state, self.secrets().token_key(), ctx.caller.account, key, &input, limit)
     }
 
     /// Lists the grants that a principal of the caller's account may retire, including grants on other accounts' keys.
@@ -218,26 +202,21 @@ impl Service {
         let account = ctx.caller.account;
         let (principal, owner) = match (input.retiring, input.retiring_service) {
             (Some(arn), None) => {
-                let owner = principal_account(&arn, |id| {
-                    ServiceError::RetiringPrincipalNotFound { id: id.to_owned() }
-                })?;
+                let owner =
+                    principal_account(&arn, |id| ServiceError::RetiringPrincipalNotFound { id: id.to_owned() })?;
                 (GrantPrincipal::Aws(arn), owner)
             }
             (None, Some(name)) => (service_principal(self.region(), &name), account),
             (Some(_), Some(_)) => return Err(BOTH_RETIRING_PRINCIPALS_ERROR),
             // This message is Keyrum's own, modelled on that of CreateGrant.
             (None, None) => {
-                return invalid_parameters(
-                    "Must include either RetiringPrincipal or RetiringServicePrincipal.",
-                );
+                return invalid_parameters("Must include either RetiringPrincipal or RetiringServicePrincipal.");
             }
         };
         let action = "ListRetirableGrants";
         let state = self.log().read(ctx).await?;
         if owner != account {
-            return Err(
-                cross_account_denial(&state, &ctx.caller, owner, action, &NoConditions).into(),
-            );
+            return Err(cross_account_denial(&state, &ctx.caller, owner, action, &NoConditions).into());
         }
         let resource = match &principal {
             GrantPrincipal::Aws(arn) => arn,
@@ -261,22 +240,17 @@ impl Service {
             GrantPrincipal::Aws(_) => true,
             GrantPrincipal::Service(_) => grant.issuer == account,
         });
-        let page = markers.page(visible, limit, |grant| {
-            encode_grant_ref(grant.key, grant.id)
-        });
+        let page = markers.page(visible, limit, |grant| encode_grant_ref(grant.key, grant.id));
         Ok(page.map(|grant| grant_entry(&state, grant)))
     }
 
     /// Retires a grant, on behalf of a principal that the grant itself allows to do so.
-    pub async fn retire_grant(
-        &self,
-        ctx: &RequestContext,
-        input: RetireGrantInput,
-    ) -> Result<(), ServiceError> {
+    pub async fn retire_grant(&self, ctx: &RequestContext, input: RetireGrantInput) -> Result<(), ServiceError> {
         let by_token = input.token.is_some();
         let (key, grant) = match (&input.token, &input.key_arn, &input.grant_id) {
-            (Some(token), None, None) => verify_token(self.secrets().token_key(), token)
-                .ok_or(ServiceError::InvalidGrantToken)?,
+            (Some(token), None, None) => {
+                verify_token(self.secrets().token_key(), token).ok_or(ServiceError::InvalidGrantToken)?
+            }
             (None, Some(text), Some(id)) => {
                 if !text.starts_with("arn:") && !text.starts_with("alias/") {
                     return Err(ServiceError::KeyArnRequired { text: text.clone() });
@@ -285,9 +259,7 @@ impl Service {
                 (key, grant_id(id)?)
             }
             _ => {
-                return Err(ServiceError::GrantParameters {
-                    why: "Specify either GrantToken, or KeyId and GrantId.",
-                });
+                return Err(ServiceError::GrantParameters { why: "Specify either GrantToken, or KeyId and GrantId." });
             }
         };
         let command = Command::RetireGrant(command::RetireGrant { key, grant });
@@ -295,9 +267,7 @@ impl Service {
         let ctx = &ctx.with_token(by_token);
         let result = self.remove_grant(ctx, command, input.dry_run).await;
         result.map_err(|error| match error {
-            ServiceError::Refused(Refusal::NoSuchGrant { .. } | Refusal::NoSuchKey { .. })
-                if by_token =>
-            {
+            ServiceError::Refused(Refusal::NoSuchGrant { .. } | Refusal::NoSuchKey { .. }) if by_token => {
                 ServiceError::InvalidGrantToken
             }
             // The error must not reveal which grants exist.
@@ -309,23 +279,14 @@ impl Service {
     }
 
     /// Revokes a grant, on behalf of a caller who has that permission on the key.
-    pub async fn revoke_grant(
-        &self,
-        ctx: &RequestContext,
-        input: RevokeGrantInput,
-    ) -> Result<(), ServiceError> {
+    pub async fn revoke_grant(&self, ctx: &RequestContext, input: RevokeGrantInput) -> Result<(), ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Any)?;
         let grant = grant_id(&input.grant_id)?;
         let command = Command::RevokeGrant(command::RevokeGrant { key, grant });
         self.remove_grant(ctx, command, input.dry_run).await
     }
 
-    async fn remove_grant(
-        &self,
-        ctx: &RequestContext,
-        command: Command,
-        dry_run: bool,
-    ) -> Result<(), ServiceError> {
+    async fn remove_grant(&self, ctx: &RequestContext, command: Command, dry_run: bool) -> Result<(), ServiceError> {
         if dry_run {
             let state = self.read_latest().await?;
             return Err(self.dry_run_command(ctx, &state, &command));
@@ -334,12 +295,7 @@ impl Service {
     }
 
     /// Returns the result of a dry run of a command: its refusal, or [`ServiceError::DryRun`] if it would succeed.
-    fn dry_run_command(
-        &self,
-        ctx: &RequestContext,
-        state: &State,
-        command: &Command,
-    ) -> ServiceError {
+    fn dry_run_command(&self, ctx: &RequestContext, state: &State, command: &Command) -> ServiceError {
         let now = self.inner.world.clock.now();
         match decide(state, Some(&ctx.caller), now, command) {
             Ok(_) => ServiceError::DryRun,
@@ -366,9 +322,7 @@ fn list_grants(
         None => None,
         Some(arn) => {
             // This call only validates the ARN. "Input" is the parameter name that the error message shows.
-            principal_account(arn, |_| ServiceError::PrincipalIdUnknown {
-                member: "Input",
-            })?;
+            principal_account(arn, |_| ServiceError::PrincipalIdUnknown { member: "Input" })?;
             let grantee = GrantPrincipal::Aws(arn.clone());
             check_principal_exists(state, &grantee)?;
             Some(grantee)
@@ -390,19 +344,14 @@ fn list_grants(
         Some(id) => Box::new(state.grant(key, id).into_iter()),
         None => Box::new(state.grants_on(key, after)),
     };
-    let grantee_id = input
-        .grantee
-        .as_ref()
-        .and_then(|arn| state.principal_id(arn));
+    let grantee_id = input.grantee.as_ref().and_then(|arn| state.principal_id(arn));
     let grantee_id = grantee_id.map(GrantPrincipal::Aws);
     let has_requested_grantee = |grant: &&Arc<Grant>| {
         let mut requested = grantee.iter().chain(&service);
         requested.all(|principal| *principal == grant.terms.grantee)
             || grantee_id.as_ref() == Some(&grant.terms.grantee)
     };
-    let page = markers.page(grants.filter(has_requested_grantee), limit, |grant| {
-        grant.id.0.to_vec()
-    });
+    let page = markers.page(grants.filter(has_requested_grantee), limit, |grant| grant.id.0.to_vec());
     Ok(page.map(|grant| grant_entry(state, grant)))
 }
 
@@ -412,10 +361,7 @@ fn grant_entry(state: &State, grant: &Grant) -> GrantEntry {
     GrantEntry {
         key_arn: key_arn(region, grant.key.account, grant.key.id),
         issuer_arn: format!("arn:{partition}:iam::{issuer}:root"),
-        grant: Arc::new(Grant {
-            terms: state.unbind_grant(&grant.terms),
-            ..*grant
-        }),
+        grant: Arc::new(Grant { terms: state.unbind_grant(&grant.terms), ..*grant }),
     }
 }
 
@@ -434,10 +380,7 @@ fn encode_grant_ref(key: KeyRef, id: GrantId) -> Vec<u8> {
 fn decode_grant_ref(bytes: &[u8]) -> Option<(KeyRef, GrantId)> {
     let (account, rest) = bytes.split_first_chunk::<12>()?;
     let (id, grant) = rest.split_first_chunk::<17>()?;
-    let key = KeyRef {
-        account: std::str::from_utf8(account).ok()?.parse().ok()?,
-        id: KeyId::from_bytes(*id)?,
-    };
+    let key = KeyRef { account: std::str::from_utf8(account).ok()?.parse().ok()?, id: KeyId::from_bytes(*id)? };
     Some((key, GrantId(grant.try_into().ok()?)))
 }
 
@@ -450,10 +393,7 @@ const TOKEN_SALT_BYTES: usize = 16;
 fn new_token(token_key: &TokenKey, entropy: &dyn Entropy, key: KeyRef, id: GrantId) -> String {
     let mut salt = [0; TOKEN_SALT_BYTES];
     entropy.fill(&mut salt);
-    token_key.issue(
-        TOKEN_PURPOSE,
-        &[&salt[..], &encode_grant_ref(key, id)].concat(),
-    )
+    token_key.issue(TOKEN_PURPOSE, &[&salt[..], &encode_grant_ref(key, id)].concat())
 }
 
 fn verify_token(token_key: &TokenKey, token: &str) -> Option<(KeyRef, GrantId)> {

@@ -6,12 +6,11 @@
 
 use keyrum_crypto::{ImportKeyPair, KeyName, MaterialSecret, import_material};
 use keyrum_state::{
-    Command, Event, ImportTerms, Key, KeyRef, check_external_origin, check_import,
-    check_import_parameters, command, permit_key,
+    Command, Event, ImportTerms, Key, KeyRef, check_external_origin, check_import, check_import_parameters, command,
+    permit_key,
 };
 use keyrum_types::{
-    ExpirationModel, ImportType, KeySpec, MaterialId, UnixMillis, WrappingAlgorithm,
-    WrappingKeySpec, key_arn,
+    ExpirationModel, ImportType, KeySpec, MaterialId, UnixMillis, WrappingAlgorithm, WrappingKeySpec, key_arn,
 };
 
 use crate::request::resolve::{AccountScope, KeyAccessRequest};
@@ -92,27 +91,18 @@ impl Service {
         ctx: &RequestContext,
         input: GetParametersForImportInput,
     ) -> Result<GetParametersForImportOutput, ServiceError> {
-        let GetParametersForImportInput {
-            algorithm, spec, ..
-        } = input;
+        let GetParametersForImportInput { algorithm, spec, .. } = input;
         let partition = self.region().partition();
         let check = |key: &Key| {
             check_import_parameters(key)?;
             if algorithm.can_wrap(spec, key.spec, partition) {
                 Ok(())
             } else {
-                Err(ServiceError::WrappingNotForSpec {
-                    algorithm,
-                    wrapping: spec,
-                    spec: key.spec,
-                })
+                Err(ServiceError::WrappingNotForSpec { algorithm, wrapping: spec, spec: key.spec })
             }
         };
         let access = KeyAccessRequest {
-            conditions: [
-                ("kms:wrappingalgorithm", algorithm.name()),
-                ("kms:wrappingkeyspec", spec.name()),
-            ],
+            conditions: [("kms:wrappingalgorithm", algorithm.name()), ("kms:wrappingkeyspec", spec.name())],
             ..KeyAccessRequest::new("GetParametersForImport", &input.key_id)
         };
         self.with_key(ctx, AccountScope::Own, access, check).await?;
@@ -172,11 +162,7 @@ impl Service {
         let secret = self.unwrap_material(pair, input.wrapped, spec).await?;
         let material = self.secrets().seal_material(key, &secret);
         let id = material.id;
-        let command = Command::ImportKeyMaterial(command::ImportKeyMaterial {
-            key,
-            material,
-            terms,
-        });
+        let command = Command::ImportKeyMaterial(command::ImportKeyMaterial { key, material, terms });
         self.log().propose(ctx, command).await?;
         Ok(ImportedKeyMaterialOutput {
             key_arn: key_arn(self.region(), key.account, key.id),
@@ -208,10 +194,7 @@ impl Service {
     ) -> Result<ImportedKeyMaterialOutput, ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
         let material = input.material;
-        let command = Command::DeleteImportedKeyMaterial(command::DeleteImportedKeyMaterial {
-            key,
-            material,
-        });
+        let command = Command::DeleteImportedKeyMaterial(command::DeleteImportedKeyMaterial { key, material });
         let events = self.log().propose(ctx, command).await?;
         self.secrets().materials().evict_key(key);
         // Report the deleted version. If it was already deleted, report the requested one, or else the current one.
@@ -231,10 +214,7 @@ impl Service {
 }
 
 fn key_name(key: KeyRef) -> KeyName {
-    KeyName {
-        account: key.account,
-        key: key.id,
-    }
+    KeyName { account: key.account, key: key.id }
 }
 
 /// Returns when the material expires, from the `ExpirationModel` and `ValidTo` parameters.

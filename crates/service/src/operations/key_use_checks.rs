@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use keyrum_authz::{Denied, DeniedReason, DeniedResource};
 use keyrum_crypto::{
-    EncryptionContext, InvalidCiphertext, KeyName, LocalKmsBlob, ParsedCiphertext,
-    VerifiedAttestation, parse_ciphertext,
+    EncryptionContext, InvalidCiphertext, KeyName, LocalKmsBlob, ParsedCiphertext, VerifiedAttestation,
+    parse_ciphertext,
 };
 use keyrum_state::{Caller, Key, KeyRef, MaterialVersion, Refusal, State, permit_key};
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{
-    AccountId, Arn, CryptographicOperation, EncryptionAlgorithm, KeySpec, KeyState, KeyUsage,
-    MessageType, Resource, SigningAlgorithm, key_arn,
+    AccountId, Arn, CryptographicOperation, EncryptionAlgorithm, KeySpec, KeyState, KeyUsage, MessageType, Resource,
+    SigningAlgorithm, key_arn,
 };
 
 use crate::request::resolve::{Conditions, KeyAccessRequest, NO_CONDITION, invisible_resource};
@@ -38,10 +38,7 @@ const EXTRA_CONDITION_SLOT: usize = 1;
 
 /// Returns the name to which `keyrum-crypto` binds the key's ciphertexts and sealed material.
 pub(crate) fn key_name(key: &Key) -> KeyName {
-    KeyName {
-        account: key.account,
-        key: key.id,
-    }
+    KeyName { account: key.account, key: key.id }
 }
 
 /// The encryption side of a request: the key to encrypt with, the algorithm and the encryption context.
@@ -54,11 +51,7 @@ pub(super) struct EncryptionTarget<'a> {
 
 impl EncryptionTarget<'_> {
     /// Finds the key, and authorizes the caller to use it.
-    pub(super) fn look_up<'s>(
-        &self,
-        state: &'s State,
-        caller: &Caller,
-    ) -> Result<&'s Arc<Key>, ServiceError> {
+    pub(super) fn look_up<'s>(&self, state: &'s State, caller: &Caller) -> Result<&'s Arc<Key>, ServiceError> {
         self.access.look_up(state, caller)
     }
 
@@ -72,11 +65,7 @@ impl EncryptionTarget<'_> {
     }
 
     /// Checks the key state and the algorithm, and returns the material to encrypt with.
-    pub(super) fn check_use<'s>(
-        &self,
-        state: &State,
-        key: &'s Key,
-    ) -> Result<&'s MaterialVersion, ServiceError> {
+    pub(super) fn check_use<'s>(&self, state: &State, key: &'s Key) -> Result<&'s MaterialVersion, ServiceError> {
         check_state(state, key)?;
         check_encryption_algorithm(self.algorithm, key)?;
         current_material(key)
@@ -87,11 +76,7 @@ impl EncryptionTarget<'_> {
     pub(super) fn check_plaintext(&self, key: &Key, bytes: usize) -> Result<(), ServiceError> {
         let (algorithm, spec) = (self.algorithm, key.spec);
         match spec.plaintext_bytes_max(algorithm) {
-            Some(bytes_max) if bytes > bytes_max => Err(ServiceError::PlaintextTooLong {
-                algorithm,
-                spec,
-                bytes_max,
-            }),
+            Some(bytes_max) if bytes > bytes_max => Err(ServiceError::PlaintextTooLong { algorithm, spec, bytes_max }),
             _ => Ok(()),
         }
     }
@@ -149,10 +134,7 @@ fn is_key_invisible(refusal: &Refusal) -> bool {
         Refusal::NoSuchKey { .. } => true,
         Refusal::NotAuthorized(denied) => {
             denied.resource == DeniedResource::OtherAccount
-                && matches!(
-                    denied.reason,
-                    DeniedReason::NoResourceBasedPolicy | DeniedReason::DeniedByResourcePolicy
-                )
+                && matches!(denied.reason, DeniedReason::NoResourceBasedPolicy | DeniedReason::DeniedByResourcePolicy)
         }
         _ => false,
     }
@@ -176,22 +158,12 @@ impl<'a> RawCiphertext<'a> {
     ///
     /// The account in such a ciphertext often differs from the account that the key was seeded into. The caller's own
     /// key with that ID therefore takes precedence.
-    pub(super) fn or_local_kms(
-        mut self,
-        caller_account: AccountId,
-        has_key: impl FnOnce(KeyRef) -> bool,
-    ) -> Self {
+    pub(super) fn or_local_kms(mut self, caller_account: AccountId, has_key: impl FnOnce(KeyRef) -> bool) -> Self {
         if self.parsed.is_err()
             && let Some(blob) = LocalKmsBlob::parse(self.bytes)
         {
-            let callers_key = KeyRef {
-                account: caller_account,
-                id: blob.key,
-            };
-            let account = blob
-                .account
-                .filter(|_| !has_key(callers_key))
-                .unwrap_or(caller_account);
+            let callers_key = KeyRef { account: caller_account, id: blob.key };
+            let account = blob.account.filter(|_| !has_key(callers_key)).unwrap_or(caller_account);
             self.parsed = Ok(SymmetricCiphertext::LocalKms(blob, account));
         }
         self
@@ -234,11 +206,7 @@ pub(super) struct CheckedDecryption<'a> {
 
 impl<'a> DecryptionSource<'a> {
     /// Runs all checks of Decrypt.
-    pub(super) fn check<'s>(
-        &self,
-        state: &'s State,
-        caller: &Caller,
-    ) -> Result<CheckedDecryption<'s>, ServiceError>
+    pub(super) fn check<'s>(&self, state: &'s State, caller: &Caller) -> Result<CheckedDecryption<'s>, ServiceError>
     where
         'a: 's,
     {
@@ -308,8 +276,7 @@ impl<'a> DecryptionSource<'a> {
         // another KMS key that has the same external key.
         if let (Some(requested), Some(actual)) = (named_key, ciphertext_key.map(key_ref))
             && (requested == actual
-                || planted::is(Bug::ExternalKeyShared)
-                    && share_external_key(state, requested, actual))
+                || planted::is(Bug::ExternalKeyShared) && share_external_key(state, requested, actual))
         {
             return Ok(permitted(actual).map_err(hide_key)?.key());
         }
@@ -321,10 +288,7 @@ impl<'a> DecryptionSource<'a> {
             {
                 return Err(hide_key(refusal));
             }
-            if self
-                .key_id
-                .is_some_and(|key_id| is_related_key_arn(state, key_id, name))
-            {
+            if self.key_id.is_some_and(|key_id| is_related_key_arn(state, key_id, name)) {
                 return Err(ServiceError::IncorrectKey);
             }
         }
@@ -333,11 +297,7 @@ impl<'a> DecryptionSource<'a> {
 
     /// Returns the ciphertext. A dry run that ignores the ciphertext checks only authorization, so it ends here.
     fn blob(&self) -> Result<RawCiphertext<'a>, ServiceError> {
-        self.blob.ok_or(if has_empty_entry(self.context) {
-            ServiceError::InvalidContext
-        } else {
-            ServiceError::DryRun
-        })
+        self.blob.ok_or(if has_empty_entry(self.context) { ServiceError::InvalidContext } else { ServiceError::DryRun })
     }
 
     /// Checks the encryption context, the key usage, and that the ciphertext belongs to this key.
@@ -354,8 +314,7 @@ impl<'a> DecryptionSource<'a> {
 
     /// Returns whether the ciphertext must be symmetric, because the key or the requested algorithm is.
     fn expects_symmetric(&self, key: &Key) -> bool {
-        key.spec == KeySpec::SymmetricDefault
-            || self.algorithm == EncryptionAlgorithm::SymmetricDefault
+        key.spec == KeySpec::SymmetricDefault || self.algorithm == EncryptionAlgorithm::SymmetricDefault
     }
 
     /// Checks the key state, the ciphertext and the algorithm, in this order.
@@ -376,28 +335,19 @@ impl<'a> DecryptionSource<'a> {
             let parsed = blob.parsed?;
             check_encryption_algorithm(self.algorithm, key)?;
             let (material, ciphertext) = match parsed {
-                SymmetricCiphertext::Keyrum(blob) => (
-                    state.material(key, &blob.material()),
-                    TypedCiphertext::Symmetric(blob),
-                ),
-                SymmetricCiphertext::LocalKms(blob, _) => (
-                    key.materials.get(blob.version),
-                    TypedCiphertext::LocalKms(blob),
-                ),
+                SymmetricCiphertext::Keyrum(blob) => {
+                    (state.material(key, &blob.material()), TypedCiphertext::Symmetric(blob))
+                }
+                SymmetricCiphertext::LocalKms(blob, _) => {
+                    (key.materials.get(blob.version), TypedCiphertext::LocalKms(blob))
+                }
             };
             (material.ok_or(ServiceError::InvalidCiphertext)?, ciphertext)
         } else {
             check_encryption_algorithm(self.algorithm, key)?;
-            (
-                current_material(key)?,
-                TypedCiphertext::Asymmetric(blob.bytes),
-            )
+            (current_material(key)?, TypedCiphertext::Asymmetric(blob.bytes))
         };
-        Ok(CheckedDecryption {
-            key,
-            material,
-            ciphertext,
-        })
+        Ok(CheckedDecryption { key, material, ciphertext })
     }
 
     /// Returns whether the error may be due to a stale view, so that the request must be checked again on the latest
@@ -411,10 +361,7 @@ impl<'a> DecryptionSource<'a> {
                 Err(ServiceError::InvalidCiphertext
                     | ServiceError::Refused(
                         Refusal::NoSuchKey { .. }
-                            | Refusal::NotAuthorized(Denied {
-                                resource: DeniedResource::OfCiphertext,
-                                ..
-                            })
+                            | Refusal::NotAuthorized(Denied { resource: DeniedResource::OfCiphertext, .. })
                     ))
             )
     }
@@ -432,10 +379,7 @@ pub(super) fn check_re_encrypt<'s>(
         let to = destination.access.resolve(state, caller);
         to.is_ok_and(|to| to == from)
     });
-    let same_key_condition = (
-        "kms:reencryptonsamekey",
-        if is_same_key { "true" } else { "false" },
-    );
+    let same_key_condition = ("kms:reencryptonsamekey", if is_same_key { "true" } else { "false" });
     let from = source.look_up(state, caller, same_key_condition)?;
     let mut access = destination.access;
     access.conditions[EXTRA_CONDITION_SLOT] = same_key_condition;
@@ -449,10 +393,7 @@ pub(super) fn check_re_encrypt<'s>(
 }
 
 fn key_ref(name: KeyName) -> KeyRef {
-    KeyRef {
-        account: name.account,
-        id: name.key,
-    }
+    KeyRef { account: name.account, id: name.key }
 }
 
 /// Returns whether `key_id` is the ARN of the ciphertext's multi-Region key in another Region. AWS KMS reports that as
@@ -489,15 +430,8 @@ pub(super) fn has_empty_entry(context: &EncryptionContext) -> bool {
     pairs.any(|(name, value)| name.is_empty() || value.is_empty())
 }
 
-fn check_context(
-    context: &EncryptionContext,
-    key: &Key,
-    bytes_max: usize,
-) -> Result<(), ServiceError> {
-    let bytes: usize = context
-        .iter()
-        .map(|(name, value)| name.len() + value.len())
-        .sum();
+fn check_context(context: &EncryptionContext, key: &Key, bytes_max: usize) -> Result<(), ServiceError> {
+    let bytes: usize = context.iter().map(|(name, value)| name.len() + value.len()).sum();
     if bytes > bytes_max {
         return Err(ServiceError::InvalidContext);
     }
@@ -515,16 +449,8 @@ pub fn check_state(state: &State, key: &Key) -> Result<(), ServiceError> {
         KeyState::Enabled => Ok(()),
         KeyState::Updating if key.has_all_material() => Ok(()),
         // Imported material can expire while the key is Updating.
-        KeyState::Updating => Err(Refusal::WrongState {
-            key: key.reference(),
-            state: KeyState::PendingImport,
-        }
-        .into()),
-        state => Err(Refusal::WrongState {
-            key: key.reference(),
-            state,
-        }
-        .into()),
+        KeyState::Updating => Err(Refusal::WrongState { key: key.reference(), state: KeyState::PendingImport }.into()),
+        state => Err(Refusal::WrongState { key: key.reference(), state }.into()),
     }
 }
 
@@ -551,26 +477,15 @@ pub(super) fn current_material(key: &Key) -> Result<&MaterialVersion, ServiceErr
     key.current_material().ok_or(ServiceError::Internal)
 }
 
-fn check_encryption_algorithm(
-    algorithm: EncryptionAlgorithm,
-    key: &Key,
-) -> Result<(), ServiceError> {
+fn check_encryption_algorithm(algorithm: EncryptionAlgorithm, key: &Key) -> Result<(), ServiceError> {
     let supported = key.spec.encryption_algorithms().contains(&algorithm);
     check_algorithm(supported, algorithm.name(), key)
 }
 
 /// Rejects an algorithm that the key's spec does not support.
-pub(super) fn check_algorithm(
-    supported: bool,
-    algorithm: &'static str,
-    key: &Key,
-) -> Result<(), ServiceError> {
+pub(super) fn check_algorithm(supported: bool, algorithm: &'static str, key: &Key) -> Result<(), ServiceError> {
     let spec = key.spec;
-    if supported {
-        Ok(())
-    } else {
-        Err(ServiceError::AlgorithmNotForSpec { algorithm, spec })
-    }
+    if supported { Ok(()) } else { Err(ServiceError::AlgorithmNotForSpec { algorithm, spec }) }
 }
 
 /// Checks that the key spec and the algorithm both support the message type, and that the message has the required
@@ -582,16 +497,12 @@ pub(super) fn check_message(
     bytes: usize,
     partition: &str,
 ) -> Result<(), ServiceError> {
-    let supports_type =
-        |algorithm: &SigningAlgorithm| algorithm.accepts_in_partition(message_type, partition);
+    let supports_type = |algorithm: &SigningAlgorithm| algorithm.accepts_in_partition(message_type, partition);
     if !spec.signing_algorithms().iter().any(supports_type) {
         return Err(ServiceError::MessageTypeNotForSpec { message_type, spec });
     }
     if !algorithm.accepts_in_partition(message_type, partition) {
-        return Err(ServiceError::MessageTypeNotForAlgorithm {
-            message_type,
-            algorithm,
-        });
+        return Err(ServiceError::MessageTypeNotForAlgorithm { message_type, algorithm });
     }
     match message_type {
         MessageType::Digest | MessageType::PreHash if algorithm.digest_bytes() != Some(bytes) => {
@@ -603,10 +514,7 @@ pub(super) fn check_message(
 }
 
 /// Returns a data key's length, which exactly one of the two parameters must specify.
-pub(super) fn data_key_bytes(
-    number_of_bytes: Option<u32>,
-    spec: Option<DataKeySpec>,
-) -> Result<u32, ServiceError> {
+pub(super) fn data_key_bytes(number_of_bytes: Option<u32>, spec: Option<DataKeySpec>) -> Result<u32, ServiceError> {
     match (number_of_bytes, spec) {
         (Some(bytes), None) => Ok(bytes),
         (None, Some(spec)) => Ok(spec.bytes()),

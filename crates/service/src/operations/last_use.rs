@@ -9,9 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use keyrum_runtime::{World, lock};
-use keyrum_state::{
-    Command, KEY_USES_MAX, Key, KeyRef, KeyUse, LastUse, NoConditions, State, command, permit_key,
-};
+use keyrum_state::{Command, KEY_USES_MAX, Key, KeyRef, KeyUse, LastUse, NoConditions, State, command, permit_key};
 use keyrum_types::{CryptographicOperation, UnixMillis};
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -75,10 +73,7 @@ impl PendingUses {
     fn all(&self) -> Vec<KeyUse> {
         let uses_in = |shard: &Mutex<BTreeMap<KeyRef, LastUse>>| -> Vec<KeyUse> {
             let shard = lock(shard);
-            shard
-                .iter()
-                .map(|(&key, &last)| KeyUse { key, last })
-                .collect()
+            shard.iter().map(|(&key, &last)| KeyUse { key, last }).collect()
         };
         self.shards.iter().flat_map(uses_in).collect()
     }
@@ -103,26 +98,12 @@ pub struct UseRecorder {
 
 impl UseRecorder {
     pub(crate) fn new(world: &World, log: &Arc<LogClient>) -> Arc<Self> {
-        Arc::new(Self {
-            world: world.clone(),
-            log: log.clone(),
-            pending_uses: PendingUses::default(),
-        })
+        Arc::new(Self { world: world.clone(), log: log.clone(), pending_uses: PendingUses::default() })
     }
 
     /// Records a successful use of a key in memory.
-    pub(crate) fn record_use(
-        &self,
-        ctx: &RequestContext,
-        state: &State,
-        key: &Key,
-        operation: CryptographicOperation,
-    ) {
-        let last = LastUse {
-            at: state.region_time(self.world.clock.now()),
-            operation,
-            request: ctx.request_id,
-        };
+    pub(crate) fn record_use(&self, ctx: &RequestContext, state: &State, key: &Key, operation: CryptographicOperation) {
+        let last = LastUse { at: state.region_time(self.world.clock.now()), operation, request: ctx.request_id };
         self.pending_uses.record(key.reference(), last);
     }
 
@@ -143,9 +124,7 @@ impl UseRecorder {
     /// Commits all pending uses. A node that shuts down calls this before its Raft group stops.
     pub async fn commit_uses(&self) -> Result<(), ServiceError> {
         for uses in self.pending_uses.all().chunks(KEY_USES_MAX) {
-            let command = Command::RecordKeyUses(command::RecordKeyUses {
-                uses: uses.to_vec(),
-            });
+            let command = Command::RecordKeyUses(command::RecordKeyUses { uses: uses.to_vec() });
             self.log.propose_as_region(command).await?;
             self.pending_uses.remove_committed(uses);
         }
@@ -162,13 +141,7 @@ impl Service {
     ) -> Result<GetKeyLastUsageOutput, ServiceError> {
         let key_ref = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
         let state = self.log().read(ctx).await?;
-        let target = permit_key(
-            &state,
-            &ctx.caller,
-            key_ref,
-            "GetKeyLastUsage",
-            &NoConditions,
-        )?;
+        let target = permit_key(&state, &ctx.caller, key_ref, "GetKeyLastUsage", &NoConditions)?;
         let created = target.key().created;
         // A pending use may belong to a deleted key that had the same ID.
         let pending = self.uses().pending_uses.get(key_ref);
@@ -191,15 +164,8 @@ mod tests {
     /// Returns a use at time `at` of the key whose ID repeats `byte`.
     fn used(byte: u8, at: u64) -> KeyUse {
         KeyUse {
-            key: KeyRef {
-                account: "111122223333".parse().unwrap(),
-                id: KeyId::multi_region([byte; 16]),
-            },
-            last: LastUse {
-                at: UnixMillis(at),
-                operation: CryptographicOperation::Decrypt,
-                request: [byte; 16],
-            },
+            key: KeyRef { account: "111122223333".parse().unwrap(), id: KeyId::multi_region([byte; 16]) },
+            last: LastUse { at: UnixMillis(at), operation: CryptographicOperation::Decrypt, request: [byte; 16] },
         }
     }
 

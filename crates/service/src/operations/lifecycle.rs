@@ -2,12 +2,9 @@
 
 use keyrum_consensus::ReadMode;
 use keyrum_state::{
-    Caller, Command, Event, KeyRef, NoConditions, Refusal, State, command, decide, permit_account,
-    permit_key,
+    Caller, Command, Event, KeyRef, NoConditions, Refusal, State, command, decide, permit_account, permit_key,
 };
-use keyrum_types::{
-    KeyFamily, KeyId, KeySpec, KeyState, KeyUsage, Origin, Region, UnixMillis, WaitingDays, key_arn,
-};
+use keyrum_types::{KeyFamily, KeyId, KeySpec, KeyState, KeyUsage, Origin, Region, UnixMillis, WaitingDays, key_arn};
 
 use crate::error::check_spec_in_region;
 use crate::operations::custom_tags::CustomKey;
@@ -145,8 +142,7 @@ impl Service {
         let mut custom = CustomKey::default();
         if self.inner.custom_tags {
             let (tags, partition) = (&mut input.tags, self.region().partition());
-            custom =
-                custom_tags::extract(tags, input.multi_region, kind.spec, kind.origin, partition)?;
+            custom = custom_tags::extract(tags, input.multi_region, kind.spec, kind.origin, partition)?;
         }
         // A key in a custom key store also needs a key in the store's backend.
         if matches!(kind.origin, Origin::AwsCloudhsm | Origin::ExternalKeyStore) {
@@ -179,8 +175,7 @@ impl Service {
         };
         if let Err(tag_error) = check_tag_characters(&input.tags) {
             // An authorization error takes precedence over the invalid tag.
-            self.reject_early(ctx, &build_command(new_key_ref().id, None))
-                .await?;
+            self.reject_early(ctx, &build_command(new_key_ref().id, None)).await?;
             return Err(tag_error);
         }
         let secret = match (custom.material, kind.origin) {
@@ -191,8 +186,7 @@ impl Service {
                     // Reject an invalid request before the slow RSA key generation, using placeholder material.
                     let key_ref = new_key_ref();
                     let placeholder = self.secrets().new_symmetric_material(key_ref);
-                    self.reject_early(ctx, &build_command(key_ref.id, Some(placeholder)))
-                        .await?;
+                    self.reject_early(ctx, &build_command(key_ref.id, Some(placeholder))).await?;
                 }
                 Some(self.secrets().generate_secret(kind.spec).await?)
             }
@@ -211,8 +205,7 @@ impl Service {
                     let arn = key_arn(self.region(), account, key);
                     return Err(ServiceError::CustomIdTaken { arn });
                 }
-                Err(ServiceError::Refused(Refusal::KeyExists { .. }))
-                    if attempts < KEY_ID_ATTEMPTS_MAX => {}
+                Err(ServiceError::Refused(Refusal::KeyExists { .. })) if attempts < KEY_ID_ATTEMPTS_MAX => {}
                 Err(error) => return Err(error),
                 Ok(events) => {
                     let created = KeyMetadata::from_events(&events, self.region());
@@ -224,11 +217,7 @@ impl Service {
 
     /// Fails if the state machine would reject the command. Key ID collisions and retired domain key versions are
     /// ignored, because the real proposal handles them.
-    pub(crate) async fn reject_early(
-        &self,
-        ctx: &RequestContext,
-        command: &Command,
-    ) -> Result<(), ServiceError> {
+    pub(crate) async fn reject_early(&self, ctx: &RequestContext, command: &Command) -> Result<(), ServiceError> {
         if ctx.dry_run {
             return Err(self.log().dry_run_on_latest(ctx, command).await);
         }
@@ -251,10 +240,7 @@ impl Service {
         ctx: &RequestContext,
         input: DescribeKeyInput,
     ) -> Result<KeyMetadata, ServiceError> {
-        let state = self
-            .log()
-            .read_with_grant_tokens(ctx, &input.grant_tokens)
-            .await?;
+        let state = self.log().read_with_grant_tokens(ctx, &input.grant_tokens).await?;
         let described = describe_key(&state, &ctx.caller, &input.key_id);
         let Err(ServiceError::AliasNotFound { .. }) = described else {
             return described;
@@ -270,11 +256,7 @@ impl Service {
     }
 
     /// Lists the keys of the caller's account.
-    pub async fn list_keys(
-        &self,
-        ctx: &RequestContext,
-        input: ListKeysInput,
-    ) -> Result<Page<KeyEntry>, ServiceError> {
+    pub async fn list_keys(&self, ctx: &RequestContext, input: ListKeysInput) -> Result<Page<KeyEntry>, ServiceError> {
         let limit = LIST_KEYS.for_request(&input.page);
         let state = self.log().read(ctx).await?;
         let markers = Markers {
@@ -287,28 +269,15 @@ impl Service {
     }
 
     /// Enables a key.
-    pub async fn enable_key(
-        &self,
-        ctx: &RequestContext,
-        input: KeyInput,
-    ) -> Result<(), ServiceError> {
+    pub async fn enable_key(&self, ctx: &RequestContext, input: KeyInput) -> Result<(), ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
-        self.log()
-            .propose(ctx, Command::EnableKey(command::EnableKey { key }))
-            .await
-            .map(drop)
+        self.log().propose(ctx, Command::EnableKey(command::EnableKey { key })).await.map(drop)
     }
 
     /// Disables a key.
-    pub async fn disable_key(
-        &self,
-        ctx: &RequestContext,
-        input: KeyInput,
-    ) -> Result<(), ServiceError> {
+    pub async fn disable_key(&self, ctx: &RequestContext, input: KeyInput) -> Result<(), ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
-        self.log()
-            .propose(ctx, Command::DisableKey(command::DisableKey { key }))
-            .await?;
+        self.log().propose(ctx, Command::DisableKey(command::DisableKey { key })).await?;
         self.secrets().materials().evict_key(key);
         Ok(())
     }
@@ -326,13 +295,7 @@ impl Service {
             Some(Err(_)) => {
                 // An authorization error takes precedence over the invalid waiting period.
                 let state = self.log().read_for_write(ctx).await?;
-                permit_key(
-                    &state,
-                    &ctx.caller,
-                    key,
-                    "ScheduleKeyDeletion",
-                    &NoConditions,
-                )?;
+                permit_key(&state, &ctx.caller, key, "ScheduleKeyDeletion", &NoConditions)?;
                 return Err(ServiceError::WaitingDaysOutOfRange);
             }
         };
@@ -341,37 +304,25 @@ impl Service {
         if self.inner.group.unconfirmed_clock_jump().is_some() {
             return Err(ServiceError::ClockJumpUnconfirmed);
         }
-        let events = self
-            .log()
-            .propose(
-                ctx,
-                Command::ScheduleKeyDeletion(command::ScheduleKeyDeletion { key, wait }),
-            )
-            .await?;
+        let events =
+            self.log().propose(ctx, Command::ScheduleKeyDeletion(command::ScheduleKeyDeletion { key, wait })).await?;
         self.secrets().materials().evict_key(key);
         let scheduled = events.iter().find_map(|event| match event {
-            Event::KeyDeletionScheduled {
-                key,
-                due,
-                wait_days,
-            } => Some(ScheduleKeyDeletionOutput {
+            Event::KeyDeletionScheduled { key, due, wait_days } => Some(ScheduleKeyDeletionOutput {
                 key_arn: key_arn(self.region(), key.account, key.id),
                 deletion_date: Some(*due),
                 state: KeyState::PendingDeletion,
                 wait_days: *wait_days,
             }),
             // A primary key that still has replicas gets no deletion date yet.
-            Event::FamilyChanged {
-                key,
-                state: KeyState::PendingReplicaDeletion,
-                family,
-                ..
-            } => Some(ScheduleKeyDeletionOutput {
-                key_arn: key_arn(self.region(), key.account, key.id),
-                deletion_date: None,
-                state: KeyState::PendingReplicaDeletion,
-                wait_days: family.wait_days.unwrap_or(wait.days()),
-            }),
+            Event::FamilyChanged { key, state: KeyState::PendingReplicaDeletion, family, .. } => {
+                Some(ScheduleKeyDeletionOutput {
+                    key_arn: key_arn(self.region(), key.account, key.id),
+                    deletion_date: None,
+                    state: KeyState::PendingReplicaDeletion,
+                    wait_days: family.wait_days.unwrap_or(wait.days()),
+                })
+            }
             _ => None,
         });
         scheduled.ok_or_else(|| missing_event("ScheduleKeyDeletion"))
@@ -384,15 +335,8 @@ impl Service {
         input: KeyInput,
     ) -> Result<CancelKeyDeletionOutput, ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
-        self.log()
-            .propose(
-                ctx,
-                Command::CancelKeyDeletion(command::CancelKeyDeletion { key }),
-            )
-            .await?;
-        Ok(CancelKeyDeletionOutput {
-            key_arn: key_arn(self.region(), key.account, key.id),
-        })
+        self.log().propose(ctx, Command::CancelKeyDeletion(command::CancelKeyDeletion { key })).await?;
+        Ok(CancelKeyDeletionOutput { key_arn: key_arn(self.region(), key.account, key.id) })
     }
 
     /// Replaces a key's description.
@@ -402,20 +346,15 @@ impl Service {
         input: UpdateKeyDescriptionInput,
     ) -> Result<(), ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
-        let command = Command::UpdateKeyDescription(command::UpdateKeyDescription {
-            key,
-            description: input.description,
-        });
+        let command =
+            Command::UpdateKeyDescription(command::UpdateKeyDescription { key, description: input.description });
         self.log().propose(ctx, command).await.map(drop)
     }
 }
 
 /// Logs that an accepted command did not produce its expected event, and returns an internal error.
 pub(crate) fn missing_event(command: &'static str) -> ServiceError {
-    tracing::error!(
-        command,
-        "a command was accepted but did not produce the expected event"
-    );
+    tracing::error!(command, "a command was accepted but did not produce the expected event");
     ServiceError::Internal
 }
 
@@ -443,10 +382,7 @@ fn list_keys(
     let includes_own = input.owners.is_empty() || input.owners.contains(&ResourceOwner::Own);
     let keys = state.keys(caller.account, after).filter(|_| includes_own);
     let page = markers.page(keys, limit, |key| key.id.to_bytes().to_vec());
-    Ok(page.map(|key| KeyEntry {
-        key_id: key.id,
-        key_arn: key_arn(state.region(), key.account, key.id),
-    }))
+    Ok(page.map(|key| KeyEntry { key_id: key.id, key_arn: key_arn(state.region(), key.account, key.id) }))
 }
 
 /// The validated spec, usage and origin of a new key.
@@ -489,11 +425,7 @@ fn kind_of_new_key(input: &CreateKeyInput, region: &Region) -> Result<NewKeyKind
     if in_store && input.multi_region {
         return Err(ServiceError::MultiRegionInStore);
     }
-    Ok(NewKeyKind {
-        spec,
-        usage,
-        origin,
-    })
+    Ok(NewKeyKind { spec, usage, origin })
 }
 
 #[cfg(test)]

@@ -65,49 +65,28 @@ impl GenerateMacInput {
 
 impl Service {
     /// Computes the MAC of a message.
-    pub async fn generate_mac(
-        &self,
-        ctx: &RequestContext,
-        input: GenerateMacInput,
-    ) -> Result<MacOutput, ServiceError> {
+    pub async fn generate_mac(&self, ctx: &RequestContext, input: GenerateMacInput) -> Result<MacOutput, ServiceError> {
         let operation = CryptographicOperation::GenerateMac;
-        let state = self
-            .log()
-            .read_with_grant_tokens(ctx, &input.grant_tokens)
-            .await?;
+        let state = self.log().read_with_grant_tokens(ctx, &input.grant_tokens).await?;
         let (key, material) = input.check(ctx, &state, operation)?;
         self.begin_use(ctx, key, material)?;
         if input.dry_run {
             return Err(ServiceError::DryRun);
         }
-        let mac = self.use_key(key, material, |usable| {
-            usable.mac(input.algorithm, &input.message)
-        })?;
+        let mac = self.use_key(key, material, |usable| usable.mac(input.algorithm, &input.message))?;
         self.uses().record_use(ctx, &state, key, operation);
-        Ok(MacOutput {
-            key_arn: key_arn(state.region(), key.account, key.id),
-            mac,
-            algorithm: input.algorithm,
-        })
+        Ok(MacOutput { key_arn: key_arn(state.region(), key.account, key.id), mac, algorithm: input.algorithm })
     }
 
     /// Verifies a MAC. An invalid MAC is an error.
-    pub async fn verify_mac(
-        &self,
-        ctx: &RequestContext,
-        input: VerifyMacInput,
-    ) -> Result<MacOutput, ServiceError> {
+    pub async fn verify_mac(&self, ctx: &RequestContext, input: VerifyMacInput) -> Result<MacOutput, ServiceError> {
         let operation = CryptographicOperation::VerifyMac;
         let params = &input.message;
-        let state = self
-            .log()
-            .read_with_grant_tokens(ctx, &params.grant_tokens)
-            .await?;
+        let state = self.log().read_with_grant_tokens(ctx, &params.grant_tokens).await?;
         let (key, material) = params.check(ctx, &state, operation)?;
         self.begin_use(ctx, key, material)?;
-        let valid = self.use_key(key, material, |usable| {
-            usable.verify_mac(params.algorithm, &params.message, &input.mac)
-        })?;
+        let valid =
+            self.use_key(key, material, |usable| usable.verify_mac(params.algorithm, &params.message, &input.mac))?;
         if !valid {
             return Err(ServiceError::InvalidMac);
         }

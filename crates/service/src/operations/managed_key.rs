@@ -41,14 +41,11 @@ impl Service {
                 key,
                 description: service.description(),
                 policy: managed_key_policy(self.region(), account, alias, service),
-                material: self
-                    .secrets()
-                    .new_symmetric_material(KeyRef { account, id: key }),
+                material: self.secrets().new_symmetric_material(KeyRef { account, id: key }),
             });
             attempts += 1;
             match self.log().propose(ctx, command).await {
-                Err(ServiceError::Refused(Refusal::KeyExists { .. }))
-                    if attempts < KEY_ID_ATTEMPTS_MAX => {}
+                Err(ServiceError::Refused(Refusal::KeyExists { .. })) if attempts < KEY_ID_ATTEMPTS_MAX => {}
                 Err(error) => return Err(error),
                 // Another node may have created the key, and this node may not have applied that yet.
                 Ok(_) => return Ok(self.inner.group.read(ReadMode::Linearizable).await?),
@@ -58,15 +55,9 @@ impl Service {
 }
 
 /// Returns the AWS service alias that a key identifier names, if it is in the caller's account and this Region.
-pub(crate) fn service_alias(
-    region: &Region,
-    caller: AccountId,
-    text: &str,
-) -> Option<&'static AliasName> {
+pub(crate) fn service_alias(region: &Region, caller: AccountId, text: &str) -> Option<&'static AliasName> {
     let (account, name) = resolve::parse_alias(region, caller, text)?;
-    let alias = ManagedService::aliases()
-        .iter()
-        .find(|alias| alias.as_str() == name);
+    let alias = ManagedService::aliases().iter().find(|alias| alias.as_str() == name);
     alias.filter(|_| account == caller)
 }
 
@@ -78,9 +69,8 @@ pub(crate) fn aliases_with_predefined<'s>(
 ) -> impl Iterator<Item = (&'s AliasName, Option<&'s Alias>)> {
     let own = state.aliases(account, after);
     let mut own = own.map(|(name, alias)| (name, Some(alias))).peekable();
-    let without_key = ManagedService::predefined_aliases().filter(move |name| {
-        after.is_none_or(|after| *name > after) && state.alias(account, name).is_none()
-    });
+    let without_key = ManagedService::predefined_aliases()
+        .filter(move |name| after.is_none_or(|after| *name > after) && state.alias(account, name).is_none());
     let mut without_key = without_key.map(|name| (name, None)).peekable();
     // Merge the two sorted lists.
     std::iter::from_fn(move || match (own.peek(), without_key.peek()) {
@@ -116,13 +106,9 @@ mod tests {
         assert!(all.is_sorted_by(|(one, _), (other, _)| one < other));
         let with_key = all.iter().filter(|(_, alias)| alias.is_some());
         let names: Vec<_> = with_key.map(|(name, _)| name.as_str()).collect();
-        assert_eq!(
-            names,
-            ["alias/a", "alias/aws-mine", "alias/aws/s3", "alias/b"]
-        );
+        assert_eq!(names, ["alias/a", "alias/aws-mine", "alias/aws/s3", "alias/b"]);
         for (at, (name, _)) in all.iter().enumerate() {
-            let rest: Vec<_> =
-                aliases_with_predefined(&region.state, account, Some(name)).collect();
+            let rest: Vec<_> = aliases_with_predefined(&region.state, account, Some(name)).collect();
             assert_eq!(rest, all[at + 1..]);
         }
         let other = aliases_with_predefined(&region.state, OTHER.parse().unwrap(), None);
@@ -140,16 +126,9 @@ mod tests {
             alias.map(AliasName::as_str)
         };
         assert_eq!(alias_of("alias/aws/sqs"), Some("alias/aws/sqs"));
-        let arn =
-            |region: &str, account: &str| format!("arn:aws:kms:{region}:{account}:alias/aws/sqs");
+        let arn = |region: &str, account: &str| format!("arn:aws:kms:{region}:{account}:alias/aws/sqs");
         assert_eq!(alias_of(&arn("us-east-1", OWN)), Some("alias/aws/sqs"));
-        for text in [
-            "alias/aws/none",
-            "alias/sqs",
-            "aws/sqs",
-            &arn("us-east-1", OTHER),
-            &arn("eu-west-1", OWN),
-        ] {
+        for text in ["alias/aws/none", "alias/sqs", "aws/sqs", &arn("us-east-1", OTHER), &arn("eu-west-1", OWN)] {
             assert_eq!(alias_of(text), None, "{text}");
         }
     }

@@ -2,8 +2,8 @@
 
 use keyrum_state::{BackingKeyLink, Event, Family, Key, State};
 use keyrum_types::{
-    AccountId, ExpirationModel, KeyId, KeySpec, KeyState, KeyStoreId, KeyUsage, MaterialId,
-    MultiRegionRole, Origin, Region, UnixMillis, key_arn,
+    AccountId, ExpirationModel, KeyId, KeySpec, KeyState, KeyStoreId, KeyUsage, MaterialId, MultiRegionRole, Origin,
+    Region, UnixMillis, key_arn,
 };
 
 use crate::Algorithms;
@@ -137,11 +137,7 @@ impl KeyMetadata {
             description: key.description.to_string(),
             usage: key.usage,
             state: key.state,
-            deletion_date: key
-                .deletion
-                .as_ref()
-                .filter(|_| pending)
-                .map(|wait| wait.due),
+            deletion_date: key.deletion.as_ref().filter(|_| pending).map(|wait| wait.due),
             pending_deletion_window_days: None,
             origin: key.origin,
             aws_managed: false,
@@ -150,10 +146,7 @@ impl KeyMetadata {
             multi_region: key.multi_region.map(|role| MultiRegionConfiguration {
                 role,
                 // This describes a primary that never had a replica. For any other key, `with_family` replaces it.
-                primary: RelatedKey {
-                    arn: arn.clone(),
-                    region: region.clone(),
-                },
+                primary: RelatedKey { arn: arn.clone(), region: region.clone() },
                 replicas: Vec::new(),
             }),
             current_material: key
@@ -174,19 +167,13 @@ impl KeyMetadata {
             _ => None,
         })?;
         // A key of origin EXTERNAL can be created together with its material, and is then enabled immediately.
-        if let Some(Event::KeyMaterialImported {
-            material, state, ..
-        }) = events.last()
-        {
+        if let Some(Event::KeyMaterialImported { material, state, .. }) = events.last() {
             (metadata.state, metadata.enabled) = (*state, true);
-            metadata.current_material =
-                Some(material.id).filter(|_| metadata.spec == KeySpec::SymmetricDefault);
+            metadata.current_material = Some(material.id).filter(|_| metadata.spec == KeySpec::SymmetricDefault);
             metadata.expiration = Some(Expiration::Never);
         }
         metadata.key_store = events.iter().find_map(|event| match event {
-            Event::BackingKeyLinked {
-                stored, cluster, ..
-            } => Some(KeyStoreMetadata::of(stored, cluster.as_deref())),
+            Event::BackingKeyLinked { stored, cluster, .. } => Some(KeyStoreMetadata::of(stored, cluster.as_deref())),
             _ => None,
         });
         Some(metadata)
@@ -194,10 +181,8 @@ impl KeyMetadata {
 
     /// Adds the primary and replica keys, as this key's Region knows them.
     pub fn with_family(mut self, role: MultiRegionRole, family: &Family) -> Self {
-        let related = |region: &Region| RelatedKey {
-            arn: key_arn(region, self.account, self.key_id),
-            region: region.clone(),
-        };
+        let related =
+            |region: &Region| RelatedKey { arn: key_arn(region, self.account, self.key_id), region: region.clone() };
         let member_regions = family.roster.keys();
         let replicas = member_regions.filter(|region| **region != family.primary);
         self.multi_region = Some(MultiRegionConfiguration {
@@ -245,53 +230,25 @@ mod tests {
     fn metadata_follows_the_keys_state() {
         let mut region = TestRegion::new();
         let key = region.key(1);
-        let show = |region: &TestRegion| {
-            KeyMetadata::of(region.state.key(key).unwrap(), region.state.region())
-        };
+        let show = |region: &TestRegion| KeyMetadata::of(region.state.key(key).unwrap(), region.state.region());
         let metadata = show(&region);
         let secret = TestRegion::secret(key.id);
-        assert_eq!(
-            metadata.arn,
-            format!("arn:aws:kms:us-east-1:{OWN}:key/{}", key.id)
-        );
-        assert_eq!(
-            (metadata.enabled, metadata.state),
-            (true, KeyState::Enabled)
-        );
+        assert_eq!(metadata.arn, format!("arn:aws:kms:us-east-1:{OWN}:key/{}", key.id));
+        assert_eq!((metadata.enabled, metadata.state), (true, KeyState::Enabled));
         assert_eq!(metadata.description, "");
-        assert_eq!(
-            metadata.algorithms,
-            Algorithms::Encryption(&[EncryptionAlgorithm::SymmetricDefault])
-        );
+        assert_eq!(metadata.algorithms, Algorithms::Encryption(&[EncryptionAlgorithm::SymmetricDefault]));
         assert_eq!(metadata.current_material, Some(secret.id(key.id)));
-        assert_eq!(
-            (&metadata.multi_region, metadata.deletion_date),
-            (&None, None)
-        );
+        assert_eq!((&metadata.multi_region, metadata.deletion_date), (&None, None));
 
         region.apply(Command::DisableKey(command::DisableKey { key }));
-        assert_eq!(
-            (show(&region).enabled, show(&region).state),
-            (false, KeyState::Disabled)
-        );
+        assert_eq!((show(&region).enabled, show(&region).state), (false, KeyState::Disabled));
         let wait = WaitingDays::new(7).unwrap();
-        region.apply(Command::ScheduleKeyDeletion(command::ScheduleKeyDeletion {
-            key,
-            wait,
-        }));
+        region.apply(Command::ScheduleKeyDeletion(command::ScheduleKeyDeletion { key, wait }));
         let pending = show(&region);
-        assert_eq!(
-            (pending.enabled, pending.state),
-            (false, KeyState::PendingDeletion)
-        );
-        assert_eq!(
-            pending.deletion_date,
-            Some(region.state.clock().plus_days(7))
-        );
+        assert_eq!((pending.enabled, pending.state), (false, KeyState::PendingDeletion));
+        assert_eq!(pending.deletion_date, Some(region.state.clock().plus_days(7)));
         assert_eq!(pending.pending_deletion_window_days, None);
-        region.apply(Command::CancelKeyDeletion(command::CancelKeyDeletion {
-            key,
-        }));
+        region.apply(Command::CancelKeyDeletion(command::CancelKeyDeletion { key }));
         assert_eq!(show(&region).deletion_date, None);
     }
 
@@ -311,10 +268,7 @@ mod tests {
         assert_eq!(metadata.arn, arn);
         let expected = MultiRegionConfiguration {
             role: MultiRegionRole::Primary,
-            primary: RelatedKey {
-                arn,
-                region: region.state.region().clone(),
-            },
+            primary: RelatedKey { arn, region: region.state.region().clone() },
             replicas: Vec::new(),
         };
         assert_eq!(metadata.multi_region, Some(expected));

@@ -56,10 +56,7 @@ impl Service {
         ctx: &RequestContext,
         input: GetKeyPolicyInput,
     ) -> Result<GetKeyPolicyOutput, ServiceError> {
-        let is_default_name = input
-            .policy_name
-            .as_deref()
-            .is_none_or(|name| name == POLICY_NAME);
+        let is_default_name = input.policy_name.as_deref().is_none_or(|name| name == POLICY_NAME);
         let access = KeyAccessRequest {
             conditions: if is_default_name {
                 [("kms:policyname", POLICY_NAME), NO_CONDITION]
@@ -72,21 +69,16 @@ impl Service {
         let state = self.log().read(ctx).await?;
         let permitted = permit_key(&state, &ctx.caller, key, access.action, &access)?;
         match input.policy_name.as_deref() {
-            None | Some(POLICY_NAME) => Ok(GetKeyPolicyOutput {
-                policy: state.key_policy_document(permitted.key()),
-                policy_name: POLICY_NAME,
-            }),
+            None | Some(POLICY_NAME) => {
+                Ok(GetKeyPolicyOutput { policy: state.key_policy_document(permitted.key()), policy_name: POLICY_NAME })
+            }
             Some(RAM_POLICY_NAME) => Err(ServiceError::NoSuchPolicy),
             Some(_) => Err(ServiceError::PolicyName),
         }
     }
 
     /// Replaces a key's policy.
-    pub async fn put_key_policy(
-        &self,
-        ctx: &RequestContext,
-        input: PutKeyPolicyInput,
-    ) -> Result<(), ServiceError> {
+    pub async fn put_key_policy(&self, ctx: &RequestContext, input: PutKeyPolicyInput) -> Result<(), ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
         let name_error = match input.policy_name.as_deref() {
             None | Some(POLICY_NAME) => None,
@@ -99,16 +91,8 @@ impl Service {
             permit_key(&state, &ctx.caller, key, "PutKeyPolicy", &NoConditions)?;
             return Err(error);
         }
-        let PutKeyPolicyInput {
-            policy,
-            bypass_lockout_check,
-            ..
-        } = input;
-        let command = Command::PutKeyPolicy(command::PutKeyPolicy {
-            key,
-            policy,
-            bypass_lockout_check,
-        });
+        let PutKeyPolicyInput { policy, bypass_lockout_check, .. } = input;
+        let command = Command::PutKeyPolicy(command::PutKeyPolicy { key, policy, bypass_lockout_check });
         self.log().propose(ctx, command).await.map(drop)
     }
 

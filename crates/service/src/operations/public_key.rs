@@ -39,10 +39,7 @@ impl Service {
         ctx: &RequestContext,
         input: GetPublicKeyInput,
     ) -> Result<GetPublicKeyOutput, ServiceError> {
-        let state = self
-            .log()
-            .read_with_grant_tokens(ctx, &input.grant_tokens)
-            .await?;
+        let state = self.log().read_with_grant_tokens(ctx, &input.grant_tokens).await?;
         let key = find_asymmetric_key(ctx, &state, &input)?;
         let material = current_material(key)?;
         // The cache holds only the material of usable keys, so a disabled key bypasses it.

@@ -10,9 +10,7 @@
 use std::time::Duration;
 
 use keyrum_consensus::ReadMode;
-use keyrum_state::{
-    Command, Event, FamilyChange, KeyRef, Message, Refusal, State, Transition, command, decide,
-};
+use keyrum_state::{Command, Event, FamilyChange, KeyRef, Message, Refusal, State, Transition, command, decide};
 use keyrum_types::{KeyState, LogIndex, MultiRegionRole, Region, key_arn};
 use tokio::time::{Instant, timeout_at};
 
@@ -93,27 +91,21 @@ impl Service {
             // A cluster may have Regions in several partitions, but a key cannot span two. A dry run does not
             // start a Region on first use as a real request does, so it accepts one that is not running.
             Some(region) => {
-                region.partition() == own_partition
-                    && (ctx.dry_run || self.replication().is_known_region(region).await)
+                region.partition() == own_partition && (ctx.dry_run || self.replication().is_known_region(region).await)
             }
             None => false,
         };
         let Some(to) = region.as_ref().filter(|_| is_valid_target) else {
             // Errors about the key take precedence. To find them, try replicating to this Region, which fails with
             // `ReplicaInPrimaryRegion` only if nothing else is wrong.
-            let preview = self
-                .preview_family_command(ctx, command(self.region()))
-                .await;
-            let is_other_partition =
-                region.is_some_and(|region| region.partition() != own_partition);
+            let preview = self.preview_family_command(ctx, command(self.region())).await;
+            let is_other_partition = region.is_some_and(|region| region.partition() != own_partition);
             return Err(match preview {
                 Err(ServiceError::Refused(Refusal::ReplicaInPrimaryRegion { .. })) => {
                     if is_other_partition {
                         ServiceError::OtherPartition
                     } else {
-                        ServiceError::RegionNotInCluster {
-                            region: input.region,
-                        }
+                        ServiceError::RegionNotInCluster { region: input.region }
                     }
                 }
                 Err(error) => error,
@@ -126,25 +118,16 @@ impl Service {
         if ctx.dry_run {
             return Err(ServiceError::DryRun);
         }
-        self.replication()
-            .check_region_reachable(to, deadline)
-            .await?;
+        self.replication().check_region_reachable(to, deadline).await?;
         self.replication().require_readable(to, &preview).await?;
         let proposed = timeout_at(deadline, self.log().propose_with_index(ctx, command(to)));
-        let (index, events) = proposed
-            .await
-            .unwrap_or(Err(ServiceError::OutcomeUnknown))?;
+        let (index, events) = proposed.await.unwrap_or(Err(ServiceError::OutcomeUnknown))?;
         self.wait_for_replica(to, index, deadline).await?;
         self.describe_new_replica(key, to, &events, description, input.tags)
     }
 
     /// Waits until the Region `to` has received the replica that the entry at `index` created.
-    async fn wait_for_replica(
-        &self,
-        to: &Region,
-        index: LogIndex,
-        deadline: Instant,
-    ) -> Result<(), ServiceError> {
+    async fn wait_for_replica(&self, to: &Region, index: LogIndex, deadline: Instant) -> Result<(), ServiceError> {
         let arrived = timeout_at(deadline, self.replication().wait_until_received(to, index)).await;
         // The `hold_transient` setting delays messages to prolong the Creating state, possibly for longer than any
         // request would wait. With that setting, a timeout is not an error.
@@ -165,12 +148,9 @@ impl Service {
         tags: Vec<(String, String)>,
     ) -> Result<ReplicateKeyOutput, ServiceError> {
         let added = events.iter().find_map(|event| match event {
-            Event::FamilyChanged {
-                change: FamilyChange::ReplicaAdded { .. },
-                family,
-                sent: sent_messages,
-                ..
-            } => Some((family, sent_messages)),
+            Event::FamilyChanged { change: FamilyChange::ReplicaAdded { .. }, family, sent: sent_messages, .. } => {
+                Some((family, sent_messages))
+            }
             _ => None,
         });
         let (family, sent_messages) = added.ok_or_else(|| missing_event("ReplicateKey"))?;
@@ -179,9 +159,7 @@ impl Service {
             _ => None,
         });
         let state = self.inner.group.state();
-        let primary = state
-            .key(key)
-            .ok_or_else(|| missing_event("ReplicateKey"))?;
+        let primary = state.key(key).ok_or_else(|| missing_event("ReplicateKey"))?;
         let metadata = KeyMetadata {
             arn: key_arn(to, key.account, key.id),
             // `FirstRecord` is the message that creates the replica. Before `Feature::ReplicaCreationDate`,
@@ -220,12 +198,7 @@ impl Service {
         // Errors about the key take precedence over an invalid Region name. To find them, preview a move to this
         // Region.
         let to = region.as_ref().unwrap_or(own_region);
-        let command = || {
-            Command::UpdatePrimaryRegion(command::UpdatePrimaryRegion {
-                key,
-                to: to.clone(),
-            })
-        };
+        let command = || Command::UpdatePrimaryRegion(command::UpdatePrimaryRegion { key, to: to.clone() });
         let preview = self.preview_family_command(ctx, command()).await?;
         if region.is_none() {
             // The Region name is invalid, so it cannot have a replica.
@@ -239,9 +212,7 @@ impl Service {
         if ctx.dry_run {
             return Err(ServiceError::DryRun);
         }
-        self.replication()
-            .check_region_reachable(to, deadline)
-            .await?;
+        self.replication().check_region_reachable(to, deadline).await?;
         self.replication().require_readable(to, &preview).await?;
         let now = self.inner.world.clock.now();
         let caller = self.log().caller_for_log(ctx);
@@ -266,11 +237,7 @@ impl Service {
     }
 
     /// Runs the checks that this Region makes as the new primary Region of UpdatePrimaryRegion, without any effect.
-    pub async fn preview_as_new_primary(
-        &self,
-        ctx: &RequestContext,
-        key: KeyRef,
-    ) -> Result<(), ServiceError> {
+    pub async fn preview_as_new_primary(&self, ctx: &RequestContext, key: KeyRef) -> Result<(), ServiceError> {
         let state = self.inner.group.read(ReadMode::Linearizable).await?;
         let (caller, now) = (self.log().caller_for_log(ctx), self.inner.world.clock.now());
         Ok(state.preview_move_request(&caller, key, now)?)
@@ -300,9 +267,7 @@ impl Service {
                 if group.history_begins() > searched_through + 1 {
                     return Err(ServiceError::OutcomeUnknown);
                 }
-                let entries = group
-                    .history(searched_through + 1, HISTORY_BATCH_SIZE)
-                    .await;
+                let entries = group.history(searched_through + 1, HISTORY_BATCH_SIZE).await;
                 let entries = entries.map_err(failed)?;
                 let mut events = entries.iter().flat_map(|entry| &entry.events);
                 match events.find_map(|event| move_result(event, key)) {
@@ -326,16 +291,10 @@ impl Service {
 
     /// Returns the events that a command would cause in the latest state, or its refusal. This rejects a request before
     /// another Region is contacted, but the real proposal still decides.
-    async fn preview_family_command(
-        &self,
-        ctx: &RequestContext,
-        command: Command,
-    ) -> Result<Vec<Event>, ServiceError> {
+    async fn preview_family_command(&self, ctx: &RequestContext, command: Command) -> Result<Vec<Event>, ServiceError> {
         let caller = self.log().caller_for_log(ctx);
         if let Some(stale) = self.faults().stale_state(ctx.mode) {
-            self.faults()
-                .check_visible(&stale, &caller, &command)
-                .await?;
+            self.faults().check_visible(&stale, &caller, &command).await?;
         }
         let state = self.inner.group.read(ReadMode::Linearizable).await?;
         let now = self.inner.world.clock.now();
@@ -346,21 +305,14 @@ impl Service {
 /// Returns whether this Region has requested a move of the key's primary to `region`, and has no result yet.
 fn is_moving(state: &State, key: KeyRef, region: &Region) -> bool {
     let family = state.family(key);
-    family.is_some_and(
-        |family| matches!(&family.transition, Transition::Requested { to, .. } if to == region),
-    )
+    family.is_some_and(|family| matches!(&family.transition, Transition::Requested { to, .. } if to == region))
 }
 
 /// Returns the result of the key's primary move, if this event ends it: the primary stepped down, or the target Region
 /// rejected the move.
 fn move_result(event: &Event, key: KeyRef) -> Option<Result<(), Refusal>> {
     match event {
-        Event::FamilyChanged {
-            key: changed_key,
-            change,
-            family,
-            ..
-        } if *changed_key == key => match change {
+        Event::FamilyChanged { key: changed_key, change, family, .. } if *changed_key == key => match change {
             FamilyChange::SteppedDown { .. } => Some(Ok(())),
             FamilyChange::MoveRejected { .. } => {
                 let refused = family.rejected_move.as_ref();

@@ -15,12 +15,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyrum_state::{
-    AutomaticRotation, Command, CompletedRotation, DueRotation, Key, KeyRef, MaterialVersion,
-    NoConditions, ROTATE_KEYS_MAX, Refusal, Rotation, State, command, permit_key,
+    AutomaticRotation, Command, CompletedRotation, DueRotation, Key, KeyRef, MaterialVersion, NoConditions,
+    ROTATE_KEYS_MAX, Refusal, Rotation, State, command, permit_key,
 };
-use keyrum_types::{
-    KeySpec, KeyState, MaterialId, Origin, RotationDays, RotationKind, UnixMillis, key_arn,
-};
+use keyrum_types::{KeySpec, KeyState, MaterialId, Origin, RotationDays, RotationKind, UnixMillis, key_arn};
 
 use crate::clock::Scheduler;
 use crate::operations::metadata::Expiration;
@@ -131,29 +129,13 @@ impl Service {
     ) -> Result<(), ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
         let period = input.period;
-        self.log()
-            .propose(
-                ctx,
-                Command::EnableKeyRotation(command::EnableKeyRotation { key, period }),
-            )
-            .await
-            .map(drop)
+        self.log().propose(ctx, Command::EnableKeyRotation(command::EnableKeyRotation { key, period })).await.map(drop)
     }
 
     /// Disables automatic rotation of a key's material.
-    pub async fn disable_key_rotation(
-        &self,
-        ctx: &RequestContext,
-        input: KeyInput,
-    ) -> Result<(), ServiceError> {
+    pub async fn disable_key_rotation(&self, ctx: &RequestContext, input: KeyInput) -> Result<(), ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
-        self.log()
-            .propose(
-                ctx,
-                Command::DisableKeyRotation(command::DisableKeyRotation { key }),
-            )
-            .await
-            .map(drop)
+        self.log().propose(ctx, Command::DisableKeyRotation(command::DisableKeyRotation { key })).await.map(drop)
     }
 
     /// Rotates a key's material, or starts a rotation that stays pending.
@@ -174,9 +156,7 @@ impl Service {
         if let Some(hold) = hold {
             hold.count_effect();
         }
-        Ok(RotateKeyOnDemandOutput {
-            key_arn: key_arn(self.region(), key.account, key.id),
-        })
+        Ok(RotateKeyOnDemandOutput { key_arn: key_arn(self.region(), key.account, key.id) })
     }
 
     /// Returns whether and when a key's material is rotated.
@@ -187,32 +167,20 @@ impl Service {
     ) -> Result<GetKeyRotationStatusOutput, ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Any)?;
         let state = self.log().read(ctx).await?;
-        let permit = permit_key(
-            &state,
-            &ctx.caller,
-            key,
-            "GetKeyRotationStatus",
-            &NoConditions,
-        )?;
+        let permit = permit_key(&state, &ctx.caller, key, "GetKeyRotationStatus", &NoConditions)?;
         let now = state.region_time(self.inner.world.clock.now());
         let mut status = rotation_status(&state, permit.key(), now, self.faults().hold().duration)?;
         let key = permit.key().reference();
-        let Some(rotation) = state
-            .rotation(key)
-            .filter(|rotation| rotation.pending.is_none())
-        else {
+        let Some(rotation) = state.rotation(key).filter(|rotation| rotation.pending.is_none()) else {
             return Ok(status);
         };
         // No rotation is really in progress. Report a held one, or else a recent one that is later than the last
         // `settle`.
         let settled_at = UnixMillis(self.faults().hold().settled_at_ms.load(Ordering::Relaxed));
-        let held = self
-            .faults()
-            .rotations_before_hold(&state, key)
-            .and_then(|count_before_hold| {
-                let mut since_hold = rotation.rotations.iter().skip(count_before_hold);
-                since_hold.find(|completed| completed.kind == RotationKind::OnDemand)
-            });
+        let held = self.faults().rotations_before_hold(&state, key).and_then(|count_before_hold| {
+            let mut since_hold = rotation.rotations.iter().skip(count_before_hold);
+            since_hold.find(|completed| completed.kind == RotationKind::OnDemand)
+        });
         let recent = status.on_demand_started.filter(|at| *at > settled_at);
         status.on_demand_started = held.map(|completed| completed.at).or(recent);
         Ok(status)
@@ -232,24 +200,18 @@ impl Service {
             key: self.secrets().token_key(),
             operation: "ListKeyRotations",
             account: ctx.caller.account,
-            filter: format!(
-                "{} {:?}",
-                permit.key().id,
-                input.include.unwrap_or_default()
-            ),
+            filter: format!("{} {:?}", permit.key().id, input.include.unwrap_or_default()),
         };
         let mut page = list_key_rotations(&state, permit.key(), &input, limit, markers)?;
         let key = permit.key().reference();
         // A rotation that the `hold` fault reports as in progress is not listed as completed.
-        if let (Some(count_before_hold), Some(rotation)) = (
-            self.faults().rotations_before_hold(&state, key),
-            state.rotation(key),
-        ) {
+        if let (Some(count_before_hold), Some(rotation)) =
+            (self.faults().rotations_before_hold(&state, key), state.rotation(key))
+        {
             let held = rotation.rotations.iter().skip(count_before_hold);
             let held: Vec<MaterialId> = held.map(|completed| completed.material).collect();
             let is_all = input.include == Some(IncludeKeyMaterial::All);
-            page.items
-                .retain(|entry| is_all || !held.contains(&entry.material));
+            page.items.retain(|entry| is_all || !held.contains(&entry.material));
         }
         Ok(page)
     }
@@ -258,11 +220,7 @@ impl Service {
 impl Scheduler {
     /// Generates the new material for rotations that are due.
     pub(crate) fn prepare_rotations(&self, due: Vec<(KeyRef, UnixMillis)>) -> Vec<DueRotation> {
-        let rotation = |(key, due)| DueRotation {
-            key,
-            due,
-            material: self.secrets.new_symmetric_material(key),
-        };
+        let rotation = |(key, due)| DueRotation { key, due, material: self.secrets.new_symmetric_material(key) };
         due.into_iter().map(rotation).collect()
     }
 }
@@ -306,17 +264,12 @@ fn rotation_status(
             .filter(|rotation| !is_reported_disabled(rotation, managed))
             .and_then(|rotation| rotation.automatic)
             .filter(|_| key.state != KeyState::PendingDeletion),
-        on_demand_started: rotation
-            .and_then(|rotation| on_demand_started(rotation, now, hold_duration)),
+        on_demand_started: rotation.and_then(|rotation| on_demand_started(rotation, now, hold_duration)),
     })
 }
 
 /// Returns the start of the on-demand rotation that is reported as in progress, if any.
-fn on_demand_started(
-    rotation: &Rotation,
-    now: UnixMillis,
-    hold_duration: Duration,
-) -> Option<UnixMillis> {
+fn on_demand_started(rotation: &Rotation, now: UnixMillis, hold_duration: Duration) -> Option<UnixMillis> {
     let mut completed = rotation.rotations.iter().rev();
     let completed = completed.find(|completed| completed.kind == RotationKind::OnDemand);
     let completed = completed.map(|completed| completed.at);
@@ -356,11 +309,7 @@ fn list_key_rotations(
     };
     let include = input.include.unwrap_or_default();
     let rotation = state.rotation(key.reference()).map(|row| &**row);
-    let versions = if symmetric {
-        versions(key, rotation, state)
-    } else {
-        Vec::new()
-    };
+    let versions = if symmetric { versions(key, rotation, state) } else { Vec::new() };
     let listed = versions.into_iter().enumerate().skip(from);
     let listed = listed.filter(|(_, version)| match include {
         IncludeKeyMaterial::All => true,
@@ -378,10 +327,8 @@ fn list_key_rotations(
 fn versions(key: &Key, rotation: Option<&Rotation>, state: &State) -> Vec<RotationEntry> {
     let arn = key_arn(state.region(), key.account, key.id);
     let completed = rotation.map_or(&[][..], |rotation| &rotation.rotations);
-    let completed: BTreeMap<MaterialId, &CompletedRotation> = completed
-        .iter()
-        .map(|completed| (completed.material, completed))
-        .collect();
+    let completed: BTreeMap<MaterialId, &CompletedRotation> =
+        completed.iter().map(|completed| (completed.material, completed)).collect();
     let imports = state.imports(key.reference());
     let import_entry = |version: &MaterialVersion| {
         let details = imports.and_then(|imports| imports.details.get(&version.id));
@@ -389,23 +336,15 @@ fn versions(key: &Key, rotation: Option<&Rotation>, state: &State) -> Vec<Rotati
         // Expired material counts as imported, as in AWS KMS.
         let imported = version.has_bytes() || details.expires.is_some();
         let expiration = Expiration::at(details.expires);
-        (key.origin == Origin::External).then(|| ImportEntry {
-            description: details.description,
-            expiration: imported.then_some(expiration),
-        })
+        (key.origin == Origin::External)
+            .then(|| ImportEntry { description: details.description, expiration: imported.then_some(expiration) })
     };
     let current = key.current_material().map(|material| material.id);
     let entries = key.materials.iter().map(|version| RotationEntry {
         key_arn: arn.clone(),
         material: version.id,
-        state: if Some(version.id) == current {
-            KeyMaterialState::Current
-        } else {
-            KeyMaterialState::NonCurrent
-        },
-        rotation: completed
-            .get(&version.id)
-            .map(|completed| (completed.at, completed.kind)),
+        state: if Some(version.id) == current { KeyMaterialState::Current } else { KeyMaterialState::NonCurrent },
+        rotation: completed.get(&version.id).map(|completed| (completed.at, completed.kind)),
         import: import_entry(version),
     });
     // A pending version comes last. It is the target of an unfinished rotation, or imported material that awaits one.
@@ -414,11 +353,8 @@ fn versions(key: &Key, rotation: Option<&Rotation>, state: &State) -> Vec<Rotati
     let imported = imports.and_then(|imports| imports.pending.as_ref());
     // Deviation: a primary without replicas waits for no other import, so its new material is pending rotation
     // immediately.
-    let awaited = state
-        .family(key.reference())
-        .zip(state.awaited_import(key.reference()));
-    let is_missing_in_a_replica =
-        awaited.is_some_and(|(family, awaited)| !awaited.is_everywhere(family));
+    let awaited = state.family(key.reference()).zip(state.awaited_import(key.reference()));
+    let is_missing_in_a_replica = awaited.is_some_and(|(family, awaited)| !awaited.is_everywhere(family));
     // Pending imported material is stored with the imports, even while a family is being rotated to it.
     let pending = imported.or(rotating).map(|version| RotationEntry {
         key_arn: arn.clone(),

@@ -62,27 +62,19 @@ impl SignInput {
         operation: CryptographicOperation,
     ) -> Result<(&'s Key, &'s MaterialVersion, SigningAlgorithm), ServiceError> {
         // SYMMETRIC_DEFAULT is not a signing algorithm, so it sets no condition key.
-        let algorithm_condition = self
-            .algorithm
-            .map(|signing_algorithm| ("kms:signingalgorithm", signing_algorithm.name()));
+        let algorithm_condition =
+            self.algorithm.map(|signing_algorithm| ("kms:signingalgorithm", signing_algorithm.name()));
         let key_use = KeyUseRequest {
             operation,
             key_id: &self.key_id,
-            conditions: [
-                algorithm_condition.unwrap_or(NO_CONDITION),
-                ("kms:messagetype", self.message_type.name()),
-            ],
+            conditions: [algorithm_condition.unwrap_or(NO_CONDITION), ("kms:messagetype", self.message_type.name())],
             recipient: None,
             usage: KeyUsage::SignVerify,
         };
         let (key, material) = key_use.check(state, &ctx.caller)?;
         let supported = key.spec.signing_algorithms();
-        let algorithm = self
-            .algorithm
-            .filter(|requested| supported.contains(requested));
-        let name = self
-            .algorithm
-            .map_or("SYMMETRIC_DEFAULT", SigningAlgorithm::name);
+        let algorithm = self.algorithm.filter(|requested| supported.contains(requested));
+        let name = self.algorithm.map_or("SYMMETRIC_DEFAULT", SigningAlgorithm::name);
         check_algorithm(algorithm.is_some(), name, key)?;
         let algorithm = algorithm.ok_or(ServiceError::Internal)?;
         let (bytes, partition) = (self.message.len(), state.region().partition());
@@ -93,16 +85,9 @@ impl SignInput {
 
 impl Service {
     /// Signs a message, or the digest of one.
-    pub async fn sign(
-        &self,
-        ctx: &RequestContext,
-        input: SignInput,
-    ) -> Result<SignOutput, ServiceError> {
+    pub async fn sign(&self, ctx: &RequestContext, input: SignInput) -> Result<SignOutput, ServiceError> {
         let operation = CryptographicOperation::Sign;
-        let state = self
-            .log()
-            .read_with_grant_tokens(ctx, &input.grant_tokens)
-            .await?;
+        let state = self.log().read_with_grant_tokens(ctx, &input.grant_tokens).await?;
         let (key, material, algorithm) = input.check(ctx, &state, operation)?;
         self.begin_use(ctx, key, material)?;
         if input.dry_run {
@@ -115,25 +100,14 @@ impl Service {
             })
             .await?;
         self.uses().record_use(ctx, &state, key, operation);
-        Ok(SignOutput {
-            key_arn: key_arn(state.region(), key.account, key.id),
-            signature,
-            algorithm,
-        })
+        Ok(SignOutput { key_arn: key_arn(state.region(), key.account, key.id), signature, algorithm })
     }
 
     /// Verifies a signature. An invalid signature is an error.
-    pub async fn verify(
-        &self,
-        ctx: &RequestContext,
-        input: VerifyInput,
-    ) -> Result<VerifyOutput, ServiceError> {
+    pub async fn verify(&self, ctx: &RequestContext, input: VerifyInput) -> Result<VerifyOutput, ServiceError> {
         let operation = CryptographicOperation::Verify;
         let signed = &input.signed;
-        let state = self
-            .log()
-            .read_with_grant_tokens(ctx, &signed.grant_tokens)
-            .await?;
+        let state = self.log().read_with_grant_tokens(ctx, &signed.grant_tokens).await?;
         let (key, material, algorithm) = signed.check(ctx, &state, operation)?;
         self.begin_use(ctx, key, material)?;
         let valid = self.use_key(key, material, |usable| {
@@ -147,9 +121,6 @@ impl Service {
             return Err(ServiceError::DryRun);
         }
         self.uses().record_use(ctx, &state, key, operation);
-        Ok(VerifyOutput {
-            key_arn: key_arn(state.region(), key.account, key.id),
-            algorithm,
-        })
+        Ok(VerifyOutput { key_arn: key_arn(state.region(), key.account, key.id), algorithm })
     }
 }

@@ -21,9 +21,7 @@ use keyrum_types::{AccountId, Region, UnixMillis};
 use zeroize::Zeroizing;
 
 use crate::identities::fallback::{explain_unknown_role, warn_about_fallback};
-use crate::identities::{
-    Session, SessionOptions, SessionPrincipal, generate_access_key_id, new_secret, undeclared,
-};
+use crate::identities::{Session, SessionOptions, SessionPrincipal, generate_access_key_id, new_secret, undeclared};
 use crate::{RequestContext, Service, ServiceError};
 
 mod lasting;
@@ -110,23 +108,14 @@ impl TemporaryCredentials {
     }
 
     /// Returns a session's credentials, with the token that `encode` creates, padded to `token_bytes_min`.
-    fn new(
-        mut session: Session,
-        token_bytes_min: usize,
-        encode: impl Fn(&Session) -> String,
-    ) -> Self {
+    fn new(mut session: Session, token_bytes_min: usize, encode: impl Fn(&Session) -> String) -> Self {
         let mut token = encode(&session);
         // In base64, three more bytes are four more characters.
         session.options.padding = token_bytes_min.saturating_sub(token.len()).div_ceil(4) * 3;
         if session.options.padding > 0 {
             token = encode(&session);
         }
-        Self {
-            access_key: session.access_key,
-            secret: session.secret,
-            token,
-            expires: session.expires,
-        }
+        Self { access_key: session.access_key, secret: session.secret, token, expires: session.expires }
     }
 }
 
@@ -157,9 +146,7 @@ pub enum StsError {
     #[error("{0}")]
     InvalidParameter(&'static str),
     /// A managed session policy cannot be used. MalformedPolicyDocument.
-    #[error(
-        "Policy {0} does not exist in the role's account. Create it through Keyrum's IAM API first."
-    )]
+    #[error("Policy {0} does not exist in the role's account. Create it through Keyrum's IAM API first.")]
     NoSuchPolicy(String),
     /// The session policy is malformed. MalformedPolicyDocument.
     #[error("{}", .0.message())]
@@ -177,9 +164,7 @@ pub enum StsError {
     #[error("{0}")]
     InvalidToken(&'static str),
     /// The web identity token has expired. ExpiredTokenException.
-    #[error(
-        "Token expired: current date/time {now} must be before the expiration date/time {expires}"
-    )]
+    #[error("Token expired: current date/time {now} must be before the expiration date/time {expires}")]
     ExpiredToken {
         /// The current time, in seconds since 1970.
         now: u64,
@@ -187,9 +172,7 @@ pub enum StsError {
         expires: u64,
     },
     /// This Region does not have the session key yet, so the caller should retry. InternalFailure.
-    #[error(
-        "the key that encrypts STS session tokens has not been replicated to this Region yet; try again"
-    )]
+    #[error("the key that encrypts STS session tokens has not been replicated to this Region yet; try again")]
     NoSessionKey,
     /// Any other service error.
     #[error(transparent)]
@@ -224,12 +207,7 @@ impl RoleRequest<'_> {
         caller: &Caller,
         fallback: Result<(), NoFallback>,
     ) -> Result<&'s Role, StsError> {
-        let Self {
-            role_arn,
-            account,
-            name,
-            ..
-        } = *self;
+        let Self { role_arn, account, name, .. } = *self;
         let partition = state.region().partition();
         let denied = || access_denied(caller, self.input.applicant.action(), role_arn);
         let role = state.role(account, name);
@@ -253,11 +231,7 @@ impl RoleRequest<'_> {
     }
 
     fn principal(&self, role: &Role) -> SessionPrincipal {
-        SessionPrincipal::Role {
-            name: role.name.clone(),
-            id: role.id.clone(),
-            session: self.session.to_owned(),
-        }
+        SessionPrincipal::Role { name: role.name.clone(), id: role.id.clone(), session: self.session.to_owned() }
     }
 
     /// Checks the session's policies, and returns their packed size.
@@ -284,13 +258,7 @@ impl Service {
             self.identities().check_caller(ctx).await?;
             options::inherit(&mut request.options, caller)?;
         }
-        if request.options.is_extended()
-            && self
-                .log()
-                .require_feature(Feature::SessionOptions)
-                .await
-                .is_err()
-        {
+        if request.options.is_extended() && self.log().require_feature(Feature::SessionOptions).await.is_err() {
             return Err(StsError::Validation(
                 "SourceIdentity, TransitiveTagKeys and PolicyArns require that every node of the Region is upgraded."
                     .to_owned(),
@@ -304,11 +272,9 @@ impl Service {
         }
         // Under `--enforce-iam`, a role that only the other emulator has still gets a session for that emulator's
         // services. Its name does not fall back, so the session gives no access here.
-        let is_for_upstream =
-            input.is_known_upstream && fallback == Err(NoFallback::AllAccountsEnforced);
+        let is_for_upstream = input.is_known_upstream && fallback == Err(NoFallback::AllAccountsEnforced);
         // A misspelled role must not pass a test of what a service's role may do.
-        let is_for_service =
-            caller.is_service() || matches!(input.applicant, Applicant::TrustedService(_));
+        let is_for_service = caller.is_service() || matches!(input.applicant, Applicant::TrustedService(_));
         if !caller.is_declared() && !is_for_service && (fallback.is_ok() || is_for_upstream) {
             self.log().require_feature(Feature::UndeclaredRoles).await?;
             if fallback.is_ok() {
@@ -323,22 +289,15 @@ impl Service {
     }
 
     /// Validates the parameters of AssumeRole. The ranges are the allowed lengths from the STS API Reference.
-    async fn validate_assume_role<'i>(
-        &self,
-        input: &'i AssumeRoleInput,
-    ) -> Result<RoleRequest<'i>, StsError> {
+    async fn validate_assume_role<'i>(&self, input: &'i AssumeRoleInput) -> Result<RoleRequest<'i>, StsError> {
         let role_arn = required("roleArn", input.role_arn.as_deref(), 20..=2048)?;
         let session = required("roleSessionName", input.session_name.as_deref(), 2..=64)?;
         check_name_characters("roleSessionName", session)?;
-        let seconds =
-            checked_duration(input.duration_seconds, ROLE_SECONDS_MAX)?.unwrap_or(HOUR_SECONDS);
+        let seconds = checked_duration(input.duration_seconds, ROLE_SECONDS_MAX)?.unwrap_or(HOUR_SECONDS);
         let options = options::requested(input)?;
         if let Some(id) = &input.external_id {
             check_length("externalId", id, 2..=1224)?;
-            if !id
-                .bytes()
-                .all(|byte| is_name_character(byte) || b":/".contains(&byte))
-            {
+            if !id.bytes().all(|byte| is_name_character(byte) || b":/".contains(&byte)) {
                 let constraint = r"satisfy regular expression pattern: [\w+=,.@:\/-]*";
                 return Err(constraint_violation(id, "externalId", constraint));
             }
@@ -348,16 +307,7 @@ impl Service {
         let (account, name) = parse_role_arn(role_arn, partition)
             .ok_or_else(|| StsError::Validation(format!("{role_arn} is invalid")))?;
         check_role_name(role_arn, name)?;
-        Ok(RoleRequest {
-            input,
-            role_arn,
-            account,
-            name,
-            session,
-            seconds,
-            options,
-            token_bytes_min,
-        })
+        Ok(RoleRequest { input, role_arn, account, name, session, seconds, options, token_bytes_min })
     }
 
     fn assume_undeclared_role(
@@ -370,10 +320,7 @@ impl Service {
             return Err(role_chaining_limit_error());
         }
         let packed_policy_percent = request.check_session_policies(state)?;
-        let (source_identity, token_bytes_min) = (
-            request.options.source_identity.clone(),
-            request.token_bytes_min,
-        );
+        let (source_identity, token_bytes_min) = (request.options.source_identity.clone(), request.token_bytes_min);
         let principal = undeclared::session_principal(request.role_arn, request.session);
         let session = self.new_role_session(principal, request);
         let assumed = undeclared::caller(state, &session).ok_or(ServiceError::Internal)?;
@@ -393,10 +340,7 @@ impl Service {
         request: RoleRequest<'_>,
     ) -> Result<AssumeRoleOutput, StsError> {
         let packed_policy_percent = request.check_session_policies(state)?;
-        let (source_identity, token_bytes_min) = (
-            request.options.source_identity.clone(),
-            request.token_bytes_min,
-        );
+        let (source_identity, token_bytes_min) = (request.options.source_identity.clone(), request.token_bytes_min);
         let (name, input) = (request.session, request.input);
         let session = self.new_role_session(request.principal(role), request);
         let credentials = if input.is_lasting {
@@ -416,8 +360,7 @@ impl Service {
     }
 
     fn new_role_session(&self, principal: SessionPrincipal, request: RoleRequest<'_>) -> Session {
-        let mut session =
-            self.new_session(request.account, principal, request.seconds, request.options);
+        let mut session = self.new_session(request.account, principal, request.seconds, request.options);
         if let Some(access_key) = &request.input.access_key {
             session.access_key.clone_from(access_key);
         }
@@ -437,35 +380,24 @@ impl Service {
         let caller = &ctx.caller;
         // An access key ID that starts with `ASIA` belongs to temporary credentials. The error is the same as in AWS.
         if caller.details.access_key.starts_with("ASIA") {
-            return Err(StsError::AccessDenied(
-                "Cannot call GetSessionToken with session credentials".to_owned(),
-            ));
+            return Err(StsError::AccessDenied("Cannot call GetSessionToken with session credentials".to_owned()));
         }
         let state = self.read_for_session(ctx).await?;
         let denied = || access_denied(caller, "GetSessionToken", "*");
         let resolved = state.resolve_caller(caller).ok_or_else(denied)?;
         let (principal, seconds) = match resolved.requester().kind {
             // An undeclared account's root user gets no session, because its sessions could not be verified.
-            PrincipalKind::Root if state.account_is_declared(caller.account) => (
-                SessionPrincipal::Root,
-                requested.unwrap_or(HOUR_SECONDS).min(HOUR_SECONDS),
-            ),
+            PrincipalKind::Root if state.account_is_declared(caller.account) => {
+                (SessionPrincipal::Root, requested.unwrap_or(HOUR_SECONDS).min(HOUR_SECONDS))
+            }
             PrincipalKind::User => {
                 let name = caller.arn.rsplit('/').next().unwrap_or_default();
-                let principal = SessionPrincipal::User {
-                    name: name.to_owned(),
-                    id: caller.details.unique_id.clone(),
-                };
+                let principal = SessionPrincipal::User { name: name.to_owned(), id: caller.details.unique_id.clone() };
                 (principal, requested.unwrap_or(USER_SECONDS_DEFAULT))
             }
             _ => return Err(denied()),
         };
-        let session = self.new_session(
-            caller.account,
-            principal,
-            seconds,
-            SessionOptions::default(),
-        );
+        let session = self.new_session(caller.account, principal, seconds, SessionOptions::default());
         self.issue_credentials(&state, session, token_bytes_min)
     }
 
@@ -476,9 +408,7 @@ impl Service {
     async fn read_for_session(&self, ctx: &RequestContext) -> Result<Arc<State>, ServiceError> {
         // Read modes are ordered from strongest to weakest, and those after `Lease` allow stale reads.
         if ctx.mode > ReadMode::Lease {
-            self.log()
-                .read_with_mode(ctx, ReadMode::Linearizable)
-                .await?;
+            self.log().read_with_mode(ctx, ReadMode::Linearizable).await?;
         }
         self.log().read(ctx).await
     }
@@ -486,16 +416,10 @@ impl Service {
     /// Validates `MinimumSessionTokenSize`, and returns it, or 0 if the request lacks it.
     async fn checked_token_size(&self, requested: Option<i64>) -> Result<usize, StsError> {
         let requested = requested.unwrap_or(0);
-        let bytes = usize::try_from(requested)
-            .ok()
-            .filter(|bytes| *bytes <= TOKEN_BYTES_MAX);
+        let bytes = usize::try_from(requested).ok().filter(|bytes| *bytes <= TOKEN_BYTES_MAX);
         let bytes = bytes.ok_or_else(|| {
             let constraint = format!("have a value from 0 to {TOKEN_BYTES_MAX}");
-            constraint_violation(
-                &requested.to_string(),
-                "minimumSessionTokenSize",
-                &constraint,
-            )
+            constraint_violation(&requested.to_string(), "minimumSessionTokenSize", &constraint)
         })?;
         if bytes > 0 {
             self.log().require_feature(Feature::TokenPadding).await?;
@@ -618,11 +542,7 @@ fn check_name_characters(member: &str, name: &str) -> Result<(), StsError> {
     if name.bytes().all(is_name_character) {
         Ok(())
     } else {
-        Err(constraint_violation(
-            name,
-            member,
-            "satisfy regular expression pattern: [\\w+=,.@-]*",
-        ))
+        Err(constraint_violation(name, member, "satisfy regular expression pattern: [\\w+=,.@-]*"))
     }
 }
 

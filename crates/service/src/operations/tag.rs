@@ -38,11 +38,7 @@ pub struct ListResourceTagsInput {
 
 impl Service {
     /// Adds tags or replaces their values.
-    pub async fn tag_resource(
-        &self,
-        ctx: &RequestContext,
-        input: TagResourceInput,
-    ) -> Result<(), ServiceError> {
+    pub async fn tag_resource(&self, ctx: &RequestContext, input: TagResourceInput) -> Result<(), ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
         let validation = check_tag_characters(&input.tags);
         let tags = input.tags;
@@ -56,16 +52,9 @@ impl Service {
     }
 
     /// Removes tags.
-    pub async fn untag_resource(
-        &self,
-        ctx: &RequestContext,
-        input: UntagResourceInput,
-    ) -> Result<(), ServiceError> {
+    pub async fn untag_resource(&self, ctx: &RequestContext, input: UntagResourceInput) -> Result<(), ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
-        let command = Command::UntagResource(command::UntagResource {
-            key,
-            tag_keys: input.tag_keys,
-        });
+        let command = Command::UntagResource(command::UntagResource { key, tag_keys: input.tag_keys });
         self.log().propose(ctx, command).await.map(drop)
     }
 
@@ -103,11 +92,7 @@ static VALID_TAG_TEXT: LazyLock<Regex> = LazyLock::new(|| {
 /// and so between builds. Existing tags are not affected.
 pub(crate) fn check_tag_characters(tags: &[(String, String)]) -> Result<(), ServiceError> {
     let mut texts = tags.iter().flat_map(|(name, value)| [name, value]);
-    if texts.all(|text| VALID_TAG_TEXT.is_match(text)) {
-        Ok(())
-    } else {
-        Err(ServiceError::TagCharacters)
-    }
+    if texts.all(|text| VALID_TAG_TEXT.is_match(text)) { Ok(()) } else { Err(ServiceError::TagCharacters) }
 }
 
 fn list_resource_tags(
@@ -117,9 +102,7 @@ fn list_resource_tags(
     markers: Markers<'_>,
 ) -> Result<Page<(String, String)>, ServiceError> {
     let after = markers.position(page).map_err(|error| match &page.marker {
-        Some(marker) => ServiceError::InvalidTagMarker {
-            marker: marker.clone(),
-        },
+        Some(marker) => ServiceError::InvalidTagMarker { marker: marker.clone() },
         None => error,
     })?;
     let remaining = key.tags.iter().filter(|(name, _)| match &after {
@@ -153,16 +136,7 @@ mod tests {
         ] {
             assert_eq!(check(text), Ok(()), "{text}");
         }
-        for text in [
-            "My & My Team",
-            "a,b",
-            "100%",
-            "a\tb",
-            "a\nb",
-            "\u{20ac}",
-            "\u{1f600}",
-            "a\u{200b}",
-        ] {
+        for text in ["My & My Team", "a,b", "100%", "a\tb", "a\nb", "\u{20ac}", "\u{1f600}", "a\u{200b}"] {
             assert_eq!(check(text), Err(ServiceError::TagCharacters), "{text:?}");
         }
     }
@@ -172,9 +146,8 @@ mod tests {
     fn tags_are_listed_by_name() {
         let mut region = TestRegion::new();
         let key = region.key(1);
-        let tags: Vec<(String, String)> = ["b", "a", "é", "c", "A"]
-            .map(|name| (name.to_owned(), format!("is {name}")))
-            .into();
+        let tags: Vec<(String, String)> =
+            ["b", "a", "é", "c", "A"].map(|name| (name.to_owned(), format!("is {name}"))).into();
         region.apply(Command::TagResource(command::TagResource { key, tags }));
         let mut seen = Vec::new();
         let mut page = PageRequest::default();
@@ -187,20 +160,10 @@ mod tests {
             };
             let (tagged_key, limit) = (region.state.key(key).unwrap(), 2);
             let listed = list_resource_tags(tagged_key, &page, limit, markers).unwrap();
-            seen.extend(
-                listed
-                    .items
-                    .into_iter()
-                    .map(|(name, value)| format!("{name} {value}")),
-            );
+            seen.extend(listed.items.into_iter().map(|(name, value)| format!("{name} {value}")));
             match listed.next_marker {
                 None => break,
-                marker => {
-                    page = PageRequest {
-                        limit: None,
-                        marker,
-                    }
-                }
+                marker => page = PageRequest { limit: None, marker },
             }
         }
         assert_eq!(seen, ["A is A", "a is a", "b is b", "c is c", "é is é"]);

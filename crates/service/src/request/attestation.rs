@@ -49,10 +49,7 @@ pub(crate) struct Recipients {
 
 impl Recipients {
     pub(crate) fn new(world: &World, settings: &Settings) -> Arc<Self> {
-        Arc::new(Self {
-            world: world.clone(),
-            attestation_roots: settings.attestation_roots.clone(),
-        })
+        Arc::new(Self { world: world.clone(), attestation_roots: settings.attestation_roots.clone() })
     }
 
     /// Verifies the request's recipient, if it has one.
@@ -88,8 +85,6 @@ impl Recipients {
             return Ok(SecretOutput::Plain(secret));
         };
         let enveloped = recipient.encrypt_for_recipient(&secret, &*self.world.entropy);
-        enveloped
-            .map(SecretOutput::ForRecipient)
-            .map_err(map_use_error)
+        enveloped.map(SecretOutput::ForRecipient).map_err(map_use_error)
     }
 }

@@ -53,9 +53,7 @@ impl AuditTrace {
 
     /// Removes and returns the details collected so far.
     pub fn take(&self) -> AuditTraceData {
-        self.lock()
-            .map(|mut data| std::mem::take(&mut *data))
-            .unwrap_or_default()
+        self.lock().map(|mut data| std::mem::take(&mut *data)).unwrap_or_default()
     }
 
     fn lock(&self) -> Option<MutexGuard<'_, AuditTraceData>> {
@@ -104,13 +102,8 @@ impl AuditTrace {
             _ => format!("attestationDocument{kind}PCR{index}"),
         };
         let pcrs = pcrs.iter();
-        data.recipient = pcrs
-            .map(|(index, pcr)| (name(index), STANDARD.encode(pcr)))
-            .collect();
-        data.recipient.insert(
-            "attestationDocumentModuleId".to_owned(),
-            recipient.module_id.clone(),
-        );
+        data.recipient = pcrs.map(|(index, pcr)| (name(index), STANDARD.encode(pcr))).collect();
+        data.recipient.insert("attestationDocumentModuleId".to_owned(), recipient.module_id.clone());
     }
 
     /// Records the log index of the request's command.

@@ -58,9 +58,7 @@ impl CallTrace {
     pub fn view(&self) -> Option<UsedView> {
         // Every weaker read leaves a note, so a check without one has read the latest state.
         let has_check = self.authorization.key.is_some() || self.authorization.denial.is_some();
-        self.notes
-            .view
-            .or(has_check.then_some(UsedView::Read(ReadMode::Linearizable)))
+        self.notes.view.or(has_check.then_some(UsedView::Read(ReadMode::Linearizable)))
     }
 
     /// Returns the key that the call's log entry changed.
@@ -75,26 +73,17 @@ impl CallTrace {
 
     /// Returns the primary move that the call has requested from another Region.
     pub fn requested_move(&self) -> Option<MoveId> {
-        Some(MoveId {
-            key: self.notes.written_key?,
-            at: self.notes.requested_move?,
-        })
+        Some(MoveId { key: self.notes.written_key?, at: self.notes.requested_move? })
     }
 }
 
 pub(crate) fn note_move(at: Stamp) {
-    NOTES.set(Notes {
-        requested_move: Some(at),
-        ..NOTES.get()
-    });
+    NOTES.set(Notes { requested_move: Some(at), ..NOTES.get() });
 }
 
 pub(crate) fn note_view(view: UsedView) {
     let view = Some(view);
-    NOTES.set(Notes {
-        view,
-        ..NOTES.get()
-    });
+    NOTES.set(Notes { view, ..NOTES.get() });
 }
 
 pub(crate) fn note_entry(applied: &ProposalResult) {

@@ -13,8 +13,7 @@ use keyrum_types::{AccountId, UnixMillis};
 use zeroize::Zeroizing;
 
 use crate::identities::{
-    IdentityManager, Session, SessionPrincipal, caller_of_root, caller_of_session, caller_of_user,
-    undeclared,
+    IdentityManager, Session, SessionPrincipal, caller_of_root, caller_of_session, caller_of_user, undeclared,
 };
 use crate::log::LogClient;
 use crate::{RequestContext, ServiceError};
@@ -22,19 +21,14 @@ use crate::{RequestContext, ServiceError};
 /// Awaits a future, and also returns the evidence behind the authorization decisions that it made.
 pub async fn with_evidence<T>(future: impl Future<Output = T>) -> (T, Vec<Evidence>) {
     let (mut future, mut evidence) = (pin!(future), Vec::new());
-    let output =
-        poll_fn(|context| collect_evidence(&mut evidence, || future.as_mut().poll(context))).await;
+    let output = poll_fn(|context| collect_evidence(&mut evidence, || future.as_mut().poll(context))).await;
     (output, evidence)
 }
 
 impl LogClient {
     /// Returns the result of a dry run of a command on the latest state: its refusal, or [`ServiceError::DryRun`] if it
     /// would succeed.
-    pub(crate) async fn dry_run_on_latest(
-        &self,
-        ctx: &RequestContext,
-        command: &Command,
-    ) -> ServiceError {
+    pub(crate) async fn dry_run_on_latest(&self, ctx: &RequestContext, command: &Command) -> ServiceError {
         let state = match self.group.read(ReadMode::Linearizable).await {
             Ok(state) => state,
             Err(error) => return error.into(),
@@ -77,9 +71,7 @@ impl HypotheticalCallers<'_> {
                 Some(caller_of_root(state, *account))
             }
             IdentityName::Account(account) => Some(Caller::root(state.region(), *account)),
-            IdentityName::User(account, name) => state
-                .user(*account, name)
-                .map(|user| caller_of_user(state, user)),
+            IdentityName::User(account, name) => state.user(*account, name).map(|user| caller_of_user(state, user)),
             IdentityName::Role(account, name) => {
                 let role = SessionPrincipal::Role {
                     name: name.clone(),
@@ -97,16 +89,8 @@ impl HypotheticalCallers<'_> {
     }
 
     /// Returns the caller of a session of a role that is not declared.
-    pub fn undeclared_caller(
-        &self,
-        account: AccountId,
-        role_arn: &str,
-        session: &str,
-    ) -> Option<Caller> {
-        undeclared::caller(
-            self.state,
-            &self.bare_session(account, undeclared::session_principal(role_arn, session)),
-        )
+    pub fn undeclared_caller(&self, account: AccountId, role_arn: &str, session: &str) -> Option<Caller> {
+        undeclared::caller(self.state, &self.bare_session(account, undeclared::session_principal(role_arn, session)))
     }
 
     /// Returns a session without credentials, policies or tags.

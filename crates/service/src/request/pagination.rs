@@ -92,22 +92,14 @@ impl Markers<'_> {
     /// Calls `act` with the token purpose: the byte strings that bind a marker to this list.
     fn with_purpose<R>(&self, act: impl FnOnce(&[&[u8]]) -> R) -> R {
         let account = self.account.to_string();
-        act(&[
-            b"page",
-            self.operation.as_bytes(),
-            account.as_bytes(),
-            self.filter.as_bytes(),
-        ])
+        act(&[b"page", self.operation.as_bytes(), account.as_bytes(), self.filter.as_bytes()])
     }
 }
 
 impl<T> Page<T> {
     /// Converts the page's items.
     pub(crate) fn map<U>(self, f: impl FnMut(T) -> U) -> Page<U> {
-        Page {
-            items: self.items.into_iter().map(f).collect(),
-            next_marker: self.next_marker,
-        }
+        Page { items: self.items.into_iter().map(f).collect(), next_marker: self.next_marker }
     }
 }
 
@@ -116,25 +108,12 @@ mod tests {
     use super::*;
     use crate::testing::{OTHER, OWN, TestRegion};
 
-    fn markers<'a>(
-        key: &'a TokenKey,
-        operation: &'static str,
-        account: &str,
-        filter: &str,
-    ) -> Markers<'a> {
-        Markers {
-            key,
-            operation,
-            account: account.parse().unwrap(),
-            filter: filter.to_owned(),
-        }
+    fn markers<'a>(key: &'a TokenKey, operation: &'static str, account: &str, filter: &str) -> Markers<'a> {
+        Markers { key, operation, account: account.parse().unwrap(), filter: filter.to_owned() }
     }
 
     fn request(limit: Option<u32>, marker: Option<&str>) -> PageRequest {
-        PageRequest {
-            limit,
-            marker: marker.map(str::to_owned),
-        }
+        PageRequest { limit, marker: marker.map(str::to_owned) }
     }
 
     /// Catches a page that loses or repeats an item, a marker after the last page, and a full last
@@ -168,15 +147,8 @@ mod tests {
         let region = TestRegion::new();
         let list = markers(&region.tokens, "ListAliases", OWN, "key");
         let (items, limit) = (0..9, 1);
-        let marker = list
-            .page(items, limit, |_| b"position".to_vec())
-            .next_marker
-            .unwrap();
-        assert!(
-            marker
-                .bytes()
-                .all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_')
-        );
+        let marker = list.page(items, limit, |_| b"position".to_vec()).next_marker.unwrap();
+        assert!(marker.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_'));
         let page_request = request(None, Some(&marker));
         assert_eq!(list.position(&page_request), Ok(Some(b"position".to_vec())));
         for other in [
@@ -184,35 +156,20 @@ mod tests {
             markers(&region.tokens, "ListAliases", OTHER, "key"),
             markers(&region.tokens, "ListAliases", OWN, ""),
         ] {
-            assert_eq!(
-                other.position(&page_request),
-                Err(ServiceError::InvalidMarker)
-            );
+            assert_eq!(other.position(&page_request), Err(ServiceError::InvalidMarker));
         }
         for text in ["x", "", "é", &marker[1..]] {
             let page_request = request(None, Some(text));
-            assert_eq!(
-                list.position(&page_request),
-                Err(ServiceError::InvalidMarker),
-                "{text}"
-            );
+            assert_eq!(list.position(&page_request), Err(ServiceError::InvalidMarker), "{text}");
         }
     }
 
     /// Catches a wrong default, and a limit that is reduced although the API accepts it.
     #[test]
     fn the_requested_limit_overrides_the_default() {
-        for (limit, default) in [
-            (LIST_ALIASES, 50),
-            (LIST_GRANTS, 50),
-            (LIST_KEYS, 100),
-            (LIST_RESOURCE_TAGS, 50),
-        ] {
+        for (limit, default) in [(LIST_ALIASES, 50), (LIST_GRANTS, 50), (LIST_KEYS, 100), (LIST_RESOURCE_TAGS, 50)] {
             let page_size = |requested| limit.for_request(&request(requested, None));
-            assert_eq!(
-                (page_size(None), page_size(Some(1)), page_size(Some(1000))),
-                (default, 1, 1000)
-            );
+            assert_eq!((page_size(None), page_size(Some(1)), page_size(Some(1000))), (default, 1, 1000));
         }
     }
 }

@@ -28,10 +28,9 @@ impl PolicyTexts {
                     texts(&mut attached.chain([&role.trust]))
                 }
                 Identity::Group(group) => texts(&mut group.policies.values()),
-                Identity::Account(_)
-                | Identity::SessionKey(_)
-                | Identity::Policy(_)
-                | Identity::InstanceProfile(_) => Vec::new(),
+                Identity::Account(_) | Identity::SessionKey(_) | Identity::Policy(_) | Identity::InstanceProfile(_) => {
+                    Vec::new()
+                }
             },
             _ => Vec::new(),
         })
@@ -106,19 +105,13 @@ mod tests {
             boundary: None,
             access_keys: Vec::new(),
         });
-        let put = Command::PutIdentity(command::PutIdentity {
-            identity: user,
-            expected: None,
-        });
+        let put = Command::PutIdentity(command::PutIdentity { identity: user, expected: None });
         let root = Caller::root(&region, account);
         for (caller, command) in [(Some(&root), create), (None, put)] {
             let result = apply_command(&mut state.clone(), caller, UnixMillis(0), &command);
             let located = PolicyTexts::of(&command).locate(result.unwrap_err());
             let message = format!("{located:?}");
-            assert!(
-                message.contains("line: 3,") || message.contains("line 3: "),
-                "{message}"
-            );
+            assert!(message.contains("line: 3,") || message.contains("line 3: "), "{message}");
         }
     }
 }

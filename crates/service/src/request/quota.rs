@@ -35,17 +35,8 @@ const COUNT_BITS: u32 = 24;
 /// The Regions with the highest rate for symmetric keys, and that rate per second.
 const LARGE_REGIONS: (&[&str], u32) = (&["us-east-1", "us-west-2", "eu-west-1"], 100_000);
 /// The Regions with a medium rate for symmetric keys, and that rate per second.
-const MEDIUM_REGIONS: (&[&str], u32) = (
-    &[
-        "us-east-2",
-        "ap-southeast-1",
-        "ap-southeast-2",
-        "ap-northeast-1",
-        "eu-central-1",
-        "eu-west-2",
-    ],
-    20_000,
-);
+const MEDIUM_REGIONS: (&[&str], u32) =
+    (&["us-east-2", "ap-southeast-1", "ap-southeast-2", "ap-northeast-1", "eu-central-1", "eu-west-2"], 20_000);
 /// The rate per second for symmetric keys in all other Regions.
 const SMALL_REGION_RATE: u32 = 10_000;
 
@@ -85,9 +76,7 @@ impl Bucket {
     }
 
     fn for_data_key_pair(spec: DataKeyPairSpec) -> Option<Self> {
-        let index = DataKeyPairSpec::ALL
-            .iter()
-            .position(|candidate| *candidate == spec);
+        let index = DataKeyPairSpec::ALL.iter().position(|candidate| *candidate == spec);
         index.map(|index| Self(FIRST_PAIR_BUCKET + index))
     }
 
@@ -158,12 +147,7 @@ impl RequestQuotas {
     }
 
     /// Counts one request, or fails if the bucket is exhausted for this second.
-    fn consume(
-        &self,
-        account: AccountId,
-        bucket: Bucket,
-        now: UnixMillis,
-    ) -> Result<(), ServiceError> {
+    fn consume(&self, account: AccountId, bucket: Bucket, now: UnixMillis) -> Result<(), ServiceError> {
         let rate = u64::from(self.rates[bucket.0]);
         let counter = &self.counters(account, now)[bucket.0];
         let count = counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |counter| {
@@ -193,12 +177,7 @@ impl RequestQuotas {
     fn add_requests(&self, account: AccountId, bucket: Bucket, now: UnixMillis, requests: u64) {
         let counter = &self.counters(account, now)[bucket.0];
         let count_max = (1 << COUNT_BITS) - 1;
-        let add = |counter| {
-            Some(pack_counter(
-                now,
-                (count_in(counter, now) + requests).min(count_max),
-            ))
-        };
+        let add = |counter| Some(pack_counter(now, (count_in(counter, now) + requests).min(count_max)));
         let _ = counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
     }
 
@@ -211,10 +190,7 @@ impl RequestQuotas {
             return counters.clone();
         }
         drop(accounts);
-        let mut accounts = self
-            .accounts
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut accounts = self.accounts.write().unwrap_or_else(PoisonError::into_inner);
         if accounts.len() >= ACCOUNTS_MAX {
             accounts.retain(|_, counters| {
                 let mut counters = counters.iter();
@@ -232,11 +208,7 @@ impl RequestQuotas {
 
 /// Returns the number of requests that a counter holds for the second of `now`.
 fn count_in(counter: u64, now: UnixMillis) -> u64 {
-    if counter >> COUNT_BITS == second(now) {
-        counter & ((1 << COUNT_BITS) - 1)
-    } else {
-        0
-    }
+    if counter >> COUNT_BITS == second(now) { counter & ((1 << COUNT_BITS) - 1) } else { 0 }
 }
 
 fn pack_counter(now: UnixMillis, count: u64) -> u64 {
@@ -256,10 +228,7 @@ pub struct Quotas {
 
 impl Quotas {
     pub(crate) fn new(world: &World, settings: &Settings) -> Arc<Self> {
-        Arc::new(Self {
-            world: world.clone(),
-            request_quotas: settings.request_quotas.clone(),
-        })
+        Arc::new(Self { world: world.clone(), request_quotas: settings.request_quotas.clone() })
     }
 
     /// Counts a request against its operation's own quota, if it has one.
@@ -269,11 +238,7 @@ impl Quotas {
     ///
     /// Deviation: it is not known whether AWS KMS counts rejected requests. Keyrum counts those of non-cryptographic
     /// operations.
-    pub fn charge_operation(
-        &self,
-        ctx: &RequestContext,
-        operation: Operation,
-    ) -> Result<(), ServiceError> {
+    pub fn charge_operation(&self, ctx: &RequestContext, operation: Operation) -> Result<(), ServiceError> {
         let quotas = self.request_quotas.as_ref();
         let Some(quotas) = quotas.filter(|_| !ctx.dry_run) else {
             return Ok(());
@@ -286,23 +251,14 @@ impl Quotas {
 
     /// Counts a use of a key. A request with the API's `DryRun` parameter counts too. Only Keyrum's own evaluation
     /// without execution (`ctx.dry_run`) is exempt.
-    pub(crate) fn charge_key_use(
-        &self,
-        ctx: &RequestContext,
-        key: &Key,
-    ) -> Result<(), ServiceError> {
+    pub(crate) fn charge_key_use(&self, ctx: &RequestContext, key: &Key) -> Result<(), ServiceError> {
         self.charge_bucket(ctx, || Some(Bucket::for_key_family(key.spec.family())))
     }
 
     /// Counts a ReEncrypt as one use of each key.
     ///
     /// Deviation: if both keys share a bucket, Keyrum counts one use, where AWS KMS may count two.
-    pub(crate) fn charge_re_encrypt(
-        &self,
-        ctx: &RequestContext,
-        from: &Key,
-        to: &Key,
-    ) -> Result<(), ServiceError> {
+    pub(crate) fn charge_re_encrypt(&self, ctx: &RequestContext, from: &Key, to: &Key) -> Result<(), ServiceError> {
         self.charge_key_use(ctx, from)?;
         if Bucket::for_key_family(from.spec.family()) == Bucket::for_key_family(to.spec.family()) {
             Ok(())
@@ -320,11 +276,7 @@ impl Quotas {
     }
 
     /// Counts the generation of a data key pair.
-    pub(crate) fn charge_data_key_pair(
-        &self,
-        ctx: &RequestContext,
-        spec: DataKeyPairSpec,
-    ) -> Result<(), ServiceError> {
+    pub(crate) fn charge_data_key_pair(&self, ctx: &RequestContext, spec: DataKeyPairSpec) -> Result<(), ServiceError> {
         self.charge_bucket(ctx, || Bucket::for_data_key_pair(spec))
     }
 
@@ -333,11 +285,7 @@ impl Quotas {
         self.charge_bucket(ctx, || Some(Bucket(SharedBucket::Symmetric as usize)))
     }
 
-    fn charge_bucket(
-        &self,
-        ctx: &RequestContext,
-        bucket: impl FnOnce() -> Option<Bucket>,
-    ) -> Result<(), ServiceError> {
+    fn charge_bucket(&self, ctx: &RequestContext, bucket: impl FnOnce() -> Option<Bucket>) -> Result<(), ServiceError> {
         let quotas = self.request_quotas.as_ref();
         let Some(quotas) = quotas.filter(|_| !ctx.dry_run) else {
             return Ok(());
@@ -357,11 +305,9 @@ impl Quotas {
         for event in events {
             let (account, operation, requests) = match event {
                 Event::KeyReplicated { key, .. } => (key.account, Operation::CreateKey, 2),
-                Event::FamilyChanged {
-                    key,
-                    change: FamilyChange::MoveReserved { .. },
-                    ..
-                } => (key.account, Operation::UpdatePrimaryRegion, 1),
+                Event::FamilyChanged { key, change: FamilyChange::MoveReserved { .. }, .. } => {
+                    (key.account, Operation::UpdatePrimaryRegion, 1)
+                }
                 _ => continue,
             };
             if let Some(bucket) = Bucket::for_operation(operation) {
@@ -397,11 +343,7 @@ mod tests {
         for &operation in Operation::ALL {
             if let Rate::PerSecond(rate) = operation.descriptor().rate {
                 let bucket = Bucket::for_operation(operation).unwrap();
-                assert_eq!(
-                    exhaust(&quotas, account(1), bucket, NOW),
-                    rate,
-                    "{operation}"
-                );
+                assert_eq!(exhaust(&quotas, account(1), bucket, NOW), rate, "{operation}");
             }
         }
         assert_eq!(Bucket::for_operation(Operation::Encrypt), None);
@@ -412,10 +354,7 @@ mod tests {
         assert_eq!(exhaust(&quotas, account(2), bucket, NOW), 5);
         assert_eq!(exhaust(&quotas, account(1), bucket, NOW.plus_ms(1000)), 5);
         // The same applies to custom key stores.
-        let store = |number| KeyStoreRef {
-            account: account(1),
-            id: KeyStoreId::new([number; 9]),
-        };
+        let store = |number| KeyStoreRef { account: account(1), id: KeyStoreId::new([number; 9]) };
         let uses = |store, now| {
             let results = std::iter::repeat_with(|| quotas.consume_for_store(store, now));
             results.take_while(Result::is_ok).count()
@@ -426,25 +365,13 @@ mod tests {
         // A new second also starts if the clock goes back.
         assert_eq!(exhaust(&quotas, account(1), bucket, NOW), 5);
         // HMAC keys get no requests, because they share the bucket that the symmetric keys have just exhausted.
-        for (family, rate) in [
-            (KeyFamily::Symmetric, 20_000),
-            (KeyFamily::Hmac, 0),
-            (KeyFamily::Rsa, 1000),
-            (KeyFamily::MlDsa, 1000),
-        ] {
-            assert_eq!(
-                exhaust(&quotas, account(1), Bucket::for_key_family(family), NOW),
-                rate,
-                "{family:?}"
-            );
+        for (family, rate) in
+            [(KeyFamily::Symmetric, 20_000), (KeyFamily::Hmac, 0), (KeyFamily::Rsa, 1000), (KeyFamily::MlDsa, 1000)]
+        {
+            assert_eq!(exhaust(&quotas, account(1), Bucket::for_key_family(family), NOW), rate, "{family:?}");
         }
         // Each data key pair spec has its own bucket.
-        for (name, rate) in [
-            ("RSA_2048", 20),
-            ("RSA_3072", 4),
-            ("ECC_NIST_P256", 100),
-            ("SM2", 25),
-        ] {
+        for (name, rate) in [("RSA_2048", 20), ("RSA_3072", 4), ("ECC_NIST_P256", 100), ("SM2", 25)] {
             let spec = DataKeyPairSpec::from_name(name).unwrap();
             let bucket = Bucket::for_data_key_pair(spec).unwrap();
             assert_eq!(exhaust(&quotas, account(1), bucket, NOW), rate, "{name}");

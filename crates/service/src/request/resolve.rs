@@ -9,8 +9,7 @@ use std::sync::Arc;
 use keyrum_authz::{ConditionValues, Denied, DeniedReason, DeniedResource};
 use keyrum_crypto::{EncryptionContext, Pcrs, VerifiedAttestation};
 use keyrum_state::{
-    Caller, Key, KeyRef, Refusal, RequestConditions, State, cross_account_denial,
-    encryption_context_values, permit_key,
+    Caller, Key, KeyRef, Refusal, RequestConditions, State, cross_account_denial, encryption_context_values, permit_key,
 };
 use keyrum_types::{AccountId, AliasName, Arn, KeyId, Region, Resource, hex};
 
@@ -38,22 +37,14 @@ fn parse(region: &Region, caller: AccountId, text: &str) -> Result<KeyIdentifier
         return Ok(KeyIdentifier::Alias(caller, text.to_owned()));
     }
     if !text.starts_with("arn:") {
-        let invalid = || ServiceError::InvalidKeyId {
-            text: text.to_owned(),
-        };
-        return Ok(KeyIdentifier::Key(parse_key_id(
-            region, caller, text, invalid,
-        )?));
+        let invalid = || ServiceError::InvalidKeyId { text: text.to_owned() };
+        return Ok(KeyIdentifier::Key(parse_key_id(region, caller, text, invalid)?));
     }
-    let malformed = || ServiceError::MalformedArn {
-        text: text.to_owned(),
-    };
+    let malformed = || ServiceError::MalformedArn { text: text.to_owned() };
     let arn = Arn::parse(text).filter(|arn| !has_colon(arn));
     let arn = arn.ok_or_else(malformed)?;
     if arn.region != region.as_str() {
-        return Err(ServiceError::OtherRegion {
-            region: arn.region.to_owned(),
-        });
+        return Err(ServiceError::OtherRegion { region: arn.region.to_owned() });
     }
     if arn.partition != region.partition() {
         return Err(malformed());
@@ -63,12 +54,8 @@ fn parse(region: &Region, caller: AccountId, text: &str) -> Result<KeyIdentifier
     match arn.resource {
         Resource::Alias(name) => Ok(KeyIdentifier::Alias(account, name.to_owned())),
         Resource::Key(id) => {
-            let invalid = || ServiceError::InvalidKeyIdInArn {
-                text: id.to_owned(),
-            };
-            Ok(KeyIdentifier::Key(parse_key_id(
-                region, account, id, invalid,
-            )?))
+            let invalid = || ServiceError::InvalidKeyIdInArn { text: id.to_owned() };
+            Ok(KeyIdentifier::Key(parse_key_id(region, account, id, invalid)?))
         }
     }
 }
@@ -107,8 +94,8 @@ pub(crate) fn key_id_or_arn(
     scope: AccountScope,
 ) -> Result<KeyRef, ServiceError> {
     // Aliases are rejected whichever Region they name.
-    let alias = text.starts_with("alias/")
-        || Arn::parse(text).is_some_and(|arn| matches!(arn.resource, Resource::Alias(_)));
+    let alias =
+        text.starts_with("alias/") || Arn::parse(text).is_some_and(|arn| matches!(arn.resource, Resource::Alias(_)));
     if alias {
         return Err(ServiceError::AliasNotSupported);
     }
@@ -145,11 +132,7 @@ pub(crate) struct KeyAccessRequest<'a> {
 impl<'a> KeyAccessRequest<'a> {
     /// Creates an access without an encryption context, conditions or recipient.
     pub(crate) fn new(action: &'static str, key_id: &'a str) -> Self {
-        Self {
-            action,
-            key_id,
-            ..Self::default()
-        }
+        Self { action, key_id, ..Self::default() }
     }
 
     /// Resolves the identifier, which may be an alias, without authorizing the access.
@@ -157,19 +140,13 @@ impl<'a> KeyAccessRequest<'a> {
         resolve_key_or_alias(state, caller, self).map_err(|error| match error {
             // An ARN with an invalid account is denied like another account's key. The error names this action,
             // because the operation may consist of several.
-            ServiceError::NoSuchAccount => {
-                invisible_resource(caller, self.action, DeniedResource::OtherAccount)
-            }
+            ServiceError::NoSuchAccount => invisible_resource(caller, self.action, DeniedResource::OtherAccount),
             error => error,
         })
     }
 
     /// Resolves the identifier and authorizes the access.
-    pub(crate) fn look_up<'s>(
-        &self,
-        state: &'s State,
-        caller: &Caller,
-    ) -> Result<&'s Arc<Key>, ServiceError> {
+    pub(crate) fn look_up<'s>(&self, state: &'s State, caller: &Caller) -> Result<&'s Arc<Key>, ServiceError> {
         let key = self.resolve(state, caller)?;
         Ok(permit_key(state, caller, key, self.action, self)?.key())
     }
@@ -177,11 +154,7 @@ impl<'a> KeyAccessRequest<'a> {
 
 /// Returns the access-denied error for a resource that is absent or that the caller may not see. The two cases look the
 /// same.
-pub(crate) fn invisible_resource(
-    caller: &Caller,
-    action: &'static str,
-    resource: DeniedResource,
-) -> ServiceError {
+pub(crate) fn invisible_resource(caller: &Caller, action: &'static str, resource: DeniedResource) -> ServiceError {
     ServiceError::Refused(Refusal::NotAuthorized(Denied {
         principal: caller.arn.clone(),
         action: action.to_owned(),
@@ -233,20 +206,14 @@ fn alias_in(text: &str) -> Option<&str> {
 }
 
 /// Resolves a key identifier to a key, following an alias if it is one. This does not authorize the access.
-fn resolve_key_or_alias(
-    state: &State,
-    caller: &Caller,
-    access: &KeyAccessRequest<'_>,
-) -> Result<KeyRef, ServiceError> {
+fn resolve_key_or_alias(state: &State, caller: &Caller, access: &KeyAccessRequest<'_>) -> Result<KeyRef, ServiceError> {
     match parse(state.region(), caller.account, access.key_id)? {
         KeyIdentifier::Key(key) => Ok(key),
         KeyIdentifier::Alias(account, name) => {
             let region = state.region();
             // An invalid alias name is reported as not found.
             let valid_name = AliasName::new(&name).ok();
-            let found = valid_name
-                .as_ref()
-                .and_then(|name| state.alias(account, name));
+            let found = valid_name.as_ref().and_then(|name| state.alias(account, name));
             match found {
                 Some(alias) => Ok(alias.target),
                 // A caller learns nothing about another account's aliases.
@@ -266,11 +233,7 @@ fn resolve_key_or_alias(
 }
 
 /// Returns the account and the name of the alias that an identifier names in this Region, if it names one.
-pub(crate) fn parse_alias(
-    region: &Region,
-    caller: AccountId,
-    text: &str,
-) -> Option<(AccountId, String)> {
+pub(crate) fn parse_alias(region: &Region, caller: AccountId, text: &str) -> Option<(AccountId, String)> {
     match parse(region, caller, text) {
         Ok(KeyIdentifier::Alias(account, name)) => Some((account, name)),
         Ok(KeyIdentifier::Key(_)) | Err(_) => None,
@@ -294,9 +257,7 @@ pub(crate) fn resolve_unauthorized(state: &State, caller: AccountId, text: &str)
 pub(crate) fn alias_name(text: &str) -> Result<AliasName, ServiceError> {
     AliasName::new(text).map_err(|error| match error {
         keyrum_types::InvalidAliasName::Prefix => ServiceError::AliasPrefix,
-        keyrum_types::InvalidAliasName::Characters => ServiceError::AliasCharacters {
-            alias: text.to_owned(),
-        },
+        keyrum_types::InvalidAliasName::Characters => ServiceError::AliasCharacters { alias: text.to_owned() },
     })
 }
 
@@ -323,35 +284,16 @@ mod tests {
     fn key_identifiers_are_parsed_by_form() {
         let found = Ok(format!("{OWN}/{UUID}"));
         assert_eq!(resolve_own(UUID), found);
-        assert_eq!(
-            resolve_own(&format!("arn:aws:kms:us-east-1:{OWN}:key/{UUID}")),
-            found
-        );
+        assert_eq!(resolve_own(&format!("arn:aws:kms:us-east-1:{OWN}:key/{UUID}")), found);
         let multi_region_id = "mrk-1234abcd12ab34cd56ef1234567890ab";
-        assert_eq!(
-            resolve_own(multi_region_id),
-            Ok(format!("{OWN}/{multi_region_id}"))
-        );
+        assert_eq!(resolve_own(multi_region_id), Ok(format!("{OWN}/{multi_region_id}")));
 
-        for text in [
-            "nosuchkey",
-            "mrk-xyz",
-            "1234abcd12ab34cd56ef1234567890ab",
-            "key/x",
-            " ",
-        ] {
-            let invalid = ServiceError::InvalidKeyId {
-                text: text.to_owned(),
-            };
+        for text in ["nosuchkey", "mrk-xyz", "1234abcd12ab34cd56ef1234567890ab", "key/x", " "] {
+            let invalid = ServiceError::InvalidKeyId { text: text.to_owned() };
             assert_eq!(resolve_own(text), Err(invalid));
         }
-        let in_arn = ServiceError::InvalidKeyIdInArn {
-            text: "foo".to_owned(),
-        };
-        assert_eq!(
-            resolve_own(&format!("arn:aws:kms:us-east-1:{OWN}:key/foo")),
-            Err(in_arn)
-        );
+        let in_arn = ServiceError::InvalidKeyIdInArn { text: "foo".to_owned() };
+        assert_eq!(resolve_own(&format!("arn:aws:kms:us-east-1:{OWN}:key/foo")), Err(in_arn));
 
         // An upper-case ID is well-formed, but no key has it.
         let upper = UUID.to_uppercase();
@@ -361,22 +303,15 @@ mod tests {
         assert_eq!(resolve_own(&arn), not_found);
 
         // The Region is checked before the account and the key ID.
-        for text in [
-            format!("arn:aws:kms:eu-west-1:{OWN}:key/{UUID}"),
-            format!("arn:aws:kms:eu-west-1:{OTHER}:key/foo"),
-        ] {
-            let other = ServiceError::OtherRegion {
-                region: "eu-west-1".to_owned(),
-            };
+        for text in
+            [format!("arn:aws:kms:eu-west-1:{OWN}:key/{UUID}"), format!("arn:aws:kms:eu-west-1:{OTHER}:key/foo")]
+        {
+            let other = ServiceError::OtherRegion { region: "eu-west-1".to_owned() };
             assert_eq!(resolve_own(&text), Err(other), "{text}");
         }
         for account in ["", "1111", "alias"] {
             let text = format!("arn:aws:kms:us-east-1:{account}:key/{UUID}");
-            assert_eq!(
-                resolve_own(&text),
-                Err(ServiceError::NoSuchAccount),
-                "{text}"
-            );
+            assert_eq!(resolve_own(&text), Err(ServiceError::NoSuchAccount), "{text}");
         }
         for text in [
             "arn:",
@@ -388,9 +323,7 @@ mod tests {
             "arn:aws:kms::us-east-1:111122223333:key/foo",
             "arn:aws-cn:kms:us-east-1:111122223333:key/foo",
         ] {
-            let malformed = ServiceError::MalformedArn {
-                text: text.to_owned(),
-            };
+            let malformed = ServiceError::MalformedArn { text: text.to_owned() };
             assert_eq!(resolve_own(text), Err(malformed));
         }
     }
@@ -404,11 +337,7 @@ mod tests {
             format!("arn:aws:kms:us-east-1:{OWN}:alias/x"),
             format!("arn:aws:kms:eu-west-1:{OTHER}:alias/x"),
         ] {
-            assert_eq!(
-                resolve_own(&text),
-                Err(ServiceError::AliasNotSupported),
-                "{text}"
-            );
+            assert_eq!(resolve_own(&text), Err(ServiceError::AliasNotSupported), "{text}");
         }
     }
 
@@ -417,10 +346,7 @@ mod tests {
     fn only_some_operations_accept_other_accounts() {
         let text = format!("arn:aws:kms:us-east-1:{OTHER}:key/{UUID}");
         assert_eq!(resolve_own(&text), Err(ServiceError::CrossAccount));
-        assert_eq!(
-            resolve_id(&text, AccountScope::Any),
-            Ok(format!("{OTHER}/{UUID}"))
-        );
+        assert_eq!(resolve_id(&text, AccountScope::Any), Ok(format!("{OTHER}/{UUID}")));
     }
 
     /// Catches an alias that is not found by name or ARN, an absent alias that is found, and an error that reveals
@@ -436,10 +362,7 @@ mod tests {
             found.map(|key| key.reference())
         };
         assert_eq!(resolve(OWN, "alias/a/b"), Ok(key));
-        assert_eq!(
-            resolve(OWN, &format!("arn:aws:kms:us-east-1:{OWN}:alias/a/b")),
-            Ok(key)
-        );
+        assert_eq!(resolve(OWN, &format!("arn:aws:kms:us-east-1:{OWN}:alias/a/b")), Ok(key));
         assert_eq!(resolve(OWN, &key.id.to_string()), Ok(key));
         for absent in ["alias/a", "alias/", "alias/é", "alias/aws/sqs"] {
             let arn = format!("arn:aws:kms:us-east-1:{OWN}:{absent}");
@@ -448,19 +371,11 @@ mod tests {
             assert_eq!(resolve(OWN, &arn), not_found);
         }
         let elsewhere = format!("arn:aws:kms:eu-west-1:{OWN}:alias/a/b");
-        let other_region = ServiceError::OtherRegion {
-            region: "eu-west-1".to_owned(),
-        };
+        let other_region = ServiceError::OtherRegion { region: "eu-west-1".to_owned() };
         assert_eq!(resolve(OWN, &elsewhere), Err(other_region));
         for name in ["alias/a/b", "alias/none"] {
             let result = resolve(OTHER, &format!("arn:aws:kms:us-east-1:{OWN}:{name}"));
-            assert!(
-                matches!(
-                    result,
-                    Err(ServiceError::Refused(Refusal::NotAuthorized(_)))
-                ),
-                "{result:?}"
-            );
+            assert!(matches!(result, Err(ServiceError::Refused(Refusal::NotAuthorized(_)))), "{result:?}");
         }
     }
 
@@ -470,9 +385,7 @@ mod tests {
         assert!(alias_name("alias/a-b_c/1").is_ok());
         assert_eq!(alias_name("a"), Err(ServiceError::AliasPrefix));
         for text in ["alias/a:b", "alias/"] {
-            let characters = ServiceError::AliasCharacters {
-                alias: text.to_owned(),
-            };
+            let characters = ServiceError::AliasCharacters { alias: text.to_owned() };
             assert_eq!(alias_name(text), Err(characters));
         }
     }

@@ -94,12 +94,7 @@ impl MaterialCache {
     ) -> Result<Arc<UsableMaterial>, E> {
         let shard = self.shard(key);
         let cache_key = (key, material);
-        if let Some(entry) = shard
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .entries
-            .get(&cache_key)
-        {
+        if let Some(entry) = shard.read().unwrap_or_else(PoisonError::into_inner).entries.get(&cache_key) {
             entry.used.store(true, Ordering::Relaxed);
             return Ok(entry.material.clone());
         }
@@ -114,22 +109,13 @@ impl MaterialCache {
             shard.advance_hand();
         }
         shard.bytes += bytes;
-        shard.entries.insert(
-            cache_key,
-            Entry {
-                material: usable.clone(),
-                used: AtomicBool::new(false),
-            },
-        );
+        shard.entries.insert(cache_key, Entry { material: usable.clone(), used: AtomicBool::new(false) });
         Ok(usable)
     }
 
     /// Evicts all material of a key.
     pub(crate) fn evict_key(&self, key: KeyRef) {
-        let mut shard = self
-            .shard(key)
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut shard = self.shard(key).write().unwrap_or_else(PoisonError::into_inner);
         shard.retain(|other| other != key);
     }
 
@@ -149,13 +135,7 @@ impl MaterialCache {
 
     /// Returns the number of cached material versions.
     pub(crate) fn len(&self) -> usize {
-        let entries = |shard: &RwLock<Shard>| {
-            shard
-                .read()
-                .unwrap_or_else(PoisonError::into_inner)
-                .entries
-                .len()
-        };
+        let entries = |shard: &RwLock<Shard>| shard.read().unwrap_or_else(PoisonError::into_inner).entries.len();
         self.shards.iter().map(entries).sum()
     }
 }
@@ -163,11 +143,7 @@ impl MaterialCache {
 impl Shard {
     fn retain(&mut self, should_keep: impl Fn(KeyRef) -> bool) {
         self.entries.retain(|(key, _), _| should_keep(*key));
-        self.bytes = self
-            .entries
-            .values()
-            .map(|entry| entry.material.bytes())
-            .sum();
+        self.bytes = self.entries.values().map(|entry| entry.material.bytes()).sum();
     }
 
     fn remove(&mut self, cache_key: &CacheKey) {
@@ -221,10 +197,7 @@ mod tests {
         let mut id = [0; 16];
         id[..2].copy_from_slice(&number.to_be_bytes());
         id[15] = (number % 256) as u8;
-        KeyRef {
-            account: "000000000000".parse().unwrap(),
-            id: KeyId::multi_region(id),
-        }
+        KeyRef { account: "000000000000".parse().unwrap(), id: KeyId::multi_region(id) }
     }
 
     /// Looks up test key `number`, caching it if it is absent, and returns whether that was a cache miss.

@@ -30,10 +30,7 @@ impl Secrets {
     ///
     /// RSA key pairs come from the pool or from low-priority threads, because generating them would delay other
     /// requests. All other material is generated immediately.
-    pub(crate) async fn generate_secret(
-        &self,
-        spec: KeySpec,
-    ) -> Result<MaterialSecret, ServiceError> {
+    pub(crate) async fn generate_secret(&self, spec: KeySpec) -> Result<MaterialSecret, ServiceError> {
         let world = &self.world;
         let (region, entropy) = (self.group.region().clone(), world.entropy.clone());
         let generate = move || generate_material(spec, region.partition(), &*entropy);
@@ -43,19 +40,14 @@ impl Secrets {
         let key_pair = self.key_pairs.get(spec, world.blocking, generate);
         match excluded_from_deadline(timeout(GENERATION_TIMEOUT, key_pair)).await {
             Ok(key_pair) => key_pair.map_err(|GenerationError(why)| generation_failed(why)),
-            Err(_) => Err(ServiceError::GenerationTimeout {
-                seconds: GENERATION_TIMEOUT.as_secs(),
-            }),
+            Err(_) => Err(ServiceError::GenerationTimeout { seconds: GENERATION_TIMEOUT.as_secs() }),
         }
     }
 
     /// Returns material in the form in which the log stores it: sealed, with its material ID.
     pub(crate) fn seal_material(&self, key: KeyRef, secret: &MaterialSecret) -> MaterialVersion {
         let id = secret.id(key.id);
-        let name = KeyName {
-            account: key.account,
-            key: key.id,
-        };
+        let name = KeyName { account: key.account, key: key.id };
         let entropy = &*self.world.entropy;
         let sealed = self.keyring.seal(name, id, secret, entropy);
         MaterialVersion { id, sealed }

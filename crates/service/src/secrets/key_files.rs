@@ -96,13 +96,7 @@ impl Secrets {
                 );
                 None
             }
-            Err(KeysNotPersisted {
-                reason,
-                in_memory_only,
-            }) => Some(DomainKeyProblem {
-                reason,
-                in_memory_only,
-            }),
+            Err(KeysNotPersisted { reason, in_memory_only }) => Some(DomainKeyProblem { reason, in_memory_only }),
         }
     }
 
@@ -122,8 +116,7 @@ impl Secrets {
                 DomainKeyStage::Withdrawn => record.confirmed.contains(&node),
                 stage => stage == DomainKeyStage::Destroyed,
             };
-            !is_unneeded
-                && in_memory.is_some_and(|secret| secret.fingerprint() == record.fingerprint)
+            !is_unneeded && in_memory.is_some_and(|secret| secret.fingerprint() == record.fingerprint)
         });
         let needed = needed.map(|(version, _)| version).collect();
         (needed, state.active_domain_key_version())
@@ -133,9 +126,7 @@ impl Secrets {
     /// memory.
     pub(crate) fn set_domain_key_problem(&self, problem: Option<DomainKeyProblem>) {
         let mut current = self.lock_domain_key_problem();
-        let new = problem
-            .as_ref()
-            .filter(|new| current.as_ref() != Some(*new));
+        let new = problem.as_ref().filter(|new| current.as_ref() != Some(*new));
         if let Some(new) = new.filter(|new| new.in_memory_only) {
             tracing::warn!(
                 reason = new.reason,
@@ -157,9 +148,8 @@ impl Secrets {
     /// Exports the domain key and the Region key from this node's memory, wrapped for the public key `to`. This backup
     /// needs no key file.
     pub fn export_keys(&self, to: &str) -> Result<ExportedKeys, String> {
-        let to: RegionPublicKey = to
-            .parse()
-            .map_err(|_| "the recipient key for the export is not a valid public key")?;
+        let to: RegionPublicKey =
+            to.parse().map_err(|_| "the recipient key for the export is not a valid public key")?;
         let region_key = self.region_key();
         let region_key = region_key.ok_or(
             "this node has no Region key (the key pair that protects key material sent between \
@@ -169,9 +159,6 @@ impl Secrets {
         let parts = Backup::export_wrapped(self.group.region(), keyring, region_key, &to, entropy);
         let parts = parts.map_err(|error| error.to_string())?;
         tracing::warn!("the domain key and Region key were exported to an operator");
-        Ok(ExportedKeys {
-            active_version: self.group.state().active_domain_key_version(),
-            parts,
-        })
+        Ok(ExportedKeys { active_version: self.group.state().active_domain_key_version(), parts })
     }
 }

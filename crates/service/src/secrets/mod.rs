@@ -10,9 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use keyrum_consensus::{DomainKeyProblem, Group};
-use keyrum_crypto::{
-    DomainKeyStore, DomainKeyring, KeyName, MemoryDomainKeyStore, RegionKey, TokenKey,
-};
+use keyrum_crypto::{DomainKeyStore, DomainKeyring, KeyName, MemoryDomainKeyStore, RegionKey, TokenKey};
 use keyrum_runtime::World;
 use keyrum_state::KeyRef;
 
@@ -89,8 +87,5 @@ impl Secrets {
 
 /// Returns the name to which `keyrum-crypto` binds the key's sealed material.
 pub(crate) fn key_name(key: KeyRef) -> KeyName {
-    KeyName {
-        account: key.account,
-        key: key.id,
-    }
+    KeyName { account: key.account, key: key.id }
 }

@@ -214,16 +214,9 @@ mod tests {
         for _ in 0..3 {
             let generated_count = generated_count.clone();
             let generate = move || Ok(secret(generated_count.fetch_add(1, Ordering::SeqCst)));
-            simulated
-                .get(SPEC, Blocking::Inline, generate)
-                .await
-                .unwrap();
+            simulated.get(SPEC, Blocking::Inline, generate).await.unwrap();
         }
         assert_eq!(generated_count.load(Ordering::SeqCst), 3);
-        assert_eq!(
-            Arc::strong_count(&generated_count),
-            1,
-            "a background thread is still generating key pairs"
-        );
+        assert_eq!(Arc::strong_count(&generated_count), 1, "a background thread is still generating key pairs");
     }
 }

@@ -1,9 +1,7 @@
 //! Obtains, checks and destroys this node's versions of the domain key, and reseals secrets under the active one.
 
 use keyrum_crypto::{DomainKeyring, DomainSecret, RegionRoute};
-use keyrum_state::{
-    Command, DomainKeyStage, KeyRef, ResealedSecrets, SecretBinding, SecretLocation, State,
-};
+use keyrum_state::{Command, DomainKeyStage, KeyRef, ResealedSecrets, SecretBinding, SecretLocation, State};
 use keyrum_types::{AccountId, Entropy, Fingerprint, SealedMaterial};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,11 +42,7 @@ impl Secrets {
     }
 
     /// Ensures that this node has durably stored the version with the fingerprint that the log records.
-    pub(crate) async fn ensure_version(
-        &self,
-        version: u32,
-        expected: Fingerprint,
-    ) -> Result<(), String> {
+    pub(crate) async fn ensure_version(&self, version: u32, expected: Fingerprint) -> Result<(), String> {
         let is_expected = |secret: &DomainSecret| secret.fingerprint() == expected;
         match self.keyring.version(version) {
             Some(secret) if is_expected(&secret) => return Ok(()),
@@ -92,19 +86,12 @@ impl Secrets {
                 .to_owned()
         })?;
         // The version stays within the Region, so the Region is both ends of the route.
-        let mut unwrapper = region_key.unwrapper(RegionRoute {
-            from: region,
-            to: region,
-        });
+        let mut unwrapper = region_key.unwrapper(RegionRoute { from: region, to: region });
         let responses = self.group.fetch_domain_key(version).await;
-        let mut unwrapped = responses
-            .iter()
-            .filter_map(|wrapped| unwrapper.unwrap_domain_key(version, wrapped).ok());
+        let mut unwrapped = responses.iter().filter_map(|wrapped| unwrapper.unwrap_domain_key(version, wrapped).ok());
         let found = unwrapped.find(|secret| secret.fingerprint() == expected);
         found.map(Into::into).ok_or_else(|| {
-            format!(
-                "no reachable node has version {version} of the domain key (fingerprint {expected}); retrying"
-            )
+            format!("no reachable node has version {version} of the domain key (fingerprint {expected}); retrying")
         })
     }
 
@@ -139,9 +126,7 @@ impl Secrets {
         active_version: u32,
     ) -> bool {
         let state = self.group.state();
-        let expected = state
-            .domain_key_version(active_version)
-            .map(|v| v.fingerprint);
+        let expected = state.domain_key_version(active_version).map(|v| v.fingerprint);
         drop(state);
         if let Some(expected) = expected
             && let Err(reason) = self.ensure_version(active_version, expected).await
@@ -153,18 +138,15 @@ impl Secrets {
             return false;
         }
         let entropy = &*self.world.entropy;
-        command
-            .secrets_mut(account)
-            .into_iter()
-            .all(
-                |(binding, sealed)| match resealed(&self.keyring, &binding, sealed, entropy) {
-                    Ok(resealed_secret) => {
-                        *sealed = resealed_secret;
-                        true
-                    }
-                    Err(_) => false,
-                },
-            )
+        command.secrets_mut(account).into_iter().all(|(binding, sealed)| {
+            match resealed(&self.keyring, &binding, sealed, entropy) {
+                Ok(resealed_secret) => {
+                    *sealed = resealed_secret;
+                    true
+                }
+                Err(_) => false,
+            }
+        })
     }
 
     /// Reseals the next batch of secrets that are not under `version`, skipping those that have failed before.
@@ -175,11 +157,7 @@ impl Secrets {
         after: Option<KeyRef>,
         skipped: &BTreeSet<SecretLocation>,
     ) -> ResealBatch {
-        let mut batch = ResealBatch {
-            resealed: Vec::new(),
-            last: None,
-            failed: BTreeMap::new(),
-        };
+        let mut batch = ResealBatch { resealed: Vec::new(), last: None, failed: BTreeMap::new() };
         let (mut count, mut bytes) = (0, 0);
         let locations = state.locations_not_sealed_under(version, after);
         for location in locations.filter(|location| !skipped.contains(location)) {
@@ -192,22 +170,15 @@ impl Secrets {
             let secrets = state.secrets_at(&location).into_iter();
             let old = secrets.filter(|(_, sealed)| sealed.domain_key_version() != Some(version));
             let replacements = old.map(|(binding, before)| {
-                let resealed_secret =
-                    resealed(&self.keyring, &binding, &before, &*self.world.entropy)?;
+                let resealed_secret = resealed(&self.keyring, &binding, &before, &*self.world.entropy)?;
                 Ok((before, resealed_secret))
             });
             match replacements.collect::<Result<Vec<_>, String>>() {
                 Ok(replacements) => {
                     count += replacements.len();
                     // The log entry contains each secret twice: in its old and in its new sealed form.
-                    bytes += replacements
-                        .iter()
-                        .map(|(before, _)| 2 * before.0.len())
-                        .sum::<usize>();
-                    batch.resealed.push(ResealedSecrets {
-                        location,
-                        replacements,
-                    });
+                    bytes += replacements.iter().map(|(before, _)| 2 * before.0.len()).sum::<usize>();
+                    batch.resealed.push(ResealedSecrets { location, replacements });
                 }
                 Err(problem) => _ = batch.failed.insert(location, problem),
             }
@@ -219,10 +190,7 @@ impl Secrets {
     pub(crate) fn wrap_version_for_peer(&self, version: u32) -> Option<SealedMaterial> {
         let (region_key, region) = (self.region_key()?, self.group.region());
         let secret = self.keyring.version(version)?;
-        let route = RegionRoute {
-            from: region,
-            to: region,
-        };
+        let route = RegionRoute { from: region, to: region };
         let entropy = &*self.world.entropy;
         let wrapper = region_key.public().wrapper(route, entropy).ok()?;
         Some(wrapper.wrap_domain_key(version, &secret, entropy))

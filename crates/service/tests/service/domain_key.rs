@@ -11,12 +11,9 @@ use keyrum_consensus::{Group, ReadMode};
 use keyrum_crypto::{DomainKeyStore, DomainKeyring, DomainSecret, MemoryDomainKeyStore};
 use keyrum_runtime::{Blocking, World, spawn};
 use keyrum_service::{
-    AuditTrace, CreateKeyInput, DomainKeyError, KeyInput, RequestContext, Service, ServiceError,
-    Settings,
+    AuditTrace, CreateKeyInput, DomainKeyError, KeyInput, RequestContext, Service, ServiceError, Settings,
 };
-use keyrum_state::{
-    Caller, Command, DomainKeyConfirmation, DomainKeyStage, KeyRef, Refusal, State, command,
-};
+use keyrum_state::{Caller, Command, DomainKeyConfirmation, DomainKeyStage, KeyRef, Refusal, State, command};
 use keyrum_types::AccountId;
 use tokio::time::{sleep, timeout};
 use zeroize::Zeroizing;
@@ -42,17 +39,12 @@ fn keyring() -> DomainKeyring {
 }
 
 fn service(group: &Group, world: &World, domain_key_store: Arc<dyn DomainKeyStore>) -> Service {
-    let settings = Settings {
-        domain_keys: Some(domain_key_store),
-        ..Settings::default()
-    };
+    let settings = Settings { domain_keys: Some(domain_key_store), ..Settings::default() };
     Service::new(group.clone(), keyring(), world.clone(), settings)
 }
 
 async fn create_key(service: &Service) -> Result<KeyRef, ServiceError> {
-    let created = service
-        .create_key(&request(), CreateKeyInput::default())
-        .await;
+    let created = service.create_key(&request(), CreateKeyInput::default()).await;
     let id = created?.key_id;
     let account = account();
     Ok(KeyRef { account, id })
@@ -97,17 +89,8 @@ async fn material_sealed_under_a_just_retired_version_is_resealed() {
     // An announced version is not used for sealing yet, and it blocks a second rotation.
     assert_eq!(node.domain_key().rotate_domain_key().await.unwrap(), 2);
     let key_after_announcement = create_key(&node).await.unwrap();
-    assert_eq!(
-        sealed_under(&group.state(), key_after_announcement),
-        Some(1)
-    );
-    assert_eq!(
-        node.domain_key()
-            .rotate_domain_key()
-            .await
-            .map_err(rejected_stage),
-        Err(None)
-    );
+    assert_eq!(sealed_under(&group.state(), key_after_announcement), Some(1));
+    assert_eq!(node.domain_key().rotate_domain_key().await.map_err(rejected_stage), Err(None));
     // Activate version 2 in the log before the service has noticed it.
     // Requests that seal material must still succeed, and must use version 2.
     let fingerprint = domain_key_store.get(2).unwrap().unwrap().fingerprint();
@@ -118,32 +101,20 @@ async fn material_sealed_under_a_just_retired_version_is_resealed() {
         confirmation: DomainKeyConfirmation::Held,
     });
     propose(&group, &world, confirm).await;
-    let activate = Command::ActivateDomainKey(command::ActivateDomainKey {
-        version: 2,
-        members: [1].into(),
-    });
+    let activate = Command::ActivateDomainKey(command::ActivateDomainKey { version: 2, members: [1].into() });
     propose(&group, &world, activate).await;
     let key_after_activation = create_key(&node).await.unwrap();
     assert_eq!(sealed_under(&group.state(), key_after_activation), Some(2));
     let key_id = first_key.id.to_string();
-    let rotated = node
-        .rotate_key_on_demand(&request(), KeyInput { key_id })
-        .await;
+    let rotated = node.rotate_key_on_demand(&request(), KeyInput { key_id }).await;
     rotated.unwrap();
     assert_eq!(sealed_under(&group.state(), first_key), Some(2));
 
     // A node that cannot obtain the active version cannot create keys.
     let key_count = group.state().total_keys();
-    let other_node = service(
-        &group,
-        &world,
-        Arc::new(MemoryDomainKeyStore::from_keyring(&keyring())),
-    );
+    let other_node = service(&group, &world, Arc::new(MemoryDomainKeyStore::from_keyring(&keyring())));
     let rejected = create_key(&other_node).await;
-    let retired = Refusal::DomainKeyRetired {
-        version: 1,
-        active_version: 2,
-    };
+    let retired = Refusal::DomainKeyRetired { version: 1, active_version: 2 };
     assert_eq!(rejected.unwrap_err().to_string(), retired.to_string());
     assert_eq!(group.state().total_keys(), key_count);
     // Neither can a node that has a different secret under that version number, even if it already seals under that
@@ -158,13 +129,7 @@ async fn material_sealed_under_a_just_retired_version_is_resealed() {
         };
         let other_node = Service::new(group.clone(), conflicting_keyring, world.clone(), settings);
         let rejected = create_key(&other_node).await.unwrap_err();
-        assert!(
-            matches!(
-                rejected,
-                ServiceError::Refused(Refusal::DomainKeyRetired { .. })
-            ),
-            "{rejected}"
-        );
+        assert!(matches!(rejected, ServiceError::Refused(Refusal::DomainKeyRetired { .. })), "{rejected}");
         assert_eq!(group.state().total_keys(), key_count);
     }
 
@@ -181,25 +146,14 @@ async fn material_sealed_under_a_just_retired_version_is_resealed() {
     wait_until(&group, |state| state.count_sealed_under(1) == 0).await;
     let status = node.domain_key().domain_key_status().await.unwrap();
     let stages: Vec<_> = status.versions.iter().map(|v| v.stage.name()).collect();
-    assert_eq!(
-        (status.active_version, &stages[..]),
-        (2, &["retired", "active"][..])
-    );
+    assert_eq!((status.active_version, &stages[..]), (2, &["retired", "active"][..]));
 
     // The active version can be neither abandoned nor destroyed.
     assert_eq!(node.domain_key().rotate_domain_key().await.unwrap(), 3);
     wait_until(&group, |state| state.active_domain_key_version() == 3).await;
-    let rejected = node
-        .domain_key()
-        .abandon_domain_key(3)
-        .await
-        .map_err(rejected_stage);
+    let rejected = node.domain_key().abandon_domain_key(3).await.map_err(rejected_stage);
     assert_eq!(rejected, Err(Some(DomainKeyStage::Active)));
-    let rejected = node
-        .domain_key()
-        .destroy_domain_key(3)
-        .await
-        .map_err(rejected_stage);
+    let rejected = node.domain_key().destroy_domain_key(3).await.map_err(rejected_stage);
     assert_eq!(rejected, Err(Some(DomainKeyStage::Active)));
     domain_key_task.abort();
     group.shutdown().await;

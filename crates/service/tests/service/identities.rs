@@ -13,9 +13,8 @@ use keyrum_consensus::ReadMode;
 use keyrum_crypto::DomainKeyring;
 use keyrum_runtime::{Blocking, World, spawn};
 use keyrum_service::{
-    AccessKeyPlan, AccountPlan, AssumeRoleInput, CreateKeyInput, CredentialError, Credentials,
-    IdentityError, IdentityReport, ListKeysInput, RequestContext, RolePlan, Service, ServiceError,
-    Settings, StsError, UserPlan,
+    AccessKeyPlan, AccountPlan, AssumeRoleInput, CreateKeyInput, CredentialError, Credentials, IdentityError,
+    IdentityReport, ListKeysInput, RequestContext, RolePlan, Service, ServiceError, Settings, StsError, UserPlan,
 };
 use keyrum_state::{Caller, Feature, IdentityName, Refusal};
 use keyrum_types::{AccountId, Clock, UnixMillis};
@@ -59,11 +58,7 @@ impl Fixture {
         let service = Service::new(group, keyring, world, Settings::default());
         let task_service = service.clone();
         let clock_task = spawn(async move { task_service.scheduler().run_clock().await });
-        Self {
-            service,
-            clock,
-            clock_task,
-        }
+        Self { service, clock, clock_task }
     }
 
     async fn shutdown(self) {
@@ -73,24 +68,13 @@ impl Fixture {
 
     /// Applies an identity plan, which must succeed.
     async fn apply(&self, plan: &[AccountPlan], replace: bool) -> IdentityReport {
-        let applied = self
-            .service
-            .identities()
-            .apply_identities(plan, replace)
-            .await;
+        let applied = self.service.identities().apply_identities(plan, replace).await;
         applied.map_err(|error| error.to_string()).unwrap()
     }
 
-    async fn credentials(
-        &self,
-        id: &str,
-        token: Option<&str>,
-    ) -> Result<Credentials, CredentialError> {
+    async fn credentials(&self, id: &str, token: Option<&str>) -> Result<Credentials, CredentialError> {
         let always_recheck = true;
-        self.service
-            .identities()
-            .credentials(id, token, always_recheck)
-            .await
+        self.service.identities().credentials(id, token, always_recheck).await
     }
 
     /// Returns the context of a request that is signed with this access key.
@@ -136,8 +120,7 @@ fn user(name: &str, key: &str) -> UserPlan {
         tags: [("Team".to_owned(), "a".to_owned())].into(),
         policies: [(
             "assume".to_owned(),
-            r#"{"Statement":{"Effect":"Allow","Action":"sts:AssumeRole","Resource":"*"}}"#
-                .to_owned(),
+            r#"{"Statement":{"Effect":"Allow","Action":"sts:AssumeRole","Resource":"*"}}"#.to_owned(),
         )]
         .into(),
         boundary: None,
@@ -160,11 +143,7 @@ fn role() -> RolePlan {
     RolePlan {
         name: "deploy".to_owned(),
         path: "/ops/".to_owned(),
-        tags: [
-            ("team".to_owned(), "ops".to_owned()),
-            ("tier".to_owned(), "1".to_owned()),
-        ]
-        .into(),
+        tags: [("team".to_owned(), "ops".to_owned()), ("tier".to_owned(), "1".to_owned())].into(),
         trust: trust.to_owned(),
         policies: BTreeMap::new(),
         boundary: None,
@@ -203,21 +182,12 @@ async fn a_plan_creates_only_missing_identities() {
     let ada = IdentityName::User(account(), "ada".to_owned());
     let bob = IdentityName::User(account(), "bob".to_owned());
     let document = Some(r#"{"Statement":{"Effect":"Deny","Action":"*","Resource":"*"}}"#);
-    service
-        .identities()
-        .put_identity_policy(&ada, "none", document)
-        .await
-        .unwrap();
+    service.identities().put_identity_policy(&ada, "none", document).await.unwrap();
     service.identities().delete_identity(&bob).await.unwrap();
     let report = fixture.apply(&plan(), KEEP_EXISTING).await;
     assert_eq!(report.differing, [(ada.clone(), vec!["policies"])]);
     assert_eq!(names(&report.deleted), ["user bob of account 111122223333"]);
-    assert!(
-        fixture
-            .credentials("AKIABOB0000000000001", None)
-            .await
-            .is_err()
-    );
+    assert!(fixture.credentials("AKIABOB0000000000001", None).await.is_err());
 
     let report = fixture.apply(&plan(), REPLACE).await;
     assert_eq!(report.replaced, std::slice::from_ref(&ada));
@@ -231,34 +201,16 @@ async fn a_plan_creates_only_missing_identities() {
     changed_plan[0].roles[0].session_seconds_max = None;
     let report = fixture.apply(&changed_plan, KEEP_EXISTING).await;
     let role = IdentityName::Role(account(), "deploy".to_owned());
-    let expected = [
-        (ada.clone(), vec!["access_keys"]),
-        (role, vec!["max_session_seconds"]),
-    ];
+    let expected = [(ada.clone(), vec!["access_keys"]), (role, vec!["max_session_seconds"])];
     assert_eq!(report.differing, expected);
 
     // A plan with an invalid policy is rejected.
     changed_plan[0].users[0].policies = [("p".to_owned(), "{}".to_owned())].into();
-    let rejected = service
-        .identities()
-        .apply_identities(&changed_plan, REPLACE)
-        .await
-        .err()
-        .unwrap();
-    assert!(matches!(
-        rejected,
-        IdentityError::PlanRejected(Refusal::InvalidIdentity { .. })
-    ));
+    let rejected = service.identities().apply_identities(&changed_plan, REPLACE).await.err().unwrap();
+    assert!(matches!(rejected, IdentityError::PlanRejected(Refusal::InvalidIdentity { .. })));
     // The only Region already has the identity, so no replication is pending.
-    let propagation = service
-        .identities()
-        .wait_for_identity_replication(&[ada], Instant::now())
-        .await
-        .unwrap();
-    assert_eq!(
-        (propagation.applied.len(), propagation.pending.len()),
-        (1, 0)
-    );
+    let propagation = service.identities().wait_for_identity_replication(&[ada], Instant::now()).await.unwrap();
+    assert_eq!((propagation.applied.len(), propagation.pending.len()), (1, 0));
     fixture.shutdown().await;
 }
 
@@ -278,23 +230,10 @@ async fn a_plan_is_applied_completely_or_not_at_all() {
     // The last user reuses ada's access key ID, so none of the 200 users before it may be created.
     let mut conflicting = larger_plan();
     conflicting[0].users.push(user("last", ADA));
-    let rejected = service
-        .identities()
-        .apply_identities(&conflicting, KEEP_EXISTING)
-        .await
-        .err();
+    let rejected = service.identities().apply_identities(&conflicting, KEEP_EXISTING).await.err();
     let id_in_use = Refusal::IdentityIdTaken { id: ADA.to_owned() };
     assert_eq!(rejected, Some(IdentityError::PlanRejected(id_in_use)));
-    assert_eq!(
-        service
-            .log()
-            .latest_identities()
-            .await
-            .unwrap()
-            .users(account())
-            .count(),
-        2
-    );
+    assert_eq!(service.log().latest_identities().await.unwrap().users(account()).count(), 2);
     let report = fixture.apply(&larger_plan(), false).await;
     assert_eq!((report.created.len(), report.unchanged), (200, 4));
     let created = names(&report.created);
@@ -310,8 +249,7 @@ async fn line_endings_are_ignored_when_comparing_identities() {
     let fixture = Fixture::new().await;
     let saved_with = |line_end: &str| {
         let mut plan = plan();
-        let text =
-            "{\n\"Statement\":\n{\"Effect\":\"Allow\",\"Action\":\"kms:*\",\"Resource\":\"*\"}}\n";
+        let text = "{\n\"Statement\":\n{\"Effect\":\"Allow\",\"Action\":\"kms:*\",\"Resource\":\"*\"}}\n";
         let text = text.replace('\n', line_end);
         plan[0].users[0].boundary = Some(text.clone());
         plan[0].users[0].policies = [("p".to_owned(), text)].into();
@@ -332,10 +270,7 @@ async fn line_endings_are_ignored_when_comparing_identities() {
 async fn access_keys_resolve_to_their_secret_and_caller() {
     let fixture = Fixture::new().await;
     let service = &fixture.service;
-    assert_eq!(
-        fixture.credentials(ADA, None).await.err(),
-        Some(CredentialError::MadeUp)
-    );
+    assert_eq!(fixture.credentials(ADA, None).await.err(), Some(CredentialError::MadeUp));
     fixture.apply(&plan(), KEEP_EXISTING).await;
     let found = fixture.credentials(ADA, None).await.ok().unwrap();
     assert_eq!(**found.secret, b"secret of ada");
@@ -355,18 +290,10 @@ async fn access_keys_resolve_to_their_secret_and_caller() {
         service.identities().create_access_key(&ada).await.is_err(),
         "a third access key was accepted, although a user may have only two"
     );
-    service
-        .identities()
-        .set_access_key_active(&new.id, false)
-        .await
-        .unwrap();
+    service.identities().set_access_key_active(&new.id, false).await.unwrap();
     let found = fixture.credentials(&new.id, None).await.err();
     assert_eq!(found, Some(CredentialError::Inactive));
-    service
-        .identities()
-        .delete_access_key(&new.id)
-        .await
-        .unwrap();
+    service.identities().delete_access_key(&new.id).await.unwrap();
     let found = fixture.credentials(&new.id, None).await.err();
     assert_eq!(found, Some(CredentialError::Unknown));
     let again = service.identities().delete_access_key(&new.id).await.err();
@@ -391,12 +318,7 @@ async fn access_keys_outside_the_plan_are_kept() {
     let fixture = Fixture::new().await;
     fixture.apply(&plan(), KEEP_EXISTING).await;
     let ada = IdentityName::User(account(), "ada".to_owned());
-    let new = fixture
-        .service
-        .identities()
-        .create_access_key(&ada)
-        .await
-        .unwrap();
+    let new = fixture.service.identities().create_access_key(&ada).await.unwrap();
     let report = fixture.apply(&plan(), KEEP_EXISTING).await;
     assert_eq!((report.unchanged, report.differing.len()), (4, 0));
     let mut changed_plan = plan();
@@ -407,11 +329,7 @@ async fn access_keys_outside_the_plan_are_kept() {
         assert!(fixture.credentials(id, None).await.is_ok(), "{id}");
     }
     changed_plan[0].users[0].access_keys[0].id = "AKIAADA0000000000002".to_owned();
-    let rejected = fixture
-        .service
-        .identities()
-        .apply_identities(&changed_plan, REPLACE)
-        .await;
+    let rejected = fixture.service.identities().apply_identities(&changed_plan, REPLACE).await;
     let rejected = rejected.err().unwrap();
     assert!(
         matches!(rejected, IdentityError::PlanRejected(_)),
@@ -427,19 +345,11 @@ async fn cached_secrets_are_invalidated_with_their_keys() {
     let fixture = Fixture::new().await;
     let service = &fixture.service;
     fixture.apply(&plan(), KEEP_EXISTING).await;
-    let secret_of = async |id: &str| {
-        fixture
-            .credentials(id, None)
-            .await
-            .map(|found| found.secret)
-    };
+    let secret_of = async |id: &str| fixture.credentials(id, None).await.map(|found| found.secret);
     let unknown = Some(CredentialError::Unknown);
     let old = secret_of(ADA).await.ok().unwrap();
     let again = secret_of(ADA).await.ok().unwrap();
-    assert!(
-        Arc::ptr_eq(&old, &again),
-        "the secret was not served from the cache"
-    );
+    assert!(Arc::ptr_eq(&old, &again), "the secret was not served from the cache");
 
     // Replace the secret, then deactivate, reactivate and delete the key.
     let mut changed_plan = plan();
@@ -448,18 +358,10 @@ async fn cached_secrets_are_invalidated_with_their_keys() {
     fixture.apply(&changed_plan, REPLACE).await;
     let new = secret_of(ADA).await.ok().unwrap();
     assert_eq!(**new, b"another");
-    service
-        .identities()
-        .set_access_key_active(ADA, false)
-        .await
-        .unwrap();
+    service.identities().set_access_key_active(ADA, false).await.unwrap();
     let inactive = secret_of(ADA).await.err();
     assert_eq!(inactive, Some(CredentialError::Inactive));
-    service
-        .identities()
-        .set_access_key_active(ADA, true)
-        .await
-        .unwrap();
+    service.identities().set_access_key_active(ADA, true).await.unwrap();
     assert!(secret_of(ADA).await.is_ok());
     service.identities().delete_access_key(ADA).await.unwrap();
     assert_eq!(secret_of(ADA).await.err(), unknown);
@@ -479,16 +381,8 @@ async fn cached_secrets_are_invalidated_with_their_keys() {
 
     // Look a session up twice, so that it is served from the cache, and then delete the key that seals its token.
     let eve = context(found.caller);
-    let session = service
-        .get_session_token(&eve, Default::default())
-        .await
-        .ok()
-        .unwrap();
-    let session_credentials = async || {
-        fixture
-            .credentials(&session.access_key, Some(&session.token))
-            .await
-    };
+    let session = service.get_session_token(&eve, Default::default()).await.ok().unwrap();
+    let session_credentials = async || fixture.credentials(&session.access_key, Some(&session.token)).await;
     assert!(session_credentials().await.is_ok() && session_credentials().await.is_ok());
     let key = IdentityName::SessionKey(1);
     service.identities().delete_identity(&key).await.unwrap();
@@ -512,9 +406,7 @@ async fn revoked_credentials_are_rejected_despite_a_stale_lookup() {
     let root = service.identities().create_access_key(&root).await.unwrap();
     let [ada, root] = [fixture.caller(ADA).await, fixture.caller(&root.id).await];
     let assumed = fixture.assume(&ada, |_| ()).await.ok().unwrap().credentials;
-    let assumed = fixture
-        .credentials(&assumed.access_key, Some(&assumed.token))
-        .await;
+    let assumed = fixture.credentials(&assumed.access_key, Some(&assumed.token)).await;
     let assumed = context(assumed.ok().unwrap().caller);
     // This is the caller that a node builds if it does not know the access key yet.
     let mut unknown_caller = context(Caller::root(service.region(), account()));
@@ -523,25 +415,15 @@ async fn revoked_credentials_are_rejected_despite_a_stale_lookup() {
     let is_revoked = |error: &ServiceError| *error == Refusal::CredentialsInvalid.into();
     // Returns whether each of these rejects the credentials: a read, a write, GetSessionToken and GetCallerIdentity.
     let rejections = async |caller_context: &RequestContext, mode| {
-        let ctx = RequestContext {
-            mode,
-            ..caller_context.clone()
-        };
+        let ctx = RequestContext { mode, ..caller_context.clone() };
         let listed = service.list_keys(&ctx, ListKeysInput::default()).await;
         let created = service.create_key(&ctx, CreateKeyInput::default()).await;
-        let session = service
-            .get_session_token(&ctx, Default::default())
-            .await
-            .err();
+        let session = service.get_session_token(&ctx, Default::default()).await.err();
         [
             listed.err().is_some_and(|error| is_revoked(&error)),
             created.err().is_some_and(|error| is_revoked(&error)),
             matches!(session, Some(StsError::Service(error)) if is_revoked(&error)),
-            service
-                .identities()
-                .get_caller_identity(&ctx)
-                .await
-                .is_err(),
+            service.identities().get_caller_identity(&ctx).await.is_err(),
         ]
     };
     let (strong, weak) = (ReadMode::Linearizable, ReadMode::Eventual);
@@ -550,25 +432,14 @@ async fn revoked_credentials_are_rejected_despite_a_stale_lookup() {
     for caller in [&ada, &root, &assumed] {
         assert_eq!(rejections(caller, strong).await, [false; 4], "{caller:?}");
     }
-    assert_eq!(
-        rejections(&unknown_caller, strong).await,
-        [true, true, true, false]
-    );
+    assert_eq!(rejections(&unknown_caller, strong).await, [true, true, true, false]);
     // Revoke each caller's credentials in turn, and keep using the contexts from before the revocation.
-    service
-        .identities()
-        .set_access_key_active(ADA, false)
-        .await
-        .unwrap();
+    service.identities().set_access_key_active(ADA, false).await.unwrap();
     assert_eq!(rejections(&ada, strong).await, [true; 4]);
     assert_eq!(rejections(&ada, ReadMode::Lease).await, [true; 4]);
     // An eventual read may still accept the revoked key, but writes and new sessions never do.
     assert_eq!(rejections(&ada, weak).await, [false, true, true, false]);
-    service
-        .identities()
-        .set_access_key_active(ADA, true)
-        .await
-        .unwrap();
+    service.identities().set_access_key_active(ADA, true).await.unwrap();
     assert_eq!(rejections(&ada, strong).await, [false; 4]);
     service.identities().delete_access_key(ADA).await.unwrap();
     assert_eq!(rejections(&ada, strong).await, [true; 4]);

@@ -7,8 +7,8 @@ use keyrum_consensus::ReadMode;
 use keyrum_crypto::DomainKeyring;
 use keyrum_runtime::{Blocking, World, spawn};
 use keyrum_service::{
-    AuditTrace, CreateKeyInput, DecryptInput, EncryptInput, EncryptionContext,
-    GetKeyLastUsageOutput, KeyInput, RequestContext, Service, Settings,
+    AuditTrace, CreateKeyInput, DecryptInput, EncryptInput, EncryptionContext, GetKeyLastUsageOutput, KeyInput,
+    RequestContext, Service, Settings,
 };
 use keyrum_state::Caller;
 use keyrum_types::{CryptographicOperation, EncryptionAlgorithm};
@@ -20,10 +20,7 @@ use crate::one_node::one_node;
 /// Returns a root user's request context, whose request ID repeats `byte`.
 fn request(byte: u8) -> RequestContext {
     RequestContext {
-        caller: Caller::root(
-            &"us-east-1".parse().unwrap(),
-            "111122223333".parse().unwrap(),
-        ),
+        caller: Caller::root(&"us-east-1".parse().unwrap(), "111122223333".parse().unwrap()),
         mode: ReadMode::Linearizable,
         request_id: [byte; 16],
         trace: AuditTrace::default(),
@@ -45,13 +42,8 @@ async fn encrypt(service: &Service, key: &str, dry_run: bool) -> Option<Vec<u8>>
 }
 
 async fn last_usage(service: &Service, key: &str) -> GetKeyLastUsageOutput {
-    let input = KeyInput {
-        key_id: key.to_owned(),
-    };
-    service
-        .get_key_last_usage(&request(9), input)
-        .await
-        .unwrap()
+    let input = KeyInput { key_id: key.to_owned() };
+    service.get_key_last_usage(&request(9), input).await.unwrap()
 }
 
 /// Catches a key use that the node forgets or never commits, a log entry for every use, a log entry while no key is
@@ -65,10 +57,7 @@ async fn key_uses_are_committed_in_one_batch() {
     assert!(group.raise_feature_level().await);
     let new_service = || {
         let keyring = DomainKeyring::from_bytes(Zeroizing::new([5; 32]));
-        let settings = Settings {
-            test_clock: true,
-            ..Settings::default()
-        };
+        let settings = Settings { test_clock: true, ..Settings::default() };
         Service::new(group.clone(), keyring, world.clone(), settings)
     };
     let service = new_service();
@@ -119,9 +108,7 @@ async fn key_uses_are_committed_in_one_batch() {
     let mut applied = group.applied();
     let committed = applied.wait_for(|index| *index > index_before_commit);
     let committed = timeout(Duration::from_secs(90), committed).await;
-    committed
-        .expect("the uses are committed within 90 seconds")
-        .unwrap();
+    committed.expect("the uses are committed within 90 seconds").unwrap();
     assert_eq!(last_usage(&new_service(), &key).await.last, Some(last));
 
     // One log entry covers all uses, and no more are written while no key is used.

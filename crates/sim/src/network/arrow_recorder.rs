@@ -37,12 +37,7 @@ pub(super) struct ArrowRecorder {
 
 impl ArrowRecorder {
     pub(super) fn new(topics: &'static [RpcTopic]) -> Self {
-        Self {
-            topics,
-            arrows: Vec::new(),
-            open_rpcs: HashMap::new(),
-            open_calls: HashSet::new(),
-        }
+        Self { topics, arrows: Vec::new(), open_rpcs: HashMap::new(), open_calls: HashSet::new() }
     }
 
     /// Records the frames that a node has sent to another.
@@ -60,21 +55,12 @@ impl ArrowRecorder {
                     && self.topics.contains(&topic)
                 {
                     self.open_rpcs.insert(((to, from), *number), topic);
-                    self.add(Arrow {
-                        topic: Some(topic),
-                        label,
-                        ..request(at_ms, hosts)
-                    });
+                    self.add(Arrow { topic: Some(topic), label, ..request(at_ms, hosts) });
                 }
             } else if let Some(topic) = self.open_rpcs.remove(&((from, to), *number)) {
                 let label = (*kind == RESPONSE).then(|| describe_response(topic, body));
                 let label = label.flatten().unwrap_or_else(|| "refused".to_owned());
-                self.add(Arrow {
-                    topic: Some(topic),
-                    label,
-                    is_response: true,
-                    ..request(at_ms, hosts)
-                });
+                self.add(Arrow { topic: Some(topic), label, is_response: true, ..request(at_ms, hosts) });
             }
         }
         first..self.arrows.len()
@@ -93,10 +79,7 @@ impl ArrowRecorder {
             self.open_calls.insert((to, from));
             self.add(request(at_ms, hosts));
         } else if self.open_calls.remove(&(from, to)) {
-            self.add(Arrow {
-                is_response: true,
-                ..request(at_ms, hosts)
-            });
+            self.add(Arrow { is_response: true, ..request(at_ms, hosts) });
         }
         first..self.arrows.len()
     }
@@ -120,15 +103,6 @@ impl ArrowRecorder {
 
 /// Returns a request between two hosts, without a description.
 fn request(sent_ms: u64, hosts: [&str; 2]) -> Arrow {
-    let [from, to] =
-        hosts.map(|host| cluster::region_of(host).map(|_| cluster::display_name(host)));
-    Arrow {
-        sent_ms,
-        arrived_ms: None,
-        from,
-        to,
-        topic: None,
-        is_response: false,
-        label: String::new(),
-    }
+    let [from, to] = hosts.map(|host| cluster::region_of(host).map(|_| cluster::display_name(host)));
+    Arrow { sent_ms, arrived_ms: None, from, to, topic: None, is_response: false, label: String::new() }
 }

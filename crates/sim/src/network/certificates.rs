@@ -32,9 +32,7 @@ impl Certificates {
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
         let certificates = Self { dir, expiries };
         for location in roster.all() {
-            certificates
-                .ensure(location)
-                .expect("certificates can be written to the temporary directory");
+            certificates.ensure(location).expect("certificates can be written to the temporary directory");
             certificates.issue(location, 0);
         }
         Some(Rc::new(certificates))
@@ -48,13 +46,8 @@ impl Certificates {
 
     /// Replaces a node's certificate with one that lasts until its Region's first expiry at or after `from_ms`, if any.
     fn issue(&self, location: NodeLocation, from_ms: u64) {
-        let mut later = self
-            .expiries
-            .range((location.region, from_ms)..=(location.region, u64::MAX));
-        let validity = later.next().map(|(_, at_ms)| Validity {
-            from: 0,
-            until: (EPOCH_MS + at_ms) / 1000,
-        });
+        let mut later = self.expiries.range((location.region, from_ms)..=(location.region, u64::MAX));
+        let validity = later.next().map(|(_, at_ms)| Validity { from: 0, until: (EPOCH_MS + at_ms) / 1000 });
         let region = cluster::region(location.region);
         CertRotation::begin(self.dir.path(), CLUSTER)
             .and_then(|rotation| rotation.renew(&region, location.node, validity))
@@ -62,15 +55,10 @@ impl Certificates {
     }
 
     /// Returns a node's mutual TLS configuration. Creates a certificate first if the node joined during the run.
-    pub(crate) fn links(
-        &self,
-        location: NodeLocation,
-        clock: Arc<dyn Clock>,
-    ) -> Result<Links, String> {
+    pub(crate) fn links(&self, location: NodeLocation, clock: Arc<dyn Clock>) -> Result<Links, String> {
         self.ensure(location).map_err(|error| error.to_string())?;
         let region = cluster::region(location.region);
-        Links::mutual_tls(self.dir.path(), CLUSTER, &region, location.node, clock)
-            .map_err(|error| error.to_string())
+        Links::mutual_tls(self.dir.path(), CLUSTER, &region, location.node, clock).map_err(|error| error.to_string())
     }
 
     /// Replaces the certificates that expired at `expired_ms`, as `keyrum cluster certs rotate` does.

@@ -63,10 +63,7 @@ pub(crate) struct Inbound {
 
 impl Inbound {
     pub(crate) fn new(between_nodes: bool) -> Self {
-        Self {
-            between_nodes,
-            ..Self::default()
-        }
+        Self { between_nodes, ..Self::default() }
     }
 
     /// Returns whether nothing is pending: no buffered data, no retransmission and no end of stream.
@@ -162,11 +159,7 @@ impl Inbound {
 
     /// Returns up to `max_bytes` bytes that are due. If none are, the error holds the time at which to try again, or
     /// `None` if only new input can produce data.
-    pub(crate) fn read_due(
-        &mut self,
-        max_bytes: usize,
-        now: Instant,
-    ) -> Result<Vec<u8>, Option<Instant>> {
+    pub(crate) fn read_due(&mut self, max_bytes: usize, now: Instant) -> Result<Vec<u8>, Option<Instant>> {
         if let Some(until) = self.stalled_until {
             if now < until {
                 return Err(Some(until));
@@ -178,8 +171,7 @@ impl Inbound {
             let (mut due, delayed): (Vec<_>, Vec<_>) = delayed.partition(|(when, _)| *when <= now);
             self.delayed = delayed;
             due.sort_by_key(|(when, _)| *when);
-            due.into_iter()
-                .for_each(|(_, frame)| self.ready.extend(frame));
+            due.into_iter().for_each(|(_, frame)| self.ready.extend(frame));
         }
         if self.ready.is_empty() {
             return Err(self.delayed.iter().map(|(when, _)| *when).min());
@@ -215,9 +207,7 @@ mod tests {
     fn numbers(bytes: &[u8]) -> Vec<u64> {
         let (mut rest, mut numbers) = (bytes, Vec::new());
         while let Some(frame) = first_frame(rest) {
-            numbers.push(u64::from_be_bytes(
-                frame[LENGTH_BYTES..KIND_OFFSET].try_into().unwrap(),
-            ));
+            numbers.push(u64::from_be_bytes(frame[LENGTH_BYTES..KIND_OFFSET].try_into().unwrap()));
             rest = &rest[frame.len()..];
         }
         assert!(rest.is_empty(), "the last frame is incomplete");
@@ -229,17 +219,10 @@ mod tests {
         let mut inbound = Inbound::new(true);
         let handshake = [&3_u32.to_be_bytes()[..], &[1, 2, 3]].concat();
         let mut rng = SeededRng::new(1, "test");
-        let faults = InboundFaults {
-            duplicate: Some((DUPLICATE_FAULT, 100)),
-            reorder: Some((REORDER_FAULT, 100)),
-            lose: None,
-        };
+        let faults =
+            InboundFaults { duplicate: Some((DUPLICATE_FAULT, 100)), reorder: Some((REORDER_FAULT, 100)), lose: None };
         let now = Instant::now();
-        assert!(
-            inbound
-                .receive(&handshake, faults, now, &mut rng)
-                .is_empty()
-        );
+        assert!(inbound.receive(&handshake, faults, now, &mut rng).is_empty());
         assert_eq!(inbound.read_due(99, now), Ok(handshake));
         inbound
     }
@@ -254,18 +237,13 @@ mod tests {
         let (ordinary_kind, snapshot_kind) = (8, 6);
 
         // Without faults, frames that arrive in pieces are delivered unchanged.
-        let calls: Vec<u8> = (1..=40)
-            .flat_map(|number| frame(number, ordinary_kind))
-            .collect();
+        let calls: Vec<u8> = (1..=40).flat_map(|number| frame(number, ordinary_kind)).collect();
         for part in calls.chunks(7) {
             inbound.receive(part, InboundFaults::default(), now, &mut rng);
         }
         assert_eq!(inbound.read_due(usize::MAX, now), Ok(calls.clone()));
         // With half of the frames reordered, every frame still arrives exactly once.
-        let reorder = InboundFaults {
-            reorder: Some((REORDER_FAULT, 50)),
-            ..InboundFaults::default()
-        };
+        let reorder = InboundFaults { reorder: Some((REORDER_FAULT, 50)), ..InboundFaults::default() };
         let effects = inbound.receive(&calls, reorder, now, &mut rng);
         assert!(effects.len() > 5 && effects.iter().all(|fault| *fault == REORDER_FAULT));
         let later = now + Duration::from_secs(1);
@@ -276,11 +254,8 @@ mod tests {
         arrived.sort_unstable();
         assert_eq!(arrived, Vec::from_iter(1..=40));
         // AppendEntries and snapshot frames stay in order, and only AppendEntries frames are duplicated.
-        let both = InboundFaults {
-            duplicate: Some((DUPLICATE_FAULT, 100)),
-            reorder: Some((REORDER_FAULT, 100)),
-            lose: None,
-        };
+        let both =
+            InboundFaults { duplicate: Some((DUPLICATE_FAULT, 100)), reorder: Some((REORDER_FAULT, 100)), lose: None };
         for (kind, is_duplicated) in [(APPEND, true), (snapshot_kind, false)] {
             let calls: Vec<u8> = (1..=3).flat_map(|number| frame(number, kind)).collect();
             inbound.receive(&calls, both, now, &mut rng);
@@ -300,15 +275,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_lost_segment_is_retransmitted() {
         let (mut inbound, now) = (Inbound::default(), Instant::now());
-        let lose = InboundFaults {
-            lose: Some((LOSS_FAULT, 1_000_000)),
-            ..InboundFaults::default()
-        };
+        let lose = InboundFaults { lose: Some((LOSS_FAULT, 1_000_000)), ..InboundFaults::default() };
         let mut rng = SeededRng::new(1, "test");
         assert_eq!(inbound.receive(b"GET /", lose, now, &mut rng), [LOSS_FAULT]);
-        let Err(Some(until)) = inbound.read_due(99, now) else {
-            panic!("the lost segment arrived without delay")
-        };
+        let Err(Some(until)) = inbound.read_due(99, now) else { panic!("the lost segment arrived without delay") };
         // The segment is lost six times, and the timeout doubles each time: 1 + 2 + ... + 32 = 63.
         assert_eq!(until - now, RETRANSMISSION_TIMEOUT * 63);
         assert_eq!(inbound.read_due(99, until), Ok(b"GET /".to_vec()));

@@ -52,13 +52,7 @@ pub(crate) struct LinkFaultTable {
 
 impl LinkFaultTable {
     /// Injects the fault with this number, which is its index in the run's fault plan.
-    pub(crate) fn inject(
-        &mut self,
-        fault: usize,
-        link_faults: Vec<FaultedLink>,
-
-        network: &SharedNetwork,
-    ) {
+    pub(crate) fn inject(&mut self, fault: usize, link_faults: Vec<FaultedLink>, network: &SharedNetwork) {
         self.faults.insert(fault, link_faults);
         self.update_network(network);
     }
@@ -71,15 +65,10 @@ impl LinkFaultTable {
     }
 
     /// Returns the active faults between two hosts, in either direction.
-    pub(crate) fn between<'l>(
-        &'l self,
-        a: &'l str,
-        b: &'l str,
-    ) -> impl Iterator<Item = LinkFault> + 'l {
+    pub(crate) fn between<'l>(&'l self, a: &'l str, b: &'l str) -> impl Iterator<Item = LinkFault> + 'l {
         let link_faults = self.faults.values().flatten();
-        let matching = link_faults.filter(move |link| {
-            (link.near == a && link.far == b) || (link.near == b && link.far == a)
-        });
+        let matching =
+            link_faults.filter(move |link| (link.near == a && link.far == b) || (link.near == b && link.far == a));
         matching.map(|link| link.fault)
     }
 
@@ -114,9 +103,7 @@ impl LinkFaultTable {
         // Update only the links whose state has changed. A link that no longer has a fault gets the default state.
         for pair @ (from, to) in self.routes.keys().chain(routes.keys()) {
             if self.routes.get(pair) != routes.get(pair) {
-                network
-                    .tcp
-                    .set_route(from, to, routes.get(pair).copied().unwrap_or_default());
+                network.tcp.set_route(from, to, routes.get(pair).copied().unwrap_or_default());
             }
         }
         self.routes = routes;

@@ -95,17 +95,10 @@ impl MessageRecorder {
     }
 
     /// Records one write to a connection as a message.
-    pub(crate) fn record_write(
-        &self,
-        at_ms: u64,
-        [from, to]: [&str; 2],
-        direction: Direction,
-        bytes: &[u8],
-    ) {
+    pub(crate) fn record_write(&self, at_ms: u64, [from, to]: [&str; 2], direction: Direction, bytes: &[u8]) {
         self.if_enabled(|traffic| {
             let in_flight = traffic.connections.entry(direction).or_default();
-            let between_nodes =
-                cluster::region_of(from).is_some() && cluster::region_of(to).is_some();
+            let between_nodes = cluster::region_of(from).is_some() && cluster::region_of(to).is_some();
             let kind = if between_nodes {
                 in_flight.frames.classify(bytes)
             } else if cluster::region_of(to).is_some() {
@@ -117,14 +110,10 @@ impl MessageRecorder {
             let frames = std::mem::take(&mut in_flight.frames.complete);
             let arrows = match &mut traffic.arrows {
                 None => 0..0,
-                Some(arrows) if between_nodes => {
-                    arrows.record_frames(at_ms, [from, to], direction, &frames)
-                }
+                Some(arrows) if between_nodes => arrows.record_frames(at_ms, [from, to], direction, &frames),
                 Some(arrows) => arrows.record_http(at_ms, [from, to], direction, bytes),
             };
-            in_flight
-                .unread
-                .push_back((in_flight.sent_bytes, traffic.sent, arrows));
+            in_flight.unread.push_back((in_flight.sent_bytes, traffic.sent, arrows));
             traffic.add_message(at_ms, from, to, kind);
         });
     }
@@ -157,11 +146,7 @@ impl MessageRecorder {
         self.if_enabled(|traffic| {
             let host = traffic.host_index(&location.host());
             let role = role(location, process);
-            let previous = traffic
-                .roles
-                .iter()
-                .rev()
-                .find(|(_, other, _)| *other == host);
+            let previous = traffic.roles.iter().rev().find(|(_, other, _)| *other == host);
             if previous.is_none_or(|(.., previous)| *previous != role) {
                 traffic.roles.push((at_ms, host, role));
             }
@@ -186,22 +171,12 @@ impl MessageRecorder {
             messages.kinds.push(message.kind);
         }
         let animation = Animation {
-            hosts: traffic
-                .hosts
-                .iter()
-                .map(|host| cluster::display_name(host))
-                .collect(),
+            hosts: traffic.hosts.iter().map(|host| cluster::display_name(host)).collect(),
             roles: traffic.roles,
             sampling_interval: traffic.sample_every,
             messages,
         };
-        (
-            animation,
-            traffic
-                .arrows
-                .map(ArrowRecorder::finish)
-                .unwrap_or_default(),
-        )
+        (animation, traffic.arrows.map(ArrowRecorder::finish).unwrap_or_default())
     }
 }
 
@@ -222,19 +197,12 @@ impl RecordedTraffic {
         self.sent += 1;
         if self.samples.len() == MESSAGES_MAX {
             let mut nth = 0..;
-            self.samples
-                .retain(|_| nth.next().is_some_and(|nth| nth % 2 == 0));
+            self.samples.retain(|_| nth.next().is_some_and(|nth| nth % 2 == 0));
             self.sample_every *= 2;
         }
         if number.is_multiple_of(self.sample_every) {
             let (from, to) = (self.host_index(from), self.host_index(to));
-            self.samples.push(RecordedMessage {
-                at_ms,
-                took_ms: None,
-                from,
-                to,
-                kind,
-            });
+            self.samples.push(RecordedMessage { at_ms, took_ms: None, from, to, kind });
         }
     }
 }
@@ -279,11 +247,7 @@ impl FrameParser {
             }
             (self.remaining_bytes, bytes) = (self.remaining_bytes - skipped, &bytes[skipped..]);
             self.finish_frame();
-            let header_bytes = if self.has_handshake {
-                HEADER_BYTES
-            } else {
-                LENGTH_BYTES
-            };
+            let header_bytes = if self.has_handshake { HEADER_BYTES } else { LENGTH_BYTES };
             let more = (header_bytes - self.header.len()).min(bytes.len());
             self.header.extend_from_slice(&bytes[..more]);
             bytes = &bytes[more..];
@@ -297,11 +261,7 @@ impl FrameParser {
                     first_kind.get_or_insert(classify_kind(kind));
                     let number = self.header[LENGTH_BYTES..header_bytes - 1].try_into();
                     let number = u64::from_be_bytes(number.expect("the number has 8 bytes"));
-                    self.current = Some(Frame {
-                        number,
-                        kind,
-                        body: Vec::new(),
-                    });
+                    self.current = Some(Frame { number, kind, body: Vec::new() });
                     self.finish_frame();
                 }
                 self.has_handshake = true;
@@ -325,12 +285,9 @@ fn classify_kind(kind: u8) -> MessageKind {
         None => MessageKind::Response,
         Some(RpcKind::Append) => MessageKind::Entries,
         Some(RpcKind::Vote | RpcKind::PreVote | RpcKind::TransferLeader) => MessageKind::Vote,
-        Some(
-            RpcKind::SnapshotBegin
-            | RpcKind::SnapshotChunk
-            | RpcKind::SnapshotEnd
-            | RpcKind::History,
-        ) => MessageKind::Snapshot,
+        Some(RpcKind::SnapshotBegin | RpcKind::SnapshotChunk | RpcKind::SnapshotEnd | RpcKind::History) => {
+            MessageKind::Snapshot
+        }
         Some(RpcKind::Deliver) => MessageKind::Region,
         Some(_) => MessageKind::OtherRequest,
     }
@@ -366,10 +323,7 @@ mod tests {
         send(10, &handshake);
         send(12, &vote[..20]);
         send(14, &vote[20..]);
-        send(
-            20,
-            &[frame(append_kind, 0), frame(deliver_kind, 1)].concat(),
-        );
+        send(20, &[frame(append_kind, 0), frame(deliver_kind, 1)].concat());
         // The first two messages are read at 16 ms, and the third at 40 ms. The read in the opposite direction has no
         // effect.
         recorder.record_read(16, (sender, receiver), handshake.len() + 25);
@@ -378,17 +332,9 @@ mod tests {
         // A new connection reuses the ports, so the last message is never read.
         recorder.record_connect((receiver, sender));
         recorder.record_read(50, (sender, receiver), 500);
-        let Animation {
-            hosts,
-            messages,
-            sampling_interval: each,
-            ..
-        } = recorder.take().0;
+        let Animation { hosts, messages, sampling_interval: each, .. } = recorder.take().0;
         assert_eq!(hosts, ["us-east-1/1", "eu-west-1/2"]);
-        assert_eq!(
-            (each, &messages.since_previous_ms[..]),
-            (1, &[10, 2, 2, 6][..])
-        );
+        assert_eq!((each, &messages.since_previous_ms[..]), (1, &[10, 2, 2, 6][..]));
         assert_eq!(messages.in_flight_ms, [6, 4, 26, -1]);
         use MessageKind::{Entries, OtherRequest, Vote};
         assert_eq!(messages.kinds, [OtherRequest, Vote, Vote, Entries]);
@@ -406,20 +352,11 @@ mod tests {
             recorder.record_write(at_ms, ["client-1", "node-1"], direction, &[0]);
             recorder.record_read(at_ms + at_ms % 100, direction, 1);
         }
-        let Animation {
-            sampling_interval: each,
-            messages,
-            ..
-        } = recorder.take().0;
+        let Animation { sampling_interval: each, messages, .. } = recorder.take().0;
         // The limit was reached twice, so the sampling interval has doubled twice.
         assert_eq!(each, 4);
-        assert_eq!(
-            messages.since_previous_ms.len(),
-            usize::try_from(count.div_ceil(4)).unwrap()
-        );
-        let took = (0..count)
-            .step_by(4)
-            .map(|at_ms| i64::try_from(at_ms % 100).unwrap());
+        assert_eq!(messages.since_previous_ms.len(), usize::try_from(count.div_ceil(4)).unwrap());
+        let took = (0..count).step_by(4).map(|at_ms| i64::try_from(at_ms % 100).unwrap());
         assert!(messages.in_flight_ms.iter().copied().eq(took));
     }
 }

@@ -85,13 +85,10 @@ struct Socket {
 impl Network {
     /// Returns the index of a host, and adds the host if it is new.
     fn host_index(&mut self, name: &str) -> usize {
-        self.hosts
-            .iter()
-            .position(|host| **host == *name)
-            .unwrap_or_else(|| {
-                self.hosts.push(name.into());
-                self.hosts.len() - 1
-            })
+        self.hosts.iter().position(|host| **host == *name).unwrap_or_else(|| {
+            self.hosts.push(name.into());
+            self.hosts.len() - 1
+        })
     }
 
     /// Drops, holds or schedules a segment, depending on the state of its route.
@@ -103,11 +100,8 @@ impl Network {
         if route.is_held {
             return self.held.push((direction, segment));
         }
-        let random_latency = || {
-            (1..LATENCY_MS_MAX)
-                .find(|_| !self.rng.percent(EXTRA_MILLISECOND_PERCENT))
-                .unwrap_or(LATENCY_MS_MAX)
-        };
+        let random_latency =
+            || (1..LATENCY_MS_MAX).find(|_| !self.rng.percent(EXTRA_MILLISECOND_PERCENT)).unwrap_or(LATENCY_MS_MAX);
         let mut latency_ms = route.latency_ms.unwrap_or_else(random_latency);
         if route.jitter_ms > 0 {
             latency_ms += self.rng.between(0, route.jitter_ms);
@@ -117,8 +111,7 @@ impl Network {
 
     fn schedule(&mut self, latency_ms: u64, segment: (Direction, Segment)) {
         self.segments_sent += 1;
-        self.in_flight
-            .insert((self.time.ms() + latency_ms, self.segments_sent), segment);
+        self.in_flight.insert((self.time.ms() + latency_ms, self.segments_sent), segment);
     }
 
     /// Handles a segment that has arrived, and wakes the socket's reader. Data for a closed socket causes a reset.
@@ -133,13 +126,10 @@ impl Network {
                 return;
             }
             Segment::Data(id, sequence, bytes) => {
-                let Some(socket) = self.sockets.get_mut(&id).filter(|socket| !socket.is_reset)
-                else {
+                let Some(socket) = self.sockets.get_mut(&id).filter(|socket| !socket.is_reset) else {
                     return self.send((to, from), Segment::Reset(id ^ 1));
                 };
-                let position = socket
-                    .received
-                    .partition_point(|(other, _)| *other < sequence);
+                let position = socket.received.partition_point(|(other, _)| *other < sequence);
                 socket.received.insert(position, (sequence, bytes));
                 socket
             }
@@ -177,11 +167,7 @@ impl Tcp {
     pub(crate) fn deliver(&self) {
         let mut network = lock(&self.0);
         let now_ms = network.time.ms();
-        while let Some(first) = network
-            .in_flight
-            .first_entry()
-            .filter(|first| first.key().0 <= now_ms)
-        {
+        while let Some(first) = network.in_flight.first_entry().filter(|first| first.key().0 <= now_ms) {
             let (direction, segment) = first.remove();
             network.receive(direction, segment);
         }
@@ -198,24 +184,17 @@ impl Tcp {
         }
 
         // Take out the segments that the change affects, and then drop, hold or release them.
-        let mut affected: Vec<_> = network
-            .held
-            .extract_if(.., |(segment_direction, _)| *segment_direction == direction)
-            .collect();
+        let mut affected: Vec<_> =
+            network.held.extract_if(.., |(segment_direction, _)| *segment_direction == direction).collect();
         if route.is_cut || route.is_held {
-            let intercepted = network
-                .in_flight
-                .extract_if(.., |_, (segment_direction, _)| {
-                    *segment_direction == direction
-                });
+            let intercepted =
+                network.in_flight.extract_if(.., |_, (segment_direction, _)| *segment_direction == direction);
             affected.extend(intercepted.map(|(_, segment)| segment));
         }
         match route {
             Route { is_cut: true, .. } => {}
             Route { is_held: true, .. } => network.held.append(&mut affected),
-            _ => affected
-                .into_iter()
-                .for_each(|segment| network.schedule(0, segment)),
+            _ => affected.into_iter().for_each(|segment| network.schedule(0, segment)),
         }
     }
 
@@ -224,28 +203,18 @@ impl Tcp {
         let mut network = lock(&self.0);
         let (one, other) = (network.host_index(one), network.host_index(other));
         let all = network.in_flight.values().chain(&network.held);
-        all.filter(|(direction, _)| [(one, other), (other, one)].contains(direction))
-            .count() as u64
+        all.filter(|(direction, _)| [(one, other), (other, one)].contains(direction)).count() as u64
     }
 
     pub(crate) fn listen(&self, host: &str, port: u16) -> io::Result<ListenSocket> {
         let mut network = lock(&self.0);
         let (sender, attempts) = mpsc::unbounded_channel();
         let host = network.host_index(host);
-        if network
-            .listeners
-            .get(&(host, port))
-            .is_some_and(|listener| !listener.is_closed())
-        {
+        if network.listeners.get(&(host, port)).is_some_and(|listener| !listener.is_closed()) {
             return Err(ErrorKind::AddrInUse.into());
         }
         network.listeners.insert((host, port), sender);
-        Ok(ListenSocket {
-            tcp: self.clone(),
-            host,
-            port,
-            attempts,
-        })
+        Ok(ListenSocket { tcp: self.clone(), host, port, attempts })
     }
 
     pub(crate) async fn connect(&self, from: &str, to: &str, port: u16) -> io::Result<Stream> {
@@ -255,19 +224,13 @@ impl Tcp {
             let direction = (network.host_index(from), network.host_index(to));
             network.send(direction, Segment::Connect(port, reply));
         }
-        accepted
-            .await
-            .map_err(|_| ErrorKind::ConnectionRefused.into())
+        accepted.await.map_err(|_| ErrorKind::ConnectionRefused.into())
     }
 }
 
 /// Returns a made-up IP address that is unique to a host index, with this port.
 fn address(host: usize, port: u16) -> SocketAddr {
-    (
-        Ipv4Addr::new(192, 168, (host / 250) as u8, (host % 250) as u8 + 1),
-        port,
-    )
-        .into()
+    (Ipv4Addr::new(192, 168, (host / 250) as u8, (host % 250) as u8 + 1), port).into()
 }
 
 /// A listening socket.
@@ -338,21 +301,10 @@ pub(crate) struct Stream {
 
 impl Stream {
     /// Reads from the next segment in sequence, if it has arrived.
-    pub(crate) fn poll_read(
-        &mut self,
-        cx: &Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
+    pub(crate) fn poll_read(&mut self, cx: &Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let mut network = lock(&self.tcp.0);
-        let socket = network
-            .sockets
-            .get_mut(&self.id)
-            .expect("a stream has its socket");
-        match socket
-            .received
-            .front_mut()
-            .filter(|(sequence, _)| *sequence == self.segments_read)
-        {
+        let socket = network.sockets.get_mut(&self.id).expect("a stream has its socket");
+        match socket.received.front_mut().filter(|(sequence, _)| *sequence == self.segments_read) {
             // The end-of-stream marker stays queued, so that every later read sees it too.
             Some((_, bytes)) if bytes.is_empty() => {}
             Some((_, bytes)) => {
@@ -377,10 +329,7 @@ impl Stream {
         if self.is_shut_down || network.sockets[&self.id].is_reset {
             return Err(ErrorKind::BrokenPipe.into());
         }
-        network.send(
-            self.direction,
-            Segment::Data(self.id ^ 1, self.segments_written, bytes.to_vec()),
-        );
+        network.send(self.direction, Segment::Data(self.id ^ 1, self.segments_written, bytes.to_vec()));
         self.segments_written += 1;
         self.is_shut_down = bytes.is_empty();
         Ok(())
@@ -390,21 +339,14 @@ impl Stream {
 impl Drop for Stream {
     fn drop(&mut self) {
         let mut network = lock(&self.tcp.0);
-        let Some(socket) = network
-            .sockets
-            .remove(&self.id)
-            .filter(|socket| !socket.is_reset)
-        else {
+        let Some(socket) = network.sockets.remove(&self.id).filter(|socket| !socket.is_reset) else {
             return;
         };
         // Closing with unread data resets the connection (RFC 9293, section 3.6.1).
         if socket.received.iter().any(|(_, bytes)| !bytes.is_empty()) {
             network.send(self.direction, Segment::Reset(self.id ^ 1));
         } else if !self.is_shut_down {
-            network.send(
-                self.direction,
-                Segment::Data(self.id ^ 1, self.segments_written, Vec::new()),
-            );
+            network.send(self.direction, Segment::Data(self.id ^ 1, self.segments_written, Vec::new()));
         }
     }
 }
@@ -453,34 +395,17 @@ mod tests {
         let mut send = |part: &[u8]| part.chunks(3).for_each(|chunk| client.send(chunk).unwrap());
         // A hold stops all 30 segments: those in flight, and those sent later.
         send(&bytes[..45]);
-        tcp.set_route(
-            "a",
-            "b",
-            Route {
-                is_held: true,
-                ..Route::default()
-            },
-        );
+        tcp.set_route("a", "b", Route { is_held: true, ..Route::default() });
         send(&bytes[45..]);
         pass_time(&tcp);
-        assert_eq!(
-            (read(&mut server), tcp.in_flight("b", "a")),
-            ((vec![], Poll::Pending), 30)
-        );
+        assert_eq!((read(&mut server), tcp.in_flight("b", "a")), ((vec![], Poll::Pending), 30));
         tcp.set_route("a", "b", Route::default());
         pass_time(&tcp);
         assert_eq!(read(&mut server), (bytes, Poll::Pending));
 
         // After a partition has dropped one segment, the later ones arrive but cannot be read.
         client.send(b"lost").unwrap();
-        tcp.set_route(
-            "a",
-            "b",
-            Route {
-                is_cut: true,
-                ..Route::default()
-            },
-        );
+        tcp.set_route("a", "b", Route { is_cut: true, ..Route::default() });
         tcp.set_route("a", "b", Route::default());
         client.send(b"stuck").unwrap();
         pass_time(&tcp);

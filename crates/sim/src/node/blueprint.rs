@@ -16,9 +16,7 @@ use keyrum_peers::{Links, NodeName};
 use keyrum_runtime::{Blocking, World};
 use keyrum_server::AcceptedCredentials;
 use keyrum_server::http::{Options, ProxyToken};
-use keyrum_service::{
-    DiscoveredRegions, RegionAddresses, RemoteRegionConfig, RequestQuotas, Settings,
-};
+use keyrum_service::{DiscoveredRegions, RegionAddresses, RemoteRegionConfig, RequestQuotas, Settings};
 use keyrum_state::Enforcement;
 use keyrum_types::NodeId;
 
@@ -67,10 +65,7 @@ impl Machine {
         let disk = self.disk.borrow().scheduled_by(scheduler);
         let listen_on = |port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
         Ok(Blueprint {
-            name: NodeName {
-                region,
-                id: self.location.node,
-            },
+            name: NodeName { region, id: self.location.node },
             process_id: None,
             storage: Storage::simulated(disk.shared(), host.into(), world.blocking),
             peers_world: world.clone(),
@@ -84,11 +79,7 @@ impl Machine {
             key_file: "domain-key".into(),
             group: config,
             links,
-            propagation_delay: self
-                .cluster
-                .deployment
-                .propagation_delay
-                .unwrap_or_default(),
+            propagation_delay: self.cluster.deployment.propagation_delay.unwrap_or_default(),
             remote_regions,
             service: self.service_settings()?,
             audit: Some(AuditTarget::Memory(self.audit.borrow().clone())),
@@ -96,10 +87,7 @@ impl Machine {
             console: None,
             api: (
                 listen_on(API_PORT),
-                Options {
-                    proxy: Some(ProxyToken::from_admin_token(CLUSTER)),
-                    ..Options::default()
-                },
+                Options { proxy: Some(ProxyToken::from_admin_token(CLUSTER)), ..Options::default() },
             ),
             admin: (listen_on(ADMIN_PORT), Options::default()),
             admin_token: CLUSTER.to_owned(),
@@ -110,29 +98,15 @@ impl Machine {
 
     fn service_settings(&self) -> Result<Settings, String> {
         let (deployment, key_stores) = (&self.cluster.deployment, self.cluster.key_stores.as_ref());
-        let roots = attestation_roots(deployment.attestation_root.as_deref())
-            .map_err(|error| error.to_string())?;
-        let quotas = |factor| {
-            Arc::new(RequestQuotas::new(
-                &cluster::region(self.location.region),
-                factor,
-            ))
-        };
+        let roots = attestation_roots(deployment.attestation_root.as_deref()).map_err(|error| error.to_string())?;
+        let quotas = |factor| Arc::new(RequestQuotas::new(&cluster::region(self.location.region), factor));
         Ok(Settings {
             test_clock: true,
-            faults: self
-                .cluster
-                .service_faults
-                .get(self.location.region)
-                .cloned(),
+            faults: self.cluster.service_faults.get(self.location.region).cloned(),
             domain_keys: Some(self.domain_keys.clone()),
             key_stores: Arc::new(key_stores.map(MockKeyStores::backends).unwrap_or_default()),
             identity_home: Some(cluster::region(0)),
-            enforcement: if deployment.enforce_iam {
-                Enforcement::AllAccounts
-            } else {
-                Enforcement::DeclaredAccounts
-            },
+            enforcement: if deployment.enforce_iam { Enforcement::AllAccounts } else { Enforcement::DeclaredAccounts },
             hold_transient: deployment.hold_transient.unwrap_or_default(),
             propagation_affects_writes: deployment.propagation_affects_writes,
             attestation_roots: Arc::new(roots),
@@ -164,9 +138,7 @@ impl Machine {
             Arc::new(SeededEntropy::new(seed, &format!("{host} boot {boot}"))),
             Arc::new(network),
             Blocking::Slowed(self.disk_latency),
-            self.cluster
-                .switched_off
-                .switches(self.location, self.cluster.tuning.limits),
+            self.cluster.switched_off.switches(self.location, self.cluster.tuning.limits),
         )
     }
 
@@ -208,16 +180,10 @@ impl Machine {
         let roster = self.cluster.roster.clone();
         // A Region key is the key pair for which other Regions wrap key material. The seed determines it, so every node
         // can derive every Region's public key.
-        let region_key =
-            |region_index| RegionKey::generate(&secret_entropy(seed, "region key", region_index));
+        let region_key = |region_index| RegionKey::generate(&secret_entropy(seed, "region key", region_index));
         // The public key that the node trusts for each Region.
         let pinned: BTreeMap<_, _> = (0..roster.region_count())
-            .map(|region_index| {
-                (
-                    cluster::region(region_index),
-                    region_key(region_index).public(),
-                )
-            })
+            .map(|region_index| (cluster::region(region_index), region_key(region_index).public()))
             .collect();
         let lookup_pinned = pinned.clone();
         RemoteRegionConfig {
@@ -245,7 +211,5 @@ fn remote_addresses(roster: &Roster, own_region: usize) -> RegionAddresses {
 /// Returns the peer addresses of a Region's initial members.
 fn initial_peers(region: usize, nodes: NodeId) -> BTreeMap<NodeId, String> {
     let members = (1..=nodes).map(|node| NodeLocation { region, node });
-    members
-        .map(|location| (location.node, cluster::peer_addr(location)))
-        .collect()
+    members.map(|location| (location.node, cluster::peer_addr(location))).collect()
 }

@@ -17,10 +17,7 @@ pub(super) struct ProcessDiskScheduler {
 
 impl ProcessDiskScheduler {
     pub(super) fn new(latency: &'static SimulatedDiskLatency) -> Arc<Self> {
-        Arc::new(Self {
-            latency,
-            has_request: Arc::default(),
-        })
+        Arc::new(Self { latency, has_request: Arc::default() })
     }
 }
 
@@ -30,14 +27,10 @@ impl DiskScheduler for ProcessDiskScheduler {
         spawn(async move {
             loop {
                 let wait;
-                (wait, step) = blocking
-                    .run(move || (step(Instant::now().into_std()), step))
-                    .await;
+                (wait, step) = blocking.run(move || (step(Instant::now().into_std()), step)).await;
                 match wait {
                     Some(Duration::ZERO) => {}
-                    Some(wait) => timeout(wait, has_request.notified())
-                        .await
-                        .unwrap_or_default(),
+                    Some(wait) => timeout(wait, has_request.notified()).await.unwrap_or_default(),
                     None => has_request.notified().await,
                 }
             }

@@ -10,20 +10,11 @@ pub(crate) async fn destroy_or_rotate(service: &Service) -> Result<String, Strin
     let status = service.domain_key().domain_key_status().await;
     let status = status.map_err(|error| error.to_string())?;
     let is_retired = |stage| matches!(stage, DomainKeyStage::Retired { .. });
-    if let Some(old) = status
-        .versions
-        .iter()
-        .find(|status| is_retired(status.stage))
-        && service
-            .domain_key()
-            .destroy_domain_key(old.version)
-            .await
-            .is_ok()
+    if let Some(old) = status.versions.iter().find(|status| is_retired(status.stage))
+        && service.domain_key().destroy_domain_key(old.version).await.is_ok()
     {
         return Ok(format!("version {} is withdrawn", old.version));
     }
     let rotated = service.domain_key().rotate_domain_key().await;
-    rotated
-        .map(|version| format!("version {version} is made"))
-        .map_err(|error| error.to_string())
+    rotated.map(|version| format!("version {version} is made")).map_err(|error| error.to_string())
 }

@@ -20,10 +20,7 @@ pub(crate) struct RaftEvents {
 impl RaftEvents {
     /// Returns the detector for a node's start with this number, counted from 1.
     pub(crate) fn new(boot: u64) -> Self {
-        Self {
-            is_restart: boot > 1,
-            ..Self::default()
-        }
+        Self { is_restart: boot > 1, ..Self::default() }
     }
 
     /// Returns the events since the last call.
@@ -51,9 +48,7 @@ impl RaftEvents {
         if now.snapshots > self.snapshots {
             events.push(Event::SnapshotInstall);
         }
-        if let (Some((old_voters, old_learners)), Some((voters, learners))) =
-            (&self.members, &now.members)
-        {
+        if let (Some((old_voters, old_learners)), Some((voters, learners))) = (&self.members, &now.members) {
             if voters != old_voters {
                 events.push(Event::MembershipChange);
             } else if learners.len() > old_learners.len() {

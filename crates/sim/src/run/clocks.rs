@@ -26,13 +26,7 @@ impl Run {
             let duration_ms = injected.fault.lasts.map_or(1, millis).max(1);
             for effect in &injected.effects {
                 if let Effect::Clock(node, change) = effect {
-                    self.skew_clock(
-                        fault_number,
-                        location_of(node),
-                        *change,
-                        elapsed_ms,
-                        duration_ms,
-                    );
+                    self.skew_clock(fault_number, location_of(node), *change, elapsed_ms, duration_ms);
                 } else if let Effect::AdvanceClocksAtEnd(by_ms) = *effect
                     && elapsed_ms == away_advance_at_ms(duration_ms)
                 {
@@ -54,10 +48,7 @@ impl Run {
         duration_ms: u64,
     ) {
         let set_offset = |node: NodeLocation, ms: i64| {
-            let machines = self
-                .machines
-                .iter()
-                .filter(|machine| machine.location == node);
+            let machines = self.machines.iter().filter(|machine| machine.location == node);
             machines.for_each(|machine| machine.clock.set_offset_ms(ms));
         };
         match change {
@@ -79,9 +70,7 @@ impl Run {
                 let on_node_ms = |ms: u64| (ms as f64 * speed) as u64;
                 let step_ms = on_node_ms(elapsed_ms + STEP_MS) - on_node_ms(elapsed_ms);
                 let mut machines = self.machines.iter();
-                if step_ms != STEP_MS
-                    && machines.any(|machine| machine.location == node && machine.is_running())
-                {
+                if step_ms != STEP_MS && machines.any(|machine| machine.location == node && machine.is_running()) {
                     self.hosts.set_next_step_ms(&node.host(), step_ms);
                     self.effects.add(fault_number, 1);
                 }
@@ -92,10 +81,7 @@ impl Run {
     /// Corrects a node's wall clock, and returns how often the node read it while it was wrong. The next step restores
     /// the offsets of other faults.
     pub(super) fn correct_clock(&self, node: NodeLocation) -> u64 {
-        let machine = self
-            .machines
-            .iter()
-            .find(|machine| machine.location == node);
+        let machine = self.machines.iter().find(|machine| machine.location == node);
         machine.map_or(0, |machine| {
             machine.clock.set_offset_ms(0);
             machine.clock.take_skewed_reads()

@@ -51,10 +51,7 @@ fn materials(states: &[Arc<State>]) -> BTreeSet<(KeyId, MaterialId)> {
         for (state, key) in members {
             let rotation = state.rotation(key.reference());
             let pending = rotation.and_then(|rotation| rotation.pending.as_ref());
-            let key_materials = key
-                .materials
-                .iter()
-                .chain(pending.map(|pending| &pending.material));
+            let key_materials = key.materials.iter().chain(pending.map(|pending| &pending.material));
             all.extend(key_materials.map(|material| (id, material.id)));
         }
     }
@@ -82,9 +79,7 @@ impl Run {
 
         // Wait until the remaining Regions have leaders, let the clients continue, and record which material survived.
         let is_remaining = |region: &usize| disaster == Disaster::LogLoss || *region != victim;
-        let remaining: Vec<usize> = (0..self.roster.region_count())
-            .filter(is_remaining)
-            .collect();
+        let remaining: Vec<usize> = (0..self.roster.region_count()).filter(is_remaining).collect();
         self.wait_for(STAGE_LIMIT_MS, |run| run.leader_states(&remaining))?;
         load.mark_durable(&remaining);
         self.advance_by(rng.between(200, 4_000));
@@ -96,37 +91,21 @@ impl Run {
         // recovery.
         let time_limit = Duration::from_millis(rng.between(20, 1_500));
         let first_attempt = self.recovery(disaster, victim, &remaining);
-        let has_finished = self.run_as_operator(async move {
-            tokio::time::timeout(time_limit, first_attempt)
-                .await
-                .is_ok()
-        })?;
-        self.trace.line(
-            "operator",
-            format_args!("the first attempt ended on its own: {has_finished}"),
-        );
+        let has_finished =
+            self.run_as_operator(async move { tokio::time::timeout(time_limit, first_attempt).await.is_ok() })?;
+        self.trace.line("operator", format_args!("the first attempt ended on its own: {has_finished}"));
         load.stop();
         self.wait_for(STAGE_LIMIT_MS, |_| {
-            load.has_stopped()
-                .then_some(())
-                .ok_or_else(|| failure("a request did not complete"))
+            load.has_stopped().then_some(()).ok_or_else(|| failure("a request did not complete"))
         })?;
         let recovered = self.run_as_operator(self.recovery(disaster, victim, &remaining))?;
         recovered.map_err(|cause| failure(format_args!("the recovery failed: {cause}")))?;
-        self.trace_keys(
-            "after the recovery",
-            &self.leader_states(&remaining).unwrap_or_default(),
-        );
+        self.trace_keys("after the recovery", &self.leader_states(&remaining).unwrap_or_default());
         self.check_recovered_keys(&remaining, &surviving_materials)?;
 
-        let decrypted = self
-            .run_as_operator(load.decrypt_all(remaining))?
-            .map_err(failure)?;
+        let decrypted = self.run_as_operator(load.decrypt_all(remaining))?.map_err(failure)?;
         self.metrics.decrypted += decrypted;
-        self.trace.line(
-            "run",
-            format_args!("{decrypted} decryptions succeeded after the {disaster}"),
-        );
+        self.trace.line("run", format_args!("{decrypted} decryptions succeeded after the {disaster}"));
         Ok(())
     }
 
@@ -146,13 +125,9 @@ impl Run {
         // A key whose deletion waiting period ends during the recovery is deleted with its material, which is not a
         // loss.
         let exists = |key: &KeyId| recovered_materials.iter().any(|(id, _)| id == key);
-        if let Some((key, material)) = surviving_materials
-            .difference(&recovered_materials)
-            .find(|(key, _)| exists(key))
+        if let Some((key, material)) = surviving_materials.difference(&recovered_materials).find(|(key, _)| exists(key))
         {
-            return Err(failure(format_args!(
-                "the recovery discarded material {material} of key {key}"
-            )));
+            return Err(failure(format_args!("the recovery discarded material {material} of key {key}")));
         }
         Ok(())
     }
@@ -161,39 +136,23 @@ impl Run {
     fn lose_log(&mut self, region: usize, rng: &mut SeededRng) -> Result<(), Finding> {
         let (nodes, leader) = (self.roster.nodes_in(region), self.leader_of(region));
         // Prefer a node with an undamaged disk, and among those a follower.
-        let best = nodes.iter().max_by_key(|location| {
-            (
-                !self.damaged_disks.contains_key(location),
-                Some(**location) != leader,
-            )
-        });
+        let best = nodes
+            .iter()
+            .max_by_key(|location| (!self.damaged_disks.contains_key(location), Some(**location) != leader));
         let survivor = *best.expect("a Region has nodes");
         self.power_off(survivor);
         self.advance_by(rng.between(50, 2_500));
-        nodes
-            .into_iter()
-            .filter(|location| *location != survivor)
-            .for_each(|location| self.destroy(location));
+        nodes.into_iter().filter(|location| *location != survivor).for_each(|location| self.destroy(location));
         // Rewrite the survivor's stored membership while it is down, and then start it.
         let host = survivor.host();
         let disk = self.machine(survivor).disk.borrow().shared();
-        let cannot_force_quorum = |cause: &dyn std::fmt::Display| {
-            failure(format_args!(
-                "node {survivor} cannot form a quorum: {cause}"
-            ))
-        };
-        let store = Store::open(disk, Path::new(&host), StoreConfig::default())
+        let cannot_force_quorum =
+            |cause: &dyn std::fmt::Display| failure(format_args!("node {survivor} cannot form a quorum: {cause}"));
+        let store =
+            Store::open(disk, Path::new(&host), StoreConfig::default()).map_err(|error| cannot_force_quorum(&error))?;
+        let regions = (0..self.roster.region_count()).map(cluster::region).collect();
+        force_single_member(&store, survivor.node, &cluster::peer_addr(survivor), regions)
             .map_err(|error| cannot_force_quorum(&error))?;
-        let regions = (0..self.roster.region_count())
-            .map(cluster::region)
-            .collect();
-        force_single_member(
-            &store,
-            survivor.node,
-            &cluster::peer_addr(survivor),
-            regions,
-        )
-        .map_err(|error| cannot_force_quorum(&error))?;
         drop(store);
         self.trace.line(&host, "is rescued");
         self.hosts.restart(&host);
@@ -233,17 +192,10 @@ impl Run {
         for (id, members) in families::members(states.iter().map(|state| &**state), account()) {
             for (state, key) in members {
                 let (region, family) = (state.region(), state.family(key.reference()));
-                let versions: Vec<_> = key
-                    .materials
-                    .iter()
-                    .map(|material| material.id.to_string())
-                    .collect();
+                let versions: Vec<_> = key.materials.iter().map(|material| material.id.to_string()).collect();
                 self.trace.line(
                     "run",
-                    format_args!(
-                        "{when}, {id} in {region} is {} with {versions:?} and {family:?}",
-                        key.state
-                    ),
+                    format_args!("{when}, {id} in {region} is {} with {versions:?} and {family:?}", key.state),
                 );
             }
         }
@@ -256,12 +208,8 @@ impl Run {
         victim: usize,
         remaining: &[usize],
     ) -> impl Future<Output = Result<(), Failure>> + use<> {
-        let admin_client = |region: &usize| {
-            (
-                cluster::region(*region),
-                admin(&self.operator.world, self.roster.nodes_in(*region)[0]),
-            )
-        };
+        let admin_client =
+            |region: &usize| (cluster::region(*region), admin(&self.operator.world, self.roster.nodes_in(*region)[0]));
         let mut reconciler = Reconciler {
             regions: remaining.iter().map(admin_client).collect(),
             is_quiet: true,
@@ -272,10 +220,7 @@ impl Run {
         async move {
             // `reconcile` returns the failures that did not stop it. Any such failure fails the recovery.
             if disaster == Disaster::LogLoss {
-                return reconcile::reconcile(reconciler, &victim, &remaining_regions)
-                    .await?
-                    .pop()
-                    .map_or(Ok(()), Err);
+                return reconcile::reconcile(reconciler, &victim, &remaining_regions).await?.pop().map_or(Ok(()), Err);
             }
             reconciler.removed.insert(victim.clone());
             region_removal::remove(reconciler, &[victim].into(), &remaining_regions[0]).await
@@ -283,25 +228,15 @@ impl Run {
     }
 
     /// Runs a task on the operator's machine until it ends.
-    fn run_as_operator<T: 'static>(
-        &mut self,
-        task: impl Future<Output = T> + 'static,
-    ) -> Result<T, Finding> {
+    fn run_as_operator<T: 'static>(&mut self, task: impl Future<Output = T> + 'static) -> Result<T, Finding> {
         let result = RefCell::new(self.operator.start(&mut self.hosts, task));
         self.wait_for(STAGE_LIMIT_MS, |_| {
-            result
-                .borrow_mut()
-                .try_recv()
-                .map_err(|_| failure("the operator did not finish in time"))
+            result.borrow_mut().try_recv().map_err(|_| failure("the operator did not finish in time"))
         })
     }
 
     /// Advances time until a condition holds. At the limit, returns the reason why it does not.
-    fn wait_for<T>(
-        &mut self,
-        limit_ms: u64,
-        condition: impl Fn(&Self) -> Result<T, Finding>,
-    ) -> Result<T, Finding> {
+    fn wait_for<T>(&mut self, limit_ms: u64, condition: impl Fn(&Self) -> Result<T, Finding>) -> Result<T, Finding> {
         let deadline = self.time.ms() + limit_ms;
         loop {
             match condition(self) {

@@ -60,21 +60,13 @@ impl Run {
     /// Flips one bit in the stored data of a node that is down. A random fault must have stopped the node itself.
     pub(crate) fn flip_bit(&mut self, location: NodeLocation, fault: usize) {
         let is_random = self.plan[fault].origin == Origin::Random;
-        if !self.may_damage_disk(location) || is_random && self.down.get(&location) != Some(&fault)
-        {
+        if !self.may_damage_disk(location) || is_random && self.down.get(&location) != Some(&fault) {
             return;
         }
         let (host, random) = (location.host(), self.rng.number());
-        let flipped = self
-            .machine(location)
-            .disk
-            .borrow()
-            .flip_bit(Path::new(&host), random);
+        let flipped = self.machine(location).disk.borrow().flip_bit(Path::new(&host), random);
         let Some(flipped) = flipped else { return };
-        self.trace.line(
-            &host,
-            format_args!("a bit flips in what it stored: {flipped}"),
-        );
+        self.trace.line(&host, format_args!("a bit flips in what it stored: {flipped}"));
         let is_disk_replaced = false;
         self.record_damage(location, fault, flipped, is_disk_replaced);
     }
@@ -82,18 +74,11 @@ impl Run {
     /// Returns whether a node's disk can be damaged without the risk of losing acknowledged writes.
     fn may_damage_disk(&self, location: NodeLocation) -> bool {
         let mut damaged = self.damaged_disks.keys();
-        self.roster.nodes_in(location.region).len() >= 3
-            && !damaged.any(|other| other.region == location.region)
+        self.roster.nodes_in(location.region).len() >= 3 && !damaged.any(|other| other.region == location.region)
     }
 
     /// Records the damage to a node's disk, so that `check_damaged_nodes` checks the node's reaction.
-    fn record_damage(
-        &mut self,
-        location: NodeLocation,
-        fault: usize,
-        description: String,
-        is_disk_replaced: bool,
-    ) {
+    fn record_damage(&mut self, location: NodeLocation, fault: usize, description: String, is_disk_replaced: bool) {
         let boots = self.machine(location).process.borrow().boots;
         let damage = DiskDamage {
             fault,
@@ -107,21 +92,12 @@ impl Run {
     }
 
     /// Crashes a node and replaces its disk. When the node detects this, its error must contain `expected_error`.
-    pub(crate) fn swap_disk(
-        &mut self,
-        location: NodeLocation,
-        fault: usize,
-        disk: SimDisk,
-        expected_error: &str,
-    ) {
+    pub(crate) fn swap_disk(&mut self, location: NodeLocation, fault: usize, disk: SimDisk, expected_error: &str) {
         if !self.may_damage_disk(location) || self.down.contains_key(&location) {
             return;
         }
         self.crash(location, fault);
-        self.trace.line(
-            &location.host(),
-            format_args!("gets a disk that {expected_error}"),
-        );
+        self.trace.line(&location.host(), format_args!("gets a disk that {expected_error}"));
         let machine = self.machine(location);
         machine.replace_disk(disk);
         machine.may_bootstrap.set(false);
@@ -134,19 +110,11 @@ impl Run {
     /// implementation prevents.
     pub(crate) fn record_undetectable_loss(&mut self, location: NodeLocation) {
         let is_reachable = |leader: NodeLocation| {
-            !self
-                .link_faults
-                .between(&leader.host(), &location.host())
-                .any(LinkFault::blocks_traffic)
+            !self.link_faults.between(&leader.host(), &location.host()).any(LinkFault::blocks_traffic)
         };
-        let has_lost_data = self
-            .damaged_disks
-            .get(&location)
-            .is_some_and(DiskDamage::is_disk_replaced);
+        let has_lost_data = self.damaged_disks.get(&location).is_some_and(DiskDamage::is_disk_replaced);
         if has_lost_data && !self.leader_of(location.region).is_some_and(is_reachable) {
-            self.recording
-                .regions_beyond_fault_model
-                .insert(crate::cluster::region(location.region).to_string());
+            self.recording.regions_beyond_fault_model.insert(crate::cluster::region(location.region).to_string());
             self.recording.beyond_fault_model = Some(format!(
                 "node {location} restarted with lost data while it could not reach a leader, so its vote may have undone acknowledged writes; Raft does not tolerate this combination of faults"
             ));
@@ -159,10 +127,7 @@ impl Run {
         let mut to_replace = Vec::new();
         for (location, damage) in &mut self.damaged_disks {
             let location = *location;
-            let machine = self
-                .machines
-                .iter()
-                .find(|machine| machine.location == location);
+            let machine = self.machines.iter().find(|machine| machine.location == location);
             let Some(machine) = machine else { continue };
             let process = machine.process.borrow();
             if process.boots == damage.boots_before || damage.is_being_replaced {
@@ -194,10 +159,7 @@ impl Run {
                 continue;
             };
             damage.is_being_replaced = true;
-            self.trace.line(
-                "operator",
-                format_args!("node {location} is to be replaced"),
-            );
+            self.trace.line("operator", format_args!("node {location} is to be replaced"));
             self.request_membership_change(location.region, None, ChangeKind::Added);
             self.request_membership_change(location.region, None, ChangeKind::Removed(location));
         }

@@ -62,24 +62,16 @@ fn check_node(machine: &Machine, state: &State) -> Result<(), String> {
                 ));
             }
             DomainKeyStage::Destroyed if stored.is_some() => {
-                return Err(format!(
-                    "node {node} still has the destroyed domain key version {version}"
-                ));
+                return Err(format!("node {node} still has the destroyed domain key version {version}"));
             }
-            DomainKeyStage::Active | DomainKeyStage::Retired { .. }
-                if stored != Some(record.fingerprint) =>
-            {
-                return Err(format!(
-                    "node {node} does not have domain key version {version}"
-                ));
+            DomainKeyStage::Active | DomainKeyStage::Retired { .. } if stored != Some(record.fingerprint) => {
+                return Err(format!("node {node} does not have domain key version {version}"));
             }
-            DomainKeyStage::Active | DomainKeyStage::Retired { .. } | DomainKeyStage::Destroyed => {
-            }
+            DomainKeyStage::Active | DomainKeyStage::Retired { .. } | DomainKeyStage::Destroyed => {}
         }
     }
     let mut old = state.domain_key_versions().map(|(version, _)| version);
-    let old =
-        old.find(|version| *version != active_version && state.count_sealed_under(*version) > 0);
+    let old = old.find(|version| *version != active_version && state.count_sealed_under(*version) > 0);
     match old {
         Some(version) => Err(format!(
             "secrets are still encrypted under domain key version {version}, but the active \

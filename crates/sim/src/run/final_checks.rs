@@ -18,9 +18,7 @@ use keyrum_lab::history_checks::untested_settings;
 use keyrum_lab::scenario::Origin;
 use keyrum_lab::state_checks::exercised::RunMetrics;
 use keyrum_lab::state_checks::one_history::NodeHistory;
-use keyrum_lab::state_checks::{
-    Finding, channels, deletion_waits, exercised, never_twice, one_history,
-};
+use keyrum_lab::state_checks::{Finding, channels, deletion_waits, exercised, never_twice, one_history};
 use keyrum_state::{Event, FamilyChange, State};
 use keyrum_types::{LogIndex, NodeId, RotationKind};
 
@@ -50,36 +48,22 @@ impl Run {
             if is_complete {
                 let findings = self.recording.recorder.with_calls(|calls| {
                     never_twice::check(
-                        calls
-                            .iter()
-                            .filter(|call| call.region == state.region().as_str()),
-                        merged
-                            .range(self.seeded.first_own_index(region)..)
-                            .map(|(_, entry)| entry),
+                        calls.iter().filter(|call| call.region == state.region().as_str()),
+                        merged.range(self.seeded.first_own_index(region)..).map(|(_, entry)| entry),
                     )
                 });
                 self.add_findings(region, findings.unwrap_or_default());
             } else {
                 are_all_complete = false;
                 self.metrics.histories_cut += 1;
-                self.trace.line(
-                    &trace_source,
-                    "a part of the history went with the nodes that had it",
-                );
+                self.trace.line(&trace_source, "a part of the history went with the nodes that had it");
             }
             self.count_domain_keys(&state);
             if self.has_families() {
-                count_multi_region_events(
-                    &merged,
-                    self.seeded.first_own_index(region),
-                    &mut self.metrics,
-                );
+                count_multi_region_events(&merged, self.seeded.first_own_index(region), &mut self.metrics);
             }
             let keys = state.keys(account(), None).count();
-            self.trace.line(
-                &trace_source,
-                format_args!("{keys} keys, {entry_count} history entries"),
-            );
+            self.trace.line(&trace_source, format_args!("{keys} keys, {entry_count} history entries"));
             histories.push((state, merged));
         }
         self.check_audit_trails();
@@ -91,11 +75,9 @@ impl Run {
             };
             let final_states: Vec<&State> = histories.iter().map(|(state, _)| &**state).collect();
             if are_all_complete {
-                let findings =
-                    channels::check_exactly_once(region_histories().collect(), &final_states);
+                let findings = channels::check_exactly_once(region_histories().collect(), &final_states);
                 self.findings.extend(findings);
-                self.findings
-                    .extend(deletion_waits::check(region_histories().collect()));
+                self.findings.extend(deletion_waits::check(region_histories().collect()));
             }
         }
     }
@@ -106,28 +88,18 @@ impl Run {
         let mut total = 0;
         for machine in &self.machines {
             let (host, ids) = (machine.location.host(), machine.audit.borrow().event_ids());
-            self.trace
-                .line(&host, format_args!("{} audit records", ids.len()));
+            self.trace.line(&host, format_args!("{} audit records", ids.len()));
             total += ids.len();
             let repeated = ids.len() - BTreeSet::from_iter(&ids).len();
             if repeated > 0 {
-                let message = format!(
-                    "node {} wrote {repeated} audit records twice",
-                    machine.location
-                );
+                let message = format!("node {} wrote {repeated} audit records twice", machine.location);
                 self.findings.push(Finding::new("audit", message));
             }
         }
-        let has_writes = |calls: &[Call]| {
-            calls
-                .iter()
-                .any(|call| call.outcome.response().is_some() && is_write(&call.operation))
-        };
+        let has_writes =
+            |calls: &[Call]| calls.iter().any(|call| call.outcome.response().is_some() && is_write(&call.operation));
         // A short script can end before a restarted node has written its records again.
-        if total == 0
-            && self.script.is_none()
-            && self.recording.recorder.with_calls(has_writes) == Some(true)
-        {
+        if total == 0 && self.script.is_none() && self.recording.recorder.with_calls(has_writes) == Some(true) {
             let message = "clients sent requests, but no node wrote an audit record";
             self.findings.push(Finding::new("audit", message));
         }
@@ -135,9 +107,7 @@ impl Run {
 
     /// Adds findings about one Region.
     fn add_findings(&mut self, region: usize, findings: Vec<Finding>) {
-        let findings = findings
-            .into_iter()
-            .map(|finding| in_region(region, finding));
+        let findings = findings.into_iter().map(|finding| in_region(region, finding));
         self.findings.extend(findings);
     }
 
@@ -195,10 +165,7 @@ impl Run {
         let mut here = machines.filter(|machine| machine.location.region == region);
         here.find_map(|machine| {
             let process = machine.process.borrow();
-            process
-                .running
-                .as_ref()
-                .map(|running| running.group.state())
+            process.running.as_ref().map(|running| running.group.state())
         })
     }
 
@@ -207,41 +174,28 @@ impl Run {
         let Some(scenario) = &self.scenario else {
             let mut findings = exercised::check(&self.metrics, nodes);
             if self.has_families() {
-                findings.extend(exercised::check_families(
-                    &self.metrics,
-                    self.multi_region_pause_factor,
-                ));
+                findings.extend(exercised::check_families(&self.metrics, self.multi_region_pause_factor));
             }
             return findings;
         };
         let had_no_effect = |number: &usize| self.effects.count(*number) == 0;
         // Every fault that the scenario schedules must begin, and at least one random fault must take effect.
         let is_scheduled = |number: &usize| self.plan[*number].origin != Origin::Random;
-        let (scheduled, random_faults): (Vec<usize>, Vec<usize>) =
-            (0..self.plan.len()).partition(is_scheduled);
-        let describe_missed = |number: usize| {
-            format!(
-                "#{number} {}: the run ended before its time",
-                describe(&self.plan[number])
-            )
-        };
+        let (scheduled, random_faults): (Vec<usize>, Vec<usize>) = (0..self.plan.len()).partition(is_scheduled);
+        let describe_missed =
+            |number: usize| format!("#{number} {}: the run ended before its time", describe(&self.plan[number]));
         let missed_faults: Vec<String> = scheduled
             .into_iter()
             // The `exercised` checker covers the faults that began.
             .filter(|number| !self.recording.has_fault(*number) && !self.is_unfired(*number))
             .map(describe_missed)
             .collect();
-        let no_random_fault_took_effect = (scenario.random.is_some() || !random_faults.is_empty())
-            && random_faults.iter().all(had_no_effect);
-        let has_random_triggers = scenario
-            .random
-            .as_ref()
-            .is_some_and(|random| !random.events(&scenario.topology).is_empty());
+        let no_random_fault_took_effect =
+            (scenario.random.is_some() || !random_faults.is_empty()) && random_faults.iter().all(had_no_effect);
+        let has_random_triggers =
+            scenario.random.as_ref().is_some_and(|random| !random.events(&scenario.topology).is_empty());
         let mut findings = self.unfired_triggers(has_random_triggers);
-        findings.extend(exercised::check_faults(
-            &missed_faults,
-            no_random_fault_took_effect,
-        ));
+        findings.extend(exercised::check_faults(&missed_faults, no_random_fault_took_effect));
         if self.script.is_none() {
             findings.extend(exercised::check_load(&self.metrics, nodes));
         }
@@ -260,10 +214,7 @@ impl Run {
         self.metrics.lost = counts.lost;
         self.metrics.held = counts.held;
         self.metrics.lost_between = counts.lost_between_regions;
-        let compared = self
-            .monitors
-            .iter()
-            .map(|monitor| monitor.digests.compared());
+        let compared = self.monitors.iter().map(|monitor| monitor.digests.compared());
         self.metrics.digests_compared = compared.sum();
         for (number, injected) in &self.injected {
             let (kind, effects) = (injected.fault.kind.name(), self.effects.count(*number));
@@ -273,29 +224,15 @@ impl Run {
         }
         // If the scenario's timing cannot keep a stable leader, a failure to heal is only a gap.
         if let Some(instability) = self.instability() {
-            let unhealed = self
-                .findings
-                .extract_if(.., |finding| finding.check == "healed");
-            experiment
-                .gaps
-                .extend(unhealed.map(|finding| format!("{instability}: {}", finding.message)));
+            let unhealed = self.findings.extract_if(.., |finding| finding.check == "healed");
+            experiment.gaps.extend(unhealed.map(|finding| format!("{instability}: {}", finding.message)));
         }
         // A run that failed for another reason may have ended before its faults were injected.
-        let script_has_failed = self
-            .script
-            .as_ref()
-            .is_some_and(|script| script.run.has_failed());
+        let script_has_failed = self.script.as_ref().is_some_and(|script| script.run.has_failed());
         if self.findings.is_empty() && verdict.faults.is_none() && !script_has_failed {
-            let untested = self
-                .scenario
-                .as_ref()
-                .map(|scenario| untested_settings(scenario, experiment));
+            let untested = self.scenario.as_ref().map(|scenario| untested_settings(scenario, experiment));
             experiment.gaps.extend(untested.unwrap_or_default());
-            experiment.gaps.extend(
-                self.not_exercised(verdict.nodes)
-                    .into_iter()
-                    .map(|gap| gap.message),
-            );
+            experiment.gaps.extend(self.not_exercised(verdict.nodes).into_iter().map(|gap| gap.message));
         }
         experiment.gaps.extend(unplanned_faults(verdict));
         let unexercised = experiment.without.iter().filter(|(_, skips)| **skips == 0);
@@ -305,9 +242,7 @@ impl Run {
         verdict.without.clone_from(&experiment.without);
         verdict.findings = self.findings;
         verdict.figures = self.metrics;
-        verdict.healed_after_ms = experiment
-            .healed_at_us
-            .map(|at_us| (at_us - experiment.faults_until_us) / 1_000);
+        verdict.healed_after_ms = experiment.healed_at_us.map(|at_us| (at_us - experiment.faults_until_us) / 1_000);
     }
 }
 

@@ -37,19 +37,13 @@ pub(super) struct HealthChecks {
 impl HealthChecks {
     /// Returns for how long a node's disk has certainly been hanging.
     pub(super) fn hung_for_ms(&self, node: NodeLocation, now_ms: u64) -> u64 {
-        self.readiness
-            .get(&node)
-            .map_or(0, |check| check.hung_for_ms(now_ms))
+        self.readiness.get(&node).map_or(0, |check| check.hung_for_ms(now_ms))
     }
 }
 
 impl Run {
     /// Runs the checks `elections`, `ready` and `delivery` for a Region.
-    pub(super) fn check_health(
-        &mut self,
-        region: usize,
-        statuses: &Statuses,
-    ) -> Result<(), Finding> {
+    pub(super) fn check_health(&mut self, region: usize, statuses: &Statuses) -> Result<(), Finding> {
         let Some(mut checks) = self.health.take() else {
             return Ok(());
         };
@@ -61,47 +55,29 @@ impl Run {
         checked
     }
 
-    fn check_members(
-        &self,
-        checks: &mut HealthChecks,
-        region: usize,
-        statuses: &Statuses,
-    ) -> Result<(), Finding> {
+    fn check_members(&self, checks: &mut HealthChecks, region: usize, statuses: &Statuses) -> Result<(), Finding> {
         let (now_ms, size) = (self.time.ms(), self.roster.nodes_in(region).len());
         let scenario = self.scenario.as_ref();
-        let allowance_ms =
-            scenario.map_or(0, |scenario| millis(scenario.topology.election_allowance()));
+        let allowance_ms = scenario.map_or(0, |scenario| millis(scenario.topology.election_allowance()));
         let elections = checks.elections.entry(region).or_default();
-        let follows = |status: &NodeStatus| {
-            Some((
-                status.node,
-                Ballot {
-                    term: status.term,
-                    candidate: status.leader?,
-                },
-            ))
-        };
+        let follows =
+            |status: &NodeStatus| Some((status.node, Ballot { term: status.term, candidate: status.leader? }));
         let leader = elections.leader().map(|node| NodeLocation { region, node });
         let observation = Observation {
             size,
             following: statuses.values().filter_map(follows).collect(),
-            healthy: leader
-                .map(|leader| self.healthy_around(leader, statuses))
-                .unwrap_or_default(),
+            healthy: leader.map(|leader| self.healthy_around(leader, statuses)).unwrap_or_default(),
         };
         elections.observe(now_ms, allowance_ms, &observation)?;
-        let quorum = elections
-            .stable_quorum(now_ms, readiness::LIMIT_MS + allowance_ms, size)
-            .unwrap_or_default();
-        checks.readiness.retain(|node, _| {
-            node.region != region || statuses.contains_key(node) && !self.has_clock_rate(*node)
-        });
+        let quorum = elections.stable_quorum(now_ms, readiness::LIMIT_MS + allowance_ms, size).unwrap_or_default();
+        checks
+            .readiness
+            .retain(|node, _| node.region != region || statuses.contains_key(node) && !self.has_clock_rate(*node));
         for (&node, status) in statuses {
             let mut peers = statuses.keys().filter(|peer| **peer != node);
             let situation = Situation {
                 disk_ms: self.disk_latency_ms(node),
-                is_alone: status.voters.len() > 1
-                    && peers.all(|peer| self.is_partitioned(node, *peer)),
+                is_alone: status.voters.len() > 1 && peers.all(|peer| self.is_partitioned(node, *peer)),
                 is_in_stable_quorum: quorum.contains(&node.node),
             };
             let check = checks.readiness.entry(node).or_default();
@@ -114,47 +90,32 @@ impl Run {
     fn healthy_around(&self, leader: NodeLocation, statuses: &Statuses) -> BTreeSet<NodeId> {
         let breaks_connections = self.active_faults().any(|(_, injected)| {
             injected.region == leader.region
-                && injected.effects.iter().any(|effect| {
-                    matches!(effect, Effect::HalfOpen(_) | Effect::ExpireCertificates(_))
-                })
+                && injected
+                    .effects
+                    .iter()
+                    .any(|effect| matches!(effect, Effect::HalfOpen(_) | Effect::ExpireCertificates(_)))
         });
-        if breaks_connections
-            || self.is_changing_membership(leader.region)
-            || self.instability().is_some()
-        {
+        if breaks_connections || self.is_changing_membership(leader.region) || self.instability().is_some() {
             return BTreeSet::new();
         }
         let is_healthy = |node: &NodeLocation| {
             self.has_working_disk(*node)
                 && self.disk_latency_ms(*node) == 0
                 && !self.has_clock_rate(*node)
-                && self
-                    .link_faults
-                    .between(&node.host(), &leader.host())
-                    .count()
-                    == 0
+                && self.link_faults.between(&node.host(), &leader.host()).count() == 0
         };
-        statuses
-            .keys()
-            .copied()
-            .filter(is_healthy)
-            .map(|node| node.node)
-            .collect()
+        statuses.keys().copied().filter(is_healthy).map(|node| node.node).collect()
     }
 
     /// Returns whether a fault changes the rate of a node's monotonic clock.
     pub(super) fn has_clock_rate(&self, node: NodeLocation) -> bool {
-        let mut effects = self
-            .active_faults()
-            .flat_map(|(_, injected)| &injected.effects);
+        let mut effects = self.active_faults().flat_map(|(_, injected)| &injected.effects);
         effects.any(|effect| matches!(effect, Effect::Clock(name, ClockChange::Rate(_)) if location_of(name) == node))
     }
 
     fn check_deliveries(&self, checks: &mut HealthChecks, from: usize) -> Result<(), Finding> {
         for to in (0..self.monitors.len()).filter(|to| *to != from) {
-            if let Some((sender, receiver)) =
-                self.monitors[from].state().zip(self.monitors[to].state())
-            {
+            if let Some((sender, receiver)) = self.monitors[from].state().zip(self.monitors[to].state()) {
                 let check = checks.deliveries.entry((from, to)).or_default();
                 check.observe(self.time.ms(), sender, receiver, self.link_state(from, to))?;
             }
@@ -164,18 +125,16 @@ impl Run {
 
     fn link_state(&self, from: usize, to: usize) -> LinkState {
         let [near, far] = [from, to].map(|region| self.roster.nodes_in(region)[0].host());
-        let latencies = self
-            .link_faults
-            .between(&near, &far)
-            .map(|fault| match fault {
-                LinkFault::Slow { by_ms, jitter_ms } => by_ms + jitter_ms,
-                _ => 0,
-            });
+        let latencies = self.link_faults.between(&near, &far).map(|fault| match fault {
+            LinkFault::Slow { by_ms, jitter_ms } => by_ms + jitter_ms,
+            _ => 0,
+        });
         LinkState {
             latency_ms: latencies.max().unwrap_or(0),
-            is_disrupted: self.active_faults().any(|(_, injected)| {
-                !matches!(injected.between_regions, Some(LinkChange::Delay { .. }))
-            }) || self.check_membership_settled().is_err()
+            is_disrupted: self
+                .active_faults()
+                .any(|(_, injected)| !matches!(injected.between_regions, Some(LinkChange::Delay { .. })))
+                || self.check_membership_settled().is_err()
                 || self.instability().is_some(),
             allowance_ms: self.settling_allowance_ms,
         }
@@ -198,10 +157,7 @@ impl Run {
         }
         let statuses = self.statuses(winner.region);
         let term = statuses.get(&winner).map_or(0, |status| status.term);
-        let Some(old) = statuses
-            .values()
-            .find(|status| status.holds_lease && status.term < term)
-        else {
+        let Some(old) = statuses.values().find(|status| status.holds_lease && status.term < term) else {
             return Ok(());
         };
         let message = format!(
@@ -215,40 +171,25 @@ impl Run {
     /// Returns whether the run stays within the assumptions of leases, and does not set out to show a stale read itself.
     fn must_leases_hold(&self) -> bool {
         let speeds = || self.plan.iter().filter_map(|fault| fault.speed);
-        let expected = self
-            .scenario
-            .as_ref()
-            .map(Scenario::expected)
-            .unwrap_or_default();
+        let expected = self.scenario.as_ref().map(Scenario::expected).unwrap_or_default();
         speeds().fold(1.0, f64::min) / speeds().fold(1.0, f64::max) > CLOCK_RATE_RATIO_MIN
             && self.health.is_some()
             && self.damaged_disks.is_empty()
             && self.script.is_none()
-            && !expected
-                .values()
-                .any(|verdict| *verdict == CheckVerdict::False)
+            && !expected.values().any(|verdict| *verdict == CheckVerdict::False)
     }
 
     /// Checks that every node of a healed Region is ready, and has no joint configuration.
     pub(super) fn check_ready_and_uniform(&self, region: usize) -> Result<(), Finding> {
-        for status in self
-            .statuses(region)
-            .values()
-            .filter(|_| self.health.is_some())
-        {
+        for status in self.statuses(region).values().filter(|_| self.health.is_some()) {
             let problem = match (status.voter_sets().unfinished_change(), &status.not_ready) {
-                (Some((before, after)), _) => format!(
-                    "still has a joint configuration of {{{}}} and {{{}}}",
-                    list(before),
-                    list(after)
-                ),
+                (Some((before, after)), _) => {
+                    format!("still has a joint configuration of {{{}}} and {{{}}}", list(before), list(after))
+                }
                 (None, Some(why)) => format!("is not ready: {}", why.reason),
                 (None, None) => continue,
             };
-            return Err(Finding::new(
-                "healed",
-                format_args!("node {} {problem}", status.node),
-            ));
+            return Err(Finding::new("healed", format_args!("node {} {problem}", status.node)));
         }
         Ok(())
     }

@@ -25,9 +25,7 @@ use keyrum_consensus::Role;
 use keyrum_control::supervisor::protocol::Corruption;
 use keyrum_lab::experiment::FaultWindow;
 use keyrum_lab::formatting::millis;
-use keyrum_lab::scenario::effect::{
-    ClockChange, DiskChange, Effect, LinkChange, StopMode, cut_links,
-};
+use keyrum_lab::scenario::effect::{ClockChange, DiskChange, Effect, LinkChange, StopMode, cut_links};
 use keyrum_lab::scenario::{Direction, FaultPlan};
 use keyrum_lab::state_checks::Finding;
 use keyrum_peers::NodeName;
@@ -86,17 +84,11 @@ impl InjectedFault {
 pub(crate) fn find_leader(machines: &[Rc<Machine>], region: usize) -> Option<NodeLocation> {
     let is_leader = |machine: &&Rc<Machine>| {
         let process = machine.process.borrow();
-        process
-            .running
-            .as_ref()
-            .is_some_and(|running| running.group.status().role == Role::Leader)
+        process.running.as_ref().is_some_and(|running| running.group.status().role == Role::Leader)
     };
     let ballot = |machine: &&Rc<Machine>| {
         let process = machine.process.borrow();
-        process
-            .running
-            .as_ref()
-            .map(|running| running.group.ballot())
+        process.running.as_ref().map(|running| running.group.ballot())
     };
     machines
         .iter()
@@ -108,10 +100,7 @@ pub(crate) fn find_leader(machines: &[Rc<Machine>], region: usize) -> Option<Nod
 
 impl Run {
     pub(crate) fn machine(&self, location: NodeLocation) -> &Rc<Machine> {
-        self.machines
-            .iter()
-            .find(|machine| machine.location == location)
-            .expect("every node location has a machine")
+        self.machines.iter().find(|machine| machine.location == location).expect("every node location has a machine")
     }
 
     /// Returns a Region's leader.
@@ -135,14 +124,8 @@ impl Run {
     }
 
     /// Sends an action to a node, if it is running.
-    pub(crate) fn send_to_node(
-        &self,
-        location: NodeLocation,
-        fault: Option<usize>,
-        action: AdminAction,
-    ) {
-        self.trace
-            .line(&location.host(), format_args!("is to carry out {action:?}"));
+    pub(crate) fn send_to_node(&self, location: NodeLocation, fault: Option<usize>, action: AdminAction) {
+        self.trace.line(&location.host(), format_args!("is to carry out {action:?}"));
         if let Some(running) = &self.machine(location).process.borrow().running {
             // The send fails if the node is about to stop, which is harmless.
             drop(running.actions.send((fault, action)));
@@ -151,49 +134,24 @@ impl Run {
 
     /// Injects a fault of the plan, and schedules its end. Returns the reason as an error if the fault cannot be
     /// injected.
-    pub(crate) fn inject_fault(
-        &mut self,
-        fault_number: usize,
-        fault: &FaultPlan,
-    ) -> Result<(), String> {
+    pub(crate) fn inject_fault(&mut self, fault_number: usize, fault: &FaultPlan) -> Result<(), String> {
         let from_us = self.recording.recorder.now_us();
         let injected = self.resolve_fault(fault).inspect_err(|reason| {
-            self.trace.line(
-                "fault",
-                format_args!("#{fault_number} is skipped: {reason}"),
-            );
-            self.recording
-                .record_skipped_fault(fault_number, fault.window(from_us), reason);
+            self.trace.line("fault", format_args!("#{fault_number} is skipped: {reason}"));
+            self.recording.record_skipped_fault(fault_number, fault.window(from_us), reason);
         })?;
         let (fault, region) = (injected.fault.clone(), injected.region);
-        self.trace
-            .line("fault", format_args!("#{fault_number} {fault}"));
-        let nodes: Vec<_> = self
-            .roster
-            .all()
-            .into_iter()
-            .map(cluster::node_name)
-            .collect();
-        let window = FaultWindow {
-            cut_links: cut_links(&injected.effects, &nodes),
-            ..fault.window(from_us)
-        };
+        self.trace.line("fault", format_args!("#{fault_number} {fault}"));
+        let nodes: Vec<_> = self.roster.all().into_iter().map(cluster::node_name).collect();
+        let window = FaultWindow { cut_links: cut_links(&injected.effects, &nodes), ..fault.window(from_us) };
         self.recording.record_fault_start(fault_number, window);
-        *self
-            .metrics
-            .faults
-            .entry(fault.kind.name().into())
-            .or_default() += 1;
+        *self.metrics.faults.entry(fault.kind.name().into()).or_default() += 1;
         // A fault of an instantaneous kind is cleared after 1 ms. Any other fault without a duration lasts until the
         // script heals it.
-        let lasts_ms = fault
-            .lasts
-            .map(millis)
-            .or((!fault.kind.has_duration()).then_some(1));
+        let lasts_ms = fault.lasts.map(millis).or((!fault.kind.has_duration()).then_some(1));
         if let Some(lasts_ms) = lasts_ms {
             let until_ms = injected.since_ms + lasts_ms.max(1);
-            self.schedule
-                .insert((until_ms, fault_number, FaultAction::Clear));
+            self.schedule.insert((until_ms, fault_number, FaultAction::Clear));
         }
 
         self.injected.insert(fault_number, injected);
@@ -211,18 +169,9 @@ impl Run {
         let region = cluster::region_index(fault.region().as_str()).unwrap_or_default();
         let leader_of = |region: &Region| {
             let index = index_of(region);
-            Some(
-                self.leader_of(index)
-                    .unwrap_or(self.roster.nodes_in(index)[0])
-                    .node,
-            )
+            Some(self.leader_of(index).unwrap_or(self.roster.nodes_in(index)[0]).node)
         };
-        let nodes: Vec<NodeName> = self
-            .roster
-            .all()
-            .into_iter()
-            .map(cluster::node_name)
-            .collect();
+        let nodes: Vec<NodeName> = self.roster.all().into_iter().map(cluster::node_name).collect();
         let mut fault = fault.resolve_nodes(&nodes, leader_of)?;
         if let Some((spec, known)) = fault.spec_mut().zip(self.seeded.identities.as_ref()) {
             spec.resolve_names(known)?;
@@ -242,9 +191,7 @@ impl Run {
     }
 
     fn injected_mut(&mut self, number: usize) -> &mut InjectedFault {
-        self.injected
-            .get_mut(&number)
-            .expect("a fault is stored before its effects are applied")
+        self.injected.get_mut(&number).expect("a fault is stored before its effects are applied")
     }
 
     /// Executes the effects of the fault with this number.
@@ -256,8 +203,7 @@ impl Run {
                 Effect::HalfOpen(node) => {
                     let (node, now_ms) = (location_of(&node), self.time.ms());
                     for other in self.roster.peers_of(node) {
-                        self.network
-                            .make_half_open(number, &node.host(), &other.host(), now_ms);
+                        self.network.make_half_open(number, &node.host(), &other.host(), now_ms);
                     }
                 }
                 Effect::Stop(nodes, how) => {
@@ -265,9 +211,7 @@ impl Run {
                         self.stop(location_of(node), number, how)?;
                     }
                 }
-                Effect::Disk(node, change) => {
-                    self.change_disk(location_of(&node), number, change)?
-                }
+                Effect::Disk(node, change) => self.change_disk(location_of(&node), number, change)?,
                 Effect::Corrupt(node, Corruption::Flip, None) => {
                     self.crash(location_of(&node), number);
                     self.flip_bit(location_of(&node), number);
@@ -279,30 +223,20 @@ impl Run {
                     let copy = self.machine(location_of(&node)).disk.borrow().copy();
                     self.injected_mut(number).disk_copy = Some(copy);
                 }
-                Effect::EraseDisk(node) => {
-                    self.swap_disk(location_of(&node), number, SimDisk::new(), "no data")
-                }
+                Effect::EraseDisk(node) => self.swap_disk(location_of(&node), number, SimDisk::new(), "no data"),
                 Effect::Api(fault) => {
-                    let id = self
-                        .cluster_map
-                        .api_faults
-                        .inject(fault)
-                        .map_err(|error| error.to_string())?;
+                    let id = self.cluster_map.api_faults.inject(fault).map_err(|error| error.to_string())?;
                     self.injected_mut(number).api_fault_id = Some(id);
                 }
-                Effect::Service(nodes, fault) => {
-                    self.inject_into_service(number, &nodes, &fault)?
-                }
+                Effect::Service(nodes, fault) => self.inject_into_service(number, &nodes, &fault)?,
                 Effect::KeyStore(fault, only) => {
                     if let Some(key_stores) = &self.key_stores {
                         key_stores.inject(number, &fault, only);
                     }
                 }
-                Effect::AdvanceClock(region, by_ms) => self.send_to_leader(
-                    index_of(&region),
-                    cause,
-                    AdminAction::AdvanceClock { by_ms },
-                ),
+                Effect::AdvanceClock(region, by_ms) => {
+                    self.send_to_leader(index_of(&region), cause, AdminAction::AdvanceClock { by_ms })
+                }
                 Effect::RecordClockAdvance(..) => self.effects.add(number, 1),
                 Effect::AddMember(region) => {
                     self.request_membership_change(index_of(&region), cause, ChangeKind::Added)
@@ -311,12 +245,8 @@ impl Run {
                     let node = location_of(&node);
                     self.request_membership_change(node.region, cause, ChangeKind::Removed(node));
                 }
-                Effect::Snapshot(node) => {
-                    self.send_to_node(location_of(&node), cause, AdminAction::Snapshot)
-                }
-                Effect::Purge(node) => {
-                    self.send_to_node(location_of(&node), cause, AdminAction::ForgetPast)
-                }
+                Effect::Snapshot(node) => self.send_to_node(location_of(&node), cause, AdminAction::Snapshot),
+                Effect::Purge(node) => self.send_to_node(location_of(&node), cause, AdminAction::ForgetPast),
                 Effect::SecondStart(node) => self.start_second_process(location_of(&node), number),
                 Effect::RotateDomainKey(region) => {
                     self.send_to_leader(index_of(&region), cause, AdminAction::TurnDomainKey)
@@ -336,36 +266,22 @@ impl Run {
         self.injected_mut(number).crash = match how {
             StopMode::Pause => return Err(ONLY_REAL.to_owned()),
             StopMode::Kill => Crash::Process,
-            StopMode::PowerLoss {
-                is_torn,
-                after_syncs: None,
-            } => Crash::Power { is_torn },
-            StopMode::PowerLoss {
-                is_torn,
-                after_syncs: Some(after),
-            } => {
+            StopMode::PowerLoss { is_torn, after_syncs: None } => Crash::Power { is_torn },
+            StopMode::PowerLoss { is_torn, after_syncs: Some(after) } => {
                 let crash = Crash::PowerAtSync { is_torn };
                 self.fail_disk(node, number, crash, |disk| disk.fail_sync_after(after));
                 return Ok(());
             }
         };
-        self.effects
-            .add(number, u64::from(!self.down.contains_key(&node)));
+        self.effects.add(number, u64::from(!self.down.contains_key(&node)));
         self.crash(node, number);
         Ok(())
     }
 
-    fn change_disk(
-        &mut self,
-        node: NodeLocation,
-        number: usize,
-        change: DiskChange,
-    ) -> Result<(), String> {
+    fn change_disk(&mut self, node: NodeLocation, number: usize, change: DiskChange) -> Result<(), String> {
         let crash = Crash::DiskError;
         match change {
-            DiskChange::SyncFails(after) => {
-                self.fail_disk(node, number, crash, |disk| disk.fail_sync_after(after))
-            }
+            DiskChange::SyncFails(after) => self.fail_disk(node, number, crash, |disk| disk.fail_sync_after(after)),
             DiskChange::Full(0) => self.fail_disk(node, number, crash, |disk| disk.set_full(true)),
             DiskChange::Full(1..) | DiskChange::ReadFails(_) => return Err(ONLY_REAL.to_owned()),
             DiskChange::Slow(ms) => self.slow_down_disk(node, number, ms),
@@ -374,13 +290,7 @@ impl Run {
     }
 
     /// Makes a running node's disk fail. `crash` follows once the node has noticed.
-    fn fail_disk(
-        &mut self,
-        node: NodeLocation,
-        number: usize,
-        crash: Crash,
-        fail: impl FnOnce(&SimDisk),
-    ) {
+    fn fail_disk(&mut self, node: NodeLocation, number: usize, crash: Crash, fail: impl FnOnce(&SimDisk)) {
         if !self.machine(node).is_running() {
             return;
         }
@@ -398,34 +308,23 @@ impl Run {
         if !machine.is_running() {
             return;
         }
-        let opened = Store::open(
-            machine.disk.borrow().shared(),
-            Path::new(&node.host()),
-            StoreConfig::default(),
-        );
+        let opened = Store::open(machine.disk.borrow().shared(), Path::new(&node.host()), StoreConfig::default());
         self.effects.add(fault_number, 1);
         if !matches!(opened, Err(StoreError::Locked { .. })) {
-            let message =
-                format!("a second process was able to start on the data directory of node {node}");
+            let message = format!("a second process was able to start on the data directory of node {node}");
             self.findings.push(Finding::new(RUN, message));
         }
     }
 
     /// Clears a fault if it is active, counts its effects, and restarts the nodes that it brought down.
     pub(crate) fn clear_fault(&mut self, fault_number: usize) {
-        let Some(injected) = self
-            .injected
-            .get_mut(&fault_number)
-            .filter(|injected| injected.is_active)
-        else {
+        let Some(injected) = self.injected.get_mut(&fault_number).filter(|injected| injected.is_active) else {
             return;
         };
         injected.is_active = false;
         let effects = injected.effects.clone();
-        self.trace
-            .line("fault", format_args!("#{fault_number} is over"));
-        self.recovery
-            .clear_fault(self.time.ms() * 1_000, &self.members_by_region());
+        self.trace.line("fault", format_args!("#{fault_number} is over"));
+        self.recovery.clear_fault(self.time.ms() * 1_000, &self.members_by_region());
         self.count_delayed_operations(fault_number);
         self.recording.record_fault_end(fault_number);
         for effect in &effects {
@@ -449,30 +348,19 @@ impl Run {
                 cleared.iter().map(|fault| fault.answered).sum()
             }),
             Effect::Service(..) => self.clear_in_service(number),
-            Effect::KeyStore(..) => self
-                .key_stores
-                .as_ref()
-                .map_or(0, |stores| stores.clear(number)),
+            Effect::KeyStore(..) => self.key_stores.as_ref().map_or(0, |stores| stores.clear(number)),
             Effect::ExpireCertificates(region) => {
                 let nodes = self.roster.nodes_in(index_of(region));
-                self.certificates
-                    .as_ref()
-                    .map_or(0, |all| all.renew(&nodes, self.injected[&number].since_ms))
+                self.certificates.as_ref().map_or(0, |all| all.renew(&nodes, self.injected[&number].since_ms))
             }
             Effect::RestoreDisk(node) => {
-                if let Some((node, copy)) =
-                    member(node).zip(self.injected_mut(number).disk_copy.take())
-                {
+                if let Some((node, copy)) = member(node).zip(self.injected_mut(number).disk_copy.take()) {
                     self.swap_disk(node, number, copy, "is older than the node");
                 }
                 0
             }
-            Effect::Disk(node, DiskChange::Slow(_)) => {
-                member(node).map_or(0, |node| self.end_slow_disk(node, number))
-            }
-            Effect::Clock(node, ClockChange::Offset(_) | ClockChange::Jump(_)) => {
-                self.correct_clock(location_of(node))
-            }
+            Effect::Disk(node, DiskChange::Slow(_)) => member(node).map_or(0, |node| self.end_slow_disk(node, number)),
+            Effect::Clock(node, ClockChange::Offset(_) | ClockChange::Jump(_)) => self.correct_clock(location_of(node)),
             Effect::Clock(node, ClockChange::Drift(_)) => {
                 let node = location_of(node);
                 self.correct_clock(node) + self.correct_clock(self.roster.next_after(node))
@@ -481,10 +369,7 @@ impl Run {
             Effect::Stop(..)
             | Effect::Corrupt(..)
             | Effect::EraseDisk(_)
-            | Effect::Disk(
-                _,
-                DiskChange::SyncFails(_) | DiskChange::Full(_) | DiskChange::ReadFails(_),
-            ) => 0,
+            | Effect::Disk(_, DiskChange::SyncFails(_) | DiskChange::Full(_) | DiskChange::ReadFails(_)) => 0,
             // These leave nothing to undo.
             Effect::Clock(_, ClockChange::Rate(_))
             | Effect::HalfOpen(_)
@@ -503,16 +388,10 @@ impl Run {
     /// Restarts the nodes that a fault brought down, or whose disk it made fail.
     fn restart_nodes_of_fault(&mut self, fault_number: usize) {
         let nodes_of_fault = |nodes: &BTreeMap<NodeLocation, usize>| -> Vec<NodeLocation> {
-            nodes
-                .iter()
-                .filter(|(_, fault)| **fault == fault_number)
-                .map(|(node, _)| *node)
-                .collect()
+            nodes.iter().filter(|(_, fault)| **fault == fault_number).map(|(node, _)| *node).collect()
         };
         // Clearing a disk fault always crashes the node, even if it has not noticed the failure.
-        nodes_of_fault(&self.failing_disks)
-            .into_iter()
-            .for_each(|node| self.crash(node, fault_number));
+        nodes_of_fault(&self.failing_disks).into_iter().for_each(|node| self.crash(node, fault_number));
         for node in nodes_of_fault(&self.down) {
             self.down.remove(&node);
             self.trace.line(&node.host(), "starts again");
@@ -534,20 +413,13 @@ impl Run {
         // Decide what happens to the writes that have not been synced.
         let crash_mode = match crash {
             Crash::Process => CrashMode::KeepAll,
-            Crash::Power { is_torn: false } | Crash::PowerAtSync { is_torn: false } => {
-                CrashMode::DropUnsynced
-            }
+            Crash::Power { is_torn: false } | Crash::PowerAtSync { is_torn: false } => CrashMode::DropUnsynced,
             Crash::PowerAtSync { is_torn: true } => CrashMode::Torn(self.rng.number()),
-            Crash::Power { is_torn: true } | Crash::DiskError => {
-                CrashMode::Seeded(self.rng.number())
-            }
+            Crash::Power { is_torn: true } | Crash::DiskError => CrashMode::Seeded(self.rng.number()),
         };
         self.down.insert(node, fault_number);
         self.metrics.crashes += 1;
-        self.trace.line(
-            &host,
-            format_args!("crashes, unsynced writes: {crash_mode:?}"),
-        );
+        self.trace.line(&host, format_args!("crashes, unsynced writes: {crash_mode:?}"));
         let machine = self.machine(node).clone();
         {
             let mut process = machine.process.borrow_mut();
@@ -571,8 +443,7 @@ impl Run {
             self.effects.add(disk_fault, effects);
         }
         // This planted bug wipes the disk of node 1 of the first Region.
-        if self.planted_bug == Some(PlantedBug::ForgetfulNode) && (node.region, node.node) == (0, 1)
-        {
+        if self.planted_bug == Some(PlantedBug::ForgetfulNode) && (node.region, node.node) == (0, 1) {
             machine.replace_disk(SimDisk::new());
         }
         if matches!(crash, Crash::Process | Crash::DiskError) {
@@ -587,22 +458,14 @@ impl Run {
     fn cut_power(&mut self, host: &str) {
         // A machine without power sends nothing when its sockets are dropped. A temporary fault, with a number that no
         // real fault has, drops the segments that would close its connections.
-        let hosts = self
-            .roster
-            .all()
-            .into_iter()
-            .map(NodeLocation::host)
-            .chain((0..CLIENT_HOSTS).map(client_host));
-        let silence = hosts
-            .filter(|other| other != host)
-            .map(|other| FaultedLink {
-                near: host.to_owned(),
-                far: other,
-                direction: Direction::Out,
-                fault: LinkFault::Drop,
-            });
-        self.link_faults
-            .inject(usize::MAX, silence.collect(), &self.network);
+        let hosts = self.roster.all().into_iter().map(NodeLocation::host).chain((0..CLIENT_HOSTS).map(client_host));
+        let silence = hosts.filter(|other| other != host).map(|other| FaultedLink {
+            near: host.to_owned(),
+            far: other,
+            direction: Direction::Out,
+            fault: LinkFault::Drop,
+        });
+        self.link_faults.inject(usize::MAX, silence.collect(), &self.network);
         self.hosts.kill(host);
         self.link_faults.clear(usize::MAX, &self.network);
     }

@@ -55,14 +55,9 @@ impl Run {
     pub(super) fn statuses(&self, region: usize) -> Statuses {
         let status = |location: NodeLocation| {
             let process = self.machine(location).process.borrow();
-            let running = process
-                .running
-                .as_ref()
-                .filter(|_| process.exit.is_none())?;
+            let running = process.running.as_ref().filter(|_| process.exit.is_none())?;
             // Leases and readiness depend on the node's own clock.
-            let status = self
-                .hosts
-                .with_clock_of(&location.host(), || running.group.status());
+            let status = self.hosts.with_clock_of(&location.host(), || running.group.status());
             Some((location, status))
         };
         let members = self.roster.nodes_in(region).into_iter();
@@ -75,9 +70,10 @@ impl Run {
             let Some(status) = statuses.get(&member) else {
                 return NodeProgress::default();
             };
-            let is_hung = self.health.as_ref().is_some_and(|checks| {
-                checks.hung_for_ms(member, self.time.ms()) > HUNG_LEADER_MS_MAX
-            });
+            let is_hung = self
+                .health
+                .as_ref()
+                .is_some_and(|checks| checks.hung_for_ms(member, self.time.ms()) > HUNG_LEADER_MS_MAX);
             let mut progress = NodeProgress {
                 is_leader: status.role == Role::Leader && !is_hung,
                 last_log: status.last_log,
@@ -97,9 +93,7 @@ impl Run {
             progress
         };
         let members = self.roster.nodes_in(region).into_iter();
-        members
-            .map(|member| (member.node, progress(member)))
-            .collect()
+        members.map(|member| (member.node, progress(member))).collect()
     }
 
     /// Returns how much faults delay an RPC between two nodes that waits for a disk. Returns `None` if Raft cannot
@@ -129,17 +123,10 @@ impl Run {
         let log = |(&member, status): (&NodeLocation, &NodeStatus)| {
             let applied = status.applied.unwrap_or(0);
             let follower_state = |other: NodeLocation| {
-                let Some(peer) = statuses
-                    .get(&other)
-                    .filter(|_| !self.is_partitioned(member, other))
-                else {
+                let Some(peer) = statuses.get(&other).filter(|_| !self.is_partitioned(member, other)) else {
                     return FollowerState::Unreachable;
                 };
-                let has_link_fault = self
-                    .link_faults
-                    .between(&member.host(), &other.host())
-                    .count()
-                    > 0;
+                let has_link_fault = self.link_faults.between(&member.host(), &other.host()).count() > 0;
                 let lags = peer.applied.unwrap_or(0) + retained_entries < applied;
                 if lags || has_link_fault || self.disk_latency_ms(other) > 0 {
                     FollowerState::CatchingUp
@@ -165,9 +152,7 @@ impl Run {
 
     pub(super) fn is_partitioned(&self, one: NodeLocation, other: NodeLocation) -> bool {
         let (one, other) = (one.host(), other.host());
-        self.link_faults
-            .between(&one, &other)
-            .any(LinkFault::blocks_traffic)
+        self.link_faults.between(&one, &other).any(LinkFault::blocks_traffic)
     }
 
     pub(super) fn has_working_disk(&self, location: NodeLocation) -> bool {
@@ -176,9 +161,6 @@ impl Run {
 
     /// Returns the latency that a fault adds to a node's disk.
     pub(super) fn disk_latency_ms(&self, location: NodeLocation) -> u64 {
-        self.machine(location)
-            .disk_latency
-            .ms
-            .load(Ordering::Relaxed)
+        self.machine(location).disk_latency.ms.load(Ordering::Relaxed)
     }
 }

@@ -60,38 +60,24 @@ pub(crate) struct ChangeQueue {
 
 impl Run {
     /// Queues a membership change.
-    pub(crate) fn request_membership_change(
-        &mut self,
-        region: usize,
-        fault: Option<usize>,
-        kind: ChangeKind,
-    ) {
-        self.membership_changes[region]
-            .pending
-            .push_back(PendingChange {
-                fault,
-                kind,
-                new_node: None,
+    pub(crate) fn request_membership_change(&mut self, region: usize, fault: Option<usize>, kind: ChangeKind) {
+        self.membership_changes[region].pending.push_back(PendingChange {
+            fault,
+            kind,
+            new_node: None,
 
-                attempt: None,
+            attempt: None,
 
-                retry_at_ms: 0,
-            });
+            retry_at_ms: 0,
+        });
     }
 
     /// Checks that no membership change is pending.
     pub(crate) fn check_membership_settled(&self) -> Result<(), Finding> {
-        if self
-            .membership_changes
-            .iter()
-            .all(|queue| queue.pending.is_empty())
-        {
+        if self.membership_changes.iter().all(|queue| queue.pending.is_empty()) {
             Ok(())
         } else {
-            Err(Finding::new(
-                "healed",
-                "a membership change has not finished",
-            ))
+            Err(Finding::new("healed", "a membership change has not finished"))
         }
     }
 
@@ -126,10 +112,7 @@ impl Run {
                 Err(_) => Err("no response".to_owned()),
             };
             change.attempt = None;
-            self.trace.line(
-                "operator",
-                format_args!("{:?} {:?}: {result:?}", change.kind, change.new_node),
-            );
+            self.trace.line("operator", format_args!("{:?} {:?}: {result:?}", change.kind, change.new_node));
             match (result, change.kind) {
                 (Err(_), _) => change.retry_at_ms = now_ms + RETRY_AFTER_MS,
                 (Ok(()), ChangeKind::Added) => {
@@ -150,14 +133,8 @@ impl Run {
         // Find the node that the next attempt adds or removes.
         let node = match change.kind {
             ChangeKind::Added => {
-                let new = *change
-                    .new_node
-                    .get_or_insert_with(|| self.create_node(region));
-                if self
-                    .damaged_disks
-                    .get(&new)
-                    .is_some_and(DiskDamage::is_being_replaced)
-                {
+                let new = *change.new_node.get_or_insert_with(|| self.create_node(region));
+                if self.damaged_disks.get(&new).is_some_and(DiskDamage::is_being_replaced) {
                     // The new node is itself being replaced, so another node will be added instead.
                     return true;
                 }
@@ -187,40 +164,24 @@ impl Run {
     }
 
     /// Starts one attempt at a change on the operator's machine.
-    fn start_attempt(
-        &mut self,
-        node: NodeLocation,
-        kind: ChangeKind,
-    ) -> oneshot::Receiver<Result<(), String>> {
+    fn start_attempt(&mut self, node: NodeLocation, kind: ChangeKind) -> oneshot::Receiver<Result<(), String>> {
         let world = self.operator.world.clone();
         let members = self.roster.nodes_in(node.region);
         let attempt = async move {
             let name = cluster::node_name(node);
-            let admins = || {
-                members
-                    .iter()
-                    .map(|member| admin(&world, *member))
-                    .collect()
-            };
+            let admins = || members.iter().map(|member| admin(&world, *member)).collect();
             match kind {
                 ChangeKind::Added => {
                     let group = GroupStatus::with_quorum(&name.region, admins, None).await?;
-                    group
-                        .join(&name, cluster::peer_addr(node), std::future::pending())
-                        .await
+                    group.join(&name, cluster::peer_addr(node), std::future::pending()).await
                 }
                 ChangeKind::Removed(_) => {
-                    GroupStatus::with_quorum(&name.region, admins, Some(&name))
-                        .await?
-                        .remove(&name)
-                        .await
+                    GroupStatus::with_quorum(&name.region, admins, Some(&name)).await?.remove(&name).await
                 }
             }
         };
         self.operator.start(&mut self.hosts, async move {
-            let result = timeout(ATTEMPT_LIMIT, attempt)
-                .await
-                .map_err(|_| "no response")?;
+            let result = timeout(ATTEMPT_LIMIT, attempt).await.map_err(|_| "no response")?;
             result.map_err(|error| error.to_string())
         })
     }
@@ -244,8 +205,7 @@ impl Run {
 
     /// Permanently shuts down a node that has been removed from its Raft group.
     fn retire(&mut self, location: NodeLocation) {
-        self.trace
-            .line(&location.host(), "is switched off for good");
+        self.trace.line(&location.host(), "is switched off for good");
         self.transfer_domain_keys(location);
         self.archive_history(location);
         self.reset_process(location);
@@ -261,8 +221,7 @@ impl Run {
 
     /// Makes the workloads call the current members.
     fn update_client_addresses(&self) {
-        self.cluster_map
-            .set(cluster::api_addresses(self.roster.all()));
+        self.cluster_map.set(cluster::api_addresses(self.roster.all()));
     }
 
     /// Copies the domain key versions that only the departing node has to another node, so that the Region does not

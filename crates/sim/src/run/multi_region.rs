@@ -69,10 +69,7 @@ impl RegionMonitor {
 
     /// Records a node's applied state. Returns whether it is newer than every state seen before.
     pub(crate) fn advance(&mut self, index: LogIndex, state: Arc<State>) -> bool {
-        let is_newer = self
-            .latest
-            .as_ref()
-            .is_none_or(|(latest_index, _)| index > *latest_index);
+        let is_newer = self.latest.as_ref().is_none_or(|(latest_index, _)| index > *latest_index);
         if is_newer {
             let (now, before) = (state.clock(), self.state().map(State::clock));
             if let Some(before) = before.filter(|before| now < *before) {
@@ -80,8 +77,7 @@ impl RegionMonitor {
                     "the Region's clock went backward at log index {index}: from {} ms to {} ms",
                     before.0, now.0
                 );
-                self.clock_regression =
-                    Some(Finding::new(CLOCK, message).in_region(state.region()));
+                self.clock_regression = Some(Finding::new(CLOCK, message).in_region(state.region()));
             }
             if let Some((_, before)) = self.latest.replace((index, state)) {
                 self.last_checked.get_or_insert(before);
@@ -123,46 +119,25 @@ impl Run {
 
     /// Returns a consistent cut: the latest state of each Region, in the order of the Regions.
     fn consistent_cut(&self) -> Vec<&State> {
-        self.monitors
-            .iter()
-            .filter_map(RegionMonitor::state)
-            .collect()
+        self.monitors.iter().filter_map(RegionMonitor::state).collect()
     }
 
     /// Returns the members of every family in the current cut.
     pub(crate) fn family_members(&self) -> Members<'_> {
-        let accounts = self
-            .seeded
-            .other_accounts
-            .iter()
-            .copied()
-            .chain([account()]);
-        accounts
-            .flat_map(|account| families::members(self.consistent_cut(), account))
-            .collect()
+        let accounts = self.seeded.other_accounts.iter().copied().chain([account()]);
+        accounts.flat_map(|account| families::members(self.consistent_cut(), account)).collect()
     }
 
     /// Checks the cut and fires the triggers of multi-Region events. Call this after a Region's state has advanced.
     pub(crate) fn check_families(&mut self) -> Result<(), Finding> {
-        let earlier = Vec::from_iter(
-            self.monitors
-                .iter_mut()
-                .filter_map(|monitor| monitor.last_checked.take()),
-        );
+        let earlier = Vec::from_iter(self.monitors.iter_mut().filter_map(|monitor| monitor.last_checked.take()));
         let members = self.family_members();
         let checked = channels::check_cut(&self.consistent_cut())
-            .and_then(|()| {
-                earlier
-                    .iter()
-                    .try_for_each(|before| families::check_order(before, &members))
-            })
+            .and_then(|()| earlier.iter().try_for_each(|before| families::check_order(before, &members)))
             .and_then(|()| families::check_cut(&members));
         self.metrics.cuts += 1;
         self.record_family_members();
-        let script_awaits_event = self
-            .script
-            .as_ref()
-            .is_some_and(|script| !script.awaiting.is_empty());
+        let script_awaits_event = self.script.as_ref().is_some_and(|script| !script.awaiting.is_empty());
         if !self.armed.is_empty() || script_awaits_event {
             self.fire(&self.family_events());
         }
@@ -173,30 +148,15 @@ impl Run {
     /// Returns the moves and rotations in progress, and the last step that each move completed.
     fn family_events(&self) -> Vec<Occurrence> {
         let mut occurred = Vec::new();
-        let mut add = |event, region| {
-            occurred.push(Occurrence {
-                event,
-                region,
-                node: None,
-            })
-        };
-        for PendingOperation {
-            from,
-            to,
-            key,
-            kind,
-        } in self.pending_operations()
-        {
+        let mut add = |event, region| occurred.push(Occurrence { event, region, node: None });
+        for PendingOperation { from, to, key, kind } in self.pending_operations() {
             let OperationKind::PrimaryMove(transition) = kind else {
                 add(Event::FamilyRotates, to);
                 continue;
             };
             add(Event::PrimaryMoves, to);
-            let target = self.monitors[to]
-                .state()
-                .and_then(|state| state.family(key));
-            let reserved = target
-                .is_some_and(|family| matches!(family.transition, Transition::Reserved { .. }));
+            let target = self.monitors[to].state().and_then(|state| state.family(key));
+            let reserved = target.is_some_and(|family| matches!(family.transition, Transition::Reserved { .. }));
             // A move has four steps: the primary requests it, the target reserves the role, the primary steps down, and
             // the target steps up, which ends its reservation.
             match (transition, reserved) {
@@ -220,8 +180,7 @@ impl Run {
                 };
                 let own_region = state.region();
                 let mut add = |to: &Region, kind: OperationKind| {
-                    let indexes = cluster::region_index(own_region.as_str())
-                        .zip(cluster::region_index(to.as_str()));
+                    let indexes = cluster::region_index(own_region.as_str()).zip(cluster::region_index(to.as_str()));
                     operations.extend(indexes.map(|(from, to)| PendingOperation {
                         from,
                         to,
@@ -231,18 +190,11 @@ impl Run {
                 };
                 // A move waits for the Region that is to become the primary.
                 match &family.transition {
-                    Transition::Requested { to, .. } => {
-                        add(to, OperationKind::PrimaryMove(family.transition.clone()))
-                    }
+                    Transition::Requested { to, .. } => add(to, OperationKind::PrimaryMove(family.transition.clone())),
                     Transition::SteppedDown => {
-                        add(
-                            &family.primary,
-                            OperationKind::PrimaryMove(family.transition.clone()),
-                        );
+                        add(&family.primary, OperationKind::PrimaryMove(family.transition.clone()));
                     }
-                    Transition::Settled
-                    | Transition::Reserved { .. }
-                    | Transition::Recovering { .. } => {}
+                    Transition::Settled | Transition::Reserved { .. } | Transition::Recovering { .. } => {}
                 }
                 // A rotation waits for each replica that has not confirmed the new material.
                 let pending = state.rotation(key_ref).and_then(|row| row.pending.as_ref());
@@ -261,19 +213,13 @@ impl Run {
 
     /// Records the operations that a new partition interrupts. The partition separates `region` from `other_region`, or
     /// from all other Regions if that is `None`.
-    pub(crate) fn record_interrupted_operations(
-        &mut self,
-        fault: usize,
-        region: usize,
-        other_region: Option<usize>,
-    ) {
+    pub(crate) fn record_interrupted_operations(&mut self, fault: usize, region: usize, other_region: Option<usize>) {
         let crosses = |operation: &PendingOperation| {
             let ends = [operation.from, operation.to];
             ends.contains(&region) && other_region.is_none_or(|other| ends.contains(&other))
         };
         let operations = self.pending_operations().into_iter().filter(crosses);
-        self.interrupted
-            .extend(operations.map(|operation| (fault, operation)));
+        self.interrupted.extend(operations.map(|operation| (fault, operation)));
     }
 
     /// Counts the operations that are still unfinished when a partition ends, because it delayed them throughout.
@@ -281,15 +227,11 @@ impl Run {
     pub(crate) fn count_delayed_operations(&mut self, fault: usize) {
         let pending = self.pending_operations();
         let (by_this_fault, by_other_faults): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.interrupted)
-                .into_iter()
-                .partition(|(number, _)| *number == fault);
+            std::mem::take(&mut self.interrupted).into_iter().partition(|(number, _)| *number == fault);
         self.interrupted = by_other_faults;
-        let unfinished = by_this_fault
-            .iter()
-            .filter(|(_, operation)| pending.contains(operation));
-        let (moves, rotations): (Vec<_>, Vec<_>) = unfinished
-            .partition(|(_, operation)| matches!(operation.kind, OperationKind::PrimaryMove(_)));
+        let unfinished = by_this_fault.iter().filter(|(_, operation)| pending.contains(operation));
+        let (moves, rotations): (Vec<_>, Vec<_>) =
+            unfinished.partition(|(_, operation)| matches!(operation.kind, OperationKind::PrimaryMove(_)));
         self.metrics.moves_held += moves.len() as u64;
         self.metrics.rotations_held += rotations.len() as u64;
         let planned = &self.plan[fault];
@@ -298,10 +240,7 @@ impl Run {
             Some(Event::FamilyRotates) => rotations.is_empty(),
             _ => false,
         };
-        if delayed_nothing
-            && self.injected[&fault].separates_regions()
-            && planned.origin != Origin::Script
-        {
+        if delayed_nothing && self.injected[&fault].separates_regions() && planned.origin != Origin::Script {
             self.armed.push(fault);
         }
     }
@@ -319,8 +258,7 @@ impl Run {
         }
         let proposal = match self.planted_bug {
             Some(PlantedBug::ClaimedDelivery) => self.claimed_delivery(),
-            Some(PlantedBug::LyingDisks | PlantedBug::ForgetfulNode | PlantedBug::InCode(_))
-            | None => None,
+            Some(PlantedBug::LyingDisks | PlantedBug::ForgetfulNode | PlantedBug::InCode(_)) | None => None,
         };
         if let Some((region, command)) = proposal {
             self.next_planted_bug_ms = self.time.ms() + PLANT_EVERY_MS;
@@ -336,13 +274,7 @@ impl Run {
             if let Some(to) = state.peer_regions().find(|to| has_pending(state, to)) {
                 let (to, last_sent) = (to.clone(), state.channel(to).sent);
                 let sender_index = cluster::region_index(state.region().as_str())?;
-                return Some((
-                    sender_index,
-                    Command::Delivered(command::Delivered {
-                        to,
-                        through: last_sent,
-                    }),
-                ));
+                return Some((sender_index, Command::Delivered(command::Delivered { to, through: last_sent })));
             }
         }
         None

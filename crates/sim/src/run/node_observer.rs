@@ -16,13 +16,7 @@ use crate::cluster::{self, NodeLocation};
 /// The names of the keys whose changes are recorded, which are the first keys of the run.
 const KEY_NAMES: [&str; 6] = ["A", "B", "C", "D", "E", "F"];
 
-const DOWN: RaftState = RaftState {
-    role: Role::Down,
-    term: 0,
-    vote: 0,
-    has_leader: false,
-    has_lease: false,
-};
+const DOWN: RaftState = RaftState { role: Role::Down, term: 0, vote: 0, has_leader: false, has_lease: false };
 
 /// Compares each node with what it was after the previous step.
 #[derive(Default)]
@@ -55,9 +49,9 @@ impl Run {
         for machine in &self.machines {
             let (node, process) = (machine.location, machine.process.borrow());
             match process.running.as_ref().filter(|_| process.exit.is_none()) {
-                Some(running) => self.hosts.with_clock_of(&node.host(), || {
-                    observer.observe(at_ms, node, &running.group)
-                }),
+                Some(running) => {
+                    self.hosts.with_clock_of(&node.host(), || observer.observe(at_ms, node, &running.group))
+                }
                 None => observer.observe_raft(at_ms, node, DOWN, 0),
             }
         }
@@ -70,19 +64,12 @@ impl NodeObserver {
     }
 
     pub(super) fn finish(self, arrows: Vec<Arrow>) -> SpaceTime {
-        SpaceTime {
-            arrows,
-            ..self.recorded
-        }
+        SpaceTime { arrows, ..self.recorded }
     }
 
     fn add(&mut self, at_ms: u64, node: NodeLocation, change: Change) {
         let node = cluster::display_name(&node.host());
-        self.recorded.events.push(NodeEvent {
-            at_ms,
-            node,
-            change,
-        });
+        self.recorded.events.push(NodeEvent { at_ms, node, change });
     }
 
     fn observe(&mut self, at_ms: u64, node: NodeLocation, group: &Group) {
@@ -106,13 +93,7 @@ impl NodeObserver {
         }
     }
 
-    fn observe_raft(
-        &mut self,
-        at_ms: u64,
-        node: NodeLocation,
-        raft: RaftState,
-        last_log: LogIndex,
-    ) {
+    fn observe_raft(&mut self, at_ms: u64, node: NodeLocation, raft: RaftState, last_log: LogIndex) {
         let observed = self.nodes.entry(node).or_default();
         if raft.role == Role::Down {
             // A restarted node rebuilds its keys from its disk.
@@ -130,18 +111,8 @@ impl NodeObserver {
                 continue;
             };
             let facts = self.facts(state, key);
-            let known = self
-                .nodes
-                .entry(node)
-                .or_default()
-                .facts
-                .entry(key.id)
-                .or_default();
-            let new: Vec<&str> = facts
-                .iter()
-                .filter(|fact| !known.contains(fact))
-                .map(String::as_str)
-                .collect();
+            let known = self.nodes.entry(node).or_default().facts.entry(key.id).or_default();
+            let new: Vec<&str> = facts.iter().filter(|fact| !known.contains(fact)).map(String::as_str).collect();
             let text = (!new.is_empty()).then(|| format!("key {name}: {}", new.join(", ")));
             *known = facts;
             if let Some(text) = text {
@@ -154,28 +125,18 @@ impl NodeObserver {
         let mut facts = vec![key.state.name().to_owned()];
         match (key.multi_region, state.family(key.reference())) {
             (Some(MultiRegionRole::Primary), _) => facts.push("PRIMARY".to_owned()),
-            (Some(MultiRegionRole::Replica), Some(family)) => {
-                facts.push(format!("replica of {}", family.primary))
-            }
+            (Some(MultiRegionRole::Replica), Some(family)) => facts.push(format!("replica of {}", family.primary)),
             (Some(MultiRegionRole::Replica), None) | (None, _) => {}
         }
         let versions = key.materials.len();
         facts.extend((versions > 1).then(|| format!("uses material {versions}")));
         if let Some(rotation) = state.rotation(key.reference()) {
-            facts.extend(
-                rotation
-                    .pending
-                    .as_ref()
-                    .map(|_| format!("holds material {}", versions + 1)),
-            );
+            facts.extend(rotation.pending.as_ref().map(|_| format!("holds material {}", versions + 1)));
             let period = rotation.automatic.map(|automatic| automatic.period.days());
             facts.extend(period.map(|days| format!("rotates every {days} days")));
         }
         if let Some(policy) = &key.policy {
-            facts.push(format!(
-                "policy {}",
-                position(&mut self.policies, policy) + 1
-            ));
+            facts.push(format!("policy {}", position(&mut self.policies, policy) + 1));
         }
         facts
     }
@@ -183,11 +144,8 @@ impl NodeObserver {
 
 /// Returns the index of an item, and appends the item if it is new.
 fn position<T: PartialEq + Clone>(items: &mut Vec<T>, item: &T) -> usize {
-    items
-        .iter()
-        .position(|known| known == item)
-        .unwrap_or_else(|| {
-            items.push(item.clone());
-            items.len() - 1
-        })
+    items.iter().position(|known| known == item).unwrap_or_else(|| {
+        items.push(item.clone());
+        items.len() - 1
+    })
 }

@@ -5,9 +5,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use keyrum_lab::experiment::{
-    Experiment, FaultWindow, LeaderObservation, MemberObservation, RegionMembers,
-};
+use keyrum_lab::experiment::{Experiment, FaultWindow, LeaderObservation, MemberObservation, RegionMembers};
 use keyrum_lab::workload::recorder::Recorder;
 use keyrum_state::Feature;
 use keyrum_types::{KeyState, MultiRegionRole, NodeId};
@@ -41,19 +39,11 @@ pub(crate) struct Recording {
 
 impl Recording {
     pub(crate) fn new(recorder: Recorder) -> Self {
-        Self {
-            recorder,
-            ..Self::default()
-        }
+        Self { recorder, ..Self::default() }
     }
 
     /// Records which leader a node follows, if any.
-    pub(crate) fn record_leader(
-        &mut self,
-        location: NodeLocation,
-        term: u64,
-        leader: Option<NodeId>,
-    ) {
+    pub(crate) fn record_leader(&mut self, location: NodeLocation, term: u64, leader: Option<NodeId>) {
         self.leaders.push(LeaderObservation {
             at_us: self.recorder.now_us(),
             region: cluster::region(location.region).to_string(),
@@ -66,15 +56,8 @@ impl Recording {
     /// Records that a node is down, and so follows no leader.
     pub(crate) fn record_node_down(&mut self, location: NodeLocation) {
         let region = cluster::region(location.region);
-        let is_this_node = |seen: &&LeaderObservation| {
-            seen.node == location.node && seen.region == region.as_str()
-        };
-        let term = self
-            .leaders
-            .iter()
-            .rev()
-            .find(is_this_node)
-            .map(|seen| seen.term);
+        let is_this_node = |seen: &&LeaderObservation| seen.node == location.node && seen.region == region.as_str();
+        let term = self.leaders.iter().rev().find(is_this_node).map(|seen| seen.term);
         if let Some(term) = term {
             self.record_leader(location, term, None);
         }
@@ -90,11 +73,7 @@ impl Recording {
     pub(crate) fn record_skipped_fault(&mut self, number: usize, fault: FaultWindow, reason: &str) {
         self.record_fault_start(
             number,
-            FaultWindow {
-                until_us: Some(fault.from_us),
-                skipped: Some(reason.to_owned()),
-                ..fault
-            },
+            FaultWindow { until_us: Some(fault.from_us), skipped: Some(reason.to_owned()), ..fault },
         );
     }
 
@@ -138,15 +117,9 @@ impl Run {
     /// Records the time at which all Regions began to enforce key policies. A new Region does so only once its feature
     /// level, the version of its state machine's rules, has reached `Feature::Authorization`.
     pub(crate) fn record_policy_enforcement_start(&mut self) {
-        let enforces = |region: &RegionMonitor| {
-            region
-                .state()
-                .is_some_and(|state| state.has(Feature::Authorization))
-        };
+        let enforces = |region: &RegionMonitor| region.state().is_some_and(|state| state.has(Feature::Authorization));
         if self.recording.policies_from_us.get().is_none() && self.monitors.iter().all(enforces) {
-            self.recording
-                .policies_from_us
-                .set(Some(self.time.ms() * 1_000));
+            self.recording.policies_from_us.set(Some(self.time.ms() * 1_000));
         }
     }
 
@@ -161,12 +134,7 @@ impl Run {
                 }
             }
         }
-        let Recording {
-            recorder,
-            members,
-            last_member_states: last,
-            ..
-        } = &mut self.recording;
+        let Recording { recorder, members, last_member_states: last, .. } = &mut self.recording;
         // The changes of one cut happen at the same instant.
         let mut cut_us = None;
         let mut record = |(key, region): &(String, usize), now: Option<(KeyState, bool)>| {
@@ -200,16 +168,11 @@ impl Run {
             window.effects = effects.filter(|count| *count > 0 || window.scheduled);
         }
         // `complete_verdict` still needs to know which faults began.
-        self.recording
-            .fault_indexes
-            .clone_from(&recording.fault_indexes);
+        self.recording.fault_indexes.clone_from(&recording.fault_indexes);
         let mut experiment = recording.into_experiment();
         let messages;
         (experiment.animation, messages) = self.network.message_recorder.take();
-        experiment.space_time = self
-            .node_observer
-            .take()
-            .map(|observer| observer.finish(messages));
+        experiment.space_time = self.node_observer.take().map(|observer| observer.finish(messages));
         experiment.seeded_keys = self.cluster_map.seeded_keys.borrow().clone();
         experiment.without = self.switched_off.skip_counts();
         experiment.regions = (0..self.monitors.len())
@@ -222,10 +185,7 @@ impl Run {
         experiment.clock_reached_ms = states.map(|state| state.clock().0).max();
         experiment.load_until_us = self.faults_until_ms.min(self.time.ms()) * 1_000;
         experiment.faults_until_us = self.recovery.cleared_us.unwrap_or(0);
-        let recovered_us = self
-            .recovery
-            .recovered_us
-            .unwrap_or(experiment.faults_until_us);
+        let recovered_us = self.recovery.recovered_us.unwrap_or(experiment.faults_until_us);
         experiment.healed_at_us = experiment.final_reads_from_us.map(|_| recovered_us);
         if let Some(script) = &self.script {
             script.run.record(&mut experiment);

@@ -52,25 +52,19 @@ impl Run {
     /// script. A script that stopped early does not wait for those faults.
     pub(crate) fn is_script_over(&self) -> Option<bool> {
         let script = &self.script.as_ref()?.run;
-        let has_listed_faults_left = || {
-            self.schedule
-                .iter()
-                .any(|(_, number, _)| self.plan[*number].origin == Origin::Listed)
-        };
+        let has_listed_faults_left =
+            || self.schedule.iter().any(|(_, number, _)| self.plan[*number].origin == Origin::Listed);
         Some(script.is_over() && (script.has_failed() || !has_listed_faults_left()))
     }
 
     /// Clears the script's fault with this number, or all of them. Returns whether that releases pending rotations.
     fn heal_script_faults(&mut self, only: Option<usize>) -> bool {
-        let should_clear = |number: &usize| {
-            self.plan[*number].origin == Origin::Script && only.is_none_or(|only| only == *number)
-        };
+        let should_clear =
+            |number: &usize| self.plan[*number].origin == Origin::Script && only.is_none_or(|only| only == *number);
         let to_clear: Vec<usize> = (0..self.plan.len()).filter(should_clear).collect();
         self.armed.retain(|number| !to_clear.contains(number));
         let releases_rotations = self.keeps_rotations_pending(&to_clear);
-        to_clear
-            .into_iter()
-            .for_each(|number| self.clear_fault(number));
+        to_clear.into_iter().for_each(|number| self.clear_fault(number));
         releases_rotations
     }
 
@@ -79,16 +73,10 @@ impl Run {
         let Some(mut script) = self.script.take() else {
             return;
         };
-        for (number, reply) in script
-            .completing
-            .extract_if(.., |(number, _)| self.effects.count(*number) > 0)
-        {
+        for (number, reply) in script.completing.extract_if(.., |(number, _)| self.effects.count(*number) > 0) {
             let _ = reply.send(Ok(number.into()));
         }
-        for (_, reply) in script
-            .healing
-            .extract_if(.., |(token, _)| token.strong_count() == 0)
-        {
+        for (_, reply) in script.healing.extract_if(.., |(token, _)| token.strong_count() == 0) {
             let _ = reply.send(Ok(Value::Null));
         }
         while let Ok((request, reply)) = script.requests.try_recv() {
@@ -121,18 +109,15 @@ impl Run {
                 }
                 ControlRequest::ReadRaft(node, member) => {
                     let mut views = self.node_views().0.into_iter();
-                    let view = views.find(|view| {
-                        view.status.region == node.region.as_str() && view.status.node == node.id
-                    });
+                    let view =
+                        views.find(|view| view.status.region == node.region.as_str() && view.status.node == node.id);
                     member.value(view.as_ref().map(|view| &view.status))
                 }
                 ControlRequest::Inspect(name) => match script.inspections.get(&name) {
                     Some(inspect) => catch_unwind(AssertUnwindSafe(|| inspect(&self.node_views())))
                         .map(|()| Value::Null)
                         .map_err(panic_message),
-                    None => Err(format!(
-                        "the test supplies no function for `inspect {name}`"
-                    )),
+                    None => Err(format!("the test supplies no function for `inspect {name}`")),
                 },
             };
             let _ = reply.send(result);
@@ -145,15 +130,7 @@ impl Run {
         self.active_faults()
             .filter(|(number, _)| numbers.contains(number))
             .flat_map(|(_, injected)| node_faults(&injected.effects))
-            .any(|(_, part)| {
-                matches!(
-                    part,
-                    Fault::Hold {
-                        pending_rotations: true,
-                        ..
-                    }
-                )
-            })
+            .any(|(_, part)| matches!(part, Fault::Hold { pending_rotations: true, .. }))
     }
 
     /// Makes every node complete the released rotations, as a real node does before it confirms `keyrum fault heal`.
@@ -184,57 +161,35 @@ impl Run {
             let leader = index.and_then(|index| self.leader_of(index));
             let admin = leader.map(|leader| admin(&self.operator.world, leader));
             let admin = admin.ok_or_else(|| "the Region has no leader".to_owned());
-            ClockMove {
-                region,
-                admin,
-                by_ms,
-            }
+            ClockMove { region, admin, by_ms }
         };
         let moves = moves.into_iter().map(to_move).collect();
         drop(self.operator.start(&mut self.hosts, async move {
             // Nobody waits for simulated time, so only the number of steps is limited.
             let report = advance_in_steps(moves, Duration::MAX).await;
-            reply.send(
-                report
-                    .error()
-                    .or(report.warning)
-                    .map_or(Ok(Value::Null), Err),
-            )
+            reply.send(report.error().or(report.warning).map_or(Ok(Value::Null), Err))
         }));
     }
 
     /// Runs `keyrum settle` on the operator's machine. Without active faults, every node must catch up.
     fn settle(&mut self, reply: ControlReply) {
         let (world, all) = (&self.operator.world, self.roster.all());
-        let admins: BTreeMap<_, _> = all
-            .iter()
-            .map(|node| (cluster::node_name(*node), admin(world, *node)))
-            .collect();
-        let running = all
-            .iter()
-            .filter(|node| self.machine(**node).is_running())
-            .map(|node| cluster::node_name(*node))
-            .collect();
+        let admins: BTreeMap<_, _> = all.iter().map(|node| (cluster::node_name(*node), admin(world, *node))).collect();
+        let running =
+            all.iter().filter(|node| self.machine(**node).is_running()).map(|node| cluster::node_name(*node)).collect();
         let faults = self.active_faults().flat_map(|(number, injected)| {
-            node_faults(&injected.effects)
-                .into_iter()
-                .map(move |(node, part)| (node, number as u64, part))
+            node_faults(&injected.effects).into_iter().map(move |(node, part)| (node, number as u64, part))
         });
         let faults = faults.collect();
         let is_healthy = self.active_faults().next().is_none();
         drop(self.operator.start(&mut self.hosts, async move {
-            let settled = settle_nodes(&admins, running, faults)
-                .await
-                .map_err(|error| error.to_string());
-            reply.send(settled.and_then(|settled| {
-                match admins
-                    .keys()
-                    .find(|node| is_healthy && !settled.contains(node))
-                {
+            let settled = settle_nodes(&admins, running, faults).await.map_err(|error| error.to_string());
+            reply.send(settled.and_then(
+                |settled| match admins.keys().find(|node| is_healthy && !settled.contains(node)) {
                     Some(node) => Err(format!("{node} has not caught up")),
                     None => Ok(Value::Null),
-                }
-            }))
+                },
+            ))
         }));
     }
 
@@ -244,9 +199,7 @@ impl Run {
             let process = machine.process.borrow();
             let group = &process.running.as_ref()?.group;
             Some(NodeView {
-                status: self
-                    .hosts
-                    .with_clock_of(&machine.location.host(), || group.status()),
+                status: self.hosts.with_clock_of(&machine.location.host(), || group.status()),
                 state: group.state(),
             })
         };

@@ -81,15 +81,11 @@ pub(super) fn standard_workloads(regions: usize, deployment: &Deployment) -> Vec
 
 impl Run {
     /// Puts the deployment's contents on the disks of the machines, which have not run yet.
-    pub(super) fn install_deployment(
-        &mut self,
-        provision: Option<&Arc<dyn Provision>>,
-    ) -> Result<(), Finding> {
+    pub(super) fn install_deployment(&mut self, provision: Option<&Arc<dyn Provision>>) -> Result<(), Finding> {
         if !self.machines[0].cluster.deployment.has_contents() {
             return Ok(());
         }
-        let provision = provision
-            .expect("a deployment with seed files or identities needs `SimOptions::provision`");
+        let provision = provision.expect("a deployment with seed files or identities needs `SimOptions::provision`");
         let mut installation = Installation::start(self);
         let identities = installation.provision(provision.clone());
         let noted = identities.and_then(|identities| self.note_contents(&installation, identities));
@@ -105,17 +101,9 @@ impl Run {
     }
 
     /// Tells the checks and the script which keys and roles exist.
-    fn note_contents(
-        &mut self,
-        installation: &Installation,
-        identities: IdentityList,
-    ) -> Result<(), Failure> {
+    fn note_contents(&mut self, installation: &Installation, identities: IdentityList) -> Result<(), Failure> {
         let mut primaries = BTreeMap::new();
-        for (machine, service) in self
-            .machines
-            .iter()
-            .zip(installation.services().ok_or("a node has stopped")?)
-        {
+        for (machine, service) in self.machines.iter().zip(installation.services().ok_or("a node has stopped")?) {
             let (region, state) = (machine.location.region, service.group().state());
             let last_index = self.seeded.last_indexes.entry(region).or_default();
             let applied = *service.group().applied().borrow();
@@ -123,10 +111,7 @@ impl Run {
             // The nodes replay the installation when they start, which must not count as changes during the run.
             self.monitors[region].advance(applied, state.clone());
             for key in state.all_keys() {
-                self.cluster_map
-                    .seeded_keys
-                    .borrow_mut()
-                    .insert(key.id.to_string());
+                self.cluster_map.seeded_keys.borrow_mut().insert(key.id.to_string());
                 self.seeded.other_accounts.insert(key.reference().account);
                 if key.multi_region == Some(MultiRegionRole::Primary)
                     && *primaries.entry(key.reference()).or_insert(region) != region
@@ -138,10 +123,7 @@ impl Run {
         }
         self.seeded.other_accounts.remove(&cluster::account());
         let count = self.cluster_map.seeded_keys.borrow().len();
-        self.trace.line(
-            "run",
-            format_args!("the deployment is installed, with {count} keys"),
-        );
+        self.trace.line("run", format_args!("the deployment is installed, with {count} keys"));
         if let Some(script) = &self.script {
             for warning in script.run.set_principals(&identities)? {
                 output::print_stderr(&format!("warning: {warning}"));
@@ -165,10 +147,7 @@ impl Installation {
         let (time, effects) = (SimTime::default(), EffectCounts::default());
         let original = &run.machines[0].cluster;
         let cluster = ClusterContext {
-            deployment: Rc::new(Deployment {
-                enforce_iam: original.deployment.enforce_iam,
-                ..Deployment::default()
-            }),
+            deployment: Rc::new(Deployment { enforce_iam: original.deployment.enforce_iam, ..Deployment::default() }),
             scenario: None,
             timing: Timing::default(),
             network: Arc::new(SharedNetwork::new(run.seed, time.clone(), effects.clone())),
@@ -184,11 +163,7 @@ impl Installation {
         let has_own_clocks = false;
         let (mut hosts, mut machines) = (Hosts::new(run.seed, has_own_clocks), Vec::new());
         for machine in &run.machines {
-            let machine = Machine::new(
-                machine.location,
-                machine.disk.borrow().clone(),
-                cluster.clone(),
-            );
+            let machine = Machine::new(machine.location, machine.disk.borrow().clone(), cluster.clone());
             machine.clock.set_offset_ms(-i64::from(LEAD_MS));
             membership::start_machine(&mut hosts, &machine);
             machines.push(machine);
@@ -199,12 +174,7 @@ impl Installation {
             shared: cluster.network.clone(),
             time: cluster.time.clone(),
         });
-        Self {
-            cluster,
-            hosts,
-            machines,
-            operator: Operator::new(world),
-        }
+        Self { cluster, hosts, machines, operator: Operator::new(world) }
     }
 
     /// Returns the service of each machine, once all of them have the latest feature level.
@@ -239,6 +209,7 @@ impl Installation {
             }
         }
         let seconds = LEAD_MS / 1000;
-        Err(format!("the deployment was not installed within {seconds} simulated seconds; use smaller seed files").into())
+        Err(format!("the deployment was not installed within {seconds} simulated seconds; use smaller seed files")
+            .into())
     }
 }

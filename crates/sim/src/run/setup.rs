@@ -25,18 +25,14 @@ use keyrum_lab::formatting::millis;
 use keyrum_lab::mechanisms;
 use keyrum_lab::runner::left_behind;
 use keyrum_lab::scenario::effect::{ClockChange, Effect};
-use keyrum_lab::scenario::{
-    ExecutionMode, FaultPlan, Origin, RANDOM_FROM_MS, Scenario, standard_plan,
-};
+use keyrum_lab::scenario::{ExecutionMode, FaultPlan, Origin, RANDOM_FROM_MS, Scenario, standard_plan};
 use keyrum_lab::script::interpreter::ScriptRun;
 use keyrum_lab::seeded_rng::SeededRng;
 use keyrum_lab::state_checks::exercised::RunMetrics;
 use keyrum_lab::state_checks::healed::Recovery;
 use keyrum_lab::workload::cluster_map::ClusterMap;
 use keyrum_lab::workload::recorder::Recorder;
-use keyrum_lab::workload::{
-    ClientHost, ClientProgress, ClientTask, Phase, Workload, WorkloadContext, WorkloadKind,
-};
+use keyrum_lab::workload::{ClientHost, ClientProgress, ClientTask, Phase, Workload, WorkloadContext, WorkloadKind};
 use keyrum_node::deployment::Deployment;
 use keyrum_peers::faults::Faults;
 use keyrum_runtime::{Blocking, World};
@@ -116,17 +112,15 @@ impl Run {
             .selected_faults(&plan)
             .map(|(number, fault)| (millis(fault.at), number, FaultAction::Inject))
             .collect();
-        let election_allowance_ms =
-            scenario.map_or(0, |scenario| millis(scenario.topology.election_allowance()));
+        let election_allowance_ms = scenario.map_or(0, |scenario| millis(scenario.topology.election_allowance()));
         Self {
             hosts,
             seed: setup.seed,
             script: clients.script,
             operator: Operator::new(setup.world(&cluster.network, operator::HOST)),
-            settling_allowance_ms: millis(scenario.map_or(
-                setup.deployment.hold_allowance(),
-                Scenario::settling_allowance,
-            )),
+            settling_allowance_ms: millis(
+                scenario.map_or(setup.deployment.hold_allowance(), Scenario::settling_allowance),
+            ),
             cluster_map: clients.cluster_map,
             time: cluster.time,
             trace: cluster.trace,
@@ -191,26 +185,17 @@ impl RunSetup<'_> {
         let effects = EffectCounts::default();
         let network = Arc::new(SharedNetwork::new(seed, self.time.clone(), effects.clone()));
         // No seed controls the padding of wrapped key material.
-        if self
-            .workloads
-            .iter()
-            .any(|workload| workload.kind == WorkloadKind::Imports)
-        {
-            keyrum_runtime::lock(&network.unseeded_hosts)
-                .extend((0..CLIENT_HOSTS).map(client_host));
+        if self.workloads.iter().any(|workload| workload.kind == WorkloadKind::Imports) {
+            keyrum_runtime::lock(&network.unseeded_hosts).extend((0..CLIENT_HOSTS).map(client_host));
         }
-        let key_stores = self
-            .has_key_stores()
-            .then(|| MockKeyStores::new(&self.world(&network, "outside")));
+        let key_stores = self.has_key_stores().then(|| MockKeyStores::new(&self.world(&network, "outside")));
         let script_begins = scenario.and_then(Scenario::script).map(|_| SCRIPT_BEGINS);
         ClusterContext {
             seed,
             switched_off: SwitchedOff::new(self.without.clone(), script_begins, self.time.clone()),
             roster: Roster::new(self.regions, self.nodes),
             initial_nodes: self.nodes,
-            timing: scenario
-                .map(|scenario| scenario.topology.timing())
-                .unwrap_or_default(),
+            timing: scenario.map(|scenario| scenario.topology.timing()).unwrap_or_default(),
             tuning: Tuning::choose(rng, scenario, self.workloads, self.measures),
             scenario: scenario.cloned().map(Rc::new),
             deployment: Rc::new(self.deployment.clone()),
@@ -223,10 +208,7 @@ impl RunSetup<'_> {
             service_faults: (0..self.regions)
                 .filter(|_| scenario.is_some_and(Scenario::has_service_faults))
                 .map(|region| {
-                    Faults::new(
-                        &cluster::region(region),
-                        Arc::new(SeededEntropy::new(seed, "service faults")),
-                    )
+                    Faults::new(&cluster::region(region), Arc::new(SeededEntropy::new(seed, "service faults")))
                 })
                 .collect(),
         }
@@ -237,11 +219,7 @@ impl RunSetup<'_> {
         World::simulated(
             Arc::new(SimClock::new(self.time.clone())),
             Arc::new(SeededEntropy::new(self.seed, host)),
-            Arc::new(SimNetwork {
-                host: host.into(),
-                shared: network.clone(),
-                time: self.time.clone(),
-            }),
+            Arc::new(SimNetwork { host: host.into(), shared: network.clone(), time: self.time.clone() }),
             Blocking::Inline,
             Switches::NONE,
         )
@@ -249,30 +227,20 @@ impl RunSetup<'_> {
 
     fn has_key_stores(&self) -> bool {
         let script = self.scenario.and_then(Scenario::script);
-        self.workloads
-            .iter()
-            .any(|workload| workload.kind == WorkloadKind::KeyStores)
+        self.workloads.iter().any(|workload| workload.kind == WorkloadKind::KeyStores)
             || script.is_some_and(|script| script.uses_key_stores())
     }
 
     fn region_names(&self) -> Vec<String> {
-        self.deployment
-            .regions
-            .iter()
-            .map(ToString::to_string)
-            .collect()
+        self.deployment.regions.iter().map(ToString::to_string).collect()
     }
 
     fn is_selected(&self, fault_number: usize) -> bool {
-        self.faults
-            .is_none_or(|numbers| numbers.contains(&fault_number))
+        self.faults.is_none_or(|numbers| numbers.contains(&fault_number))
     }
 
     /// Returns the faults of the plan that the run injects, with their numbers.
-    fn selected_faults<'p>(
-        &self,
-        plan: &'p [FaultPlan],
-    ) -> impl Iterator<Item = (usize, &'p FaultPlan)> {
+    fn selected_faults<'p>(&self, plan: &'p [FaultPlan]) -> impl Iterator<Item = (usize, &'p FaultPlan)> {
         let faults = plan.iter().enumerate();
         faults.filter(move |(number, _)| self.is_selected(*number))
     }
@@ -283,25 +251,13 @@ impl RunSetup<'_> {
         let script = scenario.and_then(Scenario::script);
         let duration = Duration::try_from_secs_f64(self.minutes * 60.0).unwrap_or(Duration::MAX);
         // Limit the duration to about a year, so that sums of times cannot overflow.
-        let duration_ms = u64::try_from(duration.as_millis())
-            .unwrap_or(u64::MAX)
-            .min(1 << 35);
+        let duration_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).min(1 << 35);
         // Without a scenario, faults begin only at `RANDOM_FROM_MS`, so the fault phase ends that much later. A
         // scenario's times count from the start of the clients.
         let mut faults_until_ms = duration_ms + scenario.map_or(RANDOM_FROM_MS, |_| 0);
         let mut plan = match scenario {
-            Some(scenario) => scenario.plan(
-                seed,
-                ExecutionMode::Simulation,
-                Duration::from_millis(duration_ms),
-            ),
-            None => standard_plan(
-                seed,
-                self.region_names(),
-                self.nodes,
-                faults_until_ms,
-                self.has_key_stores(),
-            ),
+            Some(scenario) => scenario.plan(seed, ExecutionMode::Simulation, Duration::from_millis(duration_ms)),
+            None => standard_plan(seed, self.region_names(), self.nodes, faults_until_ms, self.has_key_stores()),
         };
         // With a script, the faults' times count from its start. Without one, the fault phase lasts until the last
         // random fault has ended.
@@ -309,8 +265,7 @@ impl RunSetup<'_> {
             if script.is_some() {
                 fault.at += SCRIPT_BEGINS;
             } else if fault.origin == Origin::Random && self.is_selected(number) {
-                faults_until_ms =
-                    faults_until_ms.max(millis(fault.at + fault.lasts.unwrap_or_default()));
+                faults_until_ms = faults_until_ms.max(millis(fault.at + fault.lasts.unwrap_or_default()));
             }
         }
         // With a script, the fault phase has no time limit, because it ends with the script.
@@ -329,11 +284,7 @@ impl RunSetup<'_> {
 
     /// Enables TLS between the nodes only if a selected fault makes certificates expire, and returns the certificates.
     /// Otherwise enables the recording of messages if it was requested, because encrypted messages cannot be recorded.
-    fn configure_tls(
-        &self,
-        cluster: &ClusterContext,
-        plan: &[FaultPlan],
-    ) -> Option<Rc<Certificates>> {
+    fn configure_tls(&self, cluster: &ClusterContext, plan: &[FaultPlan]) -> Option<Rc<Certificates>> {
         let network = &cluster.network;
         let mut expiries = BTreeSet::new();
         for (_, fault) in self.selected_faults(plan) {
@@ -344,32 +295,18 @@ impl RunSetup<'_> {
             }
         }
         let certificates = Certificates::expiring(expiries, &cluster.roster);
-        network
-            .uses_tls
-            .store(certificates.is_some(), Ordering::Relaxed);
+        network.uses_tls.store(certificates.is_some(), Ordering::Relaxed);
         if self.records_messages && certificates.is_none() {
-            let topics = self
-                .space_time
-                .map(|mechanism| mechanisms::profile(mechanism).topics);
+            let topics = self.space_time.map(|mechanism| mechanisms::profile(mechanism).topics);
             network.message_recorder.enable(topics);
         }
         certificates
     }
 
     /// Creates and starts the nodes' machines.
-    fn start_machines(
-        &self,
-        cluster: &ClusterContext,
-        plan: &[FaultPlan],
-    ) -> (Hosts, Vec<Rc<Machine>>) {
+    fn start_machines(&self, cluster: &ClusterContext, plan: &[FaultPlan]) -> (Hosts, Vec<Rc<Machine>>) {
         let (seed, script) = (self.seed, self.scenario.and_then(Scenario::script));
-        self.trace.line(
-            "run",
-            format_args!(
-                "seed {seed}, snapshots every {}",
-                cluster.tuning.snapshot_every
-            ),
-        );
+        self.trace.line("run", format_args!("seed {seed}, snapshots every {}", cluster.tuning.snapshot_every));
         // Each machine needs its own monotonic clock only if a fault changes the rate of one.
         let has_clock_rates = plan
             .iter()
@@ -392,32 +329,18 @@ impl RunSetup<'_> {
 
     /// Returns the clients' map of the cluster.
     fn cluster_map(&self, cluster: &ClusterContext) -> Rc<ClusterMap> {
-        let cluster_map = Rc::new(ClusterMap::new(self.region_names()).with_trusted_routes(
-            |addr| {
-                Some(ProxyTarget {
-                    addr,
-                    token: Some(ProxyToken::from_admin_token(cluster::CLUSTER)),
-                    mutual_tls: None,
-                })
-            },
-        ));
+        let cluster_map = Rc::new(ClusterMap::new(self.region_names()).with_trusted_routes(|addr| {
+            Some(ProxyTarget { addr, token: Some(ProxyToken::from_admin_token(cluster::CLUSTER)), mutual_tls: None })
+        }));
         cluster_map.adopt(self.deployment);
         cluster_map.set(cluster::api_addresses(cluster.roster.all()));
         cluster_map
     }
 
     /// Creates the clients and the script, and adds the client machines to `hosts`.
-    fn start_clients(
-        &self,
-        cluster: &ClusterContext,
-        machines: &[Rc<Machine>],
-        hosts: &mut Hosts,
-    ) -> Clients {
+    fn start_clients(&self, cluster: &ClusterContext, machines: &[Rc<Machine>], hosts: &mut Hosts) -> Clients {
         let pause_factor = cluster.tuning.pause_factor;
-        self.trace.line(
-            "run",
-            format_args!("clients pause {pause_factor} times as long as usual"),
-        );
+        self.trace.line("run", format_args!("clients pause {pause_factor} times as long as usual"));
         let multi_region_pause_factor = pause_factor.min(MULTI_REGION_PAUSE_FACTOR_MAX);
         let phase = Rc::new(Cell::new(Phase::Load));
         let recording = Recording::new(recorder(self));
@@ -433,9 +356,7 @@ impl RunSetup<'_> {
             phase: phase.clone(),
             leader_of: {
                 let shared_machines = shared_machines.clone();
-                Rc::new(move |region| {
-                    find_leader(&shared_machines.borrow(), region).map(|location| location.node)
-                })
+                Rc::new(move |region| find_leader(&shared_machines.borrow(), region).map(|location| location.node))
             },
         };
         let mut progress = Vec::new();
@@ -454,26 +375,14 @@ impl RunSetup<'_> {
             progress.push(client);
         }
         // The script runs on the first client machine.
-        let script = self.start_script(
-            &workload_context,
-            &recording,
-            tasks_by_host.entry(0).or_default(),
-        );
+        let script = self.start_script(&workload_context, &recording, tasks_by_host.entry(0).or_default());
         for host in 0..CLIENT_HOSTS {
             let client_tasks = tasks_by_host.remove(&host).unwrap_or_default();
             hosts.add_client(&client_host(host), async move {
                 futures_util::future::join_all(client_tasks).await;
             });
         }
-        Clients {
-            progress,
-            script,
-            multi_region_pause_factor,
-            phase,
-            recording,
-            cluster_map,
-            shared_machines,
-        }
+        Clients { progress, script, multi_region_pause_factor, phase, recording, cluster_map, shared_machines }
     }
 
     /// Adds the task of the scenario's script, if it has one, to `tasks`. The script begins once all Regions enforce
@@ -511,14 +420,8 @@ fn paced(workload: &Workload, pause_factor: u32, multi_region_pause_factor: u32)
         WorkloadKind::Families => multi_region_pause_factor,
         _ => 1,
     };
-    let pause = (
-        workload.pause.0 * pause_factor,
-        workload.pause.1 * pause_factor,
-    );
-    Workload {
-        pause,
-        ..workload.clone()
-    }
+    let pause = (workload.pause.0 * pause_factor, workload.pause.1 * pause_factor);
+    Workload { pause, ..workload.clone() }
 }
 
 /// Returns a request recorder that uses simulated time.

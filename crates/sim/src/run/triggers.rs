@@ -37,11 +37,7 @@ impl Occurrence {
 
 impl fmt::Display for Occurrence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            event,
-            region,
-            node,
-        } = *self;
+        let Self { event, region, node } = *self;
         match node {
             Some(node) => write!(f, "{event} on {}", NodeLocation { region, node }),
             None => write!(f, "{event} in {}", cluster::region(region)),
@@ -52,13 +48,8 @@ impl fmt::Display for Occurrence {
 impl Run {
     /// Makes a fault wait for its event.
     pub(crate) fn arm(&mut self, number: usize, event: Event) {
-        self.trace
-            .line("fault", format_args!("#{number} waits for {event}"));
-        *self
-            .metrics
-            .triggers_armed
-            .entry(event.name().into())
-            .or_default() += 1;
+        self.trace.line("fault", format_args!("#{number} waits for {event}"));
+        *self.metrics.triggers_armed.entry(event.name().into()).or_default() += 1;
         self.armed.push(number);
     }
 
@@ -72,29 +63,18 @@ impl Run {
             let Some(running) = &mut process.running else {
                 continue;
             };
-            for event in running
-                .events
-                .poll(&running.group, self.is_changing_membership(region))
-            {
-                let occurrence = Occurrence {
-                    event,
-                    region,
-                    node: Some(node),
-                };
+            for event in running.events.poll(&running.group, self.is_changing_membership(region)) {
+                let occurrence = Occurrence { event, region, node: Some(node) };
                 self.trace.line("event", occurrence);
                 occurred.push(occurrence);
             }
         }
-        let checked = occurred
-            .iter()
-            .try_for_each(|occurrence| match *occurrence {
-                Occurrence {
-                    event: Event::VoteWon,
-                    region,
-                    node: Some(node),
-                } => self.check_leases(NodeLocation { region, node }),
-                _ => Ok(()),
-            });
+        let checked = occurred.iter().try_for_each(|occurrence| match *occurrence {
+            Occurrence { event: Event::VoteWon, region, node: Some(node) } => {
+                self.check_leases(NodeLocation { region, node })
+            }
+            _ => Ok(()),
+        });
         if !occurred.is_empty() {
             self.fire(&occurred);
         }
@@ -106,15 +86,11 @@ impl Run {
     pub(crate) fn fire(&mut self, occurred: &[Occurrence]) {
         if let Some(script) = &mut self.script {
             let has_occurred = |event, region: Option<usize>| {
-                occurred.iter().any(|candidate| {
-                    candidate.event == event
-                        && region.is_none_or(|region| region == candidate.region)
-                })
+                occurred
+                    .iter()
+                    .any(|candidate| candidate.event == event && region.is_none_or(|region| region == candidate.region))
             };
-            for (.., reply) in script
-                .awaiting
-                .extract_if(.., |(event, region, _)| has_occurred(*event, *region))
-            {
+            for (.., reply) in script.awaiting.extract_if(.., |(event, region, _)| has_occurred(*event, *region)) {
                 let _ = reply.send(Ok(serde_json::Value::Null));
             }
         }
@@ -122,14 +98,10 @@ impl Run {
             let planned = &self.plan[number];
             let until_ms = self.time.ms() + planned.lasts.map_or(1, millis);
             if until_ms >= self.faults_until_ms {
-                self.trace
-                    .line("fault", format_args!("#{number} has no time left to fire"));
+                self.trace.line("fault", format_args!("#{number} has no time left to fire"));
                 continue;
             }
-            let Some(cause) = occurred
-                .iter()
-                .find(|occurrence| occurrence.triggers(planned))
-            else {
+            let Some(cause) = occurred.iter().find(|occurrence| occurrence.triggers(planned)) else {
                 self.armed.push(number);
                 continue;
             };
@@ -139,15 +111,10 @@ impl Run {
             if fault.has_node() {
                 fault.node = fault.node.or(cause.node.map(NodeChoice::Number));
             }
-            self.trace
-                .line("fault", format_args!("#{number} is triggered by {cause}"));
+            self.trace.line("fault", format_args!("#{number} is triggered by {cause}"));
             // A fault that was armed again counts only once.
             if !self.recording.has_fault(number) {
-                *self
-                    .metrics
-                    .triggers_fired
-                    .entry(cause.event.name().into())
-                    .or_default() += 1;
+                *self.metrics.triggers_fired.entry(cause.event.name().into()).or_default() += 1;
             }
             // Ignore the error, because the fault's record has the reason for skipping it.
             drop(self.inject_fault(number, &fault));

@@ -86,17 +86,14 @@ fn simulate() {
         without: request.without.into_iter().collect(),
         disaster: request.disaster.map(|name| name.parse().unwrap()),
         trace: is_traced.then(|| Box::new(create("trace")) as _),
-        planted_bug: request
-            .plant
-            .map(|name| PlantedBug::from_name(&name).unwrap()),
+        planted_bug: request.plant.map(|name| PlantedBug::from_name(&name).unwrap()),
         ..base
     };
     if request.without_bug {
         options.planted_bug = options.planted_bug.and_then(PlantedBug::control);
     }
     if let Some(file) = request.scenario {
-        let scenario = Scenario::load(&file, ExecutionMode::Simulation)
-            .unwrap_or_else(|error| panic!("{error}"));
+        let scenario = Scenario::load(&file, ExecutionMode::Simulation).unwrap_or_else(|error| panic!("{error}"));
         options.minutes = scenario.minutes();
         options.scenario = Some((file.display().to_string(), scenario));
     }
@@ -114,30 +111,17 @@ fn simulate() {
 
 impl Run {
     pub(crate) fn new(seed: u64, regions: usize, minutes: f64) -> Self {
-        Self {
-            seed,
-            regions,
-            minutes,
-            nodes: 3,
-            ..Self::default()
-        }
+        Self { seed, regions, minutes, nodes: 3, ..Self::default() }
     }
 
     pub(crate) fn swarm(seed: u64) -> Self {
-        Self {
-            seed,
-            is_swarm: true,
-            ..Self::default()
-        }
+        Self { seed, is_swarm: true, ..Self::default() }
     }
 
     /// Returns the options for a scenario file, whose topology and duration override the defaults.
     pub(crate) fn from_scenario(seed: u64, scenario: &Path) -> Self {
         let (regions, minutes) = (3, 1.0);
-        Self {
-            scenario: Some(scenario.to_owned()),
-            ..Self::new(seed, regions, minutes)
-        }
+        Self { scenario: Some(scenario.to_owned()), ..Self::new(seed, regions, minutes) }
     }
 
     /// Starts the simulation in a child process, which is this test binary running `simulate`.
@@ -158,11 +142,7 @@ impl Run {
     /// Returns the verdict and the trace of a run. `faults` lists the numbers of the planned faults to inject,
     /// separated by spaces, or is `None` for all of them.
     pub(crate) fn observe(mut self, faults: Option<&str>) -> (Verdict, Trace) {
-        self.faults = faults.map(|list| {
-            list.split_whitespace()
-                .map(|number| number.parse().unwrap())
-                .collect()
-        });
+        self.faults = faults.map(|list| list.split_whitespace().map(|number| number.parse().unwrap()).collect());
         let finished = self.start(WITH_TRACE).wait();
         (finished.verdict, finished.trace)
     }
@@ -179,8 +159,7 @@ impl Running {
     pub(crate) fn wait(self) -> Finished {
         let output = self.child.wait_with_output().unwrap();
         let read = |name| fs::read_to_string(self.directory.path().join(name)).ok();
-        let verdict = read("verdict")
-            .unwrap_or_else(|| panic!("{}", String::from_utf8_lossy(&output.stderr)));
+        let verdict = read("verdict").unwrap_or_else(|| panic!("{}", String::from_utf8_lossy(&output.stderr)));
         Finished {
             verdict: serde_json::from_str(&verdict).unwrap(),
             trace: Trace(read("trace").unwrap_or_default()),

@@ -7,10 +7,7 @@ const NO_OTHER_FAULTS: Option<&str> = Some("");
 
 fn with_disaster(disaster: &str, seed: u64) -> Run {
     let (regions, minutes) = (3, 0.25);
-    Run {
-        disaster: Some(disaster.to_owned()),
-        ..Run::new(seed, regions, minutes)
-    }
+    Run { disaster: Some(disaster.to_owned()), ..Run::new(seed, regions, minutes) }
 }
 
 /// Catches a recovery that leaves members that disagree, discards material, or depends on anything but the seed.
@@ -33,10 +30,7 @@ fn extended_the_runbook_recovers_from_each_disaster() {
 fn many_seeds_show_that_resending_does_not_repair_a_log_loss() {
     let mut unseen_symptoms = vec!["key material", "is still in state Updating"];
     for seed in 1..=40 {
-        let run = Run {
-            plant: Some("reunion-only-resends".to_owned()),
-            ..with_disaster("log-loss", seed)
-        };
+        let run = Run { plant: Some("reunion-only-resends".to_owned()), ..with_disaster("log-loss", seed) };
         let (verdict, _) = run.observe(NO_OTHER_FAULTS);
         let report = verdict.to_string();
         unseen_symptoms.retain(|symptom| !report.contains(symptom));

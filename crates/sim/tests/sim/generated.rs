@@ -37,34 +37,10 @@ fn topology(rng: &mut SeededRng) -> String {
     let nodes = rng.pick(&[1, 2, 3, 3, 3, 4, 5]);
     let mut text = format!("[topology]\nregions = {regions}\nnodes = {nodes}\n");
     maybe_set(&mut text, rng, 30, "snapshot_every", &["5", "50", "500"]);
-    maybe_set(
-        &mut text,
-        rng,
-        35,
-        "propagation_delay",
-        &["100ms", "1s", "5s"],
-    );
-    maybe_set(
-        &mut text,
-        rng,
-        25,
-        "election_timeout",
-        &["100ms", "300ms", "1s", "3s"],
-    );
-    maybe_set(
-        &mut text,
-        rng,
-        15,
-        "hold_transient",
-        &["200ms", "2s", "10s"],
-    );
-    maybe_set(
-        &mut text,
-        rng,
-        15,
-        "node_round_trip_ms",
-        &["10", "60", "150"],
-    );
+    maybe_set(&mut text, rng, 35, "propagation_delay", &["100ms", "1s", "5s"]);
+    maybe_set(&mut text, rng, 25, "election_timeout", &["100ms", "300ms", "1s", "3s"]);
+    maybe_set(&mut text, rng, 15, "hold_transient", &["200ms", "2s", "10s"]);
+    maybe_set(&mut text, rng, 15, "node_round_trip_ms", &["10", "60", "150"]);
     if regions > 1 && rng.percent(35) {
         text += "[[link]]\nbetween = [\"us-east-1\", \"eu-west-1\"]\n";
         maybe_set(&mut text, rng, 100, "round_trip_ms", &["20", "150", "350"]);
@@ -76,47 +52,24 @@ fn topology(rng: &mut SeededRng) -> String {
 
 fn workload(rng: &mut SeededRng) -> String {
     let kinds = WorkloadKind::ALL.map(WorkloadKind::name);
-    let mut text = format!(
-        "[[workload]]\nkind = \"{}\"\nclients = {}\n",
-        rng.pick(&kinds),
-        rng.between(1, 4)
-    );
+    let mut text = format!("[[workload]]\nkind = \"{}\"\nclients = {}\n", rng.pick(&kinds), rng.between(1, 4));
     maybe_set(&mut text, rng, 30, "objects", &["1", "2", "8"]);
     maybe_set(&mut text, rng, 55, "reads", &READ_MODES);
-    maybe_set(
-        &mut text,
-        rng,
-        25,
-        "node",
-        &["leader", "follower", "1", "2", "random", "random"],
-    );
+    maybe_set(&mut text, rng, 25, "node", &["leader", "follower", "1", "2", "random", "random"]);
     maybe_set(&mut text, rng, 20, "region", &REGIONS);
     if rng.percent(25) {
         let reads = rng.pick(&READ_MODES);
         let node = rng.pick(&["", ", node = \"leader\"", ", node = \"follower\""]);
-        writeln!(
-            text,
-            "readers = {{ clients = 2, reads = \"{reads}\"{node} }}"
-        )
-        .unwrap();
+        writeln!(text, "readers = {{ clients = 2, reads = \"{reads}\"{node} }}").unwrap();
     }
     text
 }
 
 fn fault(rng: &mut SeededRng) -> String {
     let kind = rng.pick(&FaultKind::ALL);
-    let mut text = format!(
-        "[[fault]]\nkind = \"{kind}\"\nat = \"{}ms\"\n",
-        rng.below(14_000)
-    );
+    let mut text = format!("[[fault]]\nkind = \"{kind}\"\nat = \"{}ms\"\n", rng.below(14_000));
     maybe_set(&mut text, rng, 25, "region", &REGIONS);
-    maybe_set(
-        &mut text,
-        rng,
-        8,
-        "when",
-        &Vec::from_iter(Event::all().map(Event::name)),
-    );
+    maybe_set(&mut text, rng, 8, "when", &Vec::from_iter(Event::all().map(Event::name)));
     for setting in kind.settings() {
         let (percent, values): (u64, &[&str]) = match setting {
             Setting::For => (100, &["20ms", "500ms", "2s", "4s", "9s"]),
@@ -135,20 +88,10 @@ fn fault(rng: &mut SeededRng) -> String {
             Setting::By => (100, &["-1h", "-5s", "20s", "1d"]),
             Setting::Percent => (100, &["5", "50", "100"]),
             Setting::Days => (100, &["1", "8", "31", "400"]),
-            Setting::Answer => (
-                100,
-                &[
-                    "KMSInternalException",
-                    "ThrottlingException",
-                    "NotFoundException",
-                    "silence",
-                    "slow=300ms",
-                ],
-            ),
-            Setting::Operations => (
-                30,
-                &["[\"DescribeKey\"]", "[\"CreateKey\", \"TagResource\"]"],
-            ),
+            Setting::Answer => {
+                (100, &["KMSInternalException", "ThrottlingException", "NotFoundException", "silence", "slow=300ms"])
+            }
+            Setting::Operations => (30, &["[\"DescribeKey\"]", "[\"CreateKey\", \"TagResource\"]"]),
         };
         maybe_set(&mut text, rng, percent, &setting.to_string(), values);
     }
@@ -165,21 +108,14 @@ fn random_faults(rng: &mut SeededRng) -> String {
 /// Returns the valid scenario that a seed generates.
 fn generate(seed: u64) -> String {
     let rng = &mut SeededRng::new(seed, "scenario");
-    let mut text = format!(
-        "title = \"generated {seed}\"\nminutes = 0.3\n{}",
-        topology(rng)
-    );
+    let mut text = format!("title = \"generated {seed}\"\nminutes = 0.3\n{}", topology(rng));
     let workload_tables = rng.pick(&[0, 1, 1, 1, 1, 2, 2, 2, 3]);
     let fault_tables = rng.below(5);
     let random_tables = u64::from(rng.percent(25));
 
     // Append that many TOML tables of each kind. Generate each table again until the scenario is valid with it.
     let generators: [fn(&mut SeededRng) -> String; 3] = [workload, fault, random_faults];
-    for (generate_table, count) in
-        generators
-            .into_iter()
-            .zip([workload_tables, fault_tables, random_tables])
-    {
+    for (generate_table, count) in generators.into_iter().zip([workload_tables, fault_tables, random_tables]) {
         for _ in 0..count {
             let mut candidates = std::iter::repeat_with(|| text.clone() + &generate_table(rng));
             text = candidates.find(|candidate| is_valid(candidate)).unwrap();
@@ -199,24 +135,15 @@ fn assert_none_fails(seeds: impl Iterator<Item = u64> + Send) -> usize {
             let (verdict, _) = Run::from_scenario(seed, file.path()).observe(None);
             match verdict.status {
                 Status::Failed => println!("{verdict}{text}"),
-                status => println!(
-                    "seed {seed}: {status} {}",
-                    keyrum_lab::formatting::list(verdict.findings.first())
-                ),
+                status => println!("seed {seed}: {status} {}", keyrum_lab::formatting::list(verdict.findings.first())),
             }
             results.lock().unwrap().push((verdict.status, seed));
         }
     };
     std::thread::scope(|scope| drop([scope.spawn(work), scope.spawn(work)]));
     let results = results.into_inner().unwrap();
-    let seeds_with = |expected| {
-        Vec::from_iter(
-            results
-                .iter()
-                .filter(|(status, _)| *status == expected)
-                .map(|(_, seed)| *seed),
-        )
-    };
+    let seeds_with =
+        |expected| Vec::from_iter(results.iter().filter(|(status, _)| *status == expected).map(|(_, seed)| *seed));
     let passed = seeds_with(Status::Passed).len();
     let inconclusive = seeds_with(Status::Inconclusive).len();
     println!("{passed} passed, {inconclusive} inconclusive");
@@ -227,10 +154,7 @@ fn assert_none_fails(seeds: impl Iterator<Item = u64> + Send) -> usize {
 /// Catches a checker, workload or time limit that fails correct code in a scenario that no handwritten test covers.
 #[test]
 fn extended_a_few_generated_scenarios_do_not_fail() {
-    assert!(
-        assert_none_fails(1..=10) >= 3,
-        "too few scenarios were conclusive"
-    );
+    assert!(assert_none_fails(1..=10) >= 3, "too few scenarios were conclusive");
 }
 
 /// Catches rare false failures, with 500 scenarios. `KEYRUM_LAB_SEEDS` selects other seeds, separated by spaces.
@@ -238,12 +162,7 @@ fn extended_a_few_generated_scenarios_do_not_fail() {
 #[ignore = "500 runs: about 15 minutes of CPU time"]
 fn many_generated_scenarios_do_not_fail() {
     match std::env::var("KEYRUM_LAB_SEEDS") {
-        Ok(seeds) => drop(assert_none_fails(
-            seeds.split_whitespace().map(|seed| seed.parse().unwrap()),
-        )),
-        Err(_) => assert!(
-            assert_none_fails(1..=500) >= 250,
-            "too few scenarios were conclusive"
-        ),
+        Ok(seeds) => drop(assert_none_fails(seeds.split_whitespace().map(|seed| seed.parse().unwrap()))),
+        Err(_) => assert!(assert_none_fails(1..=500) >= 250, "too few scenarios were conclusive"),
     }
 }

@@ -33,10 +33,7 @@ const HALF_MINUTE: f64 = 0.5;
 const ONE_MINUTE: f64 = 1.0;
 
 /// The documented example scenario, which injects every kind of fault at random.
-const ALL_FAULTS: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../../cluster-config/experiments/all-faults.toml"
-);
+const ALL_FAULTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../cluster-config/experiments/all-faults.toml");
 
 /// Catches lost or duplicated writes, nodes that disagree, and a Region that does not heal, with a few fixed seeds.
 #[test]
@@ -56,9 +53,7 @@ fn extended_a_few_seeds_of_three_regions_pass() {
 #[ignore = "100 simulated minutes of three Regions: about 5 minutes of CPU time"]
 fn many_seeds_of_three_regions_pass() {
     let seeds = 1_000..1_100;
-    let runs: Vec<_> = seeds
-        .map(|seed| Run::new(seed, THREE_REGIONS, ONE_MINUTE))
-        .collect();
+    let runs: Vec<_> = seeds.map(|seed| Run::new(seed, THREE_REGIONS, ONE_MINUTE)).collect();
     all_pass(&runs);
 }
 
@@ -89,15 +84,9 @@ fn many_seeds_write_the_same_trace() {
 
 /// Runs a simulation twice, and panics unless both runs pass and write identical traces.
 fn assert_same_trace(run: Run) {
-    let [one, two] =
-        [run.start(WITH_TRACE), run.start(WITH_TRACE)].map(|child| child.pass().trace.0);
+    let [one, two] = [run.start(WITH_TRACE), run.start(WITH_TRACE)].map(|child| child.pass().trace.0);
     assert!(one.lines().count() > 1_000, "the trace is nearly empty");
-    if let Some((nth, (a, b))) = one
-        .lines()
-        .zip(two.lines())
-        .enumerate()
-        .find(|(_, (a, b))| a != b)
-    {
+    if let Some((nth, (a, b))) = one.lines().zip(two.lines()).enumerate().find(|(_, (a, b))| a != b) {
         panic!("the traces differ at line {}:\n{a}\n{b}", nth + 1);
     }
     assert!(one == two, "one trace is longer than the other");
@@ -108,11 +97,7 @@ fn assert_same_trace(run: Run) {
 #[test]
 fn extended_a_failing_plan_is_shortened() {
     let verdict = |seed: u64, faults: Option<BTreeSet<usize>>| {
-        let run = Run {
-            plant: Some("lying-disks".to_owned()),
-            faults,
-            ..Run::new(seed, ONE_REGION, HALF_MINUTE)
-        };
+        let run = Run { plant: Some("lying-disks".to_owned()), faults, ..Run::new(seed, ONE_REGION, HALF_MINUTE) };
         run.start(WITHOUT_TRACE).wait().verdict
     };
     // Find a seed that fails with the planted bug, and shorten its plan.
@@ -121,22 +106,11 @@ fn extended_a_failing_plan_is_shortened() {
     let mut shortest = None;
     let run = |faults| ready(Some(verdict(original.seed, Some(faults))));
     let parallelism = 1;
-    shorten(&original, parallelism, run, |verdict, _| {
-        shortest = Some(verdict.clone())
-    })
-    .now_or_never()
-    .unwrap();
+    shorten(&original, parallelism, run, |verdict, _| shortest = Some(verdict.clone())).now_or_never().unwrap();
     let shortest = shortest.unwrap();
     let faults = shortest.faults.clone().unwrap();
-    assert!(
-        faults.len() <= 2 && original.plan.len() > 3,
-        "{faults:?} of {:?}",
-        original.plan
-    );
-    assert!(
-        shortest.replay_command().contains(" --faults "),
-        "{shortest}"
-    );
+    assert!(faults.len() <= 2 && original.plan.len() > 3, "{faults:?} of {:?}", original.plan);
+    assert!(shortest.replay_command().contains(" --faults "), "{shortest}");
     assert_eq!(verdict(original.seed, Some(faults)), shortest);
 }
 
@@ -144,10 +118,7 @@ fn extended_a_failing_plan_is_shortened() {
 /// something that such a group cannot do.
 #[test]
 fn extended_groups_of_any_size_pass() {
-    let sized = |(seed, regions, nodes, minutes)| Run {
-        nodes,
-        ..Run::new(seed, regions, minutes)
-    };
+    let sized = |(seed, regions, nodes, minutes)| Run { nodes, ..Run::new(seed, regions, minutes) };
     all_pass(
         &[
             // Seed, Regions, nodes per Region, minutes.
@@ -248,26 +219,10 @@ fn extended_nodes_that_lose_data_break_no_invariant() {
 #[test]
 fn extended_every_listed_fault_takes_effect_and_nothing_breaks() {
     let minutes = 0.75;
-    let network = scenario(
-        "network",
-        "regions = 1\nnodes = 5",
-        minutes,
-        &NETWORK_FAULTS,
-    );
-    let disks = scenario(
-        "disks",
-        "regions = 1\nnodes = 3\nsnapshot_every = 50",
-        minutes,
-        &DISK_FAULTS,
-    );
-    let members = scenario(
-        "members",
-        "regions = 3\nnodes = 3\nsnapshot_every = 50",
-        HALF_MINUTE,
-        &MEMBERSHIP_FAULTS,
-    );
-    let runs =
-        [&network, &disks, &members].map(|file| [1, 2].map(|seed| Run::from_scenario(seed, file)));
+    let network = scenario("network", "regions = 1\nnodes = 5", minutes, &NETWORK_FAULTS);
+    let disks = scenario("disks", "regions = 1\nnodes = 3\nsnapshot_every = 50", minutes, &DISK_FAULTS);
+    let members = scenario("members", "regions = 3\nnodes = 3\nsnapshot_every = 50", HALF_MINUTE, &MEMBERSHIP_FAULTS);
+    let runs = [&network, &disks, &members].map(|file| [1, 2].map(|seed| Run::from_scenario(seed, file)));
     all_pass(&runs.concat());
 }
 
@@ -290,16 +245,8 @@ fn extended_two_runs_of_a_scenario_write_the_same_trace() {
 #[test]
 fn a_fault_without_effect_makes_its_run_inconclusive() {
     // A Region's only node cannot be removed.
-    let file = scenario(
-        "vain",
-        "regions = 1\nnodes = 1",
-        QUARTER_MINUTE,
-        &["member-removed 2s 0s"],
-    );
-    let verdict = Run::from_scenario(1, &file)
-        .start(WITHOUT_TRACE)
-        .wait()
-        .verdict;
+    let file = scenario("vain", "regions = 1\nnodes = 1", QUARTER_MINUTE, &["member-removed 2s 0s"]);
+    let verdict = Run::from_scenario(1, &file).start(WITHOUT_TRACE).wait().verdict;
     let report = verdict.to_string();
     assert_eq!(verdict.exit_code(), 3, "{report}");
     let part = "not-exercised: this fault never took effect: member-removed us-east-1/1, at 2.0 s: the membership change did not complete";
@@ -320,14 +267,8 @@ fn times_are_those_of_the_scenario_and_clients_follow_the_members() {
     let starts = experiment.faults.iter().map(|fault| fault.from_us / 1_000);
     assert_eq!(starts.collect::<Vec<_>>(), [1_000, 6_000, 15_000]);
     assert_eq!(experiment.faults_until_us, 16_000_000);
-    assert!(
-        matches!(verdict.healed_after_ms, Some(1..3_000)),
-        "{verdict}"
-    );
+    assert!(matches!(verdict.healed_after_ms, Some(1..3_000)), "{verdict}");
     // Well after the removal of node 1, clients still send requests, and none of them is pinned to a node.
-    let mut late_calls = experiment
-        .calls
-        .iter()
-        .filter(|call| call.start_us > 12_000_000);
+    let mut late_calls = experiment.calls.iter().filter(|call| call.start_us > 12_000_000);
     assert!(late_calls.clone().count() > 100 && late_calls.all(|call| call.node.is_none()));
 }

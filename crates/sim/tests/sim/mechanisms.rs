@@ -38,17 +38,9 @@ fn every_mechanism_prevents_its_failure() {
     for mechanism in Mechanism::ALL {
         let file = scenario_file(profile(mechanism).scenario);
         let checks = expected_checks(mechanism);
-        let run = Run {
-            records_history: checks.contains(&"linearizable"),
-            ..Run::from_scenario(1, file.path())
-        };
+        let run = Run { records_history: checks.contains(&"linearizable"), ..Run::from_scenario(1, file.path()) };
         let with = run.start(WITHOUT_TRACE);
-        let without = Run {
-            without: Some(mechanism),
-            ..run
-        }
-        .start(WITHOUT_TRACE)
-        .wait();
+        let without = Run { without: Some(mechanism), ..run }.start(WITHOUT_TRACE).wait();
         let (with, verdict) = (with.pass(), &without.verdict);
         let failed = BTreeSet::from_iter(verdict.findings.iter().map(|finding| &*finding.check));
         assert!(
@@ -58,11 +50,7 @@ fn every_mechanism_prevents_its_failure() {
         assert!(verdict.without[&mechanism] > 0, "{verdict}");
         for (history, is_linearizable) in [(without.history, false), (with.history, true)] {
             if let Some(history) = history {
-                independent_checker::assert_checkers_agree(
-                    mechanism.name(),
-                    &history,
-                    is_linearizable,
-                );
+                independent_checker::assert_checkers_agree(mechanism.name(), &history, is_linearizable);
             }
         }
     }
@@ -72,46 +60,25 @@ fn every_mechanism_prevents_its_failure() {
 /// mechanism that it was meant to test.
 #[test]
 fn a_mechanism_without_an_occasion_changes_nothing_and_is_reported() {
-    let file =
-        scenario_file("title = 'quiet'\nscript = 'us-east-1 CreateKey'\n[topology]\nregions = 1");
+    let file = scenario_file("title = 'quiet'\nscript = 'us-east-1 CreateKey'\n[topology]\nregions = 1");
     let run = Run::from_scenario(1, file.path());
     let with = run.start(WITHOUT_TRACE).pass().verdict;
     for mechanism in [LeaseMargin, PreVote, Deduplication] {
-        let without = Run {
-            without: Some(mechanism),
-            ..run.clone()
-        }
-        .start(WITHOUT_TRACE)
-        .wait()
-        .verdict;
+        let without = Run { without: Some(mechanism), ..run.clone() }.start(WITHOUT_TRACE).wait().verdict;
         assert_eq!(without.status, Status::Inconclusive, "{without}");
-        assert!(
-            without.findings[0]
-                .message
-                .contains("never had an occasion"),
-            "{without}"
-        );
-        assert_eq!(
-            (without.figures, without.timeline),
-            (with.figures.clone(), with.timeline.clone())
-        );
+        assert!(without.findings[0].message.contains("never had an occasion"), "{without}");
+        assert_eq!((without.figures, without.timeline), (with.figures.clone(), with.timeline.clone()));
     }
 }
 
 /// Asserts that a scenario without a mechanism has, for each check, a finding that contains the text.
 fn assert_explained(scenario: &str, mechanism: Mechanism, expected: &[(&str, &str)]) {
     let file = scenario_file(scenario);
-    let run = Run {
-        without: Some(mechanism),
-        ..Run::from_scenario(1, file.path())
-    };
+    let run = Run { without: Some(mechanism), ..Run::from_scenario(1, file.path()) };
     let verdict = run.start(WITHOUT_TRACE).wait().verdict;
     for (check, text) in expected {
         let mut findings = verdict.findings.iter();
-        assert!(
-            findings.any(|finding| finding.check == *check && finding.message.contains(text)),
-            "{text}: {verdict}"
-        );
+        assert!(findings.any(|finding| finding.check == *check && finding.message.contains(text)), "{text}: {verdict}");
     }
 }
 
@@ -120,14 +87,8 @@ fn assert_explained(scenario: &str, mechanism: Mechanism, expected: &[(&str, &st
 fn a_replica_must_not_go_back() {
     let scenario = profile(Epochs)
         .scenario
-        .replace(
-            "fault heal",
-            "us-west-2 GetKeyRotationStatus KeyId=$key\nfault heal",
-        )
-        .replace(
-            "=> RotationPeriodInDays=200",
-            "\neu-west-1 EnableKeyRotation KeyId=$key RotationPeriodInDays=300",
-        );
+        .replace("fault heal", "us-west-2 GetKeyRotationStatus KeyId=$key\nfault heal")
+        .replace("=> RotationPeriodInDays=200", "\neu-west-1 EnableKeyRotation KeyId=$key RotationPeriodInDays=300");
     let expected = [
         ("families", "rotation period: 100 days instead of 200 days"),
         ("linearizable", r#"Observed: "100"; allowed: "200""#),
@@ -151,13 +112,6 @@ fn a_duplicate_is_explained_with_its_values() {
         fault kill $old
         join
         $follower ListKeyRotations KeyId=$key'''";
-    let texts = [
-        "no request explains",
-        "Observed: 2 rotations; allowed: 1 rotation.",
-    ];
-    assert_explained(
-        scenario,
-        Deduplication,
-        &texts.map(|text| ("linearizable", text)),
-    );
+    let texts = ["no request explains", "Observed: 2 rotations; allowed: 1 rotation."];
+    assert_explained(scenario, Deduplication, &texts.map(|text| ("linearizable", text)));
 }

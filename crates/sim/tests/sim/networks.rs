@@ -38,10 +38,7 @@ fn snapshots_to_catch_up(snapshot_every: u64) -> usize {
     // Node 3 returns at 14 s. It must still lag node 1's index of that time at 17 s, and have reached it at 28 s.
     let backlog = applied_index(&trace, 1, 14.0);
     let bytes = verdict.figures.effects["bandwidth"];
-    assert!(
-        applied_index(&trace, 3, 17.0) < backlog,
-        "the backlog must fill the link for seconds: {bytes} bytes"
-    );
+    assert!(applied_index(&trace, 3, 17.0) < backlog, "the backlog must fill the link for seconds: {bytes} bytes");
     assert!(applied_index(&trace, 3, 28.0) >= backlog, "{bytes} bytes");
     assert!(elections(&trace).is_empty(), "{verdict}");
     trace.find("snapshot-install on").len()
@@ -72,20 +69,12 @@ fn a_region_is_stable_and_fails_over_at_150_ms() {
         "crash 18s 15s node = 1, unsynced = 'lost'",
     ];
     let minutes = 0.65;
-    let file = scenario(
-        "distant",
-        &format!("regions = 1\n{LIGHT_LOAD}"),
-        minutes,
-        &faults,
-    );
+    let file = scenario("distant", &format!("regions = 1\n{LIGHT_LOAD}"), minutes, &faults);
     for seed in 1..=3 {
         let (_, trace) = Run::from_scenario(seed, &file).pass();
         let elections = elections(&trace);
         let only_failover = elections.iter().all(|at| (18.0..23.0).contains(at));
-        assert!(
-            !elections.is_empty() && only_failover,
-            "seed {seed}: {elections:?}"
-        );
+        assert!(!elections.is_empty() && only_failover, "seed {seed}: {elections:?}");
         // Writes make progress both before the crash and after the failover.
         for (from, until) in [(8.0, 18.0), (23.0, 33.0)] {
             assert!(
@@ -101,9 +90,7 @@ fn a_region_is_stable_and_fails_over_at_150_ms() {
 fn failover_follows_the_election_timeout() {
     // The leader is isolated at 4 s. Each row is an election timeout and the period in which the election must end.
     for (timeout, expected) in [("200ms", 4.1..4.9), ("7s", 11.0..26.0)] {
-        let topology = format!(
-            "regions = 1\nheartbeat = '50ms'\nelection_timeout = '{timeout}'\n{LIGHT_LOAD}"
-        );
+        let topology = format!("regions = 1\nheartbeat = '50ms'\nelection_timeout = '{timeout}'\n{LIGHT_LOAD}");
         let minutes = 0.45;
         let file = scenario("timing", &topology, minutes, &["isolate 4s 22s"]);
         let elections = elections(&Run::from_scenario(SEED, &file).pass().1);
@@ -115,20 +102,11 @@ fn failover_follows_the_election_timeout() {
 /// elect another node while the leader may still hold its lease.
 #[test]
 fn a_crashed_leader_is_replaced_after_one_timeout() {
-    let topology =
-        format!("regions = 1\nheartbeat = '50ms'\nelection_timeout = '2s'\n{LIGHT_LOAD}");
+    let topology = format!("regions = 1\nheartbeat = '50ms'\nelection_timeout = '2s'\n{LIGHT_LOAD}");
     let minutes = 0.2;
-    let file = scenario(
-        "crash",
-        &topology,
-        minutes,
-        &["crash 4s 5s node = 'leader'"],
-    );
+    let file = scenario("crash", &topology, minutes, &["crash 4s 5s node = 'leader'"]);
     for seed in 1..=3 {
         let elections = elections(&Run::from_scenario(seed, &file).pass().1);
-        assert!(
-            (5.9..6.5).contains(&elections[0]),
-            "seed {seed}: {elections:?}"
-        );
+        assert!((5.9..6.5).contains(&elections[0]), "seed {seed}: {elections:?}");
     }
 }

@@ -51,14 +51,8 @@ const EXPECTED_CHECKS: [(&str, &str); 24] = [
 ];
 
 /// The bugs that a search without a scenario must find too.
-const FOUND_AT_RANDOM: [&str; 6] = [
-    "digest-skipped",
-    "lying-disks",
-    "forgetful-node",
-    "hash-map-in-state",
-    "claimed-delivery",
-    "snapshots-stop",
-];
+const FOUND_AT_RANDOM: [&str; 6] =
+    ["digest-skipped", "lying-disks", "forgetful-node", "hash-map-in-state", "claimed-delivery", "snapshots-stop"];
 
 /// The bugs that show in the responses to clients, and not only in the nodes' internal state.
 const SEEN_BY_CLIENTS: [&str; 1] = ["leader-restored"];
@@ -79,8 +73,7 @@ fn default_run(bug: PlantedBug, seed: u64) -> Run {
     let minutes = 1.0;
     Run {
         plant: Some(bug.name().to_owned()),
-        disaster: (bug == PlantedBug::InCode(Bug::ReconcileOnlyResends))
-            .then(|| "log-loss".to_owned()),
+        disaster: (bug == PlantedBug::InCode(Bug::ReconcileOnlyResends)).then(|| "log-loss".to_owned()),
         ..Run::new(seed, bug.regions_needed(), minutes)
     }
 }
@@ -88,15 +81,13 @@ fn default_run(bug: PlantedBug, seed: u64) -> Run {
 /// Returns a run of the scenario that is written to provoke a bug.
 fn scenario_run(bug: PlantedBug, seed: u64) -> Run {
     let name = match bug {
-        PlantedBug::InCode(
-            Bug::IntegrityUnchecked | Bug::LeavingStoreServes | Bug::ExternalKeyShared,
-        ) => "broken-stores",
+        PlantedBug::InCode(Bug::IntegrityUnchecked | Bug::LeavingStoreServes | Bug::ExternalKeyShared) => {
+            "broken-stores"
+        }
         _ => bug.name(),
     };
     Run {
-        scenario: Some(
-            Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/planted/{name}.toml")),
-        ),
+        scenario: Some(Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/planted/{name}.toml"))),
         records_history: SEEN_BY_CLIENTS.contains(&bug.name()),
         ..default_run(bug, seed)
     }
@@ -105,15 +96,8 @@ fn scenario_run(bug: PlantedBug, seed: u64) -> Run {
 /// Writes a scenario with random faults of every kind except `excluded`.
 fn all_faults_except(excluded: &[&str]) -> NamedTempFile {
     let all = Scenario::load(Path::new(ALL_FAULTS), ExecutionMode::Simulation).unwrap();
-    let kinds = all
-        .random
-        .as_ref()
-        .unwrap()
-        .kinds(ExecutionMode::Simulation, &all.topology);
-    let others = kinds
-        .iter()
-        .map(|kind| kind.name())
-        .filter(|kind| !excluded.contains(kind));
+    let kinds = all.random.as_ref().unwrap().kinds(ExecutionMode::Simulation, &all.topology);
+    let others = kinds.iter().map(|kind| kind.name()).filter(|kind| !excluded.contains(kind));
     let others = format!("kinds = {:?}", others.collect::<Vec<_>>());
     let text = std::fs::read_to_string(ALL_FAULTS).unwrap();
     let file = NamedTempFile::new().unwrap();
@@ -149,10 +133,7 @@ fn find_every_third(first: usize) {
     let bug_filter = std::env::var(BUG_FILTER_VARIABLE).ok();
     for bug in PlantedBug::all().skip(first).step_by(3) {
         let name = bug.name();
-        if bug_filter
-            .as_ref()
-            .is_some_and(|bug_filter| bug_filter != name)
-        {
+        if bug_filter.as_ref().is_some_and(|bug_filter| bug_filter != name) {
             continue;
         }
         let found = EXPECTED_CHECKS.iter().find(|(known, ..)| *known == name);
@@ -160,25 +141,16 @@ fn find_every_third(first: usize) {
         let is_found = |Finished { verdict, .. }: &Finished| {
             verdict.status == Status::Failed && verdict.findings[0].check == check
         };
-        let mut runs = (1..=SCENARIO_SEEDS_MAX)
-            .map(|seed| scenario_run(bug, seed).start(WITHOUT_TRACE).wait());
+        let mut runs = (1..=SCENARIO_SEEDS_MAX).map(|seed| scenario_run(bug, seed).start(WITHOUT_TRACE).wait());
         let Some(with_bug) = runs.find(is_found) else {
-            missed.push(format!(
-                "{name}: its scenario does not trigger the bug, or the check {check} misses it"
-            ));
+            missed.push(format!("{name}: its scenario does not trigger the bug, or the check {check} misses it"));
             continue;
         };
         // The same seed must pass without the bug.
-        let control = Run {
-            without_bug: true,
-            ..scenario_run(bug, with_bug.verdict.seed)
-        };
+        let control = Run { without_bug: true, ..scenario_run(bug, with_bug.verdict.seed) };
         let control = control.start(WITHOUT_TRACE).wait();
         if !control.verdict.passed() {
-            missed.push(format!(
-                "{name}: its scenario fails without the bug: {}",
-                control.verdict
-            ));
+            missed.push(format!("{name}: its scenario fails without the bug: {}", control.verdict));
             continue;
         }
         for (history, linearizable) in [(with_bug.history, false), (control.history, true)] {
@@ -198,26 +170,17 @@ fn sweep() {
     let bug_filter = std::env::var(BUG_FILTER_VARIABLE).ok();
     let mut missed = Vec::new();
     for name in FOUND_AT_RANDOM {
-        if bug_filter
-            .as_ref()
-            .is_some_and(|bug_filter| bug_filter != name)
-        {
+        if bug_filter.as_ref().is_some_and(|bug_filter| bug_filter != name) {
             continue;
         }
         let bug = PlantedBug::from_name(name).unwrap();
         let run = |seed| default_run(bug, seed).start(WITHOUT_TRACE).wait().verdict;
-        match (1..=SEEDS_MAX)
-            .map(run)
-            .find(|verdict| verdict.status == Status::Failed)
-        {
+        match (1..=SEEDS_MAX).map(run).find(|verdict| verdict.status == Status::Failed) {
             Some(verdict) => println!("{name}: seed {}: {}", verdict.seed, verdict.findings[0]),
             None => missed.push(name),
         }
     }
-    assert!(
-        missed.is_empty(),
-        "not found by {SEEDS_MAX} seeds: {missed:?}"
-    );
+    assert!(missed.is_empty(), "not found by {SEEDS_MAX} seeds: {missed:?}");
 }
 
 /// Catches a fault kind that other faults make redundant: with all other faults injected, the bug that it exists for
@@ -228,19 +191,13 @@ fn only_its_own_fault_finds_it() {
     let mut found = Vec::new();
     let bug_filter = std::env::var(BUG_FILTER_VARIABLE).ok();
     for (name, own_faults) in NEEDS_ITS_FAULT {
-        if bug_filter
-            .as_ref()
-            .is_some_and(|bug_filter| bug_filter != name)
-        {
+        if bug_filter.as_ref().is_some_and(|bug_filter| bug_filter != name) {
             continue;
         }
         let bug = PlantedBug::from_name(name).unwrap();
         let file = all_faults_except(own_faults);
         for seed in 1..=OTHER_FAULTS_SEEDS {
-            let run = Run {
-                scenario: Some(file.path().to_owned()),
-                ..default_run(bug, seed)
-            };
+            let run = Run { scenario: Some(file.path().to_owned()), ..default_run(bug, seed) };
             let verdict = run.start(WITHOUT_TRACE).wait().verdict;
             if !verdict.passed() {
                 println!("{name}: {verdict}");

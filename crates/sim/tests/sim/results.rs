@@ -20,14 +20,10 @@ fn a_dead_follower_affects_only_its_own_clients() {
     // Returns the availability while node 3 is killed. The argument is empty, or pins the clients to that node.
     let availability = |node_setting: &str| {
         let fault = "fault = [{ kind = 'kill', node = 3, at = '3s', for = '8s' }]";
-        let experiment = scenario(&format!(
-            "{fault}\n[topology]\nregions = 1\n[[workload]]\nkind = 'counters'\n{node_setting}"
-        ))
-        .pass();
-        let mut measured = experiment
-            .calls
-            .iter()
-            .filter(|call| !experiment.unmeasured.contains(&call.client));
+        let experiment =
+            scenario(&format!("{fault}\n[topology]\nregions = 1\n[[workload]]\nkind = 'counters'\n{node_setting}"))
+                .pass();
+        let mut measured = experiment.calls.iter().filter(|call| !experiment.unmeasured.contains(&call.client));
         assert!(measured.all(|call| call.node == (!node_setting.is_empty()).then_some(3)));
         Measurements::of(&experiment).0["availability_percent"]
     };
@@ -47,22 +43,11 @@ fn a_fault_must_affect_a_region_that_clients_call() {
         .into_iter()
         .map(|impact| (impact.region, impact.write_outage_ms > Some(1_000.0)))
         .collect();
-    assert_eq!(
-        has_outage_by_region,
-        [
-            ("eu-west-1".to_owned(), true),
-            ("us-east-1".to_owned(), false)
-        ]
-    );
+    assert_eq!(has_outage_by_region, [("eu-west-1".to_owned(), true), ("us-east-1".to_owned(), false)]);
     // If the workload is limited to the other Region, the run proves nothing.
     let (verdict, _) = record(scenario(&format!("{tables}region = 'us-east-1'")));
     assert_eq!(verdict.status, Status::Inconclusive);
-    assert!(
-        verdict.findings[0]
-            .message
-            .starts_with("no client called eu-west-1"),
-        "{verdict}"
-    );
+    assert!(verdict.findings[0].message.starts_with("no client called eu-west-1"), "{verdict}");
 }
 
 /// Catches a propagation delay that default clients never observe.
@@ -79,29 +64,17 @@ fn the_longest_time_without_a_primary_is_reported() {
                   [topology]\nregions = 2\nnodes = 1\n[[workload]]\nkind = 'primary-moves'\nobjects = 1";
     let experiment = scenario(tables).pass();
     let measured = Measurements::of(&experiment).0;
-    assert!(
-        measured["no_primary_max_ms"] >= 5_000.0 && measured["no_primary_ms"] < 2_500.0,
-        "{measured:?}"
-    );
-    assert_eq!(
-        impacts(&experiment)[0].no_primary_ms,
-        Some(measured["no_primary_max_ms"])
-    );
+    assert!(measured["no_primary_max_ms"] >= 5_000.0 && measured["no_primary_ms"] < 2_500.0, "{measured:?}");
+    assert_eq!(impacts(&experiment)[0].no_primary_ms, Some(measured["no_primary_max_ms"]));
 }
 
 /// Catches a run that passes although its fault had no effect, or that does not report why it had none.
 #[test]
 fn a_fault_without_an_effect_reports_the_reason() {
-    let script =
-        "us-east-1 CreateKey\nsettle\nfault slow-disk us-east-1/2 latency=1s\nus-east-1 ListKeys";
+    let script = "us-east-1 CreateKey\nsettle\nfault slow-disk us-east-1/2 latency=1s\nus-east-1 ListKeys";
     let verdict = record(scripted(SEED, script, "")).0;
     assert_eq!(verdict.status, Status::Inconclusive);
-    assert!(
-        verdict.findings[0]
-            .message
-            .contains("did not write to its disk"),
-        "{verdict}"
-    );
+    assert!(verdict.findings[0].message.contains("did not write to its disk"), "{verdict}");
 }
 
 /// Catches a run that passes without any fault because `--faults` names one that is not in the plan.
@@ -126,10 +99,7 @@ fn a_slow_disk_outlasts_an_overlapping_fault() {
     let script = "fault slow-disk us-east-1/1 latency=500ms\nfault slow-disk us-east-1/1 latency=10ms for=1s\n\
                   us-east-1 CreateKey\nwait 2s\nus-east-1 CreateKey";
     let experiment = scripted(SEED, script, "nodes = 1").pass();
-    let writes = experiment
-        .calls
-        .iter()
-        .filter(|call| call.operation == "CreateKey");
+    let writes = experiment.calls.iter().filter(|call| call.operation == "CreateKey");
     let are_slow = writes.map(|call| call.end_us >= Some(call.start_us + 500_000));
     assert_eq!(Vec::from_iter(are_slow), [false, true]);
 }

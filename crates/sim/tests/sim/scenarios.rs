@@ -19,9 +19,7 @@ fn pass(file: &Path) -> Experiment {
 
 /// Runs every scenario in a subdirectory, and panics unless all pass.
 fn pass_all(name: &str) {
-    let files = std::fs::read_dir(directory().join(name))
-        .unwrap()
-        .map(|entry| entry.unwrap().path());
+    let files = std::fs::read_dir(directory().join(name)).unwrap().map(|entry| entry.unwrap().path());
     let files = BTreeSet::from_iter(files);
     assert!(!files.is_empty());
     files.iter().for_each(|file| drop(pass(file)));
@@ -32,15 +30,8 @@ fn pass_all(name: &str) {
 fn every_operation_succeeds() {
     let experiment = pass(&directory().join("every-operation.toml"));
     for operation in Model::get().operations() {
-        let mut calls = experiment
-            .calls
-            .iter()
-            .filter(|call| call.operation == operation.name);
-        assert!(
-            calls.any(|call| call.outcome.response().is_some()),
-            "{}",
-            operation.name
-        );
+        let mut calls = experiment.calls.iter().filter(|call| call.operation == operation.name);
+        assert!(calls.any(|call| call.outcome.response().is_some()), "{}", operation.name);
     }
 }
 

@@ -7,10 +7,7 @@ use keyrum_sim::{SimOptions, record};
 /// The script begins at line 3 of the scenario.
 pub(crate) fn scripted(seed: u64, script: &str, tables: &str) -> SimOptions {
     let script = script.trim_start_matches('\n');
-    SimOptions::scenario(
-        seed,
-        &format!("title = 't'\nscript = '''\n{script}\n'''\n[topology]\nregions = 2\n{tables}"),
-    )
+    SimOptions::scenario(seed, &format!("title = 't'\nscript = '''\n{script}\n'''\n[topology]\nregions = 2\n{tables}"))
 }
 
 /// Returns the options for a script with a fixed seed and no further settings.
@@ -21,11 +18,7 @@ fn with_script(script: &str) -> SimOptions {
 
 /// Returns how often each result occurred for the first script line that contains `text`.
 fn results(experiment: &Experiment, text: &str) -> Vec<(String, u64)> {
-    let step = experiment
-        .script
-        .iter()
-        .find(|step| step.text.contains(text))
-        .unwrap();
+    let step = experiment.script.iter().find(|step| step.text.contains(text)).unwrap();
     step.results.clone().into_iter().collect()
 }
 
@@ -47,21 +40,12 @@ fn a_partitioned_follower_serves_a_disabled_key() {
         within 5s: $stale reads=local Decrypt CiphertextBlob=$blob EncryptionContext.a=b => DisabledException";
     let options = with_script(script).inspect("lag", |nodes| {
         let leader = nodes.leader("us-east-1");
-        assert!(
-            nodes
-                .in_region("us-east-1")
-                .any(|node| node.state.digest() != leader.state.digest())
-        );
+        assert!(nodes.in_region("us-east-1").any(|node| node.state.digest() != leader.state.digest()));
     });
     let experiment = options.pass();
     assert_eq!(experiment.script.len(), 12);
     // `aGVsbG8` is "hello" in Base64.
-    assert!(
-        !serde_json::to_string(&experiment.calls)
-            .unwrap()
-            .contains("aGVsbG8"),
-        "the history has a plaintext"
-    );
+    assert!(!serde_json::to_string(&experiment.calls).unwrap().contains("aGVsbG8"), "the history has a plaintext");
 }
 
 /// Catches an expectation that cannot fail, and a failure that lacks its line, responses, timeline or replay command.
@@ -70,22 +54,13 @@ fn a_wrong_expectation_fails_with_its_line() {
     let start = "key = us-east-1 CreateKey\nblob = us-east-1 Encrypt KeyId=$key Plaintext=hello";
     // Each row is a script line that must fail, and a part of its error message.
     for (line, part) in [
-        (
-            "us-east-1 Decrypt CiphertextBlob=$blob => Plaintext=bye",
-            "expected Plaintext=bye, but got Plaintext=hello",
-        ),
-        (
-            "eu-west-1 DescribeKey KeyId=$key",
-            "expected ok, but got NotFoundException: Key",
-        ),
+        ("us-east-1 Decrypt CiphertextBlob=$blob => Plaintext=bye", "expected Plaintext=bye, but got Plaintext=hello"),
+        ("eu-west-1 DescribeKey KeyId=$key", "expected ok, but got NotFoundException: Key"),
         (
             "eu-west-1 DescribeKey KeyId=$key => NotFoundException message~Alias",
             "expected NotFoundException message~Alias, but got NotFoundException: Key",
         ),
-        (
-            "us-east-1 DisableKey KeyId=$key => unavailable or rejected",
-            "but got ok",
-        ),
+        ("us-east-1 DisableKey KeyId=$key => unavailable or rejected", "but got ok"),
         (
             "within 1s: us-east-1 DescribeKey KeyId=$key => Enabled=false",
             "after 1s, expected Enabled=false, but got Enabled=true",
@@ -94,16 +69,12 @@ fn a_wrong_expectation_fails_with_its_line() {
         ("inspect nodes", "6 nodes run"),
     ] {
         let options = with_script(&format!("{start}\n{line}\nus-east-1 ListKeys"));
-        let verdict =
-            record(options.inspect("nodes", |nodes| panic!("{} nodes run", nodes.0.len()))).0;
+        let verdict = record(options.inspect("nodes", |nodes| panic!("{} nodes run", nodes.0.len()))).0;
         let printed = verdict.to_string();
         assert_eq!(verdict.status, Status::Failed, "{printed}");
-        for part in [
-            part,
-            "script: line 5: ",
-            "line 3   key = us-east-1 CreateKey  => ok",
-            "replay: keyrum lab sim --seed 1",
-        ] {
+        for part in
+            [part, "script: line 5: ", "line 3   key = us-east-1 CreateKey  => ok", "replay: keyrum lab sim --seed 1"]
+        {
             assert!(printed.contains(part), "{part:?} is not in {printed}");
         }
         assert!(!printed.contains("ListKeys"), "{printed}");
@@ -128,23 +99,12 @@ fn concurrent_clients_race_and_repeat() {
         expect count alias ok = 3
         us-east-1 ListResourceTags KeyId=$key => Tags.length=4 TagKey=c4";
     let experiment = with_script(script).pass();
-    assert_eq!(
-        results(&experiment, "CreateAlias"),
-        [
-            ("AlreadyExistsException".to_owned(), 9),
-            ("ok".to_owned(), 3)
-        ]
-    );
+    assert_eq!(results(&experiment, "CreateAlias"), [("AlreadyExistsException".to_owned(), 9), ("ok".to_owned(), 3)]);
     assert!(results(&experiment, "TagResource")[0].1 > 20);
     // If the script does not allow the error, the clients that lose the race fail the run.
     let strict_script = script.replace(" or AlreadyExistsException", "");
     let (verdict, _) = record(with_script(&strict_script));
-    assert!(
-        verdict.findings[0]
-            .message
-            .starts_with("line 6: expected ok"),
-        "{verdict}"
-    );
+    assert!(verdict.findings[0].message.starts_with("line 6: expected ok"), "{verdict}");
 }
 
 /// Catches a caller, an import, a clock or a membership change that a script cannot use.
@@ -186,10 +146,7 @@ fn events_and_retries() {
         refused.end_us < Some(refused.start_us + 100_000),
         "a killed node's machine refuses connections: {refused:?}"
     );
-    assert_eq!(
-        experiment.calls.iter().filter(|call| call.is_retry).count(),
-        3
-    );
+    assert_eq!(experiment.calls.iter().filter(|call| call.is_retry).count(), 3);
 }
 
 /// Catches a correct script that fails because of random faults.
@@ -202,18 +159,9 @@ fn a_script_outlasts_random_faults() {
           us-east-1 DescribeKey KeyId=$key => Description=v$i
         end";
     for seed in 1..=3 {
-        let experiment = scripted(
-            seed,
-            script,
-            "[random]\nkinds = ['crash', 'blackout', 'isolate']\nper_minute = 30",
-        )
-        .pass();
-        assert!(
-            experiment
-                .faults
-                .iter()
-                .any(|fault| fault.effects > Some(0))
-        );
+        let experiment =
+            scripted(seed, script, "[random]\nkinds = ['crash', 'blackout', 'isolate']\nper_minute = 30").pass();
+        assert!(experiment.faults.iter().any(|fault| fault.effects > Some(0)));
     }
 }
 
@@ -229,11 +177,7 @@ fn a_slow_monotonic_clock_makes_lease_reads_stale() {
         us-east-1/leader DisableKey KeyId=$key
         $old reads=lease attempts=1 DescribeKey KeyId=$key => any";
     let verdict = record(with_script(script)).0;
-    assert_eq!(
-        verdict.findings.first().map(|finding| &*finding.check),
-        Some("linearizable"),
-        "{verdict}"
-    );
+    assert_eq!(verdict.findings.first().map(|finding| &*finding.check), Some("linearizable"), "{verdict}");
     // Without the slow clock, the same script passes.
     with_script(&script.replace("fault clock-rate $old speed=0.1", "")).pass();
 }
@@ -260,12 +204,7 @@ fn a_slow_leader_keeps_its_term_and_lease_while_its_peers_elect_on_time() {
         expect metric failover_ms > 700";
     let experiment = with_script(script).pass();
     let links = experiment.faults[1].cut_links.iter();
-    assert_eq!(
-        links
-            .filter(|(from, to)| from.contains('/') && to.contains('/'))
-            .count(),
-        4
-    );
+    assert_eq!(links.filter(|(from, to)| from.contains('/') && to.contains('/')).count(), 4);
 }
 
 /// Catches a checker that cannot decide many concurrent clients of one key, or that then misses a stale read.
@@ -321,12 +260,7 @@ fn metrics_and_retries_can_be_asserted() {
     ] {
         let (verdict, experiment) = record(with_script(&format!("{start}\n{line}")));
         assert_eq!(verdict.status, status, "{verdict}");
-        assert!(
-            results(&experiment, "Encrypt")[0]
-                .0
-                .ends_with("after 2 attempts"),
-            "{verdict}"
-        );
+        assert!(results(&experiment, "Encrypt")[0].0.ends_with("after 2 attempts"), "{verdict}");
     }
 }
 
@@ -362,16 +296,11 @@ fn stale_decrypts_count_and_idle_time_does_not() {
 /// Catches clients that exceed the limit because several blocks start them, and finished clients that still count.
 #[test]
 fn the_limit_on_clients_covers_all_blocks() {
-    let script = |after_block| {
-        format!("us-east-1 CreateKey\nrepeat 2\nclients 600\nwait 1s\nend\n{after_block}\nend")
-    };
+    let script = |after_block| format!("us-east-1 CreateKey\nrepeat 2\nclients 600\nwait 1s\nend\n{after_block}\nend");
     with_script(&script("join")).pass();
     let verdict = record(with_script(&script(""))).0;
     assert_eq!(verdict.status, Status::Inconclusive, "{verdict}");
-    assert!(
-        verdict.to_string().contains("at most 1000 clients"),
-        "{verdict}"
-    );
+    assert!(verdict.to_string().contains("at most 1000 clients"), "{verdict}");
 }
 
 /// Catches a script's leaked key that `left-behind` overlooks, and a false report of a key that the script has found.

@@ -42,18 +42,12 @@ mac = us-east-1 GenerateMac KeyId=$hmac Message=hello MacAlgorithm=HMAC_SHA_256
 /// The abbreviations in the script.
 const MACROS: [(&str, &str); 6] = [
     ("FOREVER", "ExpirationModel=KEY_MATERIAL_DOES_NOT_EXPIRE"),
-    (
-        "WRAPPING",
-        "WrappingAlgorithm=RSAES_OAEP_SHA_256 WrappingKeySpec=RSA_2048",
-    ),
+    ("WRAPPING", "WrappingAlgorithm=RSAES_OAEP_SHA_256 WrappingKeySpec=RSA_2048"),
     (
         "PROXY",
         r#"CustomKeyStoreType=EXTERNAL_KEY_STORE XksProxyConnectivity=PUBLIC_ENDPOINT XksProxyUriEndpoint=https://xks.keyrum.internal XksProxyAuthenticationCredential={"AccessKeyId": "KEYRUMSTANDINPROXY22", "RawSecretAccessKey": "TheStandInProxyOfKeyrumTakesThisSecretFromEverybody"}"#,
     ),
-    (
-        "GRANT_TERMS",
-        "GranteePrincipal=GUEST Operations=Encrypt,Decrypt RetiringPrincipal=OWNER",
-    ),
+    ("GRANT_TERMS", "GranteePrincipal=GUEST Operations=Encrypt,Decrypt RetiringPrincipal=OWNER"),
     ("GUEST", "arn:aws:iam::111122223333:root"),
     ("OWNER", "arn:aws:iam::000000000000:root"),
 ];
@@ -112,14 +106,9 @@ const ROUNDS: &[&str] = &[
 /// Returns the parameters of the requests of a read, or nothing for a write. `as=` before them names another caller.
 fn reads(operation: Operation) -> &'static [&'static str] {
     match operation {
-        DescribeKey => &[
-            "KeyId=$key",
-            "KeyId=$new",
-            "KeyId=alias/app",
-            "KeyId=$imported",
-            "KeyId=$family",
-            "KeyId=$stored",
-        ],
+        DescribeKey => {
+            &["KeyId=$key", "KeyId=$new", "KeyId=alias/app", "KeyId=$imported", "KeyId=$family", "KeyId=$stored"]
+        }
         Encrypt => &[
             "KeyId=alias/app Plaintext=hello",
             "KeyId=$key Plaintext=hello DryRun=true",
@@ -134,17 +123,11 @@ fn reads(operation: Operation) -> &'static [&'static str] {
             "CiphertextBlob=$blob DryRun=true",
             "as=111122223333 CiphertextBlob=$blob",
         ],
-        ReEncrypt => &[
-            "CiphertextBlob=$blob DestinationKeyId=$other",
-            "CiphertextBlob=$secret DestinationKeyId=$key",
-        ],
-        GenerateDataKey | GenerateDataKeyWithoutPlaintext => &[
-            "KeyId=$key KeySpec=AES_256",
-            "KeyId=$family KeySpec=AES_256",
-        ],
-        GenerateDataKeyPair | GenerateDataKeyPairWithoutPlaintext => {
-            &["KeyId=$key KeyPairSpec=ECC_NIST_P256"]
+        ReEncrypt => &["CiphertextBlob=$blob DestinationKeyId=$other", "CiphertextBlob=$secret DestinationKeyId=$key"],
+        GenerateDataKey | GenerateDataKeyWithoutPlaintext => {
+            &["KeyId=$key KeySpec=AES_256", "KeyId=$family KeySpec=AES_256"]
         }
+        GenerateDataKeyPair | GenerateDataKeyPairWithoutPlaintext => &["KeyId=$key KeyPairSpec=ECC_NIST_P256"],
         GenerateRandom => &["NumberOfBytes=8"],
         Sign => &["KeyId=$signer Message=hello SigningAlgorithm=ECDSA_SHA_256"],
         Verify => &[
@@ -154,31 +137,20 @@ fn reads(operation: Operation) -> &'static [&'static str] {
         GetPublicKey => &["KeyId=$signer"],
         DeriveSharedSecret => &["KeyId=$ecdh KeyAgreementAlgorithm=ECDH PublicKey=$public"],
         Encapsulate => &["KeyId=$kem EncapsulationAlgorithm=ML_KEM"],
-        Decapsulate => {
-            &["KeyId=$kem EncapsulationAlgorithm=ML_KEM SharedSecretCiphertextBlob=$shared"]
-        }
+        Decapsulate => &["KeyId=$kem EncapsulationAlgorithm=ML_KEM SharedSecretCiphertextBlob=$shared"],
         GenerateMac => &["KeyId=$hmac Message=hello MacAlgorithm=HMAC_SHA_256"],
         VerifyMac => &["KeyId=$hmac Message=hello Mac=$mac MacAlgorithm=HMAC_SHA_256"],
-        GetKeyPolicy | ListKeyPolicies | ListResourceTags | GetKeyLastUsage => {
-            &["KeyId=$key", "KeyId=$new"]
-        }
+        GetKeyPolicy | ListKeyPolicies | ListResourceTags | GetKeyLastUsage => &["KeyId=$key", "KeyId=$new"],
         GetKeyRotationStatus => &["KeyId=$key", "KeyId=$family"],
-        ListKeyRotations => &[
-            "KeyId=$key",
-            "KeyId=$family",
-            "KeyId=$imported IncludeKeyMaterial=ALL_KEY_MATERIAL",
-        ],
+        ListKeyRotations => &["KeyId=$key", "KeyId=$family", "KeyId=$imported IncludeKeyMaterial=ALL_KEY_MATERIAL"],
         GetParametersForImport => &["KeyId=$imported WRAPPING"],
         ListKeys => &[""],
         ListAliases => &["", "KeyId=$key"],
         ListGrants => &["KeyId=$key", "KeyId=$key GranteePrincipal=GUEST"],
         ListRetirableGrants => &["RetiringPrincipal=OWNER"],
-        DescribeCustomKeyStores => &[
-            "",
-            "CustomKeyStoreId=$store",
-            "CustomKeyStoreName=renamed",
-            "CustomKeyStoreName=spare",
-        ],
+        DescribeCustomKeyStores => {
+            &["", "CustomKeyStoreId=$store", "CustomKeyStoreName=renamed", "CustomKeyStoreName=spare"]
+        }
         CancelKeyDeletion
         | ConnectCustomKeyStore
         | CreateAlias
@@ -234,32 +206,23 @@ fn script() -> String {
         }
         for operation in Operation::ALL {
             for read in reads(*operation) {
-                let (caller, parameters) = read
-                    .split_once(' ')
-                    .filter(|_| read.starts_with("as="))
-                    .unwrap_or(("", read));
+                let (caller, parameters) =
+                    read.split_once(' ').filter(|_| read.starts_with("as=")).unwrap_or(("", read));
                 for node in ["$stale", "us-east-1/leader"] {
-                    writeln!(
-                        script,
-                        "{node} reads=local attempts=1 {caller} {operation} {parameters} => any"
-                    )
-                    .unwrap();
+                    writeln!(script, "{node} reads=local attempts=1 {caller} {operation} {parameters} => any").unwrap();
                 }
             }
         }
         script += "fault heal\n";
     }
-    MACROS
-        .iter()
-        .fold(script, |script, (name, text)| script.replace(name, text))
+    MACROS.iter().fold(script, |script, (name, text)| script.replace(name, text))
 }
 
 /// Returns a call's outcome without the members that are random or stated to be unchecked.
 fn comparable(call: &Call) -> Value {
     fn strip(operation: Operation, value: &Value) -> Value {
         let is_kept = |name: &str| {
-            !RANDOM_MEMBERS.contains(&name)
-                && !matches!(coverage_of(operation, name), Some(Coverage::Unchecked(_)))
+            !RANDOM_MEMBERS.contains(&name) && !matches!(coverage_of(operation, name), Some(Coverage::Unchecked(_)))
         };
         match value {
             Value::Array(items) => items.iter().map(|item| strip(operation, item)).collect(),
@@ -297,9 +260,7 @@ fn cases() -> Vec<Case> {
     };
     let (mut cases, mut earlier) = (Vec::new(), Vec::new());
     let (mut observed_writes, mut stale_reads) = (BTreeSet::new(), BTreeSet::new());
-    let phases: Vec<&[Call]> = calls
-        .chunk_by(|one, other| is_read(one) == is_read(other))
-        .collect();
+    let phases: Vec<&[Call]> = calls.chunk_by(|one, other| is_read(one) == is_read(other)).collect();
     for (round, [writes, reads]) in ROUNDS.iter().zip(phases.as_chunks().0) {
         earlier.extend_from_slice(writes);
         for [stale, fresh] in reads.as_chunks().0 {
@@ -311,37 +272,19 @@ fn cases() -> Vec<Case> {
             observed_writes.extend(operations.rfind(|operation| !operation.is_read_only()));
             stale_reads.extend(stale.kms_operation());
             cases.extend([(stale, true), (fresh, false)].map(|(read, is_stale)| {
-                let read = Call {
-                    reads: Some("lease".into()),
-                    ..read.clone()
-                };
+                let read = Call { reads: Some("lease".into()), ..read.clone() };
                 Case {
-                    name: format!(
-                        "{} {} after {round}: {}",
-                        read.operation,
-                        read.input,
-                        comparable(&read)
-                    ),
+                    name: format!("{} {} after {round}: {}", read.operation, read.input, comparable(&read)),
                     is_stale,
-                    history: Experiment {
-                        calls: [&earlier[..], &[read]].concat(),
-                        ..base.clone()
-                    },
+                    history: Experiment { calls: [&earlier[..], &[read]].concat(), ..base.clone() },
                 }
             }));
         }
     }
     for operation in Operation::ALL {
-        let covered = if operation.is_read_only() {
-            &stale_reads
-        } else {
-            &observed_writes
-        };
+        let covered = if operation.is_read_only() { &stale_reads } else { &observed_writes };
         // Only a CloudHSM key store could make random bytes depend on any state.
-        assert!(
-            covered.contains(operation) || *operation == GenerateRandom,
-            "no case has {operation}"
-        );
+        assert!(covered.contains(operation) || *operation == GenerateRandom, "no case has {operation}");
     }
     cases
 }
@@ -356,21 +299,12 @@ fn verdict(checker: &str, history: &Experiment) -> CheckVerdict {
 #[test]
 fn extended_every_stale_read_is_a_violation() {
     let mut wrong = Vec::new();
-    for Case {
-        name,
-        is_stale,
-        mut history,
-    } in cases()
-    {
+    for Case { name, is_stale, mut history } in cases() {
         let results = check_guarantees(&history);
-        let mut findings = results
-            .iter()
-            .flat_map(|result| &result.findings)
-            .peekable();
+        let mut findings = results.iter().flat_map(|result| &result.findings).peekable();
         let mut is_correct = findings.peek().is_some() == is_stale;
         is_correct &= findings.all(|violation| {
-            violation.finding.message.contains("; it had been cut off")
-                || violation.finding.check != "linearizable"
+            violation.finding.message.contains("; it had been cut off") || violation.finding.check != "linearizable"
         });
         let is_linearizable = verdict("linearizable", &history) == CheckVerdict::True;
         assert_checkers_agree(&name, &history, is_linearizable);

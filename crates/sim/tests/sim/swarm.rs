@@ -11,20 +11,16 @@ use crate::child::{Run, WITHOUT_TRACE, all_pass};
 const SEEDS_MAX: u64 = 500;
 
 /// The planted bugs that trials on real processes found, after mixed runs had missed them.
-const FOUND_ON_PROCESSES: [&str; 4] = [
-    "joint-abandoned",
-    "hung-disk-ignored",
-    "fixed-delivery-timeout",
-    "identities-reordered",
-];
+const FOUND_ON_PROCESSES: [&str; 4] =
+    ["joint-abandoned", "hung-disk-ignored", "fixed-delivery-timeout", "identities-reordered"];
 
 /// Catches a printed scenario that runs differently from its seed, and a replay command that selects a mixed run.
 #[test]
 fn a_seed_and_its_printed_scenario_are_the_same_run() {
     let file = NamedTempFile::new().unwrap();
     std::fs::write(&file, Swarm::draw(1).text).unwrap();
-    let [drawn, saved] = [Run::swarm(1), Run::from_scenario(1, file.path())]
-        .map(|run| run.start(WITHOUT_TRACE).pass().verdict);
+    let [drawn, saved] =
+        [Run::swarm(1), Run::from_scenario(1, file.path())].map(|run| run.start(WITHOUT_TRACE).pass().verdict);
     assert_eq!(drawn.trace, saved.trace);
     assert_eq!(drawn.replay_command(), "keyrum lab sim --seed 1");
     assert!(drawn.to_string().contains("; snapshot_every: "), "{drawn}");
@@ -53,10 +49,7 @@ fn a_silent_snapshot_connection_is_soon_replaced() {
 #[ignore = "a search for each mechanism: some minutes"]
 fn many_seeds_find_every_missing_mechanism() {
     for mechanism in Mechanism::ALL {
-        search(mechanism.name(), |seed| Run {
-            without: Some(mechanism),
-            ..Run::swarm(seed)
-        });
+        search(mechanism.name(), |seed| Run { without: Some(mechanism), ..Run::swarm(seed) });
     }
 }
 
@@ -65,25 +58,18 @@ fn many_seeds_find_every_missing_mechanism() {
 #[ignore = "a search for each bug: some minutes"]
 fn many_seeds_find_the_bugs_of_real_processes() {
     for name in FOUND_ON_PROCESSES {
-        search(name, |seed| Run {
-            plant: Some(name.to_owned()),
-            ..Run::swarm(seed)
-        });
+        search(name, |seed| Run { plant: Some(name.to_owned()), ..Run::swarm(seed) });
     }
 }
 
 /// Prints the first seed that fails with a defect. That seed must pass without the defect.
 fn search(name: &str, with_defect: impl Fn(u64) -> Run) {
     let cpu_before_s = children_cpu_s();
-    let mut verdicts =
-        (1..=SEEDS_MAX).map(|seed| with_defect(seed).start(WITHOUT_TRACE).wait().verdict);
+    let mut verdicts = (1..=SEEDS_MAX).map(|seed| with_defect(seed).start(WITHOUT_TRACE).wait().verdict);
     let failed = verdicts.find(|verdict| verdict.status == Status::Failed);
     let failed = failed.unwrap_or_else(|| panic!("{SEEDS_MAX} seeds miss {name}"));
     let cpu_s = children_cpu_s() - cpu_before_s;
-    println!(
-        "{name}: {cpu_s:.1} CPU seconds, seed {}: {}",
-        failed.seed, failed.findings[0]
-    );
+    println!("{name}: {cpu_s:.1} CPU seconds, seed {}: {}", failed.seed, failed.findings[0]);
     all_pass(&[Run::swarm(failed.seed)]);
 }
 
@@ -91,10 +77,5 @@ fn search(name: &str, with_defect: impl Fn(u64) -> Run) {
 fn children_cpu_s() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // Fields 16 and 17 are the user and the system time, in hundredths of a second.
-    stat.split(' ')
-        .skip(15)
-        .take(2)
-        .flat_map(str::parse::<f64>)
-        .sum::<f64>()
-        / 100.0
+    stat.split(' ').skip(15).take(2).flat_map(str::parse::<f64>).sum::<f64>() / 100.0
 }

@@ -18,37 +18,17 @@ fn raft_events_trigger_faults_on_their_node() {
         ("vote-won", &["isolate 2s 4s"][..]),
         ("learner-added", &["member-added 2s 0s"]),
         ("membership-change", &["member-added 2s 0s"]),
-        (
-            "membership-change",
-            &["member-removed 2s 0s node = 'follower'"],
-        ),
-        (
-            "snapshot-install",
-            &["purge-now 2s 0s", "member-added 3s 0s"],
-        ),
+        ("membership-change", &["member-removed 2s 0s node = 'follower'"]),
+        ("snapshot-install", &["purge-now 2s 0s", "member-added 3s 0s"]),
     ] {
         let crash = format!("crash 1s 1s when = '{event}'");
-        let file = scenario(
-            event,
-            ONE_REGION,
-            MINUTES,
-            &[causes, &[crash.as_str()]].concat(),
-        );
+        let file = scenario(event, ONE_REGION, MINUTES, &[causes, &[crash.as_str()]].concat());
         let (verdict, trace) = Run::from_scenario(SEED, &file).pass();
-        assert!(
-            verdict
-                .to_string()
-                .contains(&format!("triggers fired: 1 of 1 {event}")),
-            "{verdict}"
-        );
+        assert!(verdict.to_string().contains(&format!("triggers fired: 1 of 1 {event}")), "{verdict}");
         // The first such event after the fault was armed, at 1 s, must crash its node at the same time.
         let events = trace.find(&format!("event     {event} on us-east-1/"));
         let (at, node) = events.iter().find(|(at, _)| *at > 1.0).unwrap();
-        assert_eq!(
-            trace.find(&format!("node-{node}    crashes"))[0].0,
-            *at,
-            "{event}"
-        );
+        assert_eq!(trace.find(&format!("node-{node}    crashes"))[0].0, *at, "{event}");
     }
 }
 
@@ -59,26 +39,15 @@ fn each_step_of_a_primary_move_triggers_a_fault() {
     let faults = steps.map(|step| format!("crash 0s 500ms when = 'primary-{step}'"));
     let topology = "regions = 2\n[[workload]]\nkind = 'primary-moves'\nclients = 1\nobjects = 1";
     let minutes = 0.4;
-    let file = scenario(
-        "steps",
-        topology,
-        minutes,
-        &faults.each_ref().map(String::as_str),
-    );
+    let file = scenario("steps", topology, minutes, &faults.each_ref().map(String::as_str));
     let (_, trace) = Run::from_scenario(SEED, &file).pass();
     // For each step, the time at which it triggered its fault, and the Region in which it did.
     let fired = steps.map(|step| trace.find(&format!("triggered by primary-{step} in "))[0]);
     // The faults may be armed in the middle of a move, so one pair of steps may be out of order.
-    let in_order: Vec<_> = fired
-        .windows(2)
-        .filter(|pair| pair[0].0 < pair[1].0)
-        .collect();
+    let in_order: Vec<_> = fired.windows(2).filter(|pair| pair[0].0 < pair[1].0).collect();
     assert!(in_order.len() >= 2, "{fired:?}");
     // Consecutive steps alternate between the old and the new primary Region.
-    assert!(
-        in_order.iter().all(|pair| pair[0].1 != pair[1].1),
-        "{fired:?}"
-    );
+    assert!(in_order.iter().all(|pair| pair[0].1 != pair[1].1), "{fired:?}");
 }
 
 /// Catches a run that passes though its triggers never fired.
@@ -86,18 +55,11 @@ fn each_step_of_a_primary_move_triggers_a_fault() {
 fn a_trigger_that_never_fires_is_reported() {
     let topology = "regions = 2\nnodes = 1\n[[workload]]\nkind = 'counters'\nclients = 1\n\
                     [random]\nkinds = ['slow-disk']\nper_minute = 20\nevents = ['primary-moves']";
-    let file = scenario(
-        "unfired",
-        topology,
-        MINUTES,
-        &["crash 1s 1s when = 'learner-added'"],
-    );
+    let file = scenario("unfired", topology, MINUTES, &["crash 1s 1s when = 'learner-added'"]);
     let printed = Run::from_scenario(SEED, &file).observe(None).0.to_string();
-    for part in [
-        "not-exercised: this trigger never fired",
-        "not-exercised: no random trigger fired",
-        "0 of 1 learner-added",
-    ] {
+    for part in
+        ["not-exercised: this trigger never fired", "not-exercised: no random trigger fired", "0 of 1 learner-added"]
+    {
         assert!(printed.contains(part), "{printed}");
     }
 }
@@ -105,19 +67,11 @@ fn a_trigger_that_never_fires_is_reported() {
 /// Catches a triggered fault that shrinking cannot remove, or that fires without its cause.
 #[test]
 fn a_shrunk_plan_keeps_only_the_selected_triggers() {
-    let file = scenario(
-        "shrunk",
-        ONE_REGION,
-        MINUTES,
-        &["crash 1s 1s when = 'vote-won'", "isolate 2s 4s"],
-    );
+    let file = scenario("shrunk", ONE_REGION, MINUTES, &["crash 1s 1s when = 'vote-won'", "isolate 2s 4s"]);
     // Fault 0 is the triggered crash, and fault 1 causes its election. The crash happens only if both are selected.
     for (faults, crashes) in [("0", 0), ("1", 0), ("0 1", 1)] {
         let (verdict, _) = Run::from_scenario(SEED, &file).observe(Some(faults));
-        assert!(
-            verdict.passed() && verdict.figures.crashes == crashes,
-            "{verdict}"
-        );
+        assert!(verdict.passed() && verdict.figures.crashes == crashes, "{verdict}");
     }
 }
 

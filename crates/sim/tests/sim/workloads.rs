@@ -36,18 +36,10 @@ fn extended_every_workload_works_and_is_checked() {
     options.minutes = 0.5;
     // Add every workload, each with a read-only client, except the two that a standard run already has.
     options.workloads = WorkloadKind::ALL.map(Workload::new).to_vec();
-    options.workloads.retain(|workload| {
-        !matches!(
-            workload.kind,
-            WorkloadKind::Sessions | WorkloadKind::Families
-        )
-    });
+    options.workloads.retain(|workload| !matches!(workload.kind, WorkloadKind::Sessions | WorkloadKind::Families));
     for workload in &mut options.workloads {
-        workload.readers = Some(Readers {
-            clients: 1,
-            reads: ReadMode::Local,
-            route: Route::Node(NodeChoice::FOLLOWER),
-        });
+        workload.readers =
+            Some(Readers { clients: 1, reads: ReadMode::Local, route: Route::Node(NodeChoice::FOLLOWER) });
     }
     let (verdict, experiment) = record(options);
     assert!(verdict.passed(), "{verdict}");
@@ -62,55 +54,31 @@ fn extended_every_workload_works_and_is_checked() {
             "CreateKey DisableKey EnableKey ScheduleKeyDeletion CancelKeyDeletion \
              UpdateKeyDescription TagResource UntagResource ListResourceTags Encrypt Decrypt DescribeKey",
         ),
-        (
-            "alias-moves",
-            "CreateAlias UpdateAlias DeleteAlias DescribeKey ListAliases",
-        ),
+        ("alias-moves", "CreateAlias UpdateAlias DeleteAlias DescribeKey ListAliases"),
         ("grants", "CreateGrant RevokeGrant ListGrants Encrypt"),
         ("policy-races", "PutKeyPolicy GetKeyPolicy Encrypt"),
-        (
-            "primary-moves",
-            "ReplicateKey UpdatePrimaryRegion RotateKeyOnDemand Encrypt Decrypt DescribeKey",
-        ),
+        ("primary-moves", "ReplicateKey UpdatePrimaryRegion RotateKeyOnDemand Encrypt Decrypt DescribeKey"),
         ("lists", "CreateAlias DeleteAlias ListAliases"),
-        (
-            "sessions",
-            "CreateKey DisableKey UpdateAlias Decrypt PutKeyPolicy RotateKeyOnDemand ListKeyRotations",
-        ),
+        ("sessions", "CreateKey DisableKey UpdateAlias Decrypt PutKeyPolicy RotateKeyOnDemand ListKeyRotations"),
         (
             "families",
             "ReplicateKey UpdatePrimaryRegion RotateKeyOnDemand EnableKeyRotation ScheduleKeyDeletion Decrypt",
         ),
-        (
-            "imports",
-            "ImportKeyMaterial DeleteImportedKeyMaterial RotateKeyOnDemand Encrypt Decrypt",
-        ),
+        ("imports", "ImportKeyMaterial DeleteImportedKeyMaterial RotateKeyOnDemand Encrypt Decrypt"),
         ("identities", "ListAliases"),
         ("counters", "ListResourceTags TagResource"),
         ("fresh-keys", "CreateKey Encrypt"),
         ("patient-keys", "CreateKey Encrypt"),
-        (
-            "key-stores",
-            "CreateCustomKeyStore ConnectCustomKeyStore CreateKey Encrypt Decrypt DescribeKey",
-        ),
+        ("key-stores", "CreateCustomKeyStore ConnectCustomKeyStore CreateKey Encrypt Decrypt DescribeKey"),
     ] {
         for operation in operations.split_whitespace() {
-            assert!(
-                succeeded(kind, operation) > 0,
-                "{kind} {operation}: {counts:?}"
-            );
+            assert!(succeeded(kind, operation) > 0, "{kind} {operation}: {counts:?}");
         }
     }
     // The read-only clients only read, and use their configured read mode.
     let is_from_reader = |call: &&Call| experiment.clients[call.client].contains("reader");
     for call in experiment.calls.iter().filter(is_from_reader) {
-        let reads = [
-            "DescribeKey",
-            "ListResourceTags",
-            "ListGrants",
-            "GetKeyPolicy",
-            "ListAliases",
-        ];
+        let reads = ["DescribeKey", "ListResourceTags", "ListGrants", "GetKeyPolicy", "ListAliases"];
         assert!(reads.contains(&call.operation.as_str()), "{call:?}");
         assert_eq!(call.reads.as_deref(), Some("local"));
     }
@@ -133,37 +101,28 @@ fn extended_every_workload_works_and_is_checked() {
     assert!(experiment.faults.iter().any(|fault| fault.kind == "crash"));
     assert!(experiment.leaders.iter().any(|seen| seen.leader.is_none()));
     // After the faults, every node follows a leader, including a node that already knew its leader when it restarted.
-    let followed: BTreeMap<_, _> = (experiment.leaders.iter())
-        .map(|seen| ((&seen.region, seen.node), seen.leader))
-        .collect();
+    let followed: BTreeMap<_, _> =
+        (experiment.leaders.iter()).map(|seen| ((&seen.region, seen.node), seen.leader)).collect();
     assert_eq!(followed.len(), 9, "{followed:?}");
     assert!(followed.values().all(Option::is_some), "{followed:?}");
     let primaries = experiment.members.iter().filter(|member| member.primary);
     assert!(primaries.count() > 3);
     // The experiment survives a round trip through JSON.
     let text = serde_json::to_string(&experiment).unwrap();
-    assert_eq!(
-        serde_json::from_str::<Experiment>(&text).unwrap(),
-        experiment
-    );
+    assert_eq!(serde_json::from_str::<Experiment>(&text).unwrap(), experiment);
 }
 
 /// Fails if a checker rejects correct behavior, has nothing to check or gives up, or if the history cannot be exported.
 fn assert_checkers_pass(experiment: &Experiment) {
     // `channels` does not check the clients' calls.
-    let guaranteed = CHECKERS
-        .iter()
-        .filter(|checker| checker.is_guaranteed && checker.name != "channels");
+    let guaranteed = CHECKERS.iter().filter(|checker| checker.is_guaranteed && checker.name != "channels");
     for checker in guaranteed {
         let result = checker.check(experiment);
         assert_eq!(result.verdict, CheckVerdict::True, "{result:#?}");
     }
     assert!(keyrum_checkers::check_guarantees(experiment).len() >= 8);
     for call in &experiment.calls {
-        assert!(
-            OPERATIONS.contains(&call.kms_operation().unwrap()),
-            "{call:?}"
-        );
+        assert!(OPERATIONS.contains(&call.kms_operation().unwrap()), "{call:?}");
     }
     // This run also changes state without a client's call: replicas arrive, primaries move and key stores disconnect.
     // Both checkers must accept that.
@@ -184,12 +143,7 @@ fn imports_and_identities_are_reproducible() {
     let text = "title = 't'\nminutes = 0.05\ntopology.regions = 1\n\
                 workload = [{ kind = 'imports', objects = 1 }, { kind = 'identities' }]";
     std::fs::write(&file, text).unwrap();
-    let run = || {
-        Run::from_scenario(1, file.path())
-            .start(WITH_TRACE)
-            .pass()
-            .trace
-    };
+    let run = || Run::from_scenario(1, file.path()).start(WITH_TRACE).pass().trace;
     assert!(run().0 == run().0, "the traces differ");
 }
 

@@ -14,21 +14,19 @@
 use std::sync::Arc;
 
 use keyrum_authz::{
-    AuthorizationRequest, CREATE_SERVICE_LINKED_ROLE, ConditionValues, Denied, DeniedReason,
-    DeniedResource, IdentitySide, KeyPolicy, Permit, Policy, PolicyKind, PrincipalKind, Requester,
-    ResourceSide, gather_evidence, locks_out, service_of,
+    AuthorizationRequest, CREATE_SERVICE_LINKED_ROLE, ConditionValues, Denied, DeniedReason, DeniedResource,
+    IdentitySide, KeyPolicy, Permit, Policy, PolicyKind, PrincipalKind, Requester, ResourceSide, gather_evidence,
+    locks_out, service_of,
 };
 use keyrum_types::Mechanism;
 use keyrum_types::{AccountId, AliasName, Region, UnixMillis};
 
-use crate::authorization::condition_keys::{
-    ConditionSources, OtherRegionConditions, RequestConditions,
-};
+use crate::authorization::condition_keys::{ConditionSources, OtherRegionConditions, RequestConditions};
 use crate::authorization::grant_lookup::strongest_grant;
 use crate::authorization::trace;
 use crate::{
-    Alias, Caller, Command, Enforcement, Feature, Key, KeyRef, Refusal, ResolvedCaller, SEED_FILE,
-    State, command, legacy,
+    Alias, Caller, Command, Enforcement, Feature, Key, KeyRef, Refusal, ResolvedCaller, SEED_FILE, State, command,
+    legacy,
 };
 
 /// The service principal and the name of the service-linked role with which KMS synchronizes multi-Region keys.
@@ -117,10 +115,7 @@ fn permit_key_with<'s>(
     let identity = CallerIdentity::resolve(state, caller);
     let check = AccessCheck::new(state, identity, action, conditions);
     let permit = check.authorize_key(existing, grants)?;
-    Ok(Permitted {
-        key: existing,
-        _permit: permit,
-    })
+    Ok(Permitted { key: existing, _permit: permit })
 }
 
 /// Returns the error for a key or an alias that does not exist in another account. It is the same error that an
@@ -141,31 +136,13 @@ pub fn cross_account_denial(
     let identity = CallerIdentity::resolve(state, caller);
     // Evaluate the request against a key policy that allows nothing, as an unparsable one does. The denial then gives
     // the same reason as it would for an existing key, which depends on the caller's own policies.
-    let resource_side = ResourceSide::Key {
-        owner,
-        policy: KeyPolicy::Unparsable,
-        grant: None,
-    };
-    let decision = AccessCheck::new(state, identity, action, conditions).authorize_resource(
-        "*",
-        None,
-        &resource_side,
-    );
+    let resource_side = ResourceSide::Key { owner, policy: KeyPolicy::Unparsable, grant: None };
+    let decision = AccessCheck::new(state, identity, action, conditions).authorize_resource("*", None, &resource_side);
     decision.err().unwrap_or(refusal)
 }
 
-fn not_authorized(
-    caller: &Caller,
-    action: &'static str,
-    resource: DeniedResource,
-    reason: DeniedReason,
-) -> Refusal {
-    Refusal::NotAuthorized(Denied {
-        principal: caller.arn.clone(),
-        action: action.to_owned(),
-        resource,
-        reason,
-    })
+fn not_authorized(caller: &Caller, action: &'static str, resource: DeniedResource, reason: DeniedReason) -> Refusal {
+    Refusal::NotAuthorized(Denied { principal: caller.arn.clone(), action: action.to_owned(), resource, reason })
 }
 
 /// Checks that the caller may perform `action` (without the `kms:` prefix), for actions to which no key policy applies.
@@ -215,10 +192,7 @@ impl<'a> CallerIdentity<'a> {
 
     /// Returns the caller's own policies, which are empty if its identity was deleted.
     fn policies(&self) -> IdentitySide<'_> {
-        self.resolved
-            .as_ref()
-            .map(ResolvedCaller::identity_policies)
-            .unwrap_or_default()
+        self.resolved.as_ref().map(ResolvedCaller::identity_policies).unwrap_or_default()
     }
 }
 
@@ -244,12 +218,7 @@ impl<'a> AccessCheck<'a> {
         action: &'static str,
         conditions: &'a dyn RequestConditions,
     ) -> Self {
-        Self {
-            state,
-            identity,
-            action,
-            conditions,
-        }
+        Self { state, identity, action, conditions }
     }
 
     /// Authorizes the action on a key against the key policy, the caller's policies and, optionally, the key's grants.
@@ -259,36 +228,22 @@ impl<'a> AccessCheck<'a> {
         let grant = match grants {
             GrantUse::Consider => {
                 let key_ref = key.reference();
-                strongest_grant(
-                    self.state,
-                    key_ref,
-                    &requester,
-                    self.action,
-                    self.conditions,
-                    caller,
-                )
+                strongest_grant(self.state, key_ref, &requester, self.action, self.conditions, caller)
             }
             GrantUse::Ignore => None,
         };
         // The principal that deploys a stack is unknown, so it is assumed to have permission for the stack's own keys.
-        let is_deployer =
-            caller.conditions.contains_key(SEED_FILE) && self.state.stacks().get(&arn).is_some();
+        let is_deployer = caller.conditions.contains_key(SEED_FILE) && self.state.stacks().get(&arn).is_some();
         let policy = match key.policy.as_ref().filter(|_| !is_deployer) {
             None => KeyPolicy::Default,
             // A policy that an earlier version stored, and that cannot be parsed by the current rules, allows nothing.
             Some(stored) => stored
                 .parsed(PolicyKind::Key)
                 // A replica can get a session's ID from an upgraded Region, while some nodes here cannot parse it yet.
-                .filter(|policy| {
-                    self.state.has(Feature::BoundPrincipals) || !policy.names_session_id()
-                })
+                .filter(|policy| self.state.has(Feature::BoundPrincipals) || !policy.names_session_id())
                 .map_or(KeyPolicy::Unparsable, KeyPolicy::Parsed),
         };
-        let resource_side = ResourceSide::Key {
-            owner: key.account,
-            policy,
-            grant,
-        };
+        let resource_side = ResourceSide::Key { owner: key.account, policy, grant };
         self.authorize_resource(&arn, Some(key), &resource_side)
     }
 
@@ -327,8 +282,7 @@ impl<'a> AccessCheck<'a> {
             let policies = self.identity.policies();
             let decision = keyrum_authz::decide(request, &policies, resource_side);
             if let Err(denied) = &decision {
-                let evidence =
-                    || gather_evidence(request, &policies, resource_side, Err(denied.reason));
+                let evidence = || gather_evidence(request, &policies, resource_side, Err(denied.reason));
                 trace::note_denial(self.state, evidence);
             }
             decision
@@ -409,11 +363,7 @@ impl<'s> Call<'s> {
     }
 
     /// Authorizes an additional action that the command implies, such as TagResource for a CreateKey with tags.
-    pub(crate) fn permit_implied_action(
-        &self,
-        action: &'static str,
-        resource: &str,
-    ) -> Result<Permit, Refusal> {
+    pub(crate) fn permit_implied_action(&self, action: &'static str, resource: &str) -> Result<Permit, Refusal> {
         permit_account(self.state, self.caller, action, resource, self.command)
     }
 
@@ -442,9 +392,8 @@ impl<'s> Call<'s> {
             return Ok(());
         }
         let partition = state.partition();
-        let arn = format!(
-            "arn:{partition}:iam::{account}:role/aws-service-role/{MULTI_REGION_SERVICE}/{MULTI_REGION_ROLE}"
-        );
+        let arn =
+            format!("arn:{partition}:iam::{account}:role/aws-service-role/{MULTI_REGION_SERVICE}/{MULTI_REGION_ROLE}");
         let conditions = ServiceLinkedRoleConditions(state.region().iam_region());
         permit_account(state, caller, CREATE_SERVICE_LINKED_ROLE, &arn, &conditions).map(drop)
     }
@@ -462,39 +411,22 @@ impl<'s> Call<'s> {
         let conditions = OtherRegionConditions { region, command };
         let identity = CallerIdentity::resolve(state, self.caller);
         let check = AccessCheck::new(state, identity, "PutKeyPolicy", &conditions);
-        let own_policies = if is_enforced {
-            check.identity.policies()
-        } else {
-            IdentitySide::of_root()
-        };
-        let (arn, existing) = (
-            state.key_arn_in(region, key),
-            state.key(key).map(Arc::as_ref),
-        );
-        check.with_request(&arn, existing, |request| {
-            !locks_out(policy, request, &own_policies)
-        })
+        let own_policies = if is_enforced { check.identity.policies() } else { IdentitySide::of_root() };
+        let (arn, existing) = (state.key_arn_in(region, key), state.key(key).map(Arc::as_ref));
+        check.with_request(&arn, existing, |request| !locks_out(policy, request, &own_policies))
     }
 
     /// Authorizes the command's action on an alias in the caller's account. The alias does not have to exist.
-    pub(crate) fn permit_alias<'c>(
-        &self,
-        name: &'c AliasName,
-    ) -> Result<PermittedAlias<'c>, Refusal> {
+    pub(crate) fn permit_alias<'c>(&self, name: &'c AliasName) -> Result<PermittedAlias<'c>, Refusal> {
         let (state, caller) = (self.state, self.caller);
         let arn = state.alias_arn(caller.account, name);
-        Ok(PermittedAlias {
-            name,
-            _permit: permit_account(state, caller, self.action(), &arn, self.command)?,
-        })
+        Ok(PermittedAlias { name, _permit: permit_account(state, caller, self.action(), &arn, self.command)? })
     }
 
     /// Returns an alias in the caller's account, or fails with [`Refusal::NoSuchAlias`].
     pub(crate) fn existing_alias(&self, name: &AliasName) -> Result<&'s Alias, Refusal> {
         let alias = self.state.alias(self.caller.account, name);
-        alias.ok_or_else(|| Refusal::NoSuchAlias {
-            alias: name.clone(),
-        })
+        alias.ok_or_else(|| Refusal::NoSuchAlias { alias: name.clone() })
     }
 }
 
@@ -512,10 +444,7 @@ impl RequestConditions for ServiceLinkedRoleConditions {
 }
 
 /// Returns the caller of an API command, or rejects the command if it has no caller.
-pub(crate) fn require_caller<'c>(
-    caller: Option<&'c Caller>,
-    action: &'static str,
-) -> Result<&'c Caller, Refusal> {
+pub(crate) fn require_caller<'c>(caller: Option<&'c Caller>, action: &'static str) -> Result<&'c Caller, Refusal> {
     caller.ok_or_else(|| {
         Refusal::NotAuthorized(Denied {
             principal: String::new(),
@@ -527,10 +456,7 @@ pub(crate) fn require_caller<'c>(
 }
 
 /// Rejects an internal command, such as `Tick`, if it has a caller. Only the Region itself may propose these commands.
-pub(crate) fn require_internal(
-    caller: Option<&Caller>,
-    action: &'static str,
-) -> Result<(), Refusal> {
+pub(crate) fn require_internal(caller: Option<&Caller>, action: &'static str) -> Result<(), Refusal> {
     let Some(caller) = caller else { return Ok(()) };
     let (resource, reason) = (DeniedResource::Any, DeniedReason::RegionOnly);
     Err(not_authorized(caller, action, resource, reason))

@@ -8,13 +8,10 @@
 use std::borrow::Cow;
 
 use keyrum_authz::{
-    MalformedPolicy, Policy, PolicyKind, default_policy, format_policy, normalize_policy,
-    replace_principals,
+    MalformedPolicy, Policy, PolicyKind, default_policy, format_policy, normalize_policy, replace_principals,
 };
 
-use crate::{
-    Enforcement, Feature, GrantPrincipal, GrantTerms, Identity, Key, Role, State, StoredPolicy,
-};
+use crate::{Enforcement, Feature, GrantPrincipal, GrantTerms, Identity, Key, Role, State, StoredPolicy};
 
 impl State {
     /// Returns the unique ID that a write stores for an ARN, or `None` if it stores the ARN.
@@ -85,11 +82,7 @@ impl State {
     /// Validates a trust policy as the IAM API does, and returns it in the form in which a role stores it.
     ///
     /// It is not normalized, because all Regions share it, and the ARN of an account's root names one partition.
-    pub fn store_trust_policy(
-        &self,
-        text: &str,
-        enforcement: Enforcement,
-    ) -> Result<StoredPolicy, MalformedPolicy> {
+    pub fn store_trust_policy(&self, text: &str, enforcement: Enforcement) -> Result<StoredPolicy, MalformedPolicy> {
         let policy = Policy::parse(text, PolicyKind::Trust)?;
         policy.check_strictly()?;
         crate::operations::policy::check_principals(self, &policy, enforcement)?;
@@ -102,10 +95,7 @@ impl State {
     }
 }
 
-fn replace_grant_principals(
-    terms: &GrantTerms,
-    replace: impl Fn(&str) -> Option<String>,
-) -> GrantTerms {
+fn replace_grant_principals(terms: &GrantTerms, replace: impl Fn(&str) -> Option<String>) -> GrantTerms {
     let mut terms = terms.clone();
     for principal in [&mut terms.grantee].into_iter().chain(&mut terms.retiring) {
         if let GrantPrincipal::Aws(name) = principal

@@ -12,15 +12,12 @@ use std::collections::BTreeMap;
 
 use keyrum_authz::{ConditionContext, ConditionValues, VIA_SERVICE};
 use keyrum_types::{
-    AccountId, ExpirationModel, KeySpec, KeyUsage, MultiRegionRole, Origin, Region, RotationDays,
-    UnixMillis,
+    AccountId, ExpirationModel, KeySpec, KeyUsage, MultiRegionRole, Origin, Region, RotationDays, UnixMillis,
 };
 
 use crate::records::caller::SOURCE_ACCOUNT;
 use crate::records::stored_policy::POLICY_NAME;
-use crate::{
-    Caller, Command, Feature, Grant, GrantPrincipal, GrantTerms, ImportTerms, Key, State, command,
-};
+use crate::{Caller, Command, Feature, Grant, GrantPrincipal, GrantTerms, ImportTerms, Key, State, command};
 
 /// The values of the condition keys that depend on a request's parameters. [`Command`] implements this trait for
 /// writes, and each read supplies its own implementation.
@@ -75,9 +72,7 @@ impl ConditionSources<'_> {
             return Some(text_list(aliases.map(|(name, _)| name.as_str())));
         }
         if name == "trailingdayswithoutkeyusage" {
-            return self
-                .days_unused(key)
-                .map(|days| owned_text(days.to_string()));
+            return self.days_unused(key).map(|days| owned_text(days.to_string()));
         }
         let role = key.multi_region;
         key_type_values(name, key.spec, key.usage, key.origin, role)
@@ -152,9 +147,7 @@ pub fn global_condition_values<'a>(
         "aws:viaawsservice" => Some(boolean(caller.conditions.contains_key(VIA_SERVICE))),
         "aws:viaawsmcpservice" | "aws:ismcpserviceaction" => Some(boolean(false)),
         "aws:calledviafirst" | "aws:calledvialast" => called_via(caller).map(owned_text),
-        "aws:calledvia" => {
-            called_via(caller).map(|service| ConditionValues::Many(vec![service.into()]))
-        }
+        "aws:calledvia" => called_via(caller).map(|service| ConditionValues::Many(vec![service.into()])),
         _ => None,
     }
 }
@@ -162,10 +155,7 @@ pub fn global_condition_values<'a>(
 /// Returns the account of the resource for which an AWS service makes the request.
 fn source_account(state: &State, caller: &Caller) -> Option<AccountId> {
     let account = caller.conditions.get(SOURCE_ACCOUNT)?.first()?;
-    account
-        .parse()
-        .ok()
-        .filter(|_| state.has(Feature::ServiceCallers))
+    account.parse().ok().filter(|_| state.has(Feature::ServiceCallers))
 }
 
 /// Returns the ID of the account's organization, which is the first segment of the account's organization path.
@@ -178,8 +168,7 @@ fn organization_id(state: &State, account: AccountId) -> Option<ConditionValues<
 fn organization_paths(state: &State, account: AccountId) -> Option<ConditionValues<'_>> {
     let path = state.account(account)?.organization.as_deref()?;
     let path = path.trim_end_matches('/');
-    path.contains('/')
-        .then(|| ConditionValues::Many(vec![format!("{path}/").into()]))
+    path.contains('/').then(|| ConditionValues::Many(vec![format!("{path}/").into()]))
 }
 
 /// The AWS services that set `aws:CalledVia` in the requests that they make for a caller. Source: IAM User Guide, "AWS
@@ -238,55 +227,32 @@ fn key_type_values(
 impl RequestConditions for Command {
     fn values(&self, name: &str) -> Option<ConditionValues<'_>> {
         match self {
-            Self::CreateKey(command::CreateKey {
-                key,
-                spec,
-                usage,
-                origin,
-                bypass_lockout_check,
-                tags,
-                ..
-            }) => {
+            Self::CreateKey(command::CreateKey { key, spec, usage, origin, bypass_lockout_check, tags, .. }) => {
                 let role = key.is_multi_region().then_some(MultiRegionRole::Primary);
                 let key_type_value = |name| key_type_values(name, *spec, *usage, *origin, role);
                 request_tag_values(name, tags)
                     .or_else(|| bypass_value(name, *bypass_lockout_check))
                     .or_else(|| name.strip_prefix("kms:").and_then(key_type_value))
             }
-            Self::CreateKeyInStore(command::CreateKeyInStore {
-                origin,
-                bypass_lockout_check,
-                tags,
-                ..
-            }) => {
+            Self::CreateKeyInStore(command::CreateKeyInStore { origin, bypass_lockout_check, tags, .. }) => {
                 let (spec, usage) = (KeySpec::SymmetricDefault, KeyUsage::EncryptDecrypt);
                 let key_type_value = |name| key_type_values(name, spec, usage, *origin, None);
                 request_tag_values(name, tags)
                     .or_else(|| bypass_value(name, *bypass_lockout_check))
                     .or_else(|| name.strip_prefix("kms:").and_then(key_type_value))
             }
-            Self::ReplicateKey(command::ReplicateKey {
-                region,
-                bypass_lockout_check,
-                tags,
-                ..
-            }) => match name {
+            Self::ReplicateKey(command::ReplicateKey { region, bypass_lockout_check, tags, .. }) => match name {
                 "kms:replicaregion" => Some(text(region.as_str())),
-                name => request_tag_values(name, tags)
-                    .or_else(|| bypass_value(name, *bypass_lockout_check)),
+                name => request_tag_values(name, tags).or_else(|| bypass_value(name, *bypass_lockout_check)),
             },
             Self::UpdatePrimaryRegion(command::UpdatePrimaryRegion { to, .. }) => {
                 (name == "kms:primaryregion").then(|| text(to.as_str()))
             }
-            Self::PutKeyPolicy(command::PutKeyPolicy {
-                bypass_lockout_check,
-                ..
-            }) => match name {
+            Self::PutKeyPolicy(command::PutKeyPolicy { bypass_lockout_check, .. }) => match name {
                 "kms:policyname" => Some(text(POLICY_NAME)),
                 name => bypass_value(name, *bypass_lockout_check),
             },
-            Self::EnableKeyRotation(command::EnableKeyRotation { period, .. }) => (name
-                == "kms:rotationperiodindays")
+            Self::EnableKeyRotation(command::EnableKeyRotation { period, .. }) => (name == "kms:rotationperiodindays")
                 .then(|| owned_text(period.unwrap_or(RotationDays::DEFAULT).days().to_string())),
             Self::ScheduleKeyDeletion(command::ScheduleKeyDeletion { wait, .. }) => {
                 let is_window = name == "kms:schedulekeydeletionpendingwindowindays";
@@ -442,10 +408,7 @@ fn grant_values<'a>(name: &str, terms: &'a GrantTerms) -> Option<ConditionValues
 
 /// Returns the values of `kms:EncryptionContext:NAME` or `kms:EncryptionContextKeys`. `NAME` is compared without regard
 /// to case.
-pub fn encryption_context_values<'a>(
-    name: &str,
-    context: &'a BTreeMap<String, String>,
-) -> Option<ConditionValues<'a>> {
+pub fn encryption_context_values<'a>(name: &str, context: &'a BTreeMap<String, String>) -> Option<ConditionValues<'a>> {
     match name.strip_prefix("kms:encryptioncontext")? {
         "keys" if context.is_empty() => None,
         "keys" => Some(text_list(context.keys().map(String::as_str))),
@@ -458,9 +421,7 @@ pub fn encryption_context_values<'a>(
             match found.next() {
                 None => Some(text(first)),
                 Some((_, second)) => {
-                    let all = [first, second]
-                        .into_iter()
-                        .chain(found.map(|(_, value)| value));
+                    let all = [first, second].into_iter().chain(found.map(|(_, value)| value));
                     Some(text_list(all.map(String::as_str)))
                 }
             }
@@ -474,20 +435,13 @@ fn request_tag_values<'a>(name: &str, tags: &'a [(String, String)]) -> Option<Co
         return (!tags.is_empty()).then(|| text_list(tags.iter().map(|(key, _)| key.as_str())));
     }
     let tag_key = name.strip_prefix("aws:requesttag/")?;
-    let found = tags
-        .iter()
-        .find(|(key, _)| key.eq_ignore_ascii_case(tag_key));
+    let found = tags.iter().find(|(key, _)| key.eq_ignore_ascii_case(tag_key));
     found.map(|(_, value)| text(value))
 }
 
 /// Returns the value of a resource tag, ignoring the case of its name.
-fn resource_tag_value<'a>(
-    tags: &'a BTreeMap<String, String>,
-    tag_key: &str,
-) -> Option<ConditionValues<'a>> {
-    let found = tags
-        .iter()
-        .find(|(key, _)| key.eq_ignore_ascii_case(tag_key));
+fn resource_tag_value<'a>(tags: &'a BTreeMap<String, String>, tag_key: &str) -> Option<ConditionValues<'a>> {
+    let found = tags.iter().find(|(key, _)| key.eq_ignore_ascii_case(tag_key));
     found.map(|(_, value)| text(value))
 }
 
@@ -520,13 +474,7 @@ mod tests {
     fn condition_value(caller: &Caller, action: &'static str, name: &str) -> Option<String> {
         let mut state = State::new("us-east-1".parse().unwrap());
         crate::feature_level::set_level(&mut state, Feature::ServiceConditionKeys.level());
-        let context = ConditionSources {
-            state: &state,
-            caller,
-            request: &NoConditions,
-            key: None,
-            action,
-        };
+        let context = ConditionSources { state: &state, caller, request: &NoConditions, key: None, action };
         context.values(name).map(|values| match values {
             ConditionValues::One(value) => value.into_owned(),
             ConditionValues::Many(values) => values.join(","),
@@ -534,10 +482,7 @@ mod tests {
     }
 
     fn root() -> Caller {
-        Caller::root(
-            &"us-east-1".parse().unwrap(),
-            "111122223333".parse().unwrap(),
-        )
+        Caller::root(&"us-east-1".parse().unwrap(), "111122223333".parse().unwrap())
     }
 
     /// Catches a `kms:GrantIsForAWSResource` that confuses a service's request with the principal's own.
@@ -545,16 +490,10 @@ mod tests {
     fn grant_is_for_aws_resource_only_via_a_service() {
         let name = "kms:grantisforawsresource";
         let mut caller = root();
-        assert_eq!(
-            condition_value(&caller, "CreateGrant", name).as_deref(),
-            Some("false")
-        );
+        assert_eq!(condition_value(&caller, "CreateGrant", name).as_deref(), Some("false"));
         let via = vec!["ec2.us-east-1.amazonaws.com".to_owned()];
         caller.conditions.insert(VIA_SERVICE.to_owned(), via);
-        assert_eq!(
-            condition_value(&caller, "CreateGrant", name).as_deref(),
-            Some("true")
-        );
+        assert_eq!(condition_value(&caller, "CreateGrant", name).as_deref(), Some("true"));
         assert_eq!(condition_value(&caller, "Encrypt", name), None);
     }
 
@@ -590,30 +529,16 @@ mod tests {
         caller.details.at = Some(UnixMillis(1_700_000_000_500));
         caller.details.secure = true;
         let remote_caller = caller.to_message_form();
-        assert_eq!(
-            remote_caller.details,
-            Default::default(),
-            "the message form still has caller details"
-        );
+        assert_eq!(remote_caller.details, Default::default(), "the message form still has caller details");
         let state = State::new("us-east-1".parse().unwrap());
         let remote_caller = remote_caller.to_local_form(&state, UnixMillis(0));
         assert_eq!(remote_caller.details.unique_id, caller.details.unique_id);
         let policies = &remote_caller.details.session_policies;
         assert_eq!(*policies, caller.details.session_policies);
-        for name in [
-            "aws:sourceip",
-            "aws:useragent",
-            "aws:securetransport",
-            "aws:epochtime",
-            "aws:currenttime",
-        ] {
+        for name in ["aws:sourceip", "aws:useragent", "aws:securetransport", "aws:epochtime", "aws:currenttime"] {
             let remote_value = condition_value(&remote_caller, "UpdatePrimaryRegion", name);
             assert!(remote_value.is_some(), "{name}");
-            assert_eq!(
-                remote_value,
-                condition_value(&caller, "UpdatePrimaryRegion", name),
-                "{name}"
-            );
+            assert_eq!(remote_value, condition_value(&caller, "UpdatePrimaryRegion", name), "{name}");
         }
     }
 }

@@ -68,19 +68,11 @@ pub enum NoFallback {
 
 impl State {
     /// Checks whether a name falls back to a root user.
-    pub fn fallback(
-        &self,
-        claimed: ClaimedName<'_>,
-        enforcement: Enforcement,
-    ) -> Result<(), NoFallback> {
+    pub fn fallback(&self, claimed: ClaimedName<'_>, enforcement: Enforcement) -> Result<(), NoFallback> {
         let enforces_all = enforcement == Enforcement::AllAccounts;
         let (exists, is_deleted, is_declared, is_enforced) = match claimed {
             // A made-up access key names no user, so it stays the root user of an enforced account.
-            ClaimedName::AccessKey {
-                id,
-                has_token,
-                is_issued,
-            } => (
+            ClaimedName::AccessKey { id, has_token, is_issued } => (
                 self.access_key(id).is_some(),
                 is_issued || self.access_key_deletion(id).is_some(),
                 has_token && self.accounts().next().is_some(),

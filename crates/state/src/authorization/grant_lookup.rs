@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keyrum_authz::{
-    GrantMatch, PrincipalKind, PrincipalMatch, Requester, checks_encryption_context,
-    constraints_met, match_grant_principal, regional_service_name,
+    GrantMatch, PrincipalKind, PrincipalMatch, Requester, checks_encryption_context, constraints_met,
+    match_grant_principal, regional_service_name,
 };
 use keyrum_types::{AccountId, GrantOperation, Region};
 
@@ -28,11 +28,8 @@ pub(crate) fn strongest_grant(
     caller: &Caller,
 ) -> Option<GrantMatch> {
     let matches = matching_grants(state, key, requester, action, conditions, caller);
-    let matches = matches.map(|(grant, principal_match)| GrantMatch {
-        id: grant.id,
-        issuer: grant.issuer,
-        principal_match,
-    });
+    let matches =
+        matches.map(|(grant, principal_match)| GrantMatch { id: grant.id, issuer: grant.issuer, principal_match });
     GrantMatch::strongest(matches, requester, key.account)
 }
 
@@ -51,31 +48,23 @@ pub(crate) fn matching_grants<'s>(
     // This is `None` if the key has no grants for this type of principal, or if no grant can allow the action. In that
     // case there are no grantees to look up, and the result is empty.
     let index_and_operation = by_grantee.zip(GrantOperation::from_name(action));
-    let grantees = index_and_operation
-        .map(|_| grantee_names(state.region(), requester))
-        .into_iter()
-        .flatten();
+    let grantees = index_and_operation.map(|_| grantee_names(state.region(), requester)).into_iter().flatten();
     let context = conditions.encryption_context().unwrap_or(&EMPTY_CONTEXT);
     let source_arn = caller.conditions.get("aws:sourcearn");
-    let source_arn = source_arn
-        .and_then(|values| values.first())
-        .map(String::as_str);
+    let source_arn = source_arn.and_then(|values| values.first()).map(String::as_str);
     // Look up the grants under each of the caller's names, and keep those whose operations and constraints fit.
     grantees.flatten().flat_map(move |name| {
-        let (by_grantee, operation) = index_and_operation
-            .expect("there are grantees only if the index and the operation exist");
+        let (by_grantee, operation) =
+            index_and_operation.expect("there are grantees only if the index and the operation exist");
         let principal_match = if is_service {
             PrincipalMatch::Direct
         } else {
             match_grant_principal(&name, requester, state.has(Feature::CorrectedEvaluation))
         };
-        let grantee_grants = by_grantee
-            .get(&*name)
-            .filter(|_| principal_match != PrincipalMatch::NoMatch);
+        let grantee_grants = by_grantee.get(&*name).filter(|_| principal_match != PrincipalMatch::NoMatch);
         // The index narrows the grants down by encryption context, if the operation has one.
         let relevant_context = checks_encryption_context(operation).then_some(context);
-        let candidates =
-            grantee_grants.map(|grantee_grants| grantee_grants.candidates(relevant_context));
+        let candidates = grantee_grants.map(|grantee_grants| grantee_grants.candidates(relevant_context));
         let candidates = candidates.into_iter().flatten();
         candidates.filter_map(move |grant| {
             let terms = &grant.terms;
@@ -92,13 +81,7 @@ fn grantee_names<'a>(region: &Region, requester: &Requester<'a>) -> [Option<Cow<
     let role_id = requester.unique_id.split_once(':').map(|(role, _)| role);
     let account_root_arn = match requester.kind {
         PrincipalKind::Service => {
-            return [
-                Some(regional_service_name(region, requester.arn).into()),
-                None,
-                None,
-                None,
-                None,
-            ];
+            return [Some(regional_service_name(region, requester.arn).into()), None, None, None, None];
         }
         PrincipalKind::Root => None,
         // A grant to an account's root user applies to the whole account.

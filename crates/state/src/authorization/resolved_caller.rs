@@ -80,10 +80,7 @@ impl State {
             }
             // An unknown access key is valid only for a caller that was not authenticated as a declared identity.
             None if caller.is_declared() => false,
-            None => {
-                !self.has(Feature::PermanentTombstones)
-                    || self.access_key_deletion(access_key_id).is_none()
-            }
+            None => !self.has(Feature::PermanentTombstones) || self.access_key_deletion(access_key_id).is_none(),
         }
     }
 
@@ -93,9 +90,8 @@ impl State {
     /// policies cannot be parsed. Such a caller must be denied everything.
     pub fn resolve_caller<'s>(&'s self, caller: &'s Caller) -> Option<ResolvedCaller<'s>> {
         let texts = caller.details.session_policies.iter();
-        let session_policies: Vec<Policy> = texts
-            .map(|text| Policy::parse(text, PolicyKind::Session).ok())
-            .collect::<Option<_>>()?;
+        let session_policies: Vec<Policy> =
+            texts.map(|text| Policy::parse(text, PolicyKind::Session).ok()).collect::<Option<_>>()?;
         let caller_id = &caller.details.unique_id;
         let resolved = |kind, role_arn, unique_id| ResolvedCaller {
             caller,
@@ -114,9 +110,7 @@ impl State {
         let (resource, partition) = (resource_of(&caller.arn)?, self.partition());
         // The resource part of the ARN is `root`, `user/PATH/NAME` or `assumed-role/ROLE/SESSION_NAME`.
         match resource.split_once('/') {
-            None if resource == "root" => {
-                Some(resolved(PrincipalKind::Root, None, root_id(caller)))
-            }
+            None if resource == "root" => Some(resolved(PrincipalKind::Root, None, root_id(caller))),
             Some(("user", rest)) => {
                 let user = self.user(caller.account, rest.rsplit('/').next()?)?;
                 if user.id != *caller_id || !user.has_arn(partition, &caller.arn) {
@@ -135,8 +129,7 @@ impl State {
                         let claimed = ClaimedName::Role(caller.account, role);
                         self.fallback(claimed, self.enforcement_for(caller)).is_ok()
                     } else {
-                        self.has(Feature::UndeclaredRoles)
-                            && !self.role_is_declared(caller.account, role)
+                        self.has(Feature::UndeclaredRoles) && !self.role_is_declared(caller.account, role)
                     };
                     let (kind, arn) = (PrincipalKind::AssumedRole, Some(arn.to_owned()));
                     return is_valid.then(|| resolved(kind, arn, caller_id.into()));
@@ -170,12 +163,8 @@ fn root_id(caller: &Caller) -> Cow<'_, str> {
 }
 
 /// Parses all identity policies. Returns `None` if one is missing or invalid, because it might contain a Deny.
-fn parse_policies<'s>(
-    policies: impl Iterator<Item = AppliedPolicy<'s>>,
-) -> Option<Vec<&'s Policy>> {
-    policies
-        .map(|policy| policy.document?.parsed(PolicyKind::Identity))
-        .collect()
+fn parse_policies<'s>(policies: impl Iterator<Item = AppliedPolicy<'s>>) -> Option<Vec<&'s Policy>> {
+    policies.map(|policy| policy.document?.parsed(PolicyKind::Identity)).collect()
 }
 
 /// Parses an optional permissions boundary. The outer `None` means that the boundary is missing or invalid.

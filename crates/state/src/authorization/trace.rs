@@ -49,10 +49,7 @@ impl AuthorizationTrace {
                 self.trace.exchange(self.was_active);
             }
         }
-        let _guard = Guard {
-            was_active: self.exchange(true),
-            trace: self,
-        };
+        let _guard = Guard { was_active: self.exchange(true), trace: self };
         action()
     }
 
@@ -75,8 +72,6 @@ pub(super) fn note_key(key: KeyRef, action: &str) {
 pub(super) fn note_denial(state: &State, evidence: impl FnOnce() -> Evidence) {
     if IS_ACTIVE.get() {
         let (state, evidence) = (state.clone(), evidence());
-        TRACE.with_borrow_mut(|trace| {
-            trace.denial = Some(Box::new(DeniedCheck { state, evidence }))
-        });
+        TRACE.with_borrow_mut(|trace| trace.denial = Some(Box::new(DeniedCheck { state, evidence })));
     }
 }

@@ -39,13 +39,7 @@ pub fn encode_state(state: &State) -> impl Iterator<Item = Vec<u8>> {
         chunk.push(FORMAT_VERSION);
         while chunk.len() < CHUNK_BYTES {
             let Some(row) = rows.next() else {
-                append(
-                    &mut chunk,
-                    &Item::End {
-                        rows: written,
-                        digest: state.digest(),
-                    },
-                );
+                append(&mut chunk, &Item::End { rows: written, digest: state.digest() });
                 ended = true;
                 break;
             };
@@ -79,11 +73,7 @@ impl StateDecoder {
     }
 
     /// Decodes the next chunk, and adds the rows for which `keeps` returns true to the state.
-    fn push_if(
-        &mut self,
-        chunk: &[u8],
-        keeps: &mut dyn FnMut(&Row) -> bool,
-    ) -> Result<(), CodecError> {
+    fn push_if(&mut self, chunk: &[u8], keeps: &mut dyn FnMut(&Row) -> bool) -> Result<(), CodecError> {
         let mut rest = strip_version(chunk)?;
         while !rest.is_empty() {
             let item;
@@ -120,9 +110,7 @@ impl StateDecoder {
                 ));
             }
             (Some(_), Row::Registers(_)) => {
-                return Err(not_a_state(
-                    "the snapshot has two rows of Region-wide values (registers rows)",
-                ));
+                return Err(not_a_state("the snapshot has two rows of Region-wide values (registers rows)"));
             }
             (Some(state), row) => {
                 if let Row::RequestOutcome { outcome, .. } = &row {
@@ -171,10 +159,9 @@ impl StateOutline {
         let mut keeps = |row: &Row| {
             let (key, materials) = match row {
                 Row::Key(key) => (key.reference(), key.materials.iter().collect()),
-                Row::Rotation { key, rotation } => (
-                    *key,
-                    Vec::from_iter(rotation.pending.as_ref().map(|pending| &pending.material)),
-                ),
+                Row::Rotation { key, rotation } => {
+                    (*key, Vec::from_iter(rotation.pending.as_ref().map(|pending| &pending.material)))
+                }
                 Row::Imports { key, imports } => (*key, Vec::from_iter(&imports.pending)),
                 Row::Alias { .. }
                 | Row::Family { .. }
@@ -187,9 +174,7 @@ impl StateOutline {
             for material in materials {
                 if let Some(version) = material.sealed.domain_key_version() {
                     let binding = SecretBinding::Material(key, material.id);
-                    samples
-                        .entry(version)
-                        .or_insert_with(|| (binding, material.sealed.clone()));
+                    samples.entry(version).or_insert_with(|| (binding, material.sealed.clone()));
                 }
             }
             false
@@ -200,11 +185,7 @@ impl StateOutline {
         let (_, digest) = decoder.end.unwrap_or_default();
         let state = decoder.finish()?;
         samples.extend(state.sealed_samples());
-        Ok(Self {
-            state,
-            digest,
-            samples,
-        })
+        Ok(Self { state, digest, samples })
     }
 }
 
@@ -229,16 +210,10 @@ mod tests {
         let state = State::new("us-east-1".parse().unwrap());
         let chunks: Vec<_> = encode_state(&state).collect();
         assert_eq!(decode_all(&chunks).unwrap().digest(), state.digest());
-        assert_eq!(
-            decode_all(&[]).unwrap_err(),
-            not_a_state("the snapshot's end marker is missing")
-        );
+        assert_eq!(decode_all(&[]).unwrap_err(), not_a_state("the snapshot's end marker is missing"));
         assert_eq!(decode_all(&[vec![]]).unwrap_err(), CodecError::Empty);
         let twice = [chunks[0].clone(), chunks[0].clone()];
-        assert_eq!(
-            decode_all(&twice).unwrap_err(),
-            not_a_state("there is data after the snapshot's end marker")
-        );
+        assert_eq!(decode_all(&twice).unwrap_err(), not_a_state("there is data after the snapshot's end marker"));
         let mut newer = chunks[0].clone();
         newer[0] = 2;
         let error = decode_all(&[newer]).unwrap_err();
@@ -250,16 +225,10 @@ mod tests {
         let mut changed = chunks[0].clone();
         let offset = changed.windows(4).position(|w| w == b"us-e").unwrap();
         changed[offset + 3] = b'w';
-        assert!(matches!(
-            decode_all(&[changed]),
-            Err(CodecError::DigestDiffers { .. })
-        ));
+        assert!(matches!(decode_all(&[changed]), Err(CodecError::DigestDiffers { .. })));
         let mut short = chunks[0].clone();
         short.pop();
-        assert!(matches!(
-            decode_all(&[short]),
-            Err(CodecError::Malformed { .. })
-        ));
+        assert!(matches!(decode_all(&[short]), Err(CodecError::Malformed { .. })));
     }
 
     /// Catches a decoder that panics or exhausts memory on invalid input.
@@ -270,9 +239,7 @@ mod tests {
             let mut bytes = vec![FORMAT_VERSION];
             for _ in 0..length % 64 {
                 // A linear congruential generator, whose top byte is the next pseudorandom byte.
-                rng_state = rng_state
-                    .wrapping_mul(6_364_136_223_846_793_005)
-                    .wrapping_add(1);
+                rng_state = rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 bytes.push((rng_state >> 56) as u8);
             }
             _ = codec::decode_proposal(&bytes);

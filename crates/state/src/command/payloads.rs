@@ -1,15 +1,12 @@
 //! The contents of each command. Bincode stores fields by position, so a released struct must never change.
 
-#![expect(
-    missing_docs,
-    reason = "a field has a comment only if its name and type leave a question"
-)]
+#![expect(missing_docs, reason = "a field has a comment only if its name and type leave a question")]
 
 use std::collections::BTreeSet;
 
 use keyrum_types::{
-    AliasName, ConnectionError, Fingerprint, GrantId, KeyId, KeySpec, KeyStoreId, KeyUsage,
-    MaterialId, NodeId, Origin, Region, RotationDays, SealedMaterial, UnixMillis, WaitingDays,
+    AliasName, ConnectionError, Fingerprint, GrantId, KeyId, KeySpec, KeyStoreId, KeyUsage, MaterialId, NodeId, Origin,
+    Region, RotationDays, SealedMaterial, UnixMillis, WaitingDays,
 };
 use serde::{Deserialize, Serialize};
 
@@ -19,8 +16,8 @@ use crate::records::key::{KeyRef, MaterialVersion};
 use crate::records::recovery::RecoveryStep;
 use crate::records::stack::StackResource;
 use crate::{
-    AutomaticRotation, DomainKeyConfirmation, GrantTerms, Identity, IdentityName, ImportTerms,
-    KeyStoreBackend, KeyStoreChanges, KeyStoreRef, KeyUse, ResealedSecrets,
+    AutomaticRotation, DomainKeyConfirmation, GrantTerms, Identity, IdentityName, ImportTerms, KeyStoreBackend,
+    KeyStoreChanges, KeyStoreRef, KeyUse, ResealedSecrets,
 };
 
 /// Creates a key in the caller's account.

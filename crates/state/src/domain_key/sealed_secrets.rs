@@ -16,36 +16,24 @@ use crate::records::domain_key::{SecretBinding, SecretLocation};
 use crate::records::recovery::RecoveryStep;
 use crate::records::row::Row;
 use crate::{
-    Command, Identity, IdentityUpdate, KeyRef, KeyStoreRef, MaterialVersion, Message, State,
-    key_store_secret_name,
+    Command, Identity, IdentityUpdate, KeyRef, KeyStoreRef, MaterialVersion, Message, State, key_store_secret_name,
 };
 
 /// The sealed secrets of one location, each with its binding. Empty secrets are omitted.
 pub type SealedSecrets = Vec<(SecretBinding, SealedMaterial)>;
 
-fn material_secret(
-    key: KeyRef,
-    material: &mut MaterialVersion,
-) -> (SecretBinding, &mut SealedMaterial) {
-    (
-        SecretBinding::Material(key, material.id),
-        &mut material.sealed,
-    )
+fn material_secret(key: KeyRef, material: &mut MaterialVersion) -> (SecretBinding, &mut SealedMaterial) {
+    (SecretBinding::Material(key, material.id), &mut material.sealed)
 }
 
 impl Command {
     /// Returns every sealed secret in the command, including empty ones.
     pub fn sealed_secrets(&self) -> impl Iterator<Item = &SealedMaterial> {
-        self.with_secrets()
-            .into_iter()
-            .flat_map(WithSecrets::secrets)
+        self.with_secrets().into_iter().flat_map(WithSecrets::secrets)
     }
 
     /// Returns every nonempty sealed secret in the command, with its binding. `account` is the caller's account.
-    pub fn secrets_mut(
-        &mut self,
-        account: Option<AccountId>,
-    ) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+    pub fn secrets_mut(&mut self, account: Option<AccountId>) -> Vec<(SecretBinding, &mut SealedMaterial)> {
         let payload = self.with_secrets_mut();
         let mut secrets = payload.map_or_else(Vec::new, |payload| payload.secrets_mut(account));
         secrets.retain(|(_, sealed)| !sealed.0.is_empty());
@@ -55,16 +43,10 @@ impl Command {
 
 impl WithSecrets for command::CreateKey {
     fn secrets(&self) -> Vec<&SealedMaterial> {
-        self.material
-            .iter()
-            .map(|material| &material.sealed)
-            .collect()
+        self.material.iter().map(|material| &material.sealed).collect()
     }
 
-    fn secrets_mut(
-        &mut self,
-        account: Option<AccountId>,
-    ) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+    fn secrets_mut(&mut self, account: Option<AccountId>) -> Vec<(SecretBinding, &mut SealedMaterial)> {
         new_key_secret(account, self.key, self.material.as_mut())
     }
 }
@@ -74,10 +56,7 @@ impl WithSecrets for command::CreateManagedKey {
         vec![&self.material.sealed]
     }
 
-    fn secrets_mut(
-        &mut self,
-        account: Option<AccountId>,
-    ) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+    fn secrets_mut(&mut self, account: Option<AccountId>) -> Vec<(SecretBinding, &mut SealedMaterial)> {
         new_key_secret(account, self.key, Some(&mut self.material))
     }
 }
@@ -87,10 +66,7 @@ impl WithSecrets for command::CreateKeyInStore {
         vec![&self.material.sealed]
     }
 
-    fn secrets_mut(
-        &mut self,
-        account: Option<AccountId>,
-    ) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+    fn secrets_mut(&mut self, account: Option<AccountId>) -> Vec<(SecretBinding, &mut SealedMaterial)> {
         new_key_secret(account, self.key, Some(&mut self.material))
     }
 }
@@ -110,10 +86,7 @@ impl WithSecrets for command::StartHeldRotation {
         self.rotation.secrets()
     }
 
-    fn secrets_mut(
-        &mut self,
-        account: Option<AccountId>,
-    ) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+    fn secrets_mut(&mut self, account: Option<AccountId>) -> Vec<(SecretBinding, &mut SealedMaterial)> {
         self.rotation.secrets_mut(account)
     }
 }
@@ -130,49 +103,35 @@ impl WithSecrets for command::ImportKeyMaterial {
 
 impl WithSecrets for command::RotateKeys {
     fn secrets(&self) -> Vec<&SealedMaterial> {
-        self.rotations
-            .iter()
-            .map(|due| &due.material.sealed)
-            .collect()
+        self.rotations.iter().map(|due| &due.material.sealed).collect()
     }
 
     fn secrets_mut(&mut self, _: Option<AccountId>) -> Vec<(SecretBinding, &mut SealedMaterial)> {
         let rotations = self.rotations.iter_mut();
-        rotations
-            .map(|due| material_secret(due.key, &mut due.material))
-            .collect()
+        rotations.map(|due| material_secret(due.key, &mut due.material)).collect()
     }
 }
 
 impl WithSecrets for command::SeedKey {
     fn secrets(&self) -> Vec<&SealedMaterial> {
-        self.materials
-            .iter()
-            .map(|material| &material.sealed)
-            .collect()
+        self.materials.iter().map(|material| &material.sealed).collect()
     }
 
     fn secrets_mut(&mut self, _: Option<AccountId>) -> Vec<(SecretBinding, &mut SealedMaterial)> {
         let materials = self.materials.iter_mut();
-        materials
-            .map(|material| material_secret(self.key, material))
-            .collect()
+        materials.map(|material| material_secret(self.key, material)).collect()
     }
 }
 
 impl WithSecrets for command::Deliver {
     fn secrets(&self) -> Vec<&SealedMaterial> {
         let messages = self.messages.iter();
-        messages
-            .flat_map(|(_, message)| message.sealed_secrets())
-            .collect()
+        messages.flat_map(|(_, message)| message.sealed_secrets()).collect()
     }
 
     fn secrets_mut(&mut self, _: Option<AccountId>) -> Vec<(SecretBinding, &mut SealedMaterial)> {
         let messages = self.messages.iter_mut();
-        messages
-            .flat_map(|(_, message)| message.secrets_mut())
-            .collect()
+        messages.flat_map(|(_, message)| message.secrets_mut()).collect()
     }
 }
 
@@ -181,10 +140,7 @@ impl WithSecrets for command::DeliverWithBacklog {
         self.batch.secrets()
     }
 
-    fn secrets_mut(
-        &mut self,
-        account: Option<AccountId>,
-    ) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+    fn secrets_mut(&mut self, account: Option<AccountId>) -> Vec<(SecretBinding, &mut SealedMaterial)> {
         self.batch.secrets_mut(account)
     }
 }
@@ -211,8 +167,8 @@ impl WithSecrets for command::ChangeIdentities {
 
 impl WithSecrets for command::Recover {
     fn secrets(&self) -> Vec<&SealedMaterial> {
-        let (RecoveryStep::MergeIdentities { versions, .. }
-        | RecoveryStep::StageIdentities { versions, .. }) = &self.step
+        let (RecoveryStep::MergeIdentities { versions, .. } | RecoveryStep::StageIdentities { versions, .. }) =
+            &self.step
         else {
             return Vec::new();
         };
@@ -221,8 +177,8 @@ impl WithSecrets for command::Recover {
     }
 
     fn secrets_mut(&mut self, _: Option<AccountId>) -> Vec<(SecretBinding, &mut SealedMaterial)> {
-        let (RecoveryStep::MergeIdentities { versions, .. }
-        | RecoveryStep::StageIdentities { versions, .. }) = &mut self.step
+        let (RecoveryStep::MergeIdentities { versions, .. } | RecoveryStep::StageIdentities { versions, .. }) =
+            &mut self.step
         else {
             return Vec::new();
         };
@@ -236,10 +192,7 @@ impl WithSecrets for command::CreateCustomKeyStore {
         self.backend.secrets()
     }
 
-    fn secrets_mut(
-        &mut self,
-        account: Option<AccountId>,
-    ) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+    fn secrets_mut(&mut self, account: Option<AccountId>) -> Vec<(SecretBinding, &mut SealedMaterial)> {
         key_store_secrets(account, self.store, self.backend.secrets_mut())
     }
 }
@@ -249,10 +202,7 @@ impl WithSecrets for command::UpdateCustomKeyStore {
         self.changes.secrets().collect()
     }
 
-    fn secrets_mut(
-        &mut self,
-        account: Option<AccountId>,
-    ) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+    fn secrets_mut(&mut self, account: Option<AccountId>) -> Vec<(SecretBinding, &mut SealedMaterial)> {
         key_store_secrets(account, self.store, self.changes.secrets_mut())
     }
 }
@@ -262,10 +212,7 @@ impl WithSecrets for command::ConnectCustomKeyStore {
         self.next_password.iter().collect()
     }
 
-    fn secrets_mut(
-        &mut self,
-        account: Option<AccountId>,
-    ) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+    fn secrets_mut(&mut self, account: Option<AccountId>) -> Vec<(SecretBinding, &mut SealedMaterial)> {
         key_store_secrets(account, self.store, &mut self.next_password)
     }
 }
@@ -304,16 +251,12 @@ fn key_store_secrets<'s>(
     };
     let name = key_store_secret_name(KeyStoreRef { account, id });
     let secrets = secrets.into_iter();
-    secrets
-        .map(|sealed| (SecretBinding::Identity(name.clone()), sealed))
-        .collect()
+    secrets.map(|sealed| (SecretBinding::Identity(name.clone()), sealed)).collect()
 }
 
 fn identity_secrets(identity: &mut Identity) -> Vec<(SecretBinding, &mut SealedMaterial)> {
     let secrets = identity.secrets_mut().into_iter();
-    secrets
-        .map(|(name, sealed)| (SecretBinding::Identity(name), sealed))
-        .collect()
+    secrets.map(|(name, sealed)| (SecretBinding::Identity(name), sealed)).collect()
 }
 
 impl Identity {
@@ -339,10 +282,7 @@ impl IdentityUpdate {
     }
 
     fn secrets_mut(&mut self) -> Vec<(SecretBinding, &mut SealedMaterial)> {
-        self.identity
-            .iter_mut()
-            .flat_map(identity_secrets)
-            .collect()
+        self.identity.iter_mut().flat_map(identity_secrets).collect()
     }
 }
 
@@ -353,9 +293,7 @@ impl Message {
             Self::Record { materials, .. }
             | Self::FirstRecord { materials, .. }
             | Self::Contribution { materials, .. }
-            | Self::MoveRequest { materials, .. } => {
-                Box::new(materials.iter().map(|material| &material.sealed))
-            }
+            | Self::MoveRequest { materials, .. } => Box::new(materials.iter().map(|material| &material.sealed)),
             Self::Identity(update) => Box::new(update.sealed_secrets()),
             Self::Confirmation { .. }
             | Self::Tombstone { .. }
@@ -371,17 +309,10 @@ impl Message {
         match self {
             Self::Record { record, materials }
             | Self::Contribution { record, materials }
-            | Self::FirstRecord {
-                record, materials, ..
-            }
-            | Self::MoveRequest {
-                record, materials, ..
-            } => {
+            | Self::FirstRecord { record, materials, .. }
+            | Self::MoveRequest { record, materials, .. } => {
                 let key = record.key;
-                materials
-                    .iter_mut()
-                    .map(|m| material_secret(key, m))
-                    .collect()
+                materials.iter_mut().map(|m| material_secret(key, m)).collect()
             }
             Self::Identity(update) => Arc::make_mut(update).secrets_mut(),
             Self::Confirmation { .. }
@@ -395,35 +326,20 @@ impl Message {
 }
 
 fn count_under<'s>(version: u32, secrets: impl IntoIterator<Item = &'s SealedMaterial>) -> u64 {
-    secrets
-        .into_iter()
-        .filter(|sealed| sealed.domain_key_version() == Some(version))
-        .count() as u64
+    secrets.into_iter().filter(|sealed| sealed.domain_key_version() == Some(version)).count() as u64
 }
 
 impl State {
     /// Returns the number of stored secrets that are sealed under a version of the domain key.
     pub fn count_sealed_under(&self, version: u32) -> u64 {
-        let keys = self
-            .keys_after(None)
-            .map(|key| count_under(version, self.key_secrets(key.reference())));
-        let queued = self
-            .all_queued_messages()
-            .map(|(_, _, message)| count_under(version, message.sealed_secrets()));
-        let identities = self
-            .identity_table()
-            .iter()
-            .map(|record| count_under(version, record.identity.sealed_secrets()));
-        let stores = self
-            .key_stores_in_region()
-            .map(|store| count_under(version, store.secrets()));
+        let keys = self.keys_after(None).map(|key| count_under(version, self.key_secrets(key.reference())));
+        let queued = self.all_queued_messages().map(|(_, _, message)| count_under(version, message.sealed_secrets()));
+        let identities =
+            self.identity_table().iter().map(|record| count_under(version, record.identity.sealed_secrets()));
+        let stores = self.key_stores_in_region().map(|store| count_under(version, store.secrets()));
         let staged = self.staging().versions();
         let staged = staged.map(|(_, update)| count_under(version, update.sealed_secrets()));
-        keys.chain(queued)
-            .chain(identities)
-            .chain(stores)
-            .chain(staged)
-            .sum()
+        keys.chain(queued).chain(identities).chain(stores).chain(staged).sum()
     }
 
     /// Returns one sample secret for each domain key version under which any secret is sealed.
@@ -454,23 +370,18 @@ impl State {
         let keys = self.keys_after(after).map(|key| key.reference());
         let keys = keys.filter(move |key| self.key_secrets(*key).any(is_other_version));
         let queued = self.all_queued_messages();
-        let queued =
-            queued.filter(move |(_, _, message)| message.sealed_secrets().any(is_other_version));
+        let queued = queued.filter(move |(_, _, message)| message.sealed_secrets().any(is_other_version));
         let identities = self.identity_table().iter();
-        let identities =
-            identities.filter(move |record| record.identity.sealed_secrets().any(is_other_version));
+        let identities = identities.filter(move |record| record.identity.sealed_secrets().any(is_other_version));
         let stores = self.key_stores_in_region();
         let stores = stores.filter(move |store| store.secrets().into_iter().any(is_other_version));
         let staged = self.staging().versions();
-        let staged =
-            staged.filter(move |(_, update)| update.sealed_secrets().any(is_other_version));
+        let staged = staged.filter(move |(_, update)| update.sealed_secrets().any(is_other_version));
         keys.map(SecretLocation::Key)
             .chain(queued.map(|(to, number, _)| SecretLocation::Outbox(to.clone(), number)))
             .chain(identities.map(|record| SecretLocation::Identity(record.identity.name())))
             .chain(stores.map(|store| SecretLocation::KeyStore(store.reference())))
-            .chain(staged.map(|(from, update)| {
-                SecretLocation::StagedIdentity(from.clone(), update.name.clone())
-            }))
+            .chain(staged.map(|(from, update)| SecretLocation::StagedIdentity(from.clone(), update.name.clone())))
     }
 
     /// Returns the sealed bytes of every version of a key, including empty ones.
@@ -485,9 +396,7 @@ impl State {
         let rotating = rotation.and_then(|rotation| rotation.pending.as_ref());
         let imports = self.imports(key_ref);
         let imported = imports.and_then(|imports| imports.pending.as_ref());
-        materials
-            .chain(rotating.map(|pending| &pending.material))
-            .chain(imported)
+        materials.chain(rotating.map(|pending| &pending.material)).chain(imported)
     }
 
     /// Returns the secrets in a location, or none if the location no longer exists.
@@ -501,12 +410,7 @@ impl State {
             SecretLocation::Key(key) => self
                 .key_materials(*key)
                 .filter(|material| material.has_bytes())
-                .map(|material| {
-                    (
-                        SecretBinding::Material(*key, material.id),
-                        material.sealed.clone(),
-                    )
-                })
+                .map(|material| (SecretBinding::Material(*key, material.id), material.sealed.clone()))
                 .collect(),
             SecretLocation::Outbox(to, number) => match self.queued_message(to, *number) {
                 Some(message) => nonempty(message.clone().secrets_mut()),
@@ -516,12 +420,10 @@ impl State {
                 Some(record) => nonempty(identity_secrets(&mut record.identity.clone())),
                 None => Vec::new(),
             },
-            SecretLocation::StagedIdentity(from, name) => {
-                match self.staging().version(from, name) {
-                    Some(update) => nonempty(IdentityUpdate::clone(update).secrets_mut()),
-                    None => Vec::new(),
-                }
-            }
+            SecretLocation::StagedIdentity(from, name) => match self.staging().version(from, name) {
+                Some(update) => nonempty(IdentityUpdate::clone(update).secrets_mut()),
+                None => Vec::new(),
+            },
             SecretLocation::KeyStore(name) => match self.key_store(*name) {
                 Some(store) => {
                     let mut backend = store.backend.clone();
@@ -551,11 +453,7 @@ impl State {
                     let mut message = message.clone();
                     let secrets = message.secrets_mut();
                     secrets.into_iter().for_each(|(_, sealed)| replace(sealed));
-                    self.put(Row::QueuedMessage {
-                        to: to.clone(),
-                        number: *number,
-                        message: Arc::new(message),
-                    });
+                    self.put(Row::QueuedMessage { to: to.clone(), number: *number, message: Arc::new(message) });
                 }
             }
             SecretLocation::Identity(owner) => {
@@ -589,18 +487,14 @@ impl State {
     /// Calls `replace` on a key's secrets, which are in its versions, in a pending rotation and in a pending import.
     fn replace_key_secrets(&mut self, owner: KeyRef, replace: impl Fn(&mut SealedMaterial)) {
         self.edit_key(owner, |key| {
-            key.materials
-                .iter_mut()
-                .for_each(|m| replace(&mut m.sealed));
+            key.materials.iter_mut().for_each(|m| replace(&mut m.sealed));
         });
         if let Some(rotation) = self.rotation(owner)
             && rotation.pending.is_some()
         {
             let mut rotation = Arc::clone(rotation);
             let pending = &mut Arc::make_mut(&mut rotation).pending;
-            pending
-                .iter_mut()
-                .for_each(|p| replace(&mut p.material.sealed));
+            pending.iter_mut().for_each(|p| replace(&mut p.material.sealed));
             let key = owner;
             self.put(Row::Rotation { key, rotation });
         }

@@ -35,11 +35,7 @@ pub fn aws_policies() -> &'static [AwsPolicy] {
         let iam_reads = "iam:Get* iam:List*";
         let power_user = r#"{"Effect":"Allow","NotAction":"iam:*","Resource":"*"}"#;
         let rosa = r#"{"Effect":"Allow","Action":["kms:Encrypt","kms:Decrypt","kms:DescribeKey"],"Resource":"*","Condition":{"StringEquals":{"aws:ResourceTag/red-hat":"true"}}}"#;
-        let key_power_user = allow(&[
-            reads,
-            creation,
-            "kms:TagResource kms:UntagResource iam:ListRoles iam:ListUsers",
-        ]);
+        let key_power_user = allow(&[reads, creation, "kms:TagResource kms:UntagResource iam:ListRoles iam:ListUsers"]);
         let system_administrator = allow(&[
             reads,
             creation,
@@ -54,11 +50,7 @@ pub fn aws_policies() -> &'static [AwsPolicy] {
         let job = "/job-function/";
         let common = [
             policy("/", "AdministratorAccess", &allow(&["*"])),
-            policy(
-                "/",
-                "AWSDenyAll",
-                r#"{"Effect":"Deny","Action":"*","Resource":"*"}"#,
-            ),
+            policy("/", "AWSDenyAll", r#"{"Effect":"Deny","Action":"*","Resource":"*"}"#),
             policy("/", "AWSKeyManagementServicePowerUser", &key_power_user),
             policy(job, "DatabaseAdministrator", &database_administrator),
             policy("/", "IAMFullAccess", &allow(&["iam:*"])),
@@ -66,10 +58,7 @@ pub fn aws_policies() -> &'static [AwsPolicy] {
             policy(
                 "/",
                 "PowerUserAccess",
-                &format!(
-                    "{power_user},{}",
-                    allow(&["iam:CreateServiceLinkedRole iam:ListRoles"])
-                ),
+                &format!("{power_user},{}", allow(&["iam:CreateServiceLinkedRole iam:ListRoles"])),
             ),
             policy("/", "ReadOnlyAccess", &allow(&[reads, iam_reads])),
             policy("/service-role/", "ROSAKMSProviderPolicy", rosa),
@@ -85,47 +74,32 @@ pub fn aws_policies() -> &'static [AwsPolicy] {
 /// Returns the policies that deny an action that Keyrum serves. In their file, an empty line separates two policies,
 /// each of which is a path and name followed by one statement per line.
 fn denying_policies() -> impl Iterator<Item = AwsPolicy> {
-    include_str!("aws_policies.txt")
-        .trim_end()
-        .split("\n\n")
-        .map(|text| {
-            let (path_and_name, statements) =
-                text.split_once('\n').expect("each policy has statements");
-            let (path, name) = path_and_name
-                .split_once(' ')
-                .expect("each policy has a path");
-            AwsPolicy {
-                path,
-                name,
-                document: document_of(&statements.replace('\n', ",")),
-                level: Feature::DenyingManagedPolicies.level(),
-            }
-        })
+    include_str!("aws_policies.txt").trim_end().split("\n\n").map(|text| {
+        let (path_and_name, statements) = text.split_once('\n').expect("each policy has statements");
+        let (path, name) = path_and_name.split_once(' ').expect("each policy has a path");
+        AwsPolicy {
+            path,
+            name,
+            document: document_of(&statements.replace('\n', ",")),
+            level: Feature::DenyingManagedPolicies.level(),
+        }
+    })
 }
 
 /// Returns the policy that Keyrum evaluates at a feature level, by its name in any case.
 pub(crate) fn evaluated_aws_policy(name: &str, level: u32) -> Option<&'static AwsPolicy> {
     let mut policies = aws_policies().iter();
-    policies.find(|policy| {
-        policy.name.eq_ignore_ascii_case(name) && policy.level <= level.max(Feature::IamApi.level())
-    })
+    policies.find(|policy| policy.name.eq_ignore_ascii_case(name) && policy.level <= level.max(Feature::IamApi.level()))
 }
 
 /// Returns the document of an AWS managed policy, or `None` if a known policy is misspelled or has the wrong path.
 /// Every other name stands for a policy that allows nothing.
-pub(crate) fn aws_policy_document(
-    arn: &PolicyArn<'_>,
-    level: u32,
-) -> Option<&'static StoredPolicy> {
+pub(crate) fn aws_policy_document(arn: &PolicyArn<'_>, level: u32) -> Option<&'static StoredPolicy> {
     static OTHER: LazyLock<StoredPolicy> = LazyLock::new(|| {
-        document_of(
-            r#"{"Sid":"NotEvaluatedByKeyrum","Effect":"Allow","Action":"none:None","Resource":"*"}"#,
-        )
+        document_of(r#"{"Sid":"NotEvaluatedByKeyrum","Effect":"Allow","Action":"none:None","Resource":"*"}"#)
     });
     match evaluated_aws_policy(arn.name, level) {
-        Some(known) => {
-            ((known.path, known.name) == (arn.path, arn.name)).then_some(&known.document)
-        }
+        Some(known) => ((known.path, known.name) == (arn.path, arn.name)).then_some(&known.document),
         None => Some(&OTHER),
     }
 }
@@ -150,16 +124,10 @@ mod tests {
     #[test]
     fn every_policy_parses_and_waits_for_its_level() {
         for policy in aws_policies() {
-            assert!(
-                policy.document.parsed(PolicyKind::Identity).is_some(),
-                "{}",
-                policy.name
-            );
+            assert!(policy.document.parsed(PolicyKind::Identity).is_some(), "{}", policy.name);
         }
         let quarantine = "AWSCompromisedKeyQuarantineV3";
         assert!(evaluated_aws_policy(quarantine, Feature::IamApi.level()).is_none());
-        assert!(
-            evaluated_aws_policy(quarantine, Feature::DenyingManagedPolicies.level()).is_some()
-        );
+        assert!(evaluated_aws_policy(quarantine, Feature::DenyingManagedPolicies.level()).is_some());
     }
 }

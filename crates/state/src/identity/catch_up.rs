@@ -43,17 +43,11 @@ pub(crate) fn prepare(
     if through <= cursor || !accepts_from(state, from) {
         return Vec::new();
     }
-    let awaited = Event::IdentitiesAwaited {
-        from: from.clone(),
-        through,
-    };
+    let awaited = Event::IdentitiesAwaited { from: from.clone(), through };
     match state.staging().catch_up(from) {
         None if arrives_at_once(messages, through) => Vec::new(),
         Some(_) if backlog.full_copy_from > Some(cursor) => {
-            vec![
-                Event::StagedIdentitiesDiscarded { from: from.clone() },
-                awaited,
-            ]
+            vec![Event::StagedIdentitiesDiscarded { from: from.clone() }, awaited]
         }
         Some(catch_up) if catch_up.through >= through => Vec::new(),
         Some(_) | None => vec![awaited],
@@ -65,22 +59,13 @@ pub(crate) fn prepare(
 fn arrives_at_once(messages: &[(u64, Message)], last: u64) -> bool {
     let is_identity = |(_, message): &&(u64, Message)| matches!(message, Message::Identity(_));
     let from_first = messages.iter().skip_while(|entry| !is_identity(entry));
-    from_first
-        .take_while(is_identity)
-        .any(|(number, _)| *number == last)
+    from_first.take_while(is_identity).any(|(number, _)| *number == last)
 }
 
 /// Returns the events of an identity message during a catch-up. `is_last` is whether the message completes it.
-pub(crate) fn receive(
-    state: &State,
-    from: &Region,
-    update: &Arc<IdentityUpdate>,
-    is_last: bool,
-) -> Vec<Event> {
-    let staged = (!is_known(state, update)).then(|| Event::IdentityStaged {
-        from: from.clone(),
-        update: Arc::clone(update),
-    });
+pub(crate) fn receive(state: &State, from: &Region, update: &Arc<IdentityUpdate>, is_last: bool) -> Vec<Event> {
+    let staged =
+        (!is_known(state, update)).then(|| Event::IdentityStaged { from: from.clone(), update: Arc::clone(update) });
     let switched = is_last.then(|| Event::IdentitiesSwitched { from: from.clone() });
     staged.into_iter().chain(switched).collect()
 }
@@ -114,10 +99,7 @@ fn take_staged(state: &mut State, from: &Region) -> Vec<Arc<IdentityUpdate>> {
 
 fn set_end(state: &mut State, from: &Region, through: u64) {
     let after = state.identities_applied_through(from);
-    state.put(Row::CatchUp {
-        from: from.clone(),
-        catch_up: CatchUp { after, through },
-    });
+    state.put(Row::CatchUp { from: from.clone(), catch_up: CatchUp { after, through } });
 }
 
 /// Applies an event of a catch-up to the state.
@@ -128,10 +110,9 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
             follow(state, from, 0);
             set_end(state, from, *through);
         }
-        Event::IdentityStaged { from, update } => state.put(Row::StagedIdentity {
-            from: from.clone(),
-            update: Arc::clone(update),
-        }),
+        Event::IdentityStaged { from, update } => {
+            state.put(Row::StagedIdentity { from: from.clone(), update: Arc::clone(update) })
+        }
         Event::StagedIdentitiesDiscarded { from } => _ = take_staged(state, from),
         Event::IdentitiesSwitched { from } => {
             for update in end(state, from) {

@@ -9,12 +9,8 @@
 use keyrum_types::{Region, UnixMillis};
 
 use super::validation;
-use crate::records::identity::{
-    Account, Identity, IdentityName, IdentityRecord, Role, SessionKey, User,
-};
-use crate::{
-    Event, Feature, Group, IamSettings, InstanceProfile, ManagedPolicy, Outcome, Refusal, State,
-};
+use crate::records::identity::{Account, Identity, IdentityName, IdentityRecord, Role, SessionKey, User};
+use crate::{Event, Feature, Group, IamSettings, InstanceProfile, ManagedPolicy, Outcome, Refusal, State};
 
 /// The maximum number of declared accounts. Each costs every Region one row and one message.
 pub const ACCOUNTS_MAX: usize = 1_000;
@@ -52,9 +48,9 @@ fn require_home_region(state: &State) -> Result<(), Refusal> {
         return Err(Refusal::RegionRemoved { region });
     }
     match state.identity_replication() {
-        Some(replication) if replication.home != *state.region() => Err(Refusal::NotHomeRegion {
-            home: replication.home.clone(),
-        }),
+        Some(replication) if replication.home != *state.region() => {
+            Err(Refusal::NotHomeRegion { home: replication.home.clone() })
+        }
         Some(_) | None => Ok(()),
     }
 }
@@ -71,35 +67,22 @@ fn require_writable(state: &State) -> Result<(), Refusal> {
 }
 
 /// Rejects a change if the identity is no longer at the `expected` revision. Revision 0 means that it does not exist.
-fn check_revision(
-    state: &State,
-    name: &IdentityName,
-    expected: Option<u64>,
-) -> Result<(), Refusal> {
+fn check_revision(state: &State, name: &IdentityName, expected: Option<u64>) -> Result<(), Refusal> {
     let existing = state.identity(name).map_or(0, |record| record.revision);
     match expected {
-        Some(expected) if expected != existing => Err(Refusal::IdentityChanged {
-            name: name.clone(),
-            revision: existing,
-        }),
+        Some(expected) if expected != existing => {
+            Err(Refusal::IdentityChanged { name: name.clone(), revision: existing })
+        }
         Some(_) | None => Ok(()),
     }
 }
 
 pub(crate) fn next_revision(state: &State) -> u64 {
-    state
-        .identity_replication()
-        .map_or(0, |replication| replication.revision)
-        + 1
+    state.identity_replication().map_or(0, |replication| replication.revision) + 1
 }
 
 /// Decides `PutIdentity`, which creates an identity or replaces the one with the same name.
-pub(crate) fn put(
-    state: &State,
-    identity: &Identity,
-    expected: Option<u64>,
-    at: UnixMillis,
-) -> Outcome {
+pub(crate) fn put(state: &State, identity: &Identity, expected: Option<u64>, at: UnixMillis) -> Outcome {
     require_writable(state)?;
     require_level_of(state, identity)?;
     check_revision(state, &identity.name(), expected)?;
@@ -123,19 +106,11 @@ fn require_level_of(state: &State, identity: &Identity) -> Result<(), Refusal> {
 
 /// Returns `identity` without the keys that its `previous` version still lists although they are deleted. A log loss can
 /// leave such a key, and the new revision would outrank its tombstone.
-fn without_revoked_keys(
-    state: &State,
-    previous: Option<&Identity>,
-    identity: &Identity,
-) -> Identity {
+fn without_revoked_keys(state: &State, previous: Option<&Identity>, identity: &Identity) -> Identity {
     let mut identity = identity.clone();
-    if let Identity::Account(Account { access_keys, .. })
-    | Identity::User(User { access_keys, .. }) = &mut identity
-    {
+    if let Identity::Account(Account { access_keys, .. }) | Identity::User(User { access_keys, .. }) = &mut identity {
         let listed = previous.map_or(&[][..], Identity::access_keys);
-        access_keys.retain(|key| {
-            state.access_key(&key.id).is_some() || listed.iter().all(|old| old.id != key.id)
-        });
+        access_keys.retain(|key| state.access_key(&key.id).is_some() || listed.iter().all(|old| old.id != key.id));
     }
     identity
 }
@@ -148,10 +123,7 @@ struct Steps {
 
 impl Steps {
     fn on(state: &State) -> Self {
-        Self {
-            state: state.clone(),
-            events: Vec::new(),
-        }
+        Self { state: state.clone(), events: Vec::new() }
     }
 
     fn delete(&mut self, name: IdentityName) {
@@ -229,20 +201,13 @@ pub(crate) fn change(
 
 /// Checks that an identity can be stored, and returns the one that it replaces. With `needs_account`, a new identity
 /// must belong to a declared account.
-fn check_put<'s>(
-    state: &'s State,
-    identity: &Identity,
-    needs_account: bool,
-) -> Result<Option<&'s Identity>, Refusal> {
+fn check_put<'s>(state: &'s State, identity: &Identity, needs_account: bool) -> Result<Option<&'s Identity>, Refusal> {
     let name = identity.name();
     validation::check(identity, state.has(Feature::ParseErrorCauses))?;
     let existing = state.identity(&name).map(|record| &record.identity);
     // The lookup ignores case, so it can find an identity whose name is spelled differently.
     if existing.is_some_and(|existing| existing.name() != name) {
-        return Err(invalid(
-            &name,
-            "another's name differs in the case of letters alone",
-        ));
+        return Err(invalid(&name, "another's name differs in the case of letters alone"));
     }
     if existing.is_none() {
         check_can_create(state, &name, needs_account)?;
@@ -250,20 +215,12 @@ fn check_put<'s>(
     check_ids(state, identity, existing)?;
     // A merge after a loss can leave a reference to a missing policy, which must not block other changes.
     let is_new = |arn: &String| !policy_arns(existing).any(|old| old == arn);
-    if policy_arns(Some(identity))
-        .any(|arn| is_new(arn) && state.managed_policy_document(arn).is_none())
-    {
-        return Err(invalid(
-            &name,
-            "it refers to a managed policy that does not exist",
-        ));
+    if policy_arns(Some(identity)).any(|arn| is_new(arn) && state.managed_policy_document(arn).is_none()) {
+        return Err(invalid(&name, "it refers to a managed policy that does not exist"));
     }
     let is_new = |id: &String| !group_ids(existing).any(|old| old == id);
     if group_ids(Some(identity)).any(|id| is_new(id) && state.group_with_id(id).is_none()) {
-        return Err(invalid(
-            &name,
-            "it is a member of a group that does not exist",
-        ));
+        return Err(invalid(&name, "it is a member of a group that does not exist"));
     }
     Ok(existing)
 }
@@ -281,19 +238,12 @@ fn policy_arns(identity: Option<&Identity>) -> impl Iterator<Item = &String> {
 /// Returns the error for an invalid change. `problem` is stored in the request's outcome, which is part of the state
 /// digest, so its wording must never change. The error rewords it for display.
 fn invalid(name: &IdentityName, problem: &str) -> Refusal {
-    Refusal::InvalidIdentity {
-        name: name.clone(),
-        problem: problem.to_owned(),
-    }
+    Refusal::InvalidIdentity { name: name.clone(), problem: problem.to_owned() }
 }
 
 /// Checks that a new identity can be created: its account is declared if it must be, its quota is not exhausted, and a
 /// session key has a higher version than all existing ones.
-fn check_can_create(
-    state: &State,
-    name: &IdentityName,
-    needs_account: bool,
-) -> Result<(), Refusal> {
+fn check_can_create(state: &State, name: &IdentityName, needs_account: bool) -> Result<(), Refusal> {
     let check_limit = |count: usize, limit: usize, what: &str| {
         if count < limit {
             Ok(())
@@ -308,9 +258,7 @@ fn check_can_create(
         && needs_account
         && !state.account_is_declared(*account)
     {
-        return Err(Refusal::NoSuchIdentity {
-            name: IdentityName::Account(*account),
-        });
+        return Err(Refusal::NoSuchIdentity { name: IdentityName::Account(*account) });
     }
     match name {
         IdentityName::Account(_) => check_limit(state.accounts().count(), ACCOUNTS_MAX, "accounts"),
@@ -324,44 +272,28 @@ fn check_can_create(
         }
         IdentityName::Policy(..) => {
             let policies = state.count_of_same_kind(name);
-            check_limit(
-                policies,
-                POLICIES_PER_ACCOUNT_MAX,
-                "managed policies in an account",
-            )
+            check_limit(policies, POLICIES_PER_ACCOUNT_MAX, "managed policies in an account")
         }
-        IdentityName::Group(..) => check_limit(
-            state.count_of_same_kind(name),
-            GROUPS_PER_ACCOUNT_MAX,
-            "groups in an account",
-        ),
-        IdentityName::InstanceProfile(..) => check_limit(
-            state.count_of_same_kind(name),
-            PROFILES_PER_ACCOUNT_MAX,
-            "instance profiles in an account",
-        ),
+        IdentityName::Group(..) => {
+            check_limit(state.count_of_same_kind(name), GROUPS_PER_ACCOUNT_MAX, "groups in an account")
+        }
+        IdentityName::InstanceProfile(..) => {
+            check_limit(state.count_of_same_kind(name), PROFILES_PER_ACCOUNT_MAX, "instance profiles in an account")
+        }
         IdentityName::AccessKey(_) => unreachable!("no identity has the name of an access key"),
         IdentityName::SessionKey(version) => {
             let newest = state.newest_session_key().map_or(0, |key| key.version);
             if *version <= newest {
                 return Err(invalid(name, "a newer version is there already"));
             }
-            check_limit(
-                state.session_keys().count(),
-                SESSION_KEYS_MAX,
-                "session keys",
-            )
+            check_limit(state.session_keys().count(), SESSION_KEYS_MAX, "session keys")
         }
     }
 }
 
 /// Checks that no other identity uses this identity's unique ID or access key IDs. Also checks that an update changes
 /// neither a unique ID nor the secret of a session key.
-fn check_ids(
-    state: &State,
-    identity: &Identity,
-    existing: Option<&Identity>,
-) -> Result<(), Refusal> {
+fn check_ids(state: &State, identity: &Identity, existing: Option<&Identity>) -> Result<(), Refusal> {
     let name = identity.name();
     if let Some(id) = identity.unique_id() {
         match existing.and_then(Identity::unique_id) {
@@ -392,11 +324,7 @@ fn check_ids(
 }
 
 /// Returns the identity with its creation dates set. An identity or access key that already exists keeps its date.
-fn with_creation_dates(
-    identity: &Identity,
-    existing: Option<&Identity>,
-    at: UnixMillis,
-) -> Identity {
+fn with_creation_dates(identity: &Identity, existing: Option<&Identity>, at: UnixMillis) -> Identity {
     let mut identity = identity.clone();
     let created = match existing {
         Some(
@@ -419,9 +347,7 @@ fn with_creation_dates(
         Identity::Group(group) => group.created = created,
         Identity::InstanceProfile(profile) => profile.created = created,
     }
-    if let Identity::Account(Account { access_keys, .. })
-    | Identity::User(User { access_keys, .. }) = &mut identity
-    {
+    if let Identity::Account(Account { access_keys, .. }) | Identity::User(User { access_keys, .. }) = &mut identity {
         let existing_keys = existing.map_or(&[][..], Identity::access_keys);
         for key in access_keys {
             let previous = existing_keys.iter().find(|previous| previous.id == key.id);
@@ -458,29 +384,19 @@ fn check_delete<'s>(
     if let IdentityName::Account(account) = name {
         let left = state.users(*account).count() + state.roles(*account).count();
         if left > 0 {
-            return Err(invalid(
-                name,
-                &format!("{left} of its users and roles are left"),
-            ));
+            return Err(invalid(name, &format!("{left} of its users and roles are left")));
         }
     }
     if let Identity::Policy(policy) = &record.identity {
-        let arns = state
-            .iam_settings(policy.account)
-            .flat_map(|(_, iam)| iam.policy_arns());
-        if arns
-            .filter_map(|arn| state.managed_policy(arn))
-            .any(|used| used.id == policy.id)
-        {
+        let arns = state.iam_settings(policy.account).flat_map(|(_, iam)| iam.policy_arns());
+        if arns.filter_map(|arn| state.managed_policy(arn)).any(|used| used.id == policy.id) {
             return Err(invalid(name, "it is attached to a user or role"));
         }
     }
     // A missing group might have had a Deny, so its members would be denied everything.
     if let Identity::Group(group) = &record.identity
         && successor.and_then(Identity::unique_id) != Some(&group.id)
-        && state
-            .users(group.account)
-            .any(|user| user.iam.groups.contains(&group.id))
+        && state.users(group.account).any(|user| user.iam.groups.contains(&group.id))
     {
         return Err(invalid(name, "it still has members"));
     }
@@ -490,14 +406,11 @@ fn check_delete<'s>(
 /// Decides `ShareIdentities`, which sends all identities and all later changes to another Region.
 pub(crate) fn share(state: &State, subscriber: &Region) -> Outcome {
     require_home_region(state)?;
-    let is_subscribed = state
-        .identity_replication()
-        .is_some_and(|replication| replication.subscribers.contains(subscriber));
+    let is_subscribed =
+        state.identity_replication().is_some_and(|replication| replication.subscribers.contains(subscriber));
     Ok(if is_subscribed || subscriber == state.region() {
         vec![]
     } else {
-        vec![Event::IdentitiesShared {
-            with: subscriber.clone(),
-        }]
+        vec![Event::IdentitiesShared { with: subscriber.clone() }]
     })
 }

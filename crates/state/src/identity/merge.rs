@@ -31,10 +31,7 @@ pub(super) const ADOPTED: u64 = 0;
 /// Versions from this Region itself are deletions that the operator's command has inferred from missing identities. They
 /// count only if tombstones can be missing.
 pub(crate) fn merge(state: &State, from: &Region, versions: &[IdentityUpdate]) -> Vec<Event> {
-    if from == state.region()
-        && state.has(Feature::PermanentTombstones)
-        && !state.may_lack_tombstones()
-    {
+    if from == state.region() && state.has(Feature::PermanentTombstones) && !state.may_lack_tombstones() {
         return Vec::new();
     }
     // Each version is merged into the result of the previous one.
@@ -42,11 +39,7 @@ pub(crate) fn merge(state: &State, from: &Region, versions: &[IdentityUpdate]) -
     for theirs in versions {
         for (update, through) in merge_one(&state, from, theirs) {
             let (from, update) = (from.clone(), Arc::new(update));
-            let event = Event::IdentityMerged {
-                from,
-                update,
-                through,
-            };
+            let event = Event::IdentityMerged { from, update, through };
             super::evolve(&mut state, &event);
             events.push(event);
         }
@@ -61,16 +54,10 @@ pub fn revisions_checksum(revisions: impl IntoIterator<Item = u64>) -> u128 {
 }
 
 /// Returns the events that stage one part of a merge.
-pub(crate) fn stage_merge(
-    from: &Region,
-    versions: &[IdentityUpdate],
-    is_first: bool,
-) -> Vec<Event> {
+pub(crate) fn stage_merge(from: &Region, versions: &[IdentityUpdate], is_first: bool) -> Vec<Event> {
     let discarded = is_first.then(|| Event::StagedIdentitiesDiscarded { from: from.clone() });
-    let staged = versions.iter().map(|update| Event::IdentityStaged {
-        from: from.clone(),
-        update: Arc::new(update.clone()),
-    });
+    let staged =
+        versions.iter().map(|update| Event::IdentityStaged { from: from.clone(), update: Arc::new(update.clone()) });
     discarded.into_iter().chain(staged).collect()
 }
 

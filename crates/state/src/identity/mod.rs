@@ -23,10 +23,8 @@ pub use changes::{
 pub(crate) use changes::{change, delete, put, share};
 pub use merge::revisions_checksum;
 pub(crate) use merge::{apply_staged_merge, merge, merge_staged, stage_merge};
-pub(crate) use replication::{
-    evolve, receive_update, request_full_copy, resend, share_earlier_deletions,
-};
+pub(crate) use replication::{evolve, receive_update, request_full_copy, resend, share_earlier_deletions};
 pub use validation::{
-    BOUNDARY_CHARS_MAX, POLICIES_CHARS_MAX, POLICY_VERSIONS_MAX, SESSION_SECONDS_MAX,
-    SESSION_SECONDS_MIN, TRUST_CHARS_MAX, policy_length,
+    BOUNDARY_CHARS_MAX, POLICIES_CHARS_MAX, POLICY_VERSIONS_MAX, SESSION_SECONDS_MAX, SESSION_SECONDS_MIN,
+    TRUST_CHARS_MAX, policy_length,
 };

@@ -52,40 +52,26 @@ pub(crate) fn share_earlier_deletions(state: &State) -> Vec<Event> {
         return Vec::new();
     };
     if replication.home != *state.region() {
-        let sent = vec![(
-            replication.home.clone(),
-            Message::Identity(Arc::new(RESEND_REQUEST)),
-        )];
+        let sent = vec![(replication.home.clone(), Message::Identity(Arc::new(RESEND_REQUEST)))];
         return vec![Event::MessagesSent { sent }];
     }
     let others = replication.subscribers.iter().cloned();
-    others
-        .flat_map(|subscriber| reshare_if_any_tombstones(state, subscriber))
-        .collect()
+    others.flat_map(|subscriber| reshare_if_any_tombstones(state, subscriber)).collect()
 }
 
 /// Returns the event that sends all identities and tombstones to `subscriber`, or `None` if there are no
 /// tombstones.
 fn reshare_if_any_tombstones(state: &State, subscriber: Region) -> Option<Event> {
-    (state.identity_table().deleted_count() > 0)
-        .then_some(Event::IdentitiesShared { with: subscriber })
+    (state.identity_table().deleted_count() > 0).then_some(Event::IdentitiesShared { with: subscriber })
 }
 
 /// Returns the events that another Region's message about an identity causes. Only the home's messages change an
 /// identity, and the first Region that sends one is the home. A duplicate or stale message causes none.
-pub(crate) fn receive_update(
-    state: &State,
-    from: &Region,
-    update: &Arc<IdentityUpdate>,
-) -> Vec<Event> {
+pub(crate) fn receive_update(state: &State, from: &Region, update: &Arc<IdentityUpdate>) -> Vec<Event> {
     // The sender is not the home Region, so the only message that has an effect is a resend request.
-    if let Some(replication) = state
-        .identity_replication()
-        .filter(|replication| replication.home != *from)
-    {
-        let must_resend = replicates_tombstones(state)
-            && replication.home == *state.region()
-            && **update == RESEND_REQUEST;
+    if let Some(replication) = state.identity_replication().filter(|replication| replication.home != *from) {
+        let must_resend =
+            replicates_tombstones(state) && replication.home == *state.region() && **update == RESEND_REQUEST;
         if !must_resend {
             return Vec::new();
         }
@@ -97,10 +83,7 @@ pub(crate) fn receive_update(
     if is_known(state, update) {
         return Vec::new();
     }
-    vec![Event::IdentityReplicated {
-        from: from.clone(),
-        update: Arc::clone(update),
-    }]
+    vec![Event::IdentityReplicated { from: from.clone(), update: Arc::clone(update) }]
 }
 
 /// Returns whether `from` is the home Region, or would become it with its first identity message.
@@ -113,9 +96,7 @@ pub(super) fn accepts_from(state: &State, from: &Region) -> bool {
 pub(super) fn is_known(state: &State, update: &IdentityUpdate) -> bool {
     match state.identity(&update.name) {
         Some(existing) => existing.revision >= update.revision,
-        None if replicates_tombstones(state) => {
-            state.deletion_revision(&update.name).unwrap_or(0) >= update.revision
-        }
+        None if replicates_tombstones(state) => state.deletion_revision(&update.name).unwrap_or(0) >= update.revision,
         None => update.identity.is_none(),
     }
 }
@@ -124,10 +105,9 @@ pub(super) fn is_known(state: &State, update: &IdentityUpdate) -> bool {
 pub(super) fn apply_update(state: &mut State, home: &Region, update: &IdentityUpdate) {
     match &update.identity {
         _ if replicates_tombstones(state) => store(state, update),
-        Some(identity) => state.put(Row::Identity(Arc::new(IdentityRecord {
-            revision: update.revision,
-            identity: identity.clone(),
-        }))),
+        Some(identity) => {
+            state.put(Row::Identity(Arc::new(IdentityRecord { revision: update.revision, identity: identity.clone() })))
+        }
         None => state.remove(RowName::Identity(&update.name)),
     }
     follow(state, home, update.revision);
@@ -155,9 +135,7 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
             identity_merge::record_edit(state, &update);
             publish(state, update);
         }
-        Event::IdentityMerged {
-            update, through, ..
-        } => {
+        Event::IdentityMerged { update, through, .. } => {
             if *through != merge::ADOPTED {
                 identity_merge::record_merge(state, &update.name, *through);
             }
@@ -185,9 +163,7 @@ pub(crate) fn resend(state: &mut State, others: &[Region]) {
         return;
     };
     if replicates_tombstones(state) {
-        return others
-            .iter()
-            .for_each(|subscriber| share(state, subscriber));
+        return others.iter().for_each(|subscriber| share(state, subscriber));
     }
     // Below `Feature::ReplicatedTombstones`, every identity is published again under a much higher revision. Publishing
     // reaches all subscribers.
@@ -200,13 +176,7 @@ pub(crate) fn resend(state: &mut State, others: &[Region]) {
     let all: Vec<_> = state.identities().cloned().collect();
     for record in all {
         let revision = next_revision(state);
-        publish(
-            state,
-            IdentityUpdate {
-                revision,
-                ..IdentityUpdate::of(&record)
-            },
-        );
+        publish(state, IdentityUpdate { revision, ..IdentityUpdate::of(&record) });
     }
 }
 
@@ -216,9 +186,7 @@ fn share(state: &mut State, subscriber: &Region) {
     replication.subscribers.insert(subscriber.clone());
     state.put(Row::IdentityReplication(replication));
     let all = state.all_identity_updates();
-    let mut all: Vec<_> = all
-        .filter(|update| update.identity.is_some() || replicates_tombstones(state))
-        .collect();
+    let mut all: Vec<_> = all.filter(|update| update.identity.is_some() || replicates_tombstones(state)).collect();
     if state.has(Feature::PermanentTombstones) {
         // A Region that receives only a part then has the tombstones that precede each version.
         all.sort_by_key(|update| update.revision);
@@ -251,10 +219,7 @@ fn store(state: &mut State, update: &IdentityUpdate) {
     if state.has(Feature::PermanentTombstones) {
         for record in state.identity_table().voided(id) {
             // This is the lowest revision that the name's real tombstone can have, so a later user of the name wins.
-            replace(
-                state,
-                &IdentityUpdate::deletion(record.identity.name(), record.revision + 1),
-            );
+            replace(state, &IdentityUpdate::deletion(record.identity.name(), record.revision + 1));
         }
     }
 }
@@ -263,10 +228,7 @@ fn replace(state: &mut State, update: &IdentityUpdate) {
     let (name, revision) = (update.name.lowercased(), update.revision);
     state.remove(RowName::DeletedIdentity(&name));
     if let Some(identity) = update.identity.clone() {
-        return state.put(Row::Identity(Arc::new(IdentityRecord {
-            revision,
-            identity,
-        })));
+        return state.put(Row::Identity(Arc::new(IdentityRecord { revision, identity })));
     }
     state.remove(RowName::Identity(&name));
     if !state.has(Feature::PermanentTombstones)
@@ -280,10 +242,7 @@ fn replace(state: &mut State, update: &IdentityUpdate) {
 
 /// Returns the replication state, or a new one with this Region as the home.
 fn replication_or_default(state: &State) -> IdentityReplicationState {
-    let new = || IdentityReplicationState {
-        home: state.region().clone(),
-        revision: 0,
-        subscribers: Default::default(),
-    };
+    let new =
+        || IdentityReplicationState { home: state.region().clone(), revision: 0, subscribers: Default::default() };
     state.identity_replication().cloned().unwrap_or_else(new)
 }

@@ -51,10 +51,7 @@ pub(super) fn check(identity: &Identity, include_parse_cause: bool) -> Result<()
         Identity::Group(group) => check_group(group, include_parse_cause),
         Identity::InstanceProfile(profile) => check_instance_profile(profile),
     };
-    checked.map_err(|problem| Refusal::InvalidIdentity {
-        name: identity.name(),
-        problem,
-    })
+    checked.map_err(|problem| Refusal::InvalidIdentity { name: identity.name(), problem })
 }
 
 /// The result of a check. The error describes the problem.
@@ -66,12 +63,10 @@ fn require(condition: bool, problem: impl FnOnce() -> String) -> Validation {
 
 fn check_account(account: &Account) -> Validation {
     if let Some(alias) = &account.alias {
-        let is_allowed =
-            |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-        require(
-            (3..=63).contains(&alias.len()) && alias.bytes().all(is_allowed),
-            || format!("the alias {alias:?} is not 3 to 63 of a-z, 0-9 and -"),
-        )?;
+        let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+        require((3..=63).contains(&alias.len()) && alias.bytes().all(is_allowed), || {
+            format!("the alias {alias:?} is not 3 to 63 of a-z, 0-9 and -")
+        })?;
     }
     if let Some(path) = &account.organization {
         require(is_organization(path), || {
@@ -113,21 +108,11 @@ fn check_role(role: &Role, include_parse_cause: bool) -> Validation {
     check_tags(&role.tags)?;
     check_policies(&role.policies, include_parse_cause)?;
     check_boundary(role.boundary.as_ref(), include_parse_cause)?;
-    check_policy(
-        "the trust policy",
-        &role.trust,
-        (PolicyKind::Trust, include_parse_cause),
-        TRUST_CHARS_MAX,
-    )?;
+    check_policy("the trust policy", &role.trust, (PolicyKind::Trust, include_parse_cause), TRUST_CHARS_MAX)?;
     let seconds = role.session_seconds_max;
-    require(
-        (SESSION_SECONDS_MIN..=SESSION_SECONDS_MAX).contains(&seconds),
-        || {
-            format!(
-                "sessions of {seconds} s: the most can be {SESSION_SECONDS_MIN} to {SESSION_SECONDS_MAX} s"
-            )
-        },
-    )
+    require((SESSION_SECONDS_MIN..=SESSION_SECONDS_MAX).contains(&seconds), || {
+        format!("sessions of {seconds} s: the most can be {SESSION_SECONDS_MIN} to {SESSION_SECONDS_MAX} s")
+    })
 }
 
 fn check_managed_policy(policy: &ManagedPolicy) -> Validation {
@@ -136,14 +121,11 @@ fn check_managed_policy(policy: &ManagedPolicy) -> Validation {
     check_id(&policy.id, "ANPA")?;
     check_tags(&policy.tags)?;
     let versions = &policy.versions;
-    require(
-        versions.len() <= POLICY_VERSIONS_MAX && versions.contains_key(&policy.default_version),
-        || format!("it needs a default version, and can have {POLICY_VERSIONS_MAX} versions"),
-    )?;
+    require(versions.len() <= POLICY_VERSIONS_MAX && versions.contains_key(&policy.default_version), || {
+        format!("it needs a default version, and can have {POLICY_VERSIONS_MAX} versions")
+    })?;
     let kind = (PolicyKind::Identity, true);
-    versions.values().try_for_each(|version| {
-        check_policy("a version", &version.document, kind, BOUNDARY_CHARS_MAX)
-    })
+    versions.values().try_for_each(|version| check_policy("a version", &version.document, kind, BOUNDARY_CHARS_MAX))
 }
 
 fn check_group(group: &Group, include_parse_cause: bool) -> Validation {
@@ -180,39 +162,27 @@ fn check_name(name: &str, chars_max: usize) -> Validation {
 fn check_path(path: &str) -> Validation {
     let printable = path.bytes().all(|byte| byte.is_ascii_graphic());
     let has_reserved_chars = path.contains(['*', '?', ':']);
-    let has_slashes =
-        path == "/" || (path.len() > 2 && path.starts_with('/') && path.ends_with('/'));
-    require(
-        has_slashes && printable && !has_reserved_chars && path.len() <= PATH_CHARS_MAX,
-        || {
-            format!(
-                "the path {path:?} is not / or /such/as/this/ of at most {PATH_CHARS_MAX} characters"
-            )
-        },
-    )
+    let has_slashes = path == "/" || (path.len() > 2 && path.starts_with('/') && path.ends_with('/'));
+    require(has_slashes && printable && !has_reserved_chars && path.len() <= PATH_CHARS_MAX, || {
+        format!("the path {path:?} is not / or /such/as/this/ of at most {PATH_CHARS_MAX} characters")
+    })
 }
 
 /// Checks a unique ID, which IAM starts with a prefix for each kind of entity.
 fn check_id(id: &str, prefix: &str) -> Validation {
     let is_allowed = |byte: u8| byte.is_ascii_uppercase() || byte.is_ascii_digit();
-    require(
-        id.starts_with(prefix) && (16..=32).contains(&id.len()) && id.bytes().all(is_allowed),
-        || format!("the unique id {id:?} is not {prefix} and capital letters and digits"),
-    )
+    require(id.starts_with(prefix) && (16..=32).contains(&id.len()) && id.bytes().all(is_allowed), || {
+        format!("the unique id {id:?} is not {prefix} and capital letters and digits")
+    })
 }
 
 fn check_tags(tags: &std::collections::BTreeMap<String, String>) -> Validation {
-    require(tags.len() <= TAGS_MAX, || {
-        format!("{} tags: {TAGS_MAX} are the most", tags.len())
-    })?;
-    let mut lowercase_names: Vec<String> =
-        tags.keys().map(|name| name.to_ascii_lowercase()).collect();
+    require(tags.len() <= TAGS_MAX, || format!("{} tags: {TAGS_MAX} are the most", tags.len()))?;
+    let mut lowercase_names: Vec<String> = tags.keys().map(|name| name.to_ascii_lowercase()).collect();
     lowercase_names.sort_unstable();
     lowercase_names.dedup();
     // Condition keys are case-insensitive, so a policy could not distinguish such tags.
-    require(lowercase_names.len() == tags.len(), || {
-        "two tags differ in the case of letters alone".to_owned()
-    })?;
+    require(lowercase_names.len() == tags.len(), || "two tags differ in the case of letters alone".to_owned())?;
     for (name, value) in tags {
         let allowed = |c: char| c.is_alphanumeric() || c.is_whitespace() || "_.:/=+-@".contains(c);
         let is_valid = (1..=TAG_NAME_CHARS_MAX).contains(&name.chars().count())
@@ -228,20 +198,13 @@ fn check_policies(
     policies: &std::collections::BTreeMap<String, StoredPolicy>,
     include_parse_cause: bool,
 ) -> Validation {
-    let total_chars: usize = policies
-        .values()
-        .map(|policy| policy_length(policy.text()))
-        .sum();
+    let total_chars: usize = policies.values().map(|policy| policy_length(policy.text())).sum();
     require(total_chars <= POLICIES_CHARS_MAX, || {
-        format!(
-            "its policies have {total_chars} characters together: {POLICIES_CHARS_MAX} are the most"
-        )
+        format!("its policies have {total_chars} characters together: {POLICIES_CHARS_MAX} are the most")
     })?;
     for (name, policy) in policies {
         require(is_name(name, LONG_NAME_CHARS_MAX), || {
-            format!(
-                "the policy's name {name:?} is not 1 to {LONG_NAME_CHARS_MAX} letters, digits and _+=,.@-"
-            )
+            format!("the policy's name {name:?} is not 1 to {LONG_NAME_CHARS_MAX} letters, digits and _+=,.@-")
         })?;
         let what = format!("the policy {name}");
         let kind = (PolicyKind::Identity, include_parse_cause);
@@ -266,9 +229,7 @@ fn check_policy(
     chars_max: usize,
 ) -> Validation {
     let chars = policy_length(policy.text());
-    require(chars <= chars_max, || {
-        format!("{what} has {chars} characters: {chars_max} are the most")
-    })?;
+    require(chars <= chars_max, || format!("{what} has {chars} characters: {chars_max} are the most"))?;
     match Policy::parse(policy.text(), kind) {
         Ok(_) => Ok(()),
         Err(malformed) if include_parse_cause => Err(format!("{what}: {malformed}")),
@@ -283,11 +244,7 @@ pub fn policy_length(text: &str) -> usize {
 
 fn check_access_keys(keys: &[AccessKey]) -> Validation {
     require(keys.len() <= super::ACCESS_KEYS_MAX, || {
-        format!(
-            "{} access keys: {} are the most",
-            keys.len(),
-            super::ACCESS_KEYS_MAX
-        )
+        format!("{} access keys: {} are the most", keys.len(), super::ACCESS_KEYS_MAX)
     })?;
     for key in keys {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
@@ -298,14 +255,9 @@ fn check_access_keys(keys: &[AccessKey]) -> Validation {
             && !key.id.bytes().all(|byte| byte.is_ascii_digit())
             && !key.id.starts_with("ASIA");
         require(is_valid, || {
-            format!(
-                "the access key id {:?} is not 16 to 128 letters and digits, such as AKIA...",
-                key.id
-            )
+            format!("the access key id {:?} is not 16 to 128 letters and digits, such as AKIA...", key.id)
         })?;
-        require(!key.secret.0.is_empty(), || {
-            format!("the access key {} has no secret", key.id)
-        })?;
+        require(!key.secret.0.is_empty(), || format!("the access key {} has no secret", key.id))?;
     }
     Ok(())
 }

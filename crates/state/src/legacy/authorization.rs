@@ -4,8 +4,7 @@
 use std::sync::Arc;
 
 use keyrum_authz::{
-    Denied, DeniedReason, DeniedResource, Permit, Principal, VIA_SERVICE, authorize,
-    managed_key_allows,
+    Denied, DeniedReason, DeniedResource, Permit, Principal, VIA_SERVICE, authorize, managed_key_allows,
 };
 use keyrum_types::{AccountId, GrantOperation};
 
@@ -19,33 +18,20 @@ pub(crate) fn permit_key<'s>(
     action: &'static str,
 ) -> Result<(&'s Arc<Key>, Permit), Refusal> {
     let permit = permit_account(caller, action, key_ref.account)?;
-    let key = state
-        .key(key_ref)
-        .ok_or(Refusal::NoSuchKey { key: key_ref })?;
+    let key = state.key(key_ref).ok_or(Refusal::NoSuchKey { key: key_ref })?;
     if let Some(alias) = state.managed_alias(key_ref) {
         let via = caller.conditions.get(VIA_SERVICE);
         let via = via.map_or(&[][..], Vec::as_slice);
         if !managed_key_allows(state.region(), alias, action, via) {
-            return Err(denial(
-                caller,
-                action,
-                DeniedResource::Arn(state.key_arn(key_ref)),
-            ));
+            return Err(denial(caller, action, DeniedResource::Arn(state.key_arn(key_ref))));
         }
     }
     Ok((key, permit))
 }
 
 /// Allows the action if the caller belongs to the account `owner`.
-pub(crate) fn permit_account(
-    caller: &Caller,
-    action: &'static str,
-    owner: AccountId,
-) -> Result<Permit, Refusal> {
-    let principal = Principal {
-        account: caller.account,
-        arn: &caller.arn,
-    };
+pub(crate) fn permit_account(caller: &Caller, action: &'static str, owner: AccountId) -> Result<Permit, Refusal> {
+    let principal = Principal { account: caller.account, arn: &caller.arn };
     authorize(principal, action, owner).map_err(Refusal::NotAuthorized)
 }
 

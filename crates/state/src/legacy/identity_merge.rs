@@ -22,11 +22,7 @@ use crate::{Feature, Role, State, StoredPolicy, User};
 
 /// Returns the versions that result from merging one of the Region `from`, each with the newest revision of that Region
 /// that it includes.
-pub(crate) fn merge(
-    state: &State,
-    from: &Region,
-    theirs: &IdentityUpdate,
-) -> Vec<(IdentityUpdate, u64)> {
+pub(crate) fn merge(state: &State, from: &Region, theirs: &IdentityUpdate) -> Vec<(IdentityUpdate, u64)> {
     let Some((merged, included_revision)) = merge_one(state, from, theirs) else {
         return Vec::new();
     };
@@ -38,8 +34,7 @@ pub(crate) fn merge(
         let users_and_roles = names.filter(
             |name| matches!(name, IdentityName::User(owner, _) | IdentityName::Role(owner, _) if owner == account),
         );
-        for (name, revision) in users_and_roles.zip(next_revision(state).max(merged.revision + 1)..)
-        {
+        for (name, revision) in users_and_roles.zip(next_revision(state).max(merged.revision + 1)..) {
             versions.push((IdentityUpdate::deletion(name, revision), u64::MAX));
         }
     }
@@ -50,21 +45,13 @@ pub(crate) fn merge(
 /// Returns whether a Region other than the home has one version from before a loss and one from after it, each of which
 /// may lack the other's changes. Each loss skipped [`REVISIONS_SKIPPED`] revisions, so they have different quotients.
 pub(crate) fn spans_a_loss(state: &State, own_revision: u64, their_revision: u64) -> bool {
-    let is_home = state
-        .identity_replication()
-        .is_none_or(|replication| replication.home == *state.region());
-    !is_home
-        && own_revision > 0
-        && own_revision / REVISIONS_SKIPPED != their_revision / REVISIONS_SKIPPED
+    let is_home = state.identity_replication().is_none_or(|replication| replication.home == *state.region());
+    !is_home && own_revision > 0 && own_revision / REVISIONS_SKIPPED != their_revision / REVISIONS_SKIPPED
 }
 
 /// Returns the merged version of one identity, and the newest revision of the Region `from` that it includes. Returns
 /// `None` if this Region's version stays as it is.
-fn merge_one(
-    state: &State,
-    from: &Region,
-    theirs: &IdentityUpdate,
-) -> Option<(IdentityUpdate, u64)> {
+fn merge_one(state: &State, from: &Region, theirs: &IdentityUpdate) -> Option<(IdentityUpdate, u64)> {
     let name = theirs.name.lowercased();
     let own = state.identity_update(&name);
     let (own_revision, own) = own.map_or((0, None), |own| (own.revision, own.identity));
@@ -89,9 +76,7 @@ fn merge_one(
         // This Region's version already includes theirs.
         (Ordering::Less, _) | (Ordering::Equal, Some(_)) => own.clone(),
         // Two changes share a revision if a loss went unrecorded, so either side may hold a revocation.
-        (Ordering::Equal, None) => {
-            both_versions().map(|(own, theirs)| with_common_access_keys(own, &theirs))
-        }
+        (Ordering::Equal, None) => both_versions().map(|(own, theirs)| with_common_access_keys(own, &theirs)),
         // Their version is newer. After a loss here, this Region's edits are applied on top of it.
         (Ordering::Greater, _) => theirs.identity.clone().map(|theirs| match (&own, loss) {
             (Some(own), Some(_)) => reapply_edits(own, edits.map(|edits| &edits.parts), theirs),
@@ -117,21 +102,13 @@ fn merge_one(
         Ordering::Greater if equals_theirs => theirs.revision,
         _ => next_revision(state).max(theirs.revision + 1),
     };
-    let update = IdentityUpdate {
-        name: merged.as_ref().map_or(name, Identity::name),
-        revision,
-        identity: merged,
-    };
+    let update = IdentityUpdate { name: merged.as_ref().map_or(name, Identity::name), revision, identity: merged };
     Some((update, base_revision.max(theirs.revision)))
 }
 
 /// Returns `theirs` with the `edited` parts of `own`. An access key that is inactive in `own` stays inactive even
 /// without an edit, because a request to disable an already inactive key is not recorded as one.
-fn reapply_edits(
-    own: &Identity,
-    edited: Option<&BTreeSet<IdentityPart>>,
-    theirs: Identity,
-) -> Identity {
+fn reapply_edits(own: &Identity, edited: Option<&BTreeSet<IdentityPart>>, theirs: Identity) -> Identity {
     let is_edited = |part: IdentityPart| edited.is_some_and(|edited| edited.contains(&part));
     let (own, theirs) = (SplitIdentity::of(own.clone()), SplitIdentity::of(theirs));
 
@@ -143,11 +120,9 @@ fn reapply_edits(
     policies.extend(own_policies.filter(|(name, _)| is_edited(IdentityPart::Policy(name.clone()))));
 
     let is_new = |key: &AccessKey| is_edited(IdentityPart::NewAccessKey(key.id.clone()));
-    let is_key_edited =
-        |key: &AccessKey| is_new(key) || is_edited(IdentityPart::AccessKey(key.id.clone()));
+    let is_key_edited = |key: &AccessKey| is_new(key) || is_edited(IdentityPart::AccessKey(key.id.clone()));
     // An edited access key that their version lacks was deleted there, unless it was created here.
-    let survives =
-        |key: &AccessKey| is_new(key) || theirs.keys.iter().any(|other| other.id == key.id);
+    let survives = |key: &AccessKey| is_new(key) || theirs.keys.iter().any(|other| other.id == key.id);
     let mut keys = own.keys.clone();
     keys.retain(|key| is_key_edited(key) && survives(key));
     for mut key in theirs.keys.into_iter().filter(|key| !is_key_edited(key)) {
@@ -157,17 +132,8 @@ fn reapply_edits(
     keys.truncate(ACCESS_KEYS_MAX);
     keys.sort_by_key(|key| key.created);
 
-    let settings = if is_edited(IdentityPart::Settings) {
-        own.settings
-    } else {
-        theirs.settings
-    };
-    SplitIdentity {
-        settings,
-        keys,
-        policies,
-    }
-    .join()
+    let settings = if is_edited(IdentityPart::Settings) { own.settings } else { theirs.settings };
+    SplitIdentity { settings, keys, policies }.join()
 }
 
 /// Returns `own` with only the access keys that both versions have. A key is active if it is active in both.
@@ -196,22 +162,18 @@ pub(crate) fn record_edit(state: &mut State, update: &IdentityUpdate) {
         return;
     }
     let before = state.identity_update(&update.name);
-    let (base_revision, before) =
-        before.map_or((0, None), |before| (before.revision, before.identity));
+    let (base_revision, before) = before.map_or((0, None), |before| (before.revision, before.identity));
     log_loss::edit(state, |loss| {
         let edits = loss
             .edits
             .entry(update.name.lowercased())
-            .or_insert(IdentityEdits {
-                base: base_revision,
-                parts: BTreeSet::new(),
-            });
+            .or_insert(IdentityEdits { base: base_revision, parts: BTreeSet::new() });
         match (before, update.identity.clone()) {
             // A deletion overrides every lost revision.
             (_, None) => edits.base = u64::MAX,
-            (Some(before), Some(after)) => edits
-                .parts
-                .extend(SplitIdentity::of(before).differences(&SplitIdentity::of(after))),
+            (Some(before), Some(after)) => {
+                edits.parts.extend(SplitIdentity::of(before).differences(&SplitIdentity::of(after)))
+            }
             // A creation does not override a lost version, because the identity file may have repeated it at startup.
             (None, Some(_)) => {}
         }
@@ -224,10 +186,7 @@ pub(crate) fn record_merge(state: &mut State, name: &IdentityName, included_revi
         let edits = loss
             .edits
             .entry(name.lowercased())
-            .or_insert(IdentityEdits {
-                base: included_revision,
-                parts: BTreeSet::new(),
-            });
+            .or_insert(IdentityEdits { base: included_revision, parts: BTreeSet::new() });
         edits.base = edits.base.max(included_revision);
     });
 }
@@ -243,15 +202,9 @@ struct SplitIdentity {
 
 impl SplitIdentity {
     fn of(settings: Identity) -> Self {
-        let mut parts = Self {
-            settings,
-            keys: Vec::new(),
-            policies: BTreeMap::new(),
-        };
+        let mut parts = Self { settings, keys: Vec::new(), policies: BTreeMap::new() };
         parts.swap();
-        if let Identity::User(User { iam, .. }) | Identity::Role(Role { iam, .. }) =
-            &mut parts.settings
-        {
+        if let Identity::User(User { iam, .. }) | Identity::Role(Role { iam, .. }) = &mut parts.settings {
             let attached = std::mem::take(&mut iam.attached).into_iter();
             parts.policies.extend(attached.map(|arn| (arn, "".into())));
         }
@@ -260,15 +213,8 @@ impl SplitIdentity {
 
     /// Reassembles the identity.
     fn join(mut self) -> Identity {
-        if let Identity::User(User { iam, .. }) | Identity::Role(Role { iam, .. }) =
-            &mut self.settings
-        {
-            iam.attached.extend(
-                self.policies
-                    .keys()
-                    .filter(|name| name.contains(':'))
-                    .cloned(),
-            );
+        if let Identity::User(User { iam, .. }) | Identity::Role(Role { iam, .. }) = &mut self.settings {
+            iam.attached.extend(self.policies.keys().filter(|name| name.contains(':')).cloned());
             self.policies.retain(|name, _| !name.contains(':'));
         }
         self.swap();
@@ -292,20 +238,13 @@ impl SplitIdentity {
 
     /// Returns the parts in which a `later` version differs.
     fn differences(&self, later: &Self) -> Vec<IdentityPart> {
-        let mut parts =
-            Vec::from_iter((self.settings != later.settings).then_some(IdentityPart::Settings));
-        let created = later
-            .keys
-            .iter()
-            .filter(|key| self.keys.iter().all(|old| old.id != key.id));
+        let mut parts = Vec::from_iter((self.settings != later.settings).then_some(IdentityPart::Settings));
+        let created = later.keys.iter().filter(|key| self.keys.iter().all(|old| old.id != key.id));
         parts.extend(created.map(|key| IdentityPart::NewAccessKey(key.id.clone())));
         for (one, other) in [(self, later), (later, self)] {
             let keys = one.keys.iter().filter(|key| !other.keys.contains(key));
             parts.extend(keys.map(|key| IdentityPart::AccessKey(key.id.clone())));
-            let policies = one
-                .policies
-                .iter()
-                .filter(|(name, policy)| other.policies.get(*name) != Some(policy));
+            let policies = one.policies.iter().filter(|(name, policy)| other.policies.get(*name) != Some(policy));
             parts.extend(policies.map(|(name, _)| IdentityPart::Policy(name.clone())));
         }
         parts

@@ -40,21 +40,14 @@ pub(crate) fn deliver(
     backlog: Option<IdentityBacklog>,
     at: keyrum_types::UnixMillis,
 ) -> Outcome {
-    let Deliver {
-        from,
-        after,
-        messages,
-    } = batch;
+    let Deliver { from, after, messages } = batch;
     if state.is_removed(from) {
         let region = from.clone();
         return Err(Refusal::RegionRemoved { region });
     }
     let mut cursor = state.channel(from).cursor;
     if *after > cursor {
-        return Err(Refusal::MessagesMissing {
-            from: from.clone(),
-            cursor,
-        });
+        return Err(Refusal::MessagesMissing { from: from.clone(), cursor });
     }
     let mut events = Vec::new();
     if let Some(backlog) = backlog {
@@ -67,10 +60,7 @@ pub(crate) fn deliver(
             continue;
         }
         cursor = *number;
-        let mut message_events = vec![Event::MessageApplied {
-            from: from.clone(),
-            number: *number,
-        }];
+        let mut message_events = vec![Event::MessageApplied { from: from.clone(), number: *number }];
         message_events.extend(match (message, catch_up::awaited(state, from)) {
             (Message::Identity(update), Some(through)) => {
                 // A sender that describes no backlog would never announce the end.
@@ -100,19 +90,9 @@ pub(crate) fn discard_queued_messages(state: &mut State) {
 pub(crate) fn mark_delivered(state: &State, to: &Region, through: u64) -> Outcome {
     let channel = state.channel(to);
     if through > channel.sent {
-        return Err(Refusal::NeverSent {
-            to: to.clone(),
-            number: through,
-        });
+        return Err(Refusal::NeverSent { to: to.clone(), number: through });
     }
-    Ok(if through <= channel.delivered {
-        vec![]
-    } else {
-        vec![Event::MessagesDelivered {
-            to: to.clone(),
-            through,
-        }]
-    })
+    Ok(if through <= channel.delivered { vec![] } else { vec![Event::MessagesDelivered { to: to.clone(), through }] })
 }
 
 /// Decides `DeferMessages`: queues the messages with these numbers again, in their order.
@@ -124,27 +104,14 @@ pub(crate) fn defer(state: &State, to: &Region, numbers: &[u64]) -> Outcome {
         .into_iter()
         .filter_map(|number| Some((to.clone(), state.queued_message(to, number)?.clone())))
         .collect();
-    Ok(if sent.is_empty() {
-        vec![]
-    } else {
-        vec![Event::MessagesSent { sent }]
-    })
+    Ok(if sent.is_empty() { vec![] } else { vec![Event::MessagesSent { sent }] })
 }
 
 /// Decides `ResumeChannel`, which resumes the channel with another Region after one of the two lost part of its log.
 /// [`apply_resumption`] explains `received` and `acknowledged`.
-pub(crate) fn resume_channel(
-    state: &State,
-    peer: &Region,
-    received: u64,
-    acknowledged: u64,
-) -> Outcome {
+pub(crate) fn resume_channel(state: &State, peer: &Region, received: u64, acknowledged: u64) -> Outcome {
     state.require(Feature::ChannelResumption)?;
-    Ok(vec![Event::ChannelResumed {
-        with: peer.clone(),
-        received,
-        acknowledged,
-    }])
+    Ok(vec![Event::ChannelResumed { with: peer.clone(), received, acknowledged }])
 }
 
 /// Adopts the other Region's message counters, and resends the identities to it.
@@ -153,10 +120,7 @@ pub(crate) fn resume_channel(
 /// it, so that they are not skipped as duplicates. `acknowledged` is the last of the other Region's numbers that this
 /// Region has acknowledged. The cursor advances to it, so that the other Region's next batch is accepted.
 fn apply_resumption(state: &mut State, peer: &Region, received: u64, acknowledged: u64) {
-    let queued: Vec<_> = state
-        .outbox(peer)
-        .map(|(number, message)| (number, Arc::clone(message)))
-        .collect();
+    let queued: Vec<_> = state.outbox(peer).map(|(number, message)| (number, Arc::clone(message))).collect();
     let mut channel = state.channel(peer);
     let has_missed_messages = acknowledged > channel.cursor;
     if has_missed_messages {
@@ -170,11 +134,7 @@ fn apply_resumption(state: &mut State, peer: &Region, received: u64, acknowledge
         }
         for (_, message) in queued {
             channel.sent += 1;
-            state.put(Row::QueuedMessage {
-                to: peer.clone(),
-                number: channel.sent,
-                message,
-            });
+            state.put(Row::QueuedMessage { to: peer.clone(), number: channel.sent, message });
         }
     }
     put_channel(state, peer, channel);
@@ -195,11 +155,8 @@ pub(crate) fn evolve_channel(state: &mut State, event: &Event) {
             put_channel(state, from, channel);
         }
         Event::MessagesDelivered { to, through } => {
-            let delivered_numbers: Vec<u64> = state
-                .outbox(to)
-                .map(|(number, _)| number)
-                .take_while(|number| number <= through)
-                .collect();
+            let delivered_numbers: Vec<u64> =
+                state.outbox(to).map(|(number, _)| number).take_while(|number| number <= through).collect();
             for number in delivered_numbers {
                 state.remove(RowName::QueuedMessage(to, number));
             }
@@ -207,11 +164,9 @@ pub(crate) fn evolve_channel(state: &mut State, event: &Event) {
             channel.delivered = *through;
             put_channel(state, to, channel);
         }
-        Event::ChannelResumed {
-            with,
-            received,
-            acknowledged,
-        } => apply_resumption(state, with, *received, *acknowledged),
+        Event::ChannelResumed { with, received, acknowledged } => {
+            apply_resumption(state, with, *received, *acknowledged)
+        }
         other => unreachable!("not a channel event: {other:?}"),
     }
 }
@@ -229,14 +184,10 @@ mod tests {
     /// time.
     #[test]
     fn repeated_ended_message_gets_a_new_number() {
-        let [own_region, to] =
-            ["us-east-1", "eu-west-1"].map(|name| name.parse::<Region>().unwrap());
+        let [own_region, to] = ["us-east-1", "eu-west-1"].map(|name| name.parse::<Region>().unwrap());
         let mut state = State::new(own_region);
         let ended = Message::Ended {
-            key: KeyRef {
-                account: "111122223333".parse().unwrap(),
-                id: KeyId::multi_region([1; 16]),
-            },
+            key: KeyRef { account: "111122223333".parse().unwrap(), id: KeyId::multi_region([1; 16]) },
             incarnation: Stamp::default(),
             at: keyrum_types::UnixMillis(5),
         };
@@ -251,23 +202,16 @@ mod tests {
     /// tombstone of a recreated replica that is lost because the previous replica's tombstone is still in the outbox.
     #[test]
     fn each_member_has_one_tombstone() {
-        let [own_region, to] =
-            ["us-east-1", "eu-west-1"].map(|name| name.parse::<Region>().unwrap());
+        let [own_region, to] = ["us-east-1", "eu-west-1"].map(|name| name.parse::<Region>().unwrap());
         let mut state = State::new(own_region);
         let tombstone = |version| Message::Tombstone {
-            key: KeyRef {
-                account: "111122223333".parse().unwrap(),
-                id: KeyId::multi_region([1; 16]),
-            },
+            key: KeyRef { account: "111122223333".parse().unwrap(), id: KeyId::multi_region([1; 16]) },
             incarnation: Stamp { epoch: 1, version },
         };
         // Versions 2 and 5 identify two successive replicas, and each tombstone is sent twice.
         for (version, expected_number) in [(2, 1), (2, 1), (5, 2), (5, 2)] {
             send(&mut state, &to, &tombstone(version));
-            let outbox: Vec<_> = state
-                .outbox(&to)
-                .map(|(n, m)| (n, Message::clone(m)))
-                .collect();
+            let outbox: Vec<_> = state.outbox(&to).map(|(n, m)| (n, Message::clone(m))).collect();
             assert_eq!(outbox, [(expected_number, tombstone(version))]);
             assert_eq!(state.outbox_after(&to, expected_number - 1).count(), 1);
             assert_eq!(

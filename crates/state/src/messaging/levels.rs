@@ -5,9 +5,7 @@ use std::sync::Arc;
 
 use keyrum_types::{KeyId, UnixMillis};
 
-use crate::{
-    Account, Event, Feature, Identity, IdentityName, IdentityUpdate, KeyRef, Message, Stamp, State,
-};
+use crate::{Account, Event, Feature, Identity, IdentityName, IdentityUpdate, KeyRef, Message, Stamp, State};
 
 impl State {
     /// Returns the level that the other Regions need for the identity changes among `events`. Returns `None` if the
@@ -17,9 +15,7 @@ impl State {
         for event in events {
             let update = match event {
                 Event::IdentityPut { record } => IdentityUpdate::of(record),
-                Event::IdentityDeleted { name, revision } => {
-                    IdentityUpdate::deletion(name.clone(), *revision)
-                }
+                Event::IdentityDeleted { name, revision } => IdentityUpdate::deletion(name.clone(), *revision),
                 _ => continue,
             };
             let previous = self.identity(&update.name);
@@ -34,16 +30,8 @@ impl Message {
     /// Returns a message without secrets for each level up to 15 that added an encoding. Releases up to that level do not
     /// report it to other Regions, but reveal it by the samples that they can decode.
     pub fn level_samples() -> [Self; 4] {
-        let account = "000000000000"
-            .parse()
-            .expect("the literal has twelve digits");
-        let update = |name, identity| {
-            Self::Identity(Arc::new(IdentityUpdate {
-                name,
-                revision: 0,
-                identity,
-            }))
-        };
+        let account = "000000000000".parse().expect("the literal has twelve digits");
+        let update = |name, identity| Self::Identity(Arc::new(IdentityUpdate { name, revision: 0, identity }));
         let member = Identity::Account(Account {
             account,
             alias: None,
@@ -53,11 +41,7 @@ impl Message {
         });
         let id = KeyId::multi_region([0; 16]);
         [
-            Self::Ended {
-                key: KeyRef { account, id },
-                incarnation: Stamp::default(),
-                at: UnixMillis(0),
-            },
+            Self::Ended { key: KeyRef { account, id }, incarnation: Stamp::default(), at: UnixMillis(0) },
             update(member.name(), Some(member)),
             update(IdentityName::Policy(account, String::new()), None),
             update(IdentityName::Group(account, String::new()), None),

@@ -40,18 +40,11 @@ pub(crate) fn send(state: &mut State, to: &Region, message: &Message) {
     }
     let mut channel = state.channel(to);
     channel.sent += 1;
-    state.put(Row::QueuedMessage {
-        to: to.clone(),
-        number: channel.sent,
-        message: message.into(),
-    });
+    state.put(Row::QueuedMessage { to: to.clone(), number: channel.sent, message: message.into() });
     put_channel(state, to, channel);
 }
 
 /// Stores this Region's message counters for another Region.
 pub(crate) fn put_channel(state: &mut State, peer: &Region, channel: Channel) {
-    state.put(Row::Channel {
-        with: peer.clone(),
-        channel,
-    });
+    state.put(Row::Channel { with: peer.clone(), channel });
 }

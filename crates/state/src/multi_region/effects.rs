@@ -15,15 +15,7 @@ use crate::{Event, KeyRef, State};
 /// Applies a family event to the state, and queues the messages that it carries.
 pub(crate) fn evolve_family(state: &mut State, event: &Event) {
     let outgoing = match event {
-        Event::FamilyChanged {
-            key,
-            family,
-            state: key_state,
-            materials,
-            rotation,
-            sent: outgoing,
-            change: _,
-        } => {
+        Event::FamilyChanged { key, family, state: key_state, materials, rotation, sent: outgoing, change: _ } => {
             let role = role_in(family, state.region());
             state.edit_key(*key, |key| {
                 key.state = *key_state;
@@ -36,12 +28,7 @@ pub(crate) fn evolve_family(state: &mut State, event: &Event) {
             }
             outgoing
         }
-        Event::KeyReplicated {
-            key,
-            family,
-            rotation,
-            sent: outgoing,
-        } => {
+        Event::KeyReplicated { key, family, rotation, sent: outgoing } => {
             state.put(Row::Key(Arc::new(key.clone())));
             if *rotation != Rotation::default() {
                 put_rotation(state, key.reference(), rotation);
@@ -61,25 +48,15 @@ pub(crate) fn evolve_family(state: &mut State, event: &Event) {
 }
 
 fn role_in(family: &Family, own_region: &Region) -> MultiRegionRole {
-    if family.is_primary_in(own_region) {
-        MultiRegionRole::Primary
-    } else {
-        MultiRegionRole::Replica
-    }
+    if family.is_primary_in(own_region) { MultiRegionRole::Primary } else { MultiRegionRole::Replica }
 }
 
 fn put_rotation(state: &mut State, key: KeyRef, rotation: &Rotation) {
-    state.put(Row::Rotation {
-        key,
-        rotation: rotation.clone().into(),
-    });
+    state.put(Row::Rotation { key, rotation: rotation.clone().into() });
 }
 
 fn put_family(state: &mut State, key: KeyRef, family: &Family) {
-    state.put(Row::Family {
-        key,
-        family: family.clone().into(),
-    });
+    state.put(Row::Family { key, family: family.clone().into() });
 }
 
 /// Removes the family of a deleted key, and its queued records, which carry the deleted material. Leaves a permanent
@@ -88,10 +65,7 @@ pub(crate) fn remove_member(state: &mut State, key: KeyRef) {
     let Some(family) = state.family(key).cloned() else {
         return;
     };
-    state.put(Row::MemberTombstone {
-        key,
-        incarnation: family.incarnation,
-    });
+    state.put(Row::MemberTombstone { key, incarnation: family.incarnation });
     let queued: Vec<(Region, u64)> = state
         .peer_regions()
         .filter_map(|to| {
@@ -108,10 +82,7 @@ pub(crate) fn remove_member(state: &mut State, key: KeyRef) {
 /// Stops a primary from waiting for the deletion of its replicas, because its own deletion was canceled.
 pub(crate) fn cancel_replica_wait(state: &mut State, key: KeyRef) {
     if let Some(family) = state.family(key).filter(|f| f.wait_days.is_some()) {
-        let family = Family {
-            wait_days: None,
-            ..Family::clone(family)
-        };
+        let family = Family { wait_days: None, ..Family::clone(family) };
         put_family(state, key, &family);
     }
 }

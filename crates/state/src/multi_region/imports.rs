@@ -25,28 +25,18 @@ use crate::{Event, ImportDetails, Imports, Key, KeyRef, MaterialVersion, Refusal
 
 /// Returns the imported version that RotateKeyOnDemand makes current, or fails if any member lacks it. For a key with
 /// replicas, the result has only the version's ID and no bytes.
-pub(crate) fn next_imported_material(
-    state: &State,
-    key: KeyRef,
-) -> Result<MaterialVersion, Refusal> {
+pub(crate) fn next_imported_material(state: &State, key: KeyRef) -> Result<MaterialVersion, Refusal> {
     let pending = imports_of(state, key).pending.as_ref();
     let pending = pending.ok_or(Refusal::NoMaterialToRotateTo { key })?;
     if !has_replicas(state, key) {
         // The bytes are missing only if this key became the primary, and lost all replicas, before they were imported.
-        return if pending.has_bytes() {
-            Ok(pending.clone())
-        } else {
-            Err(Refusal::NoMaterialToRotateTo { key })
-        };
+        return if pending.has_bytes() { Ok(pending.clone()) } else { Err(Refusal::NoMaterialToRotateTo { key }) };
     }
     let all_members_have = |awaited: &AwaitedImport| {
         let family = state.family(key);
         family.is_some_and(|family| awaited.is_everywhere(family))
     };
-    if state
-        .awaited_import(key)
-        .is_some_and(|awaited| all_members_have(&awaited))
-    {
+    if state.awaited_import(key).is_some_and(|awaited| all_members_have(&awaited)) {
         Ok(MaterialVersion::without_bytes(pending.id))
     } else {
         Err(Refusal::ReplicasLackMaterial { key })
@@ -65,9 +55,7 @@ pub(crate) fn announce_imports(state: &State, key: KeyRef, mut events: Vec<Event
     if !family.is_primary_in(own_region) {
         // A replica reports only if it has just gained or lost the bytes of the awaited version.
         let had_bytes = has_pending_bytes(imports_of(state, key));
-        let awaited = state
-            .awaited_import(key)
-            .filter(|_| had_bytes != has_pending_bytes(&imports));
+        let awaited = state.awaited_import(key).filter(|_| had_bytes != has_pending_bytes(&imports));
         let report = awaited.map(|awaited| import_report(key, family, &imports, &awaited));
         events.extend(report.map(|report| Event::MessagesSent { sent: vec![report] }));
         return events;
@@ -98,11 +86,7 @@ pub(crate) fn announce_imports(state: &State, key: KeyRef, mut events: Vec<Event
     if updated == before {
         return events;
     }
-    events.push(Event::ImportsShared {
-        key,
-        imports,
-        awaited: updated.awaited,
-    });
+    events.push(Event::ImportsShared { key, imports, awaited: updated.awaited });
     let sent = family.record_messages(&primary_key, &rotation_of(&next_state, key), own_region);
     let change = FamilyChange::ImportsChanged;
     events.push(family_changed(key, change, family, primary_key.state, sent));
@@ -132,12 +116,7 @@ pub(super) fn record_own_import(
 }
 
 /// Returns the `ImportReport` that tells the primary whether this member has the awaited version.
-fn import_report(
-    key: KeyRef,
-    family: &Family,
-    imports: &Imports,
-    awaited: &AwaitedImport,
-) -> (Region, Message) {
+fn import_report(key: KeyRef, family: &Family, imports: &Imports, awaited: &AwaitedImport) -> (Region, Message) {
     let report = Message::ImportReport {
         key,
         incarnation: family.incarnation,
@@ -173,9 +152,7 @@ pub(super) fn receive_report(
     has_material: bool,
 ) -> Option<Vec<Event>> {
     let key_ref = key.reference();
-    let mut awaited = state
-        .awaited_import(key_ref)
-        .filter(|awaited| awaited.since == since)?;
+    let mut awaited = state.awaited_import(key_ref).filter(|awaited| awaited.since == since)?;
     let was_everywhere = awaited.is_everywhere(&family);
     let incarnation = family.roster.get(from)?.incarnation;
     let is_changed = if has_material {
@@ -191,9 +168,7 @@ pub(super) fn receive_report(
         family.stamp = family.stamp.next();
         sent = family.record_messages(key, &rotation_of(state, key_ref), state.region());
     }
-    let change = FamilyChange::ImportReported {
-        region: from.clone(),
-    };
+    let change = FamilyChange::ImportReported { region: from.clone() };
     Some(vec![
         Event::ImportsShared {
             key: key_ref,
@@ -221,34 +196,25 @@ pub(super) fn imports_after_record(
     let pending_id = rotating_to.or(awaited.map(|awaited| awaited.material));
     let announced_at = |awaited: Option<&AwaitedImport>| awaited.map(|awaited| awaited.since);
     // A version that was deleted and reimported on the primary must be imported here again too.
-    let is_same_import = rotating_to.is_some()
-        || announced_at(state.awaited_import(record.key).as_ref()) == announced_at(awaited);
+    let is_same_import =
+        rotating_to.is_some() || announced_at(state.awaited_import(record.key).as_ref()) == announced_at(awaited);
     let pending = pending_id.map(|id| {
         let local = current.pending.clone();
         let local = local.filter(|pending| pending.id == id && is_same_import);
         local.unwrap_or_else(|| MaterialVersion::without_bytes(id))
     });
     // A pending version whose bytes this member lacks has no expiry date.
-    let id_without_bytes = pending
-        .as_ref()
-        .filter(|pending| !pending.has_bytes())
-        .map(|pending| pending.id);
+    let id_without_bytes = pending.as_ref().filter(|pending| !pending.has_bytes()).map(|pending| pending.id);
     // A version gets an entry if it already has one here, or if the record has a description for it.
     let versions = record.materials.iter().copied().chain(pending_id);
     let details = versions.filter_map(|id| {
         let current_details = current.details.get(&id);
         let description = shared.descriptions.get(&id).cloned();
         let expires = current_details.and_then(|current_details| current_details.expires);
-        let details = ImportDetails {
-            expires: expires.filter(|_| Some(id) != id_without_bytes),
-            description,
-        };
+        let details = ImportDetails { expires: expires.filter(|_| Some(id) != id_without_bytes), description };
         (current_details.is_some() || details.description.is_some()).then_some((id, details))
     });
-    let imports = Imports {
-        details: details.collect(),
-        pending,
-    };
+    let imports = Imports { details: details.collect(), pending };
     (imports, shared.awaited.clone())
 }
 
@@ -260,9 +226,5 @@ pub(super) fn event_if_changed(
     awaited: Option<AwaitedImport>,
 ) -> Option<Event> {
     let is_unchanged = imports == **imports_of(state, key) && awaited == state.awaited_import(key);
-    (!is_unchanged).then_some(Event::ImportsShared {
-        key,
-        imports,
-        awaited,
-    })
+    (!is_unchanged).then_some(Event::ImportsShared { key, imports, awaited })
 }

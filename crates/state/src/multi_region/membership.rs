@@ -11,9 +11,7 @@ use twox_hash::XxHash3_128;
 use crate::Feature;
 use crate::codec::encoding::with_encoded;
 use crate::operations::rotation_steps::rotation_of;
-use crate::records::family::{
-    Family, Message, PRIMARY_NUMBER_BITS, RosterEntry, Stamp, Transition, held_material_ids,
-};
+use crate::records::family::{Family, Message, PRIMARY_NUMBER_BITS, RosterEntry, Stamp, Transition, held_material_ids};
 use crate::records::key::{Key, KeyRef};
 use crate::state::State;
 
@@ -28,24 +26,15 @@ impl Stamp {
         let hash = with_encoded(&hash_input, XxHash3_128::oneshot);
         // The ID 0 is reserved for the families that were created below `Feature::FamilyIds`.
         let family_id = (hash as u64 >> PRIMARY_NUMBER_BITS).max(1);
-        Self {
-            epoch: family_id << PRIMARY_NUMBER_BITS | 1,
-            version: 1,
-        }
+        Self { epoch: family_id << PRIMARY_NUMBER_BITS | 1, version: 1 }
     }
 }
 
 impl Family {
     /// Returns the family of a primary that has no replica yet.
     pub(crate) fn without_replicas(state: &State, key: &Key) -> Self {
-        let stamp = if state.has(Feature::FamilyIds) {
-            Stamp::initial(state, key)
-        } else {
-            Stamp {
-                epoch: 1,
-                version: 1,
-            }
-        };
+        let stamp =
+            if state.has(Feature::FamilyIds) { Stamp::initial(state, key) } else { Stamp { epoch: 1, version: 1 } };
         let own_entry = RosterEntry {
             incarnation: stamp,
             confirmed: held_material_ids(key, &rotation_of(state, key.reference())),
@@ -68,18 +57,9 @@ impl Message {
     ///
     /// From [`Feature::DatedTombstones`] on, this is `Ended`, which includes the time, because the Regions' clocks can
     /// differ and the primary's waiting period must not start before the deletion. The older `Tombstone` has no time.
-    pub(crate) fn replica_deleted(
-        state: &State,
-        key: KeyRef,
-        incarnation: Stamp,
-        at: UnixMillis,
-    ) -> Self {
+    pub(crate) fn replica_deleted(state: &State, key: KeyRef, incarnation: Stamp, at: UnixMillis) -> Self {
         if state.has(Feature::DatedTombstones) {
-            Self::Ended {
-                key,
-                incarnation,
-                at,
-            }
+            Self::Ended { key, incarnation, at }
         } else {
             Self::Tombstone { key, incarnation }
         }

@@ -18,8 +18,7 @@ use keyrum_types::planted::{self, Bug};
 use keyrum_types::{KeyState, MaterialId, MultiRegionRole, Origin, Region, UnixMillis};
 
 use super::{
-    Primary, confirm_own_material, family_changed, imports, primary_with_family, reconcile, resend,
-    state_after,
+    Primary, confirm_own_material, family_changed, imports, primary_with_family, reconcile, resend, state_after,
 };
 use crate::authorization::condition_keys::NewPrimaryConditions;
 use crate::event::FamilyChange;
@@ -27,22 +26,13 @@ use crate::operations::key_state;
 use crate::operations::replica_key::require_enabled;
 use crate::operations::rotation_steps::rotation_of;
 use crate::records::family::{
-    Family, FamilyRecord, Message, RosterEntry, SharedImports, Stamp, Transition,
-    held_material_ids, held_materials,
+    Family, FamilyRecord, Message, RosterEntry, SharedImports, Stamp, Transition, held_material_ids, held_materials,
 };
 use crate::records::rotation::Rotation;
-use crate::{
-    Caller, Event, Feature, Key, KeyRef, MaterialVersion, Refusal, State, StoredPolicy, identity,
-    permit_key,
-};
+use crate::{Caller, Event, Feature, Key, KeyRef, MaterialVersion, Refusal, State, StoredPolicy, identity, permit_key};
 
 /// Returns the events that a message from another Region causes.
-pub(crate) fn receive_message(
-    state: &State,
-    from: &Region,
-    message: &Message,
-    at: UnixMillis,
-) -> Vec<Event> {
+pub(crate) fn receive_message(state: &State, from: &Region, message: &Message, at: UnixMillis) -> Vec<Event> {
     let mut events = direct_effects(state, from, message, at);
     if let Some(key) = message.key()
         && !events.is_empty()
@@ -62,18 +52,11 @@ fn direct_effects(state: &State, from: &Region, message: &Message, at: UnixMilli
             let no_imports = SharedImports::default();
             receive_record(state, record, materials, &no_imports, at, at)
         }
-        Message::FirstRecord {
-            record,
-            materials,
-            imports,
-            created,
-        } => receive_record(state, record, materials, imports, *created, at),
+        Message::FirstRecord { record, materials, imports, created } => {
+            receive_record(state, record, materials, imports, *created, at)
+        }
         // The record of a key with imported material. If `request` has a caller, this is also a `MoveRequest`.
-        Message::ImportedRecord {
-            record,
-            imports,
-            request,
-        } => {
+        Message::ImportedRecord { record, imports, request } => {
             let events = receive_record(state, record, &[], imports, at, at);
             match request {
                 Some(caller) => with_move_decision(state, events, from, record, caller, at),
@@ -81,43 +64,23 @@ fn direct_effects(state: &State, from: &Region, message: &Message, at: UnixMilli
             }
         }
         // A replica reports whether it has imported the material for the next rotation.
-        Message::ImportReport {
-            key,
-            incarnation,
-            epoch,
-            since,
-            has_material,
-        } => primary_with_family(state, *key)
+        Message::ImportReport { key, incarnation, epoch, since, has_material } => primary_with_family(state, *key)
             .filter(|(_, family)| is_current_member(family, from, *incarnation))
             .filter(|(_, family)| family.stamp.epoch == *epoch)
-            .and_then(|(key, family)| {
-                imports::receive_report(state, &key, family, from, *since, *has_material)
-            })
+            .and_then(|(key, family)| imports::receive_report(state, &key, family, from, *since, *has_material))
             .unwrap_or_default(),
-        Message::Confirmation {
-            key,
-            incarnation,
-            materials,
-        } => primary_with_family(state, *key)
+        Message::Confirmation { key, incarnation, materials } => primary_with_family(state, *key)
             .filter(|(_, family)| is_current_member(family, from, *incarnation))
             .and_then(|(key, family)| receive_confirmation(state, &key, family, from, materials))
             .into_iter()
             .collect(),
         // `Tombstone` and its successor `Ended` both report that a replica was deleted.
-        Message::Tombstone { key, incarnation } => {
-            receive_deletion(state, from, *key, *incarnation, at)
-        }
+        Message::Tombstone { key, incarnation } => receive_deletion(state, from, *key, *incarnation, at),
         // The Regions' clocks can differ, and the replica was usable until its deletion by its own Region's clock.
-        Message::Ended {
-            key,
-            incarnation,
-            at: deleted_at,
-        } => receive_deletion(state, from, *key, *incarnation, at.max(*deleted_at)),
-        Message::MoveRequest {
-            record,
-            materials,
-            caller,
-        } => {
+        Message::Ended { key, incarnation, at: deleted_at } => {
+            receive_deletion(state, from, *key, *incarnation, at.max(*deleted_at))
+        }
+        Message::MoveRequest { record, materials, caller } => {
             let no_imports = SharedImports::default();
             let events = receive_record(state, record, materials, &no_imports, at, at);
             with_move_decision(state, events, from, record, caller, at)
@@ -139,9 +102,7 @@ fn direct_effects(state: &State, from: &Region, message: &Message, at: UnixMilli
             .collect(),
         Message::Identity(update) => identity::receive_update(state, from, update),
         // A member of a recovering family sends its record and material to the future primary.
-        Message::Contribution { record, materials } => {
-            reconcile::receive_contribution(state, record, materials, at)
-        }
+        Message::Contribution { record, materials } => reconcile::receive_contribution(state, record, materials, at),
     }
 }
 
@@ -188,16 +149,8 @@ fn receive_confirmation(
         let rotation = rotation_of(state, key.reference());
         sent = family.record_messages(key, &rotation, state.region());
     }
-    let change = FamilyChange::Confirmed {
-        region: from.clone(),
-    };
-    Some(family_changed(
-        key.reference(),
-        change,
-        family,
-        key.state,
-        sent,
-    ))
+    let change = FamilyChange::Confirmed { region: from.clone() };
+    Some(family_changed(key.reference(), change, family, key.state, sent))
 }
 
 /// Handles the report that a replica was deleted. If it was the last replica of a primary in PendingReplicaDeletion,
@@ -216,22 +169,14 @@ fn receive_deletion(
 }
 
 /// Removes a deleted replica from the roster, and starts the primary's waiting period if it waited for this replica.
-fn remove_replica(
-    state: &State,
-    key: &Key,
-    mut family: Family,
-    region: &Region,
-    wait_start: UnixMillis,
-) -> Vec<Event> {
+fn remove_replica(state: &State, key: &Key, mut family: Family, region: &Region, wait_start: UnixMillis) -> Vec<Event> {
     Arc::make_mut(&mut family.roster).remove(region);
     family.stamp = family.stamp.next();
     let is_only_member = family.roster.len() == 1;
     let wait = family.wait_days.take_if(|_| is_only_member);
     let rotation = rotation_of(state, key.reference());
     let sent = family.record_messages(key, &rotation, state.region());
-    let change = FamilyChange::ReplicaDeleted {
-        region: region.clone(),
-    };
+    let change = FamilyChange::ReplicaDeleted { region: region.clone() };
     let key_ref = key.reference();
     let mut events = vec![family_changed(key_ref, change, family, key.state, sent)];
     if let Some(wait_days) = wait {
@@ -253,15 +198,8 @@ fn check_new_primary(state: &State, caller: &Caller, key: KeyRef) -> Result<(), 
 
 impl State {
     /// Returns how this Region would respond to a caller's `MoveRequest` that arrives at the system time `now`.
-    pub fn preview_move_request(
-        &self,
-        caller: &Caller,
-        key: KeyRef,
-        now: UnixMillis,
-    ) -> Result<(), Refusal> {
-        let mut received = caller
-            .to_message_form()
-            .to_local_form(self, self.region_time(now));
+    pub fn preview_move_request(&self, caller: &Caller, key: KeyRef, now: UnixMillis) -> Result<(), Refusal> {
+        let mut received = caller.to_message_form().to_local_form(self, self.region_time(now));
         // A what-if question can set the condition keys that a message derives, such as the time.
         received.conditions.extend(caller.conditions.clone());
         check_new_primary(self, &received, key)
@@ -270,19 +208,10 @@ impl State {
 
 /// Decides whether this replica accepts a `MoveRequest`, and returns the event that sends the response. `state` must
 /// already include the request's record.
-fn decide_move_request(
-    state: &State,
-    from: &Region,
-    record: &FamilyRecord,
-    caller: &Caller,
-) -> Event {
+fn decide_move_request(state: &State, from: &Region, record: &FamilyRecord, caller: &Caller) -> Event {
     let key_ref = record.key;
     let response = |refusal| {
-        let message = Message::MoveResponse {
-            key: key_ref,
-            at: record.stamp,
-            refusal,
-        };
+        let message = Message::MoveResponse { key: key_ref, at: record.stamp, refusal };
         vec![(from.clone(), message)]
     };
     let allowed = check_new_primary(state, caller, key_ref).and_then(|()| {
@@ -298,49 +227,28 @@ fn decide_move_request(
     match allowed {
         Ok(mut family) if state.switches.skips(Mechanism::StepDownFirst) => {
             family.primary = state.region().clone();
-            family_changed(
-                key_ref,
-                FamilyChange::SteppedUp,
-                family,
-                KeyState::Enabled,
-                response(None),
-            )
+            family_changed(key_ref, FamilyChange::SteppedUp, family, KeyState::Enabled, response(None))
         }
         Ok(mut family) => {
             family.transition = Transition::Reserved { from: from.clone() };
             let change = FamilyChange::MoveReserved { from: from.clone() };
             family_changed(key_ref, change, family, KeyState::Updating, response(None))
         }
-        Err(refusal) => Event::MessagesSent {
-            sent: response(Some(refusal)),
-        },
+        Err(refusal) => Event::MessagesSent { sent: response(Some(refusal)) },
     }
 }
 
 /// Returns the state that a key enters when it leaves Creating or Updating.
 pub(super) fn ready_state(has_all_material: bool) -> KeyState {
-    if has_all_material {
-        KeyState::Enabled
-    } else {
-        KeyState::PendingImport
-    }
+    if has_all_material { KeyState::Enabled } else { KeyState::PendingImport }
 }
 
 /// Handles the response to a `MoveRequest`. The primary steps down if the replica accepted, and otherwise stays
 /// primary.
-fn receive_move_response(
-    state: &State,
-    key: &Key,
-    mut family: Family,
-    to: &Region,
-    refusal: Option<Refusal>,
-) -> Event {
+fn receive_move_response(state: &State, key: &Key, mut family: Family, to: &Region, refusal: Option<Refusal>) -> Event {
     let key_ref = key.reference();
     if let Some(refusal) = refusal {
-        let Transition::Requested {
-            at: request_stamp, ..
-        } = std::mem::take(&mut family.transition)
-        else {
+        let Transition::Requested { at: request_stamp, .. } = std::mem::take(&mut family.transition) else {
             unreachable!("the caller checked that a move was requested");
         };
         family.rejected_move = Some((request_stamp, refusal));
@@ -372,9 +280,9 @@ fn receive_record(
         return Vec::new();
     };
     let incarnation = entry.incarnation;
-    let was_deleted = state.member_tombstones(record.key).any(|tombstone| {
-        tombstone.family_id() == incarnation.family_id() && tombstone >= incarnation
-    });
+    let was_deleted = state
+        .member_tombstones(record.key)
+        .any(|tombstone| tombstone.family_id() == incarnation.family_id() && tombstone >= incarnation);
     let own_family = local_family(state, record);
     if was_deleted || has_unrelated_key(state, record, entry, own_family.as_ref()) {
         // The member is deleted or cannot be created, but the record still lists it. Report that to the primary.
@@ -382,9 +290,7 @@ fn receive_record(
             return Vec::new();
         }
         let deletion_report = Message::replica_deleted(state, record.key, entry.incarnation, at);
-        return vec![Event::MessagesSent {
-            sent: vec![(record.primary.clone(), deletion_report)],
-        }];
+        return vec![Event::MessagesSent { sent: vec![(record.primary.clone(), deletion_report)] }];
     }
     match state.key(record.key).zip(own_family.as_ref()) {
         None => {
@@ -394,22 +300,13 @@ fn receive_record(
             std::iter::once(creation).chain(imports_event).collect()
         }
         Some((_, family)) if !is_newer(state, record, family) => Vec::new(),
-        Some((key, family)) => apply_record(
-            state,
-            key,
-            family,
-            record,
-            entry,
-            new_materials,
-            shared_imports,
-        ),
+        Some((key, family)) => apply_record(state, key, family, record, entry, new_materials, shared_imports),
     }
 }
 
 /// Returns whether a record is newer than this Region's copy of the family.
 fn is_newer(state: &State, record: &FamilyRecord, family: &Family) -> bool {
-    record.stamp > family.stamp
-        || record.stamp.epoch != family.stamp.epoch && state.switches.skips(Mechanism::Epochs)
+    record.stamp > family.stamp || record.stamp.epoch != family.stamp.epoch && state.switches.skips(Mechanism::Epochs)
 }
 
 /// Returns whether an unrelated key in this Region has the family's key ID, which can happen when callers choose IDs.
@@ -435,8 +332,7 @@ fn local_family(state: &State, record: &FamilyRecord) -> Option<Arc<Family>> {
     // With a family ID, the caller can verify that the key belongs to the record's family. Without one, assume so only
     // if the record names this Region as the primary Region. Each rule applies from its own feature level.
     let has_family_id = state.has(Feature::MaterialMerge) && record.stamp.family_id() != 0;
-    let may_be_lost =
-        has_family_id || state.has(Feature::PrimaryRecreation) && record.primary == *state.region();
+    let may_be_lost = has_family_id || state.has(Feature::PrimaryRecreation) && record.primary == *state.region();
     let key = state.key(record.key).filter(|_| may_be_lost)?;
     let is_primary = key.multi_region == Some(MultiRegionRole::Primary);
     is_primary.then(|| Arc::new(Family::without_replicas(state, key)))
@@ -451,11 +347,7 @@ pub(super) fn create_member(
     new_materials: &[MaterialVersion],
     created: UnixMillis,
 ) -> Event {
-    let initial = entry
-        .initial_settings
-        .as_deref()
-        .cloned()
-        .unwrap_or_default();
+    let initial = entry.initial_settings.as_deref().cloned().unwrap_or_default();
     let key = Key {
         account: record.key.account,
         id: record.key.id,
@@ -478,9 +370,7 @@ pub(super) fn create_member(
         incarnation: entry.incarnation,
         // Only the records of a recovering family have version 0.
         transition: match record.stamp.version {
-            0 => Transition::Recovering {
-                since: Stamp::default(),
-            },
+            0 => Transition::Recovering { since: Stamp::default() },
             _ => Transition::Settled,
         },
         rejected_move: None,
@@ -491,12 +381,7 @@ pub(super) fn create_member(
         return resend::recreate_primary(state.region(), key, family, rotation);
     }
     let sent = missing_confirmation(state, &key, &rotation, &family);
-    Event::KeyReplicated {
-        key,
-        family,
-        rotation,
-        sent: sent.into_iter().collect(),
-    }
+    Event::KeyReplicated { key, family, rotation, sent: sent.into_iter().collect() }
 }
 
 /// Returns the rotation that a record describes, with the pending version taken from `held`. For imported material, the
@@ -527,25 +412,13 @@ fn materials_in_record_order<'m>(
 }
 
 /// Returns a `Confirmation` for the primary, if the roster does not list all of this replica's material as confirmed.
-fn missing_confirmation(
-    state: &State,
-    key: &Key,
-    rotation: &Rotation,
-    family: &Family,
-) -> Option<(Region, Message)> {
+fn missing_confirmation(state: &State, key: &Key, rotation: &Rotation, family: &Family) -> Option<(Region, Message)> {
     let own_entry = family.roster.get(state.region())?;
     let held = held_material_ids(key, rotation);
-    if family.is_primary_in(state.region())
-        || family.is_recovering()
-        || held.is_subset(&own_entry.confirmed)
-    {
+    if family.is_primary_in(state.region()) || family.is_recovering() || held.is_subset(&own_entry.confirmed) {
         return None;
     }
-    let confirmation = Message::Confirmation {
-        key: key.reference(),
-        incarnation: family.incarnation,
-        materials: held,
-    };
+    let confirmation = Message::Confirmation { key: key.reference(), incarnation: family.incarnation, materials: held };
     Some((family.primary.clone(), confirmation))
 }
 
@@ -565,9 +438,7 @@ pub(super) fn apply_record(
     let current_rotation = rotation_of(state, record.key);
     let can_recover = repairs_log_loss(state);
     // A record can lack a version that this member has only if the primary lost part of its log.
-    let merged = can_recover
-        .then(|| record.merged_with(&family.record(&key, &current_rotation)))
-        .flatten();
+    let merged = can_recover.then(|| record.merged_with(&family.record(&key, &current_rotation))).flatten();
     let record = merged.as_ref().unwrap_or(record);
     let known_ids: Vec<_> = key.materials.iter().map(|material| material.id).collect();
     let was_recovering = family.is_recovering();
@@ -581,11 +452,7 @@ pub(super) fn apply_record(
         family.stamp = family.stamp.next();
         confirm_own_material(&mut family, own_region, &key, &rotation);
         imports::record_own_import(&mut awaited, own_region, family.incarnation, &imports);
-        if was_recovering {
-            FamilyChange::Recovered
-        } else {
-            FamilyChange::SteppedUp
-        }
+        if was_recovering { FamilyChange::Recovered } else { FamilyChange::SteppedUp }
     } else {
         if family.transition == Transition::SteppedDown {
             family.transition = Transition::Settled;
@@ -600,8 +467,7 @@ pub(super) fn apply_record(
         family.record_messages(&key, &rotation, own_region)
     } else {
         let confirmation_message = missing_confirmation(state, &key, &rotation, &family);
-        let report =
-            imports::correcting_report(record.key, own_region, &family, &imports, awaited.as_ref());
+        let report = imports::correcting_report(record.key, own_region, &family, &imports, awaited.as_ref());
         confirmation_message.into_iter().chain(report).collect()
     };
     let (added, reordered) = material_changes(&key, &known_ids, can_recover);
@@ -630,12 +496,8 @@ fn family_after_record(family: &Family, record: &FamilyRecord, can_recover: bool
     // A record with version 0 starts or continues a recovery. Any other record ends it, and a later epoch also ends a
     // move that this member took part in.
     let transition = match record.stamp.version {
-        0 => Transition::Recovering {
-            since: family.last_written(),
-        },
-        _ if family.is_recovering() || can_recover && record.stamp.epoch > family.stamp.epoch => {
-            Transition::Settled
-        }
+        0 => Transition::Recovering { since: family.last_written() },
+        _ if family.is_recovering() || can_recover && record.stamp.epoch > family.stamp.epoch => Transition::Settled,
         _ => family.transition.clone(),
     };
     Family {
@@ -656,12 +518,8 @@ fn rebuild_materials(
     record: &FamilyRecord,
     new_materials: &[MaterialVersion],
 ) -> Rotation {
-    let imported = state
-        .imports(record.key)
-        .and_then(|row| row.pending.as_ref());
-    let held = held_materials(key, current_rotation)
-        .chain(new_materials)
-        .chain(imported);
+    let imported = state.imports(record.key).and_then(|row| row.pending.as_ref());
+    let held = held_materials(key, current_rotation).chain(new_materials).chain(imported);
     let available: Vec<MaterialVersion> = held.cloned().collect();
     key.materials = materials_in_record_order(record, available.iter());
     rotation_from_record(record, &available)
@@ -680,22 +538,14 @@ fn update_key_state(
     // After a log loss, the member can lack versions that the record lists, because the primary does not resend
     // versions that this Region once confirmed.
     let has_listed_versions = !can_recover || key.materials.len() == record.materials.len();
-    let creation_is_confirmed =
-        key.state == KeyState::Creating && !entry.confirmed.is_empty() && has_listed_versions;
-    let regained_lost_material = can_recover
-        && has_listed_versions
-        && key.state == KeyState::PendingImport
-        && key.origin != Origin::External;
-    let move_is_finished =
-        key.state == KeyState::Updating && family.transition == Transition::Settled;
+    let creation_is_confirmed = key.state == KeyState::Creating && !entry.confirmed.is_empty() && has_listed_versions;
+    let regained_lost_material =
+        can_recover && has_listed_versions && key.state == KeyState::PendingImport && key.origin != Origin::External;
+    let move_is_finished = key.state == KeyState::Updating && family.transition == Transition::Settled;
     let is_replica = can_recover && family.primary != *state.region() && !family.is_recovering();
     if is_replica && family.wait_days.take().is_some() {
         // Only a primary waits for its replicas, so the deletion is canceled.
-        key.state = if has_all_bytes {
-            KeyState::Disabled
-        } else {
-            KeyState::PendingImport
-        };
+        key.state = if has_all_bytes { KeyState::Disabled } else { KeyState::PendingImport };
     } else if creation_is_confirmed || move_is_finished || regained_lost_material {
         key.state = ready_state(has_all_bytes);
     } else if !has_all_bytes && key.origin == Origin::External {
@@ -706,25 +556,13 @@ fn update_key_state(
 
 /// Returns the versions that the key has gained since it had `known_ids`. `FamilyChanged` can only append versions, so
 /// if a merge has reordered them, this instead returns a `MaterialsMerged` that replaces the whole list.
-fn material_changes(
-    key: &Key,
-    known_ids: &[MaterialId],
-    can_recover: bool,
-) -> (Vec<MaterialVersion>, Option<Event>) {
+fn material_changes(key: &Key, known_ids: &[MaterialId], can_recover: bool) -> (Vec<MaterialVersion>, Option<Event>) {
     let added = key.materials.iter().filter(|m| !known_ids.contains(&m.id));
     let mut added: Vec<_> = added.cloned().collect();
-    let is_appended = key
-        .materials
-        .iter()
-        .map(|material| &material.id)
-        .take(known_ids.len())
-        .eq(known_ids);
+    let is_appended = key.materials.iter().map(|material| &material.id).take(known_ids.len()).eq(known_ids);
     let reordered = (can_recover && !is_appended).then(|| {
         added.clear();
-        Event::MaterialsMerged {
-            key: key.reference(),
-            materials: key.materials.clone(),
-        }
+        Event::MaterialsMerged { key: key.reference(), materials: key.materials.clone() }
     });
     (added, reordered)
 }

@@ -19,20 +19,14 @@ use crate::event::FamilyChange;
 use crate::multi_region::shared_imports::shared_import_details;
 use crate::operations::rotation_steps::rotation_of;
 use crate::records::family::{
-    Family, FamilyRecord, Message, RosterEntry, SharedImports, Stamp, Transition,
-    held_material_ids, held_materials,
+    Family, FamilyRecord, Message, RosterEntry, SharedImports, Stamp, Transition, held_material_ids, held_materials,
 };
 use crate::records::recovery::FamilyStep;
 use crate::records::rotation::AutomaticRotation;
 use crate::{Event, Key, KeyRef, MaterialVersion, State};
 
 /// Returns the events that one reconciliation step causes for a key. An outdated step causes none.
-pub(crate) fn decide_family_step(
-    state: &State,
-    key: KeyRef,
-    step: &FamilyStep,
-    at: UnixMillis,
-) -> Vec<Event> {
+pub(crate) fn decide_family_step(state: &State, key: KeyRef, step: &FamilyStep, at: UnixMillis) -> Vec<Event> {
     let Some(key) = state.key(key).filter(|key| key.multi_region.is_some()) else {
         return Vec::new();
     };
@@ -43,11 +37,7 @@ pub(crate) fn decide_family_step(
         FamilyStep::Yield { to, epoch } if is_later_epoch(*epoch, &family) => {
             vec![yield_to(state, key, family, to, *epoch)]
         }
-        FamilyStep::Lead {
-            epoch,
-            roster,
-            automatic,
-        } if has_yielded_to_self(*epoch) => {
+        FamilyStep::Lead { epoch, roster, automatic } if has_yielded_to_self(*epoch) => {
             become_primary(state, key, &family, roster, *automatic, at)
         }
         FamilyStep::Yield { .. } | FamilyStep::Lead { .. } => Vec::new(),
@@ -62,28 +52,17 @@ fn is_later_epoch(epoch: u64, family: &Family) -> bool {
 
 /// Moves a member to the reconciliation's epoch, and sends its `Contribution` to the future primary in the Region `to`.
 fn yield_to(state: &State, key: &Key, mut family: Family, to: &Region, epoch: u64) -> Event {
-    family.transition = Transition::Recovering {
-        since: family.last_written(),
-    };
+    family.transition = Transition::Recovering { since: family.last_written() };
     family.stamp = Stamp::of_recovery(epoch);
     family.primary = to.clone();
     let rotation = rotation_of(state, key.reference());
     let contribution = Message::Contribution {
         record: family.record(key, &rotation),
-        materials: held_materials(key, &rotation)
-            .filter(|_| key.origin != Origin::External)
-            .cloned()
-            .collect(),
+        materials: held_materials(key, &rotation).filter(|_| key.origin != Origin::External).cloned().collect(),
     };
     let sent = (to != state.region()).then(|| (to.clone(), contribution));
     let change = FamilyChange::Yielded { to: to.clone() };
-    family_changed(
-        key.reference(),
-        change,
-        family,
-        key.state,
-        sent.into_iter().collect(),
-    )
+    family_changed(key.reference(), change, family, key.state, sent.into_iter().collect())
 }
 
 /// Merges a member's `Contribution` into the future primary, which thereby yields too. If the future primary's Region
@@ -99,19 +78,12 @@ pub(super) fn receive_contribution(
         let is_deleted = state
             .member_tombstones(contribution.key)
             .any(|tombstone| tombstone.family_id() == contribution.stamp.family_id());
-        let entry = contribution
-            .roster
-            .get(state.region())
-            .filter(|_| !is_deleted);
-        return entry
-            .map(|entry| create_member(state, contribution, entry, materials, at))
-            .into_iter()
-            .collect();
+        let entry = contribution.roster.get(state.region()).filter(|_| !is_deleted);
+        return entry.map(|entry| create_member(state, contribution, entry, materials, at)).into_iter().collect();
     };
     let family = family_of(state, key);
     // Ignore a contribution unless it belongs to the reconciliation in progress or starts a later one.
-    let is_current_reconciliation =
-        family.stamp == contribution.stamp && family.primary == contribution.primary;
+    let is_current_reconciliation = family.stamp == contribution.stamp && family.primary == contribution.primary;
     if !is_current_reconciliation && !is_later_epoch(contribution.stamp.epoch, &family) {
         return Vec::new();
     }
@@ -122,20 +94,8 @@ pub(super) fn receive_contribution(
     };
     let merged = own_record.merged_with(contribution).unwrap_or(own_record);
     // The entry has no confirmations, so a replica in the Creating state stays in it until it becomes the primary.
-    let entry = RosterEntry {
-        incarnation: family.incarnation,
-        confirmed: Default::default(),
-        initial_settings: None,
-    };
-    apply_record(
-        state,
-        key,
-        &family,
-        &merged,
-        &entry,
-        materials,
-        &shared_imports_for(state, &merged),
-    )
+    let entry = RosterEntry { incarnation: family.incarnation, confirmed: Default::default(), initial_settings: None };
+    apply_record(state, key, &family, &merged, &entry, materials, &shared_imports_for(state, &merged))
 }
 
 /// Returns the details of imported material that this member shares along with `record`. A version is *awaited* while
@@ -143,9 +103,7 @@ pub(super) fn receive_contribution(
 fn shared_imports_for(state: &State, record: &FamilyRecord) -> SharedImports {
     let mut imports = shared_import_details(state, record.key);
     let is_rotating = record.rotation.pending.is_some();
-    imports
-        .awaited
-        .take_if(|awaited| is_rotating || record.materials.contains(&awaited.material));
+    imports.awaited.take_if(|awaited| is_rotating || record.materials.contains(&awaited.material));
     imports
 }
 
@@ -173,15 +131,7 @@ fn become_primary(
     record.roster = Arc::new(roster);
     record.rotation.automatic = automatic;
     // The record names this Region as the primary Region, so applying it makes this member the primary.
-    let mut events = apply_record(
-        state,
-        key,
-        family,
-        &record,
-        &entry,
-        &[],
-        &shared_imports_for(state, &record),
-    );
+    let mut events = apply_record(state, key, family, &record, &entry, &[], &shared_imports_for(state, &record));
     events.extend(adjust_deletion(&state_after(state, &events), key_ref, at));
     if let Some(primary) = Primary::load(&state_after(state, &events), key_ref) {
         events.extend(primary.complete_rotation(own_region, at));
@@ -200,34 +150,15 @@ fn adjust_deletion(state: &State, key_ref: KeyRef, at: UnixMillis) -> Vec<Event>
         family.wait_days = Some(deletion.wait_days);
         let key_state = KeyState::PendingReplicaDeletion;
         return vec![
-            Event::KeyDeletionCanceled {
-                key: key_ref,
-                state: KeyState::Disabled,
-            },
-            family_changed(
-                key_ref,
-                FamilyChange::DeletionWaitsForReplicas,
-                family,
-                key_state,
-                Vec::new(),
-            ),
+            Event::KeyDeletionCanceled { key: key_ref, state: KeyState::Disabled },
+            family_changed(key_ref, FamilyChange::DeletionWaitsForReplicas, family, key_state, Vec::new()),
         ];
     }
     match family.wait_days.take_if(|_| !has_replicas) {
         None => Vec::new(),
         Some(wait_days) => vec![
-            family_changed(
-                key_ref,
-                FamilyChange::Recovered,
-                family,
-                key.state,
-                Vec::new(),
-            ),
-            Event::KeyDeletionScheduled {
-                key: key_ref,
-                due: at.plus_days(wait_days.into()),
-                wait_days,
-            },
+            family_changed(key_ref, FamilyChange::Recovered, family, key.state, Vec::new()),
+            Event::KeyDeletionScheduled { key: key_ref, due: at.plus_days(wait_days.into()), wait_days },
         ],
     }
 }

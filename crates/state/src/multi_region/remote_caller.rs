@@ -45,11 +45,7 @@ impl Caller {
             }
             add("aws:securetransport", vec![details.secure.to_string()]);
         }
-        Self {
-            conditions,
-            details: CallerDetails::default(),
-            ..self.clone()
-        }
+        Self { conditions, details: CallerDetails::default(), ..self.clone() }
     }
 
     /// Reverses [`to_message_form`](Self::to_message_form) for a message that is applied at the time `at`.
@@ -69,11 +65,7 @@ impl Caller {
         Self {
             details: CallerDetails {
                 unique_id: first(UNIQUE_ID).cloned().unwrap_or_default(),
-                session_policies: self
-                    .conditions
-                    .get(SESSION_POLICIES)
-                    .cloned()
-                    .unwrap_or_default(),
+                session_policies: self.conditions.get(SESSION_POLICIES).cloned().unwrap_or_default(),
                 ..CallerDetails::default()
             },
             conditions,

@@ -41,13 +41,7 @@ fn resend_key(state: &State, to: &Region, key: &Key, mut family: Family) -> Opti
         family.stamp = family.stamp.next();
         let sent = family.record_messages(key, &rotation, own_region);
         let change = FamilyChange::ReplicaAdded { region: to.clone() };
-        return Some(family_changed(
-            key.reference(),
-            change,
-            family,
-            key.state,
-            sent,
-        ));
+        return Some(family_changed(key.reference(), change, family, key.state, sent));
     }
     let mut sent = vec![(to.clone(), family.record_message(key, &rotation, to))];
     if family.primary == *to {
@@ -62,21 +56,11 @@ fn resend_key(state: &State, to: &Region, key: &Key, mut family: Family) -> Opti
 }
 
 /// Returns the event that recreates a primary key which this Region lost, from the record that a replica sent.
-pub(super) fn recreate_primary(
-    own_region: &Region,
-    mut key: Key,
-    mut family: Family,
-    rotation: Rotation,
-) -> Event {
+pub(super) fn recreate_primary(own_region: &Region, mut key: Key, mut family: Family, rotation: Rotation) -> Event {
     key.multi_region = Some(MultiRegionRole::Primary);
     key.state = receive::ready_state(key.has_all_material());
     family.stamp = family.stamp.next();
     confirm_own_material(&mut family, own_region, &key, &rotation);
     let sent = family.record_messages(&key, &rotation, own_region);
-    Event::KeyReplicated {
-        key,
-        family,
-        rotation,
-        sent,
-    }
+    Event::KeyReplicated { key, family, rotation, sent }
 }

@@ -28,10 +28,7 @@ pub(crate) fn shared_import_details(state: &State, key: KeyRef) -> SharedImports
         let description = details.description.clone()?;
         Some((*id, description))
     };
-    SharedImports {
-        awaited: state.awaited_import(key),
-        descriptions: details.iter().filter_map(described).collect(),
-    }
+    SharedImports { awaited: state.awaited_import(key), descriptions: details.iter().filter_map(described).collect() }
 }
 
 /// Returns a record or a `MoveRequest` with the shared import details attached. Returns `None` for other messages, and
@@ -39,17 +36,8 @@ pub(crate) fn shared_import_details(state: &State, key: KeyRef) -> SharedImports
 pub(crate) fn attach_imports(state: &State, message: &Message) -> Option<Message> {
     // A `FirstRecord` is a record with a new replica's creation date. Attach the details to the plain record, and then
     // restore the date.
-    if let Message::FirstRecord {
-        record,
-        materials,
-        created,
-        ..
-    } = message
-    {
-        let record = Message::Record {
-            record: Arc::clone(record),
-            materials: materials.clone(),
-        };
+    if let Message::FirstRecord { record, materials, created, .. } = message {
+        let record = Message::Record { record: Arc::clone(record), materials: materials.clone() };
         let imported = attach_imports(state, &record);
         return imported.map(|record| record.with_creation_date(*created));
     }

@@ -19,17 +19,11 @@ pub(crate) fn create(call: Call<'_>, name: &AliasName, target: KeyRef) -> Outcom
     let alias = permit_customer_alias(&call, name)?;
     key_state::require_not_pending_deletion(target.key())?;
     if call.existing_alias(alias.name).is_ok() {
-        return Err(Refusal::AliasExists {
-            alias: name.clone(),
-        });
+        return Err(Refusal::AliasExists { alias: name.clone() });
     }
     check_alias_quota(call.state, &target)?;
     let (alias, target) = (alias.name.clone(), target.reference());
-    Ok(vec![Event::AliasCreated {
-        alias,
-        target,
-        at: call.at,
-    }])
+    Ok(vec![Event::AliasCreated { alias, target, at: call.at }])
 }
 
 /// Decides UpdateAlias. The previous target may be in any state, but the new target must not be pending deletion.
@@ -38,46 +32,28 @@ pub(crate) fn update(call: Call<'_>, name: &AliasName, target: KeyRef) -> Outcom
     let previous = call.permit_key(call.existing_alias(alias.name)?.target)?;
     let target = call.permit_key(target)?;
     if !has_same_type_and_usage(previous.key(), target.key()) {
-        return Err(Refusal::AliasKindMismatch {
-            alias: name.clone(),
-        });
+        return Err(Refusal::AliasKindMismatch { alias: name.clone() });
     }
     key_state::require_not_pending_deletion(target.key())?;
     if previous.reference() != target.reference() {
         check_alias_quota(call.state, &target)?;
     }
     let (previous, target) = (previous.reference(), target.reference());
-    Ok(vec![Event::AliasUpdated {
-        alias: alias.name.clone(),
-        previous,
-        target,
-        at: call.at,
-    }])
+    Ok(vec![Event::AliasUpdated { alias: alias.name.clone(), previous, target, at: call.at }])
 }
 
 /// Decides DeleteAlias, which is allowed in every key state.
 pub(crate) fn delete(call: Call<'_>, name: &AliasName) -> Outcome {
     let alias = permit_customer_alias(&call, name)?;
-    let target = call
-        .permit_key(call.existing_alias(alias.name)?.target)?
-        .reference();
-    Ok(vec![Event::AliasDeleted {
-        account: target.account,
-        alias: alias.name.clone(),
-        target,
-    }])
+    let target = call.permit_key(call.existing_alias(alias.name)?.target)?.reference();
+    Ok(vec![Event::AliasDeleted { account: target.account, alias: alias.name.clone(), target }])
 }
 
 /// Authorizes the command on an alias, and rejects names under `alias/aws/`.
-fn permit_customer_alias<'c>(
-    call: &Call<'_>,
-    name: &'c AliasName,
-) -> Result<PermittedAlias<'c>, Refusal> {
+fn permit_customer_alias<'c>(call: &Call<'_>, name: &'c AliasName) -> Result<PermittedAlias<'c>, Refusal> {
     let alias = call.permit_alias(name)?;
     if name.is_aws_reserved() {
-        return Err(Refusal::ReservedAlias {
-            alias: name.clone(),
-        });
+        return Err(Refusal::ReservedAlias { alias: name.clone() });
     }
     Ok(alias)
 }
@@ -87,10 +63,7 @@ fn check_alias_quota(state: &State, target: &Permitted<'_>) -> Result<(), Refusa
     let key = target.reference();
     let limit = ALIASES_PER_KEY_MAX as usize;
     if state.aliases_of(key, None).take(limit).count() == limit {
-        return Err(Refusal::TooManyAliases {
-            key,
-            limit: ALIASES_PER_KEY_MAX,
-        });
+        return Err(Refusal::TooManyAliases { key, limit: ALIASES_PER_KEY_MAX });
     }
     Ok(())
 }
@@ -134,30 +107,13 @@ fn has_same_type_and_usage(one: &Key, other: &Key) -> bool {
 pub(crate) fn evolve(state: &mut State, event: &Event) {
     match event {
         Event::AliasCreated { alias, target, at } => {
-            let row = Alias {
-                target: *target,
-                created: *at,
-                updated: *at,
-            };
+            let row = Alias { target: *target, created: *at, updated: *at };
             put(state, target.account, alias, row);
         }
-        Event::AliasUpdated {
-            alias, target, at, ..
-        } => {
+        Event::AliasUpdated { alias, target, at, .. } => {
             let previous = state.alias(target.account, alias);
-            let created = previous
-                .expect("decide checked that the alias exists")
-                .created;
-            put(
-                state,
-                target.account,
-                alias,
-                Alias {
-                    target: *target,
-                    created,
-                    updated: *at,
-                },
-            );
+            let created = previous.expect("decide checked that the alias exists").created;
+            put(state, target.account, alias, Alias { target: *target, created, updated: *at });
         }
         Event::AliasDeleted { account, alias, .. } => {
             state.remove(RowName::Alias(*account, alias));
@@ -167,9 +123,5 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
 }
 
 fn put(state: &mut State, account: AccountId, name: &AliasName, alias: Alias) {
-    state.put(Row::Alias {
-        account,
-        name: name.clone(),
-        alias,
-    });
+    state.put(Row::Alias { account, name: name.clone(), alias });
 }

@@ -13,9 +13,7 @@ use std::sync::Arc;
 use keyrum_authz::{PrincipalMatch, ResourceSide, allows_child_grant, match_grant_principal};
 use keyrum_types::{GrantId, GrantOperation, KeySpec, KeyState, KeyUsage};
 
-use crate::authorization::access::{
-    AccessCheck, Call, CallerIdentity, Permitted, cross_account_denial,
-};
+use crate::authorization::access::{AccessCheck, Call, CallerIdentity, Permitted, cross_account_denial};
 use crate::authorization::condition_keys::{NoConditions, RetireGrantConditions};
 use crate::authorization::grant_lookup::matching_grants;
 use crate::records::grant::{Grant, GrantPrincipal, GrantTerms};
@@ -60,12 +58,7 @@ pub fn grant_operations_for(spec: KeySpec, usage: KeyUsage) -> Vec<GrantOperatio
 fn check_terms(key: &Key, terms: &GrantTerms) -> Result<(), Refusal> {
     let key_ref = key.reference();
     let valid = grant_operations_for(key.spec, key.usage);
-    let invalid: Vec<_> = terms
-        .operations
-        .iter()
-        .copied()
-        .filter(|operation| !valid.contains(operation))
-        .collect();
+    let invalid: Vec<_> = terms.operations.iter().copied().filter(|operation| !valid.contains(operation)).collect();
     if !invalid.is_empty() {
         return Err(Refusal::OperationsNotForKey {
             key: key_ref,
@@ -78,8 +71,7 @@ fn check_terms(key: &Key, terms: &GrantTerms) -> Result<(), Refusal> {
         return Err(Refusal::OnlyCreateGrant);
     }
     let constraints = &terms.constraints;
-    let has_context_constraint =
-        constraints.context_equals.is_some() || constraints.context_subset.is_some();
+    let has_context_constraint = constraints.context_equals.is_some() || constraints.context_subset.is_some();
     if has_context_constraint && key.spec != KeySpec::SymmetricDefault {
         return Err(Refusal::ContextConstraintNotForKey { key: key_ref });
     }
@@ -93,10 +85,7 @@ fn check_principals(call: &Call<'_>, terms: &GrantTerms) -> Result<(), Refusal> 
     if !state.has(Feature::Authorization) {
         return Ok(());
     }
-    for principal in [Some(&terms.grantee), terms.retiring.as_ref()]
-        .into_iter()
-        .flatten()
-    {
+    for principal in [Some(&terms.grantee), terms.retiring.as_ref()].into_iter().flatten() {
         if let GrantPrincipal::Aws(arn) = principal
             && !state.principal_exists(arn, state.enforcement_for(call.caller))
         {
@@ -108,11 +97,7 @@ fn check_principals(call: &Call<'_>, terms: &GrantTerms) -> Result<(), Refusal> 
 
 /// Authorizes CreateGrant. A caller who is authorized only by another grant cannot create a grant that allows more than
 /// that parent grant.
-fn permit_create<'s>(
-    call: &Call<'s>,
-    key: KeyRef,
-    terms: &GrantTerms,
-) -> Result<Permitted<'s>, Refusal> {
+fn permit_create<'s>(call: &Call<'s>, key: KeyRef, terms: &GrantTerms) -> Result<Permitted<'s>, Refusal> {
     if !call.state.has(Feature::Authorization) {
         return call.permit_key(key);
     }
@@ -151,23 +136,12 @@ pub(crate) fn create(call: &Call<'_>, key: KeyRef, id: GrantId, terms: &GrantTer
         return Ok(vec![]);
     }
     if state.grant_count(key) >= GRANTS_PER_KEY_MAX {
-        return Err(Refusal::TooManyGrants {
-            key,
-            limit: GRANTS_PER_KEY_MAX,
-        });
+        return Err(Refusal::TooManyGrants { key, limit: GRANTS_PER_KEY_MAX });
     }
     if state.grant(key, id).is_some() {
         return Err(Refusal::GrantExists { key, grant: id });
     }
-    Ok(vec![Event::GrantCreated {
-        grant: Grant {
-            key,
-            id,
-            issuer,
-            created: call.at,
-            terms: state.bind_grant(terms),
-        },
-    }])
+    Ok(vec![Event::GrantCreated { grant: Grant { key, id, issuer, created: call.at, terms: state.bind_grant(terms) } }])
 }
 
 /// Decides RevokeGrant, which is allowed in every key state.
@@ -199,13 +173,7 @@ pub(crate) fn retire(call: &Call<'_>, key: KeyRef, id: GrantId) -> Outcome {
         None if is_own_account => Err(Refusal::NoSuchGrant { key, grant: id }),
         None => {
             let (owner, action) = (key.account, call.action());
-            Err(cross_account_denial(
-                state,
-                caller,
-                owner,
-                action,
-                call.command,
-            ))
+            Err(cross_account_denial(state, caller, owner, action, call.command))
         }
     }
 }
@@ -217,11 +185,9 @@ fn permit_retire(call: &Call<'_>, grant: &Grant) -> Result<(), Refusal> {
     let identity = CallerIdentity::resolve(call.state, call.caller);
     let requester = identity.requester();
     let match_caller = |principal: &GrantPrincipal| match principal {
-        GrantPrincipal::Aws(arn) => match_grant_principal(
-            arn,
-            &requester,
-            call.state.has(Feature::CorrectedEvaluation),
-        ),
+        GrantPrincipal::Aws(arn) => {
+            match_grant_principal(arn, &requester, call.state.has(Feature::CorrectedEvaluation))
+        }
         GrantPrincipal::Service(name) => {
             if keyrum_authz::regional_service_name(call.state.region(), requester.arn) == *name {
                 PrincipalMatch::Direct
@@ -241,9 +207,7 @@ fn permit_retire(call: &Call<'_>, grant: &Grant) -> Result<(), Refusal> {
     };
     let conditions = RetireGrantConditions(grant);
     let check = AccessCheck::new(call.state, identity, call.action(), &conditions);
-    check
-        .authorize_key_against(grant.key, &resource_side)
-        .map(drop)
+    check.authorize_key_against(grant.key, &resource_side).map(drop)
 }
 
 /// Removes all grants of a deleted key.

@@ -24,9 +24,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use keyrum_types::{
-    ImportType, KeySpec, KeyState, MaterialId, MultiRegionRole, Origin, UnixMillis,
-};
+use keyrum_types::{ImportType, KeySpec, KeyState, MaterialId, MultiRegionRole, Origin, UnixMillis};
 
 use crate::authorization::access::Permitted;
 use crate::operations::key_state::state_after_material_loss;
@@ -47,10 +45,7 @@ pub fn check_import(key: &Key, terms: &ImportTerms, at: UnixMillis) -> Result<()
             return Err(Refusal::ExpiryPast { expires });
         }
         if expires > at.plus_days(EXPIRY_DAYS_MAX.into()) {
-            return Err(Refusal::ExpiryTooFar {
-                expires,
-                days_max: EXPIRY_DAYS_MAX,
-            });
+            return Err(Refusal::ExpiryTooFar { expires, days_max: EXPIRY_DAYS_MAX });
         }
     }
     if terms.import_type == Some(ImportType::New) && terms.material_id.is_some() {
@@ -145,15 +140,10 @@ pub(crate) fn import(
     }
     let previous_details = imports.details.get(&id);
     let description = terms.description.clone();
-    let has_bytes_after_import =
-        |material: &MaterialVersion| material.id == id || material.has_bytes();
+    let has_bytes_after_import = |material: &MaterialVersion| material.id == id || material.has_bytes();
     let rotation_target = imports.pending.as_ref().filter(|_| rotating.is_some());
     // The key becomes Enabled once it has the bytes of all versions, including that of a rotation in progress.
-    let has_all_bytes = key
-        .materials
-        .iter()
-        .chain(rotation_target)
-        .all(has_bytes_after_import);
+    let has_all_bytes = key.materials.iter().chain(rotation_target).all(has_bytes_after_import);
     let events = vec![Event::KeyMaterialImported {
         key: key_ref,
         material: material.clone(),
@@ -161,9 +151,7 @@ pub(crate) fn import(
         expires: terms.expires,
         description: description.or_else(|| previous_details?.description.clone()),
         state: match key.state {
-            KeyState::Enabled | KeyState::Disabled | KeyState::PendingImport if has_all_bytes => {
-                KeyState::Enabled
-            }
+            KeyState::Enabled | KeyState::Disabled | KeyState::PendingImport if has_all_bytes => KeyState::Enabled,
             state => state,
         },
     }];
@@ -182,56 +170,33 @@ fn check_import_type(
     let is_permanent = key.material(&id).is_some();
     let is_associated = is_permanent || pending_id == Some(id);
     let is_first = key.materials.is_empty() && pending_id.is_none();
-    let default_type = if is_first {
-        ImportType::New
-    } else {
-        ImportType::Existing
-    };
+    let default_type = if is_first { ImportType::New } else { ImportType::Existing };
     let pending = match terms.import_type.unwrap_or(default_type) {
         ImportType::New if is_first && terms.material_id.is_none() => false,
         ImportType::New if is_associated => {
-            return Err(Refusal::MaterialAssociated {
-                key: key_ref,
-                material: id,
-            });
+            return Err(Refusal::MaterialAssociated { key: key_ref, material: id });
         }
         // New material for the next rotation. Only one version can be pending at a time.
         ImportType::New if terms.material_id.is_none() => match pending_id {
             None => true,
             Some(pending) => {
-                return Err(Refusal::MaterialPendingRotation {
-                    key: key_ref,
-                    pending,
-                    new: id,
-                });
+                return Err(Refusal::MaterialPendingRotation { key: key_ref, pending, new: id });
             }
         },
         // A reimport of a version that the key already has.
-        ImportType::Existing
-            if is_associated
-                && terms
-                    .material_id
-                    .is_none_or(|requested_id| requested_id == id) =>
-        {
+        ImportType::Existing if is_associated && terms.material_id.is_none_or(|requested_id| requested_id == id) => {
             !is_permanent
         }
         ImportType::New | ImportType::Existing => {
             let current = key.current_material().map(|material| material.id);
-            return Err(Refusal::OtherMaterialExpected {
-                key: key_ref,
-                expected: terms.material_id.or(current),
-            });
+            return Err(Refusal::OtherMaterialExpected { key: key_ref, expected: terms.material_id.or(current) });
         }
     };
     Ok(pending)
 }
 
 /// Decides DeleteImportedKeyMaterial.
-pub(crate) fn delete(
-    state: &State,
-    target: &Permitted<'_>,
-    material: Option<MaterialId>,
-) -> Outcome {
+pub(crate) fn delete(state: &State, target: &Permitted<'_>, material: Option<MaterialId>) -> Outcome {
     let key = target.key();
     check_external_origin(key)?;
     let key_ref = key.reference();
@@ -242,10 +207,7 @@ pub(crate) fn delete(
         | KeyState::PendingDeletion
         | KeyState::PendingReplicaDeletion => {}
         state @ (KeyState::Unavailable | KeyState::Creating | KeyState::Updating) => {
-            return Err(Refusal::WrongState {
-                key: key_ref,
-                state,
-            });
+            return Err(Refusal::WrongState { key: key_ref, state });
         }
     }
     let current = key.current_material().map(|current| current.id);
@@ -256,17 +218,13 @@ pub(crate) fn delete(
     let pending = state.imports(key_ref).and_then(|row| row.pending.as_ref());
     let version = key.material(&id);
     let Some(version) = version.or(pending.filter(|pending| pending.id == id)) else {
-        return Err(Refusal::NoSuchMaterial {
-            key: key_ref,
-            material: id,
-        });
+        return Err(Refusal::NoSuchMaterial { key: key_ref, material: id });
     };
     let is_permanent = key.material(&id).is_some() || state.rotating_to(key_ref) == Some(id);
     // Expired material has no bytes, but is listed as imported for as long as it has its expiry date.
     let details = state.imports(key_ref).and_then(|row| row.details.get(&id));
     let has_expiry_date = details.is_some_and(|details| details.expires.is_some());
-    let is_imported =
-        version.has_bytes() || has_expiry_date && state.has(Feature::ExpiredMaterialDeletion);
+    let is_imported = version.has_bytes() || has_expiry_date && state.has(Feature::ExpiredMaterialDeletion);
     // Without an import, only a pending version that can be dropped entirely is left to delete.
     if !is_imported && (is_permanent || stays_pending(state, key_ref, id)) {
         return Ok(vec![]);
@@ -274,11 +232,7 @@ pub(crate) fn delete(
     let events = vec![Event::KeyMaterialDeleted {
         key: key_ref,
         material: id,
-        state: if is_permanent {
-            state_after_material_loss(key.state)
-        } else {
-            key.state
-        },
+        state: if is_permanent { state_after_material_loss(key.state) } else { key.state },
     }];
     Ok(multi_region::announce_imports(state, key_ref, events))
 }
@@ -287,18 +241,12 @@ pub(crate) fn delete(
 /// and on any member while a rotation to it is in progress.
 fn stays_pending(state: &State, key: KeyRef, pending: MaterialId) -> bool {
     let family = state.family(key);
-    state.rotating_to(key) == Some(pending)
-        || family.is_some_and(|family| !family.is_primary_in(state.region()))
+    state.rotating_to(key) == Some(pending) || family.is_some_and(|family| !family.is_primary_in(state.region()))
 }
 
 /// Returns the event that deletes imported material directly after the rotation to it, if it expired while it was
 /// pending.
-pub(crate) fn expire_after_rotation(
-    state: &State,
-    key: &Key,
-    material: MaterialId,
-    at: UnixMillis,
-) -> Option<Event> {
+pub(crate) fn expire_after_rotation(state: &State, key: &Key, material: MaterialId, at: UnixMillis) -> Option<Event> {
     let imports = state.imports(key.reference())?;
     let expires = imports.details.get(&material)?.expires?;
     (expires <= at).then_some(Event::KeyMaterialExpired {
@@ -328,22 +276,12 @@ pub(crate) fn expire(state: &State, at: UnixMillis, deleted: &BTreeSet<KeyRef>) 
 /// Applies an event about imported material to the state.
 pub(crate) fn evolve(state: &mut State, event: &Event) {
     match event {
-        Event::KeyMaterialImported {
-            key,
-            material,
-            pending,
-            expires,
-            description,
-            state: key_state,
-        } => {
+        Event::KeyMaterialImported { key, material, pending, expires, description, state: key_state } => {
             edit_imports(state, *key, |imports| {
                 if *pending {
                     imports.pending = Some(material.clone());
                 }
-                let details = ImportDetails {
-                    expires: *expires,
-                    description: description.clone(),
-                };
+                let details = ImportDetails { expires: *expires, description: description.clone() };
                 imports.details.insert(material.id, details);
             });
             state.edit_key(*key, |key| {
@@ -358,19 +296,11 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
                 }
             });
         }
-        Event::KeyMaterialDeleted {
-            key,
-            material,
-            state: key_state,
-        }
-        | Event::KeyMaterialExpired {
-            key,
-            material,
-            state: key_state,
-        } => {
+        Event::KeyMaterialDeleted { key, material, state: key_state }
+        | Event::KeyMaterialExpired { key, material, state: key_state } => {
             let stays = stays_pending(state, *key, *material);
-            let keeps_date = state.has(Feature::ExpiredMaterialDate)
-                && matches!(event, Event::KeyMaterialExpired { .. });
+            let keeps_date =
+                state.has(Feature::ExpiredMaterialDate) && matches!(event, Event::KeyMaterialExpired { .. });
             edit_imports(state, *key, |imports| {
                 if let Some(details) = imports.details.get_mut(material)
                     && !keeps_date
@@ -396,17 +326,10 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
                 }
             });
         }
-        Event::ImportsShared {
-            key,
-            imports,
-            awaited,
-        } => {
+        Event::ImportsShared { key, imports, awaited } => {
             edit_imports(state, *key, |existing| existing.clone_from(imports));
             match awaited {
-                Some(awaited) => state.put(Row::AwaitedImport {
-                    key: *key,
-                    awaited: Arc::new(awaited.clone()),
-                }),
+                Some(awaited) => state.put(Row::AwaitedImport { key: *key, awaited: Arc::new(awaited.clone()) }),
                 None => state.remove(RowName::AwaitedImport(*key)),
             }
         }
@@ -416,11 +339,7 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
 
 /// Removes and returns the pending imported version, because the key was rotated to it. Returns `None` if `material` is
 /// not the pending version.
-pub(crate) fn take_pending(
-    state: &mut State,
-    key: KeyRef,
-    material: MaterialId,
-) -> Option<MaterialVersion> {
+pub(crate) fn take_pending(state: &mut State, key: KeyRef, material: MaterialId) -> Option<MaterialVersion> {
     let pending = state.imports(key)?.pending.as_ref();
     let pending = pending.filter(|pending| pending.id == material)?.clone();
     edit_imports(state, key, |imports| imports.pending = None);
@@ -432,8 +351,5 @@ fn edit_imports(state: &mut State, key: KeyRef, edit: impl FnOnce(&mut Imports))
     let existing = state.imports(key);
     let mut imports = existing.map(|row| Imports::clone(row)).unwrap_or_default();
     edit(&mut imports);
-    state.put(Row::Imports {
-        key,
-        imports: Arc::new(imports),
-    });
+    state.put(Row::Imports { key, imports: Arc::new(imports) });
 }

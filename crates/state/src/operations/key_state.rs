@@ -13,10 +13,7 @@ use crate::state::State;
 pub(crate) fn require_not_pending_deletion(key: &Key) -> Result<(), Refusal> {
     match key.state {
         state @ (KeyState::PendingDeletion | KeyState::PendingReplicaDeletion) => {
-            Err(Refusal::WrongState {
-                key: key.reference(),
-                state,
-            })
+            Err(Refusal::WrongState { key: key.reference(), state })
         }
         KeyState::Enabled
         | KeyState::Disabled
@@ -36,11 +33,7 @@ pub(crate) fn has_all_versions(state: &State, key: &Key) -> bool {
 
 /// Works like [`has_all_versions`], but takes the pending rotation and the imports as arguments, because they may not
 /// be in the state yet.
-pub(crate) fn has_all_versions_with(
-    key: &Key,
-    rotating_to: Option<MaterialId>,
-    imports: Option<&Imports>,
-) -> bool {
+pub(crate) fn has_all_versions_with(key: &Key, rotating_to: Option<MaterialId>, imports: Option<&Imports>) -> bool {
     let pending = || imports?.pending.as_ref();
     key.has_all_material()
         && (key.origin != Origin::External

@@ -25,16 +25,15 @@ use std::sync::Arc;
 
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{
-    AccountId, ConnectionError, KeySpec, KeyState, KeyStoreId, KeyStoreType, KeyUsage, Origin,
-    SealedMaterial, XksProxyConnectivity,
+    AccountId, ConnectionError, KeySpec, KeyState, KeyStoreId, KeyStoreType, KeyUsage, Origin, SealedMaterial,
+    XksProxyConnectivity,
 };
 
 use crate::authorization::access::Call;
 use crate::command::{CreateKey, CreateKeyInStore};
 use crate::operations::lifecycle;
 use crate::records::key_store::{
-    BackingKeyLink, KeyStore, KeyStoreBackend, KeyStoreChanges, KeyStoreConnection, KeyStoreRef,
-    XksProxyBackend,
+    BackingKeyLink, KeyStore, KeyStoreBackend, KeyStoreChanges, KeyStoreConnection, KeyStoreRef, XksProxyBackend,
 };
 use crate::records::row::{Row, RowName};
 use crate::{Event, Feature, Key, KeyRef, Outcome, Refusal, State};
@@ -85,13 +84,11 @@ impl State {
     /// Returns a key's state as callers see it. An Enabled or Disabled key is Unavailable while its custom key store is
     /// not connected.
     pub fn effective_state(&self, key: &Key) -> KeyState {
-        let can_be_unavailable =
-            matches!(key.state, KeyState::Enabled | KeyState::Disabled) && key.is_in_store();
+        let can_be_unavailable = matches!(key.state, KeyState::Enabled | KeyState::Disabled) && key.is_in_store();
         if can_be_unavailable
             && let Some(store) = self.key_store_of(key.reference())
             && store.connection != KeyStoreConnection::Connected
-            && !(store.connection == KeyStoreConnection::Disconnecting
-                && planted::is(Bug::LeavingStoreServes))
+            && !(store.connection == KeyStoreConnection::Disconnecting && planted::is(Bug::LeavingStoreServes))
         {
             return KeyState::Unavailable;
         }
@@ -103,21 +100,13 @@ impl State {
 fn permit_store<'s>(call: &Call<'s>, id: KeyStoreId) -> Result<&'s Arc<KeyStore>, Refusal> {
     let _permit = call.permit_account()?;
     call.state.require(Feature::KeyStores)?;
-    let store = KeyStoreRef {
-        account: call.caller.account,
-        id,
-    };
+    let store = KeyStoreRef { account: call.caller.account, id };
     let found = call.state.key_store(store);
     found.ok_or(Refusal::NoSuchKeyStore { store: id })
 }
 
 /// Decides CreateCustomKeyStore. The new store is disconnected.
-pub(crate) fn create(
-    call: Call<'_>,
-    id: KeyStoreId,
-    name: &str,
-    backend: &KeyStoreBackend,
-) -> Outcome {
+pub(crate) fn create(call: Call<'_>, id: KeyStoreId, name: &str, backend: &KeyStoreBackend) -> Outcome {
     let _permit = call.permit_account()?;
     let (state, account) = (call.state, call.caller.account);
     state.require(Feature::KeyStores)?;
@@ -135,9 +124,7 @@ pub(crate) fn create(
     }
     check_unique(state, &store)?;
     if state.key_stores_in_account(account, None).count() >= KEY_STORES_MAX as usize {
-        return Err(Refusal::TooManyKeyStores {
-            limit: KEY_STORES_MAX,
-        });
+        return Err(Refusal::TooManyKeyStores { limit: KEY_STORES_MAX });
     }
     check_connectivity(&store)?;
     Ok(vec![Event::KeyStoreCreated { store }])
@@ -150,16 +137,12 @@ fn check_unique(state: &State, store: &KeyStore) -> Result<(), Refusal> {
         all.filter(|other| other.id != store.id)
     };
     if others().any(|other| other.name == store.name) {
-        return Err(Refusal::KeyStoreNameInUse {
-            name: store.name.clone(),
-        });
+        return Err(Refusal::KeyStoreNameInUse { name: store.name.clone() });
     }
     match &store.backend {
         KeyStoreBackend::Cluster(cluster) => {
             if others().any(|other| other.cluster_id() == Some(&cluster.id)) {
-                Err(Refusal::ClusterInUse {
-                    cluster: cluster.id.clone(),
-                })
+                Err(Refusal::ClusterInUse { cluster: cluster.id.clone() })
             } else {
                 Ok(())
             }
@@ -179,26 +162,19 @@ fn check_unique(state: &State, store: &KeyStore) -> Result<(), Refusal> {
 
 /// Checks that two stores do not share a proxy URI, a private endpoint or a VPC endpoint service.
 fn check_distinct_proxies(proxy: &XksProxyBackend, other: &XksProxyBackend) -> Result<(), Refusal> {
-    let is_private =
-        |proxy: &XksProxyBackend| proxy.connectivity == XksProxyConnectivity::VpcEndpointService;
+    let is_private = |proxy: &XksProxyBackend| proxy.connectivity == XksProxyConnectivity::VpcEndpointService;
     // Host names are case-insensitive.
     if proxy.endpoint.eq_ignore_ascii_case(&other.endpoint) {
         if proxy.path == other.path {
-            return Err(Refusal::ProxyUriInUse {
-                uri: format!("{}{}", proxy.endpoint, proxy.path),
-            });
+            return Err(Refusal::ProxyUriInUse { uri: format!("{}{}", proxy.endpoint, proxy.path) });
         }
         if is_private(proxy) || is_private(other) {
-            return Err(Refusal::ProxyEndpointInUse {
-                endpoint: proxy.endpoint.clone(),
-            });
+            return Err(Refusal::ProxyEndpointInUse { endpoint: proxy.endpoint.clone() });
         }
     }
     match (&proxy.vpc_service, &other.vpc_service) {
         (Some(service), Some(other_service)) if service.name == other_service.name => {
-            Err(Refusal::VpcServiceInUse {
-                service: service.name.clone(),
-            })
+            Err(Refusal::VpcServiceInUse { service: service.name.clone() })
         }
         _ => Ok(()),
     }
@@ -218,9 +194,7 @@ fn check_connectivity(store: &KeyStore) -> Result<(), Refusal> {
         }
         _ => return Ok(()),
     };
-    Err(Refusal::KeyStoreParameters {
-        problem: problem.to_owned(),
-    })
+    Err(Refusal::KeyStoreParameters { problem: problem.to_owned() })
 }
 
 /// Decides UpdateCustomKeyStore. A disconnected store accepts all changes, and a connected store only some. Source: AWS
@@ -230,9 +204,7 @@ pub(crate) fn update(call: Call<'_>, id: KeyStoreId, changes: &KeyStoreChanges) 
     let allowed = match existing.connection {
         KeyStoreConnection::Disconnected => true,
         KeyStoreConnection::Connected => !changes.need_disconnected_store(),
-        KeyStoreConnection::Connecting
-        | KeyStoreConnection::Failed(_)
-        | KeyStoreConnection::Disconnecting => false,
+        KeyStoreConnection::Connecting | KeyStoreConnection::Failed(_) | KeyStoreConnection::Disconnecting => false,
     };
     if !allowed {
         return Err(wrong_state(existing));
@@ -240,33 +212,18 @@ pub(crate) fn update(call: Call<'_>, id: KeyStoreId, changes: &KeyStoreChanges) 
     let store = with_changes(existing, changes)?;
     check_unique(call.state, &store)?;
     check_connectivity(&store)?;
-    Ok(if store == **existing {
-        vec![]
-    } else {
-        vec![Event::KeyStoreUpdated { store }]
-    })
+    Ok(if store == **existing { vec![] } else { vec![Event::KeyStoreUpdated { store }] })
 }
 
 /// Returns the store with `changes` applied. Rejects changes that are meant for the other type of store.
 fn with_changes(existing: &KeyStore, changes: &KeyStoreChanges) -> Result<KeyStore, Refusal> {
-    let KeyStoreChanges {
-        name,
-        password,
-        cluster,
-        connectivity,
-        endpoint,
-        path,
-        credential,
-        vpc_service,
-    } = changes.clone();
+    let KeyStoreChanges { name, password, cluster, connectivity, endpoint, path, credential, vpc_service } =
+        changes.clone();
     let mut store = KeyStore::clone(existing);
     store.name = name.unwrap_or(store.name);
     let has_cluster_settings = password.is_some() || cluster.is_some();
-    let has_proxy_settings = connectivity.is_some()
-        || endpoint.is_some()
-        || path.is_some()
-        || credential.is_some()
-        || vpc_service.is_some();
+    let has_proxy_settings =
+        connectivity.is_some() || endpoint.is_some() || path.is_some() || credential.is_some() || vpc_service.is_some();
     match &mut store.backend {
         KeyStoreBackend::Cluster(config) if !has_proxy_settings => {
             config.id = cluster.unwrap_or(std::mem::take(&mut config.id));
@@ -296,10 +253,7 @@ fn with_changes(existing: &KeyStore, changes: &KeyStoreChanges) -> Result<KeySto
         }
         KeyStoreBackend::Cluster(_) | KeyStoreBackend::Proxy(_) => {
             return Err(Refusal::KeyStoreParameters {
-                problem: format!(
-                    "Some of the parameters are not for a custom key store of type {}.",
-                    existing.kind()
-                ),
+                problem: format!("Some of the parameters are not for a custom key store of type {}.", existing.kind()),
             });
         }
     }
@@ -308,36 +262,23 @@ fn with_changes(existing: &KeyStore, changes: &KeyStoreChanges) -> Result<KeySto
 
 /// Returns the error for an operation that the store's connection state does not allow.
 fn wrong_state(store: &KeyStore) -> Refusal {
-    Refusal::KeyStoreInState {
-        store: store.id,
-        state: store.connection.state(),
-    }
+    Refusal::KeyStoreInState { store: store.id, state: store.connection.state() }
 }
 
 /// Returns the store with a new attempt to connect or disconnect, which a node must then complete.
 fn with_new_attempt(store: &KeyStore, connection: KeyStoreConnection) -> KeyStore {
-    KeyStore {
-        connection,
-        attempt: store.attempt + 1,
-        ..store.clone()
-    }
+    KeyStore { connection, attempt: store.attempt + 1, ..store.clone() }
 }
 
 /// Decides ConnectCustomKeyStore.
 ///
 /// `next_password` is the new password for a CloudHSM crypto user. If an earlier attempt left a next password, that one
 /// is kept, because the HSM may already be using it.
-pub(crate) fn connect(
-    call: Call<'_>,
-    id: KeyStoreId,
-    next_password: Option<&SealedMaterial>,
-) -> Outcome {
+pub(crate) fn connect(call: Call<'_>, id: KeyStoreId, next_password: Option<&SealedMaterial>) -> Outcome {
     let existing = permit_store(&call, id)?;
     match existing.connection {
         KeyStoreConnection::Connected | KeyStoreConnection::Connecting => Ok(vec![]),
-        KeyStoreConnection::Failed(_) | KeyStoreConnection::Disconnecting => {
-            Err(wrong_state(existing))
-        }
+        KeyStoreConnection::Failed(_) | KeyStoreConnection::Disconnecting => Err(wrong_state(existing)),
         KeyStoreConnection::Disconnected => {
             let mut store = with_new_attempt(existing, KeyStoreConnection::Connecting);
             if let KeyStoreBackend::Cluster(cluster) = &mut store.backend
@@ -354,12 +295,8 @@ pub(crate) fn connect(
 pub(crate) fn disconnect(call: Call<'_>, id: KeyStoreId) -> Outcome {
     let existing = permit_store(&call, id)?;
     match existing.connection {
-        KeyStoreConnection::Disconnected | KeyStoreConnection::Disconnecting => {
-            Err(wrong_state(existing))
-        }
-        KeyStoreConnection::Connected
-        | KeyStoreConnection::Connecting
-        | KeyStoreConnection::Failed(_) => {
+        KeyStoreConnection::Disconnected | KeyStoreConnection::Disconnecting => Err(wrong_state(existing)),
+        KeyStoreConnection::Connected | KeyStoreConnection::Connecting | KeyStoreConnection::Failed(_) => {
             let store = with_new_attempt(existing, KeyStoreConnection::Disconnecting);
             Ok(vec![Event::KeyStoreConnectionChanged { store }])
         }
@@ -375,9 +312,7 @@ pub(crate) fn delete(call: Call<'_>, id: KeyStoreId) -> Outcome {
     if call.state.key_store_table().has_keys(existing.reference()) {
         return Err(Refusal::KeyStoreHasKeys { store: id });
     }
-    Ok(vec![Event::KeyStoreDeleted {
-        store: KeyStore::clone(existing),
-    }])
+    Ok(vec![Event::KeyStoreDeleted { store: KeyStore::clone(existing) }])
 }
 
 /// Decides `FinishKeyStoreAttempt`, which reports the result of an attempt to connect or disconnect. The result of an
@@ -402,8 +337,7 @@ pub(crate) fn record_attempt_result(
     let mut store = KeyStore::clone(existing);
     store.connection = connection;
     // Connecting has changed the crypto user's password in the HSM.
-    if let (KeyStoreConnection::Connected, KeyStoreBackend::Cluster(cluster)) =
-        (connection, &mut store.backend)
+    if let (KeyStoreConnection::Connected, KeyStoreBackend::Cluster(cluster)) = (connection, &mut store.backend)
         && let Some(next) = cluster.next_password.take()
     {
         cluster.password = next;
@@ -428,48 +362,30 @@ pub(crate) fn create_key(call: Call<'_>, new: &CreateKeyInStore) -> Outcome {
     };
     let mut events = lifecycle::create(call, &key)?;
     state.require(Feature::KeyStores)?;
-    let store = KeyStoreRef {
-        account,
-        id: store_id,
-    };
+    let store = KeyStoreRef { account, id: store_id };
     let Some(store) = state.key_store(store) else {
         return Err(Refusal::NoSuchKeyStore { store: store_id });
     };
     // In an HSM, the backing key is named after the KMS key's ID.
     let backing_key_name = match (store.kind(), origin, new.external.as_deref()) {
         (KeyStoreType::Cloudhsm, Origin::AwsCloudhsm, None) => key_id.to_string(),
-        (KeyStoreType::External, Origin::ExternalKeyStore, Some(external_key_id)) => {
-            external_key_id.to_owned()
-        }
+        (KeyStoreType::External, Origin::ExternalKeyStore, Some(external_key_id)) => external_key_id.to_owned(),
         (kind, _, _) => {
             return Err(Refusal::KeyStoreParameters {
-                problem: format!(
-                    "The key's origin does not fit a custom key store of type {kind}."
-                ),
+                problem: format!("The key's origin does not fit a custom key store of type {kind}."),
             });
         }
     };
     if store.connection != KeyStoreConnection::Connected {
         return Err(wrong_state(store));
     }
-    let existing_key = state
-        .key_store_table()
-        .by_backing_name(store.reference(), &backing_key_name);
+    let existing_key = state.key_store_table().by_backing_name(store.reference(), &backing_key_name);
     if existing_key.is_some() {
-        return Err(Refusal::ExternalKeyInUse {
-            name: backing_key_name,
-        });
+        return Err(Refusal::ExternalKeyInUse { name: backing_key_name });
     }
     events.push(Event::BackingKeyLinked {
-        key: KeyRef {
-            account,
-            id: key_id,
-        },
-        stored: BackingKeyLink {
-            store: store_id,
-            name: backing_key_name,
-            awaits_destruction: false,
-        },
+        key: KeyRef { account, id: key_id },
+        stored: BackingKeyLink { store: store_id, name: backing_key_name, awaits_destruction: false },
         cluster: store.cluster_id().map(str::to_owned),
     });
     Ok(events)
@@ -480,9 +396,7 @@ pub(crate) fn create_key(call: Call<'_>, new: &CreateKeyInStore) -> Outcome {
 pub(crate) fn finish_backing_key_cleanup(state: &State, results: &[(KeyRef, bool)]) -> Outcome {
     state.require(Feature::KeyStores)?;
     let event = |(key, destroyed): &(KeyRef, bool)| {
-        let link = state
-            .backing_key_link(*key)
-            .filter(|link| link.awaits_destruction)?;
+        let link = state.backing_key_link(*key).filter(|link| link.awaits_destruction)?;
         Some(Event::BackingKeyCleanupFinished {
             key: *key,
             store: link.store,
@@ -490,11 +404,7 @@ pub(crate) fn finish_backing_key_cleanup(state: &State, results: &[(KeyRef, bool
             destroyed: *destroyed,
         })
     };
-    Ok(results
-        .iter()
-        .take(BACKING_KEYS_MAX)
-        .filter_map(event)
-        .collect())
+    Ok(results.iter().take(BACKING_KEYS_MAX).filter_map(event).collect())
 }
 
 /// Applies a custom key store event to the state.
@@ -507,9 +417,7 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
         }
         Event::KeyStoreDeleted { store } => state.remove(RowName::KeyStore(store.reference())),
         // Link a new KMS key to its backing key.
-        Event::BackingKeyLinked {
-            key, stored: link, ..
-        } => {
+        Event::BackingKeyLinked { key, stored: link, .. } => {
             let (key, link) = (*key, Arc::new(link.clone()));
             state.put(Row::BackingKeyLink { key, stored: link });
         }
@@ -537,10 +445,7 @@ pub(crate) fn schedule_backing_key_cleanup(state: &State, key: KeyRef) -> Option
 /// Removes the link from a deleted key to its backing key, unless the link is on the cleanup list. An external key
 /// manager keeps its key, but an HSM key must be destroyed by a node.
 pub(crate) fn remove_key_link(state: &mut State, key: KeyRef) {
-    if state
-        .backing_key_link(key)
-        .is_some_and(|link| !link.awaits_destruction)
-    {
+    if state.backing_key_link(key).is_some_and(|link| !link.awaits_destruction) {
         state.remove(RowName::BackingKeyLink(key));
     }
 }

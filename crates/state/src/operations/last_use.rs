@@ -19,13 +19,9 @@ pub const KEY_USES_MAX: usize = 1024;
 pub(crate) fn record(state: &State, uses: &[KeyUse]) -> Outcome {
     let mut newer_uses: BTreeMap<KeyRef, LastUse> = BTreeMap::new();
     for KeyUse { key, last } in uses.iter().take(KEY_USES_MAX) {
-        let known = newer_uses
-            .get(key)
-            .copied()
-            .or_else(|| state.last_use(*key));
+        let known = newer_uses.get(key).copied().or_else(|| state.last_use(*key));
         let existing = state.key(*key);
-        let is_after_creation =
-            |key: &Arc<Key>| !state.has(Feature::UseAfterCreation) || key.created <= last.at;
+        let is_after_creation = |key: &Arc<Key>| !state.has(Feature::UseAfterCreation) || key.created <= last.at;
         if existing.is_some_and(is_after_creation) && known.is_none_or(|known| known.at < last.at) {
             newer_uses.insert(*key, *last);
         }
@@ -33,12 +29,8 @@ pub(crate) fn record(state: &State, uses: &[KeyUse]) -> Outcome {
     if newer_uses.is_empty() {
         return Ok(vec![]);
     }
-    let uses = newer_uses
-        .into_iter()
-        .map(|(key, last)| KeyUse { key, last });
-    Ok(vec![Event::KeyUsesRecorded {
-        uses: uses.collect(),
-    }])
+    let uses = newer_uses.into_iter().map(|(key, last)| KeyUse { key, last });
+    Ok(vec![Event::KeyUsesRecorded { uses: uses.collect() }])
 }
 
 /// Applies [`Event::KeyUsesRecorded`].

@@ -18,8 +18,7 @@ use crate::command::CreateKey;
 use crate::operations::{grant, import, key_state, key_store, policy, tag};
 use crate::records::row::{Row, RowName};
 use crate::{
-    Deletion, Event, Feature, Key, KeyRef, MaterialVersion, Outcome, Refusal, State, StoredPolicy,
-    multi_region,
+    Deletion, Event, Feature, Key, KeyRef, MaterialVersion, Outcome, Refusal, State, StoredPolicy, multi_region,
 };
 
 /// The maximum number of keys of an account in a Region, counting all key states.
@@ -45,10 +44,7 @@ pub const TICK_GRANTS_MAX: usize = 8192;
 pub(crate) fn create(call: Call<'_>, new: &CreateKey) -> Outcome {
     let _permit = call.permit_account()?;
     let account = call.caller.account;
-    let key = KeyRef {
-        account,
-        id: new.key,
-    };
+    let key = KeyRef { account, id: new.key };
     if !new.tags.is_empty() {
         let arn = call.state.key_arn(key);
         let _permit = call.permit_implied_action("TagResource", &arn)?;
@@ -65,16 +61,10 @@ pub(crate) fn create(call: Call<'_>, new: &CreateKey) -> Outcome {
     let tags = tag::validate(&new.tags)?;
     tag::check_count(tags.len())?;
     if call.state.key_count(account) >= KEYS_PER_ACCOUNT_MAX {
-        return Err(Refusal::TooManyKeys {
-            limit: KEYS_PER_ACCOUNT_MAX,
-        });
+        return Err(Refusal::TooManyKeys { limit: KEYS_PER_ACCOUNT_MAX });
     }
     let is_import = new.origin == Origin::External && call.state.has(Feature::CreateWithImport);
-    let (generated, imported) = if is_import {
-        (None, new.material.as_ref())
-    } else {
-        (new.material.as_ref(), None)
-    };
+    let (generated, imported) = if is_import { (None, new.material.as_ref()) } else { (new.material.as_ref(), None) };
     let created = Event::KeyCreated {
         key: Key {
             account,
@@ -86,10 +76,7 @@ pub(crate) fn create(call: Call<'_>, new: &CreateKey) -> Outcome {
                 Some(_) => KeyState::Enabled,
                 None => KeyState::PendingImport,
             },
-            multi_region: new
-                .key
-                .is_multi_region()
-                .then_some(MultiRegionRole::Primary),
+            multi_region: new.key.is_multi_region().then_some(MultiRegionRole::Primary),
             created: call.at,
             deletion: None,
             description: new.description.as_str().into(),
@@ -142,12 +129,7 @@ pub(crate) fn disable(target: &Permitted<'_>) -> Outcome {
 }
 
 /// Decides ScheduleKeyDeletion. A primary with replicas enters PendingReplicaDeletion instead of PendingDeletion.
-pub(crate) fn schedule_deletion(
-    state: &State,
-    target: &Permitted<'_>,
-    wait: WaitingDays,
-    at: UnixMillis,
-) -> Outcome {
+pub(crate) fn schedule_deletion(state: &State, target: &Permitted<'_>, wait: WaitingDays, at: UnixMillis) -> Outcome {
     let key = target.reference();
     match target.key().state {
         KeyState::Enabled
@@ -155,18 +137,14 @@ pub(crate) fn schedule_deletion(
         | KeyState::PendingImport
         | KeyState::Unavailable
         | KeyState::Creating => {
-            let wait_for_replicas =
-                multi_region::schedule_deletion_after_replicas(state, target, wait.days());
-            let start_waiting_period = Event::KeyDeletionScheduled {
-                key,
-                due: at.plus_days(wait.days().into()),
-                wait_days: wait.days(),
-            };
+            let wait_for_replicas = multi_region::schedule_deletion_after_replicas(state, target, wait.days());
+            let start_waiting_period =
+                Event::KeyDeletionScheduled { key, due: at.plus_days(wait.days().into()), wait_days: wait.days() };
             Ok(vec![wait_for_replicas.unwrap_or(start_waiting_period)])
         }
-        state @ (KeyState::PendingDeletion
-        | KeyState::PendingReplicaDeletion
-        | KeyState::Updating) => Err(Refusal::WrongState { key, state }),
+        state @ (KeyState::PendingDeletion | KeyState::PendingReplicaDeletion | KeyState::Updating) => {
+            Err(Refusal::WrongState { key, state })
+        }
     }
 }
 
@@ -196,10 +174,7 @@ pub(crate) fn tick(state: &State, at: UnixMillis) -> Outcome {
     let mut deleted = BTreeSet::new();
     let (mut aliases_deleted, mut grants_deleted) = (0, 0);
     for key in state.deletions_due_by(at).take(TICK_KEYS_MAX) {
-        let aliases: Vec<AliasName> = state
-            .aliases_of(key, None)
-            .map(|(name, _)| name.clone())
-            .collect();
+        let aliases: Vec<AliasName> = state.aliases_of(key, None).map(|(name, _)| name.clone()).collect();
         aliases_deleted += aliases.len();
         grants_deleted += state.grant_count(key) as usize;
         let is_over_limit = aliases_deleted > TICK_ALIASES_MAX || grants_deleted > TICK_GRANTS_MAX;
@@ -221,21 +196,11 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
         Event::KeyCreated { key } => state.put(Row::Key(Arc::new(key.clone()))),
         Event::KeyEnabled { key } => state.edit_key(*key, |key| key.state = KeyState::Enabled),
         Event::KeyDisabled { key } => state.edit_key(*key, |key| key.state = KeyState::Disabled),
-        Event::KeyDeletionScheduled {
-            key,
-            due,
-            wait_days,
-        } => state.edit_key(*key, |key| {
+        Event::KeyDeletionScheduled { key, due, wait_days } => state.edit_key(*key, |key| {
             key.state = KeyState::PendingDeletion;
-            key.deletion = Some(Deletion {
-                due: *due,
-                wait_days: *wait_days,
-            });
+            key.deletion = Some(Deletion { due: *due, wait_days: *wait_days });
         }),
-        Event::KeyDeletionCanceled {
-            key,
-            state: restored_state,
-        } => {
+        Event::KeyDeletionCanceled { key, state: restored_state } => {
             state.edit_key(*key, |key| {
                 key.state = *restored_state;
                 key.deletion = None;

@@ -20,17 +20,12 @@ use crate::{Event, Key, KeyRef, Outcome, Refusal};
 pub(crate) fn create(call: Call<'_>, new: &CreateManagedKey) -> Outcome {
     let alias = call.permit_alias(&new.alias)?.name;
     if !alias.is_aws_reserved() {
-        return Err(Refusal::NoSuchAlias {
-            alias: alias.clone(),
-        });
+        return Err(Refusal::NoSuchAlias { alias: alias.clone() });
     }
     if call.existing_alias(alias).is_ok() {
         return Ok(vec![]);
     }
-    let key = KeyRef {
-        account: call.caller.account,
-        id: new.key,
-    };
+    let key = KeyRef { account: call.caller.account, id: new.key };
     if call.state.key(key).is_some() {
         return Err(Refusal::KeyExists { key });
     }
@@ -53,15 +48,7 @@ pub(crate) fn create(call: Call<'_>, new: &CreateManagedKey) -> Outcome {
                 materials: vec![new.material.clone()],
             },
         },
-        Event::AliasCreated {
-            alias: alias.clone(),
-            target: key,
-            at: call.at,
-        },
-        Event::KeyRotationEnabled {
-            key,
-            period,
-            next: call.at.plus_days(period.days().into()),
-        },
+        Event::AliasCreated { alias: alias.clone(), target: key, at: call.at },
+        Event::KeyRotationEnabled { key, period, next: call.at.plus_days(period.days().into()) },
     ])
 }

@@ -11,10 +11,7 @@ pub(crate) fn update_description(target: &Permitted<'_>, description: &str) -> O
         return Ok(vec![]);
     }
     let key = target.reference();
-    Ok(vec![Event::KeyDescriptionUpdated {
-        key,
-        description: description.to_owned(),
-    }])
+    Ok(vec![Event::KeyDescriptionUpdated { key, description: description.to_owned() }])
 }
 
 /// Applies [`Event::KeyDescriptionUpdated`].

@@ -6,9 +6,7 @@
 use keyrum_authz::{MalformedPolicy, NamedPrincipal, Policy, PolicyKind, normalize_policy};
 
 use crate::authorization::access::Call;
-use crate::{
-    Enforcement, Event, Feature, KeyRef, Outcome, Refusal, SEED_FILE, State, StoredPolicy,
-};
+use crate::{Enforcement, Event, Feature, KeyRef, Outcome, Refusal, SEED_FILE, State, StoredPolicy};
 
 /// The maximum size of a key policy, in bytes. The API's parameter validation allows 131,072 characters.
 /// Source: AWS KMS Developer Guide, "Resource quotas".
@@ -16,12 +14,7 @@ pub const POLICY_BYTES_MAX: u32 = 32_768;
 
 /// Checks that `text` is a valid policy for `key`, which need not exist yet, and returns the text to store. Unless
 /// `bypass_lockout_check` is set, this includes the lockout safety check.
-pub(crate) fn accept(
-    call: &Call<'_>,
-    key: KeyRef,
-    text: &str,
-    bypass_lockout_check: bool,
-) -> Result<String, Refusal> {
+pub(crate) fn accept(call: &Call<'_>, key: KeyRef, text: &str, bypass_lockout_check: bool) -> Result<String, Refusal> {
     let (state, caller) = (call.state, call.caller);
     if !state.has(Feature::Authorization) {
         check_legacy(state, &caller.arn, key, text, bypass_lockout_check)?;
@@ -71,9 +64,7 @@ fn parse(state: &State, text: &str, enforcement: Enforcement) -> Result<Policy, 
         })
     })?;
     if state.has(Feature::KeyPolicyConditionCheck) && policy.has_identity_only_condition() {
-        return Err(Refusal::MalformedPolicy(
-            MalformedPolicy::IdentityOnlyCondition,
-        ));
+        return Err(Refusal::MalformedPolicy(MalformedPolicy::IdentityOnlyCondition));
     }
     check_principals(state, &policy, enforcement).map_err(Refusal::MalformedPolicy)?;
     Ok(policy)
@@ -86,9 +77,7 @@ pub(crate) fn check_principals(
     enforcement: Enforcement,
 ) -> Result<(), MalformedPolicy> {
     let exists = |principal: &NamedPrincipal| match principal {
-        NamedPrincipal::Arn(name) | NamedPrincipal::UniqueId(name) => {
-            state.principal_exists(name, enforcement)
-        }
+        NamedPrincipal::Arn(name) | NamedPrincipal::UniqueId(name) => state.principal_exists(name, enforcement),
         NamedPrincipal::Root { partition, .. } => state.allows_partition(partition),
         NamedPrincipal::Anyone
         | NamedPrincipal::Account(_)
@@ -96,18 +85,12 @@ pub(crate) fn check_principals(
         | NamedPrincipal::Federated(_) => true,
     };
     let all_exist = policy.named_principals().all(exists);
-    if all_exist {
-        Ok(())
-    } else {
-        Err(MalformedPolicy::InvalidPrincipals)
-    }
+    if all_exist { Ok(()) } else { Err(MalformedPolicy::InvalidPrincipals) }
 }
 
 fn check_length(text: &str) -> Result<(), Refusal> {
     if text.len() > POLICY_BYTES_MAX as usize {
-        Err(Refusal::PolicyTooLong {
-            limit: POLICY_BYTES_MAX,
-        })
+        Err(Refusal::PolicyTooLong { limit: POLICY_BYTES_MAX })
     } else {
         Ok(())
     }
@@ -123,17 +106,11 @@ fn check_legacy(
 ) -> Result<(), Refusal> {
     check_length(text)?;
     let arn = state.key_arn(key);
-    keyrum_authz::check_policy(text, caller, key.account, &arn, bypass_lockout_check)
-        .map_err(Refusal::MalformedPolicy)
+    keyrum_authz::check_policy(text, caller, key.account, &arn, bypass_lockout_check).map_err(Refusal::MalformedPolicy)
 }
 
 /// Decides PutKeyPolicy, which is allowed in every key state, including PendingDeletion.
-pub(crate) fn put(
-    call: Call<'_>,
-    key: KeyRef,
-    policy: &str,
-    bypass_lockout_check: bool,
-) -> Outcome {
+pub(crate) fn put(call: Call<'_>, key: KeyRef, policy: &str, bypass_lockout_check: bool) -> Outcome {
     let target = call.permit_key(key)?;
     let policy = accept(&call, key, policy, bypass_lockout_check)?;
     let existing = target.key().policy.as_ref();

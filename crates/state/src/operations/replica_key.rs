@@ -17,10 +17,7 @@ use crate::{Feature, Key, KeyRef, Outcome, Refusal};
 pub(crate) fn require_enabled(key: &Key) -> Result<(), Refusal> {
     match key.state {
         KeyState::Enabled => Ok(()),
-        state => Err(Refusal::WrongState {
-            key: key.reference(),
-            state,
-        }),
+        state => Err(Refusal::WrongState { key: key.reference(), state }),
     }
 }
 
@@ -54,9 +51,7 @@ pub(crate) fn replicate(call: &Call<'_>, replica: &ReplicateKey) -> Outcome {
         })),
     };
     Arc::make_mut(&mut family.roster).insert(region.clone(), entry);
-    let change = FamilyChange::ReplicaAdded {
-        region: region.clone(),
-    };
+    let change = FamilyChange::ReplicaAdded { region: region.clone() };
     let records = family.record_messages(primary_key, &rotation_of(call.state, key), own_region);
     let messages = records.into_iter().map(|(to, record)| {
         // The new replica's Region gets the record together with the creation date that ReplicateKey returns.
@@ -68,21 +63,11 @@ pub(crate) fn replicate(call: &Call<'_>, replica: &ReplicateKey) -> Outcome {
         (to, record)
     });
     let sent = messages.collect();
-    Ok(vec![family_changed(
-        key,
-        change,
-        family,
-        primary_key.state,
-        sent,
-    )])
+    Ok(vec![family_changed(key, change, family, primary_key.state, sent)])
 }
 
 /// Checks that a key can get a replica in `region`, and returns the key's family.
-fn check_can_replicate(
-    call: &Call<'_>,
-    primary_key: &Key,
-    region: &Region,
-) -> Result<Family, Refusal> {
+fn check_can_replicate(call: &Call<'_>, primary_key: &Key, region: &Region) -> Result<Family, Refusal> {
     let key = primary_key.reference();
     require_not_moving(call.state, primary_key)?;
     // AWS's table of key states rejects a new replica as Creating, but the service rejects it as a replica.
@@ -109,10 +94,7 @@ fn check_can_replicate(
     }
     let family = family_of(call.state, primary_key);
     if family.roster.contains_key(region) {
-        return Err(Refusal::ReplicaExists {
-            key,
-            region: region.clone(),
-        });
+        return Err(Refusal::ReplicaExists { key, region: region.clone() });
     }
     // The original rules check the key state only at this point.
     require_enabled(primary_key)?;
@@ -135,40 +117,21 @@ pub(crate) fn request_move(call: &Call<'_>, key: KeyRef, to: &Region) -> Outcome
     }
     let mut family = family_of(call.state, primary_key);
     let Some(entry) = family.roster.get(to).filter(|_| !call.state.is_removed(to)) else {
-        return Err(Refusal::NoSuchReplica {
-            key,
-            region: to.clone(),
-        });
+        return Err(Refusal::NoSuchReplica { key, region: to.clone() });
     };
     require_enabled(primary_key)?;
     // A replica that has confirmed no material is still being created.
     if entry.confirmed.is_empty() {
-        return Err(Refusal::ReplicaIsCreating {
-            key,
-            region: to.clone(),
-        });
+        return Err(Refusal::ReplicaIsCreating { key, region: to.clone() });
     }
     // The family's current stamp identifies this move, and the replica's response repeats it.
     let request_stamp = family.stamp;
-    family.transition = Transition::Requested {
-        to: to.clone(),
-        at: request_stamp,
-    };
+    family.transition = Transition::Requested { to: to.clone(), at: request_stamp };
     family.rejected_move = None;
     let rotation = rotation_of(call.state, key);
     let (record, materials) = family.record_for(primary_key, &rotation, to);
-    let request = Message::MoveRequest {
-        record,
-        materials,
-        caller: call.caller.to_message_form(),
-    };
+    let request = Message::MoveRequest { record, materials, caller: call.caller.to_message_form() };
     let change = FamilyChange::MoveRequested { to: to.clone() };
     let sent = vec![(to.clone(), request)];
-    Ok(vec![family_changed(
-        key,
-        change,
-        family,
-        KeyState::Updating,
-        sent,
-    )])
+    Ok(vec![family_changed(key, change, family, KeyState::Updating, sent)])
 }

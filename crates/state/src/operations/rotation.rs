@@ -14,21 +14,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use keyrum_types::{
-    KeySpec, KeyState, MaterialId, Mechanism, Origin, RotationDays, RotationKind, UnixMillis,
-};
+use keyrum_types::{KeySpec, KeyState, MaterialId, Mechanism, Origin, RotationDays, RotationKind, UnixMillis};
 
 use crate::authorization::access::Permitted;
 use crate::operations::import;
-use crate::operations::rotation_steps::{
-    completion_event, rotation_event, rotation_of, update_rotation,
-};
+use crate::operations::rotation_steps::{completion_event, rotation_event, rotation_of, update_rotation};
 use crate::records::rotation::{NEVER, Rotation, due_date};
 use crate::records::row::{Row, RowName};
-use crate::{
-    DueRotation, Event, Feature, Key, KeyRef, MaterialVersion, Outcome, Refusal, State,
-    multi_region,
-};
+use crate::{DueRotation, Event, Feature, Key, KeyRef, MaterialVersion, Outcome, Refusal, State, multi_region};
 
 /// The maximum number of rotations that one `RotateKeys` command performs. It bounds the size of the outcome.
 pub const ROTATE_KEYS_MAX: usize = 256;
@@ -49,12 +42,7 @@ fn next_date(due: UnixMillis, period: RotationDays, at: UnixMillis) -> UnixMilli
 }
 
 /// Decides EnableKeyRotation. Changing the period restarts the schedule from the time `at`.
-pub(crate) fn enable(
-    state: &State,
-    target: &Permitted<'_>,
-    period: Option<RotationDays>,
-    at: UnixMillis,
-) -> Outcome {
+pub(crate) fn enable(state: &State, target: &Permitted<'_>, period: Option<RotationDays>, at: UnixMillis) -> Outcome {
     let key = target.reference();
     require_aws_kms_origin(target.key())?;
     multi_region::require_primary(state, target.key(), "EnableKeyRotation")?;
@@ -67,11 +55,7 @@ pub(crate) fn enable(
         (Some(_), _) => return Ok(vec![]),
         (None, period) => period.unwrap_or(RotationDays::DEFAULT),
     };
-    let enabled = Event::KeyRotationEnabled {
-        key,
-        period,
-        next: at.plus_days(period.days().into()),
-    };
+    let enabled = Event::KeyRotationEnabled { key, period, next: at.plus_days(period.days().into()) };
     Ok(multi_region::announce_rotation(state, key, vec![enabled]))
 }
 
@@ -99,27 +83,13 @@ pub(crate) fn rotate_on_demand(
     at: UnixMillis,
 ) -> Outcome {
     let material = check_on_demand(state, target, material, at)?;
-    let start = |material| {
-        start_rotation(
-            state,
-            target.key(),
-            &material,
-            at,
-            RotationKind::OnDemand,
-            None,
-        )
-    };
+    let start = |material| start_rotation(state, target.key(), &material, at, RotationKind::OnDemand, None);
     Ok(material.map(start).unwrap_or_default())
 }
 
 /// Decides `StartHeldRotation`. The key keeps its current material, as it does in AWS KMS while a rotation is in
 /// progress.
-pub(crate) fn start_held(
-    state: &State,
-    target: &Permitted<'_>,
-    material: &MaterialVersion,
-    at: UnixMillis,
-) -> Outcome {
+pub(crate) fn start_held(state: &State, target: &Permitted<'_>, material: &MaterialVersion, at: UnixMillis) -> Outcome {
     state.require(Feature::HeldRotations)?;
     let key = target.reference();
     let Some(mut material) = check_on_demand(state, target, material, at)? else {
@@ -129,29 +99,17 @@ pub(crate) fn start_held(
     if target.key().origin == Origin::External {
         material = MaterialVersion::without_bytes(material.id);
     }
-    let started = Event::KeyRotationStarted {
-        key,
-        material,
-        at,
-        kind: RotationKind::OnDemand,
-        next: None,
-    };
+    let started = Event::KeyRotationStarted { key, material, at, kind: RotationKind::OnDemand, next: None };
     Ok(multi_region::announce_rotation(state, key, vec![started]))
 }
 
 /// Decides `CompleteRotations`. As in AWS KMS, a rotation completes even if the key has been disabled or scheduled for
 /// deletion since it started.
-pub(crate) fn complete_held(
-    state: &State,
-    rotations: &[(KeyRef, MaterialId)],
-    at: UnixMillis,
-) -> Outcome {
+pub(crate) fn complete_held(state: &State, rotations: &[(KeyRef, MaterialId)], at: UnixMillis) -> Outcome {
     state.require(Feature::HeldRotations)?;
     let complete = |&(key_ref, material): &(KeyRef, MaterialId)| {
         let key = state.key(key_ref)?;
-        let pending = state
-            .held_rotation(key_ref)
-            .filter(|pending| pending.material.id == material)?;
+        let pending = state.held_rotation(key_ref).filter(|pending| pending.material.id == material)?;
         let completed = completion_event(key, pending, at)?;
         let mut events = multi_region::announce_rotation(state, key_ref, vec![completed]);
         events.extend(import::expire_after_rotation(state, key, material, at));
@@ -191,10 +149,7 @@ fn check_on_demand(
     };
     let material = imported.as_ref().unwrap_or(material);
     if rotation.on_demand_count >= ON_DEMAND_ROTATIONS_MAX {
-        return Err(Refusal::TooManyRotations {
-            key,
-            limit: ON_DEMAND_ROTATIONS_MAX,
-        });
+        return Err(Refusal::TooManyRotations { key, limit: ON_DEMAND_ROTATIONS_MAX });
     }
     let next = rotation.automatic.map(|automatic| automatic.next);
     // An automatic rotation that is in progress or about to start conflicts with this one.
@@ -203,10 +158,7 @@ fn check_on_demand(
         return Err(Refusal::RotationDue { key, due });
     }
     if !target.key().has_all_material() {
-        return Err(Refusal::WrongState {
-            key,
-            state: KeyState::PendingImport,
-        });
+        return Err(Refusal::WrongState { key, state: KeyState::PendingImport });
     }
     Ok(Some(material.clone()))
 }
@@ -222,16 +174,10 @@ fn start_rotation(
     kind: RotationKind,
     next: Option<UnixMillis>,
 ) -> Vec<Event> {
-    let waits_for_replicas = multi_region::has_replicas(state, key.reference())
-        && !state.switches.skips(Mechanism::TwoPhaseRotation);
+    let waits_for_replicas =
+        multi_region::has_replicas(state, key.reference()) && !state.switches.skips(Mechanism::TwoPhaseRotation);
     let event = if waits_for_replicas {
-        Some(Event::KeyRotationStarted {
-            key: key.reference(),
-            material: material.clone(),
-            at,
-            kind,
-            next,
-        })
+        Some(Event::KeyRotationStarted { key: key.reference(), material: material.clone(), at, kind, next })
     } else {
         rotation_event(key, material, at, kind, next)
     };
@@ -259,14 +205,7 @@ pub(crate) fn rotate_due(state: &State, rotations: &[DueRotation], at: UnixMilli
         }
         let next = next_date(rotation.due, period, at);
         let kind = RotationKind::Automatic;
-        Some(start_rotation(
-            state,
-            key,
-            &rotation.material,
-            at,
-            kind,
-            Some(next),
-        ))
+        Some(start_rotation(state, key, &rotation.material, at, kind, Some(next)))
     };
     let batch = rotations.iter().take(ROTATE_KEYS_MAX);
     Ok(batch.filter_map(&mut events_if_due).flatten().collect())
@@ -277,10 +216,7 @@ fn require_aws_kms_origin(key: &Key) -> Result<(), Refusal> {
     match key.origin {
         Origin::AwsKms => Ok(()),
         origin @ (Origin::External | Origin::AwsCloudhsm | Origin::ExternalKeyStore) => {
-            Err(Refusal::OriginNotForOperation {
-                key: key.reference(),
-                origin,
-            })
+            Err(Refusal::OriginNotForOperation { key: key.reference(), origin })
         }
     }
 }
@@ -293,20 +229,14 @@ fn require_usable(key: &Key) -> Result<(), Refusal> {
         | KeyState::PendingReplicaDeletion
         | KeyState::PendingImport
         | KeyState::Unavailable
-        | KeyState::Creating) => Err(Refusal::WrongState {
-            key: key.reference(),
-            state,
-        }),
+        | KeyState::Creating) => Err(Refusal::WrongState { key: key.reference(), state }),
     }
 }
 
 fn require_symmetric(key: &Key) -> Result<(), Refusal> {
     match key.spec {
         KeySpec::SymmetricDefault => Ok(()),
-        spec => Err(Refusal::SpecNotForOperation {
-            key: key.reference(),
-            spec,
-        }),
+        spec => Err(Refusal::SpecNotForOperation { key: key.reference(), spec }),
     }
 }
 
@@ -332,10 +262,7 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
     }
     let mut rotation = rotation_of(state, key_ref);
     update_rotation(&mut rotation, event);
-    state.put(Row::Rotation {
-        key: key_ref,
-        rotation: Arc::new(rotation),
-    });
+    state.put(Row::Rotation { key: key_ref, rotation: Arc::new(rotation) });
 }
 
 #[cfg(test)]
@@ -354,13 +281,7 @@ mod tests {
         let day = UnixMillis::DAY_MS;
         let period = RotationDays::new(90).unwrap();
         let due = UnixMillis(1_000 + 90 * day);
-        for (late_ms, periods) in [
-            (0, 1),
-            (1, 1),
-            (90 * day - 1, 1),
-            (90 * day, 2),
-            (400 * day, 5),
-        ] {
+        for (late_ms, periods) in [(0, 1), (1, 1), (90 * day - 1, 1), (90 * day, 2), (400 * day, 5)] {
             let next = next_date(due, period, due.plus_ms(late_ms));
             assert_eq!(next, due.plus_days(90 * periods), "late by {late_ms} ms");
         }
@@ -379,10 +300,8 @@ mod tests {
     #[test]
     fn at_most_one_rotation_is_pending() {
         let account = "000000000001".parse().unwrap();
-        let material_version = |byte| MaterialVersion {
-            id: MaterialId([byte; 32]),
-            sealed: SealedMaterial([byte; 8].into()),
-        };
+        let material_version =
+            |byte| MaterialVersion { id: MaterialId([byte; 32]), sealed: SealedMaterial([byte; 8].into()) };
         let key = Key {
             account,
             id: KeyId::multi_region([1; 16]),
@@ -403,8 +322,7 @@ mod tests {
         state.put(Row::Key(Arc::new(key)));
         let caller = Caller::root(&"us-east-1".parse().unwrap(), account);
         let on_demand = |state: &State| {
-            let target =
-                permit_key(state, &caller, key_ref, "RotateKeyOnDemand", &NoConditions).unwrap();
+            let target = permit_key(state, &caller, key_ref, "RotateKeyOnDemand", &NoConditions).unwrap();
             rotate_on_demand(state, &target, &material_version(3), UnixMillis(10))
         };
         let far_future = UnixMillis(10).plus_days(90);
@@ -412,26 +330,13 @@ mod tests {
         // an on-demand rotation at time 10.
         for (next, kind, expected) in [
             (far_future, RotationKind::OnDemand, Ok(vec![])),
-            (
-                far_future,
-                RotationKind::Automatic,
-                Err(Refusal::RotationDue {
-                    key: key_ref,
-                    due: UnixMillis(7),
-                }),
-            ),
+            (far_future, RotationKind::Automatic, Err(Refusal::RotationDue { key: key_ref, due: UnixMillis(7) })),
             (UnixMillis(9), RotationKind::OnDemand, Ok(vec![])),
         ] {
             edit_rotation(&mut state, key_ref, |rotation| {
-                rotation.automatic = Some(AutomaticRotation {
-                    period: RotationDays::DEFAULT,
-                    next,
-                });
-                rotation.pending = Some(PendingRotation {
-                    material: material_version(2),
-                    started: UnixMillis(7),
-                    kind,
-                });
+                rotation.automatic = Some(AutomaticRotation { period: RotationDays::DEFAULT, next });
+                rotation.pending =
+                    Some(PendingRotation { material: material_version(2), started: UnixMillis(7), kind });
             });
             assert_eq!(on_demand(&state), expected);
             assert_eq!(state.next_rotation_due(), None);

@@ -10,17 +10,11 @@ use crate::state::State;
 /// Returns a copy of a key's rotation settings and history, or the default if the key has no rotation row.
 pub(crate) fn rotation_of(state: &State, key: KeyRef) -> Rotation {
     let rotation = state.rotation(key);
-    rotation
-        .map(|rotation| Rotation::clone(rotation))
-        .unwrap_or_default()
+    rotation.map(|rotation| Rotation::clone(rotation)).unwrap_or_default()
 }
 
 /// Returns the event that completes a pending rotation, and makes its material current.
-pub(crate) fn completion_event(
-    key: &Key,
-    pending: &PendingRotation,
-    at: UnixMillis,
-) -> Option<Event> {
+pub(crate) fn completion_event(key: &Key, pending: &PendingRotation, at: UnixMillis) -> Option<Event> {
     rotation_event(key, &pending.material, at, pending.kind, None)
 }
 
@@ -49,42 +43,19 @@ pub(crate) fn rotation_event(
 pub(crate) fn update_rotation(rotation: &mut Rotation, event: &Event) {
     match event {
         Event::KeyRotationEnabled { period, next, .. } => {
-            rotation.automatic = Some(AutomaticRotation {
-                period: *period,
-                next: *next,
-            });
+            rotation.automatic = Some(AutomaticRotation { period: *period, next: *next });
         }
         Event::KeyRotationDisabled { .. } => rotation.automatic = None,
-        Event::KeyRotated {
-            material,
-            at,
-            kind,
-            next,
-            ..
-        } => {
-            rotation.rotations.push(CompletedRotation {
-                material: material.id,
-                at: *at,
-                kind: *kind,
-            });
+        Event::KeyRotated { material, at, kind, next, .. } => {
+            rotation.rotations.push(CompletedRotation { material: material.id, at: *at, kind: *kind });
             if *kind == RotationKind::OnDemand {
                 rotation.on_demand_count += 1;
             }
             rotation.pending = None;
             set_next_date(rotation, *next);
         }
-        Event::KeyRotationStarted {
-            material,
-            at,
-            kind,
-            next,
-            ..
-        } => {
-            rotation.pending = Some(PendingRotation {
-                material: material.clone(),
-                started: *at,
-                kind: *kind,
-            });
+        Event::KeyRotationStarted { material, at, kind, next, .. } => {
+            rotation.pending = Some(PendingRotation { material: material.clone(), started: *at, kind: *kind });
             set_next_date(rotation, *next);
         }
         other => unreachable!("not a rotation event: {other:?}"),

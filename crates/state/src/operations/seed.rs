@@ -23,9 +23,7 @@ pub(crate) fn create(state: &State, seed: &SeedKey, at: UnixMillis) -> Outcome {
     let tags = tag::validate(&seed.tags)?;
     tag::check_count(tags.len())?;
     if state.key_count(key.account) >= KEYS_PER_ACCOUNT_MAX {
-        return Err(Refusal::TooManyKeys {
-            limit: KEYS_PER_ACCOUNT_MAX,
-        });
+        return Err(Refusal::TooManyKeys { limit: KEYS_PER_ACCOUNT_MAX });
     }
     let rotates = seed.materials.len() > 1 || seed.rotation.is_some();
     if rotates && spec != KeySpec::SymmetricDefault {
@@ -46,11 +44,7 @@ pub(crate) fn create(state: &State, seed: &SeedKey, at: UnixMillis) -> Outcome {
             spec,
             usage: seed.usage,
             origin,
-            state: if external {
-                KeyState::PendingImport
-            } else {
-                KeyState::Enabled
-            },
+            state: if external { KeyState::PendingImport } else { KeyState::Enabled },
             multi_region: key.id.is_multi_region().then_some(MultiRegionRole::Primary),
             created: at,
             deletion: None,
@@ -71,11 +65,8 @@ pub(crate) fn create(state: &State, seed: &SeedKey, at: UnixMillis) -> Outcome {
         kind: RotationKind::Automatic,
         next: None,
     }));
-    let enabled = |schedule: AutomaticRotation| Event::KeyRotationEnabled {
-        key,
-        period: schedule.period,
-        next: schedule.next,
-    };
+    let enabled =
+        |schedule: AutomaticRotation| Event::KeyRotationEnabled { key, period: schedule.period, next: schedule.next };
     events.extend(seed.rotation.map(enabled));
     Ok(events)
 }

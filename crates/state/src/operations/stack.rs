@@ -9,12 +9,7 @@ pub(crate) fn record(state: &State, command: &RecordStackResources) -> Outcome {
     state.require(Feature::Stacks)?;
     let changes = command.changes.iter().cloned();
     let changes = changes.filter(|(arn, resource)| state.stacks().get(arn) != resource.as_ref());
-    Ok(changes
-        .map(|(arn, resource)| Event::StackResourceRecorded {
-            arn,
-            resource: resource.map(Box::new),
-        })
-        .collect())
+    Ok(changes.map(|(arn, resource)| Event::StackResourceRecorded { arn, resource: resource.map(Box::new) }).collect())
 }
 
 /// Applies [`Event::StackResourceRecorded`].

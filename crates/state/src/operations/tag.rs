@@ -13,33 +13,19 @@ pub const TAGS_PER_KEY_MAX: usize = 50;
 const RESERVED_PREFIX: &str = "aws:";
 
 fn check_name(name: &str) -> Result<(), Refusal> {
-    let reserved = name
-        .get(..RESERVED_PREFIX.len())
-        .is_some_and(|prefix| prefix.eq_ignore_ascii_case(RESERVED_PREFIX));
-    if reserved {
-        Err(Refusal::ReservedTag)
-    } else {
-        Ok(())
-    }
+    let reserved = name.get(..RESERVED_PREFIX.len()).is_some_and(|prefix| prefix.eq_ignore_ascii_case(RESERVED_PREFIX));
+    if reserved { Err(Refusal::ReservedTag) } else { Ok(()) }
 }
 
 /// Checks that a request's tags have no reserved or duplicate keys, and returns them as a map.
 pub(crate) fn validate(tags: &[(String, String)]) -> Result<BTreeMap<String, String>, Refusal> {
     tags.iter().try_for_each(|(name, _)| check_name(name))?;
     let by_name: BTreeMap<String, String> = tags.iter().cloned().collect();
-    if by_name.len() == tags.len() {
-        Ok(by_name)
-    } else {
-        Err(Refusal::DuplicateTags)
-    }
+    if by_name.len() == tags.len() { Ok(by_name) } else { Err(Refusal::DuplicateTags) }
 }
 
 pub(crate) fn check_count(count: usize) -> Result<(), Refusal> {
-    if count > TAGS_PER_KEY_MAX {
-        Err(Refusal::TooManyTags)
-    } else {
-        Ok(())
-    }
+    if count > TAGS_PER_KEY_MAX { Err(Refusal::TooManyTags) } else { Ok(()) }
 }
 
 /// Decides TagResource.
@@ -49,16 +35,10 @@ pub(crate) fn tag(target: &Permitted<'_>, tags: &[(String, String)]) -> Outcome 
     key_state::require_not_pending_deletion(target.key())?;
     let added_names = new.keys().filter(|name| !existing.contains_key(*name));
     check_count(existing.len() + added_names.count())?;
-    if new
-        .iter()
-        .all(|(name, value)| existing.get(name) == Some(value))
-    {
+    if new.iter().all(|(name, value)| existing.get(name) == Some(value)) {
         return Ok(vec![]);
     }
-    Ok(vec![Event::KeyTagged {
-        key: target.reference(),
-        tags: tags.to_vec(),
-    }])
+    Ok(vec![Event::KeyTagged { key: target.reference(), tags: tags.to_vec() }])
 }
 
 /// Decides UntagResource. Repeated tag keys, and tag keys that the key does not have, are ignored.
@@ -66,18 +46,11 @@ pub(crate) fn untag(target: &Permitted<'_>, names: &[String]) -> Outcome {
     names.iter().try_for_each(|name| check_name(name))?;
     key_state::require_not_pending_deletion(target.key())?;
     let existing = &target.key().tags;
-    let tag_keys: Vec<String> = existing
-        .keys()
-        .filter(|name| names.contains(name))
-        .cloned()
-        .collect();
+    let tag_keys: Vec<String> = existing.keys().filter(|name| names.contains(name)).cloned().collect();
     if tag_keys.is_empty() {
         return Ok(vec![]);
     }
-    Ok(vec![Event::KeyUntagged {
-        key: target.reference(),
-        tag_keys,
-    }])
+    Ok(vec![Event::KeyUntagged { key: target.reference(), tag_keys }])
 }
 
 /// Applies [`Event::KeyTagged`].

@@ -26,11 +26,7 @@ pub struct DomainKeyVersion {
 
 impl DomainKeyVersion {
     pub(crate) fn new(fingerprint: Fingerprint, stage: DomainKeyStage) -> Self {
-        Self {
-            fingerprint,
-            stage,
-            confirmed: BTreeSet::new(),
-        }
+        Self { fingerprint, stage, confirmed: BTreeSet::new() }
     }
 }
 

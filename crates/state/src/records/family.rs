@@ -28,9 +28,7 @@ use crate::refusal::Refusal;
 
 /// The version number of a family record. Stamps are ordered by epoch and then by version, and can be compared only
 /// within one family.
-#[derive(
-    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Stamp {
     /// Increases when a primary steps down. The upper bits are the family ID, which is 0 for families that were created
     /// below [`Feature::FamilyIds`].
@@ -60,17 +58,11 @@ impl Stamp {
     }
 
     pub(crate) fn next(self) -> Self {
-        Self {
-            version: self.version + 1,
-            ..self
-        }
+        Self { version: self.version + 1, ..self }
     }
 
     pub(crate) fn next_epoch(self) -> Self {
-        Self {
-            epoch: self.epoch + 1,
-            ..self.next()
-        }
+        Self { epoch: self.epoch + 1, ..self.next() }
     }
 }
 
@@ -206,17 +198,10 @@ impl SharedRotation {
 
     /// Returns the full rotation, with the pending version taken from `held`. If `held` lacks that version, the result
     /// has no pending rotation.
-    pub(crate) fn with_material<'m>(
-        &self,
-        mut held: impl Iterator<Item = &'m MaterialVersion>,
-    ) -> Rotation {
+    pub(crate) fn with_material<'m>(&self, mut held: impl Iterator<Item = &'m MaterialVersion>) -> Rotation {
         let pending = self.pending.and_then(|(id, started, kind)| {
             let material = held.find(|material| material.id == id)?.clone();
-            Some(PendingRotation {
-                material,
-                started,
-                kind,
-            })
+            Some(PendingRotation { material, started, kind })
         });
         Rotation {
             automatic: self.automatic,
@@ -397,19 +382,10 @@ impl Message {
         let no_imports = Arc::<SharedImports>::default;
         let (record, materials, imports) = match self {
             Self::Record { record, materials } => (record, materials, no_imports()),
-            Self::ImportedRecord {
-                record,
-                imports,
-                request: None,
-            } => (record, Vec::new(), imports),
+            Self::ImportedRecord { record, imports, request: None } => (record, Vec::new(), imports),
             other => return other,
         };
-        Self::FirstRecord {
-            record,
-            materials,
-            imports,
-            created,
-        }
+        Self::FirstRecord { record, materials, imports, created }
     }
 
     /// Returns the key that the message is about, or `None` if it is about an identity.
@@ -434,11 +410,7 @@ impl Message {
         match self {
             Self::Record { record, .. }
             | Self::FirstRecord { record, .. }
-            | Self::ImportedRecord {
-                record,
-                request: None,
-                ..
-            } => Some(Subject::Record(record.key)),
+            | Self::ImportedRecord { record, request: None, .. } => Some(Subject::Record(record.key)),
             Self::Confirmation { key, .. } => Some(Subject::Confirmation(*key)),
             Self::Tombstone { key, .. } | Self::Ended { key, .. } => Some(Subject::Tombstone(*key)),
             Self::ImportReport { key, .. } => Some(Subject::ImportReport(*key)),
@@ -488,23 +460,13 @@ impl Family {
     }
 
     /// Returns the material versions that the member in `region` has not confirmed, or none for imported material.
-    fn materials_for(
-        &self,
-        key: &Key,
-        rotation: &Rotation,
-        region: &Region,
-    ) -> Vec<MaterialVersion> {
+    fn materials_for(&self, key: &Key, rotation: &Rotation, region: &Region) -> Vec<MaterialVersion> {
         let confirmed = self.roster.get(region).map(|entry| &entry.confirmed);
-        let missing = |material: &&MaterialVersion| {
-            confirmed.is_none_or(|confirmed| !confirmed.contains(&material.id))
-        };
+        let missing = |material: &&MaterialVersion| confirmed.is_none_or(|confirmed| !confirmed.contains(&material.id));
         match key.origin {
             Origin::External => Vec::new(),
             Origin::AwsKms | Origin::AwsCloudhsm | Origin::ExternalKeyStore => {
-                held_materials(key, rotation)
-                    .filter(missing)
-                    .cloned()
-                    .collect()
+                held_materials(key, rotation).filter(missing).cloned().collect()
             }
         }
     }
@@ -532,51 +494,32 @@ impl Family {
         own_region: &Region,
     ) -> Vec<(Region, Message)> {
         let record = self.record(key, rotation);
-        let mut others: Vec<_> = self
-            .roster
-            .keys()
-            .filter(|region| *region != own_region)
-            .collect();
+        let mut others: Vec<_> = self.roster.keys().filter(|region| *region != own_region).collect();
         // This deliberate defect, which only tests enable, makes the order of the messages nondeterministic.
         if planted::is(Bug::HashMapInState) {
-            others = std::collections::HashSet::<_>::from_iter(others)
-                .into_iter()
-                .collect();
+            others = std::collections::HashSet::<_>::from_iter(others).into_iter().collect();
         }
         let message = |region| Message::Record {
             record: Arc::clone(&record),
             materials: self.materials_for(key, rotation, region),
         };
-        others
-            .into_iter()
-            .map(|region| (region.clone(), message(region)))
-            .collect()
+        others.into_iter().map(|region| (region.clone(), message(region))).collect()
     }
 
     /// Returns the `Record` message for the member in `region`.
-    pub(crate) fn record_message(
-        &self,
-        key: &Key,
-        rotation: &Rotation,
-        region: &Region,
-    ) -> Message {
+    pub(crate) fn record_message(&self, key: &Key, rotation: &Rotation, region: &Region) -> Message {
         let (record, materials) = self.record_for(key, rotation, region);
         Message::Record { record, materials }
     }
 }
 
 /// Returns all material versions of a key, followed by the version of a pending rotation.
-pub(crate) fn held_materials<'k>(
-    key: &'k Key,
-    rotation: &'k Rotation,
-) -> impl Iterator<Item = &'k MaterialVersion> {
+pub(crate) fn held_materials<'k>(key: &'k Key, rotation: &'k Rotation) -> impl Iterator<Item = &'k MaterialVersion> {
     let pending = rotation.pending.iter().map(|pending| &pending.material);
     key.materials.iter().chain(pending)
 }
 
 /// Returns the IDs of all material versions of a key, including the version of a pending rotation.
 pub(crate) fn held_material_ids(key: &Key, rotation: &Rotation) -> BTreeSet<MaterialId> {
-    held_materials(key, rotation)
-        .map(|material| material.id)
-        .collect()
+    held_materials(key, rotation).map(|material| material.id).collect()
 }

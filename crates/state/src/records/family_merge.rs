@@ -17,8 +17,7 @@ impl FamilyRecord {
     pub(crate) fn merged_with(&self, other: &Self) -> Option<Self> {
         let pending_id = |record: &Self| record.rotation.pending.map(|(id, ..)| id);
         let is_listed = |id: &MaterialId| self.materials.contains(id);
-        let knows_other_pending =
-            pending_id(other).is_none_or(|id| is_listed(&id) || pending_id(self) == Some(id));
+        let knows_other_pending = pending_id(other).is_none_or(|id| is_listed(&id) || pending_id(self) == Some(id));
         if knows_other_pending && other.materials.iter().all(is_listed) {
             return None;
         }
@@ -38,19 +37,14 @@ impl FamilyRecord {
         // Insert each remaining version of `other` before the last one, which stays current.
         for id in other.materials.iter().chain(&pending_id(other)) {
             if !merged.materials.contains(id) && pending_id(&merged) != Some(*id) {
-                merged
-                    .materials
-                    .insert(merged.materials.len().saturating_sub(1), *id);
+                merged.materials.insert(merged.materials.len().saturating_sub(1), *id);
             }
         }
         // Rebuild the rotation history and the on-demand count from the merged versions.
-        let rotation_to =
-            |id: &MaterialId| self.rotation_to(*id).or_else(|| other.rotation_to(*id));
+        let rotation_to = |id: &MaterialId| self.rotation_to(*id).or_else(|| other.rotation_to(*id));
         merged.rotation.rotations = merged.materials.iter().filter_map(rotation_to).collect();
         let rotations = merged.rotation.rotations.iter();
-        let on_demand = rotations
-            .filter(|done| done.kind == RotationKind::OnDemand)
-            .count();
+        let on_demand = rotations.filter(|done| done.kind == RotationKind::OnDemand).count();
         let limit = crate::ON_DEMAND_ROTATIONS_MAX;
         merged.rotation.on_demand_count = u8::try_from(on_demand).unwrap_or(limit).min(limit);
         Some(merged)

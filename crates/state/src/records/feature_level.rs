@@ -109,10 +109,7 @@ pub const FEATURE_LEVEL_SUPPORTED: u32 = 16;
 
 /// Fails the build if a rule has a level that no Region could reach.
 const fn supported(level: u32) -> u32 {
-    assert!(
-        level <= FEATURE_LEVEL_SUPPORTED,
-        "raise FEATURE_LEVEL_SUPPORTED"
-    );
+    assert!(level <= FEATURE_LEVEL_SUPPORTED, "raise FEATURE_LEVEL_SUPPORTED");
     level
 }
 
@@ -143,14 +140,11 @@ impl Feature {
             | Self::KeyPolicyConditionCheck
             | Self::IsoPartitions => const { supported(9) },
             Self::Reconciliation | Self::MaterialMerge => const { supported(10) },
-            Self::ReplicatedTombstones | Self::IdentityMerge | Self::NewRegionWait => {
-                const { supported(11) }
-            }
+            Self::ReplicatedTombstones | Self::IdentityMerge | Self::NewRegionWait => const { supported(11) },
             Self::MessageDeferral => const { supported(12) },
-            Self::IamApi
-            | Self::BoundPrincipals
-            | Self::StrictKeyPolicies
-            | Self::SessionOptions => const { supported(13) },
+            Self::IamApi | Self::BoundPrincipals | Self::StrictKeyPolicies | Self::SessionOptions => {
+                const { supported(13) }
+            }
             Self::Enforcement
             | Self::PermanentTombstones
             | Self::SingleIdentityHistory

@@ -64,10 +64,8 @@ pub struct GrantTerms {
 impl GrantTerms {
     /// Returns whether two requests describe the same grant. The order of the operations does not matter.
     pub(crate) fn same_as(&self, other: &Self) -> bool {
-        let operation_set =
-            |terms: &Self| terms.operations.iter().copied().collect::<BTreeSet<_>>();
-        (&self.name, &self.grantee, &self.retiring)
-            == (&other.name, &other.grantee, &other.retiring)
+        let operation_set = |terms: &Self| terms.operations.iter().copied().collect::<BTreeSet<_>>();
+        (&self.name, &self.grantee, &self.retiring) == (&other.name, &other.grantee, &other.retiring)
             && self.constraints == other.constraints
             && operation_set(self) == operation_set(other)
     }

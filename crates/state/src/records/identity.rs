@@ -49,9 +49,7 @@ impl IdentityName {
             Self::Role(account, name) => Self::Role(*account, name.to_ascii_lowercase()),
             Self::Policy(account, name) => Self::Policy(*account, name.to_ascii_lowercase()),
             Self::Group(account, name) => Self::Group(*account, name.to_ascii_lowercase()),
-            Self::InstanceProfile(account, name) => {
-                Self::InstanceProfile(*account, name.to_ascii_lowercase())
-            }
+            Self::InstanceProfile(account, name) => Self::InstanceProfile(*account, name.to_ascii_lowercase()),
             Self::Account(_) | Self::SessionKey(_) | Self::AccessKey(_) => self.clone(),
         }
     }
@@ -61,9 +59,7 @@ impl IdentityName {
         match self {
             Self::Policy(..) | Self::AccessKey(_) => Feature::IamApi.level(),
             Self::Group(..) | Self::InstanceProfile(..) => Feature::Groups.level(),
-            Self::Account(_) | Self::User(..) | Self::Role(..) | Self::SessionKey(_) => {
-                Feature::Authorization.level()
-            }
+            Self::Account(_) | Self::User(..) | Self::Role(..) | Self::SessionKey(_) => Feature::Authorization.level(),
         }
     }
 
@@ -136,11 +132,7 @@ enum StoredIdentity<'i> {
     IamRole(Cow<'i, Role>, Cow<'i, IamSettings>),
     Policy(Cow<'i, ManagedPolicy>),
     /// A user and the unique IDs of its groups. This and the following variants require feature level 15.
-    GroupMember(
-        Cow<'i, User>,
-        Cow<'i, IamSettings>,
-        Cow<'i, BTreeSet<String>>,
-    ),
+    GroupMember(Cow<'i, User>, Cow<'i, IamSettings>, Cow<'i, BTreeSet<String>>),
     Group(Cow<'i, Group>),
     InstanceProfile(Cow<'i, InstanceProfile>),
 }
@@ -169,13 +161,9 @@ impl Identity {
                 Cow::Borrowed(&user.iam.groups),
             ),
             Self::Group(group) => StoredIdentity::Group(Cow::Borrowed(group)),
-            Self::InstanceProfile(profile) => {
-                StoredIdentity::InstanceProfile(Cow::Borrowed(profile))
-            }
+            Self::InstanceProfile(profile) => StoredIdentity::InstanceProfile(Cow::Borrowed(profile)),
             Self::Role(role) if role.iam.is_empty() => StoredIdentity::Role(Cow::Borrowed(role)),
-            Self::Role(role) => {
-                StoredIdentity::IamRole(Cow::Borrowed(role), Cow::Borrowed(&role.iam))
-            }
+            Self::Role(role) => StoredIdentity::IamRole(Cow::Borrowed(role), Cow::Borrowed(&role.iam)),
             Self::Policy(policy) => StoredIdentity::Policy(Cow::Borrowed(policy)),
             Self::SessionKey(key) => StoredIdentity::SessionKey(Cow::Borrowed(key)),
         }
@@ -189,24 +177,14 @@ impl From<StoredIdentity<'_>> for Identity {
             StoredIdentity::User(user) => Self::User(user.into_owned()),
             StoredIdentity::Role(role) => Self::Role(role.into_owned()),
             StoredIdentity::SessionKey(key) => Self::SessionKey(key.into_owned()),
-            StoredIdentity::MemberAccount(account, path) => Self::Account(Account {
-                organization: Some(path.into_owned()),
-                ..account.into_owned()
-            }),
-            StoredIdentity::IamUser(user, iam) => Self::User(User {
-                iam: iam.into_owned(),
-                ..user.into_owned()
-            }),
-            StoredIdentity::IamRole(role, iam) => Self::Role(Role {
-                iam: iam.into_owned(),
-                ..role.into_owned()
-            }),
+            StoredIdentity::MemberAccount(account, path) => {
+                Self::Account(Account { organization: Some(path.into_owned()), ..account.into_owned() })
+            }
+            StoredIdentity::IamUser(user, iam) => Self::User(User { iam: iam.into_owned(), ..user.into_owned() }),
+            StoredIdentity::IamRole(role, iam) => Self::Role(Role { iam: iam.into_owned(), ..role.into_owned() }),
             StoredIdentity::Policy(policy) => Self::Policy(policy.into_owned()),
             StoredIdentity::GroupMember(user, iam, groups) => Self::User(User {
-                iam: IamSettings {
-                    groups: groups.into_owned(),
-                    ..iam.into_owned()
-                },
+                iam: IamSettings { groups: groups.into_owned(), ..iam.into_owned() },
                 ..user.into_owned()
             }),
             StoredIdentity::Group(group) => Self::Group(group.into_owned()),
@@ -229,12 +207,10 @@ impl Identity {
             | StoredIdentity::Role(_)
             | StoredIdentity::SessionKey(_) => Feature::Authorization,
             StoredIdentity::MemberAccount(..) => Feature::Organizations,
-            StoredIdentity::IamUser(..)
-            | StoredIdentity::IamRole(..)
-            | StoredIdentity::Policy(_) => Feature::IamApi,
-            StoredIdentity::GroupMember(..)
-            | StoredIdentity::Group(_)
-            | StoredIdentity::InstanceProfile(_) => Feature::Groups,
+            StoredIdentity::IamUser(..) | StoredIdentity::IamRole(..) | StoredIdentity::Policy(_) => Feature::IamApi,
+            StoredIdentity::GroupMember(..) | StoredIdentity::Group(_) | StoredIdentity::InstanceProfile(_) => {
+                Feature::Groups
+            }
         };
         feature.level()
     }
@@ -242,12 +218,8 @@ impl Identity {
     /// Returns the IAM settings of a user, role or group.
     pub fn iam_settings(&self) -> Option<&IamSettings> {
         match self {
-            Self::User(User { iam, .. })
-            | Self::Role(Role { iam, .. })
-            | Self::Group(Group { iam, .. }) => Some(iam),
-            Self::Account(_) | Self::SessionKey(_) | Self::Policy(_) | Self::InstanceProfile(_) => {
-                None
-            }
+            Self::User(User { iam, .. }) | Self::Role(Role { iam, .. }) | Self::Group(Group { iam, .. }) => Some(iam),
+            Self::Account(_) | Self::SessionKey(_) | Self::Policy(_) | Self::InstanceProfile(_) => None,
         }
     }
 
@@ -260,9 +232,7 @@ impl Identity {
             Self::SessionKey(key) => IdentityName::SessionKey(key.version),
             Self::Policy(policy) => IdentityName::Policy(policy.account, policy.name.clone()),
             Self::Group(group) => IdentityName::Group(group.account, group.name.clone()),
-            Self::InstanceProfile(profile) => {
-                IdentityName::InstanceProfile(profile.account, profile.name.clone())
-            }
+            Self::InstanceProfile(profile) => IdentityName::InstanceProfile(profile.account, profile.name.clone()),
         }
     }
 
@@ -271,11 +241,7 @@ impl Identity {
         match self {
             Self::Account(account) => &account.access_keys,
             Self::User(user) => &user.access_keys,
-            Self::Role(_)
-            | Self::SessionKey(_)
-            | Self::Policy(_)
-            | Self::Group(_)
-            | Self::InstanceProfile(_) => &[],
+            Self::Role(_) | Self::SessionKey(_) | Self::Policy(_) | Self::Group(_) | Self::InstanceProfile(_) => &[],
         }
     }
 
@@ -286,31 +252,17 @@ impl Identity {
             Self::User(user) => Some(&user.id),
             Self::Role(role) => Some(&role.id),
             Self::Group(group) => Some(&group.id),
-            Self::Account(_) | Self::SessionKey(_) | Self::Policy(_) | Self::InstanceProfile(_) => {
-                None
-            }
+            Self::Account(_) | Self::SessionKey(_) | Self::Policy(_) | Self::InstanceProfile(_) => None,
         }
     }
 
     /// Returns every sealed secret of the identity, with the name that it is bound to.
     pub fn secrets_mut(&mut self) -> Vec<(String, &mut SealedMaterial)> {
         match self {
-            Self::Account(Account {
-                account,
-                access_keys,
-                ..
-            })
-            | Self::User(User {
-                account,
-                access_keys,
-                ..
-            }) => access_keys
-                .iter_mut()
-                .map(|key| (access_key_secret_name(*account, &key.id), &mut key.secret))
-                .collect(),
-            Self::Role(_) | Self::Policy(_) | Self::Group(_) | Self::InstanceProfile(_) => {
-                Vec::new()
+            Self::Account(Account { account, access_keys, .. }) | Self::User(User { account, access_keys, .. }) => {
+                access_keys.iter_mut().map(|key| (access_key_secret_name(*account, &key.id), &mut key.secret)).collect()
             }
+            Self::Role(_) | Self::Policy(_) | Self::Group(_) | Self::InstanceProfile(_) => Vec::new(),
             Self::SessionKey(key) => {
                 vec![(session_key_secret_name(key.version), &mut key.secret)]
             }
@@ -453,9 +405,7 @@ impl User {
         let account = std::str::from_utf8(&account).expect("digits are ASCII");
         let (path, name) = (&*self.path, &*self.name);
         let parts = ["arn:", partition, ":iam::", account, ":user", path, name];
-        let rest = parts
-            .iter()
-            .try_fold(arn, |rest, part| rest.strip_prefix(part));
+        let rest = parts.iter().try_fold(arn, |rest, part| rest.strip_prefix(part));
         rest == Some("")
     }
 }
@@ -463,12 +413,7 @@ impl User {
 impl Role {
     /// Returns the role's ARN.
     pub fn arn(&self, partition: &str) -> String {
-        let Self {
-            account,
-            path,
-            name,
-            ..
-        } = self;
+        let Self { account, path, name, .. } = self;
         format!("arn:{partition}:iam::{account}:role{path}{name}")
     }
 
@@ -506,19 +451,11 @@ pub struct IdentityUpdate {
 
 impl IdentityUpdate {
     pub(crate) fn of(record: &IdentityRecord) -> Self {
-        Self {
-            name: record.identity.name(),
-            revision: record.revision,
-            identity: Some(record.identity.clone()),
-        }
+        Self { name: record.identity.name(), revision: record.revision, identity: Some(record.identity.clone()) }
     }
 
     pub(crate) const fn deletion(name: IdentityName, revision: u64) -> Self {
-        Self {
-            name,
-            revision,
-            identity: None,
-        }
+        Self { name, revision, identity: None }
     }
 }
 

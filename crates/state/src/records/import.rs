@@ -55,6 +55,5 @@ pub(crate) fn expiries<'s>(
     imports: &'s Imports,
 ) -> impl Iterator<Item = (MaterialId, UnixMillis)> + use<'s> {
     let with_bytes = key.materials.iter().filter(|material| material.has_bytes());
-    with_bytes
-        .filter_map(|material| Some((material.id, imports.details.get(&material.id)?.expires?)))
+    with_bytes.filter_map(|material| Some((material.id, imports.details.get(&material.id)?.expires?)))
 }

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keyrum_types::{
-    AccountId, KeyId, KeySpec, KeyState, KeyUsage, MaterialId, MultiRegionRole, Origin,
-    SealedMaterial, UnixMillis,
+    AccountId, KeyId, KeySpec, KeyState, KeyUsage, MaterialId, MultiRegionRole, Origin, SealedMaterial, UnixMillis,
 };
 use serde::{Deserialize, Serialize};
 
@@ -59,10 +58,7 @@ pub struct Deletion {
 impl Key {
     /// Returns the account and ID by which commands and events refer to the key.
     pub fn reference(&self) -> KeyRef {
-        KeyRef {
-            account: self.account,
-            id: self.id,
-        }
+        KeyRef { account: self.account, id: self.id }
     }
 
     /// Returns whether the key is in a custom key store.
@@ -125,9 +121,6 @@ impl MaterialVersion {
 
     /// Returns a version that has only an ID and no bytes.
     pub(crate) fn without_bytes(id: MaterialId) -> Self {
-        Self {
-            id,
-            sealed: SealedMaterial(Arc::default()),
-        }
+        Self { id, sealed: SealedMaterial(Arc::default()) }
     }
 }

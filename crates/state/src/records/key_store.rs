@@ -4,8 +4,8 @@
 //! without which they cannot be decrypted.
 
 use keyrum_types::{
-    AccountId, ConnectionError, ConnectionState, KeyStoreId, KeyStoreType, SealedMaterial,
-    UnixMillis, XksProxyConnectivity,
+    AccountId, ConnectionError, ConnectionState, KeyStoreId, KeyStoreType, SealedMaterial, UnixMillis,
+    XksProxyConnectivity,
 };
 use serde::{Deserialize, Serialize};
 
@@ -167,10 +167,7 @@ pub fn key_store_secret_name(store: KeyStoreRef) -> String {
 impl KeyStore {
     /// Returns the account and ID by which commands and events refer to the store.
     pub fn reference(&self) -> KeyStoreRef {
-        KeyStoreRef {
-            account: self.account,
-            id: self.id,
-        }
+        KeyStoreRef { account: self.account, id: self.id }
     }
 
     /// Returns the store's type.

@@ -105,11 +105,6 @@ impl<'a> PolicyArn<'a> {
         };
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_+=,.@-/".contains(&byte);
         let is_valid = path.starts_with('/') && !name.is_empty() && rest.bytes().all(is_allowed);
-        is_valid.then_some(Self {
-            partition,
-            account,
-            path,
-            name,
-        })
+        is_valid.then_some(Self { partition, account, path, name })
     }
 }

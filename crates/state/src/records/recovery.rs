@@ -78,13 +78,10 @@ impl RecoveryStep {
     /// Returns the feature level from which every node of a Region can decode the step.
     pub fn level(&self) -> u32 {
         match self {
-            Self::RemoveRegion { .. }
-            | Self::MoveIdentities { .. }
-            | Self::Families(_)
-            | Self::CancelDrain => Feature::Reconciliation.level(),
-            Self::StageIdentities { .. } | Self::MergeStagedIdentities { .. } => {
-                Feature::AtomicIdentities.level()
+            Self::RemoveRegion { .. } | Self::MoveIdentities { .. } | Self::Families(_) | Self::CancelDrain => {
+                Feature::Reconciliation.level()
             }
+            Self::StageIdentities { .. } | Self::MergeStagedIdentities { .. } => Feature::AtomicIdentities.level(),
             Self::CompleteUpgrade(_) => Feature::UpgradeTracking.level(),
             Self::RecordLogLoss(_) | Self::MergeIdentities { .. } | Self::CompleteJoin => {
                 Feature::IdentityMerge.level()

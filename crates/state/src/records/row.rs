@@ -14,9 +14,7 @@ use crate::records::channel::Channel;
 use crate::records::domain_key::DomainKeyVersion;
 use crate::records::family::{AwaitedImport, Family, Message, Stamp};
 use crate::records::grant::Grant;
-use crate::records::identity::{
-    IdentityName, IdentityRecord, IdentityReplicationState, IdentityUpdate,
-};
+use crate::records::identity::{IdentityName, IdentityRecord, IdentityReplicationState, IdentityUpdate};
 use crate::records::import::Imports;
 use crate::records::key::{Alias, Key, KeyRef};
 use crate::records::key_store::{BackingKeyLink, KeyStore, KeyStoreRef};
@@ -137,8 +135,7 @@ impl Row {
     /// Returns whether snapshots and the digest omit this row. That happens only under a planted bug, a deliberate
     /// defect that tests enable.
     pub(crate) fn is_omitted(&self) -> bool {
-        planted::is(Bug::RequestsForgotten)
-            && matches!(self, Self::DedupWindow { .. } | Self::RequestOutcome { .. })
+        planted::is(Bug::RequestsForgotten) && matches!(self, Self::DedupWindow { .. } | Self::RequestOutcome { .. })
     }
 }
 

@@ -5,9 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use keyrum_types::{
-    AccountId, Arn, IamName, KeyId, PrincipalError, PrincipalName, Region, Resource,
-};
+use keyrum_types::{AccountId, Arn, IamName, KeyId, PrincipalError, PrincipalName, Region, Resource};
 use rpds::RedBlackTreeMapSync as Map;
 use serde::{Deserialize, Serialize};
 
@@ -54,10 +52,7 @@ impl StackResource {
     fn omitted_by(&self, name: &str) -> Option<&str> {
         let (stack, id) = name.rsplit_once('.').unwrap_or((&self.stack, name));
         let rest = self.logical_id.strip_prefix(id)?;
-        let is_hash = rest.len() == 8
-            && rest
-                .bytes()
-                .all(|byte| matches!(byte, b'0'..=b'9' | b'A'..=b'F'));
+        let is_hash = rest.len() == 8 && rest.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'A'..=b'F'));
         (stack == self.stack && !id.is_empty() && (rest.is_empty() || is_hash)).then_some(rest)
     }
 }
@@ -78,10 +73,7 @@ impl AmbiguousName {
         } else {
             found.iter().map(|resource| resource.arn.clone()).collect()
         };
-        Self {
-            name: name.to_owned(),
-            choices,
-        }
+        Self { name: name.to_owned(), choices }
     }
 }
 
@@ -92,12 +84,7 @@ pub struct Stacks(Map<String, StackResource>);
 
 impl From<Vec<StackResource>> for Stacks {
     fn from(resources: Vec<StackResource>) -> Self {
-        Self(
-            resources
-                .into_iter()
-                .map(|resource| (resource.arn.clone(), resource))
-                .collect(),
-        )
+        Self(resources.into_iter().map(|resource| (resource.arn.clone(), resource)).collect())
     }
 }
 
@@ -145,9 +132,7 @@ impl Stacks {
     /// Returns whether a text has the form of a logical ID, which no key ID, alias or ARN has.
     pub fn is_logical_id(text: &str) -> bool {
         let (stack, id) = text.rsplit_once('.').unwrap_or(("", text));
-        !stack.contains([':', '/'])
-            && !id.is_empty()
-            && id.bytes().all(|byte| byte.is_ascii_alphanumeric())
+        !stack.contains([':', '/']) && !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric())
     }
 
     /// Returns the best matches for a name: current before leftover, whole before shortened, and then those of `region`.
@@ -159,24 +144,14 @@ impl Stacks {
     ) -> Vec<&StackResource> {
         let rank = |resource: &StackResource| {
             let omitted = resource.omitted_by(name).filter(|_| is_wanted(resource))?;
-            Some((
-                resource.is_leftover,
-                omitted.len(),
-                region.is_some_and(|region| !resource.is_in(region)),
-            ))
+            Some((resource.is_leftover, omitted.len(), region.is_some_and(|region| !resource.is_in(region))))
         };
         let best = self.iter().filter_map(rank).min();
-        self.iter()
-            .filter(|resource| best.is_some() && rank(resource) == best)
-            .collect()
+        self.iter().filter(|resource| best.is_some() && rank(resource) == best).collect()
     }
 
     /// Returns the resource of any type that has a logical ID.
-    pub fn resource(
-        &self,
-        name: &str,
-        region: Option<&Region>,
-    ) -> Result<Option<&StackResource>, AmbiguousName> {
+    pub fn resource(&self, name: &str, region: Option<&Region>) -> Result<Option<&StackResource>, AmbiguousName> {
         match self.named(name, region, |_| true)[..] {
             [] => Ok(None),
             [only] => Ok(Some(only)),
@@ -186,11 +161,7 @@ impl Stacks {
 
     /// Returns the key that has a logical ID. The members of a multi-Region key count as one key, which the member in
     /// `region` represents.
-    pub fn key(
-        &self,
-        name: &str,
-        region: Option<&Region>,
-    ) -> Result<Option<&StackResource>, AmbiguousName> {
+    pub fn key(&self, name: &str, region: Option<&Region>) -> Result<Option<&StackResource>, AmbiguousName> {
         let found = self.named(name, region, |resource| resource.key_id().is_some());
         let Some(&first) = found.first() else {
             return Ok(None);
@@ -199,27 +170,18 @@ impl Stacks {
             return Err(AmbiguousName::new(name, &found));
         }
         let mut members = self.iter().filter(|other| other.key_id() == first.key_id());
-        Ok(region
-            .and_then(|region| members.find(|member| member.is_in(region)))
-            .or(Some(first)))
+        Ok(region.and_then(|region| members.find(|member| member.is_in(region))).or(Some(first)))
     }
 
     /// Replaces the logical ID of a role or user with its full name, and returns any other name unchanged. `arns` are
     /// those of the users and roles that exist.
-    pub fn expand(
-        &self,
-        name: PrincipalName,
-        arns: &[String],
-    ) -> Result<PrincipalName, PrincipalError> {
+    pub fn expand(&self, name: PrincipalName, arns: &[String]) -> Result<PrincipalName, PrincipalError> {
         if self.is_empty() || !matches!(name.resolve(arns), Err(PrincipalError::Unknown(..))) {
             return Ok(name);
         }
         let full_name = |resource: &StackResource| {
             let full: PrincipalName = resource.arn.parse().ok()?;
-            if name
-                .account()
-                .is_some_and(|account| full.account() != Some(account))
-            {
+            if name.account().is_some_and(|account| full.account() != Some(account)) {
                 return None;
             }
             match (&name, full) {

@@ -21,10 +21,7 @@ struct Inner {
 impl StoredPolicy {
     /// Wraps a policy's text without validating it.
     pub fn new(text: impl Into<Box<str>>) -> Self {
-        Self(Arc::new(Inner {
-            text: text.into(),
-            parsed: OnceLock::new(),
-        }))
+        Self(Arc::new(Inner { text: text.into(), parsed: OnceLock::new() }))
     }
 
     /// Returns the text exactly as it was stored.

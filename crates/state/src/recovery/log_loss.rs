@@ -26,14 +26,8 @@ pub const REVISIONS_SKIPPED: u64 = 1 << 40;
 /// Returns the commands that record a loss with respect to the Regions `others`, and then raise the feature level to
 /// the one that supports the record. Apply them to a log or a state that no running node is using.
 pub fn log_loss_commands(others: BTreeSet<Region>) -> [Command; 2] {
-    let (step, level) = (
-        RecoveryStep::RecordLogLoss(others),
-        Feature::IdentityMerge.level(),
-    );
-    [
-        Command::Recover(command::Recover { step }),
-        Command::RaiseFeatureLevel(command::RaiseFeatureLevel { level }),
-    ]
+    let (step, level) = (RecoveryStep::RecordLogLoss(others), Feature::IdentityMerge.level());
+    [Command::Recover(command::Recover { step }), Command::RaiseFeatureLevel(command::RaiseFeatureLevel { level })]
 }
 
 /// Starts to track a loss with respect to other Regions. The counters of an earlier, unresolved loss are kept.
@@ -44,9 +38,7 @@ pub(crate) fn record(state: &mut State, others: &[Region]) {
         loss.sent.entry(other.clone()).or_insert(sent);
     }
     state.put(Row::LogLoss(Arc::new(loss)));
-    let replication = state
-        .identity_replication()
-        .filter(|replication| replication.home == *state.region());
+    let replication = state.identity_replication().filter(|replication| replication.home == *state.region());
     if let Some(mut replication) = replication.cloned()
         && !state.has(Feature::SingleIdentityHistory)
     {
@@ -66,9 +58,5 @@ pub(crate) fn edit(state: &mut State, change: impl FnOnce(&mut LogLoss)) {
         return;
     };
     change(&mut loss);
-    if loss.sent.is_empty() {
-        state.remove(RowName::LogLoss)
-    } else {
-        state.put(Row::LogLoss(Arc::new(loss)))
-    }
+    if loss.sent.is_empty() { state.remove(RowName::LogLoss) } else { state.put(Row::LogLoss(Arc::new(loss))) }
 }

@@ -82,32 +82,15 @@ struct Members<'s> {
 impl RepairPlanner<'_> {
     /// Returns the plan for the first family with this key ID that is not consistent.
     pub fn plan(&self) -> RepairPlan {
-        let members = || {
-            self.views
-                .iter()
-                .filter_map(|(region, view)| Some((region, view.member.as_ref()?)))
-        };
+        let members = || self.views.iter().filter_map(|(region, view)| Some((region, view.member.as_ref()?)));
         // Plan for each member's family in turn.
         let plans = members().map(|(region, member)| {
-            let by_region: BTreeMap<_, _> = members()
-                .filter(|other| are_related((region, member), *other))
-                .collect();
-            let newest = by_region
-                .values()
-                .copied()
-                .max_by_key(|related| related.family.stamp)
-                .unwrap_or(member);
-            let family = Members {
-                planner: self,
-                by_region,
-                newest,
-            };
+            let by_region: BTreeMap<_, _> = members().filter(|other| are_related((region, member), *other)).collect();
+            let newest = by_region.values().copied().max_by_key(|related| related.family.stamp).unwrap_or(member);
+            let family = Members { planner: self, by_region, newest };
             family.plan()
         });
-        plans
-            .into_iter()
-            .find(|plan| *plan != RepairPlan::Consistent)
-            .unwrap_or(RepairPlan::Consistent)
+        plans.into_iter().find(|plan| *plan != RepairPlan::Consistent).unwrap_or(RepairPlan::Consistent)
     }
 
     fn is_reachable(&self, region: &Region) -> bool {
@@ -123,10 +106,7 @@ impl RepairPlanner<'_> {
 
 /// Returns whether two members belong to the same family. Callers can choose key IDs, so unrelated keys can share one.
 /// Families from early versions have no family ID, so one member's roster must list the other.
-fn are_related(
-    (one_region, one): (&Region, &MemberView),
-    (other_region, other): (&Region, &MemberView),
-) -> bool {
+fn are_related((one_region, one): (&Region, &MemberView), (other_region, other): (&Region, &MemberView)) -> bool {
     let (one, other) = (&one.family, &other.family);
     let is_listed = one.roster.contains_key(other_region) || other.roster.contains_key(one_region);
     one.stamp.family_id() == other.stamp.family_id() && (one.stamp.family_id() != 0 || is_listed)
@@ -138,10 +118,7 @@ impl MemberView {
     }
 
     fn incarnations(&self) -> impl Iterator<Item = (&Region, crate::Stamp)> {
-        self.family
-            .roster
-            .iter()
-            .map(|(region, entry)| (region, entry.incarnation))
+        self.family.roster.iter().map(|(region, entry)| (region, entry.incarnation))
     }
 }
 
@@ -166,34 +143,23 @@ impl<'s> Members<'s> {
             return RepairPlan::InFlight;
         }
         let epoch = self.newest.family.stamp.epoch + 1;
-        RepairPlan::Repair(
-            problem,
-            yield_steps(self.by_region.keys().copied(), self.choose_primary(), epoch),
-        )
+        RepairPlan::Repair(problem, yield_steps(self.by_region.keys().copied(), self.choose_primary(), epoch))
     }
 
     /// Returns the family's most serious problem, or `None` if it is consistent.
     fn problem(&self) -> Option<FamilyProblem> {
         let (newest, planner) = (self.newest, self.planner);
-        let any_member =
-            |test: &dyn Fn(&MemberView) -> bool| self.by_region.values().any(|member| test(member));
-        let rotation_period =
-            |member: &MemberView| member.automatic.map(|automatic| automatic.period);
+        let any_member = |test: &dyn Fn(&MemberView) -> bool| self.by_region.values().any(|member| test(member));
+        let rotation_period = |member: &MemberView| member.automatic.map(|automatic| automatic.period);
         let has_other_record = |member: &MemberView| {
             member.family.stamp != newest.family.stamp
                 || !member.incarnations().eq(newest.incarnations())
                 || rotation_period(member) != rotation_period(newest)
         };
-        let listed_members = newest
-            .incarnations()
-            .filter(|(region, _)| planner.is_reachable(region));
-        let actual_members = self
-            .by_region
-            .iter()
-            .map(|(region, member)| (*region, member.family.incarnation));
+        let listed_members = newest.incarnations().filter(|(region, _)| planner.is_reachable(region));
+        let actual_members = self.by_region.iter().map(|(region, member)| (*region, member.family.incarnation));
         let has_other_material = |member: &MemberView| {
-            !member.held_material_ids().eq(newest.held_material_ids())
-                || member.pending != newest.pending
+            !member.held_material_ids().eq(newest.held_material_ids()) || member.pending != newest.pending
         };
         let is_removed = |region: &Region| planner.removed.contains(region);
 
@@ -207,9 +173,7 @@ impl<'s> Members<'s> {
             Some(FamilyProblem::Material)
         } else if any_member(&has_other_record) || !listed_members.eq(actual_members) {
             Some(FamilyProblem::Members)
-        } else if planner.is_reachable(&newest.family.primary)
-            && any_member(&|member| self.is_waiting(member))
-        {
+        } else if planner.is_reachable(&newest.family.primary) && any_member(&|member| self.is_waiting(member)) {
             Some(FamilyProblem::Stuck)
         } else {
             None
@@ -220,17 +184,12 @@ impl<'s> Members<'s> {
     fn is_waiting(&self, member: &MemberView) -> bool {
         let is_reachable = |region: &Region| self.planner.is_reachable(region);
         match &member.family.transition {
-            Transition::Requested { to, .. } => {
-                is_reachable(to) || self.planner.removed.contains(to)
-            }
+            Transition::Requested { to, .. } => is_reachable(to) || self.planner.removed.contains(to),
             Transition::Settled => {
-                let is_rotating =
-                    member.pending.is_some() && member.family.roster.keys().all(is_reachable);
+                let is_rotating = member.pending.is_some() && member.family.roster.keys().all(is_reachable);
                 is_rotating || matches!(member.state, KeyState::Creating | KeyState::Updating)
             }
-            Transition::Reserved { .. }
-            | Transition::SteppedDown
-            | Transition::Recovering { .. } => true,
+            Transition::Reserved { .. } | Transition::SteppedDown | Transition::Recovering { .. } => true,
         }
     }
 
@@ -239,51 +198,28 @@ impl<'s> Members<'s> {
         let newest = &self.newest.family;
         let (primary, epoch) = (&newest.primary, newest.stamp.epoch);
         // A rival is a member that has yielded to a different Region at the same epoch.
-        let is_rival = |member: &&MemberView| {
-            member.family.stamp == newest.stamp && member.family.primary != *primary
-        };
+        let is_rival = |member: &&MemberView| member.family.stamp == newest.stamp && member.family.primary != *primary;
         if !self.can_lead(primary) || self.by_region.values().any(is_rival) {
             return None;
         }
-        let behind = self
-            .by_region
-            .iter()
-            .filter(|(_, member)| member.family.stamp < newest.stamp);
+        let behind = self.by_region.iter().filter(|(_, member)| member.family.stamp < newest.stamp);
         let steps = yield_steps(behind.map(|(region, _)| *region), primary, epoch);
         if !steps.is_empty() {
             return Some(steps);
         }
         // All members have yielded. The future primary can lead once it has received all of their material.
-        let primary_material_ids: BTreeSet<_> =
-            self.by_region.get(primary)?.held_material_ids().collect();
-        let mut all_material_ids = self
-            .by_region
-            .values()
-            .flat_map(|member| member.held_material_ids());
-        let most_recent_member = self
-            .by_region
-            .values()
-            .max_by_key(|member| member.family.last_written())?;
-        let lead = FamilyStep::Lead {
-            epoch,
-            roster: self.roster(),
-            automatic: most_recent_member.automatic,
-        };
-        all_material_ids
-            .all(|id| primary_material_ids.contains(id))
-            .then(|| vec![(primary.clone(), lead)])
+        let primary_material_ids: BTreeSet<_> = self.by_region.get(primary)?.held_material_ids().collect();
+        let mut all_material_ids = self.by_region.values().flat_map(|member| member.held_material_ids());
+        let most_recent_member = self.by_region.values().max_by_key(|member| member.family.last_written())?;
+        let lead = FamilyStep::Lead { epoch, roster: self.roster(), automatic: most_recent_member.automatic };
+        all_material_ids.all(|id| primary_material_ids.contains(id)).then(|| vec![(primary.clone(), lead)])
     }
 
     /// Returns the new roster: the members, and the replicas that any member expects. No material counts as confirmed,
     /// so each is sent all material. A Region that has deleted its replica reports that in response.
     fn roster(&self) -> BTreeMap<Region, RosterEntry> {
-        let listed = self
-            .by_region
-            .values()
-            .flat_map(|member| member.family.roster.iter());
-        let mut listed: Vec<_> = listed
-            .filter(|(region, _)| !self.planner.removed.contains(region))
-            .collect();
+        let listed = self.by_region.values().flat_map(|member| member.family.roster.iter());
+        let mut listed: Vec<_> = listed.filter(|(region, _)| !self.planner.removed.contains(region)).collect();
         // If several entries name one Region, the newest incarnation comes last and wins in the map.
         listed.sort_by_key(|(_, entry)| entry.incarnation);
         let unconfirmed_entry = |(region, entry): (&Region, &RosterEntry)| {
@@ -304,17 +240,10 @@ impl<'s> Members<'s> {
         let family_id = self.newest.family.stamp.family_id();
         let has_lost_member = |view: &KeyView| {
             view.member.is_none()
-                && view
-                    .tombstones
-                    .iter()
-                    .all(|tombstone| tombstone.family_id() != family_id)
-                && self
-                    .by_region
-                    .values()
-                    .all(|member| member.family.roster.contains_key(region))
+                && view.tombstones.iter().all(|tombstone| tombstone.family_id() != family_id)
+                && self.by_region.values().all(|member| member.family.roster.contains_key(region))
         };
-        self.by_region.contains_key(region)
-            || self.planner.views.get(region).is_some_and(has_lost_member)
+        self.by_region.contains_key(region) || self.planner.views.get(region).is_some_and(has_lost_member)
     }
 
     /// Chooses the future primary Region. It prefers a replica that has accepted an UpdatePrimaryRegion request, then
@@ -323,14 +252,9 @@ impl<'s> Members<'s> {
     fn choose_primary(&self) -> &'s Region {
         let newest = &self.newest.family;
         let has_accepted = |member: &MemberView| {
-            matches!(member.family.transition, Transition::Reserved { .. })
-                && member.family.stamp == newest.stamp
+            matches!(member.family.transition, Transition::Reserved { .. }) && member.family.stamp == newest.stamp
         };
-        if let Some((target, _)) = self
-            .by_region
-            .iter()
-            .find(|(_, member)| has_accepted(member))
-        {
+        if let Some((target, _)) = self.by_region.iter().find(|(_, member)| has_accepted(member)) {
             return target;
         }
         if self.can_lead(&newest.primary) {
@@ -338,30 +262,13 @@ impl<'s> Members<'s> {
         }
         // `max_by_key` returns the last maximum, so `rev` breaks ties in favor of the first Region by name.
         let best = self.by_region.iter().rev().max_by_key(|(region, member)| {
-            (
-                member.state != KeyState::PendingDeletion,
-                self.planner.preferred == Some(**region),
-            )
+            (member.state != KeyState::PendingDeletion, self.planner.preferred == Some(**region))
         });
         best.map_or(&newest.primary, |(region, _)| region)
     }
 }
 
 /// Returns a `Yield` step for each of `regions`.
-fn yield_steps<'r>(
-    regions: impl Iterator<Item = &'r Region>,
-    to: &Region,
-    epoch: u64,
-) -> Vec<(Region, FamilyStep)> {
-    regions
-        .map(|region| {
-            (
-                region.clone(),
-                FamilyStep::Yield {
-                    to: to.clone(),
-                    epoch,
-                },
-            )
-        })
-        .collect()
+fn yield_steps<'r>(regions: impl Iterator<Item = &'r Region>, to: &Region, epoch: u64) -> Vec<(Region, FamilyStep)> {
+    regions.map(|region| (region.clone(), FamilyStep::Yield { to: to.clone(), epoch })).collect()
 }

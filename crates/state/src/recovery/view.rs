@@ -11,8 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::legacy::identity_merge;
 use crate::operations::rotation_steps::rotation_of;
 use crate::{
-    AutomaticRotation, Channel, Family, IdentityName, IdentityUpdate, KeyRef, Message, Stamp,
-    State, multi_region,
+    AutomaticRotation, Channel, Family, IdentityName, IdentityUpdate, KeyRef, Message, Stamp, State, multi_region,
 };
 
 /// The maximum number of keys in one response to a [`KeyQuery`].
@@ -110,36 +109,18 @@ pub struct MemberView {
 impl State {
     /// Returns the view of this Region.
     pub fn region_view(&self) -> RegionView {
-        let replicated_keys = self
-            .families_after(None)
-            .filter(|(_, family)| family.roster.len() > 1);
-        let identities = self
-            .identity_replication()
-            .map(|replication| IdentitiesView {
-                home: replication.home.clone(),
-                revision: replication.revision,
-                names: self
-                    .identities()
-                    .map(|record| record.identity.name().lowercased())
-                    .collect(),
-                is_sending: self
-                    .all_queued_messages()
-                    .any(|(_, _, message)| matches!(**message, Message::Identity(_))),
-            });
+        let replicated_keys = self.families_after(None).filter(|(_, family)| family.roster.len() > 1);
+        let identities = self.identity_replication().map(|replication| IdentitiesView {
+            home: replication.home.clone(),
+            revision: replication.revision,
+            names: self.identities().map(|record| record.identity.name().lowercased()).collect(),
+            is_sending: self.all_queued_messages().any(|(_, _, message)| matches!(**message, Message::Identity(_))),
+        });
         // Sequence numbers are skipped when two Regions resume after a log loss, so the stored `delivered` counter can
         // overstate the backlog. Derive it from the first message that is still queued.
         let with_backlog = |(to, channel): (Region, Channel)| {
-            let delivered = self
-                .outbox(&to)
-                .next()
-                .map_or(channel.sent, |(first, _)| first - 1);
-            (
-                to,
-                Channel {
-                    delivered,
-                    ..channel
-                },
-            )
+            let delivered = self.outbox(&to).next().map_or(channel.sent, |(first, _)| first - 1);
+            (to, Channel { delivered, ..channel })
         };
         RegionView {
             level: self.feature_level(),
@@ -155,22 +136,12 @@ impl State {
         let version = |update: IdentityUpdate| {
             let contents = update.identity.as_ref().map(identity_merge::contents_hash);
             let revision = update.revision;
-            (
-                update.name.lowercased(),
-                IdentityVersion { revision, contents },
-            )
+            (update.name.lowercased(), IdentityVersion { revision, contents })
         };
-        let sending = self
-            .all_queued_messages()
-            .filter(|(_, _, message)| matches!(***message, Message::Identity(_)));
-        let unreconciled = self
-            .log_loss()
-            .into_iter()
-            .flat_map(|loss| loss.sent.keys());
+        let sending = self.all_queued_messages().filter(|(_, _, message)| matches!(***message, Message::Identity(_)));
+        let unreconciled = self.log_loss().into_iter().flat_map(|loss| loss.sent.keys());
         IdentityVersions {
-            home: self
-                .identity_replication()
-                .map(|replication| (replication.home.clone(), replication.revision)),
+            home: self.identity_replication().map(|replication| (replication.home.clone(), replication.revision)),
             versions: self.all_identity_updates().map(version).collect(),
             sending_to: sending.map(|(to, ..)| to.clone()).collect(),
             unreconciled: unreconciled.cloned().collect(),
@@ -181,19 +152,13 @@ impl State {
     /// Returns the message counters for each other Region.
     pub fn channels(&self) -> BTreeMap<Region, Channel> {
         let others = self.peer_regions();
-        others
-            .map(|peer| (peer.clone(), self.channel(peer)))
-            .collect()
+        others.map(|peer| (peer.clone(), self.channel(peer))).collect()
     }
 
     /// Returns the views of at most [`KEY_VIEWS_MAX`] keys.
     pub fn key_views(&self, query: &KeyQuery) -> BTreeMap<KeyRef, KeyView> {
         let keys: Vec<KeyRef> = match query {
-            KeyQuery::After(after) => self
-                .families_after(*after)
-                .map(|(key, _)| key)
-                .take(KEY_VIEWS_MAX)
-                .collect(),
+            KeyQuery::After(after) => self.families_after(*after).map(|(key, _)| key).take(KEY_VIEWS_MAX).collect(),
             KeyQuery::These(keys) => keys.iter().copied().take(KEY_VIEWS_MAX).collect(),
         };
         let view = |key: KeyRef| KeyView {

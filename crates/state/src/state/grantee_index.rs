@@ -52,32 +52,13 @@ impl GranteeIndex {
         let (key_and_type, name) = index_position(grant);
         let (hash, required_hashes) = constraint_hashes(&grant.terms.constraints);
         // The maps are persistent, so each level is cloned cheaply, modified, and stored back.
-        let mut grantees = self
-            .0
-            .get(&key_and_type)
-            .cloned()
-            .unwrap_or_else(Map::new_sync);
-        let mut grants_of_grantee = grantees
-            .get(name)
-            .cloned()
-            .unwrap_or_else(|| GranteeGrants {
-                count: 0,
-                buckets: Map::new_sync(),
-            });
-        let mut bucket = grants_of_grantee
-            .buckets
-            .get(&hash)
-            .cloned()
-            .unwrap_or_else(Map::new_sync);
+        let mut grantees = self.0.get(&key_and_type).cloned().unwrap_or_else(Map::new_sync);
+        let mut grants_of_grantee =
+            grantees.get(name).cloned().unwrap_or_else(|| GranteeGrants { count: 0, buckets: Map::new_sync() });
+        let mut bucket = grants_of_grantee.buckets.get(&hash).cloned().unwrap_or_else(Map::new_sync);
         let before = bucket.size();
         let grant = Arc::clone(grant);
-        bucket.insert_mut(
-            grant.id,
-            IndexedGrant {
-                required_hashes,
-                grant,
-            },
-        );
+        bucket.insert_mut(grant.id, IndexedGrant { required_hashes, grant });
         grants_of_grantee.count += bucket.size() - before;
         grants_of_grantee.buckets.insert_mut(hash, bucket);
         grantees.insert_mut(name.to_owned(), grants_of_grantee);
@@ -115,11 +96,7 @@ impl GranteeIndex {
 
     /// Returns a key's grants by grantee: those for AWS services if `for_services` is set, and otherwise those for IAM
     /// principals.
-    pub(crate) fn for_key(
-        &self,
-        key: KeyRef,
-        for_services: bool,
-    ) -> Option<&Map<String, GranteeGrants>> {
+    pub(crate) fn for_key(&self, key: KeyRef, for_services: bool) -> Option<&Map<String, GranteeGrants>> {
         self.0.get(&(key, for_services))
     }
 }
@@ -140,25 +117,14 @@ impl GranteeGrants {
         context: Option<&BTreeMap<String, String>>,
     ) -> impl Iterator<Item = &'s Arc<Grant>> + use<'s> {
         // The request's hashes, or `None` if every grant is a candidate.
-        let hashes = context
-            .filter(|_| self.count > LINEAR_SCAN_MAX)
-            .map(request_hashes);
+        let hashes = context.filter(|_| self.count > LINEAR_SCAN_MAX).map(request_hashes);
         // Either look up the bucket of each hash, or scan all buckets. Scanning is faster if the request has at least
         // as many hashes as there are buckets.
-        let lookup_hashes = hashes
-            .as_ref()
-            .filter(|hashes| hashes.len() < self.buckets.size());
+        let lookup_hashes = hashes.as_ref().filter(|hashes| hashes.len() < self.buckets.size());
         let all_buckets = lookup_hashes.is_none().then(|| self.buckets.values());
-        let selected_buckets: Vec<_> = lookup_hashes
-            .into_iter()
-            .flatten()
-            .filter_map(|hash| self.buckets.get(hash))
-            .collect();
-        let indexed = all_buckets
-            .into_iter()
-            .flatten()
-            .chain(selected_buckets)
-            .flat_map(Map::values);
+        let selected_buckets: Vec<_> =
+            lookup_hashes.into_iter().flatten().filter_map(|hash| self.buckets.get(hash)).collect();
+        let indexed = all_buckets.into_iter().flatten().chain(selected_buckets).flat_map(Map::values);
         // Of the grants in those buckets, keep the ones whose required hashes the request has.
         let may_be_met = move |indexed: &&IndexedGrant| match &hashes {
             None => true,
@@ -188,10 +154,7 @@ fn constraint_hashes(constraints: &GrantConstraints) -> (u64, Box<[u64]>) {
 /// Returns the sorted hashes of a request with this encryption context.
 fn request_hashes(context: &BTreeMap<String, String>) -> Vec<u64> {
     let pairs = context.iter().map(|(key, value)| hash_pair(key, value));
-    let mut hashes: Vec<u64> = [UNCONSTRAINED, hash_context(context)]
-        .into_iter()
-        .chain(pairs)
-        .collect();
+    let mut hashes: Vec<u64> = [UNCONSTRAINED, hash_context(context)].into_iter().chain(pairs).collect();
     hashes.sort_unstable();
     hashes.dedup();
     hashes
@@ -217,9 +180,7 @@ fn hash_pair(key: &str, value: &str) -> u64 {
 fn fnv1a(bytes: impl Iterator<Item = u8>) -> u64 {
     const OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
     const PRIME: u64 = 0x0100_0000_01b3;
-    let hash = bytes.fold(OFFSET_BASIS, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(PRIME)
-    });
+    let hash = bytes.fold(OFFSET_BASIS, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(PRIME));
     hash.max(UNCONSTRAINED + 1)
 }
 
@@ -236,11 +197,7 @@ mod tests {
     /// Returns the grants of the IAM principal `ada`, who is the grantee of every test grant.
     fn grants_of_ada(index: &GranteeIndex, key: KeyRef) -> &GranteeGrants {
         let for_services = false;
-        index
-            .for_key(key, for_services)
-            .unwrap()
-            .get("ada")
-            .unwrap()
+        index.for_key(key, for_services).unwrap().get("ada").unwrap()
     }
 
     /// Returns a grant whose ID starts with the two bytes of `number`.
@@ -249,10 +206,7 @@ mod tests {
         let mut id = [0; 32];
         id[..2].copy_from_slice(&number.to_be_bytes());
         Arc::new(Grant {
-            key: KeyRef {
-                account,
-                id: KeyId::single_region([1; 16]),
-            },
+            key: KeyRef { account, id: KeyId::single_region([1; 16]) },
             id: GrantId(id),
             issuer: account,
             created: UnixMillis(0),
@@ -294,14 +248,8 @@ mod tests {
             let varied_context = |offset: usize| Some(context_from_seed(number * 7919 + offset));
             let constraints = match number % 5 {
                 0 => GrantConstraints::default(),
-                1 | 2 => GrantConstraints {
-                    context_equals: varied_context(1),
-                    ..GrantConstraints::default()
-                },
-                3 => GrantConstraints {
-                    context_subset: varied_context(2),
-                    ..GrantConstraints::default()
-                },
+                1 | 2 => GrantConstraints { context_equals: varied_context(1), ..GrantConstraints::default() },
+                3 => GrantConstraints { context_subset: varied_context(2), ..GrantConstraints::default() },
                 _ => GrantConstraints {
                     context_equals: varied_context(3),
                     context_subset: varied_context(4),
@@ -317,10 +265,7 @@ mod tests {
             let grants_of_grantee = grants_of_ada(&index, key);
             for seed in 0..500 {
                 let context = context_from_seed(seed * 104_729);
-                let candidates: Vec<_> = grants_of_grantee
-                    .candidates(Some(&context))
-                    .map(|g| g.id)
-                    .collect();
+                let candidates: Vec<_> = grants_of_grantee.candidates(Some(&context)).map(|g| g.id).collect();
                 for grant in &grants {
                     let constraints = &grant.terms.constraints.view();
                     let encrypt = GrantOperation::Encrypt;
@@ -342,14 +287,8 @@ mod tests {
             let stage = ("stage".to_owned(), "p".to_owned());
             let both = Pairs::from([tenant, stage]);
             let constraints = match number % 2 {
-                0 => GrantConstraints {
-                    context_equals: Some(both),
-                    ..GrantConstraints::default()
-                },
-                _ => GrantConstraints {
-                    context_subset: Some(both),
-                    ..GrantConstraints::default()
-                },
+                0 => GrantConstraints { context_equals: Some(both), ..GrantConstraints::default() },
+                _ => GrantConstraints { context_subset: Some(both), ..GrantConstraints::default() },
             };
             index.put(&grant(number, constraints));
         }
@@ -357,11 +296,7 @@ mod tests {
         for (tenant, stage, count) in [("10", "p", 1), ("11", "p", 1), ("none", "p", 0)] {
             let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
             let context = Pairs::from([pair("tenant", tenant), pair("stage", stage)]);
-            assert_eq!(
-                grants_of_grantee.candidates(Some(&context)).count(),
-                count,
-                "{tenant}"
-            );
+            assert_eq!(grants_of_grantee.candidates(Some(&context)).count(), count, "{tenant}");
         }
 
         // These grants all share one bucket, because their longest pair is the same.
@@ -379,10 +314,7 @@ mod tests {
             ("Service".to_owned(), "long name of all".to_owned()),
             ("tenant".to_owned(), "17".to_owned()),
         ]);
-        let found: Vec<_> = grants_of_grantee
-            .candidates(Some(&context))
-            .map(|g| g.id.0[..2].to_vec())
-            .collect();
+        let found: Vec<_> = grants_of_grantee.candidates(Some(&context)).map(|g| g.id.0[..2].to_vec()).collect();
         assert_eq!(found, [1017_u16.to_be_bytes()]);
     }
 }

@@ -58,11 +58,8 @@ impl Grants {
         self.by_grantee.put(grant);
         if let Some(retiring) = &grant.terms.retiring {
             let retirable = self.by_retiring_principal.get(retiring).cloned();
-            let retirable = retirable
-                .unwrap_or_else(Map::new_sync)
-                .insert((id, key), ());
-            self.by_retiring_principal
-                .insert_mut(retiring.clone(), retirable);
+            let retirable = retirable.unwrap_or_else(Map::new_sync).insert((id, key), ());
+            self.by_retiring_principal.insert_mut(retiring.clone(), retirable);
         }
         self.all.insert_mut((key, id), Arc::clone(grant));
         previous
@@ -83,8 +80,7 @@ impl Grants {
             if retirable.is_empty() {
                 _ = self.by_retiring_principal.remove_mut(retiring)
             } else {
-                self.by_retiring_principal
-                    .insert_mut(retiring.clone(), retirable)
+                self.by_retiring_principal.insert_mut(retiring.clone(), retirable)
             }
         }
         self.all.remove_mut(&(key, id));
@@ -108,19 +104,13 @@ impl State {
     }
 
     /// Returns a key's grants in ID order, starting after `after`.
-    pub fn grants_on(
-        &self,
-        key: KeyRef,
-        after: Option<GrantId>,
-    ) -> impl Iterator<Item = &Arc<Grant>> {
+    pub fn grants_on(&self, key: KeyRef, after: Option<GrantId>) -> impl Iterator<Item = &Arc<Grant>> {
         let start = match after {
             Some(id) => Bound::Excluded((key, id)),
             None => Bound::Included((key, GrantId([0; 32]))),
         };
         let range = self.grant_table().all.range((start, Bound::Unbounded));
-        range
-            .map(|(_, grant)| grant)
-            .take_while(move |grant| grant.key == key)
+        range.map(|(_, grant)| grant).take_while(move |grant| grant.key == key)
     }
 
     /// Returns the grants whose retiring principal is `principal`, in ID order, starting after `after`.
@@ -131,8 +121,7 @@ impl State {
     ) -> impl Iterator<Item = &Arc<Grant>> {
         let start = after.map_or(Bound::Unbounded, |(key, id)| Bound::Excluded((id, key)));
         let under = |principal: Option<&GrantPrincipal>| {
-            let retirable =
-                principal.and_then(|name| self.grant_table().by_retiring_principal.get(name));
+            let retirable = principal.and_then(|name| self.grant_table().by_retiring_principal.get(name));
             let rest = retirable.map(|retirable| retirable.range((start, Bound::Unbounded)));
             rest.into_iter().flatten().map(|(id, ())| id).peekable()
         };
@@ -153,12 +142,7 @@ impl State {
     }
 
     /// Returns the existing grant with the same issuer, name and terms. A grant without a name never matches.
-    pub fn identical_grant(
-        &self,
-        key: KeyRef,
-        issuer: AccountId,
-        terms: &GrantTerms,
-    ) -> Option<&Arc<Grant>> {
+    pub fn identical_grant(&self, key: KeyRef, issuer: AccountId, terms: &GrantTerms) -> Option<&Arc<Grant>> {
         let name = terms.name.as_ref()?;
         let bound = self.bind_grant(terms);
         let start = (key, name.clone(), GrantId([0; 32]));

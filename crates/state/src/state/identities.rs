@@ -13,17 +13,14 @@ use crate::Feature;
 use crate::records::catch_up::IdentityBacklog;
 use crate::records::family::Subject;
 use crate::records::identity::{
-    AccessKey, Account, Identity, IdentityName, IdentityReplicationState, IdentityUpdate, Role,
-    SessionKey, SharedIdentity, User,
+    AccessKey, Account, Identity, IdentityName, IdentityReplicationState, IdentityUpdate, Role, SessionKey,
+    SharedIdentity, User,
 };
 use crate::state::State;
 
 /// The account whose name sorts before that of every other identity, for the start of range queries.
-static LEAST_ACCOUNT: LazyLock<AccountId> = LazyLock::new(|| {
-    "000000000000"
-        .parse()
-        .expect("the literal has twelve digits")
-});
+static LEAST_ACCOUNT: LazyLock<AccountId> =
+    LazyLock::new(|| "000000000000".parse().expect("the literal has twelve digits"));
 
 /// Maps an access key ID or a unique ID to the lowercase names of its owners. The inner map is never empty.
 type OwnerIndex = Map<String, Map<IdentityName, ()>>;
@@ -75,9 +72,7 @@ impl Identities {
     }
 
     pub(crate) fn deleted(&self) -> impl Iterator<Item = (&IdentityName, u64)> {
-        self.deleted
-            .iter()
-            .map(|(name, revision)| (name, *revision))
+        self.deleted.iter().map(|(name, revision)| (name, *revision))
     }
 
     /// Inserts an identity, and returns the previous one with the same name, if any.
@@ -120,16 +115,14 @@ impl Identities {
     pub(crate) fn put_deleted(&mut self, name: &IdentityName, revision: u64) -> Option<u64> {
         let previous = self.remove_deleted(name);
         self.deleted.insert_mut(name.clone(), revision);
-        self.deleted_by_revision
-            .insert_mut((revision, name.clone()), ());
+        self.deleted_by_revision.insert_mut((revision, name.clone()), ());
         previous
     }
 
     pub(crate) fn remove_deleted(&mut self, name: &IdentityName) -> Option<u64> {
         let revision = *self.deleted.get(name)?;
         self.deleted.remove_mut(name);
-        self.deleted_by_revision
-            .remove_mut(&(revision, name.clone()));
+        self.deleted_by_revision.remove_mut(&(revision, name.clone()));
         Some(revision)
     }
 
@@ -158,8 +151,7 @@ impl Identities {
         let tombstone = self.deleted.get(&IdentityName::AccessKey(id.to_owned()));
         let names = self.by_unique_id.get(id).into_iter().flat_map(Map::keys);
         let records = names.filter_map(|name| self.all.get(name));
-        let voided =
-            records.filter(|record| tombstone.is_some_and(|revision| record.revision < *revision));
+        let voided = records.filter(|record| tombstone.is_some_and(|revision| record.revision < *revision));
         voided.cloned().collect()
     }
 
@@ -178,9 +170,7 @@ fn count_group(name: &IdentityName) -> IdentityName {
         IdentityName::Role(account, _) => IdentityName::Role(*account, String::new()),
         IdentityName::Policy(account, _) => IdentityName::Policy(*account, String::new()),
         IdentityName::Group(account, _) => IdentityName::Group(*account, String::new()),
-        IdentityName::InstanceProfile(account, _) => {
-            IdentityName::InstanceProfile(*account, String::new())
-        }
+        IdentityName::InstanceProfile(account, _) => IdentityName::InstanceProfile(*account, String::new()),
         // This count is unused. Accounts and session keys are few, so they are counted directly when needed.
         IdentityName::Account(_) | IdentityName::SessionKey(_) | IdentityName::AccessKey(_) => {
             IdentityName::SessionKey(0)
@@ -196,11 +186,7 @@ fn add_owner(index: &mut OwnerIndex, id: &str, name: &IdentityName) {
 fn remove_owner(index: &mut OwnerIndex, id: &str, name: &IdentityName) {
     let Some(owners) = index.get(id) else { return };
     let owners = owners.remove(name);
-    if owners.is_empty() {
-        _ = index.remove_mut(id)
-    } else {
-        index.insert_mut(id.to_owned(), owners)
-    }
+    if owners.is_empty() { _ = index.remove_mut(id) } else { index.insert_mut(id.to_owned(), owners) }
 }
 
 /// The identity that an access key belongs to.
@@ -256,13 +242,11 @@ impl State {
     /// Returns the ARNs of all users and roles.
     pub fn principal_arns(&self) -> Vec<String> {
         let partition = self.region().partition();
-        let arns = self
-            .identities()
-            .filter_map(|record| match &record.identity {
-                Identity::User(user) => Some(user.arn(partition)),
-                Identity::Role(role) => Some(role.arn(partition)),
-                _ => None,
-            });
+        let arns = self.identities().filter_map(|record| match &record.identity {
+            Identity::User(user) => Some(user.arn(partition)),
+            Identity::Role(role) => Some(role.arn(partition)),
+            _ => None,
+        });
         arns.collect()
     }
 
@@ -285,9 +269,7 @@ impl State {
         let record = self.identity_table().access_key_owner(id)?;
         let mut keys = record.identity.access_keys().iter();
         let key = keys.find(|key| key.id == id)?;
-        if self.access_key_deletion(id) > Some(record.revision)
-            && self.has(Feature::PermanentTombstones)
-        {
+        if self.access_key_deletion(id) > Some(record.revision) && self.has(Feature::PermanentTombstones) {
             return None;
         }
         let owner = match &record.identity {
@@ -309,9 +291,7 @@ impl State {
         if deleted.is_empty() {
             return None;
         }
-        deleted
-            .get(&IdentityName::AccessKey(id.to_owned()))
-            .copied()
+        deleted.get(&IdentityName::AccessKey(id.to_owned())).copied()
     }
 
     /// Returns an account if it is declared.
@@ -329,11 +309,10 @@ impl State {
 
     /// Returns all declared accounts, ordered by account ID.
     pub fn accounts(&self) -> impl Iterator<Item = &Account> {
-        self.identities()
-            .map_while(|record| match &record.identity {
-                Identity::Account(account) => Some(account),
-                _ => None,
-            })
+        self.identities().map_while(|record| match &record.identity {
+            Identity::Account(account) => Some(account),
+            _ => None,
+        })
     }
 
     /// Returns an account's users, ordered by name.
@@ -360,9 +339,7 @@ impl State {
     pub fn identities_like(&self, first: IdentityName) -> impl Iterator<Item = &Identity> {
         let group = count_group(&first);
         let range = self.identity_table().all.range(first..);
-        range.map_while(move |(name, record)| {
-            (count_group(name) == group).then_some(&record.identity)
-        })
+        range.map_while(move |(name, record)| (count_group(name) == group).then_some(&record.identity))
     }
 
     /// Returns the number of identities that have the kind and account of `name`.
@@ -373,10 +350,7 @@ impl State {
 
     /// Returns every version of the key that encrypts session tokens, oldest first.
     pub fn session_keys(&self) -> impl Iterator<Item = &SessionKey> {
-        let range = self
-            .identity_table()
-            .all
-            .range(IdentityName::SessionKey(0)..);
+        let range = self.identity_table().all.range(IdentityName::SessionKey(0)..);
         range.map_while(|(_, record)| match &record.identity {
             Identity::SessionKey(key) => Some(key),
             _ => None,
@@ -399,17 +373,14 @@ impl State {
     /// Returns whether an update of an identity is still queued for the Region `to`. Only the identities' home Region
     /// has such updates in its outbox.
     pub fn identity_is_queued_for(&self, to: &Region, name: &IdentityName) -> bool {
-        self.queued_number(to, Subject::Identity(name.lowercased()))
-            .is_some()
+        self.queued_number(to, Subject::Identity(name.lowercased())).is_some()
     }
 
     /// Describes the identity messages that are queued for a Region, or returns `None` if there are none.
     pub fn identity_backlog(&self, to: &Region) -> Option<IdentityBacklog> {
         let numbers = || {
             let first = IdentityName::Account(*LEAST_ACCOUNT);
-            let queued = self
-                .queued_by_subject
-                .range((to.clone(), Subject::Identity(first))..);
+            let queued = self.queued_by_subject.range((to.clone(), Subject::Identity(first))..);
             queued.map_while(|((region, subject), number)| {
                 (region == to && matches!(subject, Subject::Identity(_))).then_some(*number)
             })
@@ -418,10 +389,7 @@ impl State {
         let table = self.identity_table();
         let mut names = table.all.keys().chain(table.deleted.keys());
         let is_full_copy = names.all(|name| self.identity_is_queued_for(to, name));
-        Some(IdentityBacklog {
-            last,
-            full_copy_from: numbers().min().filter(|_| is_full_copy),
-        })
+        Some(IdentityBacklog { last, full_copy_from: numbers().min().filter(|_| is_full_copy) })
     }
 
     /// Returns the number up to which the identity messages from `home` are in effect here. Later ones may be staged.
@@ -437,33 +405,20 @@ impl State {
 
     /// Returns an identity or its tombstone, in the form in which it is sent to another Region.
     pub fn identity_update(&self, name: &IdentityName) -> Option<IdentityUpdate> {
-        let deleted = || {
-            Some(IdentityUpdate::deletion(
-                name.lowercased(),
-                self.deletion_revision(name)?,
-            ))
-        };
-        self.identity(name)
-            .map(|record| IdentityUpdate::of(record))
-            .or_else(deleted)
+        let deleted = || Some(IdentityUpdate::deletion(name.lowercased(), self.deletion_revision(name)?));
+        self.identity(name).map(|record| IdentityUpdate::of(record)).or_else(deleted)
     }
 
     /// Returns every identity, and then every tombstone.
     pub(crate) fn all_identity_updates(&self) -> impl Iterator<Item = IdentityUpdate> {
         let deleted = self.identity_table().deleted();
-        let deleted =
-            deleted.map(|(name, revision)| IdentityUpdate::deletion(name.clone(), revision));
-        self.identities()
-            .map(|record| IdentityUpdate::of(record))
-            .chain(deleted)
+        let deleted = deleted.map(|(name, revision)| IdentityUpdate::deletion(name.clone(), revision));
+        self.identities().map(|record| IdentityUpdate::of(record)).chain(deleted)
     }
 
     /// Returns the revision at which an identity was deleted, unless it has been created again.
     pub fn deletion_revision(&self, name: &IdentityName) -> Option<u64> {
-        self.identity_table()
-            .deleted
-            .get(&name.lowercased())
-            .copied()
+        self.identity_table().deleted.get(&name.lowercased()).copied()
     }
 
     /// Returns whether a policy or a grant may name principals in a partition, such as `aws`. Only the Region's own

@@ -50,15 +50,10 @@ impl KeyStores {
     ) -> impl Iterator<Item = &Arc<KeyStore>> {
         let start = match after {
             Some(id) => Bound::Excluded(KeyStoreRef { account, id }),
-            None => Bound::Included(KeyStoreRef {
-                account,
-                id: KeyStoreId::new([0; 9]),
-            }),
+            None => Bound::Included(KeyStoreRef { account, id: KeyStoreId::new([0; 9]) }),
         };
         let range = self.stores.range((start, Bound::Unbounded));
-        range
-            .map(|(_, store)| store)
-            .take_while(move |store| store.account == account)
+        range.map(|(_, store)| store).take_while(move |store| store.account == account)
     }
 
     pub(crate) fn key(&self, key: KeyRef) -> Option<&Arc<BackingKeyLink>> {
@@ -76,9 +71,7 @@ impl KeyStores {
     }
 
     /// Returns the deleted KMS keys whose HSM keys still have to be destroyed.
-    pub(crate) fn awaiting_destruction(
-        &self,
-    ) -> impl Iterator<Item = (KeyRef, &Arc<BackingKeyLink>)> {
+    pub(crate) fn awaiting_destruction(&self) -> impl Iterator<Item = (KeyRef, &Arc<BackingKeyLink>)> {
         let keys = self.awaiting_destruction.keys();
         keys.filter_map(|key| Some((*key, self.keys.get(key)?)))
     }
@@ -98,14 +91,9 @@ impl KeyStores {
     }
 
     /// Inserts the link from a KMS key to its backing key, and returns the previous link, if any.
-    pub(crate) fn put_key(
-        &mut self,
-        key: KeyRef,
-        link: &Arc<BackingKeyLink>,
-    ) -> Option<Arc<BackingKeyLink>> {
+    pub(crate) fn put_key(&mut self, key: KeyRef, link: &Arc<BackingKeyLink>) -> Option<Arc<BackingKeyLink>> {
         let previous = self.remove_key(key);
-        self.by_backing_name
-            .insert_mut(backing_name(key, link), key);
+        self.by_backing_name.insert_mut(backing_name(key, link), key);
         if link.awaits_destruction {
             self.awaiting_destruction.insert_mut(key, ());
         }
@@ -115,8 +103,7 @@ impl KeyStores {
 
     pub(crate) fn remove_key(&mut self, key: KeyRef) -> Option<Arc<BackingKeyLink>> {
         let previous = self.keys.get(&key).cloned()?;
-        self.by_backing_name
-            .remove_mut(&backing_name(key, &previous));
+        self.by_backing_name.remove_mut(&backing_name(key, &previous));
         self.awaiting_destruction.remove_mut(&key);
         self.keys.remove_mut(&key);
         Some(previous)
@@ -125,9 +112,6 @@ impl KeyStores {
 
 /// Returns a key's entry in the `by_backing_name` index.
 fn backing_name(key: KeyRef, link: &BackingKeyLink) -> (KeyStoreRef, String) {
-    let store = KeyStoreRef {
-        account: key.account,
-        id: link.store,
-    };
+    let store = KeyStoreRef { account: key.account, id: link.store };
     (store, link.name.clone())
 }

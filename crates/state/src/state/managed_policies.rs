@@ -46,23 +46,16 @@ impl State {
 
     /// Returns whether an ARN names an AWS managed policy whose document Keyrum does not have.
     pub fn is_unevaluated_policy(&self, arn: &str) -> bool {
-        PolicyArn::parse(arn).is_some_and(|arn| {
-            arn.account.is_none() && evaluated_aws_policy(arn.name, self.feature_level()).is_none()
-        })
+        PolicyArn::parse(arn)
+            .is_some_and(|arn| arn.account.is_none() && evaluated_aws_policy(arn.name, self.feature_level()).is_none())
     }
 
     /// Returns the users, roles and groups of an account, with their IAM settings.
-    pub fn iam_settings(
-        &self,
-        account: AccountId,
-    ) -> impl Iterator<Item = (&Identity, &IamSettings)> {
+    pub fn iam_settings(&self, account: AccountId) -> impl Iterator<Item = (&Identity, &IamSettings)> {
         let users = self.identities_like(IdentityName::User(account, String::new()));
         let roles = self.identities_like(IdentityName::Role(account, String::new()));
         let groups = self.identities_like(IdentityName::Group(account, String::new()));
-        users
-            .chain(roles)
-            .chain(groups)
-            .filter_map(|identity| Some((identity, identity.iam_settings()?)))
+        users.chain(roles).chain(groups).filter_map(|identity| Some((identity, identity.iam_settings()?)))
     }
 
     /// Returns a group by its unique ID.
@@ -80,8 +73,7 @@ impl State {
 
     /// Returns the ARNs of all managed policies that affect a user or role: its own, its boundary and those of its groups.
     pub fn policy_arns_of<'s>(&'s self, iam: &'s IamSettings) -> impl Iterator<Item = &'s String> {
-        iam.policy_arns()
-            .chain(self.groups_of(iam).flat_map(|group| &group.iam.attached))
+        iam.policy_arns().chain(self.groups_of(iam).flat_map(|group| &group.iam.attached))
     }
 
     /// Returns the identity policies of a user or role: the inline ones, the attached ones, and those of its groups.
@@ -92,13 +84,8 @@ impl State {
     ) -> impl Iterator<Item = AppliedPolicy<'s>> {
         let of_groups = iam.groups.iter().flat_map(|id| {
             let group = self.group_with_id(id);
-            let missing = group.is_none().then_some(AppliedPolicy {
-                name: id,
-                group: None,
-                document: None,
-            });
-            let policies = group
-                .map(|group| self.own_policies(&group.policies, &group.iam, Some(&group.name)));
+            let missing = group.is_none().then_some(AppliedPolicy { name: id, group: None, document: None });
+            let policies = group.map(|group| self.own_policies(&group.policies, &group.iam, Some(&group.name)));
             policies.into_iter().flatten().chain(missing)
         });
         self.own_policies(inline, iam, None).chain(of_groups)
@@ -111,17 +98,8 @@ impl State {
         group: Option<&'s str>,
     ) -> impl Iterator<Item = AppliedPolicy<'s>> {
         let inline = inline.iter().map(|(name, policy)| (name, Some(policy)));
-        let attached = iam
-            .attached
-            .iter()
-            .map(|arn| (arn, self.managed_policy_document(arn)));
-        inline
-            .chain(attached)
-            .map(move |(name, document)| AppliedPolicy {
-                name,
-                group,
-                document,
-            })
+        let attached = iam.attached.iter().map(|arn| (arn, self.managed_policy_document(arn)));
+        inline.chain(attached).map(move |(name, document)| AppliedPolicy { name, group, document })
     }
 
     /// Returns the permissions boundary of a user or role, if it has one. The inner `None` is a missing managed policy.

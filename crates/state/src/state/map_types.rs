@@ -26,12 +26,7 @@ impl<T> Hashed<Arc<T>> {
 pub(super) type KeysByDate = Map<(UnixMillis, KeyRef), ()>;
 
 /// Moves a key's index entry from the date `previous` to `date`. `None` means that the key has no entry.
-pub(super) fn move_date(
-    index: &mut KeysByDate,
-    key: KeyRef,
-    previous: Option<UnixMillis>,
-    date: Option<UnixMillis>,
-) {
+pub(super) fn move_date(index: &mut KeysByDate, key: KeyRef, previous: Option<UnixMillis>, date: Option<UnixMillis>) {
     if previous == date {
         return;
     }

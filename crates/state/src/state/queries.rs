@@ -7,9 +7,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use keyrum_types::{
-    AccountId, AliasName, KeyId, KeyState, MaterialId, NodeId, Origin, Region, UnixMillis,
-};
+use keyrum_types::{AccountId, AliasName, KeyId, KeyState, MaterialId, NodeId, Origin, Region, UnixMillis};
 use rpds::RedBlackTreeMapSync as Map;
 
 use super::grants::Grants;
@@ -53,9 +51,7 @@ impl State {
 
     /// Returns the Region's clock as of the last command. It never goes back.
     pub fn clock(&self) -> UnixMillis {
-        self.registers
-            .clock_base
-            .plus_ms(self.registers.clock_offset_ms)
+        self.registers.clock_base.plus_ms(self.registers.clock_offset_ms)
     }
 
     /// Returns the total time by which `AdvanceClock` has moved the clock forward, in milliseconds. It never decreases.
@@ -65,10 +61,7 @@ impl State {
 
     /// Returns the current time by the Region's clock, for a node whose system clock shows `system_time`.
     pub fn region_time(&self, system_time: UnixMillis) -> UnixMillis {
-        self.registers
-            .clock_base
-            .max(system_time)
-            .plus_ms(self.registers.clock_offset_ms)
+        self.registers.clock_base.max(system_time).plus_ms(self.registers.clock_offset_ms)
     }
 
     /// Returns the earliest time, by the Region's clock, at which a `Tick` has a key or imported material to delete.
@@ -106,9 +99,7 @@ impl State {
     /// Returns a key's pending rotation, unless the multi-Region protocol will complete it.
     pub(crate) fn held_rotation(&self, key: KeyRef) -> Option<&PendingRotation> {
         let is_alone = self.family(key).is_none_or(|family| {
-            family.is_primary_in(self.region())
-                && family.roster.len() == 1
-                && family.transition == Transition::Settled
+            family.is_primary_in(self.region()) && family.roster.len() == 1 && family.transition == Transition::Settled
         });
         self.rotation(key)?.pending.as_ref().filter(|_| is_alone)
     }
@@ -120,10 +111,7 @@ impl State {
 
     /// Returns the keys that are due for rotation by `time`, with their due dates, ordered by date and then by key.
     pub fn rotations_due_by(&self, time: UnixMillis) -> impl Iterator<Item = (KeyRef, UnixMillis)> {
-        self.rotations_due
-            .keys()
-            .take_while(move |(due, _)| *due <= time)
-            .map(|(due, key)| (*key, *due))
+        self.rotations_due.keys().take_while(move |(due, _)| *due <= time).map(|(due, key)| (*key, *due))
     }
 
     /// Returns a key's rotation settings and history, or `None` if it was never rotated or configured for rotation.
@@ -137,22 +125,13 @@ impl State {
     }
 
     /// Returns an account's keys in ID order, starting after `after`.
-    pub fn keys(
-        &self,
-        account: AccountId,
-        after: Option<KeyId>,
-    ) -> impl Iterator<Item = &Arc<Key>> {
+    pub fn keys(&self, account: AccountId, after: Option<KeyId>) -> impl Iterator<Item = &Arc<Key>> {
         let start = match after {
             Some(id) => Bound::Excluded(KeyRef { account, id }),
-            None => Bound::Included(KeyRef {
-                account,
-                id: least_key_id(),
-            }),
+            None => Bound::Included(KeyRef { account, id: least_key_id() }),
         };
         let range = self.keys.range((start, Bound::Unbounded));
-        range
-            .map(|(_, key)| &key.value)
-            .take_while(move |key| key.account == account)
+        range.map(|(_, key)| &key.value).take_while(move |key| key.account == account)
     }
 
     /// Returns the keys of all accounts.
@@ -166,8 +145,7 @@ impl State {
         let id = least_key_id();
         let managed = self.managed_aliases.range(KeyRef { account, id }..);
         let managed = managed.take_while(|(key, _)| key.account == account);
-        let managed = u32::try_from(managed.count())
-            .expect("an account has far fewer than 2^32 AWS managed keys");
+        let managed = u32::try_from(managed.count()).expect("an account has far fewer than 2^32 AWS managed keys");
         all - managed
     }
 
@@ -202,41 +180,26 @@ impl State {
     }
 
     /// Returns an account's aliases in name order, starting after `after`.
-    pub fn aliases(
-        &self,
-        account: AccountId,
-        after: Option<&AliasName>,
-    ) -> impl Iterator<Item = (&AliasName, &Alias)> {
+    pub fn aliases(&self, account: AccountId, after: Option<&AliasName>) -> impl Iterator<Item = (&AliasName, &Alias)> {
         let start = match after {
             Some(name) => Bound::Excluded((account, name.clone())),
             None => Bound::Included((account, LEAST_ALIAS.clone())),
         };
         let range = self.aliases.range((start, Bound::Unbounded));
-        range
-            .take_while(move |((owner, _), _)| *owner == account)
-            .map(|((_, name), alias)| (name, alias))
+        range.take_while(move |((owner, _), _)| *owner == account).map(|((_, name), alias)| (name, alias))
     }
 
     /// Returns a key's aliases in name order, starting after `after`.
-    pub fn aliases_of(
-        &self,
-        key: KeyRef,
-        after: Option<&AliasName>,
-    ) -> impl Iterator<Item = (&AliasName, &Alias)> {
+    pub fn aliases_of(&self, key: KeyRef, after: Option<&AliasName>) -> impl Iterator<Item = (&AliasName, &Alias)> {
         let start = match after {
             Some(name) => Bound::Excluded((key, name.clone())),
             None => Bound::Included((key, LEAST_ALIAS.clone())),
         };
         let range = self.aliases_by_key.range((start, Bound::Unbounded));
-        range
-            .take_while(move |((target, _), ())| *target == key)
-            .map(move |((_, name), ())| {
-                let alias = self.alias(key.account, name);
-                (
-                    name,
-                    alias.expect("the index lists only aliases that exist"),
-                )
-            })
+        range.take_while(move |((target, _), ())| *target == key).map(move |((_, name), ())| {
+            let alias = self.alias(key.account, name);
+            (name, alias.expect("the index lists only aliases that exist"))
+        })
     }
 
     /// Returns the last recorded use of a key.
@@ -263,18 +226,11 @@ impl State {
             return None;
         }
         let family = self.family(key);
-        let own_member = (
-            self.region().clone(),
-            family.map_or_else(Stamp::default, |family| family.incarnation),
-        );
+        let own_member = (self.region().clone(), family.map_or_else(Stamp::default, |family| family.incarnation));
         Some(AwaitedImport {
             material: pending.id,
             since: Stamp::default(),
-            held_by: pending
-                .has_bytes()
-                .then_some(own_member)
-                .into_iter()
-                .collect(),
+            held_by: pending.has_bytes().then_some(own_member).into_iter().collect(),
         })
     }
 
@@ -295,9 +251,7 @@ impl State {
                 Origin::External => self.imports(key_ref)?.pending.as_ref(),
                 Origin::AwsKms | Origin::AwsCloudhsm | Origin::ExternalKeyStore => None,
             };
-            let version = imported
-                .filter(|imported| imported.id == pending.material.id)
-                .unwrap_or(&pending.material);
+            let version = imported.filter(|imported| imported.id == pending.material.id).unwrap_or(&pending.material);
             (version.id == *id).then_some(version)
         })
     }
@@ -321,10 +275,7 @@ impl State {
     }
 
     /// Returns the keys that have a family here, in order, starting after `after`.
-    pub(crate) fn families_after(
-        &self,
-        after: Option<KeyRef>,
-    ) -> impl Iterator<Item = (KeyRef, &Arc<Family>)> {
+    pub(crate) fn families_after(&self, after: Option<KeyRef>) -> impl Iterator<Item = (KeyRef, &Arc<Family>)> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         let range = self.families.range((start, Bound::Unbounded));
         range.map(|(key, hashed)| (*key, &hashed.value))
@@ -343,13 +294,8 @@ impl State {
     /// Returns the cluster's current first (default) Region, given a Region that was the first at some time.
     pub fn first_region_since<'s>(&'s self, earlier_first: &'s Region) -> &'s Region {
         // Each removed Region names the first Region after its removal. Follow that chain, with a bound against cycles.
-        let firsts = std::iter::successors(Some(earlier_first), |region| {
-            self.removed_regions.get(*region)
-        });
-        firsts
-            .take(self.removed_regions.size() + 1)
-            .last()
-            .unwrap_or(earlier_first)
+        let firsts = std::iter::successors(Some(earlier_first), |region| self.removed_regions.get(*region));
+        firsts.take(self.removed_regions.size() + 1).last().unwrap_or(earlier_first)
     }
 
     /// Returns the incarnation of the newest member that was deleted in this Region, for each family that used the
@@ -365,10 +311,7 @@ impl State {
     }
 
     /// Returns the messages that are queued for a Region, by ascending sequence number.
-    pub fn outbox<'s>(
-        &'s self,
-        to: &Region,
-    ) -> impl Iterator<Item = (u64, &'s Arc<Message>)> + use<'s> {
+    pub fn outbox<'s>(&'s self, to: &Region) -> impl Iterator<Item = (u64, &'s Arc<Message>)> + use<'s> {
         self.outbox_after(to, 0)
     }
 
@@ -379,9 +322,7 @@ impl State {
         after: u64,
     ) -> impl Iterator<Item = (u64, &'s Arc<Message>)> + use<'s> {
         let (start, end) = ((to.clone(), after), (to.clone(), u64::MAX));
-        let range = self
-            .outbox
-            .range((Bound::Excluded(start), Bound::Included(end)));
+        let range = self.outbox.range((Bound::Excluded(start), Bound::Included(end)));
         range.map(|((_, number), message)| (*number, &message.value))
     }
 
@@ -391,19 +332,13 @@ impl State {
     /// A message can move only if all later messages of its key move too, which keeps their order. It must also be safe
     /// to apply twice, because it may be in flight. A request to move the primary is not, for example: the receiver
     /// could reject it once and accept it later.
-    pub fn deferrable(
-        &self,
-        to: &Region,
-        after: u64,
-        mut is_selected: impl FnMut(u64, &Message) -> bool,
-    ) -> Vec<u64> {
+    pub fn deferrable(&self, to: &Region, after: u64, mut is_selected: impl FnMut(u64, &Message) -> bool) -> Vec<u64> {
         let queued: Vec<_> = self.outbox_after(to, after).collect();
         let (mut numbers, mut keys_that_stay) = (Vec::new(), BTreeSet::new());
         for (number, message) in queued.into_iter().rev() {
             let Some(key) = message.key() else { continue };
             // A `Tombstone` has a subject, but does not replace an identical one.
-            let replaces_itself =
-                message.subject().is_some() && !matches!(**message, Message::Tombstone { .. });
+            let replaces_itself = message.subject().is_some() && !matches!(**message, Message::Tombstone { .. });
             if replaces_itself && !keys_that_stay.contains(&key) && is_selected(number, message) {
                 numbers.push(number);
             } else {
@@ -449,65 +384,33 @@ impl State {
         let registers = std::iter::once(Row::Registers(self.registers.clone()));
         let keys = self.keys.values();
         let keys = keys.map(|key| Row::Key(Arc::clone(&key.value)));
-        let aliases = self
-            .aliases
-            .iter()
-            .map(|((account, name), alias)| Row::Alias {
-                account: *account,
-                name: name.clone(),
-                alias: *alias,
-            });
-        let windows = self
-            .dedup_windows
-            .iter()
-            .map(|(&node, &window)| Row::DedupWindow { node, window });
-        let outcomes =
-            self.outcomes
-                .iter()
-                .map(|(&(node, sequence), outcome)| Row::RequestOutcome {
-                    node,
-                    sequence,
-                    outcome: Arc::clone(&outcome.value),
-                });
-        let rotations = self.rotations.iter().map(|(&key, rotation)| Row::Rotation {
-            key,
-            rotation: Arc::clone(&rotation.value),
+        let aliases = self.aliases.iter().map(|((account, name), alias)| Row::Alias {
+            account: *account,
+            name: name.clone(),
+            alias: *alias,
         });
-        let families = self.families.iter().map(|(&key, family)| Row::Family {
-            key,
-            family: Arc::clone(&family.value),
+        let windows = self.dedup_windows.iter().map(|(&node, &window)| Row::DedupWindow { node, window });
+        let outcomes = self.outcomes.iter().map(|(&(node, sequence), outcome)| Row::RequestOutcome {
+            node,
+            sequence,
+            outcome: Arc::clone(&outcome.value),
         });
-        let tombstones = self
-            .member_tombstones
-            .iter()
-            .map(|(&(key, _), &incarnation)| Row::MemberTombstone { key, incarnation });
-        let channels = self.channels.iter().map(|(with, &channel)| Row::Channel {
-            with: with.clone(),
-            channel,
+        let rotations =
+            self.rotations.iter().map(|(&key, rotation)| Row::Rotation { key, rotation: Arc::clone(&rotation.value) });
+        let families =
+            self.families.iter().map(|(&key, family)| Row::Family { key, family: Arc::clone(&family.value) });
+        let tombstones =
+            self.member_tombstones.iter().map(|(&(key, _), &incarnation)| Row::MemberTombstone { key, incarnation });
+        let channels = self.channels.iter().map(|(with, &channel)| Row::Channel { with: with.clone(), channel });
+        let outbox = self.outbox.iter().map(|((to, number), message)| Row::QueuedMessage {
+            to: to.clone(),
+            number: *number,
+            message: Arc::clone(&message.value),
         });
-        let outbox = self
-            .outbox
-            .iter()
-            .map(|((to, number), message)| Row::QueuedMessage {
-                to: to.clone(),
-                number: *number,
-                message: Arc::clone(&message.value),
-            });
-        let last_uses = self
-            .last_uses
-            .iter()
-            .map(|(&key, &last)| Row::LastUse { key, last });
-        let imports = self.imports.iter().map(|(&key, imports)| Row::Imports {
-            key,
-            imports: Arc::clone(imports),
-        });
-        let awaited = self
-            .awaited_imports
-            .iter()
-            .map(|(&key, awaited)| Row::AwaitedImport {
-                key,
-                awaited: Arc::clone(awaited),
-            });
+        let last_uses = self.last_uses.iter().map(|(&key, &last)| Row::LastUse { key, last });
+        let imports = self.imports.iter().map(|(&key, imports)| Row::Imports { key, imports: Arc::clone(imports) });
+        let awaited =
+            self.awaited_imports.iter().map(|(&key, awaited)| Row::AwaitedImport { key, awaited: Arc::clone(awaited) });
         let grants = self.grants.iter();
         let grants = grants.map(|grant| Row::Grant(Arc::clone(grant)));
         let identities = self.identities.iter();
@@ -515,31 +418,19 @@ impl State {
         let replication = self.identities.replication().cloned();
         let replication = replication.map(Row::IdentityReplication).into_iter();
         let deleted = self.identities.deleted();
-        let deleted = deleted.map(|(name, revision)| Row::DeletedIdentity {
-            name: name.clone(),
-            revision,
-        });
+        let deleted = deleted.map(|(name, revision)| Row::DeletedIdentity { name: name.clone(), revision });
         let domain_key = self.domain_key_versions.iter();
-        let domain_key = domain_key.map(|(&version, info)| Row::DomainKey {
-            version,
-            info: info.clone(),
-        });
+        let domain_key = domain_key.map(|(&version, info)| Row::DomainKey { version, info: info.clone() });
         let stores = self.key_stores.stores();
         let stores = stores.map(|store| Row::KeyStore(Arc::clone(store)));
         let backing_key_links = self.key_stores.keys().map(|(key, backing_key_links)| {
             let backing_key_links = Arc::clone(backing_key_links);
-            Row::BackingKeyLink {
-                key,
-                stored: backing_key_links,
-            }
+            Row::BackingKeyLink { key, stored: backing_key_links }
         });
         let removed = self
             .removed_regions
             .iter()
-            .map(|(region, first)| Row::RemovedRegion {
-                region: region.clone(),
-                first: first.clone(),
-            });
+            .map(|(region, first)| Row::RemovedRegion { region: region.clone(), first: first.clone() });
         registers
             .chain(keys)
             .chain(aliases)
@@ -563,19 +454,10 @@ impl State {
             .chain(removed)
             .chain(self.staging.rows())
             .chain(self.upgraded_from.map(Row::UpgradedFrom))
-            .chain(
-                self.stacks
-                    .iter()
-                    .cloned()
-                    .map(Box::new)
-                    .map(Row::StackResource),
-            )
+            .chain(self.stacks.iter().cloned().map(Box::new).map(Row::StackResource))
             .chain(self.log_loss.clone().map(Row::LogLoss))
             .chain(self.is_new_region.then_some(Row::NewRegion))
-            .chain(
-                self.may_lack_tombstones
-                    .then_some(Row::IncompleteTombstones),
-            )
+            .chain(self.may_lack_tombstones.then_some(Row::IncompleteTombstones))
     }
 
     /// Returns the feature level before this Region's upgrade, while another Region may still be at that level.
@@ -612,9 +494,7 @@ impl State {
 
     /// Returns the versions of the domain key, oldest first. There are none before the first domain key rotation.
     pub fn domain_key_versions(&self) -> impl Iterator<Item = (u32, &DomainKeyVersion)> {
-        self.domain_key_versions
-            .iter()
-            .map(|(version, info)| (*version, info))
+        self.domain_key_versions.iter().map(|(version, info)| (*version, info))
     }
 
     /// Returns one version of the domain key.
@@ -630,9 +510,7 @@ impl State {
     }
 
     /// Returns all queued messages, each with its receiving Region and sequence number.
-    pub(crate) fn all_queued_messages(
-        &self,
-    ) -> impl Iterator<Item = (&Region, u64, &Arc<Message>)> {
+    pub(crate) fn all_queued_messages(&self) -> impl Iterator<Item = (&Region, u64, &Arc<Message>)> {
         let queued = self.outbox.iter();
         queued.map(|((to, number), message)| (to, *number, &message.value))
     }
@@ -662,10 +540,7 @@ impl State {
     }
 
     /// Returns the encoded outcomes of one node's recent requests, by ascending sequence number.
-    pub(crate) fn recorded_outcomes(
-        &self,
-        node: NodeId,
-    ) -> impl DoubleEndedIterator<Item = (u64, &Arc<[u8]>)> {
+    pub(crate) fn recorded_outcomes(&self, node: NodeId) -> impl DoubleEndedIterator<Item = (u64, &Arc<[u8]>)> {
         let range = self.outcomes.range((node, 0)..=(node, u64::MAX));
         range.map(|(&(_, sequence), outcome)| (sequence, &outcome.value))
     }
@@ -678,17 +553,11 @@ impl State {
 
     /// Returns the keys that are due for deletion by `time`, ordered by date and then by key.
     pub fn deletions_due_by(&self, time: UnixMillis) -> impl Iterator<Item = KeyRef> {
-        self.deletions_due
-            .keys()
-            .take_while(move |(due, _)| *due <= time)
-            .map(|(_, key)| *key)
+        self.deletions_due.keys().take_while(move |(due, _)| *due <= time).map(|(_, key)| *key)
     }
 
     /// Returns the keys with imported material that expires by `time`, ordered by the earliest date and then by key.
     pub(crate) fn expiring_by(&self, time: UnixMillis) -> impl Iterator<Item = KeyRef> {
-        self.expiring
-            .keys()
-            .take_while(move |(due, _)| *due <= time)
-            .map(|(_, key)| *key)
+        self.expiring.keys().take_while(move |(due, _)| *due <= time).map(|(_, key)| *key)
     }
 }

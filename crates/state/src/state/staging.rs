@@ -22,19 +22,13 @@ impl Staging {
         self.catch_ups.get(from).copied()
     }
 
-    pub(crate) fn version(
-        &self,
-        from: &Region,
-        name: &IdentityName,
-    ) -> Option<&Arc<IdentityUpdate>> {
+    pub(crate) fn version(&self, from: &Region, name: &IdentityName) -> Option<&Arc<IdentityUpdate>> {
         self.versions.get(&(from.clone(), name.lowercased()))
     }
 
     /// Returns all staged versions, each with the Region that it came from.
     pub(crate) fn versions(&self) -> impl Iterator<Item = (&Region, &Arc<IdentityUpdate>)> {
-        self.versions
-            .iter()
-            .map(|((from, _), update)| (from, update))
+        self.versions.iter().map(|((from, _), update)| (from, update))
     }
 
     /// Returns the staged versions from one Region, oldest first.
@@ -74,13 +68,10 @@ impl Staging {
     }
 
     pub(super) fn rows(&self) -> impl Iterator<Item = Row> {
-        let catch_ups = self.catch_ups.iter().map(|(from, &catch_up)| Row::CatchUp {
-            from: from.clone(),
-            catch_up,
-        });
-        catch_ups.chain(self.versions().map(|(from, update)| Row::StagedIdentity {
-            from: from.clone(),
-            update: Arc::clone(update),
-        }))
+        let catch_ups = self.catch_ups.iter().map(|(from, &catch_up)| Row::CatchUp { from: from.clone(), catch_up });
+        catch_ups.chain(
+            self.versions()
+                .map(|(from, update)| Row::StagedIdentity { from: from.clone(), update: Arc::clone(update) }),
+        )
     }
 }

@@ -16,9 +16,7 @@ use keyrum_types::{KeyState, MaterialId, Origin, Region};
 use stateright::{Checker, Model, Property};
 
 use crate::fingerprint;
-use crate::world::{
-    NO_LOSSY_CHANNELS, NO_REPLICAS, Request, Requests, Step, World, key_ref, region,
-};
+use crate::world::{NO_LOSSY_CHANNELS, NO_REPLICAS, Request, Requests, Step, World, key_ref, region};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Disaster {
@@ -55,9 +53,7 @@ impl RecoveryState {
         (
             self.world.fingerprint,
             self.phase,
-            self.checkpoint
-                .as_ref()
-                .map(|(fingerprint, _)| *fingerprint),
+            self.checkpoint.as_ref().map(|(fingerprint, _)| *fingerprint),
             &self.survived,
         )
     }
@@ -130,13 +126,8 @@ fn apply_step(world: &mut World, index: usize, step: FamilyStep) {
 /// Returns the material that any remaining Region holds.
 fn held_materials(world: &World) -> BTreeSet<MaterialId> {
     let of_member = |(index, key): (usize, &keyrum_state::Key)| {
-        let pending = world.regions[index]
-            .rotation(key_ref())
-            .and_then(|rotation| rotation.pending.as_ref());
-        let all = key
-            .materials
-            .iter()
-            .chain(pending.map(|pending| &pending.material));
+        let pending = world.regions[index].rotation(key_ref()).and_then(|rotation| rotation.pending.as_ref());
+        let all = key.materials.iter().chain(pending.map(|pending| &pending.material));
         all.map(|material| material.id).collect::<Vec<_>>()
     };
     world.members().flat_map(of_member).collect()
@@ -145,40 +136,28 @@ fn held_materials(world: &World) -> BTreeSet<MaterialId> {
 impl RecoveryModel {
     /// Returns the remaining Regions that have not yet fenced the lost Region.
     fn unfenced(&self, world: &World) -> Vec<usize> {
-        let has_fence = |index: &usize| {
-            world.lost.is_none() || world.regions[*index].is_removed(&region(self.victim))
-        };
-        world
-            .remaining()
-            .filter(|index| !has_fence(index))
-            .collect()
+        let has_fence = |index: &usize| world.lost.is_none() || world.regions[*index].is_removed(&region(self.victim));
+        world.remaining().filter(|index| !has_fence(index)).collect()
     }
 
     /// Reopens the channels between the victim and each other Region.
     fn resume_channel(&self, world: &mut World) {
         for other in world.remaining().filter(|index| *index != self.victim) {
             for (index, peer) in [(self.victim, other), (other, self.victim)] {
-                let (own, theirs) = (
-                    world.regions[index].channel(&region(peer)),
-                    world.regions[peer].channel(&region(index)),
-                );
+                let (own, theirs) =
+                    (world.regions[index].channel(&region(peer)), world.regions[peer].channel(&region(index)));
                 // `cursor` is the last message that a Region has applied from its peer, and `delivered` the last of its
                 // own messages that it knows the peer has applied.
                 let (received, acknowledged) = (theirs.cursor, theirs.delivered.max(own.cursor));
                 world.propose_internal(
                     index,
-                    Command::ResumeChannel(command::ResumeChannel {
-                        with: region(peer),
-                        received,
-                        acknowledged,
-                    }),
+                    Command::ResumeChannel(command::ResumeChannel { with: region(peer), received, acknowledged }),
                 );
             }
             // The old procedure only resends the family's record to the victim.
             if self.disaster == Disaster::LogLossWithoutReconciliation {
                 let (to, keys) = (region(self.victim), vec![key_ref()]);
-                world
-                    .propose_internal(other, Command::ResendKeys(command::ResendKeys { to, keys }));
+                world.propose_internal(other, Command::ResendKeys(command::ResendKeys { to, keys }));
             }
         }
     }
@@ -210,8 +189,7 @@ impl RecoveryModel {
     }
 }
 
-const STAYS_SAFE: &str =
-    "the remaining Regions never have two primaries, or a usable member without material";
+const STAYS_SAFE: &str = "the remaining Regions never have two primaries, or a usable member without material";
 const RECOVERS: &str = "the procedure ends with members that agree and decrypt";
 const KEEPS_MATERIAL: &str = "no material that survived is discarded";
 
@@ -235,18 +213,11 @@ impl Model for RecoveryModel {
             state.phase == Phase::Diverged
                 && matches!(step, Step::Deliver(from, to) if [from, to].contains(&&self.victim))
         };
-        actions.extend(
-            normal
-                .into_iter()
-                .filter(|step| !is_blocked(step))
-                .map(Action::Normal),
-        );
+        actions.extend(normal.into_iter().filter(|step| !is_blocked(step)).map(Action::Normal));
         // Besides the normal steps, the disaster or its recovery can advance by one action.
         let unfenced = self.unfenced(&state.world);
         match state.phase {
-            Phase::Healthy
-                if state.checkpoint.is_none() && self.disaster != Disaster::RegionLoss =>
-            {
+            Phase::Healthy if state.checkpoint.is_none() && self.disaster != Disaster::RegionLoss => {
                 actions.push(Action::Checkpoint)
             }
             Phase::Healthy => actions.push(Action::InjectDisaster),
@@ -255,11 +226,7 @@ impl Model for RecoveryModel {
             Phase::Recovering if unfenced.is_empty() => {
                 let steps = planned_steps(&state.world);
                 actions.extend(
-                    state
-                        .world
-                        .remaining()
-                        .filter(|index| steps.contains_key(&region(*index)))
-                        .map(Action::Repair),
+                    state.world.remaining().filter(|index| steps.contains_key(&region(*index))).map(Action::Repair),
                 );
             }
             Phase::Recovering => actions.extend(unfenced.into_iter().map(Action::Fence)),
@@ -278,9 +245,7 @@ impl Model for RecoveryModel {
                 }
                 return Some(next);
             }
-            Action::Checkpoint => {
-                next.checkpoint = Some((world.fingerprint, world.regions[self.victim].clone()))
-            }
+            Action::Checkpoint => next.checkpoint = Some((world.fingerprint, world.regions[self.victim].clone())),
             Action::InjectDisaster => {
                 // With a checkpoint, the victim loses its log back to that state. Without one, it is lost entirely.
                 match next.checkpoint.take() {
@@ -303,9 +268,7 @@ impl Model for RecoveryModel {
                 let (region, first) = (region(self.victim), region(index));
                 world.propose_internal(
                     index,
-                    Command::Recover(command::Recover {
-                        step: RecoveryStep::RemoveRegion { region, first },
-                    }),
+                    Command::Recover(command::Recover { step: RecoveryStep::RemoveRegion { region, first } }),
                 );
             }
             Action::Repair(index) => {
@@ -346,39 +309,24 @@ impl Model for RecoveryModel {
 
 /// Returns the number of states, and the first property that fails with the path to it.
 fn explore(start: World, disaster: Disaster, victim: usize) -> (usize, Option<String>) {
-    let checker = RecoveryModel {
-        start,
-        disaster,
-        victim,
-    }
-    .checker()
-    .threads(2);
-    let checker = checker
-        .finish_when(stateright::HasDiscoveries::AnyFailures)
-        .spawn_bfs()
-        .join();
-    let failure = [STAYS_SAFE, RECOVERS, KEEPS_MATERIAL]
-        .into_iter()
-        .find_map(|name| {
-            let path = checker.discovery(name)?;
-            let end = checker.model().finished(path.last_state());
-            Some(format!(
-                "{name}: {:?} leads to {:?}, and ends with {end:?}",
-                path.clone().into_actions(),
-                path.last_state().world
-            ))
-        });
+    let checker = RecoveryModel { start, disaster, victim }.checker().threads(2);
+    let checker = checker.finish_when(stateright::HasDiscoveries::AnyFailures).spawn_bfs().join();
+    let failure = [STAYS_SAFE, RECOVERS, KEEPS_MATERIAL].into_iter().find_map(|name| {
+        let path = checker.discovery(name)?;
+        let end = checker.model().finished(path.last_state());
+        Some(format!(
+            "{name}: {:?} leads to {:?}, and ends with {end:?}",
+            path.clone().into_actions(),
+            path.last_state().world
+        ))
+    });
     (checker.unique_state_count(), failure)
 }
 
 /// Returns an initial world with the primary in Region 0, replicas in the Regions `replicas`, and these pending
 /// requests. Each request is paired with the Region that receives it.
 fn start(replicas: &[usize], requests: &[(usize, Request)]) -> World {
-    World::new(
-        replicas,
-        Requests::These(requests.to_vec()),
-        NO_LOSSY_CHANNELS,
-    )
+    World::new(replicas, Requests::These(requests.to_vec()), NO_LOSSY_CHANNELS)
 }
 
 /// The Regions that the disaster strikes, one at a time: the initial primary's Region, and another one.
@@ -386,20 +334,10 @@ const VICTIMS: [usize; 2] = [0, 1];
 
 /// Explores the disaster for each initial world and each victim, and panics if a property fails.
 fn assert_properties_hold(disaster: Disaster, starts: &[World]) {
-    for (start, victim) in starts
-        .iter()
-        .flat_map(|start| VICTIMS.map(|victim| (start, victim)))
-    {
+    for (start, victim) in starts.iter().flat_map(|start| VICTIMS.map(|victim| (start, victim))) {
         let (states, failure) = explore(start.clone(), disaster, victim);
-        println!(
-            "{disaster:?} in Region {victim}, {:?}: {states} distinct states",
-            start.requests
-        );
-        assert_eq!(
-            failure, None,
-            "{disaster:?} in Region {victim}, {:?}",
-            start.requests
-        );
+        println!("{disaster:?} in Region {victim}, {:?}: {states} distinct states", start.requests);
+        assert_eq!(failure, None, "{disaster:?} in Region {victim}, {:?}", start.requests);
         assert!(states > 50, "only {states} states");
     }
 }
@@ -409,13 +347,7 @@ fn worlds_that_need_reconciliation(level: u32) -> [World; 2] {
     let start = |replicas: &[usize], requests: &[(usize, Request)]| {
         World::at_level(level, replicas, Requests::These(requests.to_vec()))
     };
-    [
-        start(
-            NO_REPLICAS,
-            &[(0, Request::Replicate(1)), (0, Request::Rotate)],
-        ),
-        start(&[1], &[(0, Request::Move(1))]),
-    ]
+    [start(NO_REPLICAS, &[(0, Request::Replicate(1)), (0, Request::Rotate)]), start(&[1], &[(0, Request::Move(1))])]
 }
 
 /// Catches a model that would miss members with different material, or a key that stays in the state Updating.
@@ -433,22 +365,12 @@ fn resending_records_does_not_repair_a_family() {
 /// Catches a reconciliation that discards material, never ends, or leaves members that disagree.
 #[test]
 fn families_are_reconciled_after_a_log_loss() {
-    assert_properties_hold(
-        Disaster::LogLoss,
-        &worlds_that_need_reconciliation(FEATURE_LEVEL_SUPPORTED),
-    );
+    assert_properties_hold(Disaster::LogLoss, &worlds_that_need_reconciliation(FEATURE_LEVEL_SUPPORTED));
     let starts = [
         start(&[1], &[(0, Request::Rotate), (0, Request::Rotate)]),
         start(&[1], &[(0, Request::Schedule), (1, Request::Schedule)]),
         // This covers the loss of a whole replica, and of a first replication to which the primary has since moved.
-        start(
-            NO_REPLICAS,
-            &[
-                (0, Request::Replicate(1)),
-                (0, Request::Move(1)),
-                (1, Request::Rotate),
-            ],
-        ),
+        start(NO_REPLICAS, &[(0, Request::Replicate(1)), (0, Request::Move(1)), (1, Request::Rotate)]),
     ];
     assert_properties_hold(Disaster::LogLoss, &starts);
 }
@@ -462,12 +384,7 @@ fn families_survive_the_loss_of_a_region() {
         start(&[1], &[(0, Request::Replicate(2)), (0, Request::Rotate)]),
         start(&[1, 2], &[(0, Request::Schedule), (2, Request::Schedule)]),
         // All three members have imported a second version, to which the primary rotates.
-        World::imported(
-            &[1, 2],
-            &[0, 1, 2],
-            Requests::These(vec![(0, Request::Rotate)]),
-            NO_LOSSY_CHANNELS,
-        ),
+        World::imported(&[1, 2], &[0, 1, 2], Requests::These(vec![(0, Request::Rotate)]), NO_LOSSY_CHANNELS),
     ];
     assert_properties_hold(Disaster::RegionLoss, &starts);
 }
@@ -476,22 +393,8 @@ fn families_survive_the_loss_of_a_region() {
 #[test]
 fn extended_larger_families_recover_from_every_disaster() {
     let starts = [
-        start(
-            &[1],
-            &[
-                (0, Request::Rotate),
-                (0, Request::Move(1)),
-                (1, Request::Rotate),
-            ],
-        ),
-        start(
-            &[1],
-            &[
-                (0, Request::Replicate(2)),
-                (0, Request::Move(1)),
-                (1, Request::Schedule),
-            ],
-        ),
+        start(&[1], &[(0, Request::Rotate), (0, Request::Move(1)), (1, Request::Rotate)]),
+        start(&[1], &[(0, Request::Replicate(2)), (0, Request::Move(1)), (1, Request::Schedule)]),
         start(&[1, 2], &[(0, Request::Rotate), (0, Request::Move(1))]),
         // Both members have imported a second version, and the rotation to it races with a change of primary.
         World::imported(

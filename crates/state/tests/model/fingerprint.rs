@@ -21,9 +21,7 @@ struct Ranks(Vec<Stamp>);
 
 impl Ranks {
     fn rank(&self, stamp: Stamp) -> usize {
-        self.0
-            .binary_search(&stamp)
-            .expect("`rank_stamps` collects every stamp of the world")
+        self.0.binary_search(&stamp).expect("`rank_stamps` collects every stamp of the world")
     }
 }
 
@@ -41,9 +39,7 @@ fn stamps_of_awaited(awaited: Option<&AwaitedImport>, stamps: &mut BTreeSet<Stam
 
 fn stamps_of_message(message: &Message, stamps: &mut BTreeSet<Stamp>) {
     match message {
-        Message::Record { record, .. }
-        | Message::MoveRequest { record, .. }
-        | Message::Contribution { record, .. } => {
+        Message::Record { record, .. } | Message::MoveRequest { record, .. } | Message::Contribution { record, .. } => {
             stamps_of_record(record, stamps);
         }
         Message::Confirmation { incarnation, .. }
@@ -52,18 +48,11 @@ fn stamps_of_message(message: &Message, stamps: &mut BTreeSet<Stamp>) {
             stamps.insert(*incarnation);
         }
         Message::MoveResponse { at, .. } => _ = stamps.insert(*at),
-        Message::ImportedRecord {
-            record, imports, ..
-        }
-        | Message::FirstRecord {
-            record, imports, ..
-        } => {
+        Message::ImportedRecord { record, imports, .. } | Message::FirstRecord { record, imports, .. } => {
             stamps_of_record(record, stamps);
             stamps_of_awaited(imports.awaited.as_ref(), stamps);
         }
-        Message::ImportReport {
-            incarnation, since, ..
-        } => stamps.extend([*incarnation, *since]),
+        Message::ImportReport { incarnation, since, .. } => stamps.extend([*incarnation, *since]),
         Message::Identity(_) => {}
     }
 }
@@ -125,11 +114,7 @@ fn write_roster<'a>(
         for id in &entry.confirmed {
             write!(text, "c{}", id.0[0]).unwrap();
         }
-        text.push(if entry.initial_settings.is_some() {
-            'i'
-        } else {
-            ']'
-        });
+        text.push(if entry.initial_settings.is_some() { 'i' } else { ']' });
     }
 }
 
@@ -152,18 +137,12 @@ fn write_message(text: &mut String, ranks: &Ranks, message: &Message) {
             write_record(text, ranks, record);
             write_materials(text, materials);
         }
-        Message::MoveRequest {
-            record, materials, ..
-        } => {
+        Message::MoveRequest { record, materials, .. } => {
             text.push('M');
             write_record(text, ranks, record);
             write_materials(text, materials);
         }
-        Message::Confirmation {
-            incarnation,
-            materials,
-            ..
-        } => {
+        Message::Confirmation { incarnation, materials, .. } => {
             write!(text, "C{}", ranks.rank(*incarnation)).unwrap();
             for id in materials {
                 write!(text, "c{}", id.0[0]).unwrap();
@@ -172,33 +151,18 @@ fn write_message(text: &mut String, ranks: &Ranks, message: &Message) {
         Message::Tombstone { incarnation, .. } | Message::Ended { incarnation, .. } => {
             write!(text, "T{}", ranks.rank(*incarnation)).unwrap();
         }
-        Message::ImportedRecord {
-            record,
-            imports,
-            request,
-        } => {
+        Message::ImportedRecord { record, imports, request } => {
             text.push(if request.is_some() { 'M' } else { 'R' });
             write_record(text, ranks, record);
             write_awaited(text, ranks, imports.awaited.as_ref());
         }
-        Message::FirstRecord {
-            record,
-            materials,
-            imports,
-            ..
-        } => {
+        Message::FirstRecord { record, materials, imports, .. } => {
             text.push('F');
             write_record(text, ranks, record);
             write_materials(text, materials);
             write_awaited(text, ranks, imports.awaited.as_ref());
         }
-        Message::ImportReport {
-            incarnation,
-            epoch,
-            since,
-            has_material,
-            ..
-        } => {
+        Message::ImportReport { incarnation, epoch, since, has_material, .. } => {
             let (incarnation, since) = (ranks.rank(*incarnation), ranks.rank(*since));
             write!(text, "I{incarnation}e{epoch}s{since}{has_material}").unwrap();
         }
@@ -251,10 +215,7 @@ pub(crate) fn of(world: &World) -> u128 {
             write_roster(&mut text, &ranks, family.roster.iter());
             match &family.transition {
                 Transition::Settled => text.push('s'),
-                Transition::Requested {
-                    to,
-                    at: request_stamp,
-                } => {
+                Transition::Requested { to, at: request_stamp } => {
                     write!(text, "q{to}{}", ranks.rank(*request_stamp)).unwrap();
                 }
                 Transition::Reserved { from } => write!(text, "r{from}").unwrap(),

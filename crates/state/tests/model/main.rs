@@ -48,9 +48,7 @@ impl Model for FamilyModel {
             Property::always(ONE_PRIMARY, |_, world: &World| world.primary_count() <= 1),
             Property::always(DECRYPTS, |_, world: &World| world.all_decrypt()),
             Property::always(AGREES, |_, world: &World| world.agrees_when_quiescent()),
-            Property::always(NO_ALARM, |_, world: &World| {
-                disasters::raises_no_alarm(world)
-            }),
+            Property::always(NO_ALARM, |_, world: &World| disasters::raises_no_alarm(world)),
         ]
     }
 }
@@ -67,27 +65,18 @@ fn forge(flaw: Flaw, receiver: &State, message: &mut Message) {
     let receiver_region = receiver.region().clone();
     match (flaw, message) {
         (Flaw::StepUpFirst, message @ Message::MoveRequest { .. }) => {
-            let Message::MoveRequest {
-                record, materials, ..
-            } = message.clone()
-            else {
+            let Message::MoveRequest { record, materials, .. } = message.clone() else {
                 unreachable!("the match arm accepts only a `MoveRequest`");
             };
             let mut record = (*record).clone();
             record.primary = receiver_region;
             record.stamp.epoch += 1;
-            *message = Message::Record {
-                record: record.into(),
-                materials,
-            };
+            *message = Message::Record { record: record.into(), materials };
         }
         (Flaw::NoStamp, Message::Record { record, .. } | Message::FirstRecord { record, .. }) => {
             let mut forged = (**record).clone();
             if let Some(family) = receiver.family(record.key) {
-                forged.stamp = forged.stamp.max(Stamp {
-                    version: family.stamp.version + 1,
-                    ..family.stamp
-                });
+                forged.stamp = forged.stamp.max(Stamp { version: family.stamp.version + 1, ..family.stamp });
             }
             *record = forged.into();
         }
@@ -101,24 +90,14 @@ fn forge(flaw: Flaw, receiver: &State, message: &mut Message) {
             }
             *record = forged.into();
         }
-        (
-            Flaw::ActivateEarly,
-            Message::Record { record, .. } | Message::FirstRecord { record, .. },
-        ) => {
+        (Flaw::ActivateEarly, Message::Record { record, .. } | Message::FirstRecord { record, .. }) => {
             let mut forged = (**record).clone();
             let pending = forged.rotation.pending.take();
             forged.materials.extend(pending.map(|(id, ..)| id));
             *record = forged.into();
         }
-        (
-            Flaw::AnyReport,
-            Message::ImportReport {
-                key, epoch, since, ..
-            },
-        ) => {
-            if let (Some(family), Some(awaited)) =
-                (receiver.family(*key), receiver.awaited_import(*key))
-            {
+        (Flaw::AnyReport, Message::ImportReport { key, epoch, since, .. }) => {
+            if let (Some(family), Some(awaited)) = (receiver.family(*key), receiver.awaited_import(*key)) {
                 *epoch = family.stamp.epoch;
                 *since = awaited.since;
             }
@@ -132,13 +111,11 @@ fn forge(flaw: Flaw, receiver: &State, message: &mut Message) {
 fn explore(starts: Vec<World>, flaw: Option<Flaw>) -> (usize, Option<(&'static str, String)>) {
     let model = FamilyModel { starts, flaw };
     let checker = model.checker().threads(2).spawn_bfs().join();
-    let failure = [ONE_PRIMARY, DECRYPTS, AGREES, NO_ALARM]
-        .into_iter()
-        .find_map(|name| {
-            let path = checker.discovery(name)?;
-            let steps = path.clone().into_actions();
-            Some((name, format!("{steps:?} leads to {:?}", path.last_state())))
-        });
+    let failure = [ONE_PRIMARY, DECRYPTS, AGREES, NO_ALARM].into_iter().find_map(|name| {
+        let path = checker.discovery(name)?;
+        let steps = path.clone().into_actions();
+        Some((name, format!("{steps:?} leads to {:?}", path.last_state())))
+    });
     (checker.unique_state_count(), failure)
 }
 
@@ -393,11 +370,7 @@ fn extended_families_hold_in_every_interleaving() {
     let without_replicas = World::new(NO_REPLICAS, Requests::Any(2), &CHANNELS);
     let with_replicas = World::new(&[1, 2], Requests::Any(2), NO_LOSSY_CHANNELS);
     let states_min = 10_000;
-    assert_properties_hold(
-        "any two commands",
-        vec![without_replicas, with_replicas],
-        states_min,
-    );
+    assert_properties_hold("any two commands", vec![without_replicas, with_replicas], states_min);
 }
 
 /// Catches a primary that never learns that a replica was deleted, because the notice reached it while another Region
@@ -405,22 +378,10 @@ fn extended_families_hold_in_every_interleaving() {
 #[test]
 fn the_current_primary_learns_of_a_deleted_replica() {
     let (first, second, third) = (0, 1, 2);
-    let requests = [
-        (third, Request::Schedule),
-        (first, Request::Move(second)),
-        (second, Request::Move(first)),
-    ];
-    let start = World::new(
-        &[second, third],
-        Requests::These(requests.to_vec()),
-        &[(third, first), (third, second)],
-    );
+    let requests = [(third, Request::Schedule), (first, Request::Move(second)), (second, Request::Move(first))];
+    let start = World::new(&[second, third], Requests::These(requests.to_vec()), &[(third, first), (third, second)]);
     let states_min = 300;
-    assert_properties_hold(
-        "a replica is deleted while the primary moves away and back",
-        vec![start],
-        states_min,
-    );
+    assert_properties_hold("a replica is deleted while the primary moves away and back", vec![start], states_min);
 }
 
 /// Catches a deferred message that does harm when it arrives under both of its numbers, such as a move request that is
@@ -431,21 +392,10 @@ fn deferred_messages_may_arrive_twice() {
     let lossy = [(first, second), (second, first)];
     let fixed = |requests: &[(usize, Request)]| Requests::These(requests.to_vec());
     let moving = (first, Request::Move(second));
-    let rejected = [
-        moving,
-        (second, Request::Disable),
-        (second, Request::Enable),
-    ];
+    let rejected = [moving, (second, Request::Disable), (second, Request::Enable)];
     let rotated = [moving, (first, Request::Rotate)];
-    let deleted = [
-        (first, Request::Replicate(second)),
-        (second, Request::Schedule),
-    ];
-    let imported = [
-        moving,
-        (second, Request::Import(2)),
-        (second, Request::DeleteImport(2)),
-    ];
+    let deleted = [(first, Request::Replicate(second)), (second, Request::Schedule)];
+    let imported = [moving, (second, Request::Import(2)), (second, Request::DeleteImport(2))];
     let starts = [
         World::new(&[second], fixed(&rejected), &lossy),
         World::new(&[second], fixed(&rotated), &lossy),
@@ -499,52 +449,36 @@ fn long_families_hold_in_every_interleaving_of_five_commands() {
 fn extended_the_model_reaches_every_key_state() {
     let start = World::new(&[1, 2], Requests::Any(3), NO_LOSSY_CHANNELS);
     let initial_family = start.regions[0].family(world::key_ref()).unwrap().clone();
-    let model = FamilyModel {
-        starts: vec![start],
-        flaw: None,
-    };
+    let model = FamilyModel { starts: vec![start], flaw: None };
     // The visitor collects a label for each key state, and for each notable situation, that the model reaches.
     let seen = Arc::new(Mutex::new(BTreeSet::new()));
     let visitor_seen = seen.clone();
-    let visitor = move |path: stateright::Path<World, Step>| {
-        let world = path.last_state();
-        let mut seen = visitor_seen.lock().unwrap();
-        seen.extend(world.keys().map(|key| format!("{:?}", key.state)));
-        for state in &world.regions {
-            let refusals = state.outbox(&world::region(0)).filter(|(_, message)| {
-                matches!(
-                    &***message,
-                    Message::MoveResponse {
-                        refusal: Some(_),
-                        ..
+    let visitor =
+        move |path: stateright::Path<World, Step>| {
+            let world = path.last_state();
+            let mut seen = visitor_seen.lock().unwrap();
+            seen.extend(world.keys().map(|key| format!("{:?}", key.state)));
+            for state in &world.regions {
+                let refusals = state
+                    .outbox(&world::region(0))
+                    .filter(|(_, message)| matches!(&***message, Message::MoveResponse { refusal: Some(_), .. }));
+                if refusals.count() > 0 {
+                    seen.insert("move refused".into());
+                }
+                if let Some(family) = state.family(world::key_ref()) {
+                    if family.primary != initial_family.primary && world.is_quiescent() {
+                        seen.insert("moved".into());
                     }
-                )
-            });
-            if refusals.count() > 0 {
-                seen.insert("move refused".into());
-            }
-            if let Some(family) = state.family(world::key_ref()) {
-                if family.primary != initial_family.primary && world.is_quiescent() {
-                    seen.insert("moved".into());
-                }
-                // An incarnation that the initial roster lacks belongs to a replica that was created again.
-                if family.roster.values().any(|entry| {
-                    initial_family
-                        .roster
-                        .values()
-                        .all(|initial| initial.incarnation != entry.incarnation)
-                }) {
-                    seen.insert("replicated again".into());
+                    // An incarnation that the initial roster lacks belongs to a replica that was created again.
+                    if family.roster.values().any(|entry| {
+                        initial_family.roster.values().all(|initial| initial.incarnation != entry.incarnation)
+                    }) {
+                        seen.insert("replicated again".into());
+                    }
                 }
             }
-        }
-    };
-    model
-        .checker()
-        .target_state_count(60_000)
-        .visitor(visitor)
-        .spawn_bfs()
-        .join();
+        };
+    model.checker().target_state_count(60_000).visitor(visitor).spawn_bfs().join();
     let seen = seen.lock().unwrap();
     for expected in [
         "Enabled",
@@ -566,19 +500,9 @@ fn extended_the_model_reaches_every_key_state() {
 fn broken_protocols_are_caught() {
     // Each flaw is paired with an initial world from which it can break a property.
     for (flaw, start) in [
-        (
-            Flaw::StepUpFirst,
-            World::new(&[1], Requests::Any(1), NO_LOSSY_CHANNELS),
-        ),
+        (Flaw::StepUpFirst, World::new(&[1], Requests::Any(1), NO_LOSSY_CHANNELS)),
         (Flaw::NoStamp, World::new(&[1], Requests::Any(2), &[(0, 2)])),
-        (
-            Flaw::ActivateEarly,
-            World::new(
-                &[1, 2],
-                Requests::These(vec![(0, Request::Rotate)]),
-                NO_LOSSY_CHANNELS,
-            ),
-        ),
+        (Flaw::ActivateEarly, World::new(&[1, 2], Requests::These(vec![(0, Request::Rotate)]), NO_LOSSY_CHANNELS)),
         (
             Flaw::ActivateEarly,
             World::imported(
@@ -603,16 +527,11 @@ fn broken_protocols_are_caught() {
         ),
         (
             Flaw::Revive,
-            World::new(
-                &[1],
-                Requests::These(vec![(0, Request::Replicate(2)), (1, Request::Schedule)]),
-                &[(0, 1)],
-            ),
+            World::new(&[1], Requests::These(vec![(0, Request::Replicate(2)), (1, Request::Schedule)]), &[(0, 1)]),
         ),
     ] {
         let (states, failure) = explore(vec![start], Some(flaw));
-        let (property, path) =
-            failure.unwrap_or_else(|| panic!("{flaw:?} was not detected in {states} states"));
+        let (property, path) = failure.unwrap_or_else(|| panic!("{flaw:?} was not detected in {states} states"));
         println!("{flaw:?} violates the property that {property}: {path}");
     }
 }

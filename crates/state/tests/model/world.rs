@@ -8,12 +8,12 @@ use std::fmt;
 
 use keyrum_state::codec::{StateDecoder, encode_state};
 use keyrum_state::{
-    AwaitedImport, Caller, Command, FEATURE_LEVEL_SUPPORTED, ImportTerms, Key, KeyRef,
-    MaterialVersion, Message, Proposal, RequestId, State, apply, command,
+    AwaitedImport, Caller, Command, FEATURE_LEVEL_SUPPORTED, ImportTerms, Key, KeyRef, MaterialVersion, Message,
+    Proposal, RequestId, State, apply, command,
 };
 use keyrum_types::{
-    AccountId, ImportType, KeyId, KeySpec, KeyState, KeyUsage, MaterialId, MultiRegionRole, NodeId,
-    Origin, Region, SealedMaterial, UnixMillis, WaitingDays,
+    AccountId, ImportType, KeyId, KeySpec, KeyState, KeyUsage, MaterialId, MultiRegionRole, NodeId, Origin, Region,
+    SealedMaterial, UnixMillis, WaitingDays,
 };
 
 use crate::fingerprint;
@@ -41,18 +41,10 @@ const SNAPSHOT_EVERY: u128 = 8;
 fn snapshot_round_trip(state: &State) -> State {
     let mut decoder = StateDecoder::new();
     for chunk in encode_state(state) {
-        decoder
-            .push(&chunk)
-            .expect("a freshly encoded chunk decodes");
+        decoder.push(&chunk).expect("a freshly encoded chunk decodes");
     }
-    let installed = decoder
-        .finish()
-        .expect("the decoder has received every chunk");
-    assert_eq!(
-        installed.digest(),
-        state.digest(),
-        "the snapshot decoded to a different state"
-    );
+    let installed = decoder.finish().expect("the decoder has received every chunk");
+    assert_eq!(installed.digest(), state.digest(), "the snapshot decoded to a different state");
     installed
 }
 
@@ -194,10 +186,7 @@ fn account() -> AccountId {
 }
 
 pub(crate) fn key_ref() -> KeyRef {
-    KeyRef {
-        account: account(),
-        id: KeyId::multi_region([1; 16]),
-    }
+    KeyRef { account: account(), id: KeyId::multi_region([1; 16]) }
 }
 
 fn caller() -> Caller {
@@ -205,28 +194,15 @@ fn caller() -> Caller {
 }
 
 fn material(number: u8) -> MaterialVersion {
-    MaterialVersion {
-        id: MaterialId([number; 32]),
-        sealed: SealedMaterial(vec![number].into()),
-    }
+    MaterialVersion { id: MaterialId([number; 32]), sealed: SealedMaterial(vec![number].into()) }
 }
 
 impl World {
     /// Creates a world with the primary in the first Region, and replicas in the Regions `replicas`.
     ///
     /// Each channel in `lossy_channels` may lose one acknowledgement, and may later deliver that message again.
-    pub(crate) fn new(
-        replicas: &[usize],
-        requests: Requests,
-        lossy_channels: &[(usize, usize)],
-    ) -> Self {
-        Self::with_origin(
-            Origin::AwsKms,
-            replicas,
-            requests,
-            lossy_channels,
-            FEATURE_LEVEL_SUPPORTED,
-        )
+    pub(crate) fn new(replicas: &[usize], requests: Requests, lossy_channels: &[(usize, usize)]) -> Self {
+        Self::with_origin(Origin::AwsKms, replicas, requests, lossy_channels, FEATURE_LEVEL_SUPPORTED)
     }
 
     /// Like [`World::new`], with the rules of an earlier feature level.
@@ -242,13 +218,8 @@ impl World {
         requests: Requests,
         lossy_channels: &[(usize, usize)],
     ) -> Self {
-        let mut world = Self::with_origin(
-            Origin::External,
-            replicas,
-            requests,
-            lossy_channels,
-            FEATURE_LEVEL_SUPPORTED,
-        );
+        let mut world =
+            Self::with_origin(Origin::External, replicas, requests, lossy_channels, FEATURE_LEVEL_SUPPORTED);
         for &index in with_second_version {
             // The version is new only to the primary in Region 0, which must come first.
             let request = match index {
@@ -274,17 +245,12 @@ impl World {
         let mut links = BTreeMap::new();
         for from in 0..REGIONS.len() {
             for to in (0..REGIONS.len()).filter(|to| *to != from) {
-                let link = Link {
-                    lost_acks_left: lossy_channels.contains(&(from, to)).into(),
-                    late: None,
-                };
+                let link = Link { lost_acks_left: lossy_channels.contains(&(from, to)).into(), late: None };
                 links.insert((from, to), link);
             }
         }
         let mut world = Self {
-            regions: (0..REGIONS.len())
-                .map(|index| State::new(region(index)))
-                .collect(),
+            regions: (0..REGIONS.len()).map(|index| State::new(region(index))).collect(),
             links,
             requests,
             lost: None,
@@ -294,10 +260,7 @@ impl World {
             fingerprint: 0,
         };
         for index in 0..REGIONS.len() {
-            assert!(world.propose_internal(
-                index,
-                Command::RaiseFeatureLevel(command::RaiseFeatureLevel { level })
-            ));
+            assert!(world.propose_internal(index, Command::RaiseFeatureLevel(command::RaiseFeatureLevel { level })));
         }
         // Create the primary, and then each replica. Imported material must be imported into every member.
         let created = world.propose(
@@ -369,11 +332,7 @@ impl World {
         self.proposal_count += 1;
         let proposal = Proposal {
             // Each proposal has its own boot number, so that the set of remembered request IDs stays small.
-            request: RequestId {
-                node: NodeId::from(1_u8),
-                boot: self.proposal_count,
-                sequence: 0,
-            },
+            request: RequestId { node: NodeId::from(1_u8), boot: self.proposal_count, sequence: 0 },
             caller,
             now: UnixMillis(0),
             command,
@@ -399,41 +358,31 @@ impl World {
                 bypass_lockout_check: false,
                 tags: vec![],
             }),
-            Request::Move(to) => Command::UpdatePrimaryRegion(command::UpdatePrimaryRegion {
-                key,
-                to: region(to),
-            }),
-            Request::Schedule => Command::ScheduleKeyDeletion(command::ScheduleKeyDeletion {
-                key,
-                wait: WaitingDays::new(7).unwrap(),
-            }),
+            Request::Move(to) => Command::UpdatePrimaryRegion(command::UpdatePrimaryRegion { key, to: region(to) }),
+            Request::Schedule => {
+                Command::ScheduleKeyDeletion(command::ScheduleKeyDeletion { key, wait: WaitingDays::new(7).unwrap() })
+            }
             Request::Cancel => Command::CancelKeyDeletion(command::CancelKeyDeletion { key }),
             Request::Disable => Command::DisableKey(command::DisableKey { key }),
             Request::Enable => Command::EnableKey(command::EnableKey { key }),
             Request::Rotate => {
                 self.material_count += 1;
-                Command::RotateKeyOnDemand(command::RotateKeyOnDemand {
-                    key,
-                    material: material(self.material_count),
-                })
+                Command::RotateKeyOnDemand(command::RotateKeyOnDemand { key, material: material(self.material_count) })
             }
             Request::ImportNew(version) | Request::Import(version) => {
                 Command::ImportKeyMaterial(command::ImportKeyMaterial {
                     key,
                     material: material(version),
                     terms: ImportTerms {
-                        import_type: matches!(request, Request::ImportNew(_))
-                            .then_some(ImportType::New),
+                        import_type: matches!(request, Request::ImportNew(_)).then_some(ImportType::New),
                         ..ImportTerms::default()
                     },
                 })
             }
-            Request::DeleteImport(version) => {
-                Command::DeleteImportedKeyMaterial(command::DeleteImportedKeyMaterial {
-                    key,
-                    material: Some(material(version).id),
-                })
-            }
+            Request::DeleteImport(version) => Command::DeleteImportedKeyMaterial(command::DeleteImportedKeyMaterial {
+                key,
+                material: Some(material(version).id),
+            }),
             Request::Policy => Command::PutKeyPolicy(command::PutKeyPolicy {
                 key,
                 policy: POLICY.to_owned(),
@@ -450,13 +399,7 @@ impl World {
         self.apply_delivery(from, to, delivery, flaw);
         if ack == Ack::Arrives {
             let to = region(to);
-            self.propose_internal(
-                from,
-                Command::Delivered(command::Delivered {
-                    to,
-                    through: message_number,
-                }),
-            );
+            self.propose_internal(from, Command::Delivered(command::Delivered { to, through: message_number }));
         }
     }
 
@@ -465,39 +408,18 @@ impl World {
         let (sender, receiver) = (&self.regions[from], region(to));
         let first = sender.outbox(&receiver).next();
         let (number, message) = first.expect("the channel has a pending message");
-        Delivery {
-            after: sender.channel(&receiver).delivered,
-            messages: vec![(number, Message::clone(message))],
-        }
+        Delivery { after: sender.channel(&receiver).delivered, messages: vec![(number, Message::clone(message))] }
     }
 
     /// Applies a delivery in the receiving Region, after forging its messages if the protocol has a flaw.
-    fn apply_delivery(
-        &mut self,
-        from: usize,
-        to: usize,
-        delivery: Delivery,
-        flaw: Option<Flaw>,
-    ) -> bool {
-        let Delivery {
-            after,
-            mut messages,
-        } = delivery;
+    fn apply_delivery(&mut self, from: usize, to: usize, delivery: Delivery, flaw: Option<Flaw>) -> bool {
+        let Delivery { after, mut messages } = delivery;
         if let Some(flaw) = flaw {
             let receiver = &self.regions[to];
-            messages
-                .iter_mut()
-                .for_each(|(_, message)| crate::forge(flaw, receiver, message));
+            messages.iter_mut().for_each(|(_, message)| crate::forge(flaw, receiver, message));
         }
         let from = region(from);
-        self.propose_internal(
-            to,
-            Command::Deliver(command::Deliver {
-                from,
-                after,
-                messages,
-            }),
-        )
+        self.propose_internal(to, Command::Deliver(command::Deliver { from, after, messages }))
     }
 
     /// Returns the world after a step, or `None` if the step changes nothing.
@@ -508,9 +430,7 @@ impl World {
                 match &mut next.requests {
                     Requests::Any(left) => *left -= 1,
                     Requests::These(requests) => {
-                        let position = requests
-                            .iter()
-                            .position(|candidate| *candidate == (index, request));
+                        let position = requests.iter().position(|candidate| *candidate == (index, request));
                         requests.remove(position.expect("`steps` offers only pending requests"));
                     }
                 }
@@ -520,46 +440,30 @@ impl World {
             }
             Step::Expire(index) => {
                 let state = &next.regions[index];
-                let due = state
-                    .next_due()
-                    .expect("`steps` offers `Expire` only if something is scheduled");
+                let due = state.next_due().expect("`steps` offers `Expire` only if something is scheduled");
                 let by_ms = due.0.saturating_sub(state.clock().0);
-                next.propose_internal(
-                    index,
-                    Command::AdvanceClock(command::AdvanceClock { by_ms }),
-                );
+                next.propose_internal(index, Command::AdvanceClock(command::AdvanceClock { by_ms }));
                 next.propose_internal(index, Command::Tick(command::Tick));
             }
             Step::Deliver(from, to) => next.deliver_next(from, to, Ack::Arrives, flaw),
             Step::DeliverWithoutAck(from, to) => {
                 let delivery = next.next_delivery(from, to);
-                let link = next
-                    .links
-                    .get_mut(&(from, to))
-                    .expect("every pair of Regions has a link");
+                let link = next.links.get_mut(&(from, to)).expect("every pair of Regions has a link");
                 link.lost_acks_left -= 1;
                 link.late = Some(delivery);
                 next.deliver_next(from, to, Ack::Lost, flaw);
             }
             Step::DeliverLate(from, to) => {
-                let link = next
-                    .links
-                    .get_mut(&(from, to))
-                    .expect("every pair of Regions has a link");
-                let delivery = link
-                    .late
-                    .take()
-                    .expect("`steps` offers `DeliverLate` only after a lost acknowledgement");
+                let link = next.links.get_mut(&(from, to)).expect("every pair of Regions has a link");
+                let delivery =
+                    link.late.take().expect("`steps` offers `DeliverLate` only after a lost acknowledgement");
                 next.apply_delivery(from, to, delivery, flaw);
             }
             Step::Defer(from, to) => {
                 let to = region(to);
                 let queued = next.regions[from].outbox(&to);
                 let numbers = queued.map(|(number, _)| number).collect();
-                next.propose_internal(
-                    from,
-                    Command::DeferMessages(command::DeferMessages { to, numbers }),
-                );
+                next.propose_internal(from, Command::DeferMessages(command::DeferMessages { to, numbers }));
             }
         }
         next.fingerprint = fingerprint::of(&next);
@@ -594,29 +498,18 @@ impl World {
                         steps.push(Step::Client(index, Request::Replicate(to)));
                         steps.push(Step::Client(index, Request::Move(to)));
                     }
-                    for request in [
-                        Request::Schedule,
-                        Request::Cancel,
-                        Request::Disable,
-                        Request::Enable,
-                        Request::Rotate,
-                    ] {
+                    for request in
+                        [Request::Schedule, Request::Cancel, Request::Disable, Request::Enable, Request::Rotate]
+                    {
                         steps.push(Step::Client(index, request));
                     }
                 }
                 Requests::Any(_) => {}
                 Requests::These(requests) => {
-                    let mut in_region: Vec<_> = requests
-                        .iter()
-                        .filter(|(region, _)| *region == index)
-                        .collect();
+                    let mut in_region: Vec<_> = requests.iter().filter(|(region, _)| *region == index).collect();
                     in_region.sort();
                     in_region.dedup();
-                    steps.extend(
-                        in_region
-                            .into_iter()
-                            .map(|(index, request)| Step::Client(*index, *request)),
-                    );
+                    steps.extend(in_region.into_iter().map(|(index, request)| Step::Client(*index, *request)));
                 }
             }
         }
@@ -640,14 +533,11 @@ impl World {
 
     /// Returns the members in the remaining Regions, each with the index of its Region.
     pub(crate) fn members(&self) -> impl Iterator<Item = (usize, &Key)> {
-        self.remaining()
-            .filter_map(|index| Some((index, self.key(index)?)))
+        self.remaining().filter_map(|index| Some((index, self.key(index)?)))
     }
 
     pub(crate) fn primary_count(&self) -> usize {
-        self.members()
-            .filter(|(_, key)| key.multi_region == Some(MultiRegionRole::Primary))
-            .count()
+        self.members().filter(|(_, key)| key.multi_region == Some(MultiRegionRole::Primary)).count()
     }
 
     /// Returns whether the member `key` in Region `index` has all the material of `other`. Material that is pending
@@ -661,14 +551,10 @@ impl World {
 
     /// Returns whether every usable member has all material that another usable member uses or has used.
     pub(crate) fn all_decrypt(&self) -> bool {
-        let usable =
-            |(_, key): &(usize, &Key)| matches!(key.state, KeyState::Enabled | KeyState::Updating);
+        let usable = |(_, key): &(usize, &Key)| matches!(key.state, KeyState::Enabled | KeyState::Updating);
         let members: Vec<_> = self.members().filter(usable).collect();
         members.iter().all(|(_, one)| {
-            !one.materials.is_empty()
-                && members
-                    .iter()
-                    .all(|other| self.has_all_material_of(*other, one))
+            !one.materials.is_empty() && members.iter().all(|other| self.has_all_material_of(*other, one))
         })
     }
 
@@ -677,16 +563,10 @@ impl World {
     fn imports_are_known(&self, members: &[(usize, &Key)]) -> bool {
         let awaited = |index: usize| self.regions[index].awaited_import(key_ref());
         let family = |index: usize| {
-            self.regions[index]
-                .family(key_ref())
-                .expect("the caller has checked that every member has a family record")
+            self.regions[index].family(key_ref()).expect("the caller has checked that every member has a family record")
         };
-        let is_primary =
-            |(_, key): &&(usize, &Key)| key.multi_region == Some(MultiRegionRole::Primary);
-        let (primary, _) = members
-            .iter()
-            .find(is_primary)
-            .expect("the caller has checked that there is one primary");
+        let is_primary = |(_, key): &&(usize, &Key)| key.multi_region == Some(MultiRegionRole::Primary);
+        let (primary, _) = members.iter().find(is_primary).expect("the caller has checked that there is one primary");
         let at_primary = awaited(*primary);
         let is_everywhere = |index: usize| awaited(index).map(|it| it.is_everywhere(family(index)));
         members.iter().all(|(index, _)| {
@@ -701,11 +581,8 @@ impl World {
             });
             // The member and the primary must await the same import, or both none.
             let import_id = |import: &AwaitedImport| (import.material, import.since);
-            let is_same_version =
-                awaited(*index).as_ref().map(import_id) == at_primary.as_ref().map(import_id);
-            has_material == is_listed
-                && is_same_version
-                && is_everywhere(*index) == is_everywhere(*primary)
+            let is_same_version = awaited(*index).as_ref().map(import_id) == at_primary.as_ref().map(import_id);
+            has_material == is_listed && is_same_version && is_everywhere(*index) == is_everywhere(*primary)
         })
     }
 
@@ -732,12 +609,8 @@ impl World {
             let family = self.regions[*index].family(key_ref());
             family.map(|family| {
                 let roster = family.roster.iter();
-                let roster: Vec<_> = roster
-                    .map(|(region, entry)| (region.clone(), entry.incarnation))
-                    .collect();
-                let key = self
-                    .key(*index)
-                    .expect("`members` returns only Regions that have the key");
+                let roster: Vec<_> = roster.map(|(region, entry)| (region.clone(), entry.incarnation)).collect();
+                let key = self.key(*index).expect("`members` returns only Regions that have the key");
                 let materials: Vec<_> = key.materials.iter().map(|m| m.id).collect();
                 let rotation = self.regions[*index].rotation(key_ref());
                 let pending = rotation.is_some_and(|rotation| rotation.pending.is_some());

@@ -13,11 +13,8 @@ const OTHER: usize = 1;
 
 /// Creates or changes a user who has an access key.
 fn put_user(cluster: &mut IdentityCluster, name: &str) {
-    let key =
-        |option: &str| (option == "keys").then(|| format!("AKIA{:0>16}", name.to_uppercase()));
-    let Identity::User(mut user) =
-        parse_identity(&["user", &format!("1:{name}")], &key, Vec::new())
-    else {
+    let key = |option: &str| (option == "keys").then(|| format!("AKIA{:0>16}", name.to_uppercase()));
+    let Identity::User(mut user) = parse_identity(&["user", &format!("1:{name}")], &key, Vec::new()) else {
         unreachable!()
     };
     user.path = format!("/{}/", revision(cluster.state(HOME)));
@@ -80,9 +77,7 @@ fn an_older_home_region_ends_a_catch_up() {
     cluster.catch_up(OTHER);
     cluster.lose_log(OTHER);
     cluster.reconcile([OTHER, HOME], 0);
-    let [home, other, ..] = &mut cluster.regions[..] else {
-        unreachable!()
-    };
+    let [home, other, ..] = &mut cluster.regions[..] else { unreachable!() };
     deliver_all(home, other);
     assert_eq!(other.records(), home.records());
 }
@@ -100,9 +95,7 @@ fn a_catch_up_ends_after_an_interrupted_reconciliation() {
         acknowledged: channel.delivered,
     };
     assert!(cluster.apply(OTHER, resume));
-    let [home, other, ..] = &mut cluster.regions[..] else {
-        unreachable!()
-    };
+    let [home, other, ..] = &mut cluster.regions[..] else { unreachable!() };
     deliver_all(other, home);
     put_user(&mut cluster, "ada");
     cluster.catch_up(OTHER);
@@ -116,18 +109,10 @@ fn staged_secrets_are_resealed() {
     let mut script = Script::new();
     script.state = cluster.state(OTHER).clone();
     assert_eq!(script.state.count_sealed_under(1), 2);
-    for line in [
-        "AnnounceDomainKey",
-        "ConfirmDomainKey node=2",
-        "ActivateDomainKey members=2",
-        "ResealSecrets rest",
-    ] {
+    for line in ["AnnounceDomainKey", "ConfirmDomainKey node=2", "ActivateDomainKey members=2", "ResealSecrets rest"] {
         script.run(&format!("{line} version=2 in=eu-west-1"));
     }
-    assert_eq!(
-        [1, 2].map(|version| script.state.count_sealed_under(version)),
-        [0, 2]
-    );
+    assert_eq!([1, 2].map(|version| script.state.count_sealed_under(version)), [0, 2]);
     cluster.remove_home();
     assert_eq!(cluster.state(HOME).count_sealed_under(1), 0);
 }

@@ -25,10 +25,7 @@ fn groups_and_service_callers_start_at_level_15() {
         let (mut home, _) = cluster(level);
         let group = Identity::Group(empty_group("team", GROUP_ID));
         assert_eq!(write(&mut home, None, Some(group)), level == 15);
-        let service = Caller {
-            arn: "sns.amazonaws.com".to_owned(),
-            ..Caller::root(home.state.region(), account(1))
-        };
+        let service = Caller { arn: "sns.amazonaws.com".to_owned(), ..Caller::root(home.state.region(), account(1)) };
         assert_eq!(home.state.resolve_caller(&service).is_some(), level == 15);
     }
 }
@@ -51,10 +48,7 @@ fn a_member_always_has_its_group() {
 fn groups_keep_their_encoding() {
     let group = Identity::Group(empty_group("team", GROUP_ID));
     for (identity, variant) in [(member(), 8), (group, 9)] {
-        let record = IdentityRecord {
-            revision: 1,
-            identity,
-        };
+        let record = IdentityRecord { revision: 1, identity };
         let events = [Event::IdentityPut { record }];
         let bytes = encode_events(&events);
         // The format version, the number of events, the event's variant and the revision come first.

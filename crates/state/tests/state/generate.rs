@@ -6,15 +6,13 @@
 
 use keyrum_authz::managed_key_policy;
 use keyrum_state::{
-    Account, AutomaticRotation, Command, DomainKeyConfirmation, DueRotation, Feature,
-    GrantConstraints, GrantPrincipal, GrantTerms, Identity, IdentityName, ImportTerms, KeyRef,
-    KeyUse, LastUse, MaterialVersion, Proposal, RequestId, ResealedSecrets, Role, SecretLocation,
-    SessionKey, State, User, command,
+    Account, AutomaticRotation, Command, DomainKeyConfirmation, DueRotation, Feature, GrantConstraints, GrantPrincipal,
+    GrantTerms, Identity, IdentityName, ImportTerms, KeyRef, KeyUse, LastUse, MaterialVersion, Proposal, RequestId,
+    ResealedSecrets, Role, SecretLocation, SessionKey, State, User, command,
 };
 use keyrum_types::{
-    AliasName, CryptographicOperation, Fingerprint, GrantOperation, ImportType, KeyId, KeySpec,
-    KeyUsage, ManagedService, MaterialId, Origin, RotationDays, SealedMaterial, UnixMillis,
-    WaitingDays,
+    AliasName, CryptographicOperation, Fingerprint, GrantOperation, ImportType, KeyId, KeySpec, KeyUsage,
+    ManagedService, MaterialId, Origin, RotationDays, SealedMaterial, UnixMillis, WaitingDays,
 };
 
 use crate::script::identities::{POLICY, TRUST, access_keys};
@@ -89,21 +87,12 @@ impl ProposalGenerator {
         self.materials += 1;
         let mut id = [0xff; 32];
         id[..8].copy_from_slice(&self.materials.to_be_bytes());
-        MaterialVersion {
-            id: MaterialId(id),
-            ..material(self.materials)
-        }
+        MaterialVersion { id: MaterialId(id), ..material(self.materials) }
     }
 
     /// Builds the next proposal. If `action.b` is 255, the proposal has the wrong kind of caller for its command.
     pub(crate) fn proposal(&mut self, action: Action) -> Proposal {
-        let Action {
-            kind,
-            a,
-            b,
-            time,
-            node,
-        } = action;
+        let Action { kind, a, b, time, node } = action;
         // The time usually advances a little, but sometimes goes backward or jumps far ahead.
         self.now = match time {
             0..200 => self.now.plus_ms(u64::from(time)),
@@ -117,11 +106,7 @@ impl ProposalGenerator {
             self.boots[node] += 1;
         }
         self.sequences[node] += 1;
-        let request = RequestId {
-            node: node as u64 + 1,
-            boot: self.boots[node],
-            sequence: self.sequences[node],
-        };
+        let request = RequestId { node: node as u64 + 1, boot: self.boots[node], sequence: self.sequences[node] };
         let command = self.command(kind % KINDS, a, b);
         let is_internal = matches!(
             command,
@@ -148,12 +133,7 @@ impl ProposalGenerator {
         let has_wrong_caller = b == 255;
         // A client's command has a caller and an internal command has none, unless `has_wrong_caller` reverses that.
         let caller = (is_internal == has_wrong_caller).then(|| caller(account_number(b)));
-        Proposal {
-            request,
-            caller,
-            now: self.now,
-            command,
-        }
+        Proposal { request, caller, now: self.now, command }
     }
 
     /// Returns the command that `kind` selects, with parameters from the random bytes `a` and `b`. Common commands have
@@ -161,38 +141,23 @@ impl ProposalGenerator {
     fn command(&mut self, kind: u8, a: u8, b: u8) -> Command {
         // Choose one of the latest keys, so that most commands refer to a key that exists.
         let recent = self.keys.saturating_sub(u64::from(a % 8));
-        let key = KeyRef {
-            account: account(account_number(b)),
-            id: numbered_key_id(recent),
-        };
+        let key = KeyRef { account: account(account_number(b)), id: numbered_key_id(recent) };
         // The kinds that concern imported material use one of the latest two keys with origin `EXTERNAL`, if it exists.
         let prefers_external_key = matches!(kind, 28 | 32..40);
         let distance_from_end = usize::from(a % 2) + 1;
-        let external_index = self
-            .external
-            .len()
-            .checked_sub(distance_from_end)
-            .filter(|_| prefers_external_key);
+        let external_index = self.external.len().checked_sub(distance_from_end).filter(|_| prefers_external_key);
         let key = external_index.map_or(key, |index| self.external[index]);
 
         // Prepare the parameters that several commands share.
-        let alias = AliasName::new(&format!(
-            "alias/{}",
-            ["a", "b", "c", "aws/d"][usize::from(b % 4)]
-        ))
-        .unwrap();
+        let alias = AliasName::new(&format!("alias/{}", ["a", "b", "c", "aws/d"][usize::from(b % 4)])).unwrap();
         let text = b.to_string();
-        let tags = vec![
-            (format!("t{}", a % 3), text.clone()),
-            (format!("t{}", b % 5), text.clone()),
-        ];
+        let tags = vec![(format!("t{}", a % 3), text.clone()), (format!("t{}", b % 5), text.clone())];
         // Sometimes use a policy without statements. Otherwise use the default policy, with trailing spaces to vary its
         // text.
         let policy = if b.is_multiple_of(7) {
             format!("{{\"Statement\":[],\"Id\":{b}}}")
         } else {
-            keyrum_authz::default_policy(&"us-east-1".parse().unwrap(), account(1))
-                + &" ".repeat(usize::from(b % 3))
+            keyrum_authz::default_policy(&"us-east-1".parse().unwrap(), account(1)) + &" ".repeat(usize::from(b % 3))
         };
         match kind {
             0..=4 => {
@@ -210,20 +175,13 @@ impl ProposalGenerator {
                 };
                 let is_external = b.is_multiple_of(3);
                 if is_external {
-                    self.external.push(KeyRef {
-                        account: key.account,
-                        id: numbered_key_id(number),
-                    });
+                    self.external.push(KeyRef { account: key.account, id: numbered_key_id(number) });
                 }
                 Command::CreateKey(command::CreateKey {
                     key: numbered_key_id(number),
                     spec,
                     usage,
-                    origin: if is_external {
-                        Origin::External
-                    } else {
-                        Origin::AwsKms
-                    },
+                    origin: if is_external { Origin::External } else { Origin::AwsKms },
                     description: text,
                     policy: (a.is_multiple_of(4)).then_some(policy),
                     bypass_lockout_check: a.is_multiple_of(3),
@@ -238,10 +196,7 @@ impl ProposalGenerator {
                 wait: WaitingDays::new(7 + i64::from(b % 24)).unwrap(),
             }),
             10 => Command::CancelKeyDeletion(command::CancelKeyDeletion { key }),
-            11 => Command::UpdateKeyDescription(command::UpdateKeyDescription {
-                key,
-                description: text,
-            }),
+            11 => Command::UpdateKeyDescription(command::UpdateKeyDescription { key, description: text }),
             12..=13 => Command::CreateAlias(command::CreateAlias { alias, target: key }),
             14..=15 => Command::UpdateAlias(command::UpdateAlias { alias, target: key }),
             16 => Command::DeleteAlias(command::DeleteAlias { alias }),
@@ -250,53 +205,33 @@ impl ProposalGenerator {
                 key,
                 tag_keys: tags.into_iter().map(|(tag_key, _)| tag_key).collect(),
             }),
-            19 => Command::PutKeyPolicy(command::PutKeyPolicy {
-                key,
-                policy,
-                bypass_lockout_check: a.is_multiple_of(3),
-            }),
+            19 => {
+                Command::PutKeyPolicy(command::PutKeyPolicy { key, policy, bypass_lockout_check: a.is_multiple_of(3) })
+            }
             20 => Command::Tick(command::Tick),
-            21 => Command::AdvanceClock(command::AdvanceClock {
-                by_ms: u64::from(b % 12) * UnixMillis::DAY_MS / 2,
-            }),
+            21 => Command::AdvanceClock(command::AdvanceClock { by_ms: u64::from(b % 12) * UnixMillis::DAY_MS / 2 }),
             22 => Command::ConfirmClock(command::ConfirmClock {
-                clocks: (1..=3)
-                    .map(|node| (node, self.now.plus_ms(node * u64::from(a))))
-                    .collect(),
+                clocks: (1..=3).map(|node| (node, self.now.plus_ms(node * u64::from(a)))).collect(),
                 voters: 3,
             }),
-            23 if b.is_multiple_of(8) => Command::RaiseFeatureLevel(command::RaiseFeatureLevel {
-                level: (b / 40).into(),
-            }),
+            23 if b.is_multiple_of(8) => {
+                Command::RaiseFeatureLevel(command::RaiseFeatureLevel { level: (b / 40).into() })
+            }
             23 => Command::Tick(command::Tick),
             24..=25 => Command::EnableKeyRotation(command::EnableKeyRotation {
                 key,
-                period: (!b.is_multiple_of(3))
-                    .then(|| RotationDays::new(90 + i64::from(b % 4)).unwrap()),
+                period: (!b.is_multiple_of(3)).then(|| RotationDays::new(90 + i64::from(b % 4)).unwrap()),
             }),
             26 => Command::DisableKeyRotation(command::DisableKeyRotation { key }),
-            27..=28 => Command::RotateKeyOnDemand(command::RotateKeyOnDemand {
-                key,
-                material: self.new_material(),
-            }),
+            27..=28 => Command::RotateKeyOnDemand(command::RotateKeyOnDemand { key, material: self.new_material() }),
             29 => {
                 let due = self.due.clone();
-                let mut rotations: Vec<_> = due
-                    .into_iter()
-                    .map(|(key, due)| DueRotation {
-                        key,
-                        due,
-                        material: self.new_material(),
-                    })
-                    .collect();
+                let mut rotations: Vec<_> =
+                    due.into_iter().map(|(key, due)| DueRotation { key, due, material: self.new_material() }).collect();
                 if b.is_multiple_of(4) {
                     // Add a duplicate rotation, and one whose key or date may be invalid.
                     rotations.extend(rotations.first().cloned());
-                    rotations.push(DueRotation {
-                        key,
-                        due: self.now,
-                        material: self.new_material(),
-                    });
+                    rotations.push(DueRotation { key, due: self.now, material: self.new_material() });
                 }
                 Command::RotateKeys(command::RotateKeys { rotations })
             }
@@ -309,14 +244,10 @@ impl ProposalGenerator {
                         request: [a; 16],
                     },
                 };
-                Command::RecordKeyUses(command::RecordKeyUses {
-                    uses: vec![use_after(a), use_after(b)],
-                })
+                Command::RecordKeyUses(command::RecordKeyUses { uses: vec![use_after(a), use_after(b)] })
             }
             // Unlike kind 21, this advances the clock far enough for automatic rotations to become due.
-            31 => Command::AdvanceClock(command::AdvanceClock {
-                by_ms: u64::from(b % 8) * 40 * UnixMillis::DAY_MS,
-            }),
+            31 => Command::AdvanceClock(command::AdvanceClock { by_ms: u64::from(b % 8) * 40 * UnixMillis::DAY_MS }),
             32..=36 => {
                 // Use few versions, so that they are reimported. About half of the terms are valid.
                 let version = material(u64::from(a % 5));
@@ -360,10 +291,7 @@ impl ProposalGenerator {
             }
             39 => {
                 self.keys += 1;
-                let key = KeyRef {
-                    account: key.account,
-                    id: key_id(self.keys, a.is_multiple_of(4)),
-                };
+                let key = KeyRef { account: key.account, id: key_id(self.keys, a.is_multiple_of(4)) };
                 let external = b.is_multiple_of(3);
                 if external {
                     self.external.push(key);
@@ -372,11 +300,7 @@ impl ProposalGenerator {
                     key,
                     spec: KeySpec::SymmetricDefault,
                     usage: KeyUsage::EncryptDecrypt,
-                    origin: if external {
-                        Origin::External
-                    } else {
-                        Origin::AwsKms
-                    },
+                    origin: if external { Origin::External } else { Origin::AwsKms },
                     description: text,
                     policy: (a.is_multiple_of(5)).then_some(policy),
                     tags: if a.is_multiple_of(2) { tags } else { vec![] },
@@ -418,19 +342,14 @@ impl ProposalGenerator {
                 expected: (b.is_multiple_of(5)).then(|| u64::from(b % 32)),
             }),
             55 => Command::ShareIdentities(command::ShareIdentities {
-                with: ["us-east-1", "eu-west-1", "ap-south-1"][usize::from(b % 3)]
-                    .parse()
-                    .unwrap(),
+                with: ["us-east-1", "eu-west-1", "ap-south-1"][usize::from(b % 3)].parse().unwrap(),
             }),
             56..=61 => domain_key_command(kind, key, a, b),
             FIRST_KEY_STORE_KIND.. => {
                 // The last kind of custom key store command creates a key, and so needs a new key ID.
                 let creates_key = kind == KINDS - 1;
                 self.keys += u64::from(creates_key);
-                let new_key = KeyRef {
-                    id: single_region_key_id(self.keys),
-                    ..key
-                };
+                let new_key = KeyRef { id: single_region_key_id(self.keys), ..key };
                 let key = if creates_key { new_key } else { key };
                 key_stores::random_command(kind - FIRST_KEY_STORE_KIND, key, a, b)
             }
@@ -457,10 +376,7 @@ fn single_region_key_id(number: u64) -> KeyId {
 /// Returns a command that puts or deletes one of a few identities.
 pub(crate) fn put_or_delete(delete: bool, a: u8, b: u8) -> Command {
     if delete {
-        Command::DeleteIdentity(command::DeleteIdentity {
-            name: identity_name(a, b),
-            expected: None,
-        })
+        Command::DeleteIdentity(command::DeleteIdentity { name: identity_name(a, b), expected: None })
     } else {
         put_identity(a, b)
     }
@@ -483,9 +399,7 @@ fn identity_name(a: u8, b: u8) -> IdentityName {
 fn put_identity(a: u8, b: u8) -> Command {
     // IDs are padded with `A` to the length that IAM uses.
     let id = |prefix: &str| format!("{prefix}{:A<17}", ["X", "Y", "Z"][usize::from(b / 8 % 3)]);
-    let keys: Vec<_> = (0..b % 4)
-        .map(|n| format!("AKIA{:A<16}", (b / 4 + n) % 7))
-        .collect();
+    let keys: Vec<_> = (0..b % 4).map(|n| format!("AKIA{:A<16}", (b / 4 + n) % 7)).collect();
     let access_keys = access_keys(Some(&keys.join(",")));
     let tags = [("team".to_owned(), b.to_string())].into();
     let created = UnixMillis(0);
@@ -530,16 +444,11 @@ fn put_identity(a: u8, b: u8) -> Command {
         | IdentityName::AccessKey(_) => {
             unreachable!("only the IAM API uses these names")
         }
-        IdentityName::SessionKey(version) => Identity::SessionKey(SessionKey {
-            version,
-            secret: SealedMaterial([a].into()),
-            created,
-        }),
+        IdentityName::SessionKey(version) => {
+            Identity::SessionKey(SessionKey { version, secret: SealedMaterial([a].into()), created })
+        }
     };
-    Command::PutIdentity(command::PutIdentity {
-        identity,
-        expected: (b.is_multiple_of(5)).then(|| u64::from(b % 32)),
-    })
+    Command::PutIdentity(command::PutIdentity { identity, expected: (b.is_multiple_of(5)).then(|| u64::from(b % 32)) })
 }
 
 /// Returns grant terms with one of a few names, so that a name recurs with equal or different terms. Some terms are
@@ -588,18 +497,10 @@ fn domain_key_command(kind: u8, key: KeyRef, a: u8, b: u8) -> Command {
                 DomainKeyConfirmation::Unneeded
             },
         }),
-        58 => Command::ActivateDomainKey(command::ActivateDomainKey {
-            version,
-            members: nodes(),
-        }),
-        59 if a.is_multiple_of(9) => {
-            Command::AbandonDomainKey(command::AbandonDomainKey { version })
-        }
+        58 => Command::ActivateDomainKey(command::ActivateDomainKey { version, members: nodes() }),
+        59 if a.is_multiple_of(9) => Command::AbandonDomainKey(command::AbandonDomainKey { version }),
         59 => Command::WithdrawDomainKey(command::WithdrawDomainKey { version }),
-        60 => Command::DestroyDomainKey(command::DestroyDomainKey {
-            version,
-            members: nodes(),
-        }),
+        60 => Command::DestroyDomainKey(command::DestroyDomainKey { version, members: nodes() }),
         _ => {
             // The generator does not know the key's stored ciphertext, so it offers three guesses. Version 0 stands for
             // test material that no version has sealed yet.

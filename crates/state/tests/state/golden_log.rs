@@ -33,9 +33,7 @@ fn generate_log(first: Action, count: usize, kinds: std::ops::Range<u8>) -> Vec<
     // A linear congruential generator with an arbitrary fixed seed and Knuth's MMIX constants.
     let mut rng_state = 20_261_122_u64;
     let mut draw = move || {
-        rng_state = rng_state
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
+        rng_state = rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (rng_state >> 56) as u8
     };
     let mut state = new_state();
@@ -95,13 +93,7 @@ fn is_update_requested(name: &str) -> bool {
 }
 
 /// The action for a Region's first command. Kind 22 is `ConfirmClock`.
-const FIRST_ACTION: Action = Action {
-    kind: 22,
-    a: 1,
-    b: 0,
-    time: 1,
-    node: 0,
-};
+const FIRST_ACTION: Action = Action { kind: 22, a: 1, b: 0, time: 1, node: 0 };
 
 /// The kinds of action that raise the feature level, or put, delete or share identities.
 const IDENTITY_KINDS: std::ops::Range<u8> = 49..56;
@@ -122,24 +114,12 @@ fn records(mut bytes: &[u8]) -> Vec<&[u8]> {
 fn the_log_of_format_1_replays() {
     if is_update_requested("log-v1") {
         let action_count = 1500;
-        fs::write(
-            log_path("log-v1"),
-            generate_log(FIRST_ACTION, action_count, 0..KINDS),
-        )
-        .unwrap();
+        fs::write(log_path("log-v1"), generate_log(FIRST_ACTION, action_count, 0..KINDS)).unwrap();
     }
     let (commands, events, entries) = replay("log-v1");
     assert!(entries >= 1000);
-    assert_eq!(
-        commands.len(),
-        16,
-        "the log must have all 16 commands of format 1: {commands:?}"
-    );
-    assert_eq!(
-        events.len(),
-        16,
-        "the log must have all 16 events of format 1: {events:?}"
-    );
+    assert_eq!(commands.len(), 16, "the log must have all 16 commands of format 1: {commands:?}");
+    assert_eq!(events.len(), 16, "the log must have all 16 events of format 1: {events:?}");
 }
 
 /// Catches a build that cannot read the log of identity commands, or replays it with different results.
@@ -147,11 +127,7 @@ fn the_log_of_format_1_replays() {
 fn the_log_of_identities_replays() {
     if is_update_requested("log-identities") {
         let action_count = 1000;
-        fs::write(
-            log_path("log-identities"),
-            generate_log(FIRST_ACTION, action_count, IDENTITY_KINDS),
-        )
-        .unwrap();
+        fs::write(log_path("log-identities"), generate_log(FIRST_ACTION, action_count, IDENTITY_KINDS)).unwrap();
     }
     let (commands, events, entries) = replay("log-identities");
     assert_eq!(entries, 1001);
@@ -179,23 +155,11 @@ fn the_log_of_the_domain_key_replays() {
                 script.run(line.trim_start_matches('!'));
             });
         }
-        fs::write(
-            log_path("log-domain-key"),
-            encode_log(&script.state, &script.log),
-        )
-        .unwrap();
+        fs::write(log_path("log-domain-key"), encode_log(&script.state, &script.log)).unwrap();
     }
     let (commands, events, entries) = replay("log-domain-key");
     assert!(entries > 70, "{entries}");
     let is_about_domain_key = |name: &&&str| name.contains("DomainKey") || name.contains("Reseal");
-    assert_eq!(
-        commands.iter().filter(is_about_domain_key).count(),
-        7,
-        "{commands:?}"
-    );
-    assert_eq!(
-        events.iter().filter(is_about_domain_key).count(),
-        7,
-        "{events:?}"
-    );
+    assert_eq!(commands.iter().filter(is_about_domain_key).count(), 7, "{commands:?}");
+    assert_eq!(events.iter().filter(is_about_domain_key).count(), 7, "{events:?}");
 }

@@ -27,16 +27,12 @@ pub(crate) struct IdentityCluster {
 }
 
 pub(crate) fn revision(state: &State) -> u64 {
-    state
-        .identity_replication()
-        .map_or(0, |replication| replication.revision)
+    state.identity_replication().map_or(0, |replication| replication.revision)
 }
 
 fn versions(state: &State) -> Vec<IdentityUpdate> {
     let names = state.identity_versions().versions.into_keys();
-    names
-        .filter_map(|name| state.identity_update(&name))
-        .collect()
+    names.filter_map(|name| state.identity_update(&name)).collect()
 }
 
 impl IdentityCluster {
@@ -107,14 +103,8 @@ impl IdentityCluster {
             return None;
         }
         let queued = home.outbox_after(&name, after).take(size);
-        let messages: Vec<_> = queued
-            .map(|(number, message)| (number, Message::clone(message)))
-            .collect();
-        let batch = (!messages.is_empty()).then_some(command::Deliver {
-            from,
-            after,
-            messages,
-        })?;
+        let messages: Vec<_> = queued.map(|(number, message)| (number, Message::clone(message))).collect();
+        let batch = (!messages.is_empty()).then_some(command::Deliver { from, after, messages })?;
         Some(batch.with_backlog(home.identity_backlog(&name)))
     }
 
@@ -125,14 +115,7 @@ impl IdentityCluster {
         let cursor = |cluster: &Self| cluster.state(to).channel(&home).cursor;
         self.apply(HOME, command::ShareIdentities { with: name.clone() });
         if self.state(HOME).sent_before_loss(&name) >= Some(cursor(self)) {
-            self.apply(
-                HOME,
-                command::ResumeChannel {
-                    with: name.clone(),
-                    received: 0,
-                    acknowledged: 0,
-                },
-            );
+            self.apply(HOME, command::ResumeChannel { with: name.clone(), received: 0, acknowledged: 0 });
         }
         let Some(batch) = self.batch(to, size) else {
             return false;
@@ -161,14 +144,7 @@ impl IdentityCluster {
         let all = versions(self.state(source));
         for (part, versions) in all.chunks(MERGE_BATCH).take(parts).enumerate() {
             let (from, versions, is_first) = (self.name(source), versions.to_vec(), part == 0);
-            self.recover(
-                HOME,
-                RecoveryStep::StageIdentities {
-                    from,
-                    versions,
-                    is_first,
-                },
-            );
+            self.recover(HOME, RecoveryStep::StageIdentities { from, versions, is_first });
         }
     }
 
@@ -191,14 +167,7 @@ impl IdentityCluster {
 
     fn move_identities(&mut self, index: usize) {
         let (home, others, forget) = (self.name(HOME), self.others(), Vec::new());
-        self.recover(
-            index,
-            RecoveryStep::MoveIdentities {
-                home,
-                others,
-                forget,
-            },
-        );
+        self.recover(index, RecoveryStep::MoveIdentities { home, others, forget });
     }
 
     /// Does what `cluster reconcile` does for the home and one other Region, in the order of `pair`. The courier
@@ -229,9 +198,7 @@ impl IdentityCluster {
         let count = self.regions.len();
         (0..count).for_each(|index| self.fence(index));
         (1..count).for_each(|index| self.merge(index));
-        (0..count)
-            .rev()
-            .for_each(|index| self.move_identities(index));
+        (0..count).rev().for_each(|index| self.move_identities(index));
         self.sync(HOME);
     }
 

@@ -51,9 +51,7 @@ fn access_of(identity: &Identity) -> Access {
         let active = key.active.then(|| format!("{} is active", key.id));
         active.into_iter().chain([key.id.clone()])
     });
-    keys.chain(user.policies.keys().cloned())
-        .chain([user.id.clone()])
-        .collect()
+    keys.chain(user.policies.keys().cloned()).chain([user.id.clone()]).collect()
 }
 
 pub(crate) fn region(test_region: &TestRegion) -> Region {
@@ -62,11 +60,7 @@ pub(crate) fn region(test_region: &TestRegion) -> Region {
 
 /// Returns the access of all users in a Region.
 fn access(test_region: &TestRegion) -> Access {
-    test_region
-        .state
-        .identities()
-        .flat_map(|record| access_of(&record.identity))
-        .collect()
+    test_region.state.identities().flat_map(|record| access_of(&record.identity)).collect()
 }
 
 pub(crate) fn recover(test_region: &mut TestRegion, step: RecoveryStep) {
@@ -77,17 +71,10 @@ pub(crate) fn recover(test_region: &mut TestRegion, step: RecoveryStep) {
 pub(crate) fn cluster(level: u32) -> (TestRegion, [TestRegion; 2]) {
     let mut home = TestRegion::new("us-east-1", level);
     let identity = parse_identity(&["account", "1"], &|_| None, Vec::new());
-    assert!(home.apply(Command::PutIdentity(command::PutIdentity {
-        identity,
-        expected: None
-    })));
+    assert!(home.apply(Command::PutIdentity(command::PutIdentity { identity, expected: None })));
     let others = ["eu-west-1", "ap-south-1"].map(|name| {
         let mut other = TestRegion::new(name, level);
-        assert!(
-            home.apply(Command::ShareIdentities(command::ShareIdentities {
-                with: region(&other)
-            }))
-        );
+        assert!(home.apply(Command::ShareIdentities(command::ShareIdentities { with: region(&other) })));
         deliver_all(&mut home, &mut other);
         other
     });
@@ -102,16 +89,8 @@ pub(crate) fn deliver_all(from: &mut TestRegion, to: &mut TestRegion) {
 /// Merges every version that `from` has into `home`, as `cluster reconcile` does.
 pub(crate) fn merge(home: &mut TestRegion, from: &TestRegion) {
     let names = from.state.identity_versions().versions.into_keys();
-    let versions = names
-        .filter_map(|name| from.state.identity_update(&name))
-        .collect();
-    recover(
-        home,
-        RecoveryStep::MergeIdentities {
-            from: region(from),
-            versions,
-        },
-    );
+    let versions = names.filter_map(|name| from.state.identity_update(&name)).collect();
+    recover(home, RecoveryStep::MergeIdentities { from: region(from), versions });
 }
 
 /// Resumes the channel from `home` to `other` after a log loss, and delivers its messages. The channel's `cursor` is
@@ -152,28 +131,21 @@ impl Operator {
         self.count += 1;
         let words = ["user", USERS[usize::from(user) % USERS.len()]];
         let (name, unique) = (parse_name(&words), format!("{:016}", self.count));
-        let before = home
-            .state
-            .identity(&name)
-            .map(|record| record.identity.clone());
+        let before = home.state.identity(&name).map(|record| record.identity.clone());
         let after = match before.clone() {
-            None => Some(parse_identity(
-                &words,
-                &|option| (option == "id").then(|| format!("AIDA{unique}")),
-                Vec::new(),
-            )),
+            None => {
+                Some(parse_identity(&words, &|option| (option == "id").then(|| format!("AIDA{unique}")), Vec::new()))
+            }
             Some(_) if kind == CREATE_OR_DELETE_USER => None,
             Some(Identity::User(mut user)) => {
                 match kind {
-                    ADD_OR_DELETE_KEY | ADD_OR_DEACTIVATE_KEY if user.access_keys.len() < 2 => user
-                        .access_keys
-                        .extend(access_keys(Some(&format!("AKIA{unique}")))),
+                    ADD_OR_DELETE_KEY | ADD_OR_DEACTIVATE_KEY if user.access_keys.len() < 2 => {
+                        user.access_keys.extend(access_keys(Some(&format!("AKIA{unique}"))))
+                    }
                     ADD_OR_DELETE_KEY | DELETE_KEY => _ = user.access_keys.pop(),
-                    ADD_OR_DEACTIVATE_KEY | DEACTIVATE_KEY => user
-                        .access_keys
-                        .iter_mut()
-                        .take(1)
-                        .for_each(|key| key.active = false),
+                    ADD_OR_DEACTIVATE_KEY | DEACTIVATE_KEY => {
+                        user.access_keys.iter_mut().take(1).for_each(|key| key.active = false)
+                    }
                     REMOVE_POLICY => _ = user.policies.pop_first(),
                     // The only remaining kind is `ADD_POLICY`.
                     _ => {
@@ -186,17 +158,10 @@ impl Operator {
             Some(other) => unreachable!("{other:?} is not a user"),
         };
         // Apply the change, and record the access that the user had before and no longer has.
-        let [had, has] = [&before, &after]
-            .map(|identity| identity.iter().flat_map(access_of).collect::<Access>());
+        let [had, has] = [&before, &after].map(|identity| identity.iter().flat_map(access_of).collect::<Access>());
         assert!(home.apply(match after {
-            Some(identity) => Command::PutIdentity(command::PutIdentity {
-                identity,
-                expected: None
-            }),
-            None => Command::DeleteIdentity(command::DeleteIdentity {
-                name: name.clone(),
-                expected: None
-            }),
+            Some(identity) => Command::PutIdentity(command::PutIdentity { identity, expected: None }),
+            None => Command::DeleteIdentity(command::DeleteIdentity { name: name.clone(), expected: None }),
         }));
         let revision = home.state.identity_update(&name).unwrap().revision;
         let revoked = self.revoked.entry(name).or_default();
@@ -220,11 +185,7 @@ impl Operator {
     /// Returns the revocations that a Region has received.
     fn revocations_in(&self, test_region: &TestRegion) -> Access {
         let versions = test_region.state.identity_versions().versions.into_values();
-        versions
-            .filter_map(|version| self.revoked_at.get(&version.revision))
-            .flatten()
-            .cloned()
-            .collect()
+        versions.filter_map(|version| self.revoked_at.get(&version.revision)).flatten().cloned().collect()
     }
 }
 
@@ -331,19 +292,14 @@ fn an_upgrade_replicates_earlier_deletions() {
     // Create a user, and then delete it.
     operator.change(&mut home, CREATE_OR_DELETE_USER, ADA);
     operator.change(&mut home, CREATE_OR_DELETE_USER, ADA);
-    let upgrade = |test_region: &mut TestRegion| {
-        assert!(
-            test_region.apply(Command::RaiseFeatureLevel(command::RaiseFeatureLevel {
+    let upgrade =
+        |test_region: &mut TestRegion| {
+            assert!(test_region.apply(Command::RaiseFeatureLevel(command::RaiseFeatureLevel {
                 level: Feature::IdentityMerge.level()
-            }))
-        )
-    };
-    let has_tombstone = |test_region: &TestRegion| {
-        test_region
-            .state
-            .deletion_revision(&parse_name(&["user", USERS[0]]))
-            .is_some()
-    };
+            })))
+        };
+    let has_tombstone =
+        |test_region: &TestRegion| test_region.state.deletion_revision(&parse_name(&["user", USERS[0]])).is_some();
     // `early` is upgraded before the home Region.
     deliver_all(&mut home, &mut early);
     upgrade(&mut early);
@@ -382,10 +338,7 @@ fn a_new_home_merges_versions_from_both_sides_of_a_loss() {
     assert!(!revoked.is_empty());
 
     // The rebuilt home Region has lost the deletion. It adds a policy, which only the second Region receives.
-    recover(
-        &mut survivor,
-        RecoveryStep::RecordLogLoss(others.iter().map(region).collect()),
-    );
+    recover(&mut survivor, RecoveryStep::RecordLogLoss(others.iter().map(region).collect()));
     operator.change(&mut survivor, ADD_POLICY, ADA);
     reconnect(&mut survivor, &mut others[1]);
     // Whichever Region becomes the home must have both the deletion and the policy.
@@ -407,10 +360,7 @@ fn a_merged_account_deletion_removes_its_users() {
         expected: None
     })));
     deliver_all(&mut home, &mut other);
-    recover(
-        &mut survivor,
-        RecoveryStep::RecordLogLoss([region(&other)].into()),
-    );
+    recover(&mut survivor, RecoveryStep::RecordLogLoss([region(&other)].into()));
     // The rebuilt home Region has lost the account's deletion, and creates a user in the account.
     Operator::default().change(&mut survivor, CREATE_OR_DELETE_USER, ADA);
     merge(&mut survivor, &other);
@@ -422,16 +372,9 @@ fn a_merged_account_deletion_removes_its_users() {
 fn set_attached(policies: &[&str], based_on: Vec<(IdentityName, u64)>) -> Command {
     let mut identity = parse_identity(&["user", "2:ada"], &|_| None, Vec::new());
     if let Identity::User(user) = &mut identity {
-        user.iam.attached = policies
-            .iter()
-            .map(|name| format!("arn:aws:iam::aws:policy/{name}"))
-            .collect();
+        user.iam.attached = policies.iter().map(|name| format!("arn:aws:iam::aws:policy/{name}")).collect();
     }
-    Command::ChangeIdentities(command::ChangeIdentities {
-        based_on,
-        delete: None,
-        put: Some(identity),
-    })
+    Command::ChangeIdentities(command::ChangeIdentities { based_on, delete: None, put: Some(identity) })
 }
 
 /// Catches a policy whose detachment was lost and that a later change to the same user attaches again.
@@ -442,22 +385,12 @@ fn attachments_are_merged_one_by_one() {
     let mut survivor = home.clone();
     assert!(home.apply(set_attached(&["Lost"], vec![])));
     deliver_all(&mut home, &mut other);
-    recover(
-        &mut survivor,
-        RecoveryStep::RecordLogLoss([region(&other)].into()),
-    );
+    recover(&mut survivor, RecoveryStep::RecordLogLoss([region(&other)].into()));
     assert!(survivor.apply(set_attached(&["Revoked", "New"], vec![])));
     merge(&mut survivor, &other);
-    let user = &survivor
-        .state
-        .identity(&parse_name(&["user", "2:ada"]))
-        .unwrap()
-        .identity;
+    let user = &survivor.state.identity(&parse_name(&["user", "2:ada"])).unwrap().identity;
     let attached = user.iam_settings().unwrap().attached.iter();
-    assert_eq!(
-        Vec::from_iter(attached.filter_map(|arn| arn.rsplit('/').next())),
-        ["Lost", "New"]
-    );
+    assert_eq!(Vec::from_iter(attached.filter_map(|arn| arn.rsplit('/').next())), ["Lost", "New"]);
 }
 
 /// Catches an IAM write that is applied although an identity that authorized it has changed, or below its level.

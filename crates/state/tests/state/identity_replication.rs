@@ -2,9 +2,7 @@
 //! that may change them, and random deliveries to two other Regions.
 
 use keyrum_state::codec::{decode_proposal, encode_proposal};
-use keyrum_state::{
-    Command, Feature, IdentityRecord, Message, Proposal, RequestId, State, apply, command,
-};
+use keyrum_state::{Command, Feature, IdentityRecord, Message, Proposal, RequestId, State, apply, command};
 use keyrum_types::{Region, UnixMillis};
 use proptest::prelude::*;
 
@@ -19,15 +17,8 @@ pub(crate) struct TestRegion {
 
 impl TestRegion {
     pub(crate) fn new(name: &str, level: u32) -> Self {
-        let mut region = Self {
-            state: State::new(name.parse().unwrap()),
-            sequence: 0,
-        };
-        assert!(
-            region.apply(Command::RaiseFeatureLevel(command::RaiseFeatureLevel {
-                level
-            }))
-        );
+        let mut region = Self { state: State::new(name.parse().unwrap()), sequence: 0 };
+        assert!(region.apply(Command::RaiseFeatureLevel(command::RaiseFeatureLevel { level })));
         region
     }
 
@@ -35,11 +26,7 @@ impl TestRegion {
     pub(crate) fn apply(&mut self, command: Command) -> bool {
         self.sequence += 1;
         let proposal = Proposal {
-            request: RequestId {
-                node: 2,
-                boot: 0,
-                sequence: self.sequence,
-            },
+            request: RequestId { node: 2, boot: 0, sequence: self.sequence },
             caller: None,
             now: UnixMillis(self.sequence),
             command,
@@ -51,41 +38,24 @@ impl TestRegion {
 
     pub(crate) fn records(&self) -> Vec<IdentityRecord> {
         let records = self.state.identities();
-        records
-            .map(|record| IdentityRecord::clone(record))
-            .collect()
+        records.map(|record| IdentityRecord::clone(record)).collect()
     }
 }
 
 /// Delivers up to `batch` pending messages, and returns whether there were any. With `loses_ack`, the sender does not
 /// learn of the delivery, so it will send the messages again.
-pub(crate) fn deliver_batch(
-    sender: &mut TestRegion,
-    to: &mut TestRegion,
-    batch: usize,
-    loses_ack: bool,
-) -> bool {
-    let (from, receiver): (Region, Region) =
-        (sender.state.region().clone(), to.state.region().clone());
+pub(crate) fn deliver_batch(sender: &mut TestRegion, to: &mut TestRegion, batch: usize, loses_ack: bool) -> bool {
+    let (from, receiver): (Region, Region) = (sender.state.region().clone(), to.state.region().clone());
     let queued = sender.state.outbox(&receiver).take(batch);
-    let messages: Vec<(u64, Message)> = queued
-        .map(|(number, message)| (number, Message::clone(message)))
-        .collect();
+    let messages: Vec<(u64, Message)> = queued.map(|(number, message)| (number, Message::clone(message))).collect();
     let Some((through, _)) = messages.last().cloned() else {
         return false;
     };
     let after = sender.state.channel(&receiver).delivered;
-    let deliver = Command::Deliver(command::Deliver {
-        from,
-        after,
-        messages,
-    });
+    let deliver = Command::Deliver(command::Deliver { from, after, messages });
     assert!(to.apply(deliver));
     if !loses_ack {
-        assert!(sender.apply(Command::Delivered(command::Delivered {
-            to: receiver,
-            through
-        })));
+        assert!(sender.apply(Command::Delivered(command::Delivered { to: receiver, through })));
     }
     true
 }

@@ -6,8 +6,8 @@
 
 use keyrum_state::codec::{StateDecoder, StateOutline, encode_state};
 use keyrum_state::{
-    Command, DueRotation, Event, Proposal, ROTATE_KEYS_MAX, RequestId, State, TICK_ALIASES_MAX,
-    TICK_KEYS_MAX, WINDOWS_MAX, apply, command,
+    Command, DueRotation, Event, Proposal, ROTATE_KEYS_MAX, RequestId, State, TICK_ALIASES_MAX, TICK_KEYS_MAX,
+    WINDOWS_MAX, apply, command,
 };
 
 use keyrum_types::UnixMillis;
@@ -24,11 +24,7 @@ fn events_of_tick(state: &mut State, sequence: u64) -> Vec<Event> {
 /// Applies a command without a caller, and returns its events. `sequence` must be new, to make the request ID unique.
 fn events_of(state: &mut State, sequence: u64, command: Command) -> Vec<Event> {
     let proposal = Proposal {
-        request: RequestId {
-            node: 99,
-            boot: 0,
-            sequence,
-        },
+        request: RequestId { node: 99, boot: 0, sequence },
         caller: None,
         now: UnixMillis(1_700_000_000_000),
         command,
@@ -98,14 +94,8 @@ fn a_tick_deletes_a_bounded_number_of_aliases() {
     }
     // After seven days, all 30 keys are due. Each has 50 aliases, so they need two Ticks.
     script.run("AdvanceClock by=604800");
-    assert_eq!(
-        events_of_tick(&mut script.state, 0).len(),
-        TICK_ALIASES_MAX / 50
-    );
-    assert_eq!(
-        events_of_tick(&mut script.state, 1).len(),
-        30 - TICK_ALIASES_MAX / 50
-    );
+    assert_eq!(events_of_tick(&mut script.state, 0).len(), TICK_ALIASES_MAX / 50);
+    assert_eq!(events_of_tick(&mut script.state, 1).len(), 30 - TICK_ALIASES_MAX / 50);
     assert_eq!(script.run("show aliases").0, ["none"]);
     assert_eq!(script.state.digest(), script.state.recompute_digest());
 }
@@ -128,18 +118,9 @@ fn a_rotation_of_many_keys_is_bounded() {
         let state = &mut script.state;
         let due: Vec<_> = state.rotations_due_by(state.clock()).collect();
         let rotations = due.iter().zip(numbered_from..);
-        let rotations = rotations
-            .map(|(&(key, due), number)| DueRotation {
-                key,
-                due,
-                material: material(number),
-            })
-            .collect();
-        let events = events_of(
-            state,
-            sequence,
-            Command::RotateKeys(command::RotateKeys { rotations }),
-        );
+        let rotations =
+            rotations.map(|(&(key, due), number)| DueRotation { key, due, material: material(number) }).collect();
+        let events = events_of(state, sequence, Command::RotateKeys(command::RotateKeys { rotations }));
         assert_eq!(state.digest(), state.recompute_digest());
         (due, events.len())
     };
@@ -161,25 +142,15 @@ fn a_request_of_an_evicted_node_is_not_applied_twice() {
     let mut script = script_after(&[START_CLOCK]);
     // The table remembers `WINDOWS_MAX` nodes. Nodes from 2 on each propose once, until it has overflowed by two.
     for node in 1..=WINDOWS_MAX + 1 {
-        let line = format!(
-            "CreateKey K{node} request={}/0/7 now={}",
-            node + 1,
-            1_700_000_000 + node
-        );
+        let line = format!("CreateKey K{node} request={}/0/7 now={}", node + 1, 1_700_000_000 + node);
         run_ok(&mut script, &line);
     }
     // Node 1 confirmed the clock, and node 2 was the next to propose, so these two have been evicted.
     let (lines, is_rejected) = script.run("CreateKey K900 request=2/0/7");
-    assert!(
-        is_rejected && lines[1].contains("OutcomeUnknown"),
-        "{lines:?}"
-    );
+    assert!(is_rejected && lines[1].contains("OutcomeUnknown"), "{lines:?}");
     // Node 4 is still in the table, so its request returns the original outcome, the creation of K3.
     let (lines, _) = script.run("CreateKey K900 request=4/0/7");
-    assert!(
-        lines[0] == "(repeated)" && lines[1].contains("K3"),
-        "{lines:?}"
-    );
+    assert!(lines[0] == "(repeated)" && lines[1].contains("K3"), "{lines:?}");
     // A new request from an evicted node is accepted.
     run_ok(&mut script, "CreateKey K901 request=2/0/8");
     assert_eq!(script.state.digest(), script.state.recompute_digest());
@@ -199,10 +170,7 @@ fn stored_outcomes_are_bounded_in_bytes() {
     assert!(snapshot < 5_000_000, "{snapshot}");
     // The outcome of request 100 has been evicted, and that of request 200 is still stored.
     let (lines, is_rejected) = script.run("PutKeyPolicy K1 policy={} request=5/0/100");
-    assert!(
-        is_rejected && lines[1].contains("OutcomeUnknown"),
-        "{lines:?}"
-    );
+    assert!(is_rejected && lines[1].contains("OutcomeUnknown"), "{lines:?}");
     let (lines, is_rejected) = script.run("PutKeyPolicy K1 policy={} request=5/0/200");
     assert!(!is_rejected && lines[0] == "(repeated)", "{lines:?}");
 }
@@ -211,10 +179,7 @@ fn stored_outcomes_are_bounded_in_bytes() {
 /// holds the keys in memory, or skips them without verifying them and sampling their secrets.
 #[test]
 fn large_snapshots_are_split_into_chunks() {
-    let script = script_after(&[
-        START_CLOCK,
-        "CreateKey K{1..12000} policy=full description=some-words sealed=1",
-    ]);
+    let script = script_after(&[START_CLOCK, "CreateKey K{1..12000} policy=full description=some-words sealed=1"]);
     let chunks: Vec<_> = encode_state(&script.state).collect();
     assert!(chunks.len() > 2);
     assert!(chunks.iter().all(|chunk| chunk.len() <= 1024 * 1024));
@@ -230,10 +195,7 @@ fn large_snapshots_are_split_into_chunks() {
 
     let outline = |chunks: &[Vec<u8>]| StateOutline::decode(chunks.iter().map(Vec::as_slice));
     let intact = outline(&chunks).unwrap();
-    assert_eq!(
-        (intact.state.total_keys(), intact.digest),
-        (0, script.state.digest())
-    );
+    assert_eq!((intact.state.total_keys(), intact.digest), (0, script.state.digest()));
     assert!(!intact.samples.is_empty());
     assert_eq!(intact.samples, script.state.sealed_samples());
     let mut modified = chunks.clone();
@@ -245,11 +207,7 @@ fn large_snapshots_are_split_into_chunks() {
 /// Catches a limit on rotations to imported material that differs from the limit for other keys.
 #[test]
 fn rotations_to_imported_material_are_limited() {
-    let mut script = script_after(&[
-        START_CLOCK,
-        "CreateKey K1 origin=EXTERNAL",
-        "ImportKeyMaterial K1 material=100",
-    ]);
+    let mut script = script_after(&[START_CLOCK, "CreateKey K1 origin=EXTERNAL", "ImportKeyMaterial K1 material=100"]);
     // Use up the quota of 25 on-demand rotations.
     for number in 101..=125 {
         let import = format!("ImportKeyMaterial K1 material={number} new");
@@ -258,10 +216,7 @@ fn rotations_to_imported_material_are_limited() {
     }
     run_ok(&mut script, "ImportKeyMaterial K1 material=126 new");
     let (lines, is_rejected) = script.run("RotateKeyOnDemand K1 material=1");
-    assert!(
-        is_rejected && lines[0].starts_with("Error: TooManyRotations"),
-        "{lines:?}"
-    );
+    assert!(is_rejected && lines[0].starts_with("Error: TooManyRotations"), "{lines:?}");
 }
 
 /// Catches a Tick that expires the material of too many keys at once, or never expires some of it.

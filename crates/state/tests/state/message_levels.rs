@@ -13,22 +13,14 @@ use crate::script::identities::parse_identity;
 fn a_write_reports_the_level_that_it_adds() {
     let (mut home, _) = cluster(FEATURE_LEVEL_SUPPORTED);
     let mut level_added = |identity| {
-        let put = command::PutIdentity {
-            identity,
-            expected: None,
-        }
-        .into();
+        let put = command::PutIdentity { identity, expected: None }.into();
         let events = decide(&home.state, None, UnixMillis(0), &put).unwrap();
         let level = home.state.level_added_by(&events);
         assert!(home.apply(put));
         level
     };
-    let keys = |option: &str| {
-        (option == "keys").then(|| "AKIAADA0000000000001,AKIAADA0000000000002".to_owned())
-    };
-    let Identity::User(mut user) = parse_identity(&["user", "1:ada"], &keys, Vec::new()) else {
-        unreachable!()
-    };
+    let keys = |option: &str| (option == "keys").then(|| "AKIAADA0000000000001,AKIAADA0000000000002".to_owned());
+    let Identity::User(mut user) = parse_identity(&["user", "1:ada"], &keys, Vec::new()) else { unreachable!() };
     assert_eq!(level_added(Identity::User(user.clone())), None);
     // Only the access key's tombstone needs this level.
     user.access_keys.pop();
@@ -44,8 +36,5 @@ fn a_write_reports_the_level_that_it_adds() {
 /// Catches samples that cannot tell two releases apart.
 #[test]
 fn the_samples_cover_each_released_encoding() {
-    assert_eq!(
-        Message::level_samples().map(|sample| sample.level()),
-        [6, 9, 13, 15]
-    );
+    assert_eq!(Message::level_samples().map(|sample| sample.level()), [6, 9, 13, 15]);
 }

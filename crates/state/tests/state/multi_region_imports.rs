@@ -65,10 +65,7 @@ fn line() -> impl Strategy<Value = String> {
 /// Returns the key `M1`.
 fn key_ref() -> KeyRef {
     let is_multi_region = true;
-    KeyRef {
-        account: account(1),
-        id: key_id(1, is_multi_region),
-    }
+    KeyRef { account: account(1), id: key_id(1, is_multi_region) }
 }
 
 fn members(script: &Script) -> Vec<(&State, &Key)> {
@@ -85,40 +82,23 @@ fn check_invariants(script: &Script) {
     }
     let members = members(script);
     for (state, key) in &members {
-        let rotating = state
-            .rotation(key_ref())
-            .and_then(|row| row.pending.as_ref());
-        let imported = state
-            .imports(key_ref())
-            .and_then(|row| row.pending.as_ref());
+        let rotating = state.rotation(key_ref()).and_then(|row| row.pending.as_ref());
+        let imported = state.imports(key_ref()).and_then(|row| row.pending.as_ref());
         if let Some(rotating) = rotating {
-            assert!(
-                !rotating.material.has_bytes(),
-                "the rotation must not hold a second copy of the imported bytes"
-            );
-            assert_eq!(
-                imported.map(|version| version.id),
-                Some(rotating.material.id)
-            );
+            assert!(!rotating.material.has_bytes(), "the rotation must not hold a second copy of the imported bytes");
+            assert_eq!(imported.map(|version| version.id), Some(rotating.material.id));
         }
         // Once the rotation to a pending version has begun, the key needs that version too.
         let required_pending = imported.filter(|_| rotating.is_some());
-        let has_all = !key.materials.is_empty()
-            && key
-                .materials
-                .iter()
-                .chain(required_pending)
-                .all(MaterialVersion::has_bytes);
+        let has_all =
+            !key.materials.is_empty() && key.materials.iter().chain(required_pending).all(MaterialVersion::has_bytes);
         match key.state {
             KeyState::Enabled | KeyState::Disabled => assert!(has_all, "{key:?}"),
             KeyState::PendingImport => assert!(!has_all, "{key:?}"),
             _ => {}
         }
         if let Some(pending) = imported {
-            assert!(
-                key.material(&pending.id).is_none(),
-                "a version is both pending and part of the key"
-            );
+            assert!(key.material(&pending.id).is_none(), "a version is both pending and part of the key");
         }
     }
     // Every enabled member has the bytes of every other enabled member's versions.
@@ -127,17 +107,11 @@ fn check_invariants(script: &Script) {
         for (state, other) in members.iter().filter(enabled) {
             for version in &one.materials {
                 let theirs = state.material(other, &version.id);
-                assert!(
-                    theirs.is_some_and(MaterialVersion::has_bytes),
-                    "{} lacks {}",
-                    state.region(),
-                    version.id
-                );
+                assert!(theirs.is_some_and(MaterialVersion::has_bytes), "{} lacks {}", state.region(), version.id);
             }
         }
     }
-    let is_primary =
-        |(_, key): &&(&State, &Key)| key.multi_region == Some(MultiRegionRole::Primary);
+    let is_primary = |(_, key): &&(&State, &Key)| key.multi_region == Some(MultiRegionRole::Primary);
     assert!(members.iter().filter(is_primary).count() <= 1);
 }
 
@@ -152,11 +126,7 @@ fn run(script: &mut Script, line: &str) -> Vec<String> {
         };
         let mut lines = import(" new").to_vec();
         lines.push(DELIVER_ALL.to_owned());
-        let expiry = if version == "3" {
-            " expires=1700002000"
-        } else {
-            ""
-        };
+        let expiry = if version == "3" { " expires=1700002000" } else { "" };
         lines.extend(import(expiry));
         lines.extend(REGIONS.map(|region| format!("ImportKeyMaterial M1 material=1 in={region}")));
         return lines.iter().flat_map(|line| run(script, line)).collect();
@@ -164,20 +134,13 @@ fn run(script: &mut Script, line: &str) -> Vec<String> {
     // A `Tick` follows each advance of the clock, and deletes whatever has become due.
     if line.starts_with("AdvanceClock") {
         let (_, region) = line.split_once("in=").unwrap();
-        return [
-            script.run(line).0,
-            script.run(&format!("Tick in={region}")).0,
-        ]
-        .concat();
+        return [script.run(line).0, script.run(&format!("Tick in={region}")).0].concat();
     }
     if line != DELIVER_ALL {
         return script.run(line).0;
     }
     let channels_from = |from| REGIONS.map(|to| (from, to));
-    let pairs = REGIONS
-        .into_iter()
-        .flat_map(channels_from)
-        .filter(|(from, to)| from != to);
+    let pairs = REGIONS.into_iter().flat_map(channels_from).filter(|(from, to)| from != to);
     let outputs = pairs.map(|(from, to)| script.run(&format!("carry {from} {to}")).0);
     outputs.collect::<Vec<_>>().concat()
 }
@@ -250,16 +213,11 @@ fn check_convergence(script: &mut Script) {
     for state in script.states() {
         for to in REGIONS {
             let to: Region = to.parse().unwrap();
-            assert_eq!(
-                state.outbox(&to).count(),
-                0,
-                "messages are still pending after 20 rounds"
-            );
+            assert_eq!(state.outbox(&to).count(), 0, "messages are still pending after 20 rounds");
         }
     }
     let members = members(script);
-    let is_primary =
-        |(_, key): &&(&State, &Key)| key.multi_region == Some(MultiRegionRole::Primary);
+    let is_primary = |(_, key): &&(&State, &Key)| key.multi_region == Some(MultiRegionRole::Primary);
     let Some((primary_state, primary_key)) = members.iter().find(is_primary) else {
         assert!(members.is_empty(), "the family has members but no primary");
         return;
@@ -273,29 +231,17 @@ fn check_convergence(script: &mut Script) {
     // all members must import before the next rotation.
     let primary_awaited = primary_state.awaited_import(key_ref());
     for (state, key) in &members {
-        assert!(!matches!(
-            key.state,
-            KeyState::Creating | KeyState::Updating
-        ));
+        assert!(!matches!(key.state, KeyState::Creating | KeyState::Updating));
         assert_eq!(ids(key), ids(primary_key));
-        let rotating = state
-            .rotation(key_ref())
-            .is_some_and(|row| row.pending.is_some());
-        assert!(
-            !rotating,
-            "a rotation is still pending after all messages were delivered"
-        );
+        let rotating = state.rotation(key_ref()).is_some_and(|row| row.pending.is_some());
+        assert!(!rotating, "a rotation is still pending after all messages were delivered");
         let imports = state.imports(key_ref());
         let pending = imports.and_then(|row| row.pending.as_ref());
-        assert_eq!(
-            pending.map(|version| version.id),
-            primary_awaited.as_ref().map(|awaited| awaited.material)
-        );
+        assert_eq!(pending.map(|version| version.id), primary_awaited.as_ref().map(|awaited| awaited.material));
         let described = |state: &State| -> Vec<_> {
             let imports = state.imports(key_ref()).into_iter();
             let details = imports.flat_map(|row| row.details.clone());
-            let described =
-                details.filter_map(|(id, detail)| detail.description.map(|text| (id, text)));
+            let described = details.filter_map(|(id, detail)| detail.description.map(|text| (id, text)));
             described.collect()
         };
         assert_eq!(described(state), described(primary_state));
@@ -305,10 +251,7 @@ fn check_convergence(script: &mut Script) {
             let is_listed = primary_awaited.held_by.get(state.region()) == Some(&own.incarnation);
             assert_eq!(is_listed, pending.is_some_and(MaterialVersion::has_bytes));
             let member_awaited = state.awaited_import(key_ref()).unwrap();
-            assert_eq!(
-                member_awaited.is_everywhere(own),
-                primary_awaited.is_everywhere(family)
-            );
+            assert_eq!(member_awaited.is_everywhere(own), primary_awaited.is_everywhere(family));
         }
     }
 }

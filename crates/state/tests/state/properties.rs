@@ -6,8 +6,8 @@ use keyrum_state::codec::{
     StateDecoder, decode_applied, decode_proposal, encode_applied, encode_proposal, encode_state,
 };
 use keyrum_state::{
-    AccessKeyOwner, Applied, Event, Feature, IdentityName, Key, KeyRef, MaterialVersion, Message,
-    Proposal, Refusal, Replay, Rotation, State, apply,
+    AccessKeyOwner, Applied, Event, Feature, IdentityName, Key, KeyRef, MaterialVersion, Message, Proposal, Refusal,
+    Replay, Rotation, State, apply,
 };
 use keyrum_types::{AliasName, KeyState, Origin, RotationDays, RotationKind, UnixMillis};
 use proptest::prelude::*;
@@ -21,23 +21,10 @@ const ACCOUNT_NUMBERS: [u64; 2] = [1, 2];
 /// Generates a sequence of *actions*, each of which is the random input from which one proposal is built.
 fn actions() -> impl Strategy<Value = Vec<Action>> {
     let numbers = (0..KINDS, any::<u8>(), any::<u8>(), any::<u8>(), any::<u8>());
-    let action = numbers.prop_map(|(kind, a, b, time, node)| Action {
-        kind,
-        a,
-        b,
-        time,
-        node,
-    });
+    let action = numbers.prop_map(|(kind, a, b, time, node)| Action { kind, a, b, time, node });
     // A Region's first command is `ConfirmClock`, which is kind 22. In some sequences it is rejected.
-    let first = (Just(22), any::<u8>(), any::<u8>(), 0..200_u8, any::<u8>()).prop_map(
-        |(kind, a, _, time, node)| Action {
-            kind,
-            a,
-            b: 0,
-            time,
-            node,
-        },
-    );
+    let first = (Just(22), any::<u8>(), any::<u8>(), 0..200_u8, any::<u8>())
+        .prop_map(|(kind, a, _, time, node)| Action { kind, a, b: 0, time, node });
     (first, prop::collection::vec(action, 1..120)).prop_map(|(first, mut rest)| {
         rest.insert(0, first);
         rest
@@ -74,26 +61,18 @@ fn check_contents(state: &State) {
         for (index, key) in keys.iter().enumerate() {
             assert_eq!(key.account, account);
             *states.entry(key.state).or_insert(0) += 1;
-            assert_eq!(
-                key.deletion.is_some(),
-                key.state == KeyState::PendingDeletion
-            );
+            assert_eq!(key.deletion.is_some(), key.state == KeyState::PendingDeletion);
             dues.extend(key.deletion.map(|deletion| deletion.due));
             check_imports(state, key);
             dues.extend(expiries(state, key));
             assert!(key.tags.len() <= 50);
             if let Some(rotation) = state.rotation(key.reference()) {
                 check_rotation(key, rotation);
-                let automatic = rotation
-                    .automatic
-                    .filter(|_| key.state == KeyState::Enabled);
+                let automatic = rotation.automatic.filter(|_| key.state == KeyState::Enabled);
                 rotations_due.extend(automatic.map(|schedule| (key.reference(), schedule.next)));
             }
             // Pagination resumes directly after this key.
-            assert_eq!(
-                state.keys(account, Some(key.id)).count(),
-                keys.len() - index - 1
-            );
+            assert_eq!(state.keys(account, Some(key.id)).count(), keys.len() - index - 1);
             check_grants(state, key.reference());
             for (name, alias) in state.aliases_of(key.reference(), None) {
                 assert_eq!(alias.target, key.reference());
@@ -102,20 +81,10 @@ fn check_contents(state: &State) {
         }
         // The account's aliases match the aliases of its keys, and can be paginated.
         let aliases: Vec<_> = state.aliases(account, None).collect();
-        let by_key: usize = keys
-            .iter()
-            .map(|key| state.aliases_of(key.reference(), None).count())
-            .sum();
-        assert_eq!(
-            aliases.len(),
-            by_key,
-            "an alias does not point to a key of its account"
-        );
+        let by_key: usize = keys.iter().map(|key| state.aliases_of(key.reference(), None).count()).sum();
+        assert_eq!(aliases.len(), by_key, "an alias does not point to a key of its account");
         for (index, (name, _)) in aliases.iter().enumerate() {
-            assert_eq!(
-                state.aliases(account, Some(name)).count(),
-                aliases.len() - index - 1
-            );
+            assert_eq!(state.aliases(account, Some(name)).count(), aliases.len() - index - 1);
         }
     }
     // The Region-wide counts and the indexes by date match the computed values.
@@ -124,10 +93,7 @@ fn check_contents(state: &State) {
     assert_eq!(counted.collect::<BTreeMap<_, u64>>(), states);
     assert_eq!(state.next_due(), dues.into_iter().min());
     rotations_due.sort_by_key(|(key, due)| (*due, *key));
-    assert_eq!(
-        state.next_rotation_due(),
-        rotations_due.first().map(|(_, due)| *due)
-    );
+    assert_eq!(state.next_rotation_due(), rotations_due.first().map(|(_, due)| *due));
     let indexed: Vec<_> = state.rotations_due_by(UnixMillis(u64::MAX)).collect();
     assert_eq!(indexed, rotations_due);
     check_identities(state);
@@ -142,17 +108,10 @@ fn check_identities(state: &State) {
     for record in state.identities() {
         let name = record.identity.name();
         assert_eq!(state.identity(&name), Some(record));
-        assert_eq!(
-            state.deletion_revision(&name),
-            None,
-            "an identity both exists and is marked as deleted"
-        );
+        assert_eq!(state.deletion_revision(&name), None, "an identity both exists and is marked as deleted");
         newest_revision = newest_revision.max(record.revision);
         if let IdentityName::User(account, _) | IdentityName::Role(account, _) = &name {
-            assert!(
-                state.account_is_declared(*account),
-                "{name} without its account"
-            );
+            assert!(state.account_is_declared(*account), "{name} without its account");
         }
         if let Some(id) = record.identity.unique_id() {
             assert!(ids.insert(id), "two identities have the same unique ID");
@@ -160,10 +119,7 @@ fn check_identities(state: &State) {
             assert!(state.principal_exists(id, Default::default()));
         }
         for key in record.identity.access_keys() {
-            assert!(
-                ids.insert(&key.id),
-                "two identities have the same access key"
-            );
+            assert!(ids.insert(&key.id), "two identities have the same access key");
             let (found, owner, revision) = state.access_key(&key.id).unwrap();
             assert_eq!((found, revision), (key, record.revision));
             let owner = match owner {
@@ -179,33 +135,22 @@ fn check_identities(state: &State) {
     // Every identity is an account, a user or role of an account, or a session key.
     let identity_count = state.identities().count();
     let accounts = state.accounts().map(|account| account.account);
-    let in_accounts: usize = accounts
-        .map(|account| 1 + state.users(account).count() + state.roles(account).count())
-        .sum();
+    let in_accounts: usize =
+        accounts.map(|account| 1 + state.users(account).count() + state.roles(account).count()).sum();
     assert_eq!(identity_count, in_accounts + state.session_keys().count());
-    let last_assigned_revision = state
-        .identity_replication()
-        .map_or(0, |replication| replication.revision);
+    let last_assigned_revision = state.identity_replication().map_or(0, |replication| replication.revision);
     assert!(newest_revision <= last_assigned_revision);
 
     // The current version of every identity is queued for every subscribed Region.
-    for to in state
-        .identity_replication()
-        .into_iter()
-        .flat_map(|replication| &replication.subscribers)
-    {
+    for to in state.identity_replication().into_iter().flat_map(|replication| &replication.subscribers) {
         let queued: Vec<_> = state.outbox(to).collect();
         for record in state.identities() {
             let name = record.identity.name();
-            let newest = queued
-                .iter()
-                .rev()
-                .find_map(|(_, message)| match &***message {
-                    Message::Identity(update) if update.name == name => Some(update),
-                    _ => None,
-                });
-            let newest =
-                newest.expect("these tests deliver no messages, so every update is still queued");
+            let newest = queued.iter().rev().find_map(|(_, message)| match &***message {
+                Message::Identity(update) if update.name == name => Some(update),
+                _ => None,
+            });
+            let newest = newest.expect("these tests deliver no messages, so every update is still queued");
             assert_eq!(newest.identity.as_ref(), Some(&record.identity));
         }
     }
@@ -222,11 +167,7 @@ fn check_grants(state: &State, key: KeyRef) {
         assert_eq!(rest.count(), grants.len() - index - 1);
         let same = state.identical_grant(key, grant.issuer, &grant.terms);
         match grant.terms.name {
-            Some(_) => assert_eq!(
-                same,
-                Some(*grant),
-                "two grants have the same name and terms"
-            ),
+            Some(_) => assert_eq!(same, Some(*grant), "two grants have the same name and terms"),
             None => assert_eq!(same, None),
         }
         let Some(retiring) = &grant.terms.retiring else {
@@ -236,10 +177,7 @@ fn check_grants(state: &State, key: KeyRef) {
         let index = all.iter().position(|retirable| retirable == grant);
         let after = Some((grant.key, grant.id));
         let rest = state.grants_retirable_by(retiring, after).count();
-        assert_eq!(
-            rest,
-            all.len() - index.expect("the grant is listed for its retiring principal") - 1
-        );
+        assert_eq!(rest, all.len() - index.expect("the grant is listed for its retiring principal") - 1);
     }
 }
 
@@ -253,10 +191,7 @@ fn check_managed(state: &State, key: &Key) -> bool {
     assert_eq!(state.managed_alias(key_ref), alias);
     if alias.is_some() {
         let rotation = state.rotation(key_ref).and_then(|row| row.automatic);
-        assert_eq!(
-            rotation.map(|schedule| schedule.period),
-            Some(RotationDays::DEFAULT)
-        );
+        assert_eq!(rotation.map(|schedule| schedule.period), Some(RotationDays::DEFAULT));
         assert_eq!(key.state, KeyState::Enabled);
     }
     alias.is_some()
@@ -266,9 +201,7 @@ fn check_managed(state: &State, key: &Key) -> bool {
 fn expiries(state: &State, key: &Key) -> Vec<UnixMillis> {
     let present = key.materials.iter().filter(|version| version.has_bytes());
     let details = |id| state.imports(key.reference())?.details.get(id);
-    present
-        .filter_map(|version| details(&version.id)?.expires)
-        .collect()
+    present.filter_map(|version| details(&version.id)?.expires).collect()
 }
 
 /// Checks that a key's imported material is consistent with its origin and key state.
@@ -285,21 +218,14 @@ fn check_imports(state: &State, key: &Key) {
         _ => {}
     }
     let mut known: BTreeSet<_> = key.materials.iter().map(|version| version.id).collect();
-    assert_eq!(
-        known.len(),
-        key.materials.len(),
-        "a key has the same material version twice"
-    );
+    assert_eq!(known.len(), key.materials.len(), "a key has the same material version twice");
     let Some(imports) = imports else {
         assert!(key.materials.is_empty());
         return;
     };
     if let Some(pending) = &imports.pending {
         assert!(pending.has_bytes());
-        assert!(
-            known.insert(pending.id),
-            "a version is both pending and part of the key"
-        );
+        assert!(known.insert(pending.id), "a version is both pending and part of the key");
     }
     assert!(imports.details.keys().eq(&known));
     for version in key.materials.iter().filter(|version| !version.has_bytes()) {
@@ -311,21 +237,10 @@ fn check_imports(state: &State, key: &Key) {
 
 /// Checks that a key's recorded rotations match its material versions.
 fn check_rotation(key: &Key, rotation: &Rotation) {
-    let rotated_to: Vec<_> = rotation
-        .rotations
-        .iter()
-        .map(|done| done.material)
-        .collect();
+    let rotated_to: Vec<_> = rotation.rotations.iter().map(|done| done.material).collect();
     let versions: Vec<_> = key.materials.iter().map(|version| version.id).collect();
-    assert!(
-        versions.ends_with(&rotated_to),
-        "{versions:?} and {rotated_to:?}"
-    );
-    assert_eq!(
-        versions.len(),
-        1 + rotated_to.len(),
-        "a key must have its initial version and one for each rotation"
-    );
+    assert!(versions.ends_with(&rotated_to), "{versions:?} and {rotated_to:?}");
+    assert_eq!(versions.len(), 1 + rotated_to.len(), "a key must have its initial version and one for each rotation");
     let kinds = rotation.rotations.iter().map(|done| done.kind);
     let on_demand = kinds.filter(|kind| *kind == RotationKind::OnDemand).count();
     assert_eq!(usize::from(rotation.on_demand_count), on_demand);
@@ -340,45 +255,21 @@ fn check_materials(before: &State, after: &State, applied: &Applied) {
     for number in ACCOUNT_NUMBERS {
         for key in before.keys(account(number), None) {
             let Some(key_after) = after.key(key.reference()) else {
-                assert_eq!(
-                    after.rotation(key.reference()),
-                    None,
-                    "a deleted key still has a rotation row"
-                );
-                assert_eq!(
-                    after.imports(key.reference()),
-                    None,
-                    "a deleted key still has an imports row"
-                );
-                assert_eq!(
-                    after.grants_on(key.reference(), None).count(),
-                    0,
-                    "a deleted key still has grants"
-                );
+                assert_eq!(after.rotation(key.reference()), None, "a deleted key still has a rotation row");
+                assert_eq!(after.imports(key.reference()), None, "a deleted key still has an imports row");
+                assert_eq!(after.grants_on(key.reference(), None).count(), 0, "a deleted key still has grants");
                 continue;
             };
             let ids = |key: &Key| -> Vec<_> { key.materials.iter().map(|m| m.id).collect() };
-            assert!(
-                ids(key_after).starts_with(&ids(key)),
-                "old material versions were removed or reordered"
-            );
+            assert!(ids(key_after).starts_with(&ids(key)), "old material versions were removed or reordered");
             // The first import into a key adds a version, but is not a rotation.
             let is_first_import = key.origin == Origin::External && key.materials.is_empty();
-            let rotated = if is_first_import {
-                0
-            } else {
-                key_after.materials.len() - key.materials.len()
-            };
+            let rotated = if is_first_import { 0 } else { key_after.materials.len() - key.materials.len() };
             let is_rotation_of_key = |event: &&Event| match event {
                 Event::KeyRotated { key: rotated, .. } => *rotated == key.reference(),
                 _ => false,
             };
-            let events = applied
-                .outcome
-                .iter()
-                .flatten()
-                .filter(is_rotation_of_key)
-                .count();
+            let events = applied.outcome.iter().flatten().filter(is_rotation_of_key).count();
             // A repeated request returns its original events, but changes nothing.
             assert!(rotated <= 1 && rotated == events * usize::from(!applied.repeated));
             // With an unchanged period, the next date moves only when the rotation that was due is performed.
@@ -429,9 +320,7 @@ impl KeyReplays {
     fn observe(&mut self, state: &State, applied: &Applied) {
         for event in applied.outcome.as_deref().unwrap_or_default() {
             if let Event::FeatureLevelRaised { .. } = event {
-                self.0
-                    .values_mut()
-                    .for_each(|replay| replay.add(event).unwrap());
+                self.0.values_mut().for_each(|replay| replay.add(event).unwrap());
             }
             for key in event.keys().into_iter().collect::<BTreeSet<_>>() {
                 let (region, level) = (state.region().clone(), state.feature_level());
@@ -447,27 +336,15 @@ impl KeyReplays {
         // Compare everything except the sealed bytes of the material, which events about the domain key change.
         let key_summary = |state: &State, key_ref: KeyRef| {
             let mut key = Key::clone(state.key(key_ref)?);
-            let materials: Vec<_> = key
-                .materials
-                .drain(..)
-                .map(|material| material.id)
-                .collect();
-            let aliases: Vec<_> = state
-                .aliases_of(key_ref, None)
-                .map(|(alias, row)| (alias.clone(), row.updated))
-                .collect();
+            let materials: Vec<_> = key.materials.drain(..).map(|material| material.id).collect();
+            let aliases: Vec<_> =
+                state.aliases_of(key_ref, None).map(|(alias, row)| (alias.clone(), row.updated)).collect();
             let grants: Vec<_> = state.grants_on(key_ref, None).cloned().collect();
-            let rotation = state
-                .rotation(key_ref)
-                .map(|rotation| (rotation.automatic, rotation.rotations.clone()));
+            let rotation = state.rotation(key_ref).map(|rotation| (rotation.automatic, rotation.rotations.clone()));
             Some((key, materials, aliases, grants, rotation))
         };
         for (key_ref, replay) in &self.0 {
-            assert_eq!(
-                key_summary(replay.state(), *key_ref),
-                key_summary(state, *key_ref),
-                "{key_ref:?}"
-            );
+            assert_eq!(key_summary(replay.state(), *key_ref), key_summary(state, *key_ref), "{key_ref:?}");
         }
     }
 }

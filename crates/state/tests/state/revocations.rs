@@ -5,13 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keyrum_authz::{
-    AuthorizationRequest, EmptyContext, KeyPolicy, PolicyKind, ResourceSide, decide,
-};
+use keyrum_authz::{AuthorizationRequest, EmptyContext, KeyPolicy, PolicyKind, ResourceSide, decide};
 use keyrum_state::{
-    AccessKeyOwner, Caller, Command, FEATURE_LEVEL_SUPPORTED, Group, IamSettings, Identity,
-    IdentityName, InstanceProfile, ManagedPolicy, NoConditions, PolicyVersion, Role, State,
-    StoredPolicy, User, command, permit_account,
+    AccessKeyOwner, Caller, Command, FEATURE_LEVEL_SUPPORTED, Group, IamSettings, Identity, IdentityName,
+    InstanceProfile, ManagedPolicy, NoConditions, PolicyVersion, Role, State, StoredPolicy, User, command,
+    permit_account,
 };
 use keyrum_types::UnixMillis;
 use proptest::prelude::*;
@@ -23,12 +21,8 @@ use crate::script::account;
 use crate::script::identities::{access_keys, parse_identity};
 
 const USER_NAMES: [&str; 3] = ["ada", "bob", "eve"];
-const ACCESS_KEYS: [&str; 4] = [
-    "AKIAADA0000000000001",
-    "AKIAADA0000000000002",
-    "AKIABOB0000000000001",
-    "AKIABOB0000000000002",
-];
+const ACCESS_KEYS: [&str; 4] =
+    ["AKIAADA0000000000001", "AKIAADA0000000000002", "AKIABOB0000000000001", "AKIABOB0000000000002"];
 const GROUP_NAMES: [&str; 3] = ["readers", "staff", "team"];
 /// An inline policy allows the first action, a managed policy the second, and the users' group the third.
 const ACTIONS: [&str; 3] = ["ListKeys", "CreateKey", "ListAliases"];
@@ -40,17 +34,9 @@ fn allow(action: &str) -> StoredPolicy {
     format!(r#"{{"Statement":{{"Effect":"Allow","Action":"{action}","Resource":"*"}}}}"#).into()
 }
 
-pub(crate) fn write(
-    home: &mut TestRegion,
-    delete: Option<IdentityName>,
-    put: Option<Identity>,
-) -> bool {
+pub(crate) fn write(home: &mut TestRegion, delete: Option<IdentityName>, put: Option<Identity>) -> bool {
     let based_on = Vec::new();
-    home.apply(Command::ChangeIdentities(command::ChangeIdentities {
-        based_on,
-        delete,
-        put,
-    }))
+    home.apply(Command::ChangeIdentities(command::ChangeIdentities { based_on, delete, put }))
 }
 
 pub(crate) fn empty_group(name: &str, id: &str) -> Group {
@@ -84,20 +70,14 @@ fn permissive_cluster() -> [TestRegion; 3] {
     };
     assert!(write(&mut home, None, Some(Identity::Policy(managed))));
     let mut readers = empty_group(GROUP_NAMES[0], GROUP_ID);
-    readers
-        .policies
-        .insert("aliases".to_owned(), allow("kms:ListAliases"));
+    readers.policies.insert("aliases".to_owned(), allow("kms:ListAliases"));
     assert!(write(&mut home, None, Some(Identity::Group(readers))));
-    for (words, keys) in [
-        (["user", "1:ada"], &ACCESS_KEYS[..2]),
-        (["user", "1:bob"], &ACCESS_KEYS[2..]),
-        (["role", "1:ops"], &[]),
-    ] {
+    for (words, keys) in
+        [(["user", "1:ada"], &ACCESS_KEYS[..2]), (["user", "1:bob"], &ACCESS_KEYS[2..]), (["role", "1:ops"], &[])]
+    {
         let option = |name: &str| (name == "keys" && !keys.is_empty()).then(|| keys.join(","));
         let mut identity = parse_identity(&words, &option, Vec::new());
-        if let Identity::User(User { policies, iam, .. })
-        | Identity::Role(Role { policies, iam, .. }) = &mut identity
-        {
+        if let Identity::User(User { policies, iam, .. }) | Identity::Role(Role { policies, iam, .. }) = &mut identity {
             policies.insert("list".to_owned(), allow("kms:ListKeys"));
             iam.attached.insert(MANAGED.to_owned());
         }
@@ -113,19 +93,10 @@ fn permissive_cluster() -> [TestRegion; 3] {
         id: "AIPAOPS0000000000000".to_owned(),
         created,
         tags: BTreeMap::new(),
-        role_id: home
-            .state
-            .role(account(1), "ops")
-            .map(|role| role.id.clone()),
+        role_id: home.state.role(account(1), "ops").map(|role| role.id.clone()),
     };
-    assert!(write(
-        &mut home,
-        None,
-        Some(Identity::InstanceProfile(profile))
-    ));
-    others
-        .iter_mut()
-        .for_each(|other| deliver_all(&mut home, other));
+    assert!(write(&mut home, None, Some(Identity::InstanceProfile(profile))));
+    others.iter_mut().for_each(|other| deliver_all(&mut home, other));
     let [first, second] = others;
     [home, first, second]
 }
@@ -133,42 +104,24 @@ fn permissive_cluster() -> [TestRegion; 3] {
 /// Returns the requests that a Region allows.
 fn allowed(state: &State) -> BTreeSet<String> {
     let caller = |arn: String, unique_id: String, access_key: &str| {
-        let mut caller = Caller {
-            arn,
-            ..Caller::root(state.region(), account(1))
-        };
+        let mut caller = Caller { arn, ..Caller::root(state.region(), account(1)) };
         (caller.details.unique_id, caller.details.access_key) = (unique_id, access_key.to_owned());
         caller
     };
     let role = state.role(account(1), "ops");
-    let mut callers = Vec::from_iter(role.map(|role| {
-        caller(
-            role.session_arn("aws", "s"),
-            format!("{}:s", role.id),
-            "ASIA",
-        )
-    }));
+    let mut callers =
+        Vec::from_iter(role.map(|role| caller(role.session_arn("aws", "s"), format!("{}:s", role.id), "ASIA")));
     for id in ACCESS_KEYS {
         if let Some((_, AccessKeyOwner::User(user), _)) = state.access_key(id) {
             callers.push(caller(user.arn("aws"), user.id.clone(), id));
         }
     }
     let mut allowed = BTreeSet::new();
-    for caller in callers
-        .iter()
-        .filter(|caller| state.credentials_are_valid(caller))
-    {
-        let permitted = ACTIONS
-            .into_iter()
-            .filter(|action| permit_account(state, caller, action, "*", &NoConditions).is_ok());
-        let assumes = role
-            .is_some_and(|role| may_assume(state, caller, role))
-            .then_some("AssumeRole");
-        allowed.extend(
-            permitted
-                .chain(assumes)
-                .map(|action| format!("{} {action}", caller.details.access_key)),
-        );
+    for caller in callers.iter().filter(|caller| state.credentials_are_valid(caller)) {
+        let permitted =
+            ACTIONS.into_iter().filter(|action| permit_account(state, caller, action, "*", &NoConditions).is_ok());
+        let assumes = role.is_some_and(|role| may_assume(state, caller, role)).then_some("AssumeRole");
+        allowed.extend(permitted.chain(assumes).map(|action| format!("{} {action}", caller.details.access_key)));
     }
     allowed
 }
@@ -184,11 +137,7 @@ fn may_assume(state: &State, caller: &Caller, role: &Role) -> bool {
             revised_rules: true,
         };
         let policy = KeyPolicy::Parsed(role.trust.parsed(PolicyKind::Trust).unwrap());
-        let trust = ResourceSide::Key {
-            owner: role.account,
-            policy,
-            grant: None,
-        };
+        let trust = ResourceSide::Key { owner: role.account, policy, grant: None };
         decide(&request, &resolved.identity_policies(), &trust).is_ok()
     })
 }
@@ -199,9 +148,7 @@ fn change(home: &mut TestRegion, kind: u8, pick: usize, unique: &str) {
     let user_name = USER_NAMES[pick / 7 % USER_NAMES.len()];
     let is_free = home.state.user(account(1), user_name).is_none();
     let targets = home.state.identities().map(|record| &record.identity);
-    let targets: Vec<_> = targets
-        .filter(|identity| !matches!(identity, Identity::Account(_)))
-        .collect();
+    let targets: Vec<_> = targets.filter(|identity| !matches!(identity, Identity::Account(_))).collect();
     let Some(&target) = targets.get(pick % targets.len().max(1)) else {
         return;
     };
@@ -225,33 +172,25 @@ fn change(home: &mut TestRegion, kind: u8, pick: usize, unique: &str) {
             user_name.clone_into(&mut user.name);
         }
         (8, Identity::User(user)) => _ = user.access_keys.pop(),
-        (9, Identity::User(user)) => user
-            .access_keys
-            .iter_mut()
-            .take(1)
-            .for_each(|key| key.active = false),
+        (9, Identity::User(user)) => user.access_keys.iter_mut().take(1).for_each(|key| key.active = false),
         (8 | 9, Identity::Role(role)) => {
-            role.trust = r#"{"Statement":{"Effect":"Allow","Principal":{"Service":"a.amazonaws.com"},"Action":"sts:*"}}"#.into();
+            role.trust =
+                r#"{"Statement":{"Effect":"Allow","Principal":{"Service":"a.amazonaws.com"},"Action":"sts:*"}}"#.into();
         }
         (8..=13, Identity::Policy(policy)) => {
             let (document, created) = (allow("s3:*"), UnixMillis(0));
             (policy.default_version, policy.last_version) = (2, 2);
-            policy
-                .versions
-                .insert(2, PolicyVersion { document, created });
+            policy.versions.insert(2, PolicyVersion { document, created });
         }
-        (
-            10..=14,
-            Identity::User(User { policies, iam, .. }) | Identity::Role(Role { policies, iam, .. }),
-        ) => match kind {
-            10 => policies.clear(),
-            11 => policies
-                .values_mut()
-                .for_each(|policy| *policy = allow("s3:*")),
-            12 => _ = iam.attached.remove(MANAGED),
-            13 => _ = iam.attached.insert(DENY_ALL.to_owned()),
-            _ => iam.boundary_arn = Some(MANAGED.to_owned()),
-        },
+        (10..=14, Identity::User(User { policies, iam, .. }) | Identity::Role(Role { policies, iam, .. })) => {
+            match kind {
+                10 => policies.clear(),
+                11 => policies.values_mut().for_each(|policy| *policy = allow("s3:*")),
+                12 => _ = iam.attached.remove(MANAGED),
+                13 => _ = iam.attached.insert(DENY_ALL.to_owned()),
+                _ => iam.boundary_arn = Some(MANAGED.to_owned()),
+            }
+        }
         (15, Identity::User(User { path, .. })) => *path = format!("/{unique}/"),
         (15, Identity::Role(role)) => role.iam.description = Some(unique.to_owned()),
         (
@@ -272,18 +211,12 @@ fn change(home: &mut TestRegion, kind: u8, pick: usize, unique: &str) {
 
 fn change_group(home: &mut TestRegion, mut group: Group, kind: u8, pick: usize, unique: &str) {
     let name = GROUP_NAMES[pick / 7 % GROUP_NAMES.len()];
-    let is_free = home
-        .state
-        .identity(&IdentityName::Group(account(1), name.to_owned()))
-        .is_none();
+    let is_free = home.state.identity(&IdentityName::Group(account(1), name.to_owned())).is_none();
     let mut delete = None;
     match kind {
         1..=3 if is_free => group = empty_group(name, &format!("AGPA{unique}")),
         4..=9 if is_free => {
-            delete = Some(IdentityName::Group(
-                account(1),
-                std::mem::replace(&mut group.name, name.to_owned()),
-            ))
+            delete = Some(IdentityName::Group(account(1), std::mem::replace(&mut group.name, name.to_owned())))
         }
         10..=12 => group.policies.clear(),
         _ => group.path = format!("/{unique}/"),
@@ -300,9 +233,7 @@ fn grant(home: &mut TestRegion, kind: u8, pick: usize) {
     let mut identity = record.identity.clone();
     match (kind, &mut identity) {
         (0, Identity::User(user)) => _ = user.iam.groups.insert(GROUP_ID.to_owned()),
-        (1, Identity::User(user)) => {
-            user.access_keys = access_keys(Some(ACCESS_KEYS[pick / 7 % ACCESS_KEYS.len()]))
-        }
+        (1, Identity::User(user)) => user.access_keys = access_keys(Some(ACCESS_KEYS[pick / 7 % ACCESS_KEYS.len()])),
         (2, Identity::User(User { iam, .. }) | Identity::Role(Role { iam, .. })) => {
             (iam.attached, iam.boundary_arn) = ([MANAGED.to_owned()].into(), None);
         }

@@ -22,20 +22,18 @@ use std::collections::BTreeMap;
 
 use keyrum_state::recovery::RecoveryStep;
 use keyrum_state::{
-    Applied, AutomaticRotation, Caller, Command, DueRotation, Event, GrantConstraints,
-    GrantPrincipal, GrantTerms, ImportTerms, KeyRef, KeyUse, LastUse, MaterialVersion, Message,
-    Proposal, RequestId, State, apply, command,
+    Applied, AutomaticRotation, Caller, Command, DueRotation, Event, GrantConstraints, GrantPrincipal, GrantTerms,
+    ImportTerms, KeyRef, KeyUse, LastUse, MaterialVersion, Message, Proposal, RequestId, State, apply, command,
 };
 use keyrum_types::{
-    AccountId, AliasName, CryptographicOperation, GrantId, GrantOperation, ImportType, KeyId,
-    KeySpec, KeyUsage, MaterialId, Origin, Region, RotationDays, SealedMaterial, UnixMillis,
-    WaitingDays,
+    AccountId, AliasName, CryptographicOperation, GrantId, GrantOperation, ImportType, KeyId, KeySpec, KeyUsage,
+    MaterialId, Origin, Region, RotationDays, SealedMaterial, UnixMillis, WaitingDays,
 };
 
 use commands::parse_command;
 use output::{
-    event_text, grant_text, imports_text, key_text, last_use_text, material_name, message_text,
-    pending_import_text, refusal_name, rotation_text, with_key_names,
+    event_text, grant_text, imports_text, key_text, last_use_text, material_name, message_text, pending_import_text,
+    refusal_name, rotation_text, with_key_names,
 };
 
 pub(crate) fn account(number: u64) -> AccountId {
@@ -50,18 +48,11 @@ pub(crate) fn caller(number: u64) -> Caller {
 pub(crate) fn key_id(number: u64, multi_region: bool) -> KeyId {
     let mut bytes = [0; 16];
     bytes[..6].copy_from_slice(&number.to_be_bytes()[2..]);
-    if multi_region {
-        KeyId::multi_region(bytes)
-    } else {
-        KeyId::single_region(bytes)
-    }
+    if multi_region { KeyId::multi_region(bytes) } else { KeyId::single_region(bytes) }
 }
 
 pub(crate) fn material(number: u64) -> MaterialVersion {
-    MaterialVersion {
-        id: MaterialId([number as u8; 32]),
-        sealed: SealedMaterial(number.to_be_bytes().into()),
-    }
+    MaterialVersion { id: MaterialId([number as u8; 32]), sealed: SealedMaterial(number.to_be_bytes().into()) }
 }
 
 pub(crate) fn grant_id(number: u64) -> GrantId {
@@ -94,11 +85,7 @@ impl<'a> Line<'a> {
     fn parse(text: &'a str) -> Self {
         let mut words = text.split_whitespace();
         let name = words.next().unwrap();
-        let mut line = Self {
-            name,
-            words: vec![],
-            options: BTreeMap::new(),
-        };
+        let mut line = Self { name, words: vec![], options: BTreeMap::new() };
         for word in words {
             match word.split_once('=') {
                 Some((name, value)) => _ = line.options.insert(name, value),
@@ -134,10 +121,7 @@ impl<'a> Line<'a> {
             Some((number, key)) => (number.parse().unwrap(), key),
             None => (self.caller_account(), self.words[index]),
         };
-        KeyRef {
-            account: account(account_number),
-            id: parse_key_id(key),
-        }
+        KeyRef { account: account(account_number), id: parse_key_id(key) }
     }
 
     fn alias(&self, index: usize) -> AliasName {
@@ -179,10 +163,7 @@ impl<'a> Line<'a> {
 
     /// Parses the option `name`, with a value such as `a:1,b:2`, as an encryption context.
     fn context(&self, name: &str) -> Option<BTreeMap<String, String>> {
-        let pairs = self
-            .option(name)?
-            .split(',')
-            .filter(|pair| !pair.is_empty());
+        let pairs = self.option(name)?.split(',').filter(|pair| !pair.is_empty());
         let pair = |pair: &str| {
             let (name, value) = pair.split_once(':').unwrap();
             (name.to_owned(), value.to_owned())
@@ -192,16 +173,12 @@ impl<'a> Line<'a> {
 
     fn spec(&self) -> KeySpec {
         let name = self.option("spec");
-        name.map_or(KeySpec::SymmetricDefault, |name| {
-            KeySpec::from_name(name).unwrap()
-        })
+        name.map_or(KeySpec::SymmetricDefault, |name| KeySpec::from_name(name).unwrap())
     }
 
     fn usage(&self) -> KeyUsage {
         let name = self.option("usage");
-        name.map_or(KeyUsage::EncryptDecrypt, |name| {
-            KeyUsage::from_name(name).unwrap()
-        })
+        name.map_or(KeyUsage::EncryptDecrypt, |name| KeyUsage::from_name(name).unwrap())
     }
 
     fn origin(&self) -> Origin {
@@ -236,9 +213,7 @@ fn user_caller(state: &State, name: &str) -> Caller {
     let (number, name) = name.split_once(':').unwrap();
     let account_id = account(number.parse().unwrap());
     let existing = state.user(account_id, name);
-    let arn = existing.map_or(format!("arn:aws:iam::{account_id}:user/{name}"), |user| {
-        user.arn("aws")
-    });
+    let arn = existing.map_or(format!("arn:aws:iam::{account_id}:user/{name}"), |user| user.arn("aws"));
     let mut caller = Caller::root(state.region(), account_id);
     caller.arn = arn;
     caller.details.unique_id = existing.map(|user| user.id.clone()).unwrap_or_default();
@@ -278,15 +253,9 @@ impl Script {
             let (mut output, mut is_rejected) = (vec![], false);
             for number in from..=to {
                 (output, is_rejected) = self.run_one(&format!("{before}{number}{after}"));
-                assert!(
-                    !is_rejected || number == to,
-                    "number {number} of {line}: {output:?}"
-                );
+                assert!(!is_rejected || number == to, "number {number} of {line}: {output:?}");
             }
-            output.insert(
-                0,
-                format!("({} commands, the last of which gives)", to - from + 1),
-            );
+            output.insert(0, format!("({} commands, the last of which gives)", to - from + 1));
             return (output, is_rejected);
         }
         self.run_one(line)
@@ -324,10 +293,7 @@ impl Script {
         if repeated {
             lines.insert(0, "(repeated)".to_owned());
         }
-        (
-            lines.iter().map(|line| with_key_names(line)).collect(),
-            is_rejected,
-        )
+        (lines.iter().map(|line| with_key_names(line)).collect(), is_rejected)
     }
 
     /// Returns a Region's state, and creates it on first use.
@@ -352,38 +318,19 @@ impl Script {
         let limit = line.option("limit").map(|limit| limit.parse().unwrap());
         let backlog = limit.and_then(|_| sender.identity_backlog(&to));
         let queued = sender.outbox(&to).take(limit.unwrap_or(usize::MAX));
-        let messages: Vec<(u64, Message)> = queued
-            .map(|(number, message)| (number, Message::clone(message)))
-            .collect();
+        let messages: Vec<(u64, Message)> = queued.map(|(number, message)| (number, Message::clone(message))).collect();
         let after = sender.channel(&to).delivered;
         let Some((through, _)) = messages.last().cloned() else {
             return vec!["nothing waits".to_owned()];
         };
-        let mut output: Vec<String> = messages
-            .iter()
-            .map(|(number, message)| format!("{number}: {}", message_text(message)))
-            .collect();
-        let deliver = command::Deliver {
-            from: from.clone(),
-            after,
-            messages,
-        };
+        let mut output: Vec<String> =
+            messages.iter().map(|(number, message)| format!("{number}: {}", message_text(message))).collect();
+        let deliver = command::Deliver { from: from.clone(), after, messages };
         let deliver = deliver.with_backlog(backlog);
         let events = self.apply_internal(to.clone(), deliver.clone());
-        assert_eq!(
-            self.apply_internal(to.clone(), deliver),
-            [],
-            "a repeated delivery had an effect"
-        );
-        output.extend(
-            events
-                .iter()
-                .map(|event| format!("{to}: {}", event_text(event))),
-        );
-        let delivered = self.apply_internal(
-            from.clone(),
-            Command::Delivered(command::Delivered { to, through }),
-        );
+        assert_eq!(self.apply_internal(to.clone(), deliver), [], "a repeated delivery had an effect");
+        output.extend(events.iter().map(|event| format!("{to}: {}", event_text(event))));
+        let delivered = self.apply_internal(from.clone(), Command::Delivered(command::Delivered { to, through }));
         let sender_events = delivered.iter().map(event_text);
         output.extend(sender_events.map(|event| format!("{from}: {event}")));
         output.iter().map(|line| with_key_names(line)).collect()
@@ -393,11 +340,7 @@ impl Script {
     fn apply_internal(&mut self, region: Region, command: Command) -> Vec<Event> {
         self.sequence += 1;
         let proposal = Proposal {
-            request: RequestId {
-                node: 1,
-                boot: 0,
-                sequence: self.sequence,
-            },
+            request: RequestId { node: 1, boot: 0, sequence: self.sequence },
             caller: None,
             now: self.now,
             command,
@@ -430,8 +373,7 @@ impl Script {
         // The domain key and custom key store commands have their own parsers.
         let key = |at| line.key(at);
         let state = self.state_of(line.region()).clone();
-        let special_command =
-            domain_key::parse_command(line.name, &line.words, &line.options, key, &state);
+        let special_command = domain_key::parse_command(line.name, &line.words, &line.options, key, &state);
         let special_command = special_command.or_else(|| {
             let caller = account(line.caller_account());
             key_stores::parse_command(line.name, &line.words, &line.options, key, caller)
@@ -495,27 +437,14 @@ impl Script {
         let request = match line.option("request") {
             Some(text) => {
                 let parts: Vec<u64> = text.split('/').map(|part| part.parse().unwrap()).collect();
-                RequestId {
-                    node: parts[0],
-                    boot: parts[1],
-                    sequence: parts[2],
-                }
+                RequestId { node: parts[0], boot: parts[1], sequence: parts[2] }
             }
             None => {
                 self.sequence += 1;
-                RequestId {
-                    node: 1,
-                    boot: 0,
-                    sequence: self.sequence,
-                }
+                RequestId { node: 1, boot: 0, sequence: self.sequence }
             }
         };
-        Proposal {
-            request,
-            caller,
-            now: self.now,
-            command,
-        }
+        Proposal { request, caller, now: self.now, command }
     }
 
     /// Returns the output of a `show` line. Its first word selects what to show, and is a key if it is no known query.
@@ -534,12 +463,7 @@ impl Script {
             "clock" => vec![format!("{}", state.clock())],
             "counts" => {
                 let key_count = |number| state.key_count(account(number));
-                vec![format!(
-                    "{} keys, {} of 1, {} of 2",
-                    state.total_keys(),
-                    key_count(1),
-                    key_count(2)
-                )]
+                vec![format!("{} keys, {} of 1, {} of 2", state.total_keys(), key_count(1), key_count(2))]
             }
             "rotation" => {
                 let key = line.key(1);
@@ -557,8 +481,7 @@ impl Script {
                 let key = line.key(1);
                 let lines = state.key(key).map_or("gone".to_owned(), |key| {
                     let imports = state.imports(key.reference());
-                    imports_text(key, imports.map(|imports| &**imports))
-                        + &pending_import_text(&state, key)
+                    imports_text(key, imports.map(|imports| &**imports)) + &pending_import_text(&state, key)
                 });
                 vec![with_key_names(&lines)]
             }
@@ -579,14 +502,8 @@ impl Script {
             "retirable" => {
                 let principal = line.principal("by").unwrap();
                 let grants = state.grants_retirable_by(&principal, None);
-                let lines: Vec<_> = grants
-                    .map(|grant| with_key_names(&grant_text(grant)))
-                    .collect();
-                if lines.is_empty() {
-                    vec!["none".to_owned()]
-                } else {
-                    lines
-                }
+                let lines: Vec<_> = grants.map(|grant| with_key_names(&grant_text(grant))).collect();
+                if lines.is_empty() { vec!["none".to_owned()] } else { lines }
             }
             "last-use" => {
                 let last = state.last_use(line.key(1));
@@ -604,17 +521,10 @@ impl Script {
                 let aliases = state.aliases(account(line.caller_account()), None);
                 let lines = aliases.map(|(name, alias)| {
                     let key = alias.target.id;
-                    format!(
-                        "{name} -> {key} created={} updated={}",
-                        alias.created, alias.updated
-                    )
+                    format!("{name} -> {key} created={} updated={}", alias.created, alias.updated)
                 });
                 let lines: Vec<_> = lines.map(|line| with_key_names(&line)).collect();
-                if lines.is_empty() {
-                    vec!["none".to_owned()]
-                } else {
-                    lines
-                }
+                if lines.is_empty() { vec!["none".to_owned()] } else { lines }
             }
             _ => match state.key(line.key(0)) {
                 Some(key) => vec![with_key_names(&key_text(key))],

@@ -15,10 +15,7 @@ use crate::script::output::{EVENTS, REFUSALS};
 
 fn files() -> Vec<PathBuf> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/transcripts");
-    let mut files: Vec<_> = fs::read_dir(dir)
-        .unwrap()
-        .map(|entry| entry.unwrap().path())
-        .collect();
+    let mut files: Vec<_> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();
     files
 }
@@ -34,34 +31,18 @@ fn run(text: &str, file: &Path) -> String {
         }
         let mut output = Vec::new();
         for line in input.lines().filter(|line| !line.starts_with('#')) {
-            let (line, must_be_rejected) = line
-                .strip_prefix('!')
-                .map_or((line, false), |line| (line, true));
+            let (line, must_be_rejected) = line.strip_prefix('!').map_or((line, false), |line| (line, true));
             let (lines, is_rejected) = script.run(line);
-            assert_eq!(
-                is_rejected,
-                must_be_rejected,
-                "{}: {line}: {lines:?}",
-                file.display()
-            );
+            assert_eq!(is_rejected, must_be_rejected, "{}: {line}: {lines:?}", file.display());
             output.extend(lines);
         }
         // After each block, the incrementally updated digest of every state must equal one computed from scratch.
         for state in script.states() {
             let digest = state.digest();
-            assert_eq!(
-                digest,
-                state.recompute_digest(),
-                "{}: {input}",
-                file.display()
-            );
+            assert_eq!(digest, state.recompute_digest(), "{}: {input}", file.display());
         }
         let only_comments = output.is_empty();
-        blocks.push(if only_comments {
-            input.to_owned()
-        } else {
-            format!("{input}\n---\n{}", output.join("\n"))
-        });
+        blocks.push(if only_comments { input.to_owned() } else { format!("{input}\n---\n{}", output.join("\n")) });
     }
     blocks.join("\n\n") + "\n"
 }
@@ -76,12 +57,7 @@ fn transcripts_match_their_golden_output() {
         if update {
             fs::write(&file, &actual).unwrap();
         } else {
-            assert_eq!(
-                actual,
-                text,
-                "{}: see this module's documentation",
-                file.display()
-            );
+            assert_eq!(actual, text, "{}: see this module's documentation", file.display());
         }
     }
 }
@@ -89,21 +65,14 @@ fn transcripts_match_their_golden_output() {
 /// Catches an event or a `Refusal` variant that appears in no transcript.
 #[test]
 fn every_event_and_refusal_appears_in_a_transcript() {
-    let all_transcripts: String = files()
-        .iter()
-        .map(|file| fs::read_to_string(file).unwrap())
-        .collect();
+    let all_transcripts: String = files().iter().map(|file| fs::read_to_string(file).unwrap()).collect();
     for name in EVENTS {
         assert!(
-            all_transcripts.contains(&format!("\n{name} "))
-                || all_transcripts.contains(&format!(": {name} ")),
+            all_transcripts.contains(&format!("\n{name} ")) || all_transcripts.contains(&format!(": {name} ")),
             "no transcript has the event {name}"
         );
     }
     for name in REFUSALS {
-        assert!(
-            all_transcripts.contains(&format!("\nError: {name}: ")),
-            "no transcript has the error {name}"
-        );
+        assert!(all_transcripts.contains(&format!("\nError: {name}: ")), "no transcript has the error {name}");
     }
 }

@@ -67,12 +67,7 @@ impl DiskFaults {
     /// Injects a fault. The caller chooses `id`, which identifies the fault in later calls.
     pub fn inject(&self, id: u64, fault: DiskFault) {
         let mut active = self.lock();
-        active.push(ActiveFault {
-            id,
-            fault,
-            allowed_operations: 0,
-            affected_operations: 0,
-        });
+        active.push(ActiveFault { id, fault, allowed_operations: 0, affected_operations: 0 });
         self.is_any_active.store(true, Ordering::Release);
     }
 
@@ -80,8 +75,7 @@ impl DiskFaults {
     pub fn clear(&self, id: u64) {
         let mut active = self.lock();
         active.retain(|fault| fault.id != id);
-        self.is_any_active
-            .store(!active.is_empty(), Ordering::Release);
+        self.is_any_active.store(!active.is_empty(), Ordering::Release);
         self.cleared.notify_all();
     }
 
@@ -136,9 +130,7 @@ impl DiskFaults {
         // Wait until the delay has passed or the fault is cleared.
         if let Some((id, delay)) = slow {
             let is_still_active = |active: &mut Vec<ActiveFault>| active.iter().any(|f| f.id == id);
-            let waited = self
-                .cleared
-                .wait_timeout_while(active, delay, is_still_active);
+            let waited = self.cleared.wait_timeout_while(active, delay, is_still_active);
             drop(waited.unwrap_or_else(PoisonError::into_inner));
         }
         Ok(())
@@ -173,10 +165,7 @@ impl Disk for FailingDisk {
     }
 
     fn open(&self, dir: &Path) -> Result<Box<dyn StoreDir>, StoreError> {
-        Ok(Box::new(FailingDir {
-            inner: self.inner.open(dir)?,
-            faults: self.faults.clone(),
-        }))
+        Ok(Box::new(FailingDir { inner: self.inner.open(dir)?, faults: self.faults.clone() }))
     }
 
     fn has_free_space(&self, dir: &Path) -> bool {
@@ -203,10 +192,7 @@ impl StoreDir for FailingDir {
     }
 
     fn open(&self, name: &str, if_missing: IfMissing) -> io::Result<Box<dyn DiskFile>> {
-        Ok(Box::new(FailingFile {
-            inner: self.inner.open(name, if_missing)?,
-            faults: self.faults.clone(),
-        }))
+        Ok(Box::new(FailingFile { inner: self.inner.open(name, if_missing)?, faults: self.faults.clone() }))
     }
 
     fn list_files(&self, subdir: &str) -> io::Result<Vec<String>> {
@@ -276,10 +262,7 @@ mod tests {
 
     fn start_append(store: &Store, index: u64) -> Receiver<Result<(), StoreError>> {
         let (sender, done) = channel();
-        let row = LogRow {
-            index,
-            bytes: vec![1].into(),
-        };
+        let row = LogRow { index, bytes: vec![1].into() };
         let appended = Box::new(move |result| sender.send(result).unwrap());
         let last_log_id = vec![1];
         store.append(vec![row], last_log_id, appended);
@@ -307,10 +290,9 @@ mod tests {
     /// that continues after a fault or loses acknowledged writes.
     #[test]
     fn a_store_stops_at_a_fault() {
-        for (fault, expected_message) in [
-            (DiskFault::SyncFails { after: 1 }, "accepts no more writes"),
-            (DiskFault::Full { after: 0 }, "disk full"),
-        ] {
+        for (fault, expected_message) in
+            [(DiskFault::SyncFails { after: 1 }, "accepts no more writes"), (DiskFault::Full { after: 0 }, "disk full")]
+        {
             let (dir, store, faults) = store_with_fault(fault);
             // Write until the fault stops the store. Later writes return the same error.
             let mut acknowledged = 0;
@@ -359,11 +341,7 @@ mod tests {
     fn a_read_fails() {
         let (_dir, store, faults) = store_with_fault(DiskFault::ReadFails { after: 0 });
         let failure = store.latest_snapshot().unwrap_err();
-        assert!(
-            failure
-                .to_string()
-                .contains("no acknowledged write was lost")
-        );
+        assert!(failure.to_string().contains("no acknowledged write was lost"));
         assert!(faults.affected_operations(FAULT_ID) >= 1);
     }
 }

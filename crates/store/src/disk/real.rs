@@ -89,26 +89,18 @@ fn files(dir: &Path) -> impl Iterator<Item = PathBuf> {
 
 fn files_in(dir: PathBuf) -> impl Iterator<Item = PathBuf> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries
-        .map(|entry| entry.path())
-        .filter(|path| path.is_file())
+    entries.map(|entry| entry.path()).filter(|path| path.is_file())
 }
 
 /// Locks a store's directory until the returned file is closed. If `create` is set, creates a missing lock file.
 pub(crate) fn lock(dir: &Path, create: bool) -> Result<File, StoreError> {
     let path = dir.join(LOCK);
     let mut options = File::options();
-    let file = options
-        .create(create)
-        .truncate(false)
-        .write(true)
-        .open(&path);
+    let file = options.create(create).truncate(false).write(true).open(&path);
     let file = file.io_context(path.display(), "opening")?;
     match file.try_lock() {
         Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(StoreError::Locked {
-            dir: dir.display().to_string(),
-        }),
+        Err(TryLockError::WouldBlock) => Err(StoreError::Locked { dir: dir.display().to_string() }),
         Err(TryLockError::Error(error)) => Err(error).io_context(path.display(), "locking"),
     }
 }
@@ -126,16 +118,11 @@ impl RealDir {
         let create_lock_file = true;
         let lock = lock(path, create_lock_file)?;
         // The process that created the directories may have exited before it synced them.
-        let parent = path
-            .parent()
-            .filter(|parent| !parent.as_os_str().is_empty());
+        let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
         for dir in [path, parent.unwrap_or(Path::new("."))] {
             sync_directory(dir).io_context(dir.display(), "syncing the directory")?;
         }
-        Ok(Self {
-            path: path.to_owned(),
-            _lock: lock,
-        })
+        Ok(Self { path: path.to_owned(), _lock: lock })
     }
 }
 
@@ -181,11 +168,7 @@ impl StoreDir for RealDir {
 
     fn open_database(&self) -> io::Result<Option<Box<dyn Database>>> {
         let dir = self.path.join(SLED_DIR);
-        if dir.join("db").try_exists()? {
-            Ok(Some(Box::new(SledDatabase::open(&dir)?)))
-        } else {
-            Ok(None)
-        }
+        if dir.join("db").try_exists()? { Ok(Some(Box::new(SledDatabase::open(&dir)?))) } else { Ok(None) }
     }
 
     fn remove_database(&self) -> io::Result<()> {

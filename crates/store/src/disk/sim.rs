@@ -156,10 +156,7 @@ impl SimDisk {
 
     /// Returns a handle to the same disk whose operations take the time that `scheduler` gives them.
     pub fn scheduled_by(&self, scheduler: Arc<dyn DiskScheduler>) -> Self {
-        Self {
-            state: self.state.clone(),
-            scheduler: Some(scheduler),
-        }
+        Self { state: self.state.clone(), scheduler: Some(scheduler) }
     }
 
     /// Simulates a crash, and applies `mode` to the unsynced writes. Every store that is open on this disk becomes
@@ -189,19 +186,9 @@ impl SimDisk {
     /// Returns an independent disk with the current contents of this one.
     pub fn copy(&self) -> Self {
         let original = self.lock();
-        let dirs = original
-            .backlog
-            .as_ref()
-            .map_or(&original.dirs, |backlog| &backlog.contents)
-            .clone();
-        let state = DiskState {
-            dirs,
-            ..DiskState::default()
-        };
-        let copy = Self {
-            state: Arc::new(Mutex::new(state)),
-            scheduler: None,
-        };
+        let dirs = original.backlog.as_ref().map_or(&original.dirs, |backlog| &backlog.contents).clone();
+        let state = DiskState { dirs, ..DiskState::default() };
+        let copy = Self { state: Arc::new(Mutex::new(state)), scheduler: None };
         // Release the directories' locks, because no store is open on the copy.
         copy.crash(CrashMode::KeepAll);
         copy
@@ -233,12 +220,8 @@ impl SimDisk {
     pub fn bytes(&self, dir: &Path) -> u64 {
         let state = self.lock();
         let dir_state = state.dirs.get(dir);
-        let files = dir_state.into_iter().flat_map(|dir_state| {
-            dir_state
-                .names
-                .values()
-                .map(|inode| &dir_state.files[inode])
-        });
+        let files =
+            dir_state.into_iter().flat_map(|dir_state| dir_state.names.values().map(|inode| &dir_state.files[inode]));
         files.map(|file| file.bytes.len() as u64).sum()
     }
 
@@ -268,9 +251,7 @@ impl SimDisk {
     }
 
     fn lock(&self) -> MutexGuard<'_, DiskState> {
-        self.state
-            .lock()
-            .expect("no code panics while it holds the simulated disk")
+        self.state.lock().expect("no code panics while it holds the simulated disk")
     }
 }
 
@@ -289,16 +270,10 @@ impl Disk for SimDisk {
         let dir_state = state.dirs.entry(dir.to_owned()).or_default();
         // The planted bug `FolderShared` lets two stores open one directory.
         if dir_state.open && !planted::is(Bug::FolderShared) {
-            return Err(StoreError::Locked {
-                dir: dir.display().to_string(),
-            });
+            return Err(StoreError::Locked { dir: dir.display().to_string() });
         }
         dir_state.open = true;
-        Ok(Box::new(SimDir(DirHandle {
-            disk: self.clone(),
-            path: dir.to_owned(),
-            generation,
-        })))
+        Ok(Box::new(SimDir(DirHandle { disk: self.clone(), path: dir.to_owned(), generation })))
     }
 
     fn has_free_space(&self, _dir: &Path) -> bool {
@@ -338,8 +313,7 @@ impl DirState {
             file.lose_power(mode, rng, effects);
         }
         let names = &self.names;
-        self.files
-            .retain(|inode, _| names.values().any(|used| used == inode));
+        self.files.retain(|inode, _| names.values().any(|used| used == inode));
     }
 }
 
@@ -375,9 +349,7 @@ impl Inode {
         let end = (offset + bytes.len()).next_multiple_of(PAGE_BYTES);
         for number in from / SECTOR_BYTES..end.min(self.bytes.len()).div_ceil(SECTOR_BYTES) {
             let written = self.unsynced.entry(number).or_default();
-            written
-                .versions
-                .push(sector_bytes(&self.bytes, number).to_vec());
+            written.versions.push(sector_bytes(&self.bytes, number).to_vec());
             written.dirty = true;
         }
     }
@@ -406,8 +378,7 @@ impl Inode {
         let zeros = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
         // Zeros beyond a file's end are equivalent to no data.
         unsynced.retain(|number, written| {
-            !written.versions.iter().all(|bytes| zeros(bytes))
-                || !zeros(sector_bytes(&self.synced, *number))
+            !written.versions.iter().all(|bytes| zeros(bytes)) || !zeros(sector_bytes(&self.synced, *number))
         });
         // The fate that all sectors share, or `None` if each sector's fate is drawn separately.
         let shared_fate = match mode {
@@ -441,9 +412,7 @@ impl Inode {
                     continue;
                 }
                 SectorFate::NewestVersion => written.versions.len() - 1,
-                SectorFate::RandomVersion | SectorFate::Corrupted => {
-                    rng.index(written.versions.len())
-                }
+                SectorFate::RandomVersion | SectorFate::Corrupted => rng.index(written.versions.len()),
             };
             let mut bytes = written.versions[version].clone();
             if fate == SectorFate::Corrupted && !bytes.is_empty() {
@@ -467,10 +436,7 @@ struct DirHandle {
 
 impl DirHandle {
     /// Runs `work` on the locked disk. Fails if the disk has crashed since this handle was opened.
-    fn with_disk<T>(
-        &self,
-        work: impl FnOnce(&mut DiskState, &Path) -> io::Result<T>,
-    ) -> io::Result<T> {
+    fn with_disk<T>(&self, work: impl FnOnce(&mut DiskState, &Path) -> io::Result<T>) -> io::Result<T> {
         let mut state = self.disk.lock();
         if state.generation != self.generation {
             return Err(io::Error::other("the simulated machine lost power"));
@@ -491,20 +457,14 @@ impl DirHandle {
         self.with_disk(|state, path| {
             if state.full {
                 state.failures += 1;
-                return Err(io::Error::new(
-                    io::ErrorKind::StorageFull,
-                    "no space left on device",
-                ));
+                return Err(io::Error::new(io::ErrorKind::StorageFull, "no space left on device"));
             }
             state.change(path, work)
         })
     }
 
     /// Runs a sync. `work` receives whether the sync succeeds.
-    fn try_sync(
-        &self,
-        work: impl Fn(&mut DirState, bool) -> io::Result<()> + Send + 'static,
-    ) -> io::Result<()> {
+    fn try_sync(&self, work: impl Fn(&mut DirState, bool) -> io::Result<()> + Send + 'static) -> io::Result<()> {
         self.begin_sync()?;
         self.with_disk(|state, path| {
             if let Some(remaining) = &mut state.syncs_before_failure {
@@ -515,11 +475,7 @@ impl DirHandle {
                 }
                 *remaining -= 1;
             }
-            if state.syncs_lie {
-                Ok(())
-            } else {
-                state.change(path, move |dir_state| work(dir_state, true))
-            }
+            if state.syncs_lie { Ok(()) } else { state.change(path, move |dir_state| work(dir_state, true)) }
         })
     }
 
@@ -529,30 +485,20 @@ impl DirHandle {
             return Ok(());
         };
         let number = self.with_disk(|state, _| {
-            if !scheduler.delays_syncs() && !state.backlog.as_ref().is_some_and(Backlog::is_syncing)
-            {
+            if !scheduler.delays_syncs() && !state.backlog.as_ref().is_some_and(Backlog::is_syncing) {
                 state.backlog = None;
                 return Ok(None);
             }
             state.delayed_syncs += 1;
-            let backlog = state
-                .backlog
-                .get_or_insert_with(|| Backlog::new(state.dirs.clone()));
+            let backlog = state.backlog.get_or_insert_with(|| Backlog::new(state.dirs.clone()));
             backlog.begin_sync(state.delayed_syncs);
             Ok(Some(state.delayed_syncs))
         })?;
         if let Some(number) = number {
             let disk = self.disk.clone();
             scheduler.delay_sync(Box::new(move || {
-                let callbacks = disk
-                    .lock()
-                    .backlog
-                    .as_mut()
-                    .map(|backlog| backlog.end_sync(number));
-                callbacks
-                    .into_iter()
-                    .flatten()
-                    .for_each(|callback| callback());
+                let callbacks = disk.lock().backlog.as_mut().map(|backlog| backlog.end_sync(number));
+                callbacks.into_iter().flatten().for_each(|callback| callback());
             }));
         }
         Ok(())
@@ -570,17 +516,14 @@ impl DiskState {
         if let Some(backlog) = &mut self.backlog {
             let path = path.to_owned();
             backlog.change(move |dirs| {
-                work(dirs.entry(path).or_default())
-                    .expect("the same change succeeded on the same contents");
+                work(dirs.entry(path).or_default()).expect("the same change succeeded on the same contents");
             });
         }
         Ok(result)
     }
 
     fn dir_state(&mut self, path: &Path) -> &mut DirState {
-        self.dirs
-            .get_mut(path)
-            .expect("a simulated directory is never removed once it has been opened")
+        self.dirs.get_mut(path).expect("a simulated directory is never removed once it has been opened")
     }
 }
 
@@ -607,27 +550,19 @@ impl StoreDir for SimDir {
 
     fn open(&self, name: &str, if_missing: IfMissing) -> io::Result<Box<dyn DiskFile>> {
         let name = name.to_owned();
-        let inode = self
-            .0
-            .change(move |dir_state| match dir_state.names.get(&name) {
-                Some(inode) => Ok(*inode),
-                None if if_missing == IfMissing::Create => Ok(dir_state.create_file(&name)),
-                None => Err(file_not_found()),
-            })?;
-        Ok(Box::new(SimFile {
-            handle: self.0.clone(),
-            inode,
-        }))
+        let inode = self.0.change(move |dir_state| match dir_state.names.get(&name) {
+            Some(inode) => Ok(*inode),
+            None if if_missing == IfMissing::Create => Ok(dir_state.create_file(&name)),
+            None => Err(file_not_found()),
+        })?;
+        Ok(Box::new(SimFile { handle: self.0.clone(), inode }))
     }
 
     fn list_files(&self, subdir: &str) -> io::Result<Vec<String>> {
         let prefix = format!("{subdir}/");
         self.0.with_dir(|dir_state| {
             let names = dir_state.names.keys();
-            Ok(names
-                .filter_map(|name| name.strip_prefix(&prefix))
-                .map(str::to_owned)
-                .collect())
+            Ok(names.filter_map(|name| name.strip_prefix(&prefix)).map(str::to_owned).collect())
         })
     }
 
@@ -680,9 +615,7 @@ impl StoreDir for SimDir {
     }
 
     fn open_database(&self) -> io::Result<Option<Box<dyn Database>>> {
-        let rows = self
-            .0
-            .with_dir(|dir_state| Ok(dir_state.format_2_rows.clone()))?;
+        let rows = self.0.with_dir(|dir_state| Ok(dir_state.format_2_rows.clone()))?;
         Ok(rows.map(|rows| Box::new(SimRows(rows)) as Box<dyn Database>))
     }
 
@@ -711,8 +644,7 @@ struct SimFile {
 
 impl SimFile {
     fn with_inode<T>(&self, work: impl FnOnce(&mut Inode) -> T) -> io::Result<T> {
-        self.handle
-            .with_dir(|dir_state| find_inode(dir_state, self.inode).map(work))
+        self.handle.with_dir(|dir_state| find_inode(dir_state, self.inode).map(work))
     }
 }
 
@@ -740,9 +672,7 @@ impl DiskFile for SimFile {
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let (inode, bytes) = (self.inode, bytes.to_vec());
-        self.handle.try_write(move |dir_state| {
-            find_inode(dir_state, inode).map(|file| file.write(offset, &bytes))
-        })
+        self.handle.try_write(move |dir_state| find_inode(dir_state, inode).map(|file| file.write(offset, &bytes)))
     }
 
     fn sync(&self) -> io::Result<()> {

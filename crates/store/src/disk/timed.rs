@@ -31,10 +31,7 @@ impl Disk for TimedDisk {
     }
 
     fn open(&self, dir: &Path) -> Result<Box<dyn StoreDir>, StoreError> {
-        Ok(Box::new(TimedDir {
-            inner: self.inner.open(dir)?,
-            on_sync: self.on_sync.clone(),
-        }))
+        Ok(Box::new(TimedDir { inner: self.inner.open(dir)?, on_sync: self.on_sync.clone() }))
     }
 
     fn has_free_space(&self, dir: &Path) -> bool {
@@ -60,10 +57,7 @@ impl StoreDir for TimedDir {
         let inner = self.inner.open(name, if_missing)?;
         let subdir = name.split_once('/').map(|(subdir, _)| subdir);
         Ok(match subdir {
-            Some(LOG) => Box::new(TimedFile {
-                inner,
-                on_sync: self.on_sync.clone(),
-            }),
+            Some(LOG) => Box::new(TimedFile { inner, on_sync: self.on_sync.clone() }),
             _ => inner,
         })
     }
@@ -137,30 +131,18 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let durations = Arc::new(Mutex::new(Vec::new()));
         let recorded = durations.clone();
-        let disk = TimedDisk::wrap(
-            RealDisk::shared(),
-            Arc::new(move |duration| recorded.lock().unwrap().push(duration)),
-        );
+        let disk =
+            TimedDisk::wrap(RealDisk::shared(), Arc::new(move |duration| recorded.lock().unwrap().push(duration)));
         let store = Store::open(disk, &dir.path().join("store"), StoreConfig::default());
         let store = store.unwrap();
         let before = durations.lock().unwrap().len();
         let (sender, done) = channel();
-        let row = LogRow {
-            index: 0,
-            bytes: vec![1].into(),
-        };
+        let row = LogRow { index: 0, bytes: vec![1].into() };
         let last_log_id = vec![1];
-        store.append(
-            vec![row],
-            last_log_id,
-            Box::new(move |result| sender.send(result).unwrap()),
-        );
+        store.append(vec![row], last_log_id, Box::new(move |result| sender.send(result).unwrap()));
         done.recv().unwrap().unwrap();
         let durations = durations.lock().unwrap();
         assert!(durations.len() > before);
-        assert!(
-            durations.iter().all(|duration| !duration.is_zero()),
-            "{durations:?}"
-        );
+        assert!(durations.iter().all(|duration| !duration.is_zero()), "{durations:?}");
     }
 }

@@ -44,11 +44,7 @@ impl Store {
 
     /// Returns up to `limit_rows` rows from log index `from` on, including buffered rows and continuing after gaps.
     /// Blocks.
-    pub fn read_history(
-        &self,
-        from: LogIndex,
-        limit_rows: usize,
-    ) -> Result<Vec<LogRow>, StoreError> {
+    pub fn read_history(&self, from: LogIndex, limit_rows: usize) -> Result<Vec<LogRow>, StoreError> {
         let mut rows = Vec::new();
         if limit_rows > 0 {
             self.visit_history((from, LogIndex::MAX), &mut |row| {
@@ -60,32 +56,20 @@ impl Store {
     }
 
     /// Calls `visit` with the rows of a range in ascending order, until it returns false. Blocks.
-    pub fn visit_history(
-        &self,
-        range: IndexRange,
-        visit: &mut dyn FnMut(LogRow) -> bool,
-    ) -> Result<(), StoreError> {
+    pub fn visit_history(&self, range: IndexRange, visit: &mut dyn FnMut(LogRow) -> bool) -> Result<(), StoreError> {
         self.inner.shared.visit_history(range, visit)
     }
 
     /// Returns the next rows that may match a search. If the search index does not cover the search's range yet,
     /// extends that index instead. Every call on a store must pass the same schema. Blocks.
-    pub fn search_history(
-        &self,
-        schema: &Schema,
-        search: &Search,
-    ) -> Result<SearchResult, StoreError> {
+    pub fn search_history(&self, schema: &Schema, search: &Search) -> Result<SearchResult, StoreError> {
         let shared = &self.inner.shared;
         shared.index.search(shared, schema, search)
     }
 
     /// Returns whether the history has been trimmed for lack of disk space or at startup, since the store was opened.
     pub fn history_was_trimmed_early(&self) -> bool {
-        self.inner
-            .shared
-            .budget
-            .has_trimmed_early
-            .load(Ordering::Relaxed)
+        self.inner.shared.budget.has_trimmed_early.load(Ordering::Relaxed)
     }
 
     /// Returns the size of the search index's files.
@@ -140,31 +124,19 @@ impl Store {
 
     /// Records a gap from the entry after the last `applied` one up to and including the entry `through`, because a
     /// snapshot replaces those entries. Earlier rows are kept. Durable on return. Blocks.
-    pub fn skip_history(
-        &self,
-        applied: Option<LogIndex>,
-        through: LogIndex,
-    ) -> Result<(), StoreError> {
+    pub fn skip_history(&self, applied: Option<LogIndex>, through: LogIndex) -> Result<(), StoreError> {
         // The gap starts after every row that is already stored, and after any earlier gap.
         let from = {
             let history = lock(&self.inner.shared.history);
             let after_stored_rows = applied.max(history.last()).map_or(0, |last| last + 1);
             after_stored_rows.max(history.coverage.last_range_start())
         };
-        if from <= through {
-            self.inner.call(Request::SkipHistory((from, through)))
-        } else {
-            self.inner.shared.check()
-        }
+        if from <= through { self.inner.call(Request::SkipHistory((from, through))) } else { self.inner.shared.check() }
     }
 
     /// Stores all rows of a missing range, which must be in ascending order. Only one caller may fill gaps at a time.
     /// Durable on return. Blocks.
-    pub fn fill_history(
-        &self,
-        (from, through): IndexRange,
-        rows: &[LogRow],
-    ) -> Result<(), StoreError> {
+    pub fn fill_history(&self, (from, through): IndexRange, rows: &[LogRow]) -> Result<(), StoreError> {
         check_rows(rows)?;
         let shared = &self.inner.shared;
         shared.check()?;
@@ -204,9 +176,7 @@ impl Shared {
                     drop(history);
                     match patch.read(&*dir) {
                         Ok(rows) => {
-                            let mut rows = rows
-                                .into_iter()
-                                .filter(|row| (from..=through).contains(&row.index));
+                            let mut rows = rows.into_iter().filter(|row| (from..=through).contains(&row.index));
                             wants_more = rows.all(&mut *visit);
                         }
                         // The patch was trimmed in the meantime.
@@ -218,24 +188,15 @@ impl Shared {
                 Part::Journal((start, part_end)) => {
                     let range = from.max(start)..=through.min(part_end);
                     // Copy the buffered rows, because they may be written while the journal is being read.
-                    let pending = history
-                        .pending
-                        .iter()
-                        .filter(|row| range.contains(&row.index));
+                    let pending = history.pending.iter().filter(|row| range.contains(&row.index));
                     let pending: Vec<_> = pending.cloned().collect();
-                    let (written, locator) =
-                        (history.last_written_index, history.journal.locator.clone());
+                    let (written, locator) = (history.last_written_index, history.journal.locator.clone());
                     drop(history);
                     if let Some(written) = written {
-                        locator.read(
-                            &*dir,
-                            *range.start(),
-                            written.min(*range.end()),
-                            &mut |row| {
-                                wants_more = visit(row);
-                                wants_more
-                            },
-                        )?;
+                        locator.read(&*dir, *range.start(), written.min(*range.end()), &mut |row| {
+                            wants_more = visit(row);
+                            wants_more
+                        })?;
                     }
                     wants_more = wants_more && pending.into_iter().all(&mut *visit);
                     part_end

@@ -52,16 +52,9 @@ pub(crate) enum Part {
 impl Coverage {
     /// Reads the coverage from the store's metadata and its patches.
     pub(crate) fn load(metadata: &Metadata, patches: Vec<Patch>) -> Self {
-        let (floor, mut journal) =
-            decode(metadata).unwrap_or((metadata.history_begins, Ranges::default()));
+        let (floor, mut journal) = decode(metadata).unwrap_or((metadata.history_begins, Ranges::default()));
         journal.insert((metadata.history_begins, LogIndex::MAX));
-        let mut coverage = Self {
-            floor,
-            journal,
-            patches,
-            covered: Ranges::default(),
-            published: Arc::default(),
-        };
+        let mut coverage = Self { floor, journal, patches, covered: Ranges::default(), published: Arc::default() };
         coverage.update();
         coverage
     }
@@ -69,40 +62,25 @@ impl Coverage {
     /// Writes the coverage to the store's metadata, whose `history_first_record` must already be up to date.
     pub(crate) fn save(&self, metadata: &mut Metadata) {
         let ranges = self.journal.as_slice();
-        let (&(last_range_start, _), earlier) = ranges
-            .split_last()
-            .expect("the journal always has a last range, which extends to LogIndex::MAX");
+        let (&(last_range_start, _), earlier) =
+            ranges.split_last().expect("the journal always has a last range, which extends to LogIndex::MAX");
         metadata.history_begins = last_range_start;
         // Nothing is left before the last range, so `history_begins` alone describes the history.
         if self.floor == last_range_start {
             metadata.named_values.remove(EARLIER_RANGES);
             return;
         }
-        let header = [
-            metadata.history_begins,
-            metadata.history_first_record,
-            self.floor,
-        ];
-        let numbers = header
-            .into_iter()
-            .chain(earlier.iter().flat_map(|&(from, through)| [from, through]));
-        metadata.named_values.insert(
-            EARLIER_RANGES.to_owned(),
-            numbers.flat_map(u64::to_le_bytes).collect(),
-        );
+        let header = [metadata.history_begins, metadata.history_first_record, self.floor];
+        let numbers = header.into_iter().chain(earlier.iter().flat_map(|&(from, through)| [from, through]));
+        metadata.named_values.insert(EARLIER_RANGES.to_owned(), numbers.flat_map(u64::to_le_bytes).collect());
     }
 
     /// Drops everything below the floor, and recomputes and publishes `covered`.
     fn update(&mut self) {
         self.journal = self.journal.within(self.floor, LogIndex::MAX);
         self.patches.retain(|patch| patch.through >= self.floor);
-        let patches = self
-            .patches
-            .iter()
-            .map(|patch| (patch.from.max(self.floor), patch.through));
-        self.covered = patches
-            .chain(self.journal.as_slice().iter().copied())
-            .collect();
+        let patches = self.patches.iter().map(|patch| (patch.from.max(self.floor), patch.through));
+        self.covered = patches.chain(self.journal.as_slice().iter().copied()).collect();
         lock(&self.published).clone_from(&self.covered);
     }
 
@@ -150,9 +128,7 @@ impl Coverage {
     }
 
     pub(crate) fn add_patch(&mut self, patch: Patch) {
-        let position = self
-            .patches
-            .partition_point(|existing| existing.from < patch.from);
+        let position = self.patches.partition_point(|existing| existing.from < patch.from);
         self.patches.insert(position, patch);
         self.update();
     }
@@ -175,11 +151,7 @@ impl Coverage {
 /// Returns the floor and the earlier ranges, unless an older release has changed the journal since they were saved.
 fn decode(metadata: &Metadata) -> Option<(LogIndex, Ranges)> {
     let rest = &mut Cursor(metadata.named_values.get(EARLIER_RANGES)?);
-    let is_current =
-        (rest.u64()?, rest.u64()?) == (metadata.history_begins, metadata.history_first_record);
+    let is_current = (rest.u64()?, rest.u64()?) == (metadata.history_begins, metadata.history_first_record);
     let floor = rest.u64().filter(|_| is_current)?;
-    Some((
-        floor,
-        std::iter::from_fn(|| rest.u64().zip(rest.u64())).collect(),
-    ))
+    Some((floor, std::iter::from_fn(|| rest.u64().zip(rest.u64())).collect()))
 }

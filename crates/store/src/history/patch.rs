@@ -43,11 +43,7 @@ impl Patch {
             let ranges = names.iter().filter_map(|name| parse_range(name));
             let patches = ranges.map(|(from, through)| {
                 let bytes = dir.open_file(&path(from, through))?.len()?;
-                Ok(Self {
-                    from,
-                    through,
-                    bytes,
-                })
+                Ok(Self { from, through, bytes })
             });
             patches.collect()
         };
@@ -61,11 +57,7 @@ impl Patch {
         rows: &[LogRow],
     ) -> Result<Self, StoreError> {
         let mut bytes = Vec::new();
-        NewRecord {
-            rows,
-            ..NewRecord::default()
-        }
-        .encode(from, &mut bytes);
+        NewRecord { rows, ..NewRecord::default() }.encode(from, &mut bytes);
         let path = path(from, through);
         let write = || -> io::Result<()> {
             let unfinished = format!("{path}.new");
@@ -76,11 +68,7 @@ impl Patch {
         };
         write().io_context(format_args!("{}/{path}", dir.display_path()), "writing")?;
         sync_dir(dir, HISTORY)?;
-        Ok(Self {
-            from,
-            through,
-            bytes: bytes.len() as u64,
-        })
+        Ok(Self { from, through, bytes: bytes.len() as u64 })
     }
 
     /// Returns the path inside the store's directory.
@@ -91,25 +79,14 @@ impl Patch {
     /// Reads all rows.
     pub(crate) fn read(&self, dir: &dyn StoreDir) -> Result<Vec<LogRow>, StoreError> {
         let name = format!("{}/{}", dir.display_path(), self.path());
-        let read = dir
-            .open_file(&self.path())
-            .and_then(|file| read_all(&*file));
+        let read = dir.open_file(&self.path()).and_then(|file| read_all(&*file));
         let bytes = Bytes::from(read.io_context(&name, "reading")?);
         match record::parse(&bytes) {
             Some(Ok(record)) if record.number == self.from => {
                 let rows = record.rows.into_iter();
-                Ok(rows
-                    .map(|(index, row)| LogRow {
-                        index,
-                        bytes: bytes.slice_ref(row),
-                    })
-                    .collect())
+                Ok(rows.map(|(index, row)| LogRow { index, bytes: bytes.slice_ref(row) }).collect())
             }
-            _ => Err(StoreError::corrupt(
-                &name,
-                "the whole file",
-                "checksum mismatch",
-            )),
+            _ => Err(StoreError::corrupt(&name, "the whole file", "checksum mismatch")),
         }
     }
 }

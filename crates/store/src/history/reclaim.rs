@@ -34,14 +34,9 @@ impl TrimMarker {
     pub(crate) fn read(dir: &dyn StoreDir) -> Result<Option<Self>, StoreError> {
         let parse = |name: &String| {
             let (floor, first_file) = name.strip_prefix(MARKER_PREFIX)?.split_once('.')?;
-            Some(Self {
-                floor: floor.parse().ok()?,
-                first_segment: first_file.parse().ok()?,
-            })
+            Some(Self { floor: floor.parse().ok()?, first_segment: first_file.parse().ok()? })
         };
-        let names = dir
-            .list_files(HISTORY)
-            .io_context(format_args!("{}/{HISTORY}", dir.display_path()), "listing")?;
+        let names = dir.list_files(HISTORY).io_context(format_args!("{}/{HISTORY}", dir.display_path()), "listing")?;
         Ok(names.iter().filter_map(parse).max())
     }
 }
@@ -80,16 +75,9 @@ pub(crate) fn reclaim(dir: &dyn StoreDir, budget: &Budget) -> Result<(), StoreEr
     let Some(floor) = floor.map(|floor| floor.min(newest_segment_start)) else {
         return Ok(());
     };
-    let first_kept = segments
-        .partition_point(|segment| segment.first_index <= floor)
-        .saturating_sub(1);
-    let old_segments = segments[..first_kept]
-        .iter()
-        .map(|segment| journal::path(HISTORY, segment.number));
-    let old_patches = patches
-        .iter()
-        .filter(|patch| patch.through < floor)
-        .map(Patch::path);
+    let first_kept = segments.partition_point(|segment| segment.first_index <= floor).saturating_sub(1);
+    let old_segments = segments[..first_kept].iter().map(|segment| journal::path(HISTORY, segment.number));
+    let old_patches = patches.iter().filter(|patch| patch.through < floor).map(Patch::path);
     let obsolete: Vec<String> = old_segments.chain(old_patches).collect();
     if obsolete.is_empty() {
         return Ok(());
@@ -110,32 +98,17 @@ fn readable_segments(dir: &dyn StoreDir) -> Result<Vec<Segment>, StoreError> {
     let numbers = journal::list_segments(dir, HISTORY)?.into_iter();
     let segments = numbers.filter_map(|number| {
         let (first_index, bytes) = journal::first_row_and_length(dir, HISTORY, number).ok()?;
-        Some(Segment {
-            number,
-            first_index,
-            bytes,
-        })
+        Some(Segment { number, first_index, bytes })
     });
     Ok(segments.collect())
 }
 
 /// Returns the floor at which the history fits its size limit, or `None` if all of it fits.
-fn floor_for_size(
-    dir: &dyn StoreDir,
-    budget: &Budget,
-    segments: &[Segment],
-    patches: &[Patch],
-) -> Option<LogIndex> {
-    let parts = segments
-        .iter()
-        .map(|segment| (segment.first_index, segment.bytes));
-    let parts: Vec<_> = parts
-        .chain(patches.iter().map(|patch| (patch.from, patch.bytes)))
-        .collect();
+fn floor_for_size(dir: &dyn StoreDir, budget: &Budget, segments: &[Segment], patches: &[Patch]) -> Option<LogIndex> {
+    let parts = segments.iter().map(|segment| (segment.first_index, segment.bytes));
+    let parts: Vec<_> = parts.chain(patches.iter().map(|patch| (patch.from, patch.bytes))).collect();
     let used = parts.iter().map(|(_, bytes)| bytes).sum();
     let latest_snapshot = snapshot::list(dir).ok().and_then(|mut all| all.pop());
     budget.refresh(latest_snapshot.and_then(|index| snapshot::bytes(dir, index)));
-    budget
-        .history_bytes_max(Some(used))
-        .and_then(|limit| first_index_to_keep(parts, limit))
+    budget.history_bytes_max(Some(used)).and_then(|limit| first_index_to_keep(parts, limit))
 }

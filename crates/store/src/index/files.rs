@@ -50,9 +50,7 @@ pub(super) struct Manifest {
 impl Manifest {
     /// Returns the value of the close marker for an index with this manifest.
     fn close_marker(&self) -> Vec<u8> {
-        [self.newest_row.0, self.indexed.count()]
-            .map(u64::to_le_bytes)
-            .concat()
+        [self.newest_row.0, self.indexed.count()].map(u64::to_le_bytes).concat()
     }
 }
 
@@ -84,9 +82,7 @@ impl OpenIndex {
         static OPENED: AtomicU64 = AtomicU64::new(0);
         let sled_path = directory.join(format!("open-{}", OPENED.fetch_add(1, Ordering::Relaxed)));
         let existing = read_manifest(directory, schema_version).filter(usable);
-        let expected_marker = existing
-            .as_ref()
-            .map(|manifest| manifest.close_marker().into());
+        let expected_marker = existing.as_ref().map(|manifest| manifest.close_marker().into());
         let manifest = match existing {
             Some(manifest) => {
                 fs::remove_file(directory.join(MANIFEST))?;
@@ -100,11 +96,8 @@ impl OpenIndex {
             }
         };
         // A temporary database is never synced, and so does not panic on a failed sync when it is dropped.
-        let config = sled::Config::new()
-            .path(&sled_path)
-            .temporary(true)
-            .flush_every_ms(None)
-            .cache_capacity(CACHE_BYTES);
+        let config =
+            sled::Config::new().path(&sled_path).temporary(true).flush_every_ms(None).cache_capacity(CACHE_BYTES);
         let database = sled_db::open(&config)?;
         if database.get(CLOSE_MARKER_KEY).map_err(into_io)? != expected_marker {
             return Err(io::ErrorKind::InvalidData.into());
@@ -153,9 +146,7 @@ impl OpenIndex {
         // Forget the log indexes after the newest row, because that row's checksum cannot prove that they are
         // unchanged.
         self.manifest.indexed = self.manifest.indexed.within(0, self.manifest.newest_row.0);
-        self.database
-            .insert(CLOSE_MARKER_KEY, self.manifest.close_marker())
-            .map_err(into_io)?;
+        self.database.insert(CLOSE_MARKER_KEY, self.manifest.close_marker()).map_err(into_io)?;
         self.flush()?;
         // Rename the directory first, because dropping a temporary database deletes its path.
         let closed = self.directory.join(CLOSED);
@@ -163,24 +154,10 @@ impl OpenIndex {
         drop(self.database);
         // If one of sled's threads still writes, the checksum will not match, and the index is rebuilt.
         let (newest, row_checksum) = self.manifest.newest_row;
-        let header = [
-            LAYOUT_VERSION.into(),
-            self.schema_version.into(),
-            checksum(&closed)?.into(),
-            newest,
-            row_checksum.into(),
-        ];
-        let ranges = self
-            .manifest
-            .indexed
-            .as_slice()
-            .iter()
-            .flat_map(|range| [range.0, range.1]);
-        let mut bytes: Vec<u8> = header
-            .into_iter()
-            .chain(ranges)
-            .flat_map(u64::to_le_bytes)
-            .collect();
+        let header =
+            [LAYOUT_VERSION.into(), self.schema_version.into(), checksum(&closed)?.into(), newest, row_checksum.into()];
+        let ranges = self.manifest.indexed.as_slice().iter().flat_map(|range| [range.0, range.1]);
+        let mut bytes: Vec<u8> = header.into_iter().chain(ranges).flat_map(u64::to_le_bytes).collect();
         bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
         fs::write(self.directory.join(MANIFEST), bytes)
     }
@@ -188,10 +165,7 @@ impl OpenIndex {
 
 fn main_file_status(path: &Path) -> io::Result<FileStatus> {
     let metadata = fs::metadata(path.join("db"))?;
-    Ok(FileStatus {
-        length: metadata.len(),
-        modified: metadata.modified()?,
-    })
+    Ok(FileStatus { length: metadata.len(), modified: metadata.modified()? })
 }
 
 /// Returns the manifest, if it and all of sled's files are unchanged since a clean close.
@@ -205,10 +179,7 @@ fn read_manifest(directory: &Path, schema_version: u32) -> Option<Manifest> {
         && rest.u64()? == u64::from(checksum(&directory.join(CLOSED)).ok()?);
     let newest_row = (rest.u64()?, rest.u64()?.try_into().ok()?);
     let indexed = std::iter::from_fn(|| rest.u64().zip(rest.u64()));
-    is_intact.then(|| Manifest {
-        indexed: indexed.collect(),
-        newest_row,
-    })
+    is_intact.then(|| Manifest { indexed: indexed.collect(), newest_row })
 }
 
 /// Returns a checksum of the names, lengths and contents of everything in a directory.
@@ -254,11 +225,7 @@ pub(super) fn size(directory: &Path) -> u64 {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let sizes = entries.filter_map(|entry| {
         let metadata = entry.metadata().ok()?;
-        Some(if metadata.is_dir() {
-            size(&entry.path())
-        } else {
-            metadata.len()
-        })
+        Some(if metadata.is_dir() { size(&entry.path()) } else { metadata.len() })
     });
     sizes.sum()
 }

@@ -76,11 +76,7 @@ pub(super) struct Batch {
 
 impl Batch {
     pub(super) fn add(&mut self, index: LogIndex, time: u64, terms: &[Term]) {
-        self.postings.extend(terms.iter().map(|term| Posting {
-            bucket: bucket(*term),
-            index,
-            hash: term.hash,
-        }));
+        self.postings.extend(terms.iter().map(|term| Posting { bucket: bucket(*term), index, hash: term.hash }));
         if self.row_count.is_multiple_of(CHUNK) {
             self.times.push((time, index));
         }
@@ -91,58 +87,38 @@ impl Batch {
     pub(super) fn write(mut self, database: &sled::Db) -> io::Result<()> {
         self.postings.sort_unstable();
         self.postings.dedup();
-        for mut rest in self
-            .postings
-            .chunk_by(|one, next| one.bucket == next.bucket)
-        {
+        for mut rest in self.postings.chunk_by(|one, next| one.bucket == next.bucket) {
             while let Some(&first) = rest.first() {
                 // Choose the record's last log index, so that every distance fits in 4 bytes. A record never ends
                 // within one row's postings, because the record's key is the index of its last row.
                 let full_record_end = rest[CHUNK.min(rest.len()) - 1].index;
-                let last_index_max =
-                    full_record_end.min(first.index.saturating_add(u32::MAX.into()));
-                let (chunk, later) =
-                    rest.split_at(rest.partition_point(|posting| posting.index <= last_index_max));
+                let last_index_max = full_record_end.min(first.index.saturating_add(u32::MAX.into()));
+                let (chunk, later) = rest.split_at(rest.partition_point(|posting| posting.index <= last_index_max));
                 let last = chunk[chunk.len() - 1].index;
-                let numbers = chunk
-                    .iter()
-                    .flat_map(|posting| [posting.hash, (last - posting.index) as u32]);
+                let numbers = chunk.iter().flat_map(|posting| [posting.hash, (last - posting.index) as u32]);
                 let value: Vec<u8> = numbers.flat_map(u32::to_le_bytes).collect();
-                database
-                    .insert(postings_key(first.bucket, last), value)
-                    .map_err(into_io)?;
+                database.insert(postings_key(first.bucket, last), value).map_err(into_io)?;
                 rest = later;
             }
         }
         for (time, index) in self.times {
-            database
-                .insert(time_key(time, index), &[])
-                .map_err(into_io)?;
+            database.insert(time_key(time, index), &[]).map_err(into_io)?;
         }
         Ok(())
     }
 }
 
 /// Returns a range of log indexes that contains every row with a time from `since` through `until`.
-pub(super) fn range_of_times(
-    database: &sled::Db,
-    (since, until): (u64, u64),
-) -> io::Result<IndexRange> {
-    let sample_index_or = |sample: Option<sled::Result<(sled::IVec, sled::IVec)>>,
-                           default: LogIndex| match sample {
+pub(super) fn range_of_times(database: &sled::Db, (since, until): (u64, u64)) -> io::Result<IndexRange> {
+    let sample_index_or = |sample: Option<sled::Result<(sled::IVec, sled::IVec)>>, default: LogIndex| match sample {
         Some(sample) => index_in(&sample.map_err(into_io)?.0),
         None => Ok(default),
     };
     // The range reaches from the last sample before `since` to the first sample after `until`.
     let end = time_key(u64::MAX, LogIndex::MAX);
-    let before = database
-        .range(time_key(0, 0)..time_key(since, 0))
-        .next_back();
+    let before = database.range(time_key(0, 0)..time_key(since, 0)).next_back();
     let after = database.range(time_key(until, LogIndex::MAX)..end).next();
-    Ok((
-        sample_index_or(before, 0)?,
-        sample_index_or(after, LogIndex::MAX)?,
-    ))
+    Ok((sample_index_or(before, 0)?, sample_index_or(after, LogIndex::MAX)?))
 }
 
 /// Returns the log indexes of the first rows in a range that have all terms of a search, and the range that remains to
@@ -152,30 +128,16 @@ pub(super) fn find(
     search: &Search,
     range: IndexRange,
 ) -> io::Result<(Vec<LogIndex>, Option<IndexRange>)> {
-    let rows_per_term_max = if search.terms.len() == 1 {
-        search.limit
-    } else {
-        INTERSECTION_POSTINGS_MAX
-    };
+    let rows_per_term_max = if search.terms.len() == 1 { search.limit } else { INTERSECTION_POSTINGS_MAX };
     // Intersect the terms' rows, one term at a time. `searched` is the part of the range for which the intersection is
     // complete.
     let mut intersection: Option<Vec<LogIndex>> = None;
     let mut searched = range;
     let stop_at = |(from, through): IndexRange, last: LogIndex| {
-        if search.newest_first {
-            (last, through)
-        } else {
-            (from, last)
-        }
+        if search.newest_first { (last, through) } else { (from, last) }
     };
     for term in &search.terms {
-        let mut rows = rows_with_term(
-            database,
-            *term,
-            searched,
-            search.newest_first,
-            rows_per_term_max,
-        )?;
+        let mut rows = rows_with_term(database, *term, searched, search.newest_first, rows_per_term_max)?;
         // The list may be cut off, so nothing is known beyond its last row.
         if rows.len() == rows_per_term_max {
             searched = stop_at(searched, rows[rows_per_term_max - 1]);
@@ -206,18 +168,11 @@ fn rows_with_term(
     let key = |index| postings_key(bucket(term), index);
     // The record that contains `through` may have a later row's index as its key.
     let end = database.range(key(through)..=key(LogIndex::MAX)).next();
-    let end = end
-        .transpose()
-        .map_err(into_io)?
-        .map_or_else(|| key(through), |(end, _)| end.to_vec());
+    let end = end.transpose().map_err(into_io)?.map_or_else(|| key(through), |(end, _)| end.to_vec());
     let mut records = database.range(key(from)..=end);
     let mut rows = Vec::new();
     while rows.len() < limit
-        && let Some(record) = if newest_first {
-            records.next_back()
-        } else {
-            records.next()
-        }
+        && let Some(record) = if newest_first { records.next_back() } else { records.next() }
     {
         let (record_key, value) = record.map_err(into_io)?;
         let (last_index, start) = (index_in(&record_key)?, rows.len());

@@ -61,33 +61,18 @@ impl ExtentList {
             {
                 last.end_offset = end_offset;
             }
-            _ => self.extents.push_back(Extent {
-                first_row,
-                segment,
-                start_offset,
-                end_offset,
-                is_placeholder: false,
-            }),
+            _ => self.extents.push_back(Extent { first_row, segment, start_offset, end_offset, is_placeholder: false }),
         }
     }
 }
 
 impl RowLocator {
     pub(crate) fn new(subdir: &'static str) -> Self {
-        Self {
-            subdir,
-            list: Mutex::default(),
-        }
+        Self { subdir, list: Mutex::default() }
     }
 
     /// Adds a record at the journal's end, given the log index of its first row and its position in a segment.
-    pub(crate) fn add(
-        &self,
-        first_row: LogIndex,
-        segment: u64,
-        start_offset: u64,
-        end_offset: u64,
-    ) {
+    pub(crate) fn add(&self, first_row: LogIndex, segment: u64, start_offset: u64, end_offset: u64) {
         lock(&self.list).add(first_row, segment, start_offset, end_offset);
     }
 
@@ -105,11 +90,7 @@ impl RowLocator {
 
     /// Scans a segment, and replaces its placeholder with its extents. If `next_segment` is given, fails unless the
     /// segment ends just before the record with that number.
-    fn scan_segment(
-        &self,
-        mut reader: SegmentReader,
-        next_segment: Option<u64>,
-    ) -> Result<(), StoreError> {
+    fn scan_segment(&self, mut reader: SegmentReader, next_segment: Option<u64>) -> Result<(), StoreError> {
         let (first_record, mut scanned) = (reader.first, ExtentList::default());
         while let Some((record, at)) = reader.next_record()? {
             if let Some((first_row, _)) = record.rows.first() {
@@ -120,8 +101,7 @@ impl RowLocator {
             return Err(reader.corruption_error());
         }
         let extents = &mut lock(&self.list).extents;
-        let is_its_placeholder =
-            |extent: &Extent| extent.is_placeholder && extent.segment == reader.first;
+        let is_its_placeholder = |extent: &Extent| extent.is_placeholder && extent.segment == reader.first;
         if let Some(at) = extents.iter().position(is_its_placeholder) {
             let later = extents.split_off(at);
             extents.extend(scanned.extents);
@@ -133,22 +113,14 @@ impl RowLocator {
     /// Invalidates the rows after `last`.
     pub(crate) fn truncate_after(&self, last: Option<LogIndex>) {
         let mut list = lock(&self.list);
-        while list
-            .extents
-            .pop_back_if(|back| Some(back.first_row) > last)
-            .is_some()
-        {}
+        while list.extents.pop_back_if(|back| Some(back.first_row) > last).is_some() {}
         list.needs_new_extent = true;
     }
 
     /// Drops the extents that have only rows before `index`. Returns the oldest segment that is still needed, if any.
     pub(crate) fn trim_before(&self, index: LogIndex) -> Option<u64> {
         let mut list = lock(&self.list);
-        while list
-            .extents
-            .get(1)
-            .is_some_and(|next| next.first_row <= index)
-        {
+        while list.extents.get(1).is_some_and(|next| next.first_row <= index) {
             list.extents.pop_front();
         }
         list.extents.front().map(|front| front.segment)
@@ -162,26 +134,15 @@ impl RowLocator {
     /// Returns the total size of the extents that begin at `from` or later.
     pub(crate) fn bytes_from(&self, from: LogIndex) -> u64 {
         let list = lock(&self.list);
-        let later = list
-            .extents
-            .iter()
-            .rev()
-            .take_while(|extent| extent.first_row >= from);
-        later
-            .map(|extent| extent.end_offset - extent.start_offset)
-            .sum()
+        let later = list.extents.iter().rev().take_while(|extent| extent.first_row >= from);
+        later.map(|extent| extent.end_offset - extent.start_offset).sum()
     }
 
     /// Returns the first row and the size of each extent that begins at `through` or earlier.
     pub(crate) fn sizes(&self, through: LogIndex) -> Vec<(LogIndex, u64)> {
         let list = lock(&self.list);
-        let earlier = list
-            .extents
-            .iter()
-            .take_while(|extent| extent.first_row <= through);
-        earlier
-            .map(|extent| (extent.first_row, extent.end_offset - extent.start_offset))
-            .collect()
+        let earlier = list.extents.iter().take_while(|extent| extent.first_row <= through);
+        earlier.map(|extent| (extent.first_row, extent.end_offset - extent.start_offset)).collect()
     }
 
     /// Calls `visit` with the rows from log index `from` up to and including `through`, until it returns false. Each
@@ -198,9 +159,7 @@ impl RowLocator {
             // list before it is deleted, so this one still exists.
             let (extent, next, file) = {
                 let list = lock(&self.list);
-                let after = list
-                    .extents
-                    .partition_point(|extent| extent.first_row <= from);
+                let after = list.extents.partition_point(|extent| extent.first_row <= from);
                 let at = after.saturating_sub(1);
                 let Some(extent) = list.extents.get(at).copied() else {
                     return Ok(());
@@ -213,9 +172,7 @@ impl RowLocator {
             let name = format!("{}/{path}", dir.display_path());
             if extent.is_placeholder {
                 // Replace the placeholder with the segment's extents, and look up `from` again.
-                let bytes = file
-                    .and_then(|file| read_all(&*file))
-                    .io_context(&name, "reading")?;
+                let bytes = file.and_then(|file| read_all(&*file)).io_context(&name, "reading")?;
                 let reader = SegmentReader::from_bytes(name, bytes, extent.segment);
                 self.scan_segment(reader, next.map(|next| next.segment))?;
                 continue;
@@ -228,8 +185,7 @@ impl RowLocator {
             let read = file.and_then(|file| file.read_at(extent.start_offset, &mut bytes));
             read.io_context(&name, "reading")?;
             // Skip any rows that the next extent replaces, because they were truncated.
-            let end =
-                next_first_row.map_or(through, |next_first_row| through.min(next_first_row - 1));
+            let end = next_first_row.map_or(through, |next_first_row| through.min(next_first_row - 1));
             let mut rest = &bytes[..];
             while !rest.is_empty() {
                 let Some(Ok(record)) = record::parse(rest) else {

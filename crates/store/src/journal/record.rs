@@ -85,11 +85,7 @@ impl Metadata {
         }
         let snapshot = self.snapshot.map(u64::to_le_bytes);
         put_optional(buffer, snapshot.as_ref().map(|index| &index[..]));
-        for number in [
-            self.history_begins,
-            self.history_first_record,
-            self.history_next_record,
-        ] {
+        for number in [self.history_begins, self.history_first_record, self.history_next_record] {
             buffer.extend_from_slice(&number.to_le_bytes());
         }
         buffer.extend_from_slice(&stored_length(self.named_values.len()).to_le_bytes());
@@ -236,14 +232,7 @@ fn parse_body(body: &[u8], number: u64, length: usize) -> Option<Record<'_>> {
         }
         rows.push((index, bytes));
     }
-    Some(Record {
-        number,
-        length,
-        metadata,
-        committed,
-        last_id,
-        rows,
-    })
+    Some(Record { number, length, metadata, committed, last_id, rows })
 }
 
 /// Converts a length to its stored form. A record is far smaller than 4 GiB.
@@ -292,10 +281,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Reads an optional field. Returns `None` if the field cannot be read, and `Some(None)` if it is absent.
-    #[expect(
-        clippy::option_option,
-        reason = "callers must distinguish an absent field from an unreadable one"
-    )]
+    #[expect(clippy::option_option, reason = "callers must distinguish an absent field from an unreadable one")]
     pub(crate) fn optional(&mut self) -> Option<Option<&'a [u8]>> {
         match self.u8()? {
             0 => Some(None),
@@ -326,17 +312,10 @@ mod tests {
     #[test]
     fn records_round_trip() {
         for size in [0, 1, 300, 4096, 50_000] {
-            let row = |index| LogRow {
-                index,
-                bytes: vec![7; size].into(),
-            };
+            let row = |index| LogRow { index, bytes: vec![7; size].into() };
             let (metadata, rows) = (full_metadata(), [row(5), row(6), row(9)]);
-            let new_record = NewRecord {
-                metadata: Some(&metadata),
-                committed: None,
-                last_id: Some(b"nine"),
-                rows: &rows,
-            };
+            let new_record =
+                NewRecord { metadata: Some(&metadata), committed: None, last_id: Some(b"nine"), rows: &rows };
             // Encoding must replace the buffer's previous contents.
             let mut bytes = vec![9; 7];
             new_record.encode(12, &mut bytes);
@@ -344,30 +323,18 @@ mod tests {
             assert_eq!((record.number, record.length), (12, bytes.len()));
             assert_eq!(bytes.len() % PAGE_BYTES, 0);
             assert_eq!(record.metadata, Some(metadata));
-            assert_eq!(
-                (record.committed, record.last_id),
-                (None, Some(&b"nine"[..]))
-            );
+            assert_eq!((record.committed, record.last_id), (None, Some(&b"nine"[..])));
             let parsed_rows = record.rows.iter().map(|(index, bytes)| (*index, *bytes));
             assert!(parsed_rows.eq(rows.iter().map(|row| (row.index, &row.bytes[..]))));
         }
-        assert!(
-            parse(&[0; PAGE_BYTES]).is_none(),
-            "a page of zeros was parsed as a record"
-        );
+        assert!(parse(&[0; PAGE_BYTES]).is_none(), "a page of zeros was parsed as a record");
     }
 
     /// Catches a field that the checksum does not cover.
     #[test]
     fn any_flipped_bit_invalidates_a_record() {
-        let rows = [LogRow {
-            index: 1,
-            bytes: vec![3; 40].into(),
-        }];
-        let new_record = NewRecord {
-            rows: &rows,
-            ..NewRecord::default()
-        };
+        let rows = [LogRow { index: 1, bytes: vec![3; 40].into() }];
+        let new_record = NewRecord { rows: &rows, ..NewRecord::default() };
         let mut bytes = Vec::new();
         new_record.encode(3, &mut bytes);
         // The header, three absent optional fields, the row's index and length, and its data.

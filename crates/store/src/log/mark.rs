@@ -74,29 +74,18 @@ pub(crate) fn read(dir: &dyn StoreDir) -> Result<MarkContents, StoreError> {
     // The parsed slots compare by their sequence number first.
     let newest = slots.chunks(SLOT_BYTES).filter_map(parse_slot).max();
     let Some((_, format, body)) = newest else {
-        return Err(StoreError::corrupt(
-            &path,
-            "both slots",
-            "checksum mismatch",
-        ));
+        return Err(StoreError::corrupt(&path, "both slots", "checksum mismatch"));
     };
     if format < FORMAT {
         return Ok(MarkContents::OlderFormat(body.to_vec()));
     }
     if format > FORMAT {
-        return Err(StoreError::UnsupportedFormat {
-            file: path,
-            row: "mark".into(),
-            found: format,
-            supported: FORMAT,
-        });
+        return Err(StoreError::UnsupportedFormat { file: path, row: "mark".into(), found: format, supported: FORMAT });
     }
     // Skip the format version (1 byte) and the sequence number (8 bytes).
     let next_record = Cursor(&body[9..]).u64();
     let corrupt = || StoreError::corrupt(&path, "mark", "the content cannot be parsed");
-    next_record
-        .map(MarkContents::Acknowledged)
-        .ok_or_else(corrupt)
+    next_record.map(MarkContents::Acknowledged).ok_or_else(corrupt)
 }
 
 impl MarkFile {
@@ -107,21 +96,14 @@ impl MarkFile {
             let file = dir.open_or_create_file(NEW_FILE)?;
             // Write both slots, with the sequence numbers 1 and 2, so that the corruption of one cannot bring back an
             // older value.
-            file.write_at(
-                0,
-                &[encode_slot(1, next_record), encode_slot(2, next_record)].concat(),
-            )?;
+            file.write_at(0, &[encode_slot(1, next_record), encode_slot(2, next_record)].concat())?;
             file.sync()?;
             dir.rename(NEW_FILE, FILE)?;
             dir.sync_dir("")?;
             Ok(file)
         };
         let path = path(dir);
-        Ok(Self {
-            file: create().io_context(&path, "creating")?,
-            path,
-            sequence: 2,
-        })
+        Ok(Self { file: create().io_context(&path, "creating")?, path, sequence: 2 })
     }
 
     /// Records that all log records before `next_record` must exist. Durable on return.
@@ -130,9 +112,7 @@ impl MarkFile {
         // Odd sequence numbers use the first slot, and even ones the second. The newest slot is never overwritten,
         // because a power loss may corrupt the slot that is being written.
         let offset = (self.sequence + 1) % 2 * SLOT_BYTES as u64;
-        let written = self
-            .file
-            .write_at(offset, &encode_slot(self.sequence, next_record));
+        let written = self.file.write_at(offset, &encode_slot(self.sequence, next_record));
         let synced = written.and_then(|()| self.file.sync());
         synced.io_context(&self.path, "writing the mark")
     }
@@ -182,10 +162,7 @@ mod tests {
             let mut bad = intact.clone();
             bad[at] ^= 0x10;
             // The checksum does not cover the padding, so corruption there is harmless.
-            assert!(
-                parse_slot(&bad).is_none_or(|parsed| parsed == expected),
-                "{at}"
-            );
+            assert!(parse_slot(&bad).is_none_or(|parsed| parsed == expected), "{at}");
         }
     }
 }

@@ -21,19 +21,12 @@ pub(crate) struct StoreInner {
 
 /// Where the writer runs.
 enum WriterMode {
-    Thread {
-        requests: Mutex<Option<mpsc::Sender<QueuedRequest>>>,
-        thread: Mutex<Option<JoinHandle<()>>>,
-    },
+    Thread { requests: Mutex<Option<mpsc::Sender<QueuedRequest>>>, thread: Mutex<Option<JoinHandle<()>>> },
     Task(Arc<WriterTask>),
 }
 
 impl StoreInner {
-    pub(crate) fn start(
-        writer: Writer,
-        shared: Arc<Shared>,
-        disk: &dyn Disk,
-    ) -> Result<Self, StoreError> {
+    pub(crate) fn start(writer: Writer, shared: Arc<Shared>, disk: &dyn Disk) -> Result<Self, StoreError> {
         let mode = if disk.writes_inline() {
             WriterMode::Task(WriterTask::start(writer, shared.clone(), disk.scheduler()))
         } else {
@@ -42,10 +35,7 @@ impl StoreInner {
                 .name("keyrum-store".into())
                 .spawn(move || writer.run(&receiver))
                 .io_context(&shared.name, "starting the store's thread")?;
-            WriterMode::Thread {
-                requests: Mutex::new(Some(sender)),
-                thread: Mutex::new(Some(thread)),
-            }
+            WriterMode::Thread { requests: Mutex::new(Some(sender)), thread: Mutex::new(Some(thread)) }
         };
         Ok(Self { shared, mode })
     }
@@ -60,9 +50,7 @@ impl StoreInner {
         let closed = || self.shared.closed_error();
         match &self.mode {
             WriterMode::Thread { requests, .. } => match &*lock(requests) {
-                Some(sender) => sender
-                    .send(queued)
-                    .map_err(|mpsc::SendError(queued)| (queued.done, closed())),
+                Some(sender) => sender.send(queued).map_err(|mpsc::SendError(queued)| (queued.done, closed())),
                 None => Err((queued.done, closed())),
             },
             WriterMode::Task(task) => {
@@ -80,11 +68,8 @@ impl StoreInner {
         let (reply, result) = mpsc::sync_channel(1);
         // Sending the result cannot fail, because the receiver waits below.
         let done: AppendDone = Box::new(move |outcome| drop(reply.send(outcome)));
-        self.send(QueuedRequest { request, done })
-            .map_err(|(_, error)| error)?;
-        result
-            .recv()
-            .unwrap_or_else(|_| Err(self.shared.closed_error()))
+        self.send(QueuedRequest { request, done }).map_err(|(_, error)| error)?;
+        result.recv().unwrap_or_else(|_| Err(self.shared.closed_error()))
     }
 
     /// Sends a request and waits for its result, unless the store has already failed.
@@ -110,11 +95,7 @@ impl StoreInner {
         self.shared.poison(self.shared.closed_error());
         // Close the search index while the directory is still locked. Dropping the directory then unlocks it.
         self.shared.index.close();
-        self.shared
-            .dir
-            .write()
-            .expect("no code panics while it holds this lock")
-            .take();
+        self.shared.dir.write().expect("no code panics while it holds this lock").take();
     }
 }
 

@@ -58,17 +58,12 @@ pub(crate) struct View {
 
 impl Shared {
     pub(crate) fn dir(&self) -> Result<Arc<dyn StoreDir>, StoreError> {
-        let dir = self
-            .dir
-            .read()
-            .expect("no code panics while it holds this lock");
+        let dir = self.dir.read().expect("no code panics while it holds this lock");
         dir.clone().ok_or_else(|| self.closed_error())
     }
 
     pub(crate) fn closed_error(&self) -> StoreError {
-        StoreError::Closed {
-            dir: self.name.clone(),
-        }
+        StoreError::Closed { dir: self.name.clone() }
     }
 
     /// Returns the store's first failure, if it has failed.
@@ -96,9 +91,7 @@ impl Shared {
     /// because a leader reads it to replicate the next one, which must work even if its disk hangs.
     pub(crate) fn evict_durable_rows(&self, last: LogIndex) {
         let mut view = lock(&self.view);
-        while view.recent_bytes > self.recent_bytes_max
-            && view.recent.front().is_some_and(|row| row.index < last)
-        {
+        while view.recent_bytes > self.recent_bytes_max && view.recent.front().is_some_and(|row| row.index < last) {
             view.evict_oldest_row();
         }
     }
@@ -121,9 +114,7 @@ impl View {
         for row in rows {
             if expected.is_some_and(|expected| expected != row.index) {
                 let (index, expected) = (row.index, expected.unwrap_or_default());
-                return Err(StoreError::misuse(format!(
-                    "cannot append row {index}: the next is {expected}"
-                )));
+                return Err(StoreError::misuse(format!("cannot append row {index}: the next is {expected}")));
             }
             expected = Some(row.index + 1);
         }

@@ -110,12 +110,7 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    pub(crate) fn new(
-        dir: Arc<dyn StoreDir>,
-        shared: Arc<Shared>,
-        log: Log,
-        committed: Option<Vec<u8>>,
-    ) -> Self {
+    pub(crate) fn new(dir: Arc<dyn StoreDir>, shared: Arc<Shared>, log: Log, committed: Option<Vec<u8>>) -> Self {
         let history_floor = lock(&shared.history).coverage.floor();
         Self {
             dir,
@@ -146,9 +141,7 @@ impl Writer {
             {
                 group.push(next);
             }
-            let closing = group
-                .iter()
-                .any(|queued| matches!(queued.request, Request::Close));
+            let closing = group.iter().any(|queued| matches!(queued.request, Request::Close));
             let completions = self.execute_group(group.drain(..));
             if closing {
                 // Release the directory before the callbacks run, because the caller of `close` may reopen it
@@ -166,10 +159,7 @@ impl Writer {
     /// store has been dropped.
     fn next_request(&mut self, requests: &mpsc::Receiver<QueuedRequest>) -> Option<QueuedRequest> {
         loop {
-            #[expect(
-                clippy::disallowed_methods,
-                reason = "only a real disk has a writer thread"
-            )]
+            #[expect(clippy::disallowed_methods, reason = "only a real disk has a writer thread")]
             let now = Instant::now();
             let Some(wait) = self.prepare_to_wait(now) else {
                 return requests.recv().ok();
@@ -185,11 +175,7 @@ impl Writer {
     /// Writes the mark if it is due. Returns the time until the writer has work other than a request, if it has any.
     pub(super) fn prepare_to_wait(&mut self, now: Instant) -> Option<Duration> {
         let until_mark_due = self.advance_mark(now);
-        if self.obsolete_files.is_empty() {
-            until_mark_due
-        } else {
-            Some(Duration::ZERO)
-        }
+        if self.obsolete_files.is_empty() { until_mark_due } else { Some(Duration::ZERO) }
     }
 
     /// Writes the mark if it is due. Returns the time until it is due, or `None` if it covers the whole log.
@@ -209,10 +195,7 @@ impl Writer {
     }
 
     /// Executes a group of requests that share a sync. The caller must run the returned callbacks.
-    pub(crate) fn execute_group(
-        &mut self,
-        requests: impl Iterator<Item = QueuedRequest>,
-    ) -> Completions {
+    pub(crate) fn execute_group(&mut self, requests: impl Iterator<Item = QueuedRequest>) -> Completions {
         for QueuedRequest { request, done } in requests {
             let outcome = self.shared.check().and_then(|()| self.handle(request));
             self.waiting.push(done);
@@ -241,21 +224,14 @@ impl Writer {
         self.pending_bytes = 0;
         self.is_metadata_dirty = false;
         self.obsolete_files.clear();
-        let failed = self
-            .waiting
-            .drain(..)
-            .map(|done| (done, Err(error.clone())));
+        let failed = self.waiting.drain(..).map(|done| (done, Err(error.clone())));
         self.completions.extend(failed);
     }
 
     /// Applies one request to the pending rows or to the metadata in memory. `commit` then makes the change durable.
     fn handle(&mut self, request: Request) -> Result<(), StoreError> {
         match request {
-            Request::Append {
-                mut rows,
-                last_id,
-                committed,
-            } => {
+            Request::Append { mut rows, last_id, committed } => {
                 if !rows.is_empty() {
                     self.pending_bytes += rows.iter().map(|row| row.bytes.len()).sum::<usize>();
                     self.pending_rows.append(&mut rows);
@@ -269,10 +245,7 @@ impl Writer {
             Request::Vote(vote) => {
                 self.log.metadata.vote = Some(vote);
                 if self.log.switches.skips(Mechanism::PersistedVote) {
-                    lock(&self.shared.view)
-                        .metadata
-                        .vote
-                        .clone_from(&self.log.metadata.vote);
+                    lock(&self.shared.view).metadata.vote.clone_from(&self.log.metadata.vote);
                     return Ok(());
                 }
             }
@@ -317,9 +290,7 @@ impl Writer {
             Request::RegisterSnapshot(index) => {
                 self.log.metadata.snapshot = self.log.metadata.snapshot.max(Some(index));
                 if let Retention::Entries(count) = self.shared.budget.retention {
-                    return self.handle(Request::TrimHistory {
-                        begins: (index + 1).saturating_sub(count),
-                    });
+                    return self.handle(Request::TrimHistory { begins: (index + 1).saturating_sub(count) });
                 }
             }
         }
@@ -362,20 +333,12 @@ impl Writer {
             }
         }
         let id = last.is_some().then_some(&self.pending_last_id[..]);
-        self.log.write(
-            &*self.dir,
-            with_metadata,
-            self.committed.as_deref(),
-            id,
-            &self.pending_rows,
-        )?;
+        self.log.write(&*self.dir, with_metadata, self.committed.as_deref(), id, &self.pending_rows)?;
         self.pending_rows.clear();
         self.pending_bytes = 0;
         self.is_mark_behind = true;
         if with_metadata {
-            lock(&self.shared.view)
-                .metadata
-                .clone_from(&self.log.metadata);
+            lock(&self.shared.view).metadata.clone_from(&self.log.metadata);
         }
         if let Some(last) = last {
             self.shared.evict_durable_rows(last);
@@ -404,23 +367,15 @@ impl Writer {
     /// Queues for deletion the files in `subdir` that the durable metadata has made obsolete: the segment files whose
     /// first record is before `from`, and the history's patch files (which fill gaps) that have only trimmed rows.
     fn queue_obsolete_files(&mut self, subdir: &str, from: u64) -> Result<(), StoreError> {
-        assert!(
-            !self.is_metadata_dirty,
-            "only durable metadata makes a file obsolete"
-        );
+        assert!(!self.is_metadata_dirty, "only durable metadata makes a file obsolete");
         let name = format_args!("{}/{subdir}", self.dir.display_path());
         let is_obsolete = |name: &String| match patch::parse_range(name) {
             Some((_, through)) => through < self.history_floor,
             None => name.parse().is_ok_and(|first: u64| first < from),
         };
         let names = self.dir.list_files(subdir).io_context(name, "listing")?;
-        let obsolete = names
-            .into_iter()
-            .filter(is_obsolete)
-            .map(|name| format!("{subdir}/{name}"));
-        let not_yet_queued: Vec<_> = obsolete
-            .filter(|path| !self.obsolete_files.contains(path))
-            .collect();
+        let obsolete = names.into_iter().filter(is_obsolete).map(|name| format!("{subdir}/{name}"));
+        let not_yet_queued: Vec<_> = obsolete.filter(|path| !self.obsolete_files.contains(path)).collect();
         self.obsolete_files.extend(not_yet_queued);
         Ok(())
     }
@@ -441,8 +396,7 @@ impl Writer {
             let previous_first_record = self.log.metadata.history_first_record;
             outcome = outcome.and_then(|()| self.flush_history());
             // A segment can be deleted only after the metadata that makes it obsolete has been written.
-            self.is_metadata_dirty |=
-                self.log.metadata.history_first_record > previous_first_record;
+            self.is_metadata_dirty |= self.log.metadata.history_first_record > previous_first_record;
             outcome = outcome.and_then(|()| self.commit());
         }
         if let Err(error) = outcome {

@@ -16,9 +16,7 @@ use crate::StoreError;
 use crate::disk::scheduler::DiskScheduler;
 use crate::mutex::lock;
 use crate::store::shared::Shared;
-use crate::store::writer::{
-    Completions, GROUP_REQUESTS_MAX, QueuedRequest, Request, Writer, run_callbacks,
-};
+use crate::store::writer::{Completions, GROUP_REQUESTS_MAX, QueuedRequest, Request, Writer, run_callbacks};
 
 /// A writer and its queue.
 pub(super) struct WriterTask {
@@ -36,21 +34,9 @@ struct TaskState {
 }
 
 impl WriterTask {
-    pub(super) fn start(
-        writer: Writer,
-        shared: Arc<Shared>,
-        scheduler: Option<Arc<dyn DiskScheduler>>,
-    ) -> Arc<Self> {
-        let state = TaskState {
-            writer,
-            queue: VecDeque::new(),
-            is_maintenance_due: false,
-        };
-        let task = Arc::new(Self {
-            shared,
-            scheduler,
-            state: Mutex::new(Some(state)),
-        });
+    pub(super) fn start(writer: Writer, shared: Arc<Shared>, scheduler: Option<Arc<dyn DiskScheduler>>) -> Arc<Self> {
+        let state = TaskState { writer, queue: VecDeque::new(), is_maintenance_due: false };
+        let task = Arc::new(Self { shared, scheduler, state: Mutex::new(Some(state)) });
         if let Some(scheduler) = &task.scheduler {
             let task = Arc::downgrade(&task);
             scheduler.spawn_writer(Box::new(move |now| task.upgrade()?.step(now)));
@@ -97,11 +83,7 @@ impl WriterTask {
         if std::mem::take(&mut state.is_maintenance_due) || state.queue.is_empty() {
             state.writer.run_maintenance();
             let wait = state.writer.prepare_to_wait(now);
-            return if state.queue.is_empty() {
-                wait
-            } else {
-                Some(Duration::ZERO)
-            };
+            return if state.queue.is_empty() { wait } else { Some(Duration::ZERO) };
         }
         let count = state.queue.len().min(GROUP_REQUESTS_MAX);
         let completions = state.writer.execute_group(state.queue.drain(..count));

@@ -99,20 +99,13 @@ enum Outcome {
 fn row(index: u64, stamp: u64, size: usize) -> LogRow {
     let mut bytes = stamp.to_le_bytes().to_vec();
     bytes.resize(8 + size, (index % 251) as u8);
-    LogRow {
-        index,
-        bytes: bytes.into(),
-    }
+    LogRow { index, bytes: bytes.into() }
 }
 
 /// Returns a log ID made of a row's index and contents, so that an ID stored for the wrong row is detected.
 fn log_id_of(index: u64, rows: &BTreeMap<u64, Vec<u8>>) -> Vec<u8> {
     let mut id = index.to_le_bytes().to_vec();
-    id.extend(
-        rows.get(&index)
-            .map(|bytes| bytes[..8].to_vec())
-            .unwrap_or_default(),
-    );
+    id.extend(rows.get(&index).map(|bytes| bytes[..8].to_vec()).unwrap_or_default());
     id
 }
 
@@ -132,9 +125,7 @@ fn open(disk: &SimDisk) -> Result<Store, StoreError> {
 fn append(store: &Store, rows: Vec<LogRow>, id: Vec<u8>) -> Result<(), StoreError> {
     let (done, outcome) = mpsc::channel();
     store.append(rows, id, Box::new(move |result| done.send(result).unwrap()));
-    outcome
-        .try_recv()
-        .expect("a simulated append completes before the call returns")
+    outcome.try_recv().expect("a simulated append completes before the call returns")
 }
 
 /// Executes one request, and updates `model` to the state that results if the request succeeds.
@@ -145,17 +136,13 @@ fn perform(store: &Store, op: &Op, model: &mut Model, stamp: u64) -> Result<Outc
     match op {
         Op::Append { count, size } => {
             let rows: Vec<LogRow> = (next..next + count).map(|i| row(i, stamp, *size)).collect();
-            model
-                .rows
-                .extend(rows.iter().map(|r| (r.index, r.bytes.to_vec())));
+            model.rows.extend(rows.iter().map(|r| (r.index, r.bytes.to_vec())));
             model.last = Some(next + count - 1);
             append(store, rows, log_id_of(next + count - 1, &model.rows))?;
         }
         Op::Truncate(at) if next > begin => {
             // Remove the picked row and all later ones. `last` is the row before it, which may be the last purged row.
-            let last = pick(at)
-                .checked_sub(1)
-                .filter(|last| *last + 1 > begin || model.purged.is_some());
+            let last = pick(at).checked_sub(1).filter(|last| *last + 1 > begin || model.purged.is_some());
             // Committed rows are never truncated.
             if last < model.committed {
                 return Ok(Outcome::Skipped);
@@ -199,16 +186,9 @@ fn perform(store: &Store, op: &Op, model: &mut Model, stamp: u64) -> Result<Outc
         }
         Op::History { count, size } => {
             // Use every second index, because not every log entry has a history row.
-            let from = model
-                .history
-                .keys()
-                .last()
-                .map_or(model.history_begins, |l| l + 2)
-                .max(model.history_begins);
+            let from = model.history.keys().last().map_or(model.history_begins, |l| l + 2).max(model.history_begins);
             let rows: Vec<LogRow> = (0..*count).map(|i| row(from + i * 2, 0, *size)).collect();
-            model
-                .history
-                .extend(rows.iter().map(|r| (r.index, r.bytes.to_vec())));
+            model.history.extend(rows.iter().map(|r| (r.index, r.bytes.to_vec())));
             store.put_history(rows)?;
         }
         Op::TrimHistory(at) if !model.history.is_empty() => {
@@ -236,9 +216,7 @@ fn perform(store: &Store, op: &Op, model: &mut Model, stamp: u64) -> Result<Outc
             let rows = store.read_log(a.min(b), a.max(b) + 1, usize::MAX)?;
             let expected: Vec<_> = model.rows.range(a.min(b)..=a.max(b)).collect();
             assert!(
-                rows.iter()
-                    .map(|r| (r.index, &r.bytes[..]))
-                    .eq(expected.into_iter().map(|(i, b)| (*i, &b[..]))),
+                rows.iter().map(|r| (r.index, &r.bytes[..])).eq(expected.into_iter().map(|(i, b)| (*i, &b[..]))),
                 "the rows between {a} and {b} differ from the model"
             );
             return Ok(Outcome::Skipped);
@@ -253,41 +231,23 @@ fn perform(store: &Store, op: &Op, model: &mut Model, stamp: u64) -> Result<Outc
 fn check(store: &Store, before: &Model, after: &Model) -> Model {
     // Check the log's bounds.
     let range = store.log_range();
-    assert!(
-        [before.purged, after.purged].contains(&range.purged),
-        "purged {range:?}"
-    );
+    assert!([before.purged, after.purged].contains(&range.purged), "purged {range:?}");
     let last = range.last.max(range.purged);
     // A truncation may be partly done, but an append is atomic.
     let low = before.last.min(after.last);
     if before.last <= after.last || range.purged != before.purged {
-        assert!(
-            [before.last, after.last, range.purged].contains(&last),
-            "last {range:?}"
-        );
+        assert!([before.last, after.last, range.purged].contains(&last), "last {range:?}");
     }
-    assert!(
-        last >= low || last == range.purged,
-        "last {range:?} below {low:?}"
-    );
+    assert!(last >= low || last == range.purged, "last {range:?} below {low:?}");
     // Check the log's rows, and the log ID of the last one.
     let rows = store.read_log(0, u64::MAX, usize::MAX).unwrap();
     let expected_row = |index: &u64| after.rows.get(index).or_else(|| before.rows.get(index));
     for row in &rows {
-        assert_eq!(
-            Some(&row.bytes[..]),
-            expected_row(&row.index).map(|b| &b[..]),
-            "row {}",
-            row.index
-        );
+        assert_eq!(Some(&row.bytes[..]), expected_row(&row.index).map(|b| &b[..]), "row {}", row.index);
     }
     let begin = range.purged.map_or(0, |p| p + 1);
     let end = last.map_or(0, |l| l + 1);
-    assert!(
-        rows.iter().map(|r| r.index).eq(begin..end),
-        "rows {begin} to {end}: {}",
-        rows.len()
-    );
+    assert!(rows.iter().map(|r| r.index).eq(begin..end), "rows {begin} to {end}: {}", rows.len());
     if let Some(last) = last.filter(|last| Some(*last) != range.purged) {
         let mut log_id = last.to_le_bytes().to_vec();
         log_id.extend(&expected_row(&last).unwrap()[..8]);
@@ -295,68 +255,33 @@ fn check(store: &Store, before: &Model, after: &Model) -> Model {
     }
     // Check the vote and the named value.
     let vote = store.vote().unwrap();
-    assert!(
-        [&before.vote, &after.vote].contains(&&vote),
-        "the vote is neither the old nor the new one"
-    );
+    assert!([&before.vote, &after.vote].contains(&&vote), "the vote is neither the old nor the new one");
     let meta = store.meta("boots").unwrap();
-    assert!(
-        [&before.meta, &after.meta].contains(&&meta),
-        "the named value is neither the old nor the new one"
-    );
+    assert!([&before.meta, &after.meta].contains(&&meta), "the named value is neither the old nor the new one");
     // The history must be a prefix of all added rows, and reach at least the last durable row.
     let begins = store.history_begins();
     assert!(
         [before.history_begins, after.history_begins].contains(&begins),
         "the history starts at neither the old nor the new index"
     );
-    let history: BTreeMap<u64, Vec<u8>> = store
-        .read_history(0, usize::MAX)
-        .unwrap()
-        .into_iter()
-        .map(|r| (r.index, r.bytes.to_vec()))
-        .collect();
-    let all_added_rows = before
-        .history
-        .iter()
-        .chain(&after.history)
-        .filter(|(index, _)| **index >= begins);
+    let history: BTreeMap<u64, Vec<u8>> =
+        store.read_history(0, usize::MAX).unwrap().into_iter().map(|r| (r.index, r.bytes.to_vec())).collect();
+    let all_added_rows = before.history.iter().chain(&after.history).filter(|(index, _)| **index >= begins);
     let all_added_rows: BTreeMap<_, _> = all_added_rows.collect();
-    assert!(
-        history
-            .iter()
-            .zip(&all_added_rows)
-            .all(|(a, b)| a == (*b.0, *b.1)),
-        "history differs"
-    );
+    assert!(history.iter().zip(&all_added_rows).all(|(a, b)| a == (*b.0, *b.1)), "history differs");
     let durable = before.history_durable.filter(|index| *index >= begins);
-    assert!(
-        history.keys().last().copied() >= durable,
-        "history ends before {durable:?}"
-    );
+    assert!(history.keys().last().copied() >= durable, "history ends before {durable:?}");
     // Check the snapshot and the committed index.
     let snapshot = store.latest_snapshot().unwrap().map(|mut reader| {
         assert_eq!(reader.meta(), b"meta");
         while reader.next_chunk().unwrap().is_some() {}
         reader.index()
     });
-    assert!(
-        [before.snapshot, after.snapshot].contains(&snapshot),
-        "snapshot {snapshot:?}"
-    );
-    let committed = store
-        .committed()
-        .unwrap()
-        .map(|b| u64::from_le_bytes(b.try_into().unwrap()));
-    assert!(
-        committed <= last,
-        "committed {committed:?} is ahead of the log {last:?}"
-    );
+    assert!([before.snapshot, after.snapshot].contains(&snapshot), "snapshot {snapshot:?}");
+    let committed = store.committed().unwrap().map(|b| u64::from_le_bytes(b.try_into().unwrap()));
+    assert!(committed <= last, "committed {committed:?} is ahead of the log {last:?}");
     Model {
-        rows: rows
-            .into_iter()
-            .map(|r| (r.index, r.bytes.to_vec()))
-            .collect(),
+        rows: rows.into_iter().map(|r| (r.index, r.bytes.to_vec())).collect(),
         purged: range.purged,
         last,
         vote,
@@ -410,17 +335,13 @@ fn run(steps: &[(Op, Option<Crash>)], syncs_lie: bool) {
             // if a request has synced them.
             let oldest_allowed = if outcome.is_ok() { &model } else { &before };
             let mut oldest_allowed = oldest_allowed.clone();
-            oldest_allowed.history_durable =
-                oldest_allowed.history_durable.min(before.history_durable);
+            oldest_allowed.history_durable = oldest_allowed.history_durable.min(before.history_durable);
             if outcome.is_ok() && !matches!(op, Op::History { .. } | Op::Committed | Op::Read(..)) {
                 oldest_allowed.history_durable = model.history_durable;
             }
             model = check(&store, &oldest_allowed, &model);
             // The store from before the crash accepts no more writes.
-            assert!(
-                append(&crashed_store, vec![], vec![]).is_err()
-                    || crashed_store.save_vote(vec![1]).is_err()
-            );
+            assert!(append(&crashed_store, vec![], vec![]).is_err() || crashed_store.save_vote(vec![1]).is_err());
             // Reopening the store changes nothing.
             drop(store);
             store = open(&disk).unwrap();
@@ -457,13 +378,7 @@ fn the_crash_test_detects_missing_syncs() {
         (append.clone(), None),
         (append, None),
         // The vote's syncs all succeed, and then the crash drops every unsynced write.
-        (
-            Op::Vote,
-            Some(Crash {
-                syncs: 100,
-                seed: 0,
-            }),
-        ),
+        (Op::Vote, Some(Crash { syncs: 100, seed: 0 })),
     ];
     let syncs_lie = false;
     run(&steps, syncs_lie);
@@ -482,20 +397,11 @@ fn a_flipped_bit_at_rest_is_detected() {
         let store = open(&disk).unwrap();
         let mut model = Model::default();
         let script = [
-            Op::Append {
-                count: 30,
-                size: 200,
-            },
-            Op::Append {
-                count: 2,
-                size: 9000,
-            },
+            Op::Append { count: 30, size: 200 },
+            Op::Append { count: 2, size: 9000 },
             Op::Vote,
             Op::Meta,
-            Op::History {
-                count: 20,
-                size: 300,
-            },
+            Op::History { count: 20, size: 300 },
             Op::Snapshot,
             Op::Append { count: 5, size: 50 },
         ];
@@ -553,10 +459,7 @@ fn a_corrupt_log_is_rejected_unless_only_its_last_record_is_torn() {
         let text = open(&disk).unwrap_err().to_string();
         let number = format!("{LOG_FILE}: record {}", offset / PAGE);
         assert!(text.contains(&number), "{offset}: {text}");
-        assert!(
-            text.contains("stop using this node's data directory"),
-            "{text}"
-        );
+        assert!(text.contains("stop using this node's data directory"), "{text}");
     }
     // A corrupt last record counts as an interrupted write, so only its four rows are dropped.
     let (disk, _) = disk_with_three_appends();
@@ -580,26 +483,15 @@ fn a_log_without_a_mark_is_rejected() {
     drop(dir);
     let text = open(&disk).unwrap_err().to_string();
     assert!(text.contains("mark: the whole file"), "{text}");
-    assert!(
-        text.contains("stop using this node's data directory"),
-        "{text}"
-    );
+    assert!(text.contains("stop using this node's data directory"), "{text}");
 }
 
 /// Catches a store that trusts the data it reads after a failed sync. That data may be only in the page cache, where no
 /// later sync writes it, so a power loss would also destroy the writes that depend on it.
 #[test]
 fn recovery_rewrites_the_data_of_a_failed_sync() {
-    let append = Op::Append {
-        count: 4,
-        size: 900,
-    };
-    for (successful_syncs, op) in [
-        (0, append.clone()),
-        (0, Op::Vote),
-        (1, Op::Vote),
-        (1, Op::Purge(fixed_index())),
-    ] {
+    let append = Op::Append { count: 4, size: 900 };
+    for (successful_syncs, op) in [(0, append.clone()), (0, Op::Vote), (1, Op::Vote), (1, Op::Purge(fixed_index()))] {
         let disk = SimDisk::new();
         let store = open(&disk).unwrap();
         let mut model = Model::default();
@@ -628,20 +520,15 @@ fn fixed_index() -> Index {
 fn history_stays_within_its_limit() {
     const HISTORY_LIMIT: u64 = 200 << 10;
     let disk = SimDisk::new();
-    let config = StoreConfig {
-        file_bytes_max: 20 << 10,
-        history: Retention::Bytes(HISTORY_LIMIT),
-        ..StoreConfig::default()
-    };
+    let config =
+        StoreConfig { file_bytes_max: 20 << 10, history: Retention::Bytes(HISTORY_LIMIT), ..StoreConfig::default() };
     let open = || Store::open(disk.shared(), Path::new(STORE_DIR), config.clone()).unwrap();
     let mut store = open();
     for index in 0..1000 {
         store.put_history(vec![row(index, 0, 1000)]).unwrap();
         if index % 100 == 99 {
             store.save_vote(vec![1]).unwrap();
-            store
-                .write_snapshot(index, b"", &mut std::iter::empty())
-                .unwrap();
+            store.write_snapshot(index, b"", &mut std::iter::empty()).unwrap();
         }
         if index % 300 == 299 {
             drop(store);
@@ -661,10 +548,7 @@ fn history_stays_within_its_limit() {
 #[test]
 fn corruption_in_older_history_is_reported_on_read() {
     let disk = SimDisk::new();
-    let config = StoreConfig {
-        file_bytes_max: 20 << 10,
-        ..StoreConfig::default()
-    };
+    let config = StoreConfig { file_bytes_max: 20 << 10, ..StoreConfig::default() };
     let open = || Store::open(disk.shared(), Path::new(STORE_DIR), config.clone()).unwrap();
     let store = open();
     for index in 0..200 {
@@ -691,17 +575,9 @@ fn a_failing_disk_stops_the_store_and_loses_nothing() {
     let append = Op::Append { count: 4, size: 10 };
     // Columns: the fault, the request that hits it, and the expected error message.
     let faults: [(InjectFault, Op, &str); 4] = [
-        (
-            |disk| disk.fail_sync_after(0),
-            append.clone(),
-            "data/log/00000000000000000000: syncing failed",
-        ),
+        (|disk| disk.fail_sync_after(0), append.clone(), "data/log/00000000000000000000: syncing failed"),
         (|disk| disk.fail_sync_after(0), Op::Vote, "syncing failed"),
-        (
-            |disk| disk.fail_sync_after(1),
-            Op::Vote,
-            "writing the mark failed",
-        ),
+        (|disk| disk.fail_sync_after(1), Op::Vote, "writing the mark failed"),
         (|disk| disk.set_full(true), append, "disk full"),
     ];
     for (fault, op, expected_message) in faults {
@@ -715,10 +591,7 @@ fn a_failing_disk_stops_the_store_and_loses_nothing() {
             panic!("{op:?} succeeded");
         };
         let text = first.to_string();
-        assert!(
-            text.contains(expected_message) && text.contains("no acknowledged write was lost"),
-            "{text}"
-        );
+        assert!(text.contains(expected_message) && text.contains("no acknowledged write was lost"), "{text}");
         disk.set_full(false);
         assert_eq!(store.save_vote(vec![1]).unwrap_err(), first);
         assert_eq!(store.read_log(0, 1, 9).unwrap_err(), first);

@@ -4,12 +4,7 @@ use keyrum_store::{LogRow, Store};
 
 /// Returns `count` rows of `size` bytes each, starting at the log index `from`. A row's bytes depend on its index.
 pub(crate) fn rows(from: u64, count: u64, size: usize) -> Vec<LogRow> {
-    (from..from + count)
-        .map(|index| LogRow {
-            index,
-            bytes: vec![(index % 251) as u8; size].into(),
-        })
-        .collect()
+    (from..from + count).map(|index| LogRow { index, bytes: vec![(index % 251) as u8; size].into() }).collect()
 }
 
 /// Panics unless the store has exactly the data that `real::fill` writes. The fixture of the migration tests holds the
@@ -27,10 +22,7 @@ pub(crate) fn check(store: &Store) {
     // A read stops at its size limit, but returns at least one row.
     let bytes_max = 500;
     assert_eq!(store.read_log(30, 60, bytes_max).unwrap(), rows(30, 2, 200));
-    assert_eq!(
-        store.read_log(40, 60, bytes_max).unwrap(),
-        rows(40, 1, 9000)
-    );
+    assert_eq!(store.read_log(40, 60, bytes_max).unwrap(), rows(40, 1, 9000));
     assert_eq!(store.vote().unwrap(), Some(b"vote".to_vec()));
     assert_eq!(store.meta("identity").unwrap(), Some(b"node 1".to_vec()));
     assert_eq!(store.meta("other").unwrap(), None);

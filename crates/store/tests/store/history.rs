@@ -7,46 +7,29 @@ use std::io;
 use std::path::Path;
 
 use keyrum_store::{
-    CrashMode, DiskFault, DiskFaults, FailingDisk, LogRow, Ranges, RealDisk, Retention, Schema,
-    Search, SearchResult, SimDisk, Store, StoreConfig, StoreError, Term,
+    CrashMode, DiskFault, DiskFaults, FailingDisk, LogRow, Ranges, RealDisk, Retention, Schema, Search, SearchResult,
+    SimDisk, Store, StoreConfig, StoreError, Term,
 };
 
 fn rows(indexes: impl Iterator<Item = u64>) -> Vec<LogRow> {
-    indexes
-        .map(|index| LogRow {
-            index,
-            bytes: vec![index as u8; 1000].into(),
-        })
-        .collect()
+    indexes.map(|index| LogRow { index, bytes: vec![index as u8; 1000].into() }).collect()
 }
 
 fn config(history: Retention) -> StoreConfig {
-    StoreConfig {
-        file_bytes_max: 20 << 10,
-        history,
-        ..StoreConfig::default()
-    }
+    StoreConfig { file_bytes_max: 20 << 10, history, ..StoreConfig::default() }
 }
 
 fn put(store: &Store, indexes: impl Iterator<Item = u64>) -> Result<(), StoreError> {
-    rows(indexes)
-        .into_iter()
-        .try_for_each(|row| store.put_history(vec![row]))
+    rows(indexes).into_iter().try_for_each(|row| store.put_history(vec![row]))
 }
 
 /// Checks that the store has exactly the rows that it claims to have, and returns the ranges.
 fn checked_ranges(store: &Store) -> Ranges {
     let last = store.history_last().unwrap_or(0);
     let claimed = store.history_ranges().within(0, last);
-    let expected = claimed
-        .as_slice()
-        .iter()
-        .flat_map(|&(from, through)| from..=through);
+    let expected = claimed.as_slice().iter().flat_map(|&(from, through)| from..=through);
     let actual = store.read_history(0, usize::MAX).unwrap();
-    assert!(
-        actual == rows(expected.filter(|_| store.history_last().is_some())),
-        "{claimed:?}"
-    );
+    assert!(actual == rows(expected.filter(|_| store.history_last().is_some())), "{claimed:?}");
     claimed
 }
 
@@ -59,9 +42,7 @@ fn gaps_and_patches_survive_a_power_loss() {
     let steps: [Step; 6] = [
         |store| put(store, 0..=59).and_then(|()| store.skip_history(Some(59), 199)),
         |store| put(store, 200..=259).and_then(|()| store.skip_history(Some(259), 299)),
-        |store| {
-            put(store, 300..=309).and_then(|()| store.fill_history((150, 199), &rows(150..=199)))
-        },
+        |store| put(store, 300..=309).and_then(|()| store.fill_history((150, 199), &rows(150..=199))),
         |store| store.fill_history((260, 299), &rows(260..=299)),
         |store| store.trim_history_before(30),
         |store| store.trim_history_before(170),
@@ -77,8 +58,7 @@ fn gaps_and_patches_survive_a_power_loss() {
     // Lose power after each possible number of syncs, until all steps finish.
     for syncs in 0.. {
         let disk = SimDisk::new();
-        let open =
-            || Store::open(disk.shared(), Path::new("node"), config(Retention::All)).unwrap();
+        let open = || Store::open(disk.shared(), Path::new("node"), config(Retention::All)).unwrap();
         let store = open();
         disk.fail_sync_after(syncs);
         let finished_steps = steps.iter().take_while(|step| step(&store).is_ok()).count();
@@ -88,20 +68,12 @@ fn gaps_and_patches_survive_a_power_loss() {
         disk.fail_sync_after(u64::MAX);
         let covered = checked_ranges(&open());
         // The rows that both the last finished step and the interrupted step keep must survive.
-        let ranges_after =
-            |step: usize| -> Ranges { ranges_after_step[step].iter().copied().collect() };
-        let before = finished_steps
-            .checked_sub(1)
-            .map(ranges_after)
-            .unwrap_or_default();
+        let ranges_after = |step: usize| -> Ranges { ranges_after_step[step].iter().copied().collect() };
+        let before = finished_steps.checked_sub(1).map(ranges_after).unwrap_or_default();
         let next = ranges_after(finished_steps.min(steps.len() - 1));
         let dropped_by_next = before.without(&next);
         let must_survive = before.without(&dropped_by_next);
-        assert_eq!(
-            must_survive.without(&covered).count(),
-            0,
-            "{syncs} syncs: {covered:?}"
-        );
+        assert_eq!(must_survive.without(&covered).count(), 0, "{syncs} syncs: {covered:?}");
         if finished_steps == steps.len() {
             assert_eq!(covered, next);
             assert!(syncs > 20, "{syncs}");
@@ -114,19 +86,12 @@ fn gaps_and_patches_survive_a_power_loss() {
 #[test]
 fn patches_are_trimmed_too() {
     let disk = SimDisk::new();
-    let store = Store::open(
-        disk.shared(),
-        Path::new("node"),
-        config(Retention::Bytes(200 << 10)),
-    )
-    .unwrap();
+    let store = Store::open(disk.shared(), Path::new("node"), config(Retention::Bytes(200 << 10))).unwrap();
     // Leave a gap of 1,000 rows, and fill it with patches of 50. The limit holds about 200 rows.
     store.skip_history(None, 999).unwrap();
     put(&store, 1000..1050).unwrap();
     while let Some((from, _)) = store.history_missing().first() {
-        store
-            .fill_history((from, from + 49), &rows(from..from + 50))
-            .unwrap();
+        store.fill_history((from, from + 49), &rows(from..from + 50)).unwrap();
     }
     let (begins, _) = checked_ranges(&store).first().unwrap();
     assert!((850..=900).contains(&begins), "{begins}");
@@ -136,28 +101,18 @@ fn patches_are_trimmed_too() {
 /// Catches a smaller limit that needs free space to take effect, and `All` that is trimmed.
 #[test]
 fn a_full_disk_is_trimmed_before_anything_is_written() {
-    for (retention, is_trimmed) in [
-        (Retention::Entries(50), true),
-        (Retention::Bytes(100 << 10), true),
-        (Retention::All, false),
-    ] {
+    for (retention, is_trimmed) in
+        [(Retention::Entries(50), true), (Retention::Bytes(100 << 10), true), (Retention::All, false)]
+    {
         let directory = tempfile::tempdir().unwrap();
         let faults = std::sync::Arc::<DiskFaults>::default();
         let disk = FailingDisk::wrap(RealDisk::shared(), faults.clone());
         let open = |retention| Store::open(disk.clone(), directory.path(), config(retention));
         put(&open(Retention::All).unwrap(), 0..1000).unwrap();
-        let file_count = || {
-            std::fs::read_dir(directory.path().join("history"))
-                .unwrap()
-                .count()
-        };
+        let file_count = || std::fs::read_dir(directory.path().join("history")).unwrap().count();
         let before = file_count();
         drop(open(Retention::Entries(50)));
-        assert_eq!(
-            file_count(),
-            before,
-            "the history was trimmed before a snapshot, although the disk has free space"
-        );
+        assert_eq!(file_count(), before, "the history was trimmed before a snapshot, although the disk has free space");
         // On a full disk, opening fails, but first deletes the files that exceed the limit.
         let fault_id = 1;
         faults.inject(fault_id, DiskFault::Full { after: 0 });
@@ -168,17 +123,8 @@ fn a_full_disk_is_trimmed_before_anything_is_written() {
         // on the metadata.
         for _ in 0..2 {
             let covered = checked_ranges(&open(Retention::All).unwrap());
-            let &[(begins, 999)] = covered.as_slice() else {
-                panic!("{covered:?}")
-            };
-            assert!(
-                if is_trimmed {
-                    (850..=950).contains(&begins)
-                } else {
-                    begins == 0
-                },
-                "{retention:?}: {begins}"
-            );
+            let &[(begins, 999)] = covered.as_slice() else { panic!("{covered:?}") };
+            assert!(if is_trimmed { (850..=950).contains(&begins) } else { begins == 0 }, "{retention:?}: {begins}");
         }
     }
 }
@@ -198,14 +144,9 @@ fn search_sevens(store: &Store, through: u64) -> (Vec<u64>, usize) {
         newest_first: false,
         limit: 100,
     };
-    let schema = Schema {
-        version: 1,
-        describe,
-    };
+    let schema = Schema { version: 1, describe };
     match store.search_history(&schema, &search).unwrap() {
-        SearchResult::Rows { rows, rest: None } => {
-            (rows.iter().map(|row| row.index).collect(), DESCRIBED.take())
-        }
+        SearchResult::Rows { rows, rest: None } => (rows.iter().map(|row| row.index).collect(), DESCRIBED.take()),
         other => panic!("{other:?}"),
     }
 }
@@ -256,10 +197,7 @@ fn the_index_is_reused_only_if_it_is_intact() {
 
     // Move the index to a store with a different history, which must rebuild it.
     let other = directory.path().join("b");
-    let shifted = rows(5..605).into_iter().map(|row| LogRow {
-        index: row.index - 5,
-        ..row
-    });
+    let shifted = rows(5..605).into_iter().map(|row| LogRow { index: row.index - 5, ..row });
     open(&other).put_history(shifted.collect()).unwrap();
     std::fs::rename(&index, other.join("index")).unwrap();
     assert_eq!(search_sevens(&open(&other), 599), (vec![2, 258, 514], 600));

@@ -10,9 +10,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
-use keyrum_store::{
-    DiskFault, DiskFaults, FailingDisk, LogRow, RealDisk, Store, StoreConfig, StoreError,
-};
+use keyrum_store::{DiskFault, DiskFaults, FailingDisk, LogRow, RealDisk, Store, StoreConfig, StoreError};
 
 use crate::expected::{check, rows};
 
@@ -23,15 +21,10 @@ fn open(dir: &Path) -> Result<Store, StoreError> {
 }
 
 fn append(store: &Store, rows: Vec<LogRow>) -> Result<(), StoreError> {
-    let id = rows
-        .last()
-        .map(|row| row.index.to_le_bytes().to_vec())
-        .unwrap_or_default();
+    let id = rows.last().map(|row| row.index.to_le_bytes().to_vec()).unwrap_or_default();
     let (done, outcome) = mpsc::channel();
     store.append(rows, id, Box::new(move |result| done.send(result).unwrap()));
-    outcome
-        .recv_timeout(DEADLINE)
-        .expect("an append completes before the deadline")
+    outcome.recv_timeout(DEADLINE).expect("an append completes before the deadline")
 }
 
 /// Fills a store with every kind of data, as `check` expects it.
@@ -42,9 +35,7 @@ fn fill(dir: &Path) {
     store.save_vote(b"vote".to_vec()).unwrap();
     store.put_meta("identity", b"node 1").unwrap();
     store.put_history(rows(0, 40, 100)).unwrap();
-    store
-        .write_snapshot(20, b"meta", &mut (0..5).map(|n| vec![n; 1000]))
-        .unwrap();
+    store.write_snapshot(20, b"meta", &mut (0..5).map(|n| vec![n; 1000])).unwrap();
     for index in 42..60 {
         append(&store, rows(index, 1, 300)).unwrap();
     }
@@ -84,14 +75,8 @@ fn misuse_changes_nothing() {
     let store = open(dir.path()).unwrap();
     append(&store, rows(0, 5, 10)).unwrap();
     // The store rejects a gap, an overlap, a purge beyond the log's end, and oversized values.
-    assert!(matches!(
-        append(&store, rows(6, 1, 1)),
-        Err(StoreError::Misuse { .. })
-    ));
-    assert!(matches!(
-        append(&store, rows(4, 1, 1)),
-        Err(StoreError::Misuse { .. })
-    ));
+    assert!(matches!(append(&store, rows(6, 1, 1)), Err(StoreError::Misuse { .. })));
+    assert!(matches!(append(&store, rows(4, 1, 1)), Err(StoreError::Misuse { .. })));
     assert!(store.purge_through(5, vec![]).is_err());
     assert!(store.save_vote(vec![0; 5000]).is_err());
     assert!(store.put_meta("large", &[0; 5000]).is_err());
@@ -131,11 +116,7 @@ fn corrupt_each(file: &str, cases: &[(u64, Option<u8>)]) -> usize {
         let data = dir.path().join(case_number.to_string());
         copy_dir(&original, &data);
         let path = data.join(file);
-        let target = fs::File::options()
-            .read(true)
-            .write(true)
-            .open(&path)
-            .unwrap();
+        let target = fs::File::options().read(true).write(true).open(&path).unwrap();
         let length = target.metadata().unwrap().len();
         let offset = offset % length;
         match flip {
@@ -199,22 +180,12 @@ fn corrupt_marks_and_snapshots_are_rejected_or_harmless() {
 /// Catches a store that has lost a whole file and is opened as if it were new or older.
 #[test]
 fn missing_files_are_detected() {
-    for file in [
-        "mark",
-        LOG_FILE,
-        "history/00000000000000000000",
-        "snapshots/00000000000000000020.snap",
-    ] {
+    for file in ["mark", LOG_FILE, "history/00000000000000000000", "snapshots/00000000000000000020.snap"] {
         let dir = tempfile::tempdir().unwrap();
         fill(dir.path());
         fs::remove_file(dir.path().join(file)).unwrap();
         let error = open(dir.path()).unwrap_err();
-        assert!(
-            error
-                .to_string()
-                .contains("stop using this node's data directory"),
-            "{file}: {error}"
-        );
+        assert!(error.to_string().contains("stop using this node's data directory"), "{file}: {error}");
     }
 }
 
@@ -228,23 +199,15 @@ fn an_interrupted_snapshot_is_removed() {
     let store = open(dir.path()).unwrap();
     check(&store);
     assert!(!leftover.exists());
-    store
-        .write_snapshot(40, b"newer", &mut std::iter::empty())
-        .unwrap();
+    store.write_snapshot(40, b"newer", &mut std::iter::empty()).unwrap();
     store.remove_old_snapshots(u64::MAX).unwrap();
-    assert_eq!(
-        fs::read_dir(dir.path().join("snapshots")).unwrap().count(),
-        1
-    );
+    assert_eq!(fs::read_dir(dir.path().join("snapshots")).unwrap().count(), 1);
     assert_eq!(store.latest_snapshot().unwrap().unwrap().meta(), b"newer");
 }
 
 /// Catches a mark that never covers the last append, so that corruption of that record would go undetected.
 #[test]
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the deadline of a test on a real disk"
-)]
+#[expect(clippy::disallowed_methods, reason = "the deadline of a test on a real disk")]
 fn the_mark_covers_the_whole_log_when_idle() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).unwrap();
@@ -273,22 +236,15 @@ fn waiting_appends_share_a_sync() {
     let (done, results) = mpsc::channel();
     for index in 0..100_u64 {
         let done = done.clone();
-        let callback =
-            Box::new(move |result: Result<(), StoreError>| done.send((index, result)).unwrap());
+        let callback = Box::new(move |result: Result<(), StoreError>| done.send((index, result)).unwrap());
         store.append(rows(index, 1, 100), index.to_le_bytes().to_vec(), callback);
         // Wait until the first sync has begun, so that the other appends arrive during it.
         while faults.affected_operations(slow_fault_id) == 0 {
             thread::yield_now();
         }
     }
-    assert!(
-        results.try_recv().is_err(),
-        "an append was acknowledged before its sync"
-    );
-    assert_eq!(
-        store.read_log(0, 100, usize::MAX).unwrap(),
-        rows(0, 100, 100)
-    );
+    assert!(results.try_recv().is_err(), "an append was acknowledged before its sync");
+    assert_eq!(store.read_log(0, 100, usize::MAX).unwrap(), rows(0, 100, 100));
     // Allow only one more sync, which the 99 waiting appends must share.
     faults.inject(failing_fault_id, DiskFault::SyncFails { after: 1 });
     faults.clear(slow_fault_id);
@@ -307,24 +263,15 @@ fn a_large_purge_does_not_block_appends() {
     }
     store.purge_through(19_989, b"id".to_vec()).unwrap();
     append(&store, rows(20_000, 5, 300)).unwrap();
-    assert_eq!(
-        store.read_log(0, u64::MAX, usize::MAX).unwrap(),
-        rows(19_990, 15, 300)
-    );
+    assert_eq!(store.read_log(0, u64::MAX, usize::MAX).unwrap(), rows(19_990, 15, 300));
     drop(store);
     let store = open(dir.path()).unwrap();
-    assert_eq!(
-        store.read_log(0, u64::MAX, usize::MAX).unwrap(),
-        rows(19_990, 15, 300)
-    );
+    assert_eq!(store.read_log(0, u64::MAX, usize::MAX).unwrap(), rows(19_990, 15, 300));
 }
 
 /// Catches a mark that advances only while the store is idle, so that a busy log can lose its end unnoticed.
 #[test]
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the writer thread runs in real time"
-)]
+#[expect(clippy::disallowed_methods, reason = "the writer thread runs in real time")]
 fn a_log_truncated_under_steady_appends_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("node");

@@ -34,10 +34,7 @@ fn fixture_rows() -> Vec<(Vec<u8>, Vec<u8>)> {
 }
 
 fn open(disk: &SimDisk) -> Result<Store, StoreError> {
-    let config = StoreConfig {
-        file_bytes_max: 8 << 10,
-        ..StoreConfig::default()
-    };
+    let config = StoreConfig { file_bytes_max: 8 << 10, ..StoreConfig::default() };
     Store::open(disk.shared(), Path::new(STORE_DIR), config)
 }
 
@@ -113,9 +110,9 @@ fn the_output_of_a_failed_migration_is_not_trusted() {
                 break failed;
             }
             let opened = open(&disk);
-            check(&opened.unwrap_or_else(|error| {
-                panic!("syncs {first_start_syncs} and {second_start_syncs}: {error}")
-            }));
+            check(
+                &opened.unwrap_or_else(|error| panic!("syncs {first_start_syncs} and {second_start_syncs}: {error}")),
+            );
             second_start_syncs += 1;
         };
         if !failed {
@@ -131,30 +128,16 @@ fn the_output_of_a_failed_migration_is_not_trusted() {
 fn missing_or_corrupt_old_rows_are_detected() {
     let all_rows = fixture_rows();
     // A key's first byte selects its table: `h` for the history, `l` for the log, and `n` for metadata.
-    let last_of = |table: u8| {
-        all_rows
-            .iter()
-            .rposition(|(key, _)| key[0] == table)
-            .unwrap()
-    };
+    let last_of = |table: u8| all_rows.iter().rposition(|(key, _)| key[0] == table).unwrap();
     // Remove the last row of each table, a row in the middle of the log, or the very first row.
-    for missing in [
-        last_of(b'h'),
-        last_of(b'l'),
-        last_of(b'l') - 2,
-        last_of(b'n'),
-        0,
-    ] {
+    for missing in [last_of(b'h'), last_of(b'l'), last_of(b'l') - 2, last_of(b'n'), 0] {
         let disk = disk_with_fixture();
         let mut rows = all_rows.clone();
         let (key, _) = rows.remove(missing);
         disk.put_format_2_rows(Path::new(STORE_DIR), rows);
         let error = open(&disk).unwrap_err().to_string();
         assert!(error.contains("data/rows/db"), "{key:?}: {error}");
-        assert!(
-            error.contains("stop using this node's data directory"),
-            "{error}"
-        );
+        assert!(error.contains("stop using this node's data directory"), "{error}");
     }
     // Flip one bit in each row's value, at a varying offset.
     for corrupted in 0..all_rows.len() {
@@ -191,8 +174,5 @@ fn a_sled_database_is_migrated() {
     // Both slots of the mark must declare format 3 at the offset where older releases read the version.
     let (slot_bytes, version_offset) = (4096, 8);
     let mark = fs::read(path.join("mark")).unwrap();
-    assert_eq!(
-        (mark[version_offset], mark[slot_bytes + version_offset]),
-        (3, 3)
-    );
+    assert_eq!((mark[version_offset], mark[slot_bytes + version_offset]), (3, 3));
 }

@@ -5,9 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Instant;
 
-use keyrum_store::{
-    AfterSync, CrashMode, DiskScheduler, LogRow, SimDisk, Store, StoreConfig, WriterStep,
-};
+use keyrum_store::{AfterSync, CrashMode, DiskScheduler, LogRow, SimDisk, Store, StoreConfig, WriterStep};
 
 #[derive(Default)]
 struct ManualScheduler {
@@ -106,32 +104,18 @@ fn power_can_fail_during_every_sync() {
             scheduler.run_writer();
             append(&store, 1, &sender);
             store.save_vote(vec![1]).unwrap();
-            store
-                .write_snapshot(1, &[], &mut [vec![1]].into_iter())
-                .unwrap();
+            store.write_snapshot(1, &[], &mut [vec![1]].into_iter()).unwrap();
             for _ in 0..ended {
                 scheduler.end_sync();
             }
             torn += disk.crash(mode).torn;
             let store = open(&disk);
             let last = store.log_range().last;
-            assert!(
-                last >= acknowledged.try_iter().last(),
-                "{mode:?} after {ended} syncs"
-            );
-            outcomes.insert((
-                last,
-                store.vote().unwrap().is_some(),
-                store.latest_snapshot().unwrap().is_some(),
-            ));
+            assert!(last >= acknowledged.try_iter().last(), "{mode:?} after {ended} syncs");
+            outcomes.insert((last, store.vote().unwrap().is_some(), store.latest_snapshot().unwrap().is_some()));
         }
     }
-    let expected = [
-        (None, false, false),
-        (Some(0), false, false),
-        (Some(1), true, false),
-        (Some(1), true, true),
-    ];
+    let expected = [(None, false, false), (Some(0), false, false), (Some(1), true, false), (Some(1), true, true)];
     assert_eq!(outcomes, expected.into());
     assert!(torn > 0);
 }

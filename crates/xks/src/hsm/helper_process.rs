@@ -31,10 +31,7 @@ pub async fn serve_module(world: &World, library: &Path, token: &str) -> io::Res
     stream.peer_addr()?;
     let (library, label) = (library.to_owned(), token.to_owned());
     let loaded = world.blocking.run(move || Token::load(&library, &label));
-    let handler = ModuleHandler {
-        token: loaded.await.map(Arc::new),
-        blocking: world.blocking,
-    };
+    let handler = ModuleHandler { token: loaded.await.map(Arc::new), blocking: world.blocking };
     serve(Box::new(stream), Arc::new(handler)).await;
     Ok(())
 }

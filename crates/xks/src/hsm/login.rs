@@ -72,9 +72,7 @@ impl Login {
     /// Returns the password and the request that restore the login on a new connection.
     pub(super) fn for_new_connection(&self) -> Option<(Password, Request<Full<Bytes>>)> {
         match &*lock(&self.last) {
-            LastAttempt::Accepted(password, request) => {
-                Some((password.clone(), (**request).clone()))
-            }
+            LastAttempt::Accepted(password, request) => Some((password.clone(), (**request).clone())),
             LastAttempt::None | LastAttempt::Rejected(_) => None,
         }
     }

@@ -93,8 +93,7 @@ impl HsmConnection {
         let mut may_retry = is_idempotent;
         loop {
             let (number, mut sender) = self.sender(deadline).await?;
-            let response =
-                async { read_response(sender.send_request(request.clone()).await).await };
+            let response = async { read_response(sender.send_request(request.clone()).await).await };
             match timeout_at(deadline, response).await {
                 Err(_) => return Err(CallError::TimedOut),
                 Ok(Err(error @ CallError::ConnectionClosed { .. })) => {
@@ -130,10 +129,7 @@ impl HsmConnection {
         // Connect in a separate task that outlives a request's timeout. A process may take longer than that to start,
         // and the next request can then use it.
         let connection = self.clone();
-        let connect_task = self
-            .world
-            .tasks
-            .spawn_serving(async move { connection.open().await });
+        let connect_task = self.world.tasks.spawn_serving(async move { connection.open().await });
         match timeout_at(deadline, connect_task).await {
             Err(_) => Err(CallError::TimedOut),
             Ok(Err(error)) => Err(unreachable_error(error)),
@@ -149,9 +145,7 @@ impl HsmConnection {
         }
         let (stream, process) = self.hsm.connect().map_err(unreachable_error)?;
         let executor = TokioExecutor::new();
-        let (mut sender, connection) = handshake(executor, TokioIo::new(stream))
-            .await
-            .map_err(transport_error)?;
+        let (mut sender, connection) = handshake(executor, TokioIo::new(stream)).await.map_err(transport_error)?;
         self.world.tasks.spawn_serving(async move {
             if let Err(error) = connection.await {
                 tracing::debug!(%error, "the connection to an HSM was closed");
@@ -163,8 +157,7 @@ impl HsmConnection {
         if let Some((password, request)) = self.login.for_new_connection() {
             let (status, body) = read_response(sender.send_request(request).await).await?;
             if !status.is_success() {
-                self.login
-                    .failed(&password, &error_from_response(status, &body));
+                self.login.failed(&password, &error_from_response(status, &body));
             }
         }
         *opened_count += 1;
@@ -184,11 +177,7 @@ impl Hsm {
     fn connect(&self) -> io::Result<(BoxStream, Option<Child>)> {
         let (program, library, token) = match self {
             Self::Mock(mock) => return Ok((mock.connect(), None)),
-            Self::Module {
-                program,
-                library,
-                token,
-            } => (program, library, token),
+            Self::Module { program, library, token } => (program, library, token),
         };
         let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
         ours.set_nonblocking(true)?;

@@ -44,10 +44,7 @@ impl Token {
     pub(super) fn load(library: &Path, label: &str) -> Result<Self, Rejection> {
         let context = Pkcs11::new(library).map_err(|error| {
             let library = library.display();
-            Rejection::new(
-                ProxyError::Internal,
-                format!("{library} cannot be loaded: {error}"),
-            )
+            Rejection::new(ProxyError::Internal, format!("{library} cannot be loaded: {error}"))
         })?;
         let flags = CInitializeFlags::OS_LOCKING_OK;
         let initialized = context.initialize(CInitializeArgs::new(flags));
@@ -72,10 +69,7 @@ impl Token {
     }
 
     /// Runs `work` with exclusive use of a session.
-    fn with_session<T>(
-        &self,
-        work: impl FnOnce(&Session) -> Result<T, Rejection>,
-    ) -> Result<T, Rejection> {
+    fn with_session<T>(&self, work: impl FnOnce(&Session) -> Result<T, Rejection>) -> Result<T, Rejection> {
         let idle = lock(&self.idle_sessions).pop();
         let session = match idle {
             Some(session) => session,
@@ -123,11 +117,8 @@ fn has_label(session: &Session, handle: ObjectHandle, key: &str) -> bool {
 }
 
 fn find_key(session: &Session, key: &str) -> Result<Option<ObjectHandle>, Rejection> {
-    let template = [
-        Attribute::Class(ObjectClass::SECRET_KEY),
-        Attribute::Token(true),
-        Attribute::Label(key.as_bytes().to_vec()),
-    ];
+    let template =
+        [Attribute::Class(ObjectClass::SECRET_KEY), Attribute::Token(true), Attribute::Label(key.as_bytes().to_vec())];
     let found = session.find_objects(&template).map_err(rejection)?;
     Ok(found.first().copied())
 }
@@ -140,18 +131,12 @@ fn pin(password: &str) -> AuthPin {
 fn rejection(error: Error) -> Rejection {
     let proxy_error = match &error {
         Error::Pkcs11(value, _) => match value {
-            RvError::PinIncorrect | RvError::PinInvalid | RvError::PinLenRange => {
-                ProxyError::IncorrectPassword
-            }
+            RvError::PinIncorrect | RvError::PinInvalid | RvError::PinLenRange => ProxyError::IncorrectPassword,
             RvError::PinLocked => ProxyError::UserLockedOut,
-            RvError::UserAlreadyLoggedIn | RvError::UserAnotherAlreadyLoggedIn => {
-                ProxyError::UserLoggedIn
-            }
+            RvError::UserAlreadyLoggedIn | RvError::UserAnotherAlreadyLoggedIn => ProxyError::UserLoggedIn,
             RvError::UserPinNotInitialized => ProxyError::UserNotFound,
             RvError::UserNotLoggedIn => ProxyError::NotLoggedIn,
-            RvError::DeviceRemoved | RvError::TokenNotPresent | RvError::TokenNotRecognized => {
-                ProxyError::NoHsm
-            }
+            RvError::DeviceRemoved | RvError::TokenNotPresent | RvError::TokenNotRecognized => ProxyError::NoHsm,
             RvError::SessionCount => ProxyError::Throttling,
             RvError::KeyFunctionNotPermitted => ProxyError::InvalidKeyUsage,
             _ => ProxyError::Internal,
@@ -165,10 +150,9 @@ fn rejection(error: Error) -> Rejection {
 /// a general error.
 fn decryption_rejection(error: Error) -> Rejection {
     match error {
-        Error::Pkcs11(
-            RvError::GeneralError | RvError::EncryptedDataInvalid | RvError::EncryptedDataLenRange,
-            _,
-        ) => ProxyError::InvalidCiphertext.into(),
+        Error::Pkcs11(RvError::GeneralError | RvError::EncryptedDataInvalid | RvError::EncryptedDataLenRange, _) => {
+            ProxyError::InvalidCiphertext.into()
+        }
         error => rejection(error),
     }
 }
@@ -196,21 +180,11 @@ impl KeyBackend for Token {
     fn metadata(&self, key: &str) -> Result<KeyMetadata, Rejection> {
         // Keyrum creates only this kind of key under such a label.
         self.with_key(key, |_, _| {
-            Ok(KeyMetadata {
-                is_aes_256: true,
-                can_encrypt: true,
-                can_decrypt: true,
-                enabled: true,
-            })
+            Ok(KeyMetadata { is_aes_256: true, can_encrypt: true, can_decrypt: true, enabled: true })
         })
     }
 
-    fn encrypt(
-        &self,
-        key: &str,
-        plaintext: &[u8],
-        additional_data: &[u8],
-    ) -> Result<ExternalCiphertext, Rejection> {
+    fn encrypt(&self, key: &str, plaintext: &[u8], additional_data: &[u8]) -> Result<ExternalCiphertext, Rejection> {
         self.with_key(key, |session, handle| {
             // A module may overwrite the initialization vector with its own.
             let mut iv = [0; 12];
@@ -219,17 +193,10 @@ impl KeyBackend for Token {
             let aad = encode_aad(additional_data, &[]);
             let gcm = GcmParams::new(&mut iv, &aad, TAG_BITS.into()).map_err(rejection)?;
             let mechanism = Mechanism::AesGcm(gcm);
-            let mut text = session
-                .encrypt(&mechanism, handle, plaintext)
-                .map_err(rejection)?;
+            let mut text = session.encrypt(&mechanism, handle, plaintext).map_err(rejection)?;
             drop(mechanism);
             // The module appends the 16-byte tag to the ciphertext.
-            let missing_tag = || {
-                Rejection::new(
-                    ProxyError::Internal,
-                    "the ciphertext has no authentication tag",
-                )
-            };
+            let missing_tag = || Rejection::new(ProxyError::Internal, "the ciphertext has no authentication tag");
             let tag_start = text.len().checked_sub(16).ok_or_else(missing_tag)?;
             let tag = text.split_off(tag_start);
             Ok(ExternalCiphertext {

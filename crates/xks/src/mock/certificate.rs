@@ -27,10 +27,7 @@ pub(super) fn generate_if_missing(storage: &MockStorage, hosts: &[String]) -> io
     }
     let key = KeyPair::generate().map_err(io::Error::other)?;
     let mut params = CertificateParams::new(hosts).map_err(io::Error::other)?;
-    params.distinguished_name.push(
-        DnType::CommonName,
-        "Keyrum's stand-in for an external key store proxy",
-    );
+    params.distinguished_name.push(DnType::CommonName, "Keyrum's stand-in for an external key store proxy");
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     let certificate = params.self_signed(&key).map_err(io::Error::other)?;
     let secret = Zeroizing::new(key.serialize_pem());
@@ -53,8 +50,7 @@ pub(super) fn trust_anchor(storage: &MockStorage) -> io::Result<TrustAnchor> {
         storage.write(ANCHOR, certificate.pem().as_bytes())?;
     }
     let pem = storage.read(ANCHOR)?.unwrap_or_default();
-    TrustAnchor::from_pem(&pem)
-        .ok_or_else(|| io::Error::other(format!("{ANCHOR} is not a valid certificate")))
+    TrustAnchor::from_pem(&pem).ok_or_else(|| io::Error::other(format!("{ANCHOR} is not a valid certificate")))
 }
 
 /// Returns the mock proxy's TLS configuration.

@@ -44,11 +44,7 @@ struct User<'a> {
 
 impl<'a> User<'a> {
     fn new(has_all_password_files: bool) -> Self {
-        Self {
-            password: SecretText::borrowed(MOCK_INITIAL_PASSWORD),
-            failed_logins: 0,
-            has_all_password_files,
-        }
+        Self { password: SecretText::borrowed(MOCK_INITIAL_PASSWORD), failed_logins: 0, has_all_password_files }
     }
 
     /// Parses the file, which is empty for a new user. Returns `None` if it is corrupt.
@@ -86,20 +82,10 @@ fn user_file_error(error: impl std::fmt::Display) -> Rejection {
 }
 
 /// Checks a password, and replaces it with `new_password` if that is set.
-pub(super) fn check(
-    storage: &MockStorage,
-    password: &str,
-    new_password: Option<&str>,
-) -> Result<(), Rejection> {
-    let bytes = storage
-        .read(FILE)
-        .map_err(user_file_error)?
-        .unwrap_or_default();
-    let corrupt = || {
-        user_file_error(
-            "the mock HSM's crypto user file is corrupt; run `keyrum hsm unlock` to repair it",
-        )
-    };
+pub(super) fn check(storage: &MockStorage, password: &str, new_password: Option<&str>) -> Result<(), Rejection> {
+    let bytes = storage.read(FILE).map_err(user_file_error)?.unwrap_or_default();
+    let corrupt =
+        || user_file_error("the mock HSM's crypto user file is corrupt; run `keyrum hsm unlock` to repair it");
     let mut user = User::parse(&bytes).ok_or_else(corrupt)?;
     if user.failed_logins >= FAILED_LOGINS_MAX {
         let advice = "the mock HSM's crypto user is locked after too many wrong passwords; run `keyrum hsm unlock`";
@@ -113,14 +99,10 @@ pub(super) fn check(
     let had_failures = std::mem::take(&mut user.failed_logins) > 0;
     if let Some(new) = new_password.filter(|new| *new != password) {
         // In this order, a crash leaves at least one of the two passwords valid.
-        storage
-            .write(&password_file(new), b"")
-            .map_err(user_file_error)?;
+        storage.write(&password_file(new), b"").map_err(user_file_error)?;
         user.password = SecretText::borrowed(new);
         user.save(storage).map_err(user_file_error)?;
-        storage
-            .remove(&password_file(password))
-            .map_err(user_file_error)?;
+        storage.remove(&password_file(password)).map_err(user_file_error)?;
     } else if had_failures {
         user.save(storage).map_err(user_file_error)?;
     }

@@ -34,9 +34,7 @@ const DEFAULT_KEYS: [(&str, &[KeyUse]); 5] = [
 impl MockKeyStore {
     /// Creates those of the mock proxy's default keys that do not exist yet.
     pub fn create_default_keys(&self) -> io::Result<()> {
-        DEFAULT_KEYS
-            .iter()
-            .try_for_each(|(name, usage)| self.create_key(name, usage).map(drop))
+        DEFAULT_KEYS.iter().try_for_each(|(name, usage)| self.create_key(name, usage).map(drop))
     }
 
     /// Stores [`MOCK_PROXY_CREDENTIAL`] as the credential, unless there already is one.

@@ -58,9 +58,7 @@ impl From<FaultyResponse> for String {
 
 /// The text is not the name of a faulty response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{text:?} is not {GARBAGE}, {WRONG_INTEGRITY_VALUE} or an error name such as ThrottlingException"
-)]
+#[error("{text:?} is not {GARBAGE}, {WRONG_INTEGRITY_VALUE} or an error name such as ThrottlingException")]
 pub struct UnknownFaultyResponse {
     text: String,
 }
@@ -106,12 +104,8 @@ impl MockFaults {
 
 /// Flips a bit of the authentication tag in a response, if it has one.
 fn corrupt_tag(json: &[u8]) -> Zeroizing<Vec<u8>> {
-    let mut response: XksResponse<'_> =
-        serde_json::from_slice(json).expect("the mock itself serialized this response");
-    let tag = response
-        .authentication_tag
-        .as_ref()
-        .and_then(SecretText::decoded);
+    let mut response: XksResponse<'_> = serde_json::from_slice(json).expect("the mock itself serialized this response");
+    let tag = response.authentication_tag.as_ref().and_then(SecretText::decoded);
     if let Some(mut tag) = tag {
         tag[0] ^= 1;
         response.authentication_tag = Some(SecretText::encoded(&tag));

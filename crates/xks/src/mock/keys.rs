@@ -46,10 +46,7 @@ fn key_path(key: &str) -> String {
 }
 
 fn key_file_error(error: impl std::fmt::Display) -> Rejection {
-    Rejection::new(
-        ProxyError::Internal,
-        format!("cannot use the key file: {error}"),
-    )
+    Rejection::new(ProxyError::Internal, format!("cannot use the key file: {error}"))
 }
 
 /// Reads a key's file and passes its contents to `work`.
@@ -66,20 +63,11 @@ fn with_key_file<T>(
 }
 
 /// Creates a key. Returns `false` if a key with this name already exists.
-pub(crate) fn create(
-    storage: &MockStorage,
-    entropy: &dyn Entropy,
-    key: &str,
-    usage: &[KeyUse],
-) -> io::Result<bool> {
+pub(crate) fn create(storage: &MockStorage, entropy: &dyn Entropy, key: &str, usage: &[KeyUse]) -> io::Result<bool> {
     if storage.read(&key_path(key))?.is_some() {
         return Ok(false);
     }
-    let new = KeyFile {
-        key_usage: usage.to_vec(),
-        enabled: true,
-        versions: vec![generate_version(entropy)],
-    };
+    let new = KeyFile { key_usage: usage.to_vec(), enabled: true, versions: vec![generate_version(entropy)] };
     // A single version fits in the buffer without extra space.
     let extra_bytes = 0;
     storage.write(&key_path(key), &to_json(&new, extra_bytes))?;
@@ -129,9 +117,7 @@ pub(crate) fn version_of(encrypted: &ExternalCiphertext) -> Option<usize> {
 /// Returns the names of all keys.
 pub(crate) fn names(storage: &MockStorage) -> io::Result<Vec<String>> {
     let names = storage.names("keys")?.into_iter();
-    Ok(names
-        .map(|name| String::from_utf8_lossy(&url_decode(&name)).into_owned())
-        .collect())
+    Ok(names.map(|name| String::from_utf8_lossy(&url_decode(&name)).into_owned()).collect())
 }
 
 pub(crate) fn metadata(storage: &MockStorage, key: &str) -> Result<KeyMetadata, Rejection> {
@@ -173,8 +159,7 @@ pub(crate) fn encrypt(
         file.check(KeyUse::Encrypt)?;
         let number = file.versions.len();
         let version = file.version(number);
-        let version = version
-            .ok_or_else(|| key_file_error("the key's latest version is not a 256-bit key"))?;
+        let version = version.ok_or_else(|| key_file_error("the key's latest version is not a 256-bit key"))?;
         let metadata = format!("{VERSION_PREFIX}{number}").into_bytes();
         let mut nonce = [0; 12];
         entropy.fill(&mut nonce);

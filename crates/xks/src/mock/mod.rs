@@ -125,18 +125,13 @@ impl MockKeyStore {
         let Some(json) = self.0.storage.read(FAULTS_FILE)? else {
             return Ok(MockFaults::default());
         };
-        serde_json::from_slice(&json)
-            .map_err(|error| io::Error::other(format!("{FAULTS_FILE}: {error}")))
+        serde_json::from_slice(&json).map_err(|error| io::Error::other(format!("{FAULTS_FILE}: {error}")))
     }
 
     /// Opens an in-process connection to this mock as an HSM. The connection is not logged in.
     pub(crate) fn connect(&self) -> BoxStream {
         let (client_end, server_end) = tokio::io::duplex(CONNECTION_BUFFER_BYTES);
-        let session = Session {
-            mock: self.clone(),
-            is_hsm: true,
-            logged_in: AtomicBool::new(false),
-        };
+        let session = Session { mock: self.clone(), is_hsm: true, logged_in: AtomicBool::new(false) };
         spawn(serve(Box::new(server_end), Arc::new(session)));
         Box::new(client_end)
     }
@@ -156,11 +151,7 @@ impl MockKeyStore {
             return None;
         }
         if path != "/health" && faults.managers_down >= session.managers_count() {
-            let error = if session.is_hsm {
-                ProxyError::NoHsm
-            } else {
-                ProxyError::DependencyTimeout
-            };
+            let error = if session.is_hsm { ProxyError::NoHsm } else { ProxyError::DependencyTimeout };
             return Some(Err(error.into()));
         }
         // A request for a key has the path `/keys/NAME/OPERATION`.
@@ -223,11 +214,7 @@ impl KeyBackend for Session {
     fn managers(&self) -> Vec<ManagerHealth> {
         let down = self.mock.faults().unwrap_or_default().managers_down;
         let health = |number| {
-            if number < down {
-                ManagerHealth::Unavailable
-            } else {
-                ManagerHealth::Active
-            }
+            if number < down { ManagerHealth::Unavailable } else { ManagerHealth::Active }
         };
         (0..self.managers_count()).map(health).collect()
     }
@@ -240,12 +227,7 @@ impl KeyBackend for Session {
         keys::metadata(self.storage()?, key)
     }
 
-    fn encrypt(
-        &self,
-        key: &str,
-        plaintext: &[u8],
-        additional_data: &[u8],
-    ) -> Result<ExternalCiphertext, Rejection> {
+    fn encrypt(&self, key: &str, plaintext: &[u8], additional_data: &[u8]) -> Result<ExternalCiphertext, Rejection> {
         let entropy = &*self.mock.0.world.entropy;
         keys::encrypt(self.storage()?, entropy, key, plaintext, additional_data)
     }
@@ -282,10 +264,7 @@ impl KeyBackend for Session {
         if created {
             Ok(())
         } else {
-            Err(Rejection::new(
-                ProxyError::InvalidState,
-                "a key with this name already exists",
-            ))
+            Err(Rejection::new(ProxyError::InvalidState, "a key with this name already exists"))
         }
     }
 

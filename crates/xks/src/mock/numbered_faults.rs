@@ -142,18 +142,11 @@ impl KeyStoreFault {
         match self {
             Self::StoreSlow { by_ms } => faults.delay_ms += by_ms,
             Self::StoreRefuses { error: requested } => {
-                let default_error = if is_hsm {
-                    ProxyError::NoHsm
-                } else {
-                    ProxyError::AccessDenied
-                };
-                faults.faulty_response =
-                    error(requested.map_or(default_error, |InjectedError(error)| error));
+                let default_error = if is_hsm { ProxyError::NoHsm } else { ProxyError::AccessDenied };
+                faults.faulty_response = error(requested.map_or(default_error, |InjectedError(error)| error));
             }
             Self::StoreGarbage => faults.faulty_response = Some(FaultyResponse::Garbage),
-            Self::StoreWrongIntegrity => {
-                faults.faulty_response = Some(FaultyResponse::WrongIntegrityValue)
-            }
+            Self::StoreWrongIntegrity => faults.faulty_response = Some(FaultyResponse::WrongIntegrityValue),
             Self::StoreForgets { .. } => faults.faulty_response = error(ProxyError::KeyNotFound),
             Self::StoreLocksOut => faults.faulty_response = error(ProxyError::UserLockedOut),
             Self::StoreRotates { .. } | Self::StoreDies => {}
@@ -169,12 +162,7 @@ fn key_in_path(path: &str) -> Option<Vec<u8>> {
 
 impl MockKeyStore {
     /// Injects a fault, which expires after `duration` if that is set. `number` must be unique among the active faults.
-    pub fn inject_fault(
-        &self,
-        number: u64,
-        fault: &KeyStoreFault,
-        duration: Option<Duration>,
-    ) -> io::Result<()> {
+    pub fn inject_fault(&self, number: u64, fault: &KeyStoreFault, duration: Option<Duration>) -> io::Result<()> {
         let since_ms = self.0.world.clock.now().0;
         let mut oldest_usable_version = BTreeMap::new();
         if let KeyStoreFault::StoreRotates { key } = fault {
@@ -191,8 +179,7 @@ impl MockKeyStore {
                 oldest_usable_version.insert(name, versions);
             }
         }
-        let duration_ms =
-            duration.map(|duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX));
+        let duration_ms = duration.map(|duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX));
         let entry = FaultFile {
             fault: fault.clone(),
             since_ms,
@@ -257,12 +244,7 @@ impl MockKeyStore {
 
     /// Adds the numbered faults that affect a request to `faults`, and counts the request for each. Returns whether the
     /// connection must be closed after the request is executed.
-    pub(super) fn apply_numbered_faults(
-        &self,
-        path: &str,
-        is_hsm: bool,
-        faults: &mut MockFaults,
-    ) -> io::Result<bool> {
+    pub(super) fn apply_numbered_faults(&self, path: &str, is_hsm: bool, faults: &mut MockFaults) -> io::Result<bool> {
         let mut drops_response = false;
         for (number, entry) in self.read_fault_files()? {
             if entry.fault.affects_path(path) {
@@ -279,9 +261,7 @@ impl MockKeyStore {
         let mut lost = false;
         for (number, entry) in self.read_fault_files()? {
             let oldest_usable_version = entry.oldest_usable_version.get(key);
-            if oldest_usable_version
-                .is_some_and(|oldest| version.is_some_and(|version| version < *oldest))
-            {
+            if oldest_usable_version.is_some_and(|oldest| version.is_some_and(|version| version < *oldest)) {
                 self.0.storage.increment_counter(&counter_file(number))?;
                 lost = true;
             }

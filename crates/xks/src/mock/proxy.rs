@@ -79,10 +79,7 @@ impl MockKeyStore {
             io::Error::other(format!("{CREDENTIAL_FILE} must be {shape}"))
         })?;
         let secret = Zeroizing::new(file.raw_secret_access_key.as_str().to_owned());
-        Ok(Credential::new(
-            file.access_key_id.as_str().to_owned(),
-            secret,
-        ))
+        Ok(Credential::new(file.access_key_id.as_str().to_owned(), secret))
     }
 
     /// Generates a random credential in the format that CreateCustomKeyStore requires.
@@ -90,16 +87,10 @@ impl MockKeyStore {
         const LETTERS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
         let mut id = [0; 20];
         self.0.world.entropy.fill(&mut id);
-        let id: String = id
-            .iter()
-            .map(|byte| char::from(LETTERS[usize::from(byte % 32)]))
-            .collect();
+        let id: String = id.iter().map(|byte| char::from(LETTERS[usize::from(byte % 32)])).collect();
         let mut secret = Zeroizing::new([0; 32]);
         self.0.world.entropy.fill(&mut *secret);
-        CredentialFile {
-            access_key_id: SecretText::owned(id),
-            raw_secret_access_key: SecretText::encoded(&*secret),
-        }
+        CredentialFile { access_key_id: SecretText::owned(id), raw_secret_access_key: SecretText::encoded(&*secret) }
     }
 
     /// Returns the proxy's certificate in PEM. If there is none, first generates one for `hosts`. A generated
@@ -143,11 +134,7 @@ impl MockKeyStore {
 
     fn proxy_handler(&self, path: &str) -> Arc<ProxyHandler> {
         Arc::new(ProxyHandler {
-            session: Session {
-                mock: self.clone(),
-                is_hsm: false,
-                logged_in: AtomicBool::new(false),
-            },
+            session: Session { mock: self.clone(), is_hsm: false, logged_in: AtomicBool::new(false) },
             path: path.trim_end_matches('/').to_owned(),
         })
     }
@@ -172,9 +159,7 @@ impl Handler for ProxyHandler {
         let starts_with_slash = |path: &&str| path.starts_with('/');
         // Remove the store's URI path, which leaves the operation's path, such as `/health`.
         let operation_path = match self.path.strip_prefix('*') {
-            Some(suffix) => path
-                .split_once(suffix)
-                .map(|(_, operation_path)| operation_path),
+            Some(suffix) => path.split_once(suffix).map(|(_, operation_path)| operation_path),
             None => path.strip_prefix(self.path.as_str()),
         };
         let Some(operation_path) = operation_path.filter(starts_with_slash) else {
@@ -184,9 +169,7 @@ impl Handler for ProxyHandler {
         if let Err(rejection) = self.authenticate(&request) {
             return Some(Err(rejection));
         }
-        let reply = mock
-            .handle_request(&self.session, operation_path, &request.body)
-            .await?;
+        let reply = mock.handle_request(&self.session, operation_path, &request.body).await?;
         match &reply {
             Ok(_) => tracing::info!(path, "handled a request"),
             Err(rejection) => {
@@ -215,59 +198,36 @@ impl ProxyHandler {
         let (credential, signed_header_names) = (claim("Credential")?, claim("SignedHeaders")?);
         let (id, scope) = credential.split_once('/').unwrap_or((credential, ""));
         // Check the time.
-        let signed_at = headers
-            .get("x-amz-date")
-            .and_then(|signed_at| signed_at.to_str().ok());
+        let signed_at = headers.get("x-amz-date").and_then(|signed_at| signed_at.to_str().ok());
         let signed_at = signed_at.and_then(date::parse_basic);
-        let signed_at = signed_at.ok_or_else(|| {
-            auth_error("x-amz-date is missing or not in the format 20261231T235959Z")
-        })?;
+        let signed_at =
+            signed_at.ok_or_else(|| auth_error("x-amz-date is missing or not in the format 20261231T235959Z"))?;
         let now_seconds = self.session.mock.0.world.clock.now().0 / 1000;
         if now_seconds.abs_diff(signed_at) > CLOCK_SKEW_SECONDS_MAX {
-            return Err(auth_error(
-                "x-amz-date differs from the proxy's clock by more than 5 minutes",
-            ));
+            return Err(auth_error("x-amz-date differs from the proxy's clock by more than 5 minutes"));
         }
         // Check the scope, which starts with the date as YYYYMMDD, and the list of signed headers.
         let timestamp = date::basic(signed_at);
         let parts: Vec<_> = scope.split('/').collect();
         let [day, _region, SERVICE, "aws4_request"] = parts[..] else {
-            let message =
-                format!("the SigV4 credential scope must be DATE/REGION/{SERVICE}/aws4_request");
+            let message = format!("the SigV4 credential scope must be DATE/REGION/{SERVICE}/aws4_request");
             return Err(auth_error(&message));
         };
         if !date::as_str(&timestamp).starts_with(day) || day.len() != 8 {
-            return Err(auth_error(
-                "the date in the credential scope does not match x-amz-date",
-            ));
+            return Err(auth_error("the date in the credential scope does not match x-amz-date"));
         }
-        if let Some(name) =
-            SignedHeaders::parse(signed_header_names).first_unsigned_required(headers)
-        {
+        if let Some(name) = SignedHeaders::parse(signed_header_names).first_unsigned_required(headers) {
             return Err(auth_error(&format!("the header {name} is not signed")));
         }
         // Check the signature and the access key.
-        let expected = self
-            .session
-            .mock
-            .credential()
-            .map_err(super::internal_error)?;
+        let expected = self.session.mock.credential().map_err(super::internal_error)?;
         let signature = unhex(claim("Signature")?.as_bytes()).unwrap_or_default();
         let key = derive_signing_key(expected.secret.as_bytes(), scope);
-        let is_valid = verify_signature(
-            &key,
-            scope,
-            &timestamp,
-            signed_header_names,
-            request,
-            &signature,
-        );
+        let is_valid = verify_signature(&key, scope, &timestamp, signed_header_names, request, &signature);
         if is_valid && expected.access_key_id == id {
             Ok(())
         } else {
-            Err(auth_error(
-                "the access key is unknown or the signature does not match",
-            ))
+            Err(auth_error("the access key is unknown or the signature does not match"))
         }
     }
 }

@@ -27,10 +27,7 @@ impl MockStorage {
     /// Opens a directory as storage. Creates it if necessary, with access only for its owner.
     pub(crate) fn open_directory(path: &Path) -> io::Result<Self> {
         let mut builder = fs::DirBuilder::new();
-        builder
-            .recursive(true)
-            .mode(0o700)
-            .create(path.join("keys"))?;
+        builder.recursive(true).mode(0o700).create(path.join("keys"))?;
         Ok(Self::Directory(path.to_owned()))
     }
 
@@ -55,10 +52,7 @@ impl MockStorage {
                 // Several nodes of one process may replace the same file at once.
                 static WRITES: AtomicU64 = AtomicU64::new(0);
                 let number = WRITES.fetch_add(1, Ordering::Relaxed);
-                let temporary = dir.join(format!(
-                    "{name}.{number}.{}{TEMPORARY_SUFFIX}",
-                    std::process::id()
-                ));
+                let temporary = dir.join(format!("{name}.{number}.{}{TEMPORARY_SUFFIX}", std::process::id()));
                 let mut options = OpenOptions::new();
                 options.write(true).create(true).truncate(true).mode(0o600);
                 let mut file = options.open(&temporary)?;
@@ -103,13 +97,8 @@ impl MockStorage {
             },
             Self::Memory(files) => {
                 let files = lock(files);
-                let name_in_subdirectory = |name: &String| {
-                    Some(
-                        name.strip_prefix(subdirectory)?
-                            .strip_prefix('/')?
-                            .to_owned(),
-                    )
-                };
+                let name_in_subdirectory =
+                    |name: &String| Some(name.strip_prefix(subdirectory)?.strip_prefix('/')?.to_owned());
                 names.extend(files.keys().filter_map(name_in_subdirectory));
             }
         }
@@ -148,8 +137,5 @@ fn create_parent_directory(path: &Path) -> io::Result<()> {
 }
 
 fn is_missing_file(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::NotFound | io::ErrorKind::IsADirectory
-    )
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::IsADirectory)
 }

@@ -66,10 +66,7 @@ pub(crate) async fn serve(stream: BoxStream, handler: Arc<impl Handler>) {
 }
 
 /// Reads a request and passes it to the handler. Returns `None` if the connection must close without a response.
-async fn dispatch(
-    request: Request<Incoming>,
-    handler: &impl Handler,
-) -> Option<Response<Full<Bytes>>> {
+async fn dispatch(request: Request<Incoming>, handler: &impl Handler) -> Option<Response<Full<Bytes>>> {
     let (parts, body) = request.into_parts();
     if parts.method != Method::POST {
         let mut response = Response::new(Full::default());
@@ -80,10 +77,7 @@ async fn dispatch(
     }
     let reply = match body::read_body(body).await {
         Ok(body) => handler.handle(ReceivedRequest { parts, body }).await?,
-        Err(error) => Err(Rejection::new(
-            ProxyError::Validation,
-            format!("the body cannot be read: {error}"),
-        )),
+        Err(error) => Err(Rejection::new(ProxyError::Validation, format!("the body cannot be read: {error}"))),
     };
     Some(response(reply))
 }
@@ -99,17 +93,12 @@ fn response(reply: Reply) -> Response<Full<Bytes>> {
             };
             let status = StatusCode::from_u16(error.status());
             let secrets_bytes = 0;
-            (
-                status.expect("every error has a valid HTTP status code"),
-                to_json(&error_body, secrets_bytes),
-            )
+            (status.expect("every error has a valid HTTP status code"), to_json(&error_body, secrets_bytes))
         }
     };
     let mut response = Response::new(Full::new(Bytes::from_owner(json)));
     *response.status_mut() = status;
     let content_type = HeaderValue::from_static("application/json");
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, content_type);
+    response.headers_mut().insert(header::CONTENT_TYPE, content_type);
     response
 }

@@ -8,8 +8,8 @@ use zeroize::Zeroizing;
 use crate::error::ProxyError;
 use crate::types::{ExternalCiphertext, KeyMetadata, ManagerHealth};
 use crate::wire::{
-    ALGORITHM, FleetDetail, INTEGRITY_ALGORITHM, METADATA_MAX, RequestMetadata, SecretText,
-    XksRequest, XksResponse, integrity_value, to_json,
+    ALGORITHM, FleetDetail, INTEGRITY_ALGORITHM, METADATA_MAX, RequestMetadata, SecretText, XksRequest, XksResponse,
+    integrity_value, to_json,
 };
 
 /// The maximum size of a plaintext, in bytes. Source: external key store proxy API, Encrypt.
@@ -66,19 +66,9 @@ pub(crate) trait KeyBackend: Send + Sync + 'static {
 
     fn metadata(&self, key: &str) -> Result<KeyMetadata, Rejection>;
 
-    fn encrypt(
-        &self,
-        key: &str,
-        plaintext: &[u8],
-        data: &[u8],
-    ) -> Result<ExternalCiphertext, Rejection>;
+    fn encrypt(&self, key: &str, plaintext: &[u8], data: &[u8]) -> Result<ExternalCiphertext, Rejection>;
 
-    fn decrypt(
-        &self,
-        key: &str,
-        encrypted: &ExternalCiphertext,
-        data: &[u8],
-    ) -> Result<Zeroizing<Vec<u8>>, Rejection>;
+    fn decrypt(&self, key: &str, encrypted: &ExternalCiphertext, data: &[u8]) -> Result<Zeroizing<Vec<u8>>, Rejection>;
 
     fn log_in(&self, password: &str) -> Result<(), Rejection>;
 
@@ -96,10 +86,8 @@ pub(crate) trait KeyBackend: Send + Sync + 'static {
 ///
 /// Source: external key store proxy API, Encrypt, `ciphertextMetadata`.
 pub(crate) fn encode_aad(data: &[u8], metadata: &[u8]) -> Vec<u8> {
-    let data_len = u16::try_from(data.len())
-        .expect("check_encryption limits the length of the additional data");
-    let metadata_len =
-        u8::try_from(metadata.len()).expect("the metadata has at most METADATA_MAX bytes");
+    let data_len = u16::try_from(data.len()).expect("check_encryption limits the length of the additional data");
+    let metadata_len = u8::try_from(metadata.len()).expect("the metadata has at most METADATA_MAX bytes");
     let mut aad = data_len.to_be_bytes().to_vec();
     aad.extend_from_slice(data);
     aad.push(metadata_len);
@@ -108,31 +96,15 @@ pub(crate) fn encode_aad(data: &[u8], metadata: &[u8]) -> Vec<u8> {
 }
 
 /// Executes a request, and returns the response's body. `path` is the part of the URI path after `/kms/xks/v1`.
-pub(crate) fn respond(
-    backend: &dyn KeyBackend,
-    path: &str,
-    body: &[u8],
-) -> Result<Zeroizing<Vec<u8>>, Rejection> {
-    let unknown_path = || {
-        Rejection::new(
-            ProxyError::InvalidUriPath,
-            "the XKS proxy API has no such path",
-        )
-    };
+pub(crate) fn respond(backend: &dyn KeyBackend, path: &str, body: &[u8]) -> Result<Zeroizing<Vec<u8>>, Rejection> {
+    let unknown_path = || Rejection::new(ProxyError::InvalidUriPath, "the XKS proxy API has no such path");
     let mut segments = path.strip_prefix('/').ok_or_else(unknown_path)?.split('/');
     // The longest path has three segments. Reading a fourth lets the match below reject longer paths.
-    let segments = [
-        segments.next(),
-        segments.next(),
-        segments.next(),
-        segments.next(),
-    ];
+    let segments = [segments.next(), segments.next(), segments.next(), segments.next()];
     let request = || {
         let request: XksRequest<'_> = serde_json::from_slice(body).map_err(|error| {
             let (line, column) = (error.line(), error.column());
-            validation_error(format!(
-                "the body is not a valid JSON request (line {line}, column {column})"
-            ))
+            validation_error(format!("the body is not a valid JSON request (line {line}, column {column})"))
         })?;
         Ok::<_, Rejection>(request)
     };
@@ -170,9 +142,7 @@ pub(crate) fn respond(
         [Some("random"), None, None, None] if backend.is_hsm() => {
             let count = require(request()?.number_of_bytes, "numberOfBytes")?;
             if !(1..=RANDOM_MAX).contains(&count) {
-                return Err(validation_error(format!(
-                    "numberOfBytes must be 1 to {RANDOM_MAX}"
-                )));
+                return Err(validation_error(format!("numberOfBytes must be 1 to {RANDOM_MAX}")));
             }
             Ok(plaintext_response(&backend.random(count)?))
         }
@@ -181,30 +151,16 @@ pub(crate) fn respond(
 }
 
 /// A member of `requestMetadata`, as its name and its accessor.
-type Member = (
-    &'static str,
-    for<'r, 'a> fn(&'r RequestMetadata<'a>) -> Option<&'r SecretText<'a>>,
-);
+type Member = (&'static str, for<'r, 'a> fn(&'r RequestMetadata<'a>) -> Option<&'r SecretText<'a>>);
 
-const PRINCIPAL: Member = ("awsPrincipalArn", |metadata| {
-    metadata.aws_principal_arn.as_ref()
-});
+const PRINCIPAL: Member = ("awsPrincipalArn", |metadata| metadata.aws_principal_arn.as_ref());
 const KEY_ARN: Member = ("kmsKeyArn", |metadata| metadata.kms_key_arn.as_ref());
 
 /// Checks that `requestMetadata` identifies the KMS request, and that it also has the members in `extra_members`.
-fn check_request_metadata(
-    request: &XksRequest<'_>,
-    extra_members: &[Member],
-) -> Result<(), Rejection> {
+fn check_request_metadata(request: &XksRequest<'_>, extra_members: &[Member]) -> Result<(), Rejection> {
     let metadata = require(request.request_metadata.as_ref(), "requestMetadata")?;
-    require(
-        metadata.kms_request_id.as_ref(),
-        "requestMetadata.kmsRequestId",
-    )?;
-    require(
-        metadata.kms_operation.as_ref(),
-        "requestMetadata.kmsOperation",
-    )?;
+    require(metadata.kms_request_id.as_ref(), "requestMetadata.kmsRequestId")?;
+    require(metadata.kms_operation.as_ref(), "requestMetadata.kmsOperation")?;
     for (name, member) in extra_members {
         let name = format!("requestMetadata.{name}");
         require(member(metadata), &name)?;
@@ -216,22 +172,13 @@ fn require<T>(member: Option<T>, name: &str) -> Result<T, Rejection> {
     member.ok_or_else(|| validation_error(format!("{name} is missing")))
 }
 
-fn require_base64(
-    text: Option<&SecretText<'_>>,
-    name: &str,
-) -> Result<Zeroizing<Vec<u8>>, Rejection> {
+fn require_base64(text: Option<&SecretText<'_>>, name: &str) -> Result<Zeroizing<Vec<u8>>, Rejection> {
     let decoded = require(text, name)?.decoded();
     decoded.ok_or_else(|| validation_error(format!("{name} is not Base64")))
 }
 
-fn optional_base64(
-    text: Option<&SecretText<'_>>,
-    name: &str,
-) -> Result<Zeroizing<Vec<u8>>, Rejection> {
-    text.map_or_else(
-        || Ok(Zeroizing::default()),
-        |text| require_base64(Some(text), name),
-    )
+fn optional_base64(text: Option<&SecretText<'_>>, name: &str) -> Result<Zeroizing<Vec<u8>>, Rejection> {
+    text.map_or_else(|| Ok(Zeroizing::default()), |text| require_base64(Some(text), name))
 }
 
 /// Validates the members that encryption and decryption have in common, and returns the additional data.
@@ -251,19 +198,12 @@ fn check_length(bytes: &[u8], max: usize, name: &str) -> Result<(), Rejection> {
     if bytes.len() <= max {
         Ok(())
     } else {
-        Err(Rejection::new(
-            ProxyError::UnsupportedOperation,
-            format!("{name} has more than {max} bytes"),
-        ))
+        Err(Rejection::new(ProxyError::UnsupportedOperation, format!("{name} has more than {max} bytes")))
     }
 }
 
 /// Executes an Encrypt request, and adds an integrity value if the request asks for one.
-fn encrypt(
-    backend: &dyn KeyBackend,
-    key: &str,
-    request: &XksRequest<'_>,
-) -> Result<Json, Rejection> {
+fn encrypt(backend: &dyn KeyBackend, key: &str, request: &XksRequest<'_>) -> Result<Json, Rejection> {
     let data = check_encryption(request)?;
     let plaintext = require_base64(request.plaintext.as_ref(), "plaintext")?;
     check_length(&plaintext, PLAINTEXT_MAX, "plaintext")?;
@@ -281,8 +221,7 @@ fn encrypt(
         return Err(Rejection::new(ProxyError::InvalidKeyUsage, message));
     }
     let encrypted = backend.encrypt(key, &plaintext, &data)?;
-    let metadata =
-        (!encrypted.metadata.is_empty()).then(|| SecretText::encoded(&encrypted.metadata));
+    let metadata = (!encrypted.metadata.is_empty()).then(|| SecretText::encoded(&encrypted.metadata));
     let response = XksResponse {
         ciphertext: Some(SecretText::encoded(&encrypted.ciphertext)),
         initialization_vector: Some(SecretText::encoded(&encrypted.initialization_vector)),
@@ -295,28 +234,17 @@ fn encrypt(
     Ok(to_json(&response, encrypted.ciphertext.len()))
 }
 
-fn decrypt(
-    backend: &dyn KeyBackend,
-    key: &str,
-    request: &XksRequest<'_>,
-) -> Result<Json, Rejection> {
+fn decrypt(backend: &dyn KeyBackend, key: &str, request: &XksRequest<'_>) -> Result<Json, Rejection> {
     let data = check_encryption(request)?;
-    let iv = require_base64(
-        request.initialization_vector.as_ref(),
-        "initializationVector",
-    )?;
+    let iv = require_base64(request.initialization_vector.as_ref(), "initializationVector")?;
     let tag = require_base64(request.authentication_tag.as_ref(), "authenticationTag")?;
     let ciphertext = require_base64(request.ciphertext.as_ref(), "ciphertext")?;
     let metadata = optional_base64(request.ciphertext_metadata.as_ref(), "ciphertextMetadata")?;
     if !matches!(iv.len(), 12 | 16) {
-        return Err(validation_error(
-            "initializationVector must have 12 or 16 bytes",
-        ));
+        return Err(validation_error("initializationVector must have 12 or 16 bytes"));
     }
     if metadata.len() > METADATA_MAX {
-        return Err(validation_error(
-            "ciphertextMetadata has more than 20 bytes",
-        ));
+        return Err(validation_error("ciphertextMetadata has more than 20 bytes"));
     }
     let tag = tag.as_slice().try_into();
     let encrypted = ExternalCiphertext {
@@ -325,16 +253,11 @@ fn decrypt(
         tag: tag.map_err(|_| validation_error("authenticationTag must have 16 bytes"))?,
         metadata: metadata.to_vec(),
     };
-    Ok(plaintext_response(
-        &backend.decrypt(key, &encrypted, &data)?,
-    ))
+    Ok(plaintext_response(&backend.decrypt(key, &encrypted, &data)?))
 }
 
 fn plaintext_response(bytes: &[u8]) -> Json {
-    let response = XksResponse {
-        plaintext: Some(SecretText::encoded(bytes)),
-        ..XksResponse::default()
-    };
+    let response = XksResponse { plaintext: Some(SecretText::encoded(bytes)), ..XksResponse::default() };
     to_json(&response, bytes.len())
 }
 
@@ -349,11 +272,7 @@ fn metadata_response(key: &KeyMetadata) -> Json {
     let response = XksResponse {
         key_spec: Some(SecretText::borrowed("AES_256")),
         key_usage: Some(usage),
-        key_status: Some(SecretText::borrowed(if key.enabled {
-            "ENABLED"
-        } else {
-            "DISABLED"
-        })),
+        key_status: Some(SecretText::borrowed(if key.enabled { "ENABLED" } else { "DISABLED" })),
         ..XksResponse::default()
     };
     to_json(&response, NO_SECRETS)
@@ -374,10 +293,7 @@ fn health_response(backend: &dyn KeyBackend) -> Json {
     let response = XksResponse {
         xks_proxy_fleet_size: Some(1),
         xks_proxy_vendor: Some(SecretText::borrowed("Keyrum")),
-        xks_proxy_model: Some(SecretText::borrowed(concat!(
-            "keyrum ",
-            env!("CARGO_PKG_VERSION")
-        ))),
+        xks_proxy_model: Some(SecretText::borrowed(concat!("keyrum ", env!("CARGO_PKG_VERSION")))),
         ekm_vendor: Some(SecretText::borrowed(&vendor)),
         ekm_fleet_details: Some(managers.iter().zip(1..).map(fleet_detail).collect()),
         ..XksResponse::default()

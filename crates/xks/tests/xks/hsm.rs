@@ -5,8 +5,7 @@ use std::time::Duration;
 use keyrum_runtime::World;
 use keyrum_types::KeyStoreType;
 use keyrum_xks::{
-    CallContext, CallError, Client, FaultyResponse, Hsm, MOCK_INITIAL_PASSWORD, MockFaults,
-    MockKeyStore, ProxyError,
+    CallContext, CallError, Client, FaultyResponse, Hsm, MOCK_INITIAL_PASSWORD, MockFaults, MockKeyStore, ProxyError,
 };
 
 const KEY: &str = "arn:aws:kms:us-east-1:111122223333:key/1234abcd-12ab-34cd-56ef-1234567890ab";
@@ -41,49 +40,27 @@ async fn nodes_share_keys_and_each_logs_in() {
         let mock = MockKeyStore::open(&world, dir.path()).unwrap();
         Client::for_hsm(&world, Hsm::Mock(mock))
     });
-    assert_eq!(
-        rejection(one.create_key(KEY, &call_context()).await),
-        ProxyError::NotLoggedIn
-    );
-    one.log_in(MOCK_INITIAL_PASSWORD, &call_context())
-        .await
-        .unwrap();
-    one.change_password(MOCK_INITIAL_PASSWORD, "another1", &call_context())
-        .await
-        .unwrap();
+    assert_eq!(rejection(one.create_key(KEY, &call_context()).await), ProxyError::NotLoggedIn);
+    one.log_in(MOCK_INITIAL_PASSWORD, &call_context()).await.unwrap();
+    one.change_password(MOCK_INITIAL_PASSWORD, "another1", &call_context()).await.unwrap();
     one.create_key(KEY, &call_context()).await.unwrap();
     let again = one.create_key(KEY, &call_context()).await;
     assert_eq!(rejection(again), ProxyError::InvalidState);
-    let encrypted = one
-        .encrypt(KEY, b"a", b"context", &call_context())
-        .await
-        .unwrap();
+    let encrypted = one.encrypt(KEY, b"a", b"context", &call_context()).await.unwrap();
 
     // The other node can use the key only after its own login.
-    let decrypted = other
-        .decrypt(KEY, &encrypted, b"context", &call_context())
-        .await;
+    let decrypted = other.decrypt(KEY, &encrypted, b"context", &call_context()).await;
     assert_eq!(rejection(decrypted), ProxyError::NotLoggedIn);
     other.log_in("another1", &call_context()).await.unwrap();
-    let decrypted = other
-        .decrypt(KEY, &encrypted, b"context", &call_context())
-        .await;
+    let decrypted = other.decrypt(KEY, &encrypted, b"context", &call_context()).await;
     assert_eq!(decrypted.unwrap().as_slice(), b"a");
-    let [a, b] = [
-        one.random(32, &call_context()).await,
-        other.random(32, &call_context()).await,
-    ];
+    let [a, b] = [one.random(32, &call_context()).await, other.random(32, &call_context()).await];
     assert_ne!(a.unwrap(), b.unwrap());
     other.destroy_key(KEY, &call_context()).await.unwrap();
-    let after_destroy = one
-        .decrypt(KEY, &encrypted, b"context", &call_context())
-        .await;
+    let after_destroy = one.decrypt(KEY, &encrypted, b"context", &call_context()).await;
     assert_eq!(rejection(after_destroy), ProxyError::KeyNotFound);
     other.log_out();
-    assert_eq!(
-        rejection(other.random(1, &call_context()).await),
-        ProxyError::NotLoggedIn
-    );
+    assert_eq!(rejection(other.random(1, &call_context()).await), ProxyError::NotLoggedIn);
 }
 
 /// Catches unlimited password guessing, and a user that cannot be unlocked.
@@ -101,10 +78,7 @@ async fn wrong_passwords_lock_the_user_out() {
     // `unlock_user` returns whether the user was locked out.
     assert!(mock.unlock_user().unwrap());
     assert!(!mock.unlock_user().unwrap());
-    client
-        .log_in(MOCK_INITIAL_PASSWORD, &call_context())
-        .await
-        .unwrap();
+    client.log_in(MOCK_INITIAL_PASSWORD, &call_context()).await.unwrap();
 }
 
 /// Catches a client that does not log in again after a broken connection, and a stale password that is retried until
@@ -115,48 +89,24 @@ async fn a_login_outlives_the_connection() {
     let mock = MockKeyStore::in_memory(&world);
     let client = Client::for_hsm(&world, Hsm::Mock(mock.clone()));
     let other = Client::for_hsm(&world, Hsm::Mock(mock.clone()));
-    client
-        .log_in(MOCK_INITIAL_PASSWORD, &call_context())
-        .await
-        .unwrap();
-    client
-        .change_password(MOCK_INITIAL_PASSWORD, "another1", &call_context())
-        .await
-        .unwrap();
+    client.log_in(MOCK_INITIAL_PASSWORD, &call_context()).await.unwrap();
+    client.change_password(MOCK_INITIAL_PASSWORD, "another1", &call_context()).await.unwrap();
     client.create_key(KEY, &call_context()).await.unwrap();
-    let hang_up = MockFaults {
-        hangs_up: true,
-        ..MockFaults::default()
-    };
+    let hang_up = MockFaults { hangs_up: true, ..MockFaults::default() };
     let break_connection = async || {
         mock.set_faults(&hang_up).unwrap();
-        let broken = client
-            .encrypt(KEY, b"a", b"", &call_context())
-            .await
-            .unwrap_err();
-        assert_eq!(
-            broken.connection_error(KeyStoreType::Cloudhsm).name(),
-            "NETWORK_ERRORS"
-        );
+        let broken = client.encrypt(KEY, b"a", b"", &call_context()).await.unwrap_err();
+        assert_eq!(broken.connection_error(KeyStoreType::Cloudhsm).name(), "NETWORK_ERRORS");
         mock.set_faults(&MockFaults::default()).unwrap();
     };
     // After a broken connection, the client logs in again automatically.
     break_connection().await;
-    client
-        .encrypt(KEY, b"a", b"", &call_context())
-        .await
-        .unwrap();
+    client.encrypt(KEY, b"a", b"", &call_context()).await.unwrap();
 
     // A password change by another client does not end the existing login.
     other.log_in("another1", &call_context()).await.unwrap();
-    other
-        .change_password("another1", "another2", &call_context())
-        .await
-        .unwrap();
-    client
-        .encrypt(KEY, b"a", b"", &call_context())
-        .await
-        .unwrap();
+    other.change_password("another1", "another2", &call_context()).await.unwrap();
+    client.encrypt(KEY, b"a", b"", &call_context()).await.unwrap();
     // The next automatic login fails. If every request retried it, the user would be locked out.
     break_connection().await;
     for _ in 0..=FAILED_LOGINS_MAX {
@@ -164,10 +114,7 @@ async fn a_login_outlives_the_connection() {
         assert_eq!(rejection(stale), ProxyError::NotLoggedIn);
     }
     client.log_in("another2", &call_context()).await.unwrap();
-    client
-        .encrypt(KEY, b"a", b"", &call_context())
-        .await
-        .unwrap();
+    client.encrypt(KEY, b"a", b"", &call_context()).await.unwrap();
 }
 
 /// Catches a manually written `faults.json`, or an error in it, that is silently ignored.
@@ -179,14 +126,8 @@ async fn faults_are_read_from_their_file() {
     let client = Client::for_hsm(&world, Hsm::Mock(mock.clone()));
     let file = dir.path().join("faults.json");
     std::fs::write(&file, r#"{"answer": "HsmUserLockedOut"}"#).unwrap();
-    let locked = client
-        .log_in(MOCK_INITIAL_PASSWORD, &call_context())
-        .await
-        .unwrap_err();
-    assert_eq!(
-        locked.connection_error(KeyStoreType::Cloudhsm).name(),
-        "USER_LOCKED_OUT"
-    );
+    let locked = client.log_in(MOCK_INITIAL_PASSWORD, &call_context()).await.unwrap_err();
+    assert_eq!(locked.connection_error(KeyStoreType::Cloudhsm).name(), "USER_LOCKED_OUT");
     let expected = FaultyResponse::Error(ProxyError::UserLockedOut);
     assert_eq!(mock.faults().unwrap().faulty_response, Some(expected));
     // A misspelled field makes requests fail with an error that names it.
@@ -194,10 +135,7 @@ async fn faults_are_read_from_their_file() {
     let failed = client.health(&call_context()).await.unwrap_err();
     assert!(failed.to_string().contains("anwser"), "{failed}");
     mock.set_faults(&MockFaults::default()).unwrap();
-    client
-        .log_in(MOCK_INITIAL_PASSWORD, &call_context())
-        .await
-        .unwrap();
+    client.log_in(MOCK_INITIAL_PASSWORD, &call_context()).await.unwrap();
 }
 
 /// Catches stores that invalidate each other's passwords, also when they rotate at the same moment.
@@ -212,10 +150,7 @@ async fn each_store_rotates_its_own_password() {
             for round in ["a", "b", "c"] {
                 let next = [store, round].concat().repeat(16);
                 client.log_in(&password, &call_context()).await.unwrap();
-                client
-                    .change_password(&password, &next, &call_context())
-                    .await
-                    .unwrap();
+                client.change_password(&password, &next, &call_context()).await.unwrap();
                 password = next;
             }
             (client, password)
@@ -242,9 +177,6 @@ async fn a_rejected_password_is_not_sent_again() {
         let stale = client.ensure_logged_in("stale", &call_context()).await;
         assert_eq!(rejection(stale), ProxyError::IncorrectPassword);
     }
-    client
-        .ensure_logged_in(MOCK_INITIAL_PASSWORD, &call_context())
-        .await
-        .unwrap();
+    client.ensure_logged_in(MOCK_INITIAL_PASSWORD, &call_context()).await.unwrap();
     client.random(1, &call_context()).await.unwrap();
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use keyrum_runtime::World;
 use keyrum_types::Region;
 use keyrum_xks::{
-    CallContext, CallError, Client, Hsm, KeyStoreFault, MOCK_INITIAL_PASSWORD, MalformedResponse,
-    MockKeyStore, ProxyError,
+    CallContext, CallError, Client, Hsm, KeyStoreFault, MOCK_INITIAL_PASSWORD, MalformedResponse, MockKeyStore,
+    ProxyError,
 };
 
 /// One of the mock proxy's default keys.
@@ -28,12 +28,7 @@ fn call_context() -> CallContext<'static> {
 /// Sets up a mock proxy and a mock HSM. Returns each with its client, the name of a key and a ciphertext of that key.
 async fn set_up_proxy_and_hsm(
     mocks: [MockKeyStore; 2],
-) -> [(
-    MockKeyStore,
-    Client,
-    &'static str,
-    keyrum_xks::ExternalCiphertext,
-); 2] {
+) -> [(MockKeyStore, Client, &'static str, keyrum_xks::ExternalCiphertext); 2] {
     let world = World::real();
     let region: Region = "us-east-1".parse().unwrap();
     let [proxy, hsm] = mocks;
@@ -42,23 +37,11 @@ async fn set_up_proxy_and_hsm(
     let credential = proxy.credential().unwrap();
     let proxy_client = Client::for_mock_proxy(&world, &region, mock_and_path, credential);
     let hsm_client = Client::for_hsm(&world, Hsm::Mock(hsm.clone()));
-    hsm_client
-        .log_in(MOCK_INITIAL_PASSWORD, &call_context())
-        .await
-        .unwrap();
+    hsm_client.log_in(MOCK_INITIAL_PASSWORD, &call_context()).await.unwrap();
     hsm_client.create_key(ARN, &call_context()).await.unwrap();
-    let proxy_ciphertext = proxy_client
-        .encrypt(PROXY_KEY, b"a", b"", &call_context())
-        .await
-        .unwrap();
-    let hsm_ciphertext = hsm_client
-        .encrypt(ARN, b"a", b"", &call_context())
-        .await
-        .unwrap();
-    [
-        (proxy, proxy_client, PROXY_KEY, proxy_ciphertext),
-        (hsm, hsm_client, ARN, hsm_ciphertext),
-    ]
+    let proxy_ciphertext = proxy_client.encrypt(PROXY_KEY, b"a", b"", &call_context()).await.unwrap();
+    let hsm_ciphertext = hsm_client.encrypt(ARN, b"a", b"", &call_context()).await.unwrap();
+    [(proxy, proxy_client, PROXY_KEY, proxy_ciphertext), (hsm, hsm_client, ARN, hsm_ciphertext)]
 }
 
 /// Catches a fault that has no effect, persists after it is cleared, is not counted, or makes a ciphertext permanently
@@ -70,10 +53,7 @@ async fn each_fault_takes_effect_and_can_be_cleared() {
     for (mock, client, key, earlier_ciphertext) in set_up_proxy_and_hsm(mocks).await {
         let is_hsm = key == ARN;
         let encrypt = async |timeout| {
-            let call = CallContext {
-                timeout,
-                ..call_context()
-            };
+            let call = CallContext { timeout, ..call_context() };
             client.encrypt(key, b"b", b"", &call).await
         };
         let long_timeout = Duration::from_secs(20);
@@ -95,14 +75,8 @@ async fn each_fault_takes_effect_and_can_be_cleared() {
             match (&fault, &error) {
                 (KeyStoreFault::StoreSlow { .. }, CallError::TimedOut)
                 | (KeyStoreFault::StoreDies, CallError::ConnectionClosed { .. })
-                | (
-                    KeyStoreFault::StoreGarbage,
-                    CallError::Malformed(MalformedResponse::NotJson { .. }),
-                )
-                | (
-                    KeyStoreFault::StoreWrongIntegrity,
-                    CallError::Malformed(MalformedResponse::Integrity),
-                )
+                | (KeyStoreFault::StoreGarbage, CallError::Malformed(MalformedResponse::NotJson { .. }))
+                | (KeyStoreFault::StoreWrongIntegrity, CallError::Malformed(MalformedResponse::Integrity))
                 | (
                     KeyStoreFault::StoreRefuses { .. } | KeyStoreFault::StoreForgets { .. },
                     CallError::Rejected { .. },
@@ -111,16 +85,10 @@ async fn each_fault_takes_effect_and_can_be_cleared() {
             }
             let cleared = mock.clear_faults(Some(number)).unwrap();
             assert_eq!(cleared.len(), 1);
-            assert!(
-                cleared[0].affected_requests > 0 && cleared[0].fault == fault,
-                "{cleared:?}"
-            );
+            assert!(cleared[0].affected_requests > 0 && cleared[0].fault == fault, "{cleared:?}");
             let later_ciphertext = encrypt(long_timeout).await.unwrap();
             for encrypted in [&earlier_ciphertext, &later_ciphertext] {
-                client
-                    .decrypt(key, encrypted, b"", &call_context())
-                    .await
-                    .unwrap();
+                client.decrypt(key, encrypted, b"", &call_context()).await.unwrap();
             }
         }
         // A lockout applies only to an HSM. It has its own test below.
@@ -137,26 +105,14 @@ async fn clearing_a_rotation_fault_restores_earlier_ciphertexts() {
     let rotates = KeyStoreFault::StoreRotates { key: None };
     let (number, duration) = (1, None);
     mock.inject_fault(number, &rotates, duration).unwrap();
-    let lost = client
-        .decrypt(key, &earlier_ciphertext, b"", &call_context())
-        .await
-        .unwrap_err();
+    let lost = client.decrypt(key, &earlier_ciphertext, b"", &call_context()).await.unwrap_err();
     let expected = ProxyError::InvalidCiphertext;
     assert!(matches!(lost, CallError::Rejected { error, .. } if error == expected));
-    let ciphertext_during_fault = client
-        .encrypt(key, b"b", b"", &call_context())
-        .await
-        .unwrap();
-    client
-        .decrypt(key, &ciphertext_during_fault, b"", &call_context())
-        .await
-        .unwrap();
+    let ciphertext_during_fault = client.encrypt(key, b"b", b"", &call_context()).await.unwrap();
+    client.decrypt(key, &ciphertext_during_fault, b"", &call_context()).await.unwrap();
     assert_eq!(mock.clear_faults(None).unwrap()[0].affected_requests, 1);
     for encrypted in [earlier_ciphertext, ciphertext_during_fault] {
-        client
-            .decrypt(key, &encrypted, b"", &call_context())
-            .await
-            .unwrap();
+        client.decrypt(key, &encrypted, b"", &call_context()).await.unwrap();
     }
 }
 
@@ -171,19 +127,12 @@ async fn lockout_prevents_logins_until_it_expires() {
     let [_, (_, client, key, encrypted)] = set_up_proxy_and_hsm([other_proxy, open()]).await;
     let (injector, duration) = (open(), Duration::from_millis(300));
     let number = 7;
-    injector
-        .inject_fault(number, &KeyStoreFault::StoreLocksOut, Some(duration))
-        .unwrap();
-    client
-        .decrypt(key, &encrypted, b"", &call_context())
-        .await
-        .unwrap();
+    injector.inject_fault(number, &KeyStoreFault::StoreLocksOut, Some(duration)).unwrap();
+    client.decrypt(key, &encrypted, b"", &call_context()).await.unwrap();
     let new_client = Client::for_hsm(&world, Hsm::Mock(open()));
     // On a busy machine the fault may already have expired, so check the lockout only while it is active.
     if injector.active_faults().unwrap().len() == 1 {
-        let locked = new_client
-            .log_in(MOCK_INITIAL_PASSWORD, &call_context())
-            .await;
+        let locked = new_client.log_in(MOCK_INITIAL_PASSWORD, &call_context()).await;
         let active = injector.active_faults().unwrap();
         if let Some(fault) = active.first() {
             let expected = ProxyError::UserLockedOut;
@@ -194,8 +143,5 @@ async fn lockout_prevents_logins_until_it_expires() {
     while !injector.active_faults().unwrap().is_empty() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    new_client
-        .log_in(MOCK_INITIAL_PASSWORD, &call_context())
-        .await
-        .unwrap();
+    new_client.log_in(MOCK_INITIAL_PASSWORD, &call_context()).await.unwrap();
 }

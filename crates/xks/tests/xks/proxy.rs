@@ -5,9 +5,8 @@ use std::time::Duration;
 use keyrum_runtime::{World, spawn};
 use keyrum_types::{KeyStoreType, Region};
 use keyrum_xks::{
-    CallContext, CallError, Client, Credential, FaultyResponse, KeyCheckError, KeyUse,
-    MalformedResponse, MockFaults, MockKeyStore, MockProxyListener, Proxy, ProxyError,
-    StoreCheckError,
+    CallContext, CallError, Client, Credential, FaultyResponse, KeyCheckError, KeyUse, MalformedResponse, MockFaults,
+    MockKeyStore, MockProxyListener, Proxy, ProxyError, StoreCheckError,
 };
 use rustls::server::WebPkiClientVerifier;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -31,10 +30,9 @@ impl Fixture {
     async fn start() -> Self {
         let world = World::real();
         let mock = MockKeyStore::in_memory(&world);
-        for (name, usage) in [
-            (USABLE_KEY, &[KeyUse::Encrypt, KeyUse::Decrypt][..]),
-            (ENCRYPT_ONLY_KEY, &[KeyUse::Encrypt]),
-        ] {
+        for (name, usage) in
+            [(USABLE_KEY, &[KeyUse::Encrypt, KeyUse::Decrypt][..]), (ENCRYPT_ONLY_KEY, &[KeyUse::Encrypt])]
+        {
             assert!(mock.create_key(name, usage).unwrap());
         }
         let ca_certificates = mock.certificate(&[HOST.to_owned()]).unwrap();
@@ -45,12 +43,7 @@ impl Fixture {
             path: PATH.to_owned(),
             ca_certificates,
         };
-        Self {
-            world,
-            mock,
-            listener,
-            proxy,
-        }
+        Self { world, mock, listener, proxy }
     }
 
     fn client_for(&self, proxy: &Proxy, credential: Credential) -> Client {
@@ -83,17 +76,10 @@ async fn encryption_round_trips() {
     // The last plaintext and the last additional data have the maximum sizes that the API allows.
     for plaintext in [&b""[..], b"hello", &[7; 4300]] {
         for data in [&b""[..], b"context", &[8; 8192]] {
-            let encrypted = client
-                .encrypt(USABLE_KEY, plaintext, data, &call_context())
-                .await
-                .unwrap();
-            let decrypted = client
-                .decrypt(USABLE_KEY, &encrypted, data, &call_context())
-                .await;
+            let encrypted = client.encrypt(USABLE_KEY, plaintext, data, &call_context()).await.unwrap();
+            let decrypted = client.decrypt(USABLE_KEY, &encrypted, data, &call_context()).await;
             assert_eq!(decrypted.unwrap().as_slice(), plaintext);
-            let decrypted = client
-                .decrypt(USABLE_KEY, &encrypted, b"other", &call_context())
-                .await;
+            let decrypted = client.decrypt(USABLE_KEY, &encrypted, b"other", &call_context()).await;
             assert_rejected(decrypted, ProxyError::InvalidCiphertext);
         }
     }
@@ -112,32 +98,15 @@ fn assert_rejected<T: std::fmt::Debug>(result: Result<T, CallError>, expected: P
 async fn key_metadata_reveals_unusable_keys() {
     let fixture = Fixture::start().await;
     let client = fixture.client();
-    let usable = client
-        .key_metadata(USABLE_KEY, &call_context())
-        .await
-        .unwrap();
+    let usable = client.key_metadata(USABLE_KEY, &call_context()).await.unwrap();
     assert_eq!(usable.defect(), None);
-    let encrypt_only = client
-        .key_metadata(ENCRYPT_ONLY_KEY, &call_context())
-        .await
-        .unwrap();
-    assert_eq!(
-        encrypt_only.defect(),
-        Some("the external key's keyUsage lacks DECRYPT")
-    );
-    assert!(
-        encrypt_only.can_encrypt && encrypt_only.enabled,
-        "{encrypt_only:?}"
-    );
-    let unknown = client
-        .key_metadata("unknown", &call_context())
-        .await
-        .unwrap_err();
+    let encrypt_only = client.key_metadata(ENCRYPT_ONLY_KEY, &call_context()).await.unwrap();
+    assert_eq!(encrypt_only.defect(), Some("the external key's keyUsage lacks DECRYPT"));
+    assert!(encrypt_only.can_encrypt && encrypt_only.enabled, "{encrypt_only:?}");
+    let unknown = client.key_metadata("unknown", &call_context()).await.unwrap_err();
     assert_eq!(unknown.key_check_error(), KeyCheckError::NotFound);
     // The integrity value promises that the ciphertext can be decrypted, which this key cannot do.
-    let encrypted = client
-        .encrypt(ENCRYPT_ONLY_KEY, b"a", b"", &call_context())
-        .await;
+    let encrypted = client.encrypt(ENCRYPT_ONLY_KEY, b"a", b"", &call_context()).await;
     assert_rejected(encrypted, ProxyError::InvalidKeyUsage);
 }
 
@@ -146,29 +115,18 @@ async fn key_metadata_reveals_unusable_keys() {
 async fn rotated_key_decrypts_earlier_ciphertexts() {
     let fixture = Fixture::start().await;
     let client = fixture.client();
-    let first = client
-        .encrypt(USABLE_KEY, b"a", b"", &call_context())
-        .await
-        .unwrap();
+    let first = client.encrypt(USABLE_KEY, b"a", b"", &call_context()).await.unwrap();
     let keep_previous = true;
     fixture.mock.rotate_key(USABLE_KEY, keep_previous).unwrap();
-    let second = client
-        .encrypt(USABLE_KEY, b"a", b"", &call_context())
-        .await
-        .unwrap();
+    let second = client.encrypt(USABLE_KEY, b"a", b"", &call_context()).await.unwrap();
     assert_ne!(first.metadata, second.metadata);
     for encrypted in [&first, &second] {
-        let decrypted = client
-            .decrypt(USABLE_KEY, encrypted, b"", &call_context())
-            .await
-            .unwrap();
+        let decrypted = client.decrypt(USABLE_KEY, encrypted, b"", &call_context()).await.unwrap();
         assert_eq!(decrypted.as_slice(), b"a");
     }
     let keep_previous = false;
     fixture.mock.rotate_key(USABLE_KEY, keep_previous).unwrap();
-    let lost = client
-        .decrypt(USABLE_KEY, &first, b"", &call_context())
-        .await;
+    let lost = client.decrypt(USABLE_KEY, &first, b"", &call_context()).await;
     assert_rejected(lost, ProxyError::InvalidCiphertext);
 }
 
@@ -177,54 +135,30 @@ async fn rotated_key_decrypts_earlier_ciphertexts() {
 async fn each_fault_has_its_error() {
     let fixture = Fixture::start().await;
     let client = fixture.client();
-    let encrypted = client
-        .encrypt(USABLE_KEY, b"a", b"", &call_context())
-        .await
-        .unwrap();
-    let responds_with = |response| MockFaults {
-        faulty_response: Some(response),
-        ..MockFaults::default()
-    };
-    let hangs_up = MockFaults {
-        hangs_up: true,
-        ..MockFaults::default()
-    };
-    let forgets = MockFaults {
-        forgotten_keys: vec![USABLE_KEY.to_owned()],
-        ..MockFaults::default()
-    };
+    let encrypted = client.encrypt(USABLE_KEY, b"a", b"", &call_context()).await.unwrap();
+    let responds_with = |response| MockFaults { faulty_response: Some(response), ..MockFaults::default() };
+    let hangs_up = MockFaults { hangs_up: true, ..MockFaults::default() };
+    let forgets = MockFaults { forgotten_keys: vec![USABLE_KEY.to_owned()], ..MockFaults::default() };
     let throttles = responds_with(FaultyResponse::Error(ProxyError::Throttling));
     for (faults, code) in [
-        (
-            responds_with(FaultyResponse::Garbage),
-            "XKS_PROXY_INVALID_RESPONSE",
-        ),
+        (responds_with(FaultyResponse::Garbage), "XKS_PROXY_INVALID_RESPONSE"),
         (hangs_up, "NETWORK_ERRORS"),
         (throttles, "XKS_PROXY_TIMED_OUT"),
     ] {
         fixture.mock.set_faults(&faults).unwrap();
         let error = client.health(&call_context()).await.unwrap_err();
-        assert_eq!(
-            error.connection_error(KeyStoreType::External).name(),
-            code,
-            "{error}"
-        );
+        assert_eq!(error.connection_error(KeyStoreType::External).name(), code, "{error}");
     }
     let corrupted = responds_with(FaultyResponse::WrongIntegrityValue);
     fixture.mock.set_faults(&corrupted).unwrap();
     let error = client.encrypt(USABLE_KEY, b"a", b"", &call_context()).await;
     assert_eq!(error.unwrap_err(), MalformedResponse::Integrity.into());
     fixture.mock.set_faults(&forgets).unwrap();
-    let forgotten = client
-        .decrypt(USABLE_KEY, &encrypted, b"", &call_context())
-        .await;
+    let forgotten = client.decrypt(USABLE_KEY, &encrypted, b"", &call_context()).await;
     assert_rejected(forgotten, ProxyError::KeyNotFound);
 
     fixture.mock.set_faults(&MockFaults::default()).unwrap();
-    let decrypted = client
-        .decrypt(USABLE_KEY, &encrypted, b"", &call_context())
-        .await
-        .unwrap();
+    let decrypted = client.decrypt(USABLE_KEY, &encrypted, b"", &call_context()).await.unwrap();
     assert_eq!(decrypted.as_slice(), b"a");
 }
 
@@ -232,25 +166,16 @@ async fn each_fault_has_its_error() {
 #[tokio::test]
 async fn requests_respect_their_timeout() {
     let fixture = Fixture::start().await;
-    let slow = MockFaults {
-        delay_ms: 60_000,
-        ..MockFaults::default()
-    };
+    let slow = MockFaults { delay_ms: 60_000, ..MockFaults::default() };
     fixture.mock.set_faults(&slow).unwrap();
     // This listener accepts connections but never responds.
     let network = fixture.world.network.clone();
     let silent = network.listen("127.0.0.1:0").await.unwrap();
-    let silent_proxy = Proxy {
-        address: silent.local_addr().unwrap().to_string(),
-        ..fixture.proxy.clone()
-    };
+    let silent_proxy = Proxy { address: silent.local_addr().unwrap().to_string(), ..fixture.proxy.clone() };
     let credential = || fixture.mock.credential().unwrap();
     for proxy in [&fixture.proxy, &silent_proxy] {
         let client = fixture.client_for(proxy, credential());
-        let limited = CallContext {
-            timeout: Duration::from_millis(250),
-            ..call_context()
-        };
+        let limited = CallContext { timeout: Duration::from_millis(250), ..call_context() };
         let error = client.health(&limited).await.unwrap_err();
         assert_eq!(error, CallError::TimedOut);
     }
@@ -262,69 +187,26 @@ async fn each_misconfiguration_has_its_error() {
     let fixture = Fixture::start().await;
     let credential = || fixture.mock.credential().unwrap();
     let other_mock = MockKeyStore::in_memory(&fixture.world);
-    let another_path = Proxy {
-        path: "/other/kms/xks/v1".to_owned(),
-        ..fixture.proxy.clone()
-    };
-    let another_host = Proxy {
-        host: "other.example.com".to_owned(),
-        ..fixture.proxy.clone()
-    };
-    let another_authority = Proxy {
-        ca_certificates: other_mock.certificate(&[HOST.to_owned()]).unwrap(),
-        ..fixture.proxy.clone()
-    };
+    let another_path = Proxy { path: "/other/kms/xks/v1".to_owned(), ..fixture.proxy.clone() };
+    let another_host = Proxy { host: "other.example.com".to_owned(), ..fixture.proxy.clone() };
+    let another_authority =
+        Proxy { ca_certificates: other_mock.certificate(&[HOST.to_owned()]).unwrap(), ..fixture.proxy.clone() };
     // Bind a port and release it, so that nothing listens on it.
     let network = fixture.world.network.clone();
     let free = network.listen("127.0.0.1:0").await.unwrap();
-    let closed_port = Proxy {
-        address: free.local_addr().unwrap().to_string(),
-        ..fixture.proxy.clone()
-    };
+    let closed_port = Proxy { address: free.local_addr().unwrap().to_string(), ..fixture.proxy.clone() };
     drop(free);
-    let wrong_secret = Credential::new(
-        "ABCDEFGHIJKLMNOPQRST".to_owned(),
-        Zeroizing::new("x".to_owned()),
-    );
+    let wrong_secret = Credential::new("ABCDEFGHIJKLMNOPQRST".to_owned(), Zeroizing::new("x".to_owned()));
     for (proxy, credential, code, check_error) in [
-        (
-            &fixture.proxy,
-            wrong_secret,
-            "INVALID_CREDENTIALS",
-            StoreCheckError::IncorrectCredential,
-        ),
-        (
-            &another_path,
-            credential(),
-            "XKS_PROXY_INVALID_CONFIGURATION",
-            StoreCheckError::InvalidConfiguration,
-        ),
-        (
-            &another_host,
-            credential(),
-            "XKS_PROXY_INVALID_TLS_CONFIGURATION",
-            StoreCheckError::Unreachable,
-        ),
-        (
-            &another_authority,
-            credential(),
-            "XKS_PROXY_INVALID_TLS_CONFIGURATION",
-            StoreCheckError::Unreachable,
-        ),
-        (
-            &closed_port,
-            credential(),
-            "XKS_PROXY_NOT_REACHABLE",
-            StoreCheckError::Unreachable,
-        ),
+        (&fixture.proxy, wrong_secret, "INVALID_CREDENTIALS", StoreCheckError::IncorrectCredential),
+        (&another_path, credential(), "XKS_PROXY_INVALID_CONFIGURATION", StoreCheckError::InvalidConfiguration),
+        (&another_host, credential(), "XKS_PROXY_INVALID_TLS_CONFIGURATION", StoreCheckError::Unreachable),
+        (&another_authority, credential(), "XKS_PROXY_INVALID_TLS_CONFIGURATION", StoreCheckError::Unreachable),
+        (&closed_port, credential(), "XKS_PROXY_NOT_REACHABLE", StoreCheckError::Unreachable),
     ] {
         let client = fixture.client_for(proxy, credential);
         let error = client.health(&call_context()).await.unwrap_err();
-        assert_eq!(
-            error.connection_error(KeyStoreType::External).name(),
-            code,
-            "{error}"
-        );
+        assert_eq!(error.connection_error(KeyStoreType::External).name(), code, "{error}");
         assert_eq!(error.store_check_error(), check_error);
     }
 }
@@ -336,10 +218,7 @@ async fn connections_are_reused_and_replaced() {
     // This relay counts the connections to the proxy.
     let network = fixture.world.network.clone();
     let mut relay = network.listen("127.0.0.1:0").await.unwrap();
-    let relayed = Proxy {
-        address: relay.local_addr().unwrap().to_string(),
-        ..fixture.proxy.clone()
-    };
+    let relayed = Proxy { address: relay.local_addr().unwrap().to_string(), ..fixture.proxy.clone() };
     let proxy_address = fixture.listener.addr().to_string();
     let (connection_sender, mut connections) = tokio::sync::mpsc::unbounded_channel();
     spawn(async move {
@@ -353,22 +232,13 @@ async fn connections_are_reused_and_replaced() {
     });
     let client = fixture.client_for(&relayed, fixture.mock.credential().unwrap());
     for _ in 0..5 {
-        client
-            .encrypt(USABLE_KEY, b"a", b"", &call_context())
-            .await
-            .unwrap();
+        client.encrypt(USABLE_KEY, b"a", b"", &call_context()).await.unwrap();
     }
     let only_connection = connections.recv().await.unwrap();
-    assert!(
-        connections.try_recv().is_err(),
-        "the client opened more than one connection"
-    );
+    assert!(connections.try_recv().is_err(), "the client opened more than one connection");
     // Close the connection. The next request must open a new one.
     only_connection.abort();
-    client
-        .encrypt(USABLE_KEY, b"a", b"", &call_context())
-        .await
-        .unwrap();
+    client.encrypt(USABLE_KEY, b"a", b"", &call_context()).await.unwrap();
     assert!(connections.recv().await.is_some());
 }
 
@@ -382,60 +252,28 @@ async fn invalid_responses_are_rejected() {
                 "ekmFleetDetails":[{managers}]}}"#
         )
     };
-    let http_200 = |body: String| {
-        format!(
-            "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}",
-            body.len()
-        )
-    };
+    let http_200 = |body: String| format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
     let invalid_value = |member| CallError::from(MalformedResponse::Value { member });
-    let wrong_type = |member: &str| {
-        CallError::from(MalformedResponse::Type {
-            member: member.to_owned(),
-        })
-    };
+    let wrong_type = |member: &str| CallError::from(MalformedResponse::Type { member: member.to_owned() });
     let max = 64 << 10;
     // Each case is a raw HTTP response and the error that it must cause.
     let cases = [
         (
             "SSH-2.0-OpenSSH\r\n\r\n".to_owned(),
-            MalformedResponse::NotHttp {
-                cause: "invalid HTTP version parsed".to_owned(),
-            }
-            .into(),
+            MalformedResponse::NotHttp { cause: "invalid HTTP version parsed".to_owned() }.into(),
         ),
         (http_200("[1]".to_owned()), wrong_type("the body")),
-        (
-            http_200("<html>".to_owned()),
-            MalformedResponse::NotJson { line: 1, column: 1 }.into(),
-        ),
+        (http_200("<html>".to_owned()), MalformedResponse::NotJson { line: 1, column: 1 }.into()),
         (http_200(health_body(r#"{"id" : 1}"#)), wrong_type("id")),
-        (
-            http_200(r#"{"xksProxyFleetSize":"a \"secret\": b"}"#.to_owned()),
-            wrong_type("xksProxyFleetSize"),
-        ),
-        (
-            http_200("{}".to_owned()),
-            MalformedResponse::Missing {
-                member: "xksProxyFleetSize",
-            }
-            .into(),
-        ),
+        (http_200(r#"{"xksProxyFleetSize":"a \"secret\": b"}"#.to_owned()), wrong_type("xksProxyFleetSize")),
+        (http_200("{}".to_owned()), MalformedResponse::Missing { member: "xksProxyFleetSize" }.into()),
         (http_200(health_body("")), invalid_value("ekmFleetDetails")),
-        (
-            http_200(health_body(
-                r#"{"id":"1","model":"a","healthStatus":"FINE"}"#,
-            )),
-            invalid_value("healthStatus"),
-        ),
+        (http_200(health_body(r#"{"id":"1","model":"a","healthStatus":"FINE"}"#)), invalid_value("healthStatus")),
         (
             "HTTP/1.1 502 Bad Gateway\r\ncontent-length: 0\r\n\r\n".to_owned(),
             MalformedResponse::Status { status: 502 }.into(),
         ),
-        (
-            http_200(" ".repeat(max + 1)),
-            MalformedResponse::TooLong { max }.into(),
-        ),
+        (http_200(" ".repeat(max + 1)), MalformedResponse::TooLong { max }.into()),
     ];
     for (response, expected) in cases {
         let proxy = serve_text(&fixture, response, None).await;
@@ -473,9 +311,7 @@ async fn serve_text(
     let mut roots = rustls::RootCertStore::empty();
     roots.add(certificate.der().clone()).unwrap();
     let verifier = match mutual_tls_version {
-        Some(_) => WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone())
-            .build()
-            .unwrap(),
+        Some(_) => WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone()).build().unwrap(),
         None => WebPkiClientVerifier::no_client_auth(),
     };
     let config = rustls::ServerConfig::builder_with_provider(provider)
@@ -500,9 +336,5 @@ async fn serve_text(
         // Keep the connection open until the client has read the response.
         let _ = stream.read(&mut request).await;
     });
-    Proxy {
-        address,
-        ca_certificates: certificate.pem().into_bytes(),
-        ..fixture.proxy.clone()
-    }
+    Proxy { address, ca_certificates: certificate.pem().into_bytes(), ..fixture.proxy.clone() }
 }

@@ -20,9 +20,7 @@ const SUPPORTS_VARIABLES: bool = true;
 
 /// Returns whether `text` matches, or `None` if a variable has no value.
 fn pattern_matches(pattern: &str, text: &str) -> Option<bool> {
-    Pattern::parse(pattern, SUPPORTS_VARIABLES)
-        .unwrap()
-        .matches(text, &TestVariables)
+    Pattern::parse(pattern, SUPPORTS_VARIABLES).unwrap().matches(text, &TestVariables)
 }
 
 /// Catches a pattern that matches too much or too little.
@@ -54,11 +52,7 @@ fn wildcards() {
         ("*?b", "b", false),
         ("*b?", "aabb", true),
     ] {
-        assert_eq!(
-            pattern_matches(pattern, text),
-            Some(want),
-            "{pattern} {text}"
-        );
+        assert_eq!(pattern_matches(pattern, text), Some(want), "{pattern} {text}");
     }
 }
 
@@ -96,28 +90,11 @@ fn variables() {
         ("x${t:none}", "y", None, None),
         ("x${t:none, 'é'}", "xé", Some(true), Some(true)),
     ] {
-        assert_eq!(
-            equals(literal, text, Case::Sensitive),
-            case_sensitive,
-            "{literal} {text}"
-        );
-        assert_eq!(
-            equals(literal, text, Case::Insensitive),
-            case_insensitive,
-            "{literal} {text}"
-        );
+        assert_eq!(equals(literal, text, Case::Sensitive), case_sensitive, "{literal} {text}");
+        assert_eq!(equals(literal, text, Case::Insensitive), case_insensitive, "{literal} {text}");
     }
     // A malformed variable is an error, unless the policy's version has no variables.
-    for bad in [
-        "${",
-        "${}",
-        "${a",
-        "${a,b}",
-        "${a,'b}",
-        "${a,'b'",
-        "${a,'b'x}",
-        "${${a}}",
-    ] {
+    for bad in ["${", "${}", "${a", "${a,b}", "${a,'b}", "${a,'b'", "${a,'b'x}", "${${a}}"] {
         assert!(Pattern::parse(bad, SUPPORTS_VARIABLES).is_err(), "{bad}");
         let without_variables = Pattern::parse(bad, !SUPPORTS_VARIABLES).unwrap();
         assert!(without_variables.matches_resolved(bad), "{bad}");
@@ -135,26 +112,14 @@ fn arns() {
         ("arn:*:iam::*:role/*", arn, Some(true)),
         ("arn:aws:iam::*", arn, Some(false)),
         ("arn:aws:*:role/a:b", arn, Some(false)),
-        (
-            "arn:aws:iam::111122223333:role/${aws:username}",
-            arn,
-            Some(false),
-        ),
-        (
-            "arn:aws:iam::111122223333:role/${t:none, 'a:b'}",
-            arn,
-            Some(true),
-        ),
+        ("arn:aws:iam::111122223333:role/${aws:username}", arn, Some(false)),
+        ("arn:aws:iam::111122223333:role/${t:none, 'a:b'}", arn, Some(true)),
         ("arn:aws:iam::111122223333:role/${t:none}", arn, None),
         ("arn:aws:iam::${t:star}", "arn:aws:iam::a*:b", Some(false)),
         ("arn:aws:iam::????????????:role/a:?", arn, Some(true)),
     ] {
         let pattern = ArnPattern::parse(pattern, SUPPORTS_VARIABLES).unwrap();
-        assert_eq!(
-            pattern.matches(text, &TestVariables),
-            want,
-            "{pattern:?} {text}"
-        );
+        assert_eq!(pattern.matches(text, &TestVariables), want, "{pattern:?} {text}");
     }
 }
 
@@ -164,9 +129,7 @@ fn matches_naively(pattern: &[char], text: &[char]) -> bool {
         [] => text.is_empty(),
         ['*', rest @ ..] => (0..=text.len()).any(|skipped| matches_naively(rest, &text[skipped..])),
         ['?', rest @ ..] => !text.is_empty() && matches_naively(rest, &text[1..]),
-        [literal_char, rest @ ..] => {
-            text.first() == Some(literal_char) && matches_naively(rest, &text[1..])
-        }
+        [literal_char, rest @ ..] => text.first() == Some(literal_char) && matches_naively(rest, &text[1..]),
     }
 }
 

@@ -49,22 +49,13 @@ impl Statement {
     }
 
     /// Returns the operator and the lowercase key of every condition that a request does not meet.
-    pub fn unmet_conditions(
-        &self,
-        request: &AuthorizationRequest<'_>,
-        owner: AccountId,
-    ) -> Vec<(&str, &str)> {
+    pub fn unmet_conditions(&self, request: &AuthorizationRequest<'_>, owner: AccountId) -> Vec<(&str, &str)> {
         let mut view = RequestView::new(request, owner);
         if self.principals.is_some() {
             view = view.for_resource_policy(false);
         }
-        let unmet = self
-            .conditions
-            .iter()
-            .filter(|condition| !condition.holds(&view, self.deny));
-        unmet
-            .map(|condition| (&*condition.operator, &*condition.key))
-            .collect()
+        let unmet = self.conditions.iter().filter(|condition| !condition.holds(&view, self.deny));
+        unmet.map(|condition| (&*condition.operator, &*condition.key)).collect()
     }
 }
 
@@ -73,11 +64,11 @@ impl PatternSet {
         match self {
             Self::Nothing => false,
             Self::Everything => true,
-            Self::AnyOf(patterns) => (patterns.iter().chain(extra_patterns)).any(|pattern| {
-                matches!(pattern, Pattern::WithVariables(_)) || pattern.matches_resolved(text)
-            }),
-            Self::NoneOf(patterns) => !(patterns.iter().chain(extra_patterns))
-                .any(|pattern| pattern.matches_resolved(text)),
+            Self::AnyOf(patterns) => (patterns.iter().chain(extra_patterns))
+                .any(|pattern| matches!(pattern, Pattern::WithVariables(_)) || pattern.matches_resolved(text)),
+            Self::NoneOf(patterns) => {
+                !(patterns.iter().chain(extra_patterns)).any(|pattern| pattern.matches_resolved(text))
+            }
         }
     }
 }

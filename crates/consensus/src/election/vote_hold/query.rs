@@ -31,9 +31,7 @@ impl Inner {
         // again only in a new term.
         spawn(async move {
             let peer = directory.request_client(leader.node_id);
-            let response = peer
-                .call_with_slack(RpcKind::ReadIndex, &ReadRequest::VoteHold, QUERY_TIMEOUT)
-                .await;
+            let response = peer.call_with_slack(RpcKind::ReadIndex, &ReadRequest::VoteHold, QUERY_TIMEOUT).await;
             let mut contact = lock(&directory.vote_hold.0);
             let Some(contact) = contact.as_mut().filter(|contact| contact.leader == leader) else {
                 return;

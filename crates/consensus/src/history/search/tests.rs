@@ -18,19 +18,11 @@ const CALLERS: [&str; 4] = [
     "arn:aws:sts::444455556666:assumed-role/ops/two",
 ];
 /// The values of the principal filter. The last one matches no caller.
-const PRINCIPALS: [&str; 5] = [
-    "111122223333",
-    "111122223333:user/ada",
-    "arn:aws:iam::111122223333:role/ops",
-    CALLERS[3],
-    "999999999999",
-];
+const PRINCIPALS: [&str; 5] =
+    ["111122223333", "111122223333:user/ada", "arn:aws:iam::111122223333:role/ops", CALLERS[3], "999999999999"];
 
 fn key(number: u8) -> KeyRef {
-    KeyRef {
-        account: "111122223333".parse().unwrap(),
-        id: KeyId::single_region([number; 16]),
-    }
+    KeyRef { account: "111122223333".parse().unwrap(), id: KeyId::single_region([number; 16]) }
 }
 
 fn alias(number: u8) -> AliasName {
@@ -47,69 +39,26 @@ fn row(index: LogIndex, rng: &mut fastrand::Rng) -> LogRow {
     let (command, events) = match rng.u8(..8) {
         0 => (
             Command::Tick(command::Tick),
-            vec![
-                Event::KeyDeleted {
-                    key,
-                    aliases: vec![alias],
-                },
-                Event::KeyDisabled { key },
-            ],
+            vec![Event::KeyDeleted { key, aliases: vec![alias] }, Event::KeyDisabled { key }],
         ),
         1 => {
-            let event = Event::AliasUpdated {
-                alias: alias.clone(),
-                previous: self::key(1),
-                target: key,
-                at,
-            };
-            (
-                Command::UpdateAlias(command::UpdateAlias { alias, target: key }),
-                vec![event],
-            )
+            let event = Event::AliasUpdated { alias: alias.clone(), previous: self::key(1), target: key, at };
+            (Command::UpdateAlias(command::UpdateAlias { alias, target: key }), vec![event])
         }
-        _ => (
-            Command::EnableKey(command::EnableKey { key }),
-            vec![Event::KeyEnabled { key }],
-        ),
+        _ => (Command::EnableKey(command::EnableKey { key }), vec![Event::KeyEnabled { key }]),
     };
     let root = Caller::root(&"us-east-1".parse().unwrap(), key.account);
     // One row in five has no caller.
-    let caller = CALLERS.get(rng.usize(..5)).map(|arn| Caller {
-        arn: (*arn).to_owned(),
-        ..root
-    });
-    let request = RequestId {
-        node: 1,
-        boot: 1,
-        sequence: index,
-    };
-    let proposal = Proposal {
-        request,
-        caller,
-        now: at,
-        command,
-    };
+    let caller = CALLERS.get(rng.usize(..5)).map(|arn| Caller { arn: (*arn).to_owned(), ..root });
+    let request = RequestId { node: 1, boot: 1, sequence: index };
+    let proposal = Proposal { request, caller, now: at, command };
     // The feature level selects the row format, so this covers both formats.
     let level = rng.u32(1..9);
-    LogRow {
-        index,
-        bytes: encode_history_row(
-            EntryContext {
-                proposal,
-                at,
-                level,
-            },
-            &events,
-        )
-        .into(),
-    }
+    LogRow { index, bytes: encode_history_row(EntryContext { proposal, at, level }, &events).into() }
 }
 
 fn open(path: &Path) -> Store {
-    let config = StoreConfig {
-        file_bytes_max: 64 << 10,
-        ..StoreConfig::default()
-    };
+    let config = StoreConfig { file_bytes_max: 64 << 10, ..StoreConfig::default() };
     Store::open(RealDisk::shared(), path, config).unwrap()
 }
 
@@ -135,22 +84,12 @@ fn random_search(rng: &mut fastrand::Rng, last_index: LogIndex) -> HistorySearch
         key_id: sometimes().then(|| key(rng.u8(..4)).id),
         alias: (sometimes() && sometimes()).then(|| alias(rng.u8(..7))),
         principal: sometimes().then(|| PRINCIPALS[rng.usize(..5)].to_owned()),
-        operation: sometimes()
-            .then(|| ["Tick", "EnableKey", "UpdateAlias"][rng.usize(..3)].to_owned()),
+        operation: sometimes().then(|| ["Tick", "EnableKey", "UpdateAlias"][rng.usize(..3)].to_owned()),
         since_ms: sometimes().then(|| rng.u64(..=last_index / INDEXES_PER_MS)),
         until_ms: sometimes().then(|| rng.u64(..=last_index / INDEXES_PER_MS)),
     };
-    let range = if sometimes() {
-        (rng.u64(..=last_index), rng.u64(..=last_index))
-    } else {
-        (0, last_index)
-    };
-    HistorySearch {
-        filter,
-        range,
-        newest_first: rng.bool(),
-        limit: [30, 127, 128, 1000][rng.usize(..4)],
-    }
+    let range = if sometimes() { (rng.u64(..=last_index), rng.u64(..=last_index)) } else { (0, last_index) };
+    HistorySearch { filter, range, newest_first: rng.bool(), limit: [30, 127, 128, 1000][rng.usize(..4)] }
 }
 
 /// Changes one byte in one of the index's files, if it has any.
@@ -194,10 +133,7 @@ fn the_index_agrees_with_a_scan() {
                 }
                 // Fill the last gap, or only its later part.
                 2 | 3 if let Some((from, through)) = store.history_missing().last() => {
-                    let range = (
-                        rng.u64(from..=through).min(from + rng.u64(..2) * 100),
-                        through,
-                    );
+                    let range = (rng.u64(from..=through).min(from + rng.u64(..2) * 100), through);
                     added = random_rows(range, rng);
                     store.fill_history(range, &added).unwrap();
                 }
@@ -219,44 +155,27 @@ fn the_index_agrees_with_a_scan() {
                     let from = last_index + 1;
                     last_index += [3, 200, if seed == 0 { 3000 } else { 900 }][rng.usize(..3)];
                     added = random_rows((from, last_index), rng);
-                    added
-                        .chunks(50)
-                        .for_each(|rows| store.put_history(rows.to_vec()).unwrap());
+                    added.chunks(50).for_each(|rows| store.put_history(rows.to_vec()).unwrap());
                 }
             }
-            model.extend(
-                added
-                    .iter()
-                    .map(|row| (row.index, HistoryEntry::from_row(row).unwrap())),
-            );
+            model.extend(added.iter().map(|row| (row.index, HistoryEntry::from_row(row).unwrap())));
             // Compare some random searches with a scan of the model.
             for _ in 0..4 {
                 let request = random_search(rng, last_index);
                 let range = request.range.0.max(trimmed_before)..=request.range.1;
-                let matching = model
-                    .values()
-                    .filter(|entry| range.contains(&entry.index) && request.filter.matches(entry));
+                let matching =
+                    model.values().filter(|entry| range.contains(&entry.index) && request.filter.matches(entry));
                 let mut expected: Vec<_> = matching.map(|entry| entry.index).collect();
                 if request.newest_first {
                     expected.reverse();
                 }
                 searches_with_matches += usize::from(!expected.is_empty());
-                assert_eq!(
-                    all_matches(&store, request.clone()),
-                    expected,
-                    "seed {seed}: {request:?}"
-                );
+                assert_eq!(all_matches(&store, request.clone()), expected, "seed {seed}: {request:?}");
             }
         }
-        assert!(
-            store.history_index_bytes() > 0,
-            "seed {seed}: no index was built"
-        );
+        assert!(store.history_index_bytes() > 0, "seed {seed}: no index was built");
     }
-    assert!(
-        searches_with_matches > 200,
-        "only {searches_with_matches} searches had matches"
-    );
+    assert!(searches_with_matches > 200, "only {searches_with_matches} searches had matches");
 }
 
 /// Catches a role that does not select its sessions, and a name that selects another account's callers.
@@ -264,10 +183,7 @@ fn the_index_agrees_with_a_scan() {
 fn a_principal_selects_its_callers() {
     // Returns the positions in `CALLERS` of the callers that a principal selects.
     let selected = |principal: &str| -> Vec<usize> {
-        let filter = HistoryFilter {
-            principal: Some(principal.to_owned()),
-            ..HistoryFilter::default()
-        };
+        let filter = HistoryFilter { principal: Some(principal.to_owned()), ..HistoryFilter::default() };
         let entry = |caller: &str| HistoryEntry {
             index: 1,
             at: UnixMillis(1),
@@ -276,13 +192,8 @@ fn a_principal_selects_its_callers() {
             events: Vec::new(),
             origin: None,
         };
-        (0..CALLERS.len())
-            .filter(|number| filter.matches(&entry(CALLERS[*number])))
-            .collect()
+        (0..CALLERS.len()).filter(|number| filter.matches(&entry(CALLERS[*number]))).collect()
     };
-    assert_eq!(
-        PRINCIPALS.map(selected),
-        [vec![0, 1, 2], vec![1], vec![2], vec![3], vec![]]
-    );
+    assert_eq!(PRINCIPALS.map(selected), [vec![0, 1, 2], vec![1], vec![2], vec![3], vec![]]);
     assert_eq!([CALLERS[0], CALLERS[1]].map(selected), [[0], [1]]);
 }

@@ -41,19 +41,10 @@ fn layouts_match_the_released_bytes() {
     check(vote, &[VOTE]);
     check(log_id, &[ID]);
     check(entry(Payload::Blank), &[ID, &[0]]);
-    check(
-        entry(Payload::Normal(EncodedProposal([8, 9].into()))),
-        &[ID, &[1, 2, 8, 9]],
-    );
-    check(
-        entry(Payload::Membership(members.clone())),
-        &[ID, &[2], MEMBERS],
-    );
+    check(entry(Payload::Normal(EncodedProposal([8, 9].into()))), &[ID, &[1, 2, 8, 9]]);
+    check(entry(Payload::Membership(members.clone())), &[ID, &[2], MEMBERS]);
     // A snapshot's metadata ends with an empty string, the unused snapshot ID.
-    let meta = SnapshotMeta {
-        last_log_id: id,
-        last_membership: StoredMembership::new(None, members),
-    };
+    let meta = SnapshotMeta { last_log_id: id, last_membership: StoredMembership::new(None, members) };
     check(meta, &[&[SOME], ID, &[NONE], MEMBERS, &[0]]);
     check(SnapshotMeta::default(), &[&[0; 5]]);
 
@@ -70,36 +61,18 @@ fn layouts_match_the_released_bytes() {
     check(AppendResponse::Conflict, &[&[2]]);
     check(AppendResponse::HigherVote(vote), &[&[3], VOTE]);
     // Votes. The request ends with whether it is a leadership transfer.
-    check(
-        VoteRequest::<TypeConfig>::new(vote, id),
-        &[VOTE, &[SOME], ID, &[FALSE]],
-    );
+    check(VoteRequest::<TypeConfig>::new(vote, id), &[VOTE, &[SOME], ID, &[FALSE]]);
     let vote_granted = false;
-    check(
-        VoteResponse::<TypeConfig>::new(vote, id, vote_granted),
-        &[VOTE, &[FALSE, SOME], ID],
-    );
+    check(VoteResponse::<TypeConfig>::new(vote, id, vote_granted), &[VOTE, &[FALSE, SOME], ID]);
     check(SnapshotResponse::<TypeConfig>::new(vote), &[VOTE]);
 
     // A leadership transfer to node 9.
-    check(
-        TransferLeaderRequest::<TypeConfig>::new(vote, 9, id),
-        &[VOTE, &[9, SOME], ID],
-    );
+    check(TransferLeaderRequest::<TypeConfig>::new(vote, 9, id), &[VOTE, &[9, SOME], ID]);
     type Transferred = TransferLeaderResponse<TypeConfig>;
     check(Transferred::Ok(()), &[&[OK]]);
-    let changed = TransferLeaderError::VoteChanged {
-        expected: vote,
-        actual: Vote::new(8, 1),
-    };
-    check(
-        Transferred::Err(changed),
-        &[&[ERR, 0], VOTE, &[8, 1, FALSE]],
-    );
-    let behind = TransferLeaderError::LogNotFlushed {
-        expected: id,
-        actual: None,
-    };
+    let changed = TransferLeaderError::VoteChanged { expected: vote, actual: Vote::new(8, 1) };
+    check(Transferred::Err(changed), &[&[ERR, 0], VOTE, &[8, 1, FALSE]]);
+    let behind = TransferLeaderError::LogNotFlushed { expected: id, actual: None };
     check(Transferred::Err(behind), &[&[ERR, 1, SOME], ID, &[NONE]]);
 }
 

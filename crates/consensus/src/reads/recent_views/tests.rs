@@ -57,32 +57,20 @@ impl Node {
         let store = Store::open(RealDisk::shared(), dir.path(), StoreConfig::default()).unwrap();
         let region = "us-east-1".parse().unwrap();
         let node_id = 1;
-        let (machine, shared) = StateMachine::open(
-            &region,
-            node_id,
-            store,
-            Blocking::Inline,
-            keyrum_types::Switches::NONE,
-        )
-        .unwrap();
+        let (machine, shared) =
+            StateMachine::open(&region, node_id, store, Blocking::Inline, keyrum_types::Switches::NONE).unwrap();
         if let Some(entropy) = entropy {
             let recent_views = RecentViews::new(DELAY, entropy);
             assert!(shared.recent_views.set(recent_views).is_ok());
         }
-        Self {
-            machine,
-            shared,
-            index: 0,
-            _dir: dir,
-        }
+        Self { machine, shared, index: 0, _dir: dir }
     }
 
     /// Applies one more entry.
     async fn apply_entry(&mut self) {
         self.index += 1;
         let (term, leader) = (1, 1);
-        let id =
-            openraft::testing::log_id::<crate::raft::types::TypeConfig>(term, leader, self.index);
+        let id = openraft::testing::log_id::<crate::raft::types::TypeConfig>(term, leader, self.index);
         let entry = (Entry::new_blank(id), None);
         let applied = self.machine.apply(stream::iter([Ok(entry)])).await;
         applied.unwrap();
@@ -94,9 +82,7 @@ impl Node {
     }
 
     fn view_count(&self) -> usize {
-        lock(&self.shared.recent_views.get().unwrap().queue)
-            .superseded
-            .len()
+        lock(&self.shared.recent_views.get().unwrap().queue).superseded.len()
     }
 }
 
@@ -114,18 +100,10 @@ async fn a_write_becomes_visible_after_the_lag() {
         if lag_secs > 0 {
             assert_eq!(node.visible_index(), 1, "the write was visible immediately");
             advance(Duration::from_secs(lag_secs) - Duration::from_millis(1)).await;
-            assert_eq!(
-                node.visible_index(),
-                1,
-                "the write was visible before the lag had passed"
-            );
+            assert_eq!(node.visible_index(), 1, "the write was visible before the lag had passed");
             advance(Duration::from_millis(1)).await;
         }
-        assert_eq!(
-            node.visible_index(),
-            2,
-            "the write is still hidden after {lag_secs} s"
-        );
+        assert_eq!(node.visible_index(), 2, "the write is still hidden after {lag_secs} s");
     }
     let mut undelayed = Node::new(None);
     undelayed.apply_entry().await;

@@ -47,10 +47,7 @@ async fn start() -> Group {
     group.ready().await.unwrap();
     group.snapshot().await.unwrap();
     let metrics = group.inner.raft.wait(Some(TIMEOUT));
-    let known = metrics.metrics(
-        |metrics| metrics.snapshot.is_some(),
-        "the metrics show a snapshot",
-    );
+    let known = metrics.metrics(|metrics| metrics.snapshot.is_some(), "the metrics show a snapshot");
     known.await.unwrap();
     group
 }
@@ -59,11 +56,7 @@ async fn start() -> Group {
 async fn write(group: &Group, count: u64) -> LogIndex {
     let mut index = 0;
     for _ in 0..count {
-        let done = group.propose(
-            None,
-            group.inner.world.clock.now(),
-            Command::Tick(command::Tick),
-        );
+        let done = group.propose(None, group.inner.world.clock.now(), Command::Tick(command::Tick));
         index = done.await.unwrap().index;
     }
     index
@@ -105,20 +98,11 @@ async fn an_installed_snapshot_supersedes_a_build() {
     let directory = tempfile::tempdir().unwrap();
     let store = Store::open(RealDisk::shared(), directory.path(), StoreConfig::default()).unwrap();
     let (node, term, leader, installed_index) = (1, 1, 2, 50);
-    let (mut machine, shared) = StateMachine::open(
-        &region(),
-        node,
-        store,
-        Blocking::Threads,
-        keyrum_types::Switches::NONE,
-    )
-    .unwrap();
+    let (mut machine, shared) =
+        StateMachine::open(&region(), node, store, Blocking::Threads, keyrum_types::Switches::NONE).unwrap();
     let mut builder = machine.get_snapshot_builder().await;
     let meta = SnapshotMeta {
-        last_log_id: Some(LogId::new(
-            Vote::new(term, leader).leader_id,
-            installed_index,
-        )),
+        last_log_id: Some(LogId::new(Vote::new(term, leader).leader_id, installed_index)),
         last_membership: Default::default(),
     };
     let received = SnapshotSource::Received(Box::new(State::new(region())));

@@ -65,12 +65,10 @@ pub(super) fn disk_fault(args: &DiskFaultAlias) -> Result<FaultSpec, String> {
         (Some(DiskFaultKind::Read), ..) => FaultSpec::ReadFails { node, after },
         (Some(DiskFaultKind::Slow(_)), ..) if after > 0 => {
             return Err("nothing was changed: --after does not apply to a slow disk, which is slow from its first \
-                        sync; omit --after".into());
+                        sync; omit --after"
+                .into());
         }
-        (Some(DiskFaultKind::Slow(delay)), ..) => FaultSpec::SlowDisk {
-            node,
-            by_ms: to_millis(delay),
-        },
+        (Some(DiskFaultKind::Slow(delay)), ..) => FaultSpec::SlowDisk { node, by_ms: to_millis(delay) },
         (Some(DiskFaultKind::Sync) | None, ..) => FaultSpec::SyncFails { node, after },
     })
 }

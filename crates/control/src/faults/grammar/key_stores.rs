@@ -12,10 +12,7 @@ use crate::faults::{FaultSpec, MockStore};
 
 /// The faults of the mock XKS proxy and the mock HSM that back custom key stores.
 #[derive(Debug, Subcommand)]
-#[expect(
-    clippy::enum_variant_names,
-    reason = "the variants name the subcommands"
-)]
+#[expect(clippy::enum_variant_names, reason = "the variants name the subcommands")]
 pub(super) enum MockStoreFault {
     /// Delay the responses of the mock key stores. Keyrum waits 250 ms for an XKS proxy and 2 s for an HSM
     #[command(after_help = "Examples:
@@ -65,22 +62,12 @@ pub(super) enum MockStoreFault {
 impl MockStoreFault {
     pub(super) fn into_spec(self) -> (FaultSpec, CommonFaultArgs) {
         match self {
-            Self::StoreSlow { by, stores } => stores.into_fault_spec(KeyStoreFault::StoreSlow {
-                by_ms: to_millis(by),
-            }),
-            Self::StoreRefuses { error, stores } => {
-                stores.into_fault_spec(KeyStoreFault::StoreRefuses { error })
-            }
-            Self::StoreForgets { key, stores } => {
-                stores.into_fault_spec(KeyStoreFault::StoreForgets { key })
-            }
-            Self::StoreRotates { key, stores } => {
-                stores.into_fault_spec(KeyStoreFault::StoreRotates { key })
-            }
+            Self::StoreSlow { by, stores } => stores.into_fault_spec(KeyStoreFault::StoreSlow { by_ms: to_millis(by) }),
+            Self::StoreRefuses { error, stores } => stores.into_fault_spec(KeyStoreFault::StoreRefuses { error }),
+            Self::StoreForgets { key, stores } => stores.into_fault_spec(KeyStoreFault::StoreForgets { key }),
+            Self::StoreRotates { key, stores } => stores.into_fault_spec(KeyStoreFault::StoreRotates { key }),
             Self::StoreGarbage(stores) => stores.into_fault_spec(KeyStoreFault::StoreGarbage),
-            Self::StoreWrongIntegrity(stores) => {
-                stores.into_fault_spec(KeyStoreFault::StoreWrongIntegrity)
-            }
+            Self::StoreWrongIntegrity(stores) => stores.into_fault_spec(KeyStoreFault::StoreWrongIntegrity),
             Self::StoreLocksOut(stores) => stores.into_fault_spec(KeyStoreFault::StoreLocksOut),
             Self::StoreDies(stores) => stores.into_fault_spec(KeyStoreFault::StoreDies),
         }
@@ -153,24 +140,22 @@ fn parse_store_fault(text: &str) -> Result<KeyStoreFault, String> {
     };
     let key = || value.map(str::to_owned);
     match (word, value) {
-        ("slow", Some(by)) => Ok(KeyStoreFault::StoreSlow {
-            by_ms: u64::try_from(parse_delay(by)?.as_millis()).unwrap_or(u64::MAX),
-        }),
+        ("slow", Some(by)) => {
+            Ok(KeyStoreFault::StoreSlow { by_ms: u64::try_from(parse_delay(by)?.as_millis()).unwrap_or(u64::MAX) })
+        }
         ("refuses", None) => Ok(KeyStoreFault::StoreRefuses { error: None }),
-        ("refuses", Some(name)) => Ok(KeyStoreFault::StoreRefuses {
-            error: Some(InjectedError::try_from(name.to_owned())?),
-        }),
+        ("refuses", Some(name)) => {
+            Ok(KeyStoreFault::StoreRefuses { error: Some(InjectedError::try_from(name.to_owned())?) })
+        }
         ("forgets", _) => Ok(KeyStoreFault::StoreForgets { key: key() }),
         ("rotates", _) => Ok(KeyStoreFault::StoreRotates { key: key() }),
         ("garbage", None) => Ok(KeyStoreFault::StoreGarbage),
         ("wrong-integrity", None) => Ok(KeyStoreFault::StoreWrongIntegrity),
         ("locks-out", None) => Ok(KeyStoreFault::StoreLocksOut),
         ("dies", None) => Ok(KeyStoreFault::StoreDies),
-        _ => Err(
-            "expected slow=DURATION (such as slow=300ms), refuses, refuses=ERROR (such as \
+        _ => Err("expected slow=DURATION (such as slow=300ms), refuses, refuses=ERROR (such as \
              refuses=ThrottlingException), garbage, wrong-integrity, forgets, forgets=KEY, rotates, rotates=KEY, \
              locks-out or dies"
-                .to_owned(),
-        ),
+            .to_owned()),
     }
 }

@@ -17,17 +17,12 @@ pub fn parse(words: &[String]) -> Result<FaultRequest, String> {
         .no_binary_name(true)
         .disable_help_flag(true)
         .disable_help_subcommand(true);
-    let parsed = command
-        .try_get_matches_from_mut(words)
-        .and_then(|matches| Inject::from_arg_matches(&matches));
+    let parsed = command.try_get_matches_from_mut(words).and_then(|matches| Inject::from_arg_matches(&matches));
     let fault = parsed.map_err(|error| {
         let text = error.to_string();
         let cause = text.trim_start_matches("error: ").split("\n\n").next();
         let cause = Vec::from_iter(cause.unwrap_or_default().split_whitespace()).join(" ");
-        match words
-            .first()
-            .and_then(|name| command.find_subcommand_mut(name))
-        {
+        match words.first().and_then(|name| command.find_subcommand_mut(name)) {
             Some(fault) => {
                 let usage = fault.render_usage().to_string();
                 format!("{cause}; write `{}`", usage.trim_start_matches("Usage: "))

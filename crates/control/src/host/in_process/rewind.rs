@@ -29,8 +29,7 @@ impl InProcessHost {
     /// Returns points at which all Regions were at the same moment, or `None` if this cluster cannot be rewound.
     pub(super) async fn consistent_cut(&self) -> Option<RewindPoints> {
         // An audit trail records the seeding of every reset, and `hold_transient` shows its progress.
-        let shows_seeding =
-            self.topology.audit.is_some() || !self.topology.hold_transient.is_zero();
+        let shows_seeding = self.topology.audit.is_some() || !self.topology.hold_transient.is_zero();
         if !durability::is_disposable() || shows_seeding {
             return None;
         }
@@ -55,10 +54,7 @@ impl InProcessHost {
 
     /// Rewinds all nodes. Returns `None` if that is not possible, in which case they may have been stopped.
     pub(super) async fn rewind_nodes(&self, points: &RewindPoints) -> Option<()> {
-        let instances: Vec<_> = lock(&self.instances)
-            .values()
-            .filter_map(Weak::upgrade)
-            .collect();
+        let instances: Vec<_> = lock(&self.instances).values().filter_map(Weak::upgrade).collect();
         let groups = self.groups();
         let can_rewind = |nodes: &[Group]| {
             let point = points.get(nodes[0].region());
@@ -70,16 +66,12 @@ impl InProcessHost {
         let nodes = join_all(instances.iter().map(NodeInstance::stand_by)).await;
         let nodes: Vec<_> = nodes.into_iter().flatten().collect();
         let rewound = async {
-            wait_until(|| nodes.len() == instances.len() && nodes.iter().all(StandbyNode::is_idle))
-                .await?;
+            wait_until(|| nodes.len() == instances.len() && nodes.iter().all(StandbyNode::is_idle)).await?;
             let mut rewinds = Vec::new();
             for nodes in by_region(&groups) {
                 rewinds.push(Group::rewind(nodes, &points[nodes[0].region()]));
             }
-            join_all(rewinds)
-                .await
-                .into_iter()
-                .collect::<Option<()>>()?;
+            join_all(rewinds).await.into_iter().collect::<Option<()>>()?;
             self.resume(&instances, &nodes).await
         };
         let rewound = rewound.await;
@@ -93,9 +85,7 @@ impl InProcessHost {
     /// Returns the Raft group member of every running node, ordered by Region and node ID.
     fn groups(&self) -> Vec<Group> {
         let services = self.services().into_iter();
-        services
-            .map(|(_, service)| service.group().clone())
-            .collect()
+        services.map(|(_, service)| service.group().clone()).collect()
     }
 
     /// Assembles the rewound nodes again. Reads all their files first, so that they start almost at the same time.
@@ -133,9 +123,7 @@ impl NodeInstance {
 
 /// Splits nodes that are ordered by Region into their Raft groups.
 fn by_region(nodes: &[Group]) -> Vec<&[Group]> {
-    nodes
-        .chunk_by(|one, other| one.region() == other.region())
-        .collect()
+    nodes.chunk_by(|one, other| one.region() == other.region()).collect()
 }
 
 /// Waits until a condition holds. Returns `None` if that takes longer than [`IDLE_WAIT`].

@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use keyrum_server::RecoveryRequest;
 use keyrum_state::recovery::{
-    IdentityVersion, IdentityVersions, REVISIONS_SKIPPED, RecoveryStep, RegionView,
-    revisions_checksum,
+    IdentityVersion, IdentityVersions, REVISIONS_SKIPPED, RecoveryStep, RegionView, revisions_checksum,
 };
 use keyrum_state::{Feature, IdentityName, IdentityUpdate, Message};
 use keyrum_types::Region;
@@ -32,24 +31,14 @@ type IdentityViews = BTreeMap<Region, IdentityVersions>;
 fn current_home<'v>(views: &'v IdentityViews, removed: &BTreeSet<Region>) -> Option<&'v Region> {
     let homes = views.values().filter_map(|view| view.home.as_ref());
     let homes = homes.filter(|(home, _)| !removed.contains(home));
-    homes
-        .max_by_key(|(_, revision)| *revision)
-        .map(|(home, _)| home)
+    homes.max_by_key(|(_, revision)| *revision).map(|(home, _)| home)
 }
 
 /// Returns the identities that only one of two views has, or that differ between them.
-fn differing_identities(
-    one: &IdentityVersions,
-    other: &IdentityVersions,
-) -> BTreeSet<IdentityName> {
-    let contents = |view: &IdentityVersions, name| {
-        view.versions.get(name).and_then(|version| version.contents)
-    };
+fn differing_identities(one: &IdentityVersions, other: &IdentityVersions) -> BTreeSet<IdentityName> {
+    let contents = |view: &IdentityVersions, name| view.versions.get(name).and_then(|version| version.contents);
     let names = one.versions.keys().chain(other.versions.keys());
-    names
-        .filter(|name| contents(one, name) != contents(other, name))
-        .cloned()
-        .collect()
+    names.filter(|name| contents(one, name) != contents(other, name)).cloned().collect()
 }
 
 /// Returns tombstones for the identities that were deleted below feature level 11. A feature level selects the state
@@ -71,36 +60,22 @@ fn implied_deletions(views: &IdentityViews) -> Vec<IdentityUpdate> {
         // Skip a Region that is still receiving identities. Below level 14 they are sent in order of name, so a
         // missing identity may still arrive. Queued updates do not count if their sender has lost part of its log and
         // has not been compared with this Region since (`unreconciled`).
-        let is_sending = |other: &IdentityVersions| {
-            other.sending_to.contains(region) && !other.unreconciled.contains(region)
-        };
+        let is_sending =
+            |other: &IdentityVersions| other.sending_to.contains(region) && !other.unreconciled.contains(region);
         if view.is_joining || views.values().any(is_sending) {
             continue;
         }
         // After a log loss, the home skips ahead by `REVISIONS_SKIPPED`. Ignore those later revisions: they are all
         // from level 11, and prove nothing about the lost revisions.
-        let revisions = view
-            .versions
-            .values()
-            .map(|version| version.revision)
-            .chain(view.home.iter().map(|(_, newest)| *newest));
-        let latest_received_revision = revisions
-            .filter(|revision| *revision < REVISIONS_SKIPPED)
-            .max()
-            .unwrap_or(0);
-        let deleted = newest.iter().filter(|(name, version)| {
-            version.revision < latest_received_revision && !view.versions.contains_key(name)
-        });
+        let revisions =
+            view.versions.values().map(|version| version.revision).chain(view.home.iter().map(|(_, newest)| *newest));
+        let latest_received_revision = revisions.filter(|revision| *revision < REVISIONS_SKIPPED).max().unwrap_or(0);
+        let deleted = newest
+            .iter()
+            .filter(|(name, version)| version.revision < latest_received_revision && !view.versions.contains_key(name));
         deletions.extend(deleted.map(|(name, _)| ((*name).clone(), latest_received_revision)));
     }
-    deletions
-        .into_iter()
-        .map(|(name, revision)| IdentityUpdate {
-            name,
-            revision,
-            identity: None,
-        })
-        .collect()
+    deletions.into_iter().map(|(name, revision)| IdentityUpdate { name, revision, identity: None }).collect()
 }
 
 impl Reconciler {
@@ -115,10 +90,7 @@ impl Reconciler {
         &self,
         find: impl Fn(&IdentityViews) -> BTreeSet<T>,
     ) -> Result<(BTreeSet<T>, IdentityViews), Failure> {
-        let (mut views, deadline) = (
-            self.identity_versions().await?,
-            Instant::now() + GRACE_PERIOD,
-        );
+        let (mut views, deadline) = (self.identity_versions().await?, Instant::now() + GRACE_PERIOD);
         let mut findings = find(&views);
         while !findings.is_empty() && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
@@ -132,11 +104,9 @@ impl Reconciler {
     /// Returns each Region that has recorded a log loss, paired with each Region that it has not been compared with.
     pub async fn unreconciled_pairs(&self) -> Result<Vec<(Region, Region)>, Failure> {
         let views = self.identity_versions().await?;
-        let pairs = views.into_iter().flat_map(|(region, view)| {
-            view.unreconciled
-                .into_iter()
-                .map(move |other| (region.clone(), other))
-        });
+        let pairs = views
+            .into_iter()
+            .flat_map(|(region, view)| view.unreconciled.into_iter().map(move |other| (region.clone(), other)));
         Ok(pairs.collect())
     }
 
@@ -144,11 +114,7 @@ impl Reconciler {
     /// Region by `keyrum cluster reconcile`.
     pub async fn regions_awaiting_reconciliation(&self) -> Result<BTreeSet<Region>, Failure> {
         let find = |views: &IdentityViews| {
-            let lost = views.iter().filter(|(_, view)| {
-                view.unreconciled
-                    .iter()
-                    .any(|other| views.contains_key(other))
-            });
+            let lost = views.iter().filter(|(_, view)| view.unreconciled.iter().any(|other| views.contains_key(other)));
             lost.map(|(region, _)| region.clone()).collect()
         };
         Ok(self.persistent_findings(find).await?.0)
@@ -156,10 +122,7 @@ impl Reconciler {
 
     /// Returns a message if the home Region rejects changes to identities because of a log loss. `first` is the cluster's
     /// first Region.
-    pub(crate) async fn frozen_iam_writes(
-        &self,
-        first: &Region,
-    ) -> Result<Option<String>, Failure> {
+    pub(crate) async fn frozen_iam_writes(&self, first: &Region) -> Result<Option<String>, Failure> {
         let views = self.identity_versions().await?;
         let home = current_home(&views, &self.removed).unwrap_or(first);
         let Some(view) = views.get(home).filter(|view| !view.unreconciled.is_empty()) else {
@@ -178,11 +141,8 @@ impl Reconciler {
 
     /// Returns a description of each Region whose identities differ from those of their home.
     pub async fn identity_differences(&self) -> Result<Vec<String>, Failure> {
-        let reachable_home = |views: &IdentityViews| {
-            current_home(views, &self.removed)
-                .filter(|home| views.contains_key(home))
-                .cloned()
-        };
+        let reachable_home =
+            |views: &IdentityViews| current_home(views, &self.removed).filter(|home| views.contains_key(home)).cloned();
         // A finding pairs a Region with an identity that differs from the home's, or with `None` if the Region has the
         // wrong home.
         let find = |views: &IdentityViews| {
@@ -199,8 +159,7 @@ impl Reconciler {
                 }
                 // Include the revision, so that an identity that keeps changing is not reported as a lasting
                 // difference.
-                let revision =
-                    |name: &IdentityName| view.versions.get(name).map(|version| version.revision);
+                let revision = |name: &IdentityName| view.versions.get(name).map(|version| version.revision);
                 let names = differing_identities(&views[&home], view).into_iter();
                 found.extend(names.map(|name| (region.clone(), Some((revision(&name), name)))));
             }
@@ -212,10 +171,7 @@ impl Reconciler {
         };
         let mut by_region = BTreeMap::<Region, Vec<String>>::new();
         for (region, identity) in found {
-            let name = identity.map_or_else(
-                || "their home Region".to_owned(),
-                |(_, name)| name.to_string(),
-            );
+            let name = identity.map_or_else(|| "their home Region".to_owned(), |(_, name)| name.to_string());
             by_region.entry(region).or_default().push(name);
         }
         let describe = |(region, names): (Region, Vec<String>)| {
@@ -237,25 +193,20 @@ impl Reconciler {
     pub async fn identity_home(&self, first: &Region) -> Result<Option<Region>, Failure> {
         let views = self.identity_versions().await?;
         let home = current_home(&views, &self.removed).unwrap_or(first);
-        Ok(views
-            .values()
-            .any(|view| view.home.is_some())
-            .then(|| home.clone()))
+        Ok(views.values().any(|view| view.home.is_some()).then(|| home.clone()))
     }
 
     /// Merges every other Region's identities into `home`. Returns a message for each identity that changed there.
     pub async fn merge_identities(&self, home: &Region) -> Result<Vec<String>, Failure> {
         let before = self.identity_versions().await?;
-        let home_view = before
-            .get(home)
-            .ok_or_else(|| format!("{home}, which manages the identities, is unreachable"))?;
+        let home_view =
+            before.get(home).ok_or_else(|| format!("{home}, which manages the identities, is unreachable"))?;
         let mut merged = BTreeSet::new();
         // First commit the deletions for which no tombstone exists.
         for versions in implied_deletions(&before).chunks(MERGE_BATCH) {
             merged.extend(versions.iter().map(|deletion| deletion.name.clone()));
             let (from, versions) = (home.clone(), versions.to_vec());
-            self.commit_step(home, RecoveryStep::MergeIdentities { from, versions })
-                .await?;
+            self.commit_step(home, RecoveryStep::MergeIdentities { from, versions }).await?;
         }
         // Then export from each Region the identities whose version differs from the home's, and merge them.
         for (region, view) in &before {
@@ -263,21 +214,15 @@ impl Reconciler {
             differs.retain(|(name, version)| home_view.versions.get(name) != Some(version));
             // Oldest first, so that an interrupted merge leaves no gap in the history.
             differs.sort_by_key(|(_, version)| version.revision);
-            let names: Vec<IdentityName> =
-                differs.into_iter().map(|(name, _)| name.clone()).collect();
+            let names: Vec<IdentityName> = differs.into_iter().map(|(name, _)| name.clone()).collect();
             merged.extend(self.merge_from(region, home, &names).await?);
         }
         // Report only the merged identities whose contents changed in the home.
-        let after: IdentityVersions = self
-            .request(home, &RecoveryRequest::IdentityVersions)
-            .await?;
+        let after: IdentityVersions = self.request(home, &RecoveryRequest::IdentityVersions).await?;
         let changed = differing_identities(home_view, &after);
         let describe = |name: &IdentityName| {
             let lowercase_name = changed.get(&name.lowercased())?;
-            let is_deleted = after
-                .versions
-                .get(lowercase_name)
-                .is_none_or(|version| version.contents.is_none());
+            let is_deleted = after.versions.get(lowercase_name).is_none_or(|version| version.contents.is_none());
             Some(format!(
                 "{name}: {} in {home}, to match another Region",
                 if is_deleted { "deleted" } else { "updated" }
@@ -308,11 +253,7 @@ impl Reconciler {
             }));
             let (from, is_first) = (source.clone(), part == 0);
             let request = if is_staged {
-                RecoveryRequest::StageIdentities {
-                    from,
-                    exported,
-                    is_first,
-                }
+                RecoveryRequest::StageIdentities { from, exported, is_first }
             } else {
                 RecoveryRequest::MergeIdentities(from, exported)
             };
@@ -320,27 +261,17 @@ impl Reconciler {
         }
         if is_staged {
             let (from, checksum) = (source.clone(), revisions_checksum(revisions));
-            self.commit_step(home, RecoveryStep::MergeStagedIdentities { from, checksum })
-                .await?;
+            self.commit_step(home, RecoveryStep::MergeStagedIdentities { from, checksum }).await?;
         }
         Ok(stored)
     }
 
     /// Makes `home` the identities' home in every Region, and waits until the others have received its identities.
     pub async fn resend_identities(&self, home: &Region) -> Result<(), Failure> {
-        let others: BTreeSet<Region> = self
-            .regions
-            .keys()
-            .filter(|region| *region != home)
-            .cloned()
-            .collect();
+        let others: BTreeSet<Region> = self.regions.keys().filter(|region| *region != home).cloned().collect();
         // Update the home last, because the other Regions ignore its messages until they know that it is the home.
         for region in others.iter().chain([home]) {
-            let step = RecoveryStep::MoveIdentities {
-                home: home.clone(),
-                others: others.clone(),
-                forget: Vec::new(),
-            };
+            let step = RecoveryStep::MoveIdentities { home: home.clone(), others: others.clone(), forget: Vec::new() };
             self.commit_step(region, step).await?;
         }
         self.drain(|sender| sender == home).await
@@ -362,30 +293,16 @@ mod tests {
             home: Some((stale.clone(), latest_revision)),
             versions: bob_revision
                 .iter()
-                .map(|&revision| {
-                    (
-                        bob.clone(),
-                        IdentityVersion {
-                            revision,
-                            contents: Some(1),
-                        },
-                    )
-                })
+                .map(|&revision| (bob.clone(), IdentityVersion { revision, contents: Some(1) }))
                 .collect(),
             sending_to: BTreeSet::new(),
             unreconciled: BTreeSet::new(),
             is_joining: false,
         };
         let deleted = |stale_view: &IdentityVersions, other_view: IdentityVersions| {
-            let views = [
-                (stale.clone(), stale_view.clone()),
-                (other.clone(), other_view),
-            ];
+            let views = [(stale.clone(), stale_view.clone()), (other.clone(), other_view)];
             let deletions = implied_deletions(&views.into());
-            deletions
-                .into_iter()
-                .map(|deletion| (deletion.name, deletion.revision))
-                .collect::<Vec<_>>()
+            deletions.into_iter().map(|deletion| (deletion.name, deletion.revision)).collect::<Vec<_>>()
         };
         // The stale Region has Bob at revision 5. A Region at revision 6 that lacks him proves his deletion.
         let mut stale_view = view(5, Some(5));
@@ -396,16 +313,7 @@ mod tests {
         assert_eq!(deleted(&stale_view, view(4, None)), []);
         assert_eq!(deleted(&stale_view, view(6, Some(5))), []);
         assert_eq!(deleted(&stale_view, view(REVISIONS_SKIPPED + 4, None)), []);
-        assert_eq!(
-            deleted(
-                &stale_view,
-                IdentityVersions {
-                    is_joining: true,
-                    ..view(6, None)
-                }
-            ),
-            []
-        );
+        assert_eq!(deleted(&stale_view, IdentityVersions { is_joining: true, ..view(6, None) }), []);
         // Nor is there proof while updates are queued for it, unless their sender has lost part of its log.
         stale_view.sending_to.insert(other.clone());
         assert_eq!(deleted(&stale_view, view(6, None)), []);

@@ -49,15 +49,11 @@ fn a_backup_restores_both_key_files() {
     let fixture = Fixture::new(|_| None);
     let mode = fs::metadata(&fixture.backup).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
-    let read_both =
-        || [fixture.dir.file(), fixture.region_key()].map(|file| fs::read(file).unwrap());
+    let read_both = || [fixture.dir.file(), fixture.region_key()].map(|file| fs::read(file).unwrap());
     let before = read_both();
     // A second backup does not overwrite the first.
     let (file, _) = open(&fixture.dir);
-    let again = file
-        .backup(&test_region(), &fixture.region_key())
-        .ok()
-        .unwrap();
+    let again = file.backup(&test_region(), &fixture.region_key()).ok().unwrap();
     let again = again.write(None, &fixture.backup, &entropy());
     let error = again.err().unwrap();
     assert!(matches!(error, KeyFileError::Exists { .. }), "{error}");
@@ -67,9 +63,7 @@ fn a_backup_restores_both_key_files() {
     let restored = fixture.restore(&Unlock::default()).ok().unwrap();
     assert!(restored.created_domain_key && restored.created_region_key);
     assert_eq!(read_both(), before);
-    let backup = Backup::open(&fixture.backup, &Unlock::default())
-        .ok()
-        .unwrap();
+    let backup = Backup::open(&fixture.backup, &Unlock::default()).ok().unwrap();
     assert_eq!(backup.fingerprint(), open(&fixture.dir).1.fingerprint());
     let key = load_region_key(&fixture.region_key()).ok().unwrap();
     assert_eq!(backup.public_key(), key.public());
@@ -92,17 +86,12 @@ fn a_restore_only_adds_versions() {
     let fixture = Fixture::new(|_| None);
     let (file, _) = open(&fixture.dir);
     // The backup has versions 1 and 2, and the file gets 2 and 3. The restore adds version 1 and keeps version 3.
-    file.get_or_generate(3, &CountingEntropy(50.into()))
-        .ok()
-        .unwrap();
+    file.get_or_generate(3, &CountingEntropy(50.into())).ok().unwrap();
     file.remove(1).unwrap();
     let three = *file.get(3).ok().unwrap().unwrap().expose();
     let restored = fixture.restore(&Unlock::default()).ok().unwrap();
     assert!(!restored.created_domain_key && !restored.created_region_key);
-    assert_eq!(
-        (restored.added, restored.only_in_file),
-        ([1].into(), [3].into())
-    );
+    assert_eq!((restored.added, restored.only_in_file), ([1].into(), [3].into()));
     let loaded = all_secrets(&open(&fixture.dir).1);
     assert_eq!(loaded.len(), 3);
     assert_eq!(loaded[2], (3, three));
@@ -115,23 +104,15 @@ fn a_restore_only_adds_versions() {
     file.remove(1).unwrap();
     let before = fs::read(fixture.dir.file()).unwrap();
     let error = fixture.restore(&Unlock::default()).err().unwrap();
-    assert!(
-        matches!(error, KeyFileError::VersionConflict { version: 2, .. }),
-        "{error}"
-    );
+    assert!(matches!(error, KeyFileError::VersionConflict { version: 2, .. }), "{error}");
     assert_eq!(fs::read(fixture.dir.file()).unwrap(), before);
 
     // The restore also rejects the file of another domain key, and a corrupt file.
     fs::remove_file(fixture.dir.file()).unwrap();
-    create_domain_key(&fixture.dir.file(), &CountingEntropy(70.into()))
-        .ok()
-        .unwrap();
+    create_domain_key(&fixture.dir.file(), &CountingEntropy(70.into())).ok().unwrap();
     let before = fs::read(fixture.dir.file()).unwrap();
     let error = fixture.restore(&Unlock::default()).err().unwrap();
-    assert!(
-        matches!(error, KeyFileError::DifferentDomainKey { .. }),
-        "{error}"
-    );
+    assert!(matches!(error, KeyFileError::DifferentDomainKey { .. }), "{error}");
     fs::write(fixture.dir.file(), "damaged").unwrap();
     let error = fixture.restore(&Unlock::default()).err().unwrap();
     assert!(matches!(error, KeyFileError::Unusable { .. }), "{error}");
@@ -149,10 +130,7 @@ fn a_locked_backup_stays_locked() {
     });
     let keyring = open(&fixture.dir).1;
     let key = load_region_key(&fixture.region_key()).ok().unwrap();
-    assert_eq!(
-        Backup::protection(&fixture.backup).ok(),
-        Some(KeyFileProtection::Passphrase)
-    );
+    assert_eq!(Backup::protection(&fixture.backup).ok(), Some(KeyFileProtection::Passphrase));
     let plain = fs::read_to_string(fixture.dir.file()).unwrap();
     let text = fs::read_to_string(&fixture.backup).unwrap();
     for line in plain.lines().filter(|line| line.starts_with("version")) {
@@ -165,10 +143,7 @@ fn a_locked_backup_stays_locked() {
     // With the passphrase, the restore succeeds, and the restored files are locked too.
     let unlock = Unlock::parse(passphrase.as_bytes()).unwrap();
     fixture.restore(&unlock).ok().unwrap();
-    assert!(matches!(
-        open_error(&fixture.dir),
-        KeyFileError::Locked { .. }
-    ));
+    assert!(matches!(open_error(&fixture.dir), KeyFileError::Locked { .. }));
     assert!(load_region_key(&fixture.region_key()).is_err());
     let (file, opened) = open_with(&fixture.dir, &unlock).ok().unwrap();
     assert_eq!(all_secrets(&opened), all_secrets(&keyring));

@@ -51,10 +51,7 @@ fn lock_with_share_counts(dir: &TestDir, seed: u64, needed: u8, of: u8) -> Vec<S
     let result = FileLock::with_shares(needed, of, &test_region(), fingerprint, &entropy);
     let (lock, shares) = result.ok().unwrap();
     file.lock(lock, &region_key(dir)).unwrap();
-    shares
-        .iter()
-        .map(|share| share.line().to_string())
-        .collect()
+    shares.iter().map(|share| share.line().to_string()).collect()
 }
 
 /// Returns the reason why `unlock` does not unlock the domain key file.
@@ -80,15 +77,9 @@ fn a_passphrase_locks_both_files() {
     let plain = raw_text(&dir);
     let key = load_region_key(&region_key(&dir)).ok().unwrap();
     lock_with_passphrase(&dir, PASSPHRASE);
-    assert_eq!(
-        unlock_failure(&dir, &Unlock::default()),
-        UnlockFailure::NoPassphrase
-    );
+    assert_eq!(unlock_failure(&dir, &Unlock::default()), UnlockFailure::NoPassphrase);
     let wrong_passphrase = unlock_from("correct horse batterz");
-    assert_eq!(
-        unlock_failure(&dir, &wrong_passphrase),
-        UnlockFailure::WrongPassphrase
-    );
+    assert_eq!(unlock_failure(&dir, &wrong_passphrase), UnlockFailure::WrongPassphrase);
     assert!(load_region_key(&region_key(&dir)).is_err());
     let protection = DomainKeyFile::protection(&dir.file());
     assert_eq!(protection.ok(), Some(KeyFileProtection::Passphrase));
@@ -105,17 +96,8 @@ fn a_passphrase_locks_both_files() {
     let locked_text = raw_text(&dir);
     let first = keyring.version(1).unwrap();
     let tokens = first.derive_token_key();
-    for secret in [
-        first.expose(),
-        second.expose(),
-        third.expose(),
-        &tokens,
-        &key.expose(),
-    ] {
-        assert!(
-            !locked_text.contains(&STANDARD.encode(secret)),
-            "{locked_text}"
-        );
+    for secret in [first.expose(), second.expose(), third.expose(), &tokens, &key.expose()] {
+        assert!(!locked_text.contains(&STANDARD.encode(secret)), "{locked_text}");
     }
     assert!(!locked_text.contains(PASSPHRASE));
 
@@ -130,10 +112,7 @@ fn a_passphrase_locks_both_files() {
     other.remove(3).unwrap();
     other.unlock(&region_key(&dir)).unwrap();
     assert_eq!(raw_text(&dir), plain);
-    assert!(
-        file.get(1).ok().unwrap().is_some(),
-        "the unlocked file cannot be read"
-    );
+    assert!(file.get(1).ok().unwrap().is_some(), "the unlocked file cannot be read");
     assert_eq!(dir.other_files(), [".region.key.lock", "region.key"]);
 }
 
@@ -143,43 +122,28 @@ fn a_passphrase_locks_both_files() {
 fn equivalent_encodings_of_a_passphrase_unlock() {
     let (dir, keyring) = create_key_files();
     lock_with_passphrase(&dir, "cr\u{e8}me br\u{fb}l\u{e9}e twice");
-    for written in [
-        "\u{feff}cr\u{e8}me br\u{fb}l\u{e9}e twice\r\n",
-        " cre\u{300}me bru\u{302}le\u{301}e\u{a0}twice \n\n",
-    ] {
+    for written in
+        ["\u{feff}cr\u{e8}me br\u{fb}l\u{e9}e twice\r\n", " cre\u{300}me bru\u{302}le\u{301}e\u{a0}twice \n\n"]
+    {
         let (_, opened) = open_with(&dir, &unlock_from(written)).ok().unwrap();
         assert_eq!(all_secrets(&opened), all_secrets(&keyring), "{written:?}");
     }
     let wrong_passphrase = unlock_from("creme brulee twice");
-    assert_eq!(
-        unlock_failure(&dir, &wrong_passphrase),
-        UnlockFailure::WrongPassphrase
-    );
+    assert_eq!(unlock_failure(&dir, &wrong_passphrase), UnlockFailure::WrongPassphrase);
 }
 
 /// Catches a file that no longer unlocks because an older release locked it with an unnormalized passphrase.
 #[test]
 fn locks_with_unnormalized_passphrases_still_open() {
     for (original, entered) in [
-        (
-            "\u{feff}correct horse battery",
-            "\u{feff}correct horse battery\r\n",
-        ),
+        ("\u{feff}correct horse battery", "\u{feff}correct horse battery\r\n"),
         ("\u{feff}correct horse battery", PASSPHRASE),
         ("correct horse battery ", "correct horse battery \n"),
-        (
-            "cre\u{300}me bru\u{302}le\u{301}e",
-            "cr\u{e8}me br\u{fb}l\u{e9}e",
-        ),
+        ("cre\u{300}me bru\u{302}le\u{301}e", "cr\u{e8}me br\u{fb}l\u{e9}e"),
     ] {
         let (dir, keyring) = create_key_files();
         let (mut file, _) = open(&dir);
-        let lock = FileLock::with_raw_passphrase(
-            original,
-            &test_region(),
-            keyring.fingerprint(),
-            &entropy(),
-        );
+        let lock = FileLock::with_raw_passphrase(original, &test_region(), keyring.fingerprint(), &entropy());
         file.lock(lock, &region_key(&dir)).unwrap();
         let (_, opened) = open_with(&dir, &unlock_from(entered)).ok().unwrap();
         assert_eq!(all_secrets(&opened), all_secrets(&keyring), "{original:?}");
@@ -192,11 +156,7 @@ fn shares_open_however_they_are_pasted() {
     let (dir, keyring) = create_key_files();
     let shares = lock_with_shares(&dir, SEED);
     let word_processor = shares[2].to_uppercase().replace('-', "\u{2011}");
-    let pasted = format!(
-        "\u{feff}{}\r\n\r\n\u{feff}\u{a0} {}  \r\n",
-        shares[0],
-        word_processor.replace(' ', "  ")
-    );
+    let pasted = format!("\u{feff}{}\r\n\r\n\u{feff}\u{a0} {}  \r\n", shares[0], word_processor.replace(' ', "  "));
     let (_, opened) = open_with(&dir, &unlock_from(&pasted)).ok().unwrap();
     assert_eq!(all_secrets(&opened), all_secrets(&keyring));
     let utf16: Vec<u8> = pasted.encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -224,10 +184,7 @@ fn any_k_of_n_shares_unlock_a_file() {
     let shares = lock_with_shares(&dir, SEED);
     let no_shares = UnlockFailure::NoShares { needed: 2, of: 3 };
     assert_eq!(unlock_failure(&dir, &Unlock::default()), no_shares);
-    assert_eq!(
-        unlock_failure(&dir, &unlock_from("a passphrase")),
-        no_shares
-    );
+    assert_eq!(unlock_failure(&dir, &unlock_from("a passphrase")), no_shares);
     // Any two different shares unlock the file. The same share twice does not.
     for (at, one) in shares.iter().enumerate() {
         for other in &shares {
@@ -267,19 +224,11 @@ fn shares_of_other_locks_and_keys_are_reported() {
     let other_seed = 7_000;
     let new = lock_with_shares(&dir, other_seed);
     let why = unlock_failure(&dir, &unlock_from(&old.join("\n")));
-    assert!(
-        matches!(why, UnlockFailure::SharesOfOtherLock { .. }),
-        "{why}"
-    );
-    let UnlockFailure::SharesOfOtherLock { lock } = why else {
-        panic!()
-    };
+    assert!(matches!(why, UnlockFailure::SharesOfOtherLock { .. }), "{why}");
+    let UnlockFailure::SharesOfOtherLock { lock } = why else { panic!() };
     assert!(new[0].contains(&lock) && !old[0].contains(&lock));
     let mixed = unlock_from(&format!("{}\n{}", old[0], new[1]));
-    let too_few = UnlockFailure::TooFewShares {
-        needed: 2,
-        numbers: vec![2],
-    };
+    let too_few = UnlockFailure::TooFewShares { needed: 2, numbers: vec![2] };
     assert_eq!(unlock_failure(&dir, &mixed), too_few);
 
     // The error for the shares of another domain key names their Region and fingerprint.
@@ -287,10 +236,7 @@ fn shares_of_other_locks_and_keys_are_reported() {
     let other_region: Region = "eu-west-1".parse().unwrap();
     let others = FileLock::with_shares(2, 3, &other_region, other, &entropy());
     let others: Vec<_> = others.ok().unwrap().1;
-    let lines: Vec<_> = others
-        .iter()
-        .map(|share| share.line().to_string())
-        .collect();
+    let lines: Vec<_> = others.iter().map(|share| share.line().to_string()).collect();
     let message = unlock_failure(&dir, &unlock_from(&lines.join("\n"))).to_string();
     assert!(message.contains("eu-west-1"), "{message}");
     assert!(message.contains(&other.to_string()), "{message}");
@@ -327,10 +273,7 @@ fn a_mistyped_share_is_reported() {
         let error = error.unwrap_or_else(|| panic!("a mistyped share was accepted: {changed}"));
         let message = error.to_string();
         assert!(message.starts_with("line 1: the key share"), "{message}");
-        assert!(
-            Share::parse(&line[..at]).is_err(),
-            "a share truncated to {at} bytes was accepted"
-        );
+        assert!(Share::parse(&line[..at]).is_err(), "a share truncated to {at} bytes was accepted");
     }
     // The error does not reveal the secret, which is the eighth field: groups of eight hex digits, joined by hyphens.
     let digits = line.split(' ').nth(7).unwrap();
@@ -348,44 +291,20 @@ fn a_mistyped_share_is_reported() {
 #[test]
 fn weak_locks_are_rejected() {
     let fingerprint = DomainKeyring::generate(&entropy()).fingerprint();
-    let rejection = |passphrase: &str| {
-        FileLock::with_passphrase(passphrase, &test_region(), fingerprint, &entropy()).err()
-    };
+    let rejection =
+        |passphrase: &str| FileLock::with_passphrase(passphrase, &test_region(), fingerprint, &entropy()).err();
     assert_eq!(rejection("eleven byte"), Some(InvalidLock::ShortPassphrase));
-    for odd in [
-        "two\nlines of it",
-        "keyrum-share 1 2 3",
-        "              ",
-        "keyrum-unlock-key 1",
-    ] {
-        assert_eq!(
-            rejection(odd),
-            Some(InvalidLock::UnparsablePassphrase),
-            "{odd:?}"
-        );
+    for odd in ["two\nlines of it", "keyrum-share 1 2 3", "              ", "keyrum-unlock-key 1"] {
+        assert_eq!(rejection(odd), Some(InvalidLock::UnparsablePassphrase), "{odd:?}");
     }
     for blank in [" correct horse battery", "correct horse battery\u{a0}"] {
-        assert_eq!(
-            rejection(blank),
-            Some(InvalidLock::SurroundingWhitespace),
-            "{blank:?}"
-        );
+        assert_eq!(rejection(blank), Some(InvalidLock::SurroundingWhitespace), "{blank:?}");
     }
-    for invisible in [
-        "correct horse\u{ad} battery",
-        "correct horse battery\u{200b}",
-    ] {
-        assert_eq!(
-            rejection(invisible),
-            Some(InvalidLock::InvisibleCharacter),
-            "{invisible:?}"
-        );
+    for invisible in ["correct horse\u{ad} battery", "correct horse battery\u{200b}"] {
+        assert_eq!(rejection(invisible), Some(InvalidLock::InvisibleCharacter), "{invisible:?}");
     }
     // Persian needs zero-width non-joiners between letters.
-    assert_eq!(
-        rejection("\u{645}\u{6cc}\u{200c}\u{62e}\u{648}\u{627}\u{647}\u{645} correct horse"),
-        None
-    );
+    assert_eq!(rejection("\u{645}\u{6cc}\u{200c}\u{62e}\u{648}\u{627}\u{647}\u{645} correct horse"), None);
     for (needed, of) in [(0, 3), (1, 3), (4, 3), (0, 0)] {
         let rejection = FileLock::with_shares(needed, of, &test_region(), fingerprint, &entropy());
         assert_eq!(rejection.err(), Some(InvalidLock::InvalidShareCounts));
@@ -418,11 +337,7 @@ fn altered_locks_are_rejected() {
     let costs = |costs: &str| good.replace("argon2id 65536 3 1", &format!("argon2id {costs}"));
     for absurd in ["4194304 3 1", "65536 99999 1", "65536 3 4096"] {
         let message = "the file's passphrase hashing parameters require more memory or CPU time than Keyrum allows";
-        assert_eq!(
-            parse(&costs(absurd)),
-            Some(ContentsError::Corrupt(message)),
-            "{absurd}"
-        );
+        assert_eq!(parse(&costs(absurd)), Some(ContentsError::Corrupt(message)), "{absurd}");
     }
     for odd in ["065536 3 1", "65536 3", "-1 3 1"] {
         assert_eq!(
@@ -442,11 +357,7 @@ fn altered_locks_are_rejected() {
         let line = good.lines().find(|line| line.starts_with(prefix)).unwrap();
         line.rsplit(' ').next().unwrap().to_owned()
     };
-    let (two, three, tokens) = (
-        secret_on_line("version 2 "),
-        secret_on_line("version 3 "),
-        secret_on_line("tokens "),
-    );
+    let (two, three, tokens) = (secret_on_line("version 2 "), secret_on_line("version 3 "), secret_on_line("tokens "));
     let swap = |one: &str, other: &str| {
         let text = good.replace(one, "<swapped>").replace(other, one);
         text.replace("<swapped>", other)
@@ -465,10 +376,7 @@ fn altered_locks_are_rejected() {
         changed[at] ^= 4;
         let keys = Unlock::default();
         let error = KeyFileContents::parse(&changed, &keys).err();
-        assert!(
-            !matches!(error, None | Some(ContentsError::Locked(_))),
-            "byte {at}"
-        );
+        assert!(!matches!(error, None | Some(ContentsError::Locked(_))), "byte {at}");
     }
 }
 
@@ -483,10 +391,7 @@ fn interrupted_locking_leaves_both_files_usable() {
     let location = KeyFilePath::new(&path, SecretKind::RegionKey);
     let sealing_key = region::derive_sealing_key(&keyring.version(1).unwrap().derive_token_key());
     region::rewrite(&location, &sealing_key, Some(&sealing_key), &entropy()).unwrap();
-    assert!(
-        load_region_key(&path).is_err(),
-        "the Region key file is not encrypted"
-    );
+    assert!(load_region_key(&path).is_err(), "the Region key file is not encrypted");
     let load_secret = |file: &DomainKeyFile| *file.load_region_key(&path).ok().unwrap().expose();
     assert_eq!(load_secret(&open(&dir).0), *key.expose());
     lock_with_passphrase(&dir, PASSPHRASE);
@@ -499,18 +404,10 @@ fn interrupted_locking_leaves_both_files_usable() {
     let before = fs::read(&path).unwrap();
     let mut file = open_with(&dir, &unlock_from(PASSPHRASE)).ok().unwrap().0;
     let fingerprint = keyring.fingerprint();
-    let lock = FileLock::with_passphrase(
-        "another passphrase",
-        &test_region(),
-        fingerprint,
-        &entropy(),
-    );
+    let lock = FileLock::with_passphrase("another passphrase", &test_region(), fingerprint, &entropy());
     file.lock(lock.ok().unwrap(), &path).unwrap();
     assert_eq!(fs::read(&path).unwrap(), before);
-    assert_eq!(
-        unlock_failure(&dir, &unlock_from(PASSPHRASE)),
-        UnlockFailure::WrongPassphrase
-    );
+    assert_eq!(unlock_failure(&dir, &unlock_from(PASSPHRASE)), UnlockFailure::WrongPassphrase);
     assert_eq!(load_secret(&file), *key.expose());
 }
 
@@ -535,8 +432,7 @@ fn released_locks_still_open() {
         fs::write(dir.file(), text).unwrap();
         fs::set_permissions(dir.file(), Permissions::from_mode(0o600)).unwrap();
     };
-    let expected =
-        KeyFileContents::with_first_version(DomainSecret::generate(&entropy())).into_keyring();
+    let expected = KeyFileContents::with_first_version(DomainSecret::generate(&entropy())).into_keyring();
     put(include_str!("../../../golden/domain-key-passphrase-2.txt"));
     let opened = open_with(&dir, &unlock_from(PASSPHRASE)).ok().unwrap().1;
     assert_eq!(all_secrets(&opened), all_secrets(&expected));

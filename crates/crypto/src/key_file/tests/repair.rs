@@ -41,9 +41,7 @@ impl Node {
         let (mut file, _) = open_with(&self.dir, &Unlock::default()).ok().unwrap();
         let region = "us-east-1".parse().unwrap();
         let lock = FileLock::with_passphrase(PASSPHRASE, &region, file.fingerprint(), &entropy());
-        file.lock(lock.ok().unwrap(), &self.paths()[1])
-            .ok()
-            .unwrap();
+        file.lock(lock.ok().unwrap(), &self.paths()[1]).ok().unwrap();
     }
 }
 
@@ -51,14 +49,10 @@ impl Node {
 fn node_with_two_versions() -> (Node, Vec<u8>) {
     let dir = TestDir::new();
     create_domain_key(&dir.file(), &entropy()).ok().unwrap();
-    create_region_key(&dir.0.join("region.key"), &entropy())
-        .ok()
-        .unwrap();
+    create_region_key(&dir.0.join("region.key"), &entropy()).ok().unwrap();
     let version_1_only = fs::read(dir.file()).unwrap();
     let (file, _) = open(&dir);
-    file.get_or_generate(2, &CountingEntropy(90.into()))
-        .ok()
-        .unwrap();
+    file.get_or_generate(2, &CountingEntropy(90.into())).ok().unwrap();
     (Node::start(dir, &Unlock::default()), version_1_only)
 }
 
@@ -86,9 +80,7 @@ fn lost_keys_are_written_back_from_memory() {
     assert_eq!(missing_active_version(&path).ok().unwrap(), None);
 
     // A corrupt file, or the file of another domain key, must not be overwritten.
-    create_domain_key(&path.with_extension("other"), &CountingEntropy(70.into()))
-        .ok()
-        .unwrap();
+    create_domain_key(&path.with_extension("other"), &CountingEntropy(70.into())).ok().unwrap();
     let foreign_contents = fs::read(path.with_extension("other")).unwrap();
     for contents in [b"damaged".to_vec(), foreign_contents] {
         fs::write(&path, &contents).unwrap();
@@ -102,9 +94,7 @@ fn lost_keys_are_written_back_from_memory() {
     // A file with a different Region key is an error too.
     let [_, region_key] = node.paths();
     fs::remove_file(&region_key).unwrap();
-    create_region_key(&region_key, &CountingEntropy(80.into()))
-        .ok()
-        .unwrap();
+    create_region_key(&region_key, &CountingEntropy(80.into())).ok().unwrap();
     assert!(node.ensure_persisted().err().unwrap().in_memory_only);
     fs::write(&region_key, &before[1]).unwrap();
     // Insecure permissions do not mean that the keys are lost.
@@ -125,46 +115,29 @@ fn a_locked_file_is_never_recreated_in_plaintext() {
     let [path, region_key] = node.paths();
     fs::remove_file(&path).unwrap();
     let error = node.ensure_persisted().err().unwrap();
-    assert!(
-        error.reason.contains("is missing. The file was locked"),
-        "{error:?}"
-    );
+    assert!(error.reason.contains("is missing. The file was locked"), "{error:?}");
     assert!(!path.exists());
     // The same applies to a node that has not checked the file since it was locked.
     let (node, _) = node_with_two_versions();
     node.lock();
     fs::remove_file(&node.paths()[0]).unwrap();
     let error = node.ensure_persisted().err().unwrap();
-    assert!(
-        error.reason.contains("is missing. The file was locked"),
-        "{error:?}"
-    );
+    assert!(error.reason.contains("is missing. The file was locked"), "{error:?}");
 
     // A node that opened the first node's locked files with the passphrase recreates them, still locked.
     fs::write(&path, &locked[0]).unwrap();
     fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
     let unlock = Unlock::parse(PASSPHRASE.as_bytes()).unwrap();
-    let (file, keyring) = DomainKeyFile::open(&path, &unlock, Arc::new(entropy()))
-        .ok()
-        .unwrap();
+    let (file, keyring) = DomainKeyFile::open(&path, &unlock, Arc::new(entropy())).ok().unwrap();
     let key = file.load_region_key(&region_key).ok().unwrap();
     for file_to_remove in [&path, &region_key] {
         fs::remove_file(file_to_remove).unwrap();
     }
-    assert!(
-        file.ensure_persisted(&keyring, &[1, 2].into(), 2)
-            .ok()
-            .unwrap()
-    );
+    assert!(file.ensure_persisted(&keyring, &[1, 2].into(), 2).ok().unwrap());
     let protection = DomainKeyFile::protection(&path).ok();
     assert_eq!(protection, Some(KeyFileProtection::Passphrase));
-    assert!(
-        load_region_key(&region_key).is_err(),
-        "the Region key file was recreated in plaintext"
-    );
-    let (file, again) = DomainKeyFile::open(&path, &unlock, Arc::new(entropy()))
-        .ok()
-        .unwrap();
+    assert!(load_region_key(&region_key).is_err(), "the Region key file was recreated in plaintext");
+    let (file, again) = DomainKeyFile::open(&path, &unlock, Arc::new(entropy())).ok().unwrap();
     assert_eq!(all_secrets(&again), all_secrets(&keyring));
     let loaded = file.load_region_key(&region_key).ok().unwrap();
     assert_eq!(*loaded.expose(), *key.expose());
@@ -185,8 +158,7 @@ fn a_node_exports_its_keys_only_to_the_requester() {
         node.keyring.add(version, secret.into());
     }
     let recipient = requester.public();
-    let parts =
-        Backup::export_wrapped(&region, &node.keyring, &node_key, &recipient, &entropy).unwrap();
+    let parts = Backup::export_wrapped(&region, &node.keyring, &node_key, &recipient, &entropy).unwrap();
     assert!(parts.len() > 1);
     assert!(Backup::import_wrapped(&region, &other, &parts).is_none());
     assert!(Backup::import_wrapped(&region, &requester, &parts[1..]).is_none());

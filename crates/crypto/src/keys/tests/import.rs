@@ -29,14 +29,8 @@ fn keys_of_other_specs_are_rejected() {
         let pkcs8 = golden_file(&format!("{name}.pkcs8"));
         for &spec in KeySpec::ALL {
             // Any bytes of a permitted length are a valid HMAC key.
-            let any_bytes = spec
-                .secret_bytes("aws")
-                .is_some_and(|lengths| lengths.contains(&pkcs8.len()));
-            assert_eq!(
-                is_rejected(spec, &pkcs8),
-                spec != own_spec && !any_bytes,
-                "{name} {spec}"
-            );
+            let any_bytes = spec.secret_bytes("aws").is_some_and(|lengths| lengths.contains(&pkcs8.len()));
+            assert_eq!(is_rejected(spec, &pkcs8), spec != own_spec && !any_bytes, "{name} {spec}");
         }
     }
 }
@@ -45,21 +39,12 @@ fn keys_of_other_specs_are_rejected() {
 /// truncated or extended PKCS#8.
 #[test]
 fn unsupported_and_corrupt_pkcs8_is_rejected() {
-    assert!(is_rejected(
-        KeySpec::EccNistP256,
-        &golden_file("p256-explicit.pkcs8")
-    ));
-    assert!(is_rejected(
-        KeySpec::Rsa2048,
-        &golden_file("rsa2048-three.pkcs8")
-    ));
+    assert!(is_rejected(KeySpec::EccNistP256, &golden_file("p256-explicit.pkcs8")));
+    assert!(is_rejected(KeySpec::Rsa2048, &golden_file("rsa2048-three.pkcs8")));
     for (name, spec) in CURVES {
         let pkcs8 = golden_file(&format!("{name}.pkcs8"));
         for at in 0..pkcs8.len() {
-            assert!(
-                is_rejected(spec, &pkcs8[..at]),
-                "{name} truncated to {at} bytes was accepted"
-            );
+            assert!(is_rejected(spec, &pkcs8[..at]), "{name} truncated to {at} bytes was accepted");
         }
         assert!(is_rejected(spec, &[&pkcs8[..], &[0]].concat()), "{name}");
         assert!(is_rejected(spec, b""), "{name}");
@@ -77,18 +62,13 @@ fn unsupported_and_corrupt_pkcs8_is_rejected() {
         let header = [0x30, 0x51, 2, 1, 1];
         // The tag, length and unused-bits count of the public key field.
         let public_key_header = [0x81, 0x21, 0];
-        let parts: [&[u8]; 4] = [
-            &header,
-            &private[header.len()..],
-            &public_key_header,
-            public,
-        ];
+        let parts: [&[u8]; 4] = [&header, &private[header.len()..], &public_key_header, public];
         parts.concat()
     };
     let spec = KeySpec::EccNistEdwards25519;
     let spki_header_bytes = 12;
-    let imported = import_material(spec, "aws", &pkcs8_v2(&public[spki_header_bytes..]))
-        .expect("the included public key matches");
+    let imported =
+        import_material(spec, "aws", &pkcs8_v2(&public[spki_header_bytes..])).expect("the included public key matches");
     assert_eq!(imported.expose(), material("ed25519", spec).expose());
     assert!(is_rejected(spec, &pkcs8_v2(&[7; 32])));
     // Flip a bit in a sample of an RSA key's bytes, starting after the headers.
@@ -96,10 +76,7 @@ fn unsupported_and_corrupt_pkcs8_is_rejected() {
     for at in (60..pkcs8.len()).step_by(97) {
         let mut corrupt = pkcs8.clone();
         corrupt[at] ^= 1;
-        assert!(
-            is_rejected(KeySpec::Rsa2048, &corrupt),
-            "a key with a corrupt byte {at} was accepted"
-        );
+        assert!(is_rejected(KeySpec::Rsa2048, &corrupt), "a key with a corrupt byte {at} was accepted");
     }
 }
 
@@ -124,14 +101,8 @@ fn indefinite_lengths_are_accepted() {
         }
         let imported = import_material(spec, "aws", &indefinite).expect(name);
         assert_eq!(imported.expose(), material(name, spec).expose(), "{name}");
-        assert!(
-            is_rejected(spec, &indefinite[..indefinite.len() - 1]),
-            "{name}"
-        );
-        assert!(
-            is_rejected(spec, &indefinite[..indefinite.len() - 2]),
-            "{name}"
-        );
+        assert!(is_rejected(spec, &indefinite[..indefinite.len() - 1]), "{name}");
+        assert!(is_rejected(spec, &indefinite[..indefinite.len() - 2]), "{name}");
     }
 }
 
@@ -168,10 +139,7 @@ fn post_quantum_keys_are_not_imported() {
 fn material_of_any_length_can_be_sealed() {
     let entropy = CountingEntropy(1.into());
     let keyring = DomainKeyring::generate(&entropy);
-    let name = KeyName {
-        account: "111122223333".parse().unwrap(),
-        key: KeyId::single_region([1; 16]),
-    };
+    let name = KeyName { account: "111122223333".parse().unwrap(), key: KeyId::single_region([1; 16]) };
     let secrets = RSA.into_iter().chain(CURVES);
     let mut secrets: Vec<_> = secrets.map(|(name, spec)| material(name, spec)).collect();
     secrets.push(MaterialSecret::from_slice(&[1]).unwrap());

@@ -8,9 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use keyrum_types::{
-    EncryptionAlgorithm, KeySpec, MessageType, SigningAlgorithm, WrappingAlgorithm,
-};
+use keyrum_types::{EncryptionAlgorithm, KeySpec, MessageType, SigningAlgorithm, WrappingAlgorithm};
 
 use super::super::{UsableKey, import_material};
 use super::unhex;
@@ -34,11 +32,8 @@ pub(super) fn key_pair(name: &str, spec: KeySpec) -> UsableKey {
     UsableKey::new(spec, &material(name, spec)).expect("imported material is valid for its spec")
 }
 
-pub(super) const RSA: [(&str, KeySpec); 3] = [
-    ("rsa2048", KeySpec::Rsa2048),
-    ("rsa3072", KeySpec::Rsa3072),
-    ("rsa4096", KeySpec::Rsa4096),
-];
+pub(super) const RSA: [(&str, KeySpec); 3] =
+    [("rsa2048", KeySpec::Rsa2048), ("rsa3072", KeySpec::Rsa3072), ("rsa4096", KeySpec::Rsa4096)];
 
 pub(super) const CURVES: [(&str, KeySpec); 6] = [
     ("p256", KeySpec::EccNistP256),
@@ -69,11 +64,7 @@ fn public_keys_are_as_openssl_writes_them() {
     for (name, spec) in RSA.into_iter().chain(CURVES) {
         // OpenSSL and Keyrum also encode SM2 public keys identically.
         let expected = golden_file(&format!("{name}.spki"));
-        assert_eq!(
-            key_pair(name, spec).public_key_der().unwrap(),
-            expected,
-            "{name}"
-        );
+        assert_eq!(key_pair(name, spec).public_key_der().unwrap(), expected, "{name}");
     }
 }
 
@@ -103,17 +94,15 @@ fn openssl_signatures_verify() {
 fn openssl_ciphertexts_decrypt() {
     let message = golden_file("message");
     for (name, spec) in RSA {
-        for (suffix, algorithm) in [
-            ("sha1", EncryptionAlgorithm::RsaesOaepSha1),
-            ("sha256", EncryptionAlgorithm::RsaesOaepSha256),
-        ] {
+        for (suffix, algorithm) in
+            [("sha1", EncryptionAlgorithm::RsaesOaepSha1), ("sha256", EncryptionAlgorithm::RsaesOaepSha256)]
+        {
             let ciphertext = golden_file(&format!("{name}-oaep-{suffix}.enc"));
             let decrypted = key_pair(name, spec).decrypt(algorithm, &ciphertext);
             assert_eq!(*decrypted.unwrap(), message, "{name} {suffix}");
         }
     }
-    let decrypted =
-        key_pair("sm2", KeySpec::Sm2).decrypt(EncryptionAlgorithm::Sm2Pke, &golden_file("sm2.enc"));
+    let decrypted = key_pair("sm2", KeySpec::Sm2).decrypt(EncryptionAlgorithm::Sm2Pke, &golden_file("sm2.enc"));
     assert_eq!(*decrypted.unwrap(), message);
 }
 
@@ -123,11 +112,7 @@ fn shared_secrets_match_openssl() {
     let nist_curves = &CURVES[..3];
     for (name, spec) in nist_curves {
         let agreed = key_pair(name, *spec).agree(&golden_file(&format!("{name}-peer.spki")));
-        assert_eq!(
-            *agreed.unwrap(),
-            golden_file(&format!("{name}.shared")),
-            "{name}"
-        );
+        assert_eq!(*agreed.unwrap(), golden_file(&format!("{name}.shared")), "{name}");
     }
 }
 
@@ -135,10 +120,9 @@ fn shared_secrets_match_openssl() {
 #[test]
 fn material_wrapped_by_openssl_unwraps() {
     let key = key_pair("rsa2048", KeySpec::Rsa2048);
-    for (suffix, algorithm) in [
-        ("sha1", WrappingAlgorithm::RsaAesKeyWrapSha1),
-        ("sha256", WrappingAlgorithm::RsaAesKeyWrapSha256),
-    ] {
+    for (suffix, algorithm) in
+        [("sha1", WrappingAlgorithm::RsaAesKeyWrapSha1), ("sha256", WrappingAlgorithm::RsaAesKeyWrapSha256)]
+    {
         let wrapped = golden_file(&format!("wrapped-p256-{suffix}"));
         let opened = key.unwrap_import(algorithm, &wrapped).unwrap();
         assert_eq!(*opened, golden_file("p256.pkcs8"), "{suffix}");
@@ -183,12 +167,7 @@ fn openssl_accepts_our_output() {
                 "pss" => "-pkeyopt rsa_padding_mode:pss -pkeyopt rsa_pss_saltlen:digest",
                 _ => "",
             };
-            cases.push((
-                name,
-                spec,
-                algorithm,
-                format!("-digest sha{bits} {options}"),
-            ));
+            cases.push((name, spec, algorithm, format!("-digest sha{bits} {options}")));
         }
     }
     for (name, spec) in CURVES {
@@ -205,8 +184,7 @@ fn openssl_accepts_our_output() {
     for (name, spec, algorithm, options) in cases {
         let key = key_pair(name, spec);
         write("key", key.public_key_der().unwrap());
-        let verify =
-            "pkeyutl -verify -pubin -keyform DER -inkey key -rawin -in message -sigfile sig";
+        let verify = "pkeyutl -verify -pubin -keyform DER -inkey key -rawin -in message -sigfile sig";
         let signature = key.sign(algorithm, MessageType::Raw, &message, &entropy);
         write("sig", &signature.unwrap());
         let accepted = openssl(&dir, &format!("{verify} {options}"));
@@ -217,36 +195,22 @@ fn openssl_accepts_our_output() {
         write("private", &key.private_key_der().unwrap());
         let public = "pkey -inform DER -in private -pubout -outform DER -out public";
         assert!(openssl(&dir, public), "{name}");
-        assert_eq!(
-            fs::read(dir.join("public")).unwrap(),
-            key.public_key_der().unwrap()
-        );
+        assert_eq!(fs::read(dir.join("public")).unwrap(), key.public_key_der().unwrap());
     }
     // OpenSSL decrypts each kind of ciphertext.
     for (name, spec) in RSA {
-        for (hash, algorithm) in [
-            ("sha1", EncryptionAlgorithm::RsaesOaepSha1),
-            ("sha256", EncryptionAlgorithm::RsaesOaepSha256),
-        ] {
+        for (hash, algorithm) in
+            [("sha1", EncryptionAlgorithm::RsaesOaepSha1), ("sha256", EncryptionAlgorithm::RsaesOaepSha256)]
+        {
             let options = format!("-pkeyopt rsa_padding_mode:oaep -pkeyopt rsa_oaep_md:{hash}");
             assert_openssl_decrypts(&dir, &key_pair(name, spec), algorithm, &options);
         }
     }
-    assert_openssl_decrypts(
-        &dir,
-        &key_pair("sm2", KeySpec::Sm2),
-        EncryptionAlgorithm::Sm2Pke,
-        "",
-    );
+    assert_openssl_decrypts(&dir, &key_pair("sm2", KeySpec::Sm2), EncryptionAlgorithm::Sm2Pke, "");
     fs::remove_dir_all(&dir).unwrap();
 }
 
-fn assert_openssl_decrypts(
-    dir: &Path,
-    key: &UsableKey,
-    algorithm: EncryptionAlgorithm,
-    options: &str,
-) {
+fn assert_openssl_decrypts(dir: &Path, key: &UsableKey, algorithm: EncryptionAlgorithm, options: &str) {
     let entropy = CountingEntropy(9.into());
     let ciphertext = key.encrypt(algorithm, b"a plaintext", &entropy).unwrap();
     fs::write(dir.join("private"), &*key.private_key_der().unwrap()).unwrap();

@@ -1,13 +1,10 @@
 //! Tests of the operations that each key spec supports and rejects.
 
 use keyrum_types::{
-    EncryptionAlgorithm, Entropy, KeyFamily, KeySpec, KeyUsage, MessageType, SigningAlgorithm,
-    WrappingAlgorithm,
+    EncryptionAlgorithm, Entropy, KeyFamily, KeySpec, KeyUsage, MessageType, SigningAlgorithm, WrappingAlgorithm,
 };
 
-use super::super::{
-    KeyOperationError, PeerKeyError, UsableKey, generate_material, import_material,
-};
+use super::super::{KeyOperationError, PeerKeyError, UsableKey, generate_material, import_material};
 use super::openssl::{CURVES, RSA, key_pair};
 use super::{key, unhex};
 use crate::testing::CountingEntropy;
@@ -44,9 +41,7 @@ fn every_usage_of_every_spec_works() {
                     let algorithm = spec.mac_algorithms()[0];
                     let mac = key.mac(algorithm, b"message").unwrap();
                     assert_eq!(mac.len(), algorithm.mac_bytes(), "{spec}");
-                    let verify = |message: &[u8], mac: &[u8]| {
-                        key.verify_mac(algorithm, message, mac).unwrap()
-                    };
+                    let verify = |message: &[u8], mac: &[u8]| key.verify_mac(algorithm, message, mac).unwrap();
                     assert!(verify(b"message", &mac), "{spec}");
                     assert!(!verify(b"massage", &mac), "{spec}");
                     assert!(!verify(b"message", &mac[1..]), "{spec}");
@@ -61,10 +56,7 @@ fn every_usage_of_every_spec_works() {
                 }
                 KeyUsage::EncapsulateDecapsulate => {
                     let encapsulated = key.encapsulate().unwrap();
-                    assert_eq!(
-                        Some(encapsulated.ciphertext.len()),
-                        spec.encapsulation_bytes()
-                    );
+                    assert_eq!(Some(encapsulated.ciphertext.len()), spec.encapsulation_bytes());
                     let secret = key.decapsulate(&encapsulated.ciphertext).unwrap();
                     assert_eq!((&secret, secret.len()), (&encapsulated.shared_secret, 32));
                     // ML-KEM decapsulates a corrupt ciphertext to a different secret, without an error.
@@ -90,12 +82,8 @@ fn check_signing(key: &UsableKey, entropy: &CountingEntropy) {
                 MessageType::ExternalMu | MessageType::PreHash => 64,
             };
             let mut message = vec![7; length];
-            let signature = key
-                .sign(algorithm, message_type, &message, entropy)
-                .unwrap();
-            let verify = |message: &[u8], signature: &[u8]| {
-                key.verify(algorithm, message_type, message, signature)
-            };
+            let signature = key.sign(algorithm, message_type, &message, entropy).unwrap();
+            let verify = |message: &[u8], signature: &[u8]| key.verify(algorithm, message_type, message, signature);
             let case = format!("{spec} {algorithm} {message_type}");
             assert_eq!(verify(&message, &signature), Ok(true), "{case}");
             let mut corrupt = signature.clone();
@@ -106,11 +94,8 @@ fn check_signing(key: &UsableKey, entropy: &CountingEntropy) {
             assert_eq!(verify(&message, &signature), Ok(false), "{case}");
             if message_type != MessageType::Raw {
                 message.push(0);
-                let expected_error = Err(KeyOperationError::DigestLength {
-                    algorithm,
-                    expected: length,
-                    found: length + 1,
-                });
+                let expected_error =
+                    Err(KeyOperationError::DigestLength { algorithm, expected: length, found: length + 1 });
                 assert_eq!(verify(&message, &signature), expected_error, "{case}");
             }
         }
@@ -128,18 +113,11 @@ fn check_encryption(key: &UsableKey, entropy: &CountingEntropy) {
             assert_ne!(ciphertext, again, "{spec} {algorithm}");
             assert_eq!(*key.decrypt(algorithm, &ciphertext).unwrap(), plaintext);
             let truncated_error = key.decrypt(algorithm, &ciphertext[1..]).err();
-            assert_eq!(
-                truncated_error,
-                Some(KeyOperationError::InvalidCiphertext),
-                "{spec} {algorithm}"
-            );
+            assert_eq!(truncated_error, Some(KeyOperationError::InvalidCiphertext), "{spec} {algorithm}");
         }
         for found in [0, max + 1] {
             let error = key.encrypt(algorithm, &vec![9; found], entropy).err();
-            assert_eq!(
-                error,
-                Some(KeyOperationError::PlaintextLength { max, found })
-            );
+            assert_eq!(error, Some(KeyOperationError::PlaintextLength { max, found }));
         }
     }
 }
@@ -166,9 +144,7 @@ fn raw_and_digest_signatures_are_interchangeable() {
             let signature = key.sign(algorithm, raw, b"message", &entropy).unwrap();
             let verified = key.verify(algorithm, digested, digest.as_ref(), &signature);
             assert_eq!(verified, Ok(true), "{spec} {algorithm}");
-            let signature = key
-                .sign(algorithm, digested, digest.as_ref(), &entropy)
-                .unwrap();
+            let signature = key.sign(algorithm, digested, digest.as_ref(), &entropy).unwrap();
             let verified = key.verify(algorithm, raw, b"message", &signature);
             assert_eq!(verified, Ok(true), "{spec} {algorithm}");
         }
@@ -190,17 +166,11 @@ fn unsupported_algorithms_and_message_types_are_rejected() {
                 match (is_supported, algorithm.accepts(message_type), message_type) {
                     (false, _, _) => assert_eq!(error, Some(unsupported)),
                     (true, false, _) => {
-                        let expected = KeyOperationError::UnsupportedMessageType {
-                            algorithm,
-                            message_type,
-                        };
+                        let expected = KeyOperationError::UnsupportedMessageType { algorithm, message_type };
                         assert_eq!(error, Some(expected), "{spec}");
                     }
                     (true, true, MessageType::Raw) => assert_eq!(error, None),
-                    _ => assert!(matches!(
-                        error,
-                        Some(KeyOperationError::DigestLength { .. })
-                    )),
+                    _ => assert!(matches!(error, Some(KeyOperationError::DigestLength { .. }))),
                 }
             }
         }
@@ -216,18 +186,11 @@ fn unsupported_algorithms_and_message_types_are_rejected() {
         }
         if spec.family() != KeyFamily::MlKem {
             assert_eq!(key.encapsulate().err(), Some(unsupported), "{spec}");
-            assert_eq!(
-                key.decapsulate(&[1; 768]).err(),
-                Some(unsupported),
-                "{spec}"
-            );
+            assert_eq!(key.decapsulate(&[1; 768]).err(), Some(unsupported), "{spec}");
         }
         if spec.family() != KeyFamily::Rsa {
             let algorithm = WrappingAlgorithm::RsaAesKeyWrapSha256;
-            assert_eq!(
-                key.unwrap_import(algorithm, &[1; 300]).err(),
-                Some(unsupported)
-            );
+            assert_eq!(key.unwrap_import(algorithm, &[1; 300]).err(), Some(unsupported));
         }
         let pkcs1 = WrappingAlgorithm::RsaesPkcs1V15;
         assert_eq!(key.unwrap_import(pkcs1, &[1; 256]).err(), Some(unsupported));
@@ -321,18 +284,10 @@ fn invalid_peer_keys_get_the_right_error() {
     assert_eq!(agree_error(&peer[1..]), reason(PeerKeyError::Malformed));
     let trailing = [peer, &[0]].concat();
     assert_eq!(agree_error(&trailing), reason(PeerKeyError::Malformed));
-    for spec in [
-        KeySpec::EccNistP384,
-        KeySpec::EccSecgP256k1,
-        KeySpec::Rsa2048,
-    ] {
+    for spec in [KeySpec::EccNistP384, KeySpec::EccSecgP256k1, KeySpec::Rsa2048] {
         let other = any_key(spec);
         let other = other.public_key_der().unwrap();
-        assert_eq!(
-            agree_error(other),
-            reason(PeerKeyError::OtherCurve),
-            "{spec}"
-        );
+        assert_eq!(agree_error(other), reason(PeerKeyError::OtherCurve), "{spec}");
     }
     let mut off_curve = peer.to_vec();
     *off_curve.last_mut().unwrap() ^= 1;
@@ -344,24 +299,9 @@ fn invalid_peer_keys_get_the_right_error() {
 fn wrapped_material_unwraps() {
     let entropy = CountingEntropy(6.into());
     for (name, spec, wrapping, algorithm) in [
-        (
-            "rsa3072",
-            KeySpec::Rsa3072,
-            WrappingAlgorithm::RsaesOaepSha1,
-            EncryptionAlgorithm::RsaesOaepSha1,
-        ),
-        (
-            "rsa4096",
-            KeySpec::Rsa4096,
-            WrappingAlgorithm::RsaesOaepSha256,
-            EncryptionAlgorithm::RsaesOaepSha256,
-        ),
-        (
-            "sm2",
-            KeySpec::Sm2,
-            WrappingAlgorithm::Sm2Pke,
-            EncryptionAlgorithm::Sm2Pke,
-        ),
+        ("rsa3072", KeySpec::Rsa3072, WrappingAlgorithm::RsaesOaepSha1, EncryptionAlgorithm::RsaesOaepSha1),
+        ("rsa4096", KeySpec::Rsa4096, WrappingAlgorithm::RsaesOaepSha256, EncryptionAlgorithm::RsaesOaepSha256),
+        ("sm2", KeySpec::Sm2, WrappingAlgorithm::Sm2Pke, EncryptionAlgorithm::Sm2Pke),
     ] {
         let key = key_pair(name, spec);
         let wrapped = key.encrypt(algorithm, &[5; 32], &entropy).unwrap();
@@ -374,14 +314,9 @@ fn wrapped_material_unwraps() {
 /// other.
 #[test]
 fn symmetric_keys_of_china_are_sm4() {
-    use crate::{
-        CiphertextOrigin, EncryptionContext, InvalidCiphertext, KeyName, parse_ciphertext,
-    };
+    use crate::{CiphertextOrigin, EncryptionContext, InvalidCiphertext, KeyName, parse_ciphertext};
     let entropy = CountingEntropy(8.into());
-    let name = KeyName {
-        account: "111122223333".parse().unwrap(),
-        key: keyrum_types::KeyId::single_region([1; 16]),
-    };
+    let name = KeyName { account: "111122223333".parse().unwrap(), key: keyrum_types::KeyId::single_region([1; 16]) };
     let generate = |partition| {
         let material = generate_material(KeySpec::SymmetricDefault, partition, &entropy);
         material.ok().unwrap()
@@ -389,30 +324,17 @@ fn symmetric_keys_of_china_are_sm4() {
     let blob = |secret: &MaterialSecret| {
         let id = secret.id(name.key);
         let context = EncryptionContext::new();
-        encrypt(
-            secret,
-            id,
-            name,
-            &context,
-            b"text",
-            CiphertextOrigin::Encrypt,
-            &entropy,
-        )
+        encrypt(secret, id, name, &context, b"text", CiphertextOrigin::Encrypt, &entropy)
     };
     let (sm4, aes) = (generate("aws-cn"), generate("aws"));
     assert_eq!((sm4.expose().len(), aes.expose().len()), (16, 32));
     let (sm4_blob, aes_blob) = (blob(&sm4), blob(&aes));
     // A blob's version byte identifies its cipher: 2 for SM4 and 1 for AES.
     let version_at = 58;
-    assert_eq!(
-        (sm4_blob[version_at], aes_blob[version_at]),
-        (2, 1),
-        "a blob has the wrong version byte"
-    );
+    assert_eq!((sm4_blob[version_at], aes_blob[version_at]), (2, 1), "a blob has the wrong version byte");
     assert_eq!(sm4_blob.len(), aes_blob.len());
-    let open = |blob: &[u8], secret: &MaterialSecret| {
-        parse_ciphertext(blob)?.decrypt(secret, &EncryptionContext::new())
-    };
+    let open =
+        |blob: &[u8], secret: &MaterialSecret| parse_ciphertext(blob)?.decrypt(secret, &EncryptionContext::new());
     assert_eq!(**open(&sm4_blob, &sm4).unwrap(), *b"text");
     assert_eq!(**open(&aes_blob, &aes).unwrap(), *b"text");
     assert_eq!(open(&sm4_blob, &aes).err(), Some(InvalidCiphertext));
@@ -433,12 +355,8 @@ fn ed25519ph_hashes_the_digest() {
     let prehash = ed25519_dalek::SigningKey::from_bytes(seed[..].try_into().unwrap());
     let hash = <ed25519_dalek::Sha512 as ed25519_dalek::Digest>::new_with_prefix([6; 64]);
     let expected = prehash.sign_prehashed(hash, None).unwrap();
-    let signature = key.sign(
-        SigningAlgorithm::Ed25519PhSha512,
-        MessageType::Digest,
-        &[6; 64],
-        &CountingEntropy(1.into()),
-    );
+    let signature =
+        key.sign(SigningAlgorithm::Ed25519PhSha512, MessageType::Digest, &[6; 64], &CountingEntropy(1.into()));
     assert_eq!(signature.unwrap(), expected.to_bytes());
 }
 
@@ -450,20 +368,12 @@ fn secp256k1_signatures_differ() {
     let spec = KeySpec::EccSecgP256k1;
     let key = UsableKey::new(spec, &generate_material(spec, "aws", &entropy).unwrap()).unwrap();
     let algorithm = SigningAlgorithm::EcdsaSha256;
-    for (message_type, message) in [
-        (MessageType::Raw, &b"abc"[..]),
-        (MessageType::Digest, &[1; 32]),
-    ] {
+    for (message_type, message) in [(MessageType::Raw, &b"abc"[..]), (MessageType::Digest, &[1; 32])] {
         let mut signatures = std::collections::BTreeSet::new();
         let mut high_s_count = 0;
         for _ in 0..64 {
-            let signature = key
-                .sign(algorithm, message_type, message, &entropy)
-                .unwrap();
-            assert!(
-                key.verify(algorithm, message_type, message, &signature)
-                    .unwrap()
-            );
+            let signature = key.sign(algorithm, message_type, message, &entropy).unwrap();
+            assert!(key.verify(algorithm, message_type, message, &signature).unwrap());
             let parsed = k256::ecdsa::Signature::from_der(&signature).unwrap();
             high_s_count += usize::from(parsed.normalize_s() != parsed);
             assert!(signatures.insert(signature));

@@ -151,18 +151,14 @@ fn rsa_pss() {
 #[test]
 fn ml_dsa_verification() {
     use mldsa_verify::TestName::{MlDsa44Verify, MlDsa65Verify, MlDsa87Verify};
-    for (name, spec) in [
-        (MlDsa44Verify, KeySpec::MlDsa44),
-        (MlDsa65Verify, KeySpec::MlDsa65),
-        (MlDsa87Verify, KeySpec::MlDsa87),
-    ] {
+    for (name, spec) in
+        [(MlDsa44Verify, KeySpec::MlDsa44), (MlDsa65Verify, KeySpec::MlDsa65), (MlDsa87Verify, KeySpec::MlDsa87)]
+    {
         let mut tests_run = 0;
         for group in mldsa_verify::TestSet::load(name).unwrap().test_groups {
             let key = ml_dsa::parse_public_key(spec, &group.pubkey);
             for test in group.tests {
-                let verified = key
-                    .as_ref()
-                    .is_some_and(|key| key.verify_sig(&test.msg, &test.sig).is_ok());
+                let verified = key.as_ref().is_some_and(|key| key.verify_sig(&test.msg, &test.sig).is_ok());
                 let has_empty_context = test.ctx.is_none_or(|context| context.is_empty());
                 let valid = has_empty_context && test.result == TestResult::Valid;
                 assert_eq!(verified, valid, "{spec} test {}", test.tc_id);

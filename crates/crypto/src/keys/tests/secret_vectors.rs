@@ -77,12 +77,7 @@ fn rsa_oaep_decryption() {
                     assert_eq!(**decrypted.unwrap(), **test.pt, "{name:?} {}", test.tc_id);
                 } else {
                     let error = decrypted.err();
-                    assert_eq!(
-                        error,
-                        Some(KeyOperationError::InvalidCiphertext),
-                        "{}",
-                        test.tc_id
-                    );
+                    assert_eq!(error, Some(KeyOperationError::InvalidCiphertext), "{}", test.tc_id);
                 }
                 tests_run += 1;
             }
@@ -120,26 +115,10 @@ fn aes_key_wrap_with_padding() {
 fn hmac() {
     use mac::TestName;
     for (name, spec, algorithm) in [
-        (
-            TestName::HmacSha224,
-            KeySpec::Hmac224,
-            MacAlgorithm::HmacSha224,
-        ),
-        (
-            TestName::HmacSha256,
-            KeySpec::Hmac256,
-            MacAlgorithm::HmacSha256,
-        ),
-        (
-            TestName::HmacSha384,
-            KeySpec::Hmac384,
-            MacAlgorithm::HmacSha384,
-        ),
-        (
-            TestName::HmacSha512,
-            KeySpec::Hmac512,
-            MacAlgorithm::HmacSha512,
-        ),
+        (TestName::HmacSha224, KeySpec::Hmac224, MacAlgorithm::HmacSha224),
+        (TestName::HmacSha256, KeySpec::Hmac256, MacAlgorithm::HmacSha256),
+        (TestName::HmacSha384, KeySpec::Hmac384, MacAlgorithm::HmacSha384),
+        (TestName::HmacSha512, KeySpec::Hmac512, MacAlgorithm::HmacSha512),
     ] {
         let mut macs_generated = 0;
         for group in mac::TestSet::load(name).unwrap().test_groups {
@@ -170,11 +149,9 @@ fn ml_dsa_from_seeds() {
     use mldsa_sign::TestName::{MlDsa44SignSeed, MlDsa65SignSeed, MlDsa87SignSeed};
     let algorithm = SigningAlgorithm::MlDsaShake256;
     let entropy = CountingEntropy(1.into());
-    for (name, spec) in [
-        (MlDsa44SignSeed, KeySpec::MlDsa44),
-        (MlDsa65SignSeed, KeySpec::MlDsa65),
-        (MlDsa87SignSeed, KeySpec::MlDsa87),
-    ] {
+    for (name, spec) in
+        [(MlDsa44SignSeed, KeySpec::MlDsa44), (MlDsa65SignSeed, KeySpec::MlDsa65), (MlDsa87SignSeed, KeySpec::MlDsa87)]
+    {
         // Count the signatures that were verified against the raw message, and against mu.
         let (mut raw, mut by_mu) = (0, 0);
         for group in mldsa_sign::TestSet::load(name).unwrap().test_groups {
@@ -200,18 +177,11 @@ fn ml_dsa_from_seeds() {
                 assert_eq!(verify(MessageType::ExternalMu, mu, &test.sig), Ok(true));
                 by_mu += 1;
                 // Signing with an external mu is slow, so test only the first few vectors.
-                if let Some(message) = test.msg.as_ref().filter(|_| has_empty_context && by_mu < 4)
-                {
+                if let Some(message) = test.msg.as_ref().filter(|_| has_empty_context && by_mu < 4) {
                     let our_signature = key.sign(algorithm, MessageType::ExternalMu, mu, &entropy);
-                    assert_eq!(
-                        verify(MessageType::Raw, message, &our_signature.unwrap()),
-                        Ok(true)
-                    );
+                    assert_eq!(verify(MessageType::Raw, message, &our_signature.unwrap()), Ok(true));
                     let our_signature = key.sign(algorithm, MessageType::Raw, message, &entropy);
-                    assert_eq!(
-                        verify(MessageType::ExternalMu, mu, &our_signature.unwrap()),
-                        Ok(true)
-                    );
+                    assert_eq!(verify(MessageType::ExternalMu, mu, &our_signature.unwrap()), Ok(true));
                 }
             }
         }
@@ -225,18 +195,9 @@ fn ml_dsa_from_seeds() {
 fn ml_kem_from_seeds() {
     use mlkem::TestName;
     for (spec, test_sets) in [
-        (
-            KeySpec::MlKem512,
-            [TestName::MlKem512, TestName::MlKem512KeyGenSeed],
-        ),
-        (
-            KeySpec::MlKem768,
-            [TestName::MlKem768, TestName::MlKem768KeyGenSeed],
-        ),
-        (
-            KeySpec::MlKem1024,
-            [TestName::MlKem1024, TestName::MlKem1024KeyGenSeed],
-        ),
+        (KeySpec::MlKem512, [TestName::MlKem512, TestName::MlKem512KeyGenSeed]),
+        (KeySpec::MlKem768, [TestName::MlKem768, TestName::MlKem768KeyGenSeed]),
+        (KeySpec::MlKem1024, [TestName::MlKem1024, TestName::MlKem1024KeyGenSeed]),
     ] {
         let mut decapsulated = 0;
         for name in test_sets {
@@ -256,9 +217,7 @@ fn ml_kem_from_seeds() {
                     if Some(ciphertext.len()) != spec.encapsulation_bytes() {
                         assert_eq!(secret.err(), Some(KeyOperationError::InvalidCiphertext));
                     } else if test.result == TestResult::Valid {
-                        let expected = test
-                            .shared_secret
-                            .expect("a valid vector includes the shared secret");
+                        let expected = test.shared_secret.expect("a valid vector includes the shared secret");
                         assert_eq!(**secret.unwrap(), **expected, "{spec} {}", test.tc_id);
                         decapsulated += 1;
                     }
@@ -303,21 +262,10 @@ fn ed25519ph() {
     ));
     let algorithm = SigningAlgorithm::Ed25519PhSha512;
     let hash = ring::digest::digest(&ring::digest::SHA512, b"abc");
-    for (message_type, message) in [
-        (MessageType::Raw, &b"abc"[..]),
-        (MessageType::PreHash, hash.as_ref()),
-    ] {
-        assert_eq!(
-            key.sign(algorithm, message_type, message).unwrap(),
-            expected
-        );
+    for (message_type, message) in [(MessageType::Raw, &b"abc"[..]), (MessageType::PreHash, hash.as_ref())] {
+        assert_eq!(key.sign(algorithm, message_type, message).unwrap(), expected);
         assert!(key.verify(algorithm, message_type, message, &expected));
     }
     assert!(!key.verify(algorithm, MessageType::Digest, hash.as_ref(), &expected));
-    assert!(!key.verify(
-        SigningAlgorithm::Ed25519Sha512,
-        MessageType::Raw,
-        b"abc",
-        &expected
-    ));
+    assert!(!key.verify(SigningAlgorithm::Ed25519Sha512, MessageType::Raw, b"abc", &expected));
 }

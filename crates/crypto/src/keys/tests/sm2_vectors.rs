@@ -41,9 +41,7 @@ fn the_signature_of_the_standard_verifies() {
         der_integer("B1B6AA29DF212FD8763182BC0D421CA1BB9038FD1F7F42D4840B69C485BBC1AA"),
     ]);
     let digest = unhex("F0B43E94BA45ACCAACE692ED534382EB17E6AB5A19CE7B31F4486FDFC0D28640");
-    let verify = |message_type, message: &[u8]| {
-        key.verify(SigningAlgorithm::Sm2Dsa, message_type, message, &signature)
-    };
+    let verify = |message_type, message: &[u8]| key.verify(SigningAlgorithm::Sm2Dsa, message_type, message, &signature);
     assert_eq!(verify(MessageType::Raw, b"message digest"), Ok(true));
     assert_eq!(verify(MessageType::Digest, &digest), Ok(true));
     assert_eq!(verify(MessageType::Raw, &digest), Ok(false));
@@ -68,11 +66,7 @@ fn the_ciphertext_of_the_standard_decrypts() {
         let mut corrupt = ciphertext.clone();
         corrupt[at] ^= 1;
         let error = decrypt(&corrupt).err();
-        assert_eq!(
-            error,
-            Some(KeyOperationError::InvalidCiphertext),
-            "byte {at}"
-        );
+        assert_eq!(error, Some(KeyOperationError::InvalidCiphertext), "byte {at}");
     }
 }
 
@@ -85,24 +79,11 @@ fn the_shared_secret_is_an_x_coordinate() {
     one[31] = 1;
     let scalar_one_key = key(KeySpec::Sm2, &one);
     let x = unhex(&PUBLIC[..64]);
-    assert_eq!(
-        *scalar_one_key
-            .agree(owner.public_key_der().unwrap())
-            .unwrap(),
-        x
-    );
-    assert_eq!(
-        *owner
-            .agree(scalar_one_key.public_key_der().unwrap())
-            .unwrap(),
-        x
-    );
+    assert_eq!(*scalar_one_key.agree(owner.public_key_der().unwrap()).unwrap(), x);
+    assert_eq!(*owner.agree(scalar_one_key.public_key_der().unwrap()).unwrap(), x);
     let other_curve = key(KeySpec::EccNistP256, &one);
     let error = owner.agree(other_curve.public_key_der().unwrap()).err();
-    assert_eq!(
-        error,
-        Some(KeyOperationError::Peer(PeerKeyError::OtherCurve))
-    );
+    assert_eq!(error, Some(KeyOperationError::Peer(PeerKeyError::OtherCurve)));
 }
 
 /// Catches the acceptance of a scalar that the standard forbids: zero, or the order minus 1, which cannot sign.

@@ -46,31 +46,20 @@ pub struct LoadedStack {
 impl LoadedStack {
     /// Returns what the stack's generated IDs and names follow from.
     pub(super) fn target(&self) -> Target {
-        Target {
-            name: self.name.clone(),
-            account: self.account,
-            region: self.region.clone(),
-            tags: BTreeMap::new(),
-        }
+        Target { name: self.name.clone(), account: self.account, region: self.region.clone(), tags: BTreeMap::new() }
     }
 
     /// Returns the stack's entry in the ready file.
     pub fn to_json(&self) -> Value {
-        let resources =
-            self.resources
-                .iter()
-                .map(|(logical_id, LoadedResource { kind, arn, .. })| {
-                    // The ID is the value of `Ref`.
-                    let id = match kind.as_str() {
-                        "AWS::KMS::Alias" => keyrum_types::resource_of(arn),
-                        "AWS::IAM::ManagedPolicy" => Some(arn.as_str()),
-                        _ => arn.rsplit('/').next(),
-                    };
-                    (
-                        logical_id.clone(),
-                        json!({ "type": kind, "id": id, "arn": arn }),
-                    )
-                });
+        let resources = self.resources.iter().map(|(logical_id, LoadedResource { kind, arn, .. })| {
+            // The ID is the value of `Ref`.
+            let id = match kind.as_str() {
+                "AWS::KMS::Alias" => keyrum_types::resource_of(arn),
+                "AWS::IAM::ManagedPolicy" => Some(arn.as_str()),
+                _ => arn.rsplit('/').next(),
+            };
+            (logical_id.clone(), json!({ "type": kind, "id": id, "arn": arn }))
+        });
         json!({
             "name": self.name,
             "region": self.region,

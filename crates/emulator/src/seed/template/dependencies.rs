@@ -14,7 +14,8 @@ use super::stacks::Resource;
 /// The properties that SAM moves to the role that it generates.
 const ROLE_PROPERTIES: &str = "AssumeRolePolicyDocument PermissionsBoundary Policies RolePath";
 /// The properties that SAM moves to other generated resources.
-const DETACHED_PROPERTIES: &str = "AutoPublishAlias DeploymentPreference EventInvokeConfig Events FunctionUrlConfig ProvisionedConcurrencyConfig";
+const DETACHED_PROPERTIES: &str =
+    "AutoPublishAlias DeploymentPreference EventInvokeConfig Events FunctionUrlConfig ProvisionedConcurrencyConfig";
 
 type Graph<T> = BTreeMap<T, BTreeSet<T>>;
 
@@ -29,21 +30,11 @@ struct References<'a> {
 pub(super) fn check<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> Result<()> {
     let (stacks, mut exporters) = (evaluator.stacks, BTreeMap::<_, Vec<usize>>::new());
     for (index, scope) in evaluator.scopes().enumerate() {
-        for (_, output) in scope
-            .stack
-            .template
-            .entries_of("Outputs")
-            .into_iter()
-            .flatten()
-        {
-            if let Some(Ok(name)) = output
-                .find(&["Export", "Name"])
-                .map(|name| scope.text(name))
+        for (_, output) in scope.stack.template.entries_of("Outputs").into_iter().flatten() {
+            if let Some(Ok(name)) = output.find(&["Export", "Name"]).map(|name| scope.text(name))
                 && scope.is_deployed(output).unwrap_or(false)
             {
-                let earlier = exporters
-                    .entry((scope.stack.target.place(), name.clone()))
-                    .or_default();
+                let earlier = exporters.entry((scope.stack.target.place(), name.clone())).or_default();
                 if let Some(&other) = earlier.first() {
                     let other = &stacks[other].target.name;
                     report.warn(&output.at, format!("CloudFormation would reject the export {name}, which the stack {other} already has; rename one"));
@@ -63,9 +54,7 @@ pub(super) fn check<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> Re
                 continue;
             };
             let first = &stacks[found[0]];
-            if let Some(&other) = found
-                .iter()
-                .find(|&&other| stacks[other].source != first.source)
+            if let Some(&other) = found.iter().find(|&&other| stacks[other].source != first.source)
                 && scope.supplied(&name).is_none()
             {
                 return Err(scope.stack.template.at.problem(format!(
@@ -77,12 +66,7 @@ pub(super) fn check<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> Re
         }
     }
     for cycle in cycles(&graph) {
-        let names = Vec::from_iter(
-            cycle
-                .iter()
-                .map(|&index| stacks[index].target.name.as_str()),
-        )
-        .join(" -> ");
+        let names = Vec::from_iter(cycle.iter().map(|&index| stacks[index].target.name.as_str())).join(" -> ");
         report.warn(&stacks[cycle[0]].template.at, format!(
             "CloudFormation could not create these stacks, whose imports form a circular dependency: {names}; remove one import"
         ));
@@ -102,11 +86,7 @@ fn check_stack(scope: Scope<'_>, report: &mut Report) -> BTreeSet<String> {
         check_nested_parameters(scope, resource, report);
         let references = References::of(scope, resource);
         // A transform generates further resources.
-        for name in references
-            .names
-            .iter()
-            .filter(|_| template.find(&["Transform"]).is_none())
-        {
+        for name in references.names.iter().filter(|_| template.find(&["Transform"]).is_none()) {
             if !name.starts_with("AWS::")
                 && !resources.contains_key(*name)
                 && template.find(&["Parameters", name]).is_none()
@@ -142,7 +122,12 @@ fn check_nested_parameters(scope: Scope<'_>, resource: &Resource, report: &mut R
     };
     for name in values.keys() {
         if template.find(&["Parameters", name]).is_none() {
-            report.warn(&passed.at, format!("CloudFormation would reject {id}, because its template has no parameter {name}; correct the name"));
+            report.warn(
+                &passed.at,
+                format!(
+                    "CloudFormation would reject {id}, because its template has no parameter {name}; correct the name"
+                ),
+            );
         }
     }
     for (name, definition) in template.entries_of("Parameters").into_iter().flatten() {
@@ -155,19 +140,12 @@ fn check_nested_parameters(scope: Scope<'_>, resource: &Resource, report: &mut R
 impl<'a> References<'a> {
     fn of(scope: Scope<'a>, resource: &'a Resource) -> Self {
         let mut references = Self::default();
-        let explicit = resource
-            .node
-            .find(&["DependsOn"])
-            .map_or(&[][..], Node::one_or_many);
+        let explicit = resource.node.find(&["DependsOn"]).map_or(&[][..], Node::one_or_many);
         if resource.sam_owner.is_none() {
-            references
-                .names
-                .extend(explicit.iter().filter_map(|name| name.text().ok()));
+            references.names.extend(explicit.iter().filter_map(|name| name.text().ok()));
         }
         let role = scope.stack.resources.get(&format!("{}Role", resource.id));
-        let role = role.filter(|role| {
-            role.sam_owner.is_some() && role.node.find(&["Properties", "Role"]).is_none()
-        });
+        let role = role.filter(|role| role.sam_owner.is_some() && role.node.find(&["Properties", "Role"]).is_none());
         references.names.extend(role.map(|role| role.id.as_str()));
         for (name, value) in resource.node.entries_of("Properties").into_iter().flatten() {
             let is_own = match resource.kind.strip_prefix("AWS::Serverless::") {
@@ -186,22 +164,14 @@ impl<'a> References<'a> {
 
     fn add(&mut self, scope: Scope<'a>, node: &'a Node) {
         let logical_id = |name: &'a str| name.trim().split('.').next();
-        let function = node
-            .map()
-            .ok()
-            .filter(|fields| fields.len() == 1)
-            .and_then(|fields| fields.first_key_value());
+        let function = node.map().ok().filter(|fields| fields.len() == 1).and_then(|fields| fields.first_key_value());
         match function.map(|(name, argument)| (name.as_str(), argument.one_or_many())) {
-            Some(("Ref" | "Fn::GetAtt", [name, ..])) => {
-                self.names.extend(name.text().ok().and_then(logical_id))
-            }
+            Some(("Ref" | "Fn::GetAtt", [name, ..])) => self.names.extend(name.text().ok().and_then(logical_id)),
             Some(("Fn::ImportValue", [name])) => self.imports.extend(scope.text(name).ok()),
             Some(("Fn::Sub", [text, variables @ ..])) => {
                 let parts = text.text().unwrap_or_default().split("${").skip(1);
                 for (name, _) in parts.filter_map(|part| part.split_once('}')) {
-                    let is_variable = variables
-                        .iter()
-                        .any(|map| map.find(&[name.trim()]).is_some());
+                    let is_variable = variables.iter().any(|map| map.find(&[name.trim()]).is_some());
                     if !name.starts_with('!') && !is_variable {
                         self.names.extend(logical_id(name));
                     }
@@ -234,8 +204,7 @@ fn cycles<T: Ord + Copy>(graph: &Graph<T>) -> Vec<Vec<T>> {
                 continue;
             };
             if let Some(&depth) = depths.get(next) {
-                let cycle =
-                    Vec::from_iter(path.drain(depth..).map(|(vertex, _)| vertex).chain([*next]));
+                let cycle = Vec::from_iter(path.drain(depth..).map(|(vertex, _)| vertex).chain([*next]));
                 for vertex in &cycle {
                     depths.remove(vertex);
                 }

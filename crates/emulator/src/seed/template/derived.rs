@@ -24,18 +24,10 @@ const TABLE: &str = include_str!("derived_values.txt");
 /// Returns the property that names a resource, and the pattern of an attribute.
 fn lookup(kind: &str, attribute: &str) -> Option<(&'static str, &'static str)> {
     let kind = kind.strip_prefix("AWS::")?;
-    let row = TABLE
-        .lines()
-        .find_map(|line| line.strip_prefix(kind)?.strip_prefix(' '))?;
+    let row = TABLE.lines().find_map(|line| line.strip_prefix(kind)?.strip_prefix(' '))?;
     let (name_property, columns) = row.split_once(' ')?;
-    let attribute = if attribute.is_empty() {
-        "Ref"
-    } else {
-        attribute
-    };
-    let mut columns = columns
-        .split(' ')
-        .filter_map(|column| column.split_once('='));
+    let attribute = if attribute.is_empty() { "Ref" } else { attribute };
+    let mut columns = columns.split(' ').filter_map(|column| column.split_once('='));
     let (_, pattern) = columns.find(|(names, _)| names.split(',').any(|name| name == attribute))?;
     Some((name_property, pattern))
 }

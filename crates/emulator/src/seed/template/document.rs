@@ -52,9 +52,7 @@ pub(in crate::seed) fn is_template(text: &str) -> bool {
             Event::MappingStart(..) | Event::SequenceStart(..) => depth += 1,
             Event::MappingEnd | Event::SequenceEnd => depth -= 1,
             // A local-kms file may have any other fields, and a description any text.
-            Event::Scalar(name, ..)
-                if depth == 1 && is_name && name.eq_ignore_ascii_case("keys") =>
-            {
+            Event::Scalar(name, ..) if depth == 1 && is_name && name.eq_ignore_ascii_case("keys") => {
                 return false;
             }
             Event::Scalar(name, ..) if depth == 1 => has_marker |= MARKERS.contains(&&*name),
@@ -68,20 +66,15 @@ pub(in crate::seed) fn is_template(text: &str) -> bool {
 pub(super) fn read(file: &Path, named_at: &Position) -> Result<String> {
     let mut bytes = Vec::new();
     let limit = FILE_BYTES_MAX as u64 + 1;
-    let read =
-        std::fs::File::open(file).and_then(|opened| opened.take(limit).read_to_end(&mut bytes));
+    let read = std::fs::File::open(file).and_then(|opened| opened.take(limit).read_to_end(&mut bytes));
     read.map_err(|cause| named_at.problem(format!("cannot read {} ({cause})", file.display())))?;
     check_size(file, bytes.len())?;
-    let text =
-        text::decode(&bytes).map_err(|error| position(file, error.line).problem(error.problem))?;
+    let text = text::decode(&bytes).map_err(|error| position(file, error.line).problem(error.problem))?;
     Ok(text.to_string())
 }
 
 pub(in crate::seed) fn position(file: &Path, line: usize) -> Position {
-    Position {
-        file: file.into(),
-        line: line as u64,
-    }
+    Position { file: file.into(), line: line as u64 }
 }
 
 fn check_size(file: &Path, bytes: usize) -> Result<()> {
@@ -94,14 +87,10 @@ fn check_size(file: &Path, bytes: usize) -> Result<()> {
 /// Parses JSON that is a template's text value or an override. An error has the position `at`.
 pub(super) fn parse_value(text: &str, at: &Position) -> Result<Node> {
     let mut reader = Reader::default();
-    let node = reader
-        .parse_leniently(&at.file, text)
-        .map_err(|problem| at.problem(problem.text))?;
+    let node = reader.parse_leniently(&at.file, text).map_err(|problem| at.problem(problem.text))?;
     // CloudFormation passes such a text on unread, and the services are strict.
     if !reader.warnings.is_empty() {
-        return Err(at.problem(
-            "this text is not valid JSON, or a name appears twice in one of its objects",
-        ));
+        return Err(at.problem("this text is not valid JSON, or a name appears twice in one of its objects"));
     }
     Ok(node)
 }
@@ -112,13 +101,7 @@ fn events<'t>(text: &'t str, start: &Position) -> Result<Vec<(Event<'t>, Positio
     for event in Parser::new_from_str(text) {
         let (event, span) = event?;
         if event.is_node() || matches!(event, Event::MappingEnd | Event::SequenceEnd) {
-            events.push((
-                event,
-                Position {
-                    line: span.start.line() as u64,
-                    ..start.clone()
-                },
-            ));
+            events.push((event, Position { line: span.start.line() as u64, ..start.clone() }));
         }
         if events.len() > EXPANDED_BYTES_MAX / VALUE_BYTES {
             break;
@@ -158,8 +141,7 @@ impl Reader {
             let at = position(file, line);
             let repaired = repairs::repair(&text, &error, FILE_BYTES_MAX);
             let repaired = repaired.filter(|(text, _)| {
-                self.warnings.len() < warnings_max
-                    && self.charge(&at, text.len() * REPARSE_WEIGHT).is_ok()
+                self.warnings.len() < warnings_max && self.charge(&at, text.len() * REPARSE_WEIGHT).is_ok()
             });
             let invalid = || at.problem(parse_errors::simplify_message(&error.info(), &text, line));
             let (repaired, warning) = repaired.ok_or_else(invalid)?;
@@ -175,26 +157,12 @@ impl Reader {
         if events.is_empty() {
             return Err(start.problem("the file is empty"));
         }
-        let anchors = events
-            .iter()
-            .enumerate()
-            .filter_map(|(index, (event, _))| Some((event.anchor_id()?, index)));
-        let mut builder = Builder {
-            reader: self,
-            events,
-            anchors: anchors.collect(),
-            bytes: 0,
-        };
+        let anchors = events.iter().enumerate().filter_map(|(index, (event, _))| Some((event.anchor_id()?, index)));
+        let mut builder = Builder { reader: self, events, anchors: anchors.collect(), bytes: 0 };
         let mut next = 0;
         let document = builder.build(&mut next, 0)?;
-        match events[next..]
-            .iter()
-            .find(|(event, _)| event.scalar().is_none())
-        {
-            Some((_, at)) => {
-                Err(at
-                    .problem("the file has several YAML documents; remove the `---` between them"))
-            }
+        match events[next..].iter().find(|(event, _)| event.scalar().is_none()) {
+            Some((_, at)) => Err(at.problem("the file has several YAML documents; remove the `---` between them")),
             None => Ok(document),
         }
     }
@@ -214,12 +182,13 @@ impl Builder<'_> {
         let (event, at) = &self.events[*next];
         *next += 1;
         let bytes = VALUE_BYTES + event.scalar().map_or(0, |(text, _)| text.len());
-        let mappings = usize::from(matches!(event, Event::MappingStart(..)))
-            + usize::from(event.tag().is_some());
+        let mappings = usize::from(matches!(event, Event::MappingStart(..))) + usize::from(event.tag().is_some());
         self.reader.charge(at, bytes + mappings * MAPPING_BYTES)?;
         self.bytes += bytes;
         if self.bytes > EXPANDED_BYTES_MAX {
-            return Err(at.problem("the file is too large once its YAML anchors are expanded; avoid anchors that repeat other anchors"));
+            return Err(at.problem(
+                "the file is too large once its YAML anchors are expanded; avoid anchors that repeat other anchors",
+            ));
         }
         if depth > DEPTH_MAX {
             return Err(at.problem("lists and mappings are nested too deeply"));
@@ -227,40 +196,26 @@ impl Builder<'_> {
         let value = match event {
             Event::Alias(id) => {
                 let anchor = self.anchors.get(id).copied();
-                let mut anchor = anchor
-                    .ok_or_else(|| at.problem("this `*name` has no `&name` anchor before it"))?;
+                let mut anchor = anchor.ok_or_else(|| at.problem("this `*name` has no `&name` anchor before it"))?;
                 return self.build(&mut anchor, depth + 1);
             }
             Event::Scalar(text, ScalarStyle::Plain, _, None) => match &**text {
                 "" | "~" | "null" | "Null" | "NULL" => Value::Null,
                 // CloudFormation reads YAML 1.1.
-                "True" | "TRUE" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" => {
-                    Value::Text("true".to_owned())
-                }
-                "False" | "FALSE" | "no" | "No" | "NO" | "off" | "Off" | "OFF" => {
-                    Value::Text("false".to_owned())
-                }
+                "True" | "TRUE" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" => Value::Text("true".to_owned()),
+                "False" | "FALSE" | "no" | "No" | "NO" | "off" | "Off" | "OFF" => Value::Text("false".to_owned()),
                 _ => Value::Text(text.to_string()),
             },
             Event::Scalar(text, ..) => Value::Text(text.to_string()),
             Event::SequenceStart(..) => Value::List(self.build_items(next, depth)?),
-            _ => Value::Map(to_map(
-                self.build_items(next, depth)?,
-                &mut self.reader.warnings,
-            )?),
+            _ => Value::Map(to_map(self.build_items(next, depth)?, &mut self.reader.warnings)?),
         };
         let node = at.node(value);
-        Ok(
-            match event
-                .tag()
-                .filter(|tag| !tag.is_yaml_core_schema())
-                .map(|tag| tag.suffix())
-            {
-                None => node,
-                Some(name @ ("Ref" | "Condition")) => at.map([(name, node)]),
-                Some(name) => at.map([(&format!("Fn::{name}"), node)]),
-            },
-        )
+        Ok(match event.tag().filter(|tag| !tag.is_yaml_core_schema()).map(|tag| tag.suffix()) {
+            None => node,
+            Some(name @ ("Ref" | "Condition")) => at.map([(name, node)]),
+            Some(name) => at.map([(&format!("Fn::{name}"), node)]),
+        })
     }
 
     /// Builds the items of a list, or the alternating names and values of a mapping.

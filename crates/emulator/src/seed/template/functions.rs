@@ -40,30 +40,15 @@ pub(super) struct Scope<'a> {
 
 impl<'a> Evaluator<'a> {
     pub(super) fn new(stacks: &'a [Stack], overrides: &'a Overrides<'a>) -> Self {
-        Self {
-            stacks,
-            overrides,
-            is_searching: Cell::new(false),
-            depth: Cell::new(0),
-            bytes: Cell::new(0),
-        }
+        Self { stacks, overrides, is_searching: Cell::new(false), depth: Cell::new(0), bytes: Cell::new(0) }
     }
 
     pub(super) fn scope(&'a self, stack: usize) -> Scope<'a> {
-        Scope {
-            evaluator: self,
-            stack: &self.stacks[stack],
-        }
+        Scope { evaluator: self, stack: &self.stacks[stack] }
     }
 
     pub(super) fn resources(&'a self) -> impl Iterator<Item = (Scope<'a>, &'a Resource)> {
-        self.scopes().flat_map(|scope| {
-            scope
-                .stack
-                .resources
-                .values()
-                .map(move |resource| (scope, resource))
-        })
+        self.scopes().flat_map(|scope| scope.stack.resources.values().map(move |resource| (scope, resource)))
     }
 
     pub(super) fn scopes(&'a self) -> impl Iterator<Item = Scope<'a>> {
@@ -77,7 +62,9 @@ impl Scope<'_> {
         let total = self.evaluator.bytes.get().saturating_add(bytes);
         self.evaluator.bytes.set(total);
         if total > RESULT_BYTES_MAX {
-            return Err(at.problem("the template is too large once its functions are evaluated; avoid values that repeat other values"));
+            return Err(at.problem(
+                "the template is too large once its functions are evaluated; avoid values that repeat other values",
+            ));
         }
         Ok(())
     }
@@ -86,21 +73,15 @@ impl Scope<'_> {
     pub(super) fn evaluate(self, node: &Node) -> Result<Node> {
         let depth = self.evaluator.depth.get();
         if depth > DEPTH_MAX {
-            return Err(node
-                .at
-                .problem("this value refers to itself, or is nested too deeply"));
+            return Err(node.at.problem("this value refers to itself, or is nested too deeply"));
         }
         // Fail early, because some callers continue after an error.
         self.charge(&node.at, VALUE_BYTES)?;
         self.evaluator.depth.set(depth + 1);
-        let result = self
-            .evaluate_value(node)
-            .and_then(|result| self.resolve_dynamic_references(result));
+        let result = self.evaluate_value(node).and_then(|result| self.resolve_dynamic_references(result));
         self.evaluator.depth.set(depth);
         let result = match result {
-            Err(problem) if problem.missing.is_some() => {
-                node.at.node(Value::Unknown(problem.into()))
-            }
+            Err(problem) if problem.missing.is_some() => node.at.node(Value::Unknown(problem.into())),
             result => result?,
         };
         let bytes = match &result.value {
@@ -119,15 +100,8 @@ impl Scope<'_> {
 
     /// Evaluates the operands of a function. If any is unknown, the error has the missing values of all.
     fn operands<const N: usize>(self, operands: [&Node; N]) -> Result<[Node; N]> {
-        let values = operands
-            .iter()
-            .map(|node| self.evaluate(node))
-            .collect::<Result<Vec<_>>>()?;
-        combine(
-            values
-                .iter()
-                .filter_map(|value| value.require_known().err()),
-        )?;
+        let values = operands.iter().map(|node| self.evaluate(node)).collect::<Result<Vec<_>>>()?;
+        combine(values.iter().filter_map(|value| value.require_known().err()))?;
         Ok(values.try_into().expect("each operand has a value"))
     }
 
@@ -145,26 +119,18 @@ impl Scope<'_> {
     fn evaluate_value(self, node: &Node) -> Result<Node> {
         let value = match &node.value {
             Value::List(items) => {
-                let mut items = items
-                    .iter()
-                    .map(|item| self.evaluate(item))
-                    .collect::<Result<Vec<_>>>()?;
+                let mut items = items.iter().map(|item| self.evaluate(item)).collect::<Result<Vec<_>>>()?;
                 items.retain(|item| !item.is_null());
                 Value::List(items)
             }
             Value::Map(fields) => {
                 let is_function = |(name, argument): &(&String, &Node)| {
-                    let is_condition =
-                        *name == "Condition" && fields.len() == 1 && argument.text().is_ok();
-                    name.starts_with("Fn::")
-                        || (*name == "Ref" && fields.len() == 1)
-                        || is_condition
+                    let is_condition = *name == "Condition" && fields.len() == 1 && argument.text().is_ok();
+                    name.starts_with("Fn::") || (*name == "Ref" && fields.len() == 1) || is_condition
                 };
                 if let Some((name, argument)) = fields.iter().find(is_function) {
                     if fields.len() > 1 {
-                        return Err(argument.at.problem(format!(
-                            "Keyrum cannot evaluate {name} next to other fields"
-                        )));
+                        return Err(argument.at.problem(format!("Keyrum cannot evaluate {name} next to other fields")));
                     }
                     return self.call(name, argument);
                 }
@@ -223,12 +189,18 @@ impl Scope<'_> {
                 let (map, first, second) = (map.text()?, first.text()?, second.text()?);
                 let found = self.stack.template.find(&["Mappings", map, first, second]);
                 let found = found.or_else(|| options.first()?.find(&["DefaultValue"]));
-                self.evaluate(found.ok_or_else(|| at.problem(format!("the mapping {map} has no value for {first} and {second}")))?)
+                self.evaluate(
+                    found.ok_or_else(|| {
+                        at.problem(format!("the mapping {map} has no value for {first} and {second}"))
+                    })?,
+                )
             }
             ("Fn::Base64", [text]) => Ok(at.text(STANDARD.encode(self.text(text)?))),
             ("Fn::Length", _) => Ok(at.text(self.evaluate(argument)?.list()?.len().to_string())),
             ("Fn::ToJsonString", _) => Ok(at.text(to_json(&self.evaluate(argument)?)?.to_string())),
-            _ => Err(at.problem(format!("Keyrum cannot evaluate {name} with these arguments; correct it, or replace it with its result"))),
+            _ => Err(at.problem(format!(
+                "Keyrum cannot evaluate {name} with these arguments; correct it, or replace it with its result"
+            ))),
         }
     }
 
@@ -236,9 +208,7 @@ impl Scope<'_> {
     pub(super) fn condition(self, name: &Node) -> Result<bool> {
         let text = name.text()?;
         let definition = self.stack.template.find(&["Conditions", text]);
-        self.is_true(
-            definition.ok_or_else(|| name.at.problem(format!("there is no condition {text}")))?,
-        )
+        self.is_true(definition.ok_or_else(|| name.at.problem(format!("there is no condition {text}")))?)
     }
 
     fn is_true(self, node: &Node) -> Result<bool> {
@@ -278,23 +248,12 @@ impl Scope<'_> {
         }
         let name = items.first_unstated();
         let Err(mut problem) = items.require_known() else {
-            return Ok(Node {
-                derived_from: name.map(Into::into),
-                ..items.at.text(joined)
-            });
+            return Ok(Node { derived_from: name.map(Into::into), ..items.at.text(joined) });
         };
         let mut later = Needs::default();
-        for (reference, _) in joined
-            .split("{{resolve:")
-            .skip(1)
-            .filter_map(|rest| rest.rsplit_once("}}"))
-        {
+        for (reference, _) in joined.split("{{resolve:").skip(1).filter_map(|rest| rest.rsplit_once("}}")) {
             if self.supplied(reference).is_none() {
-                later.add(
-                    &items
-                        .at
-                        .missing(reference, DYNAMIC_REFERENCE, String::new()),
-                );
+                later.add(&items.at.missing(reference, DYNAMIC_REFERENCE, String::new()));
             }
         }
         if let Some(missing) = &mut problem.missing {
@@ -307,9 +266,7 @@ impl Scope<'_> {
     fn substitute(self, template: &Node, variables: &Map) -> Result<Node> {
         let (at, mut rest, mut parts) = (&template.at, template.text()?, Vec::new());
         while let Some((before, after)) = rest.split_once("${") {
-            let (name, after) = after
-                .split_once('}')
-                .ok_or_else(|| at.problem("a `${` has no `}`"))?;
+            let (name, after) = after.split_once('}').ok_or_else(|| at.problem("a `${` has no `}`"))?;
             parts.push(at.text(before));
             parts.push(match (name.strip_prefix('!'), variables.get(name.trim())) {
                 (Some(literal), _) => at.text(format!("${{{literal}}}")),
@@ -332,19 +289,9 @@ impl Scope<'_> {
         while let Some((before, after)) = rest.split_once("{{resolve:")
             && let Some((name, after)) = after.split_once("}}")
         {
-            let missing = || {
-                at.node(Value::Unknown(
-                    at.missing(name, DYNAMIC_REFERENCE, String::new()).into(),
-                ))
-            };
+            let missing = || at.node(Value::Unknown(at.missing(name, DYNAMIC_REFERENCE, String::new()).into()));
             let value = self.dynamic_reference(name, at)?.unwrap_or_else(missing);
-            self.charge(
-                at,
-                VALUE_BYTES
-                    + value
-                        .text()
-                        .map_or_else(|problem| problem.bytes(), str::len),
-            )?;
+            self.charge(at, VALUE_BYTES + value.text().map_or_else(|problem| problem.bytes(), str::len))?;
             parts.extend([node.with_text(before), value]);
             rest = after;
         }

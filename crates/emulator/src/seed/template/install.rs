@@ -78,8 +78,7 @@ pub(in crate::seed) struct Installation<'a> {
 
 async fn wait_for_feature_level(nodes: &BTreeMap<Region, &Service>) {
     let deadline = Instant::now() + FEATURE_LEVEL_WAIT;
-    let is_behind =
-        |node: &&Service| node.group().state().feature_level() < FEATURE_LEVEL_SUPPORTED;
+    let is_behind = |node: &&Service| node.group().state().feature_level() < FEATURE_LEVEL_SUPPORTED;
     while nodes.values().any(is_behind) && Instant::now() < deadline {
         sleep(Duration::from_millis(10)).await;
     }
@@ -97,28 +96,19 @@ impl<'a> Installation<'a> {
         wait_for_feature_level(nodes).await;
         let regions = Regions::read(nodes).await?;
         let identities = Vec::from_iter(contents.identities.iter().map(|(_, identity)| identity));
-        let wanted = regions.with_actual_arns(&ownership::of_templates(
-            &contents.catalog,
-            &seeds,
-            &identities,
-        ));
+        let wanted = regions.with_actual_arns(&ownership::of_templates(&contents.catalog, &seeds, &identities));
         let (mut earlier, mut notice) = (regions.recorded(), Notice::default());
         let is_first = earlier.is_empty();
         if is_first || earlier.iter().any(|resource| resource.root.is_none()) {
             let (found, unchecked) = unrecorded::find(&regions, &contents.catalog, &wanted).await;
             for resource in found.iter() {
-                if earlier
-                    .get(&resource.arn)
-                    .map_or(is_first, |known| known.root.is_none())
-                {
+                if earlier.get(&resource.arn).map_or(is_first, |known| known.root.is_none()) {
                     earlier.insert(resource.clone());
                 }
             }
             for region in unchecked {
                 let remark = "its history is incomplete, so keys and aliases that were removed from a template before version 1.5 cannot be found";
-                notice
-                    .remarks
-                    .insert(region.to_string(), [remark.to_owned()].into());
+                notice.remarks.insert(region.to_string(), [remark.to_owned()].into());
             }
         }
         let (catalog, mut takeovers) = (&contents.catalog, String::new());
@@ -127,13 +117,7 @@ impl<'a> Installation<'a> {
             takeovers.extend(warning);
         }
         let mut recorded = ownership::combine(&regions, &wanted, &earlier, &seeds, &identities);
-        absent_stacks::protect(
-            &regions,
-            catalog,
-            [&earlier, &wanted],
-            &mut recorded,
-            update,
-        )?;
+        absent_stacks::protect(&regions, catalog, [&earlier, &wanted], &mut recorded, update)?;
         if update {
             policy_arns::check(&regions, &identities, &recorded)?;
         }
@@ -143,9 +127,7 @@ impl<'a> Installation<'a> {
         }
         regions.record(&recorded).await?;
         let arns = wanted.iter().map(|resource| resource.arn.clone());
-        let missing = arns
-            .filter(|arn| !earlier.is_empty() && regions.find(arn).is_none())
-            .collect();
+        let missing = arns.filter(|arn| !earlier.is_empty() && regions.find(arn).is_none()).collect();
         Ok(Self {
             contents,
             seeds,
@@ -166,45 +148,26 @@ impl<'a> Installation<'a> {
     pub(in crate::seed) async fn converge(&mut self, start: &Position) -> Result<()> {
         let contents = self.contents;
         let ids = self.changed_ids();
-        let kinds = contents.identities.chunk_by(|(_, one), (_, next)| {
-            std::mem::discriminant(one) == std::mem::discriminant(next)
-        });
+        let kinds = contents
+            .identities
+            .chunk_by(|(_, one), (_, next)| std::mem::discriminant(one) == std::mem::discriminant(next));
         let batches = Vec::from_iter(kinds.flat_map(|identities| identities.chunks(BATCH_SIZE)));
         for batch in batches {
-            let results = join_all(
-                batch
-                    .iter()
-                    .map(|(_, identity)| self.install_identity(identity, &ids)),
-            )
-            .await;
+            let results = join_all(batch.iter().map(|(_, identity)| self.install_identity(identity, &ids))).await;
             for ((at, identity), result) in batch.iter().zip(results) {
                 let (is_created, differences) = result.map_err(|cause| at.problem(cause))?;
                 self.identities_created += usize::from(is_created);
                 let record = ownership::of_identity(&self.recorded, identity);
-                self.notice.add(
-                    &record.map_or_else(|| identity.name().to_string(), label),
-                    differences,
-                );
+                self.notice.add(&record.map_or_else(|| identity.name().to_string(), label), differences);
             }
         }
-        self.regions
-            .refresh()
-            .await
-            .map_err(|cause| start.problem(cause))?;
+        self.regions.refresh().await.map_err(|cause| start.problem(cause))?;
         let ids = self.changed_ids();
         for batch in contents.final_settings.chunks(BATCH_SIZE) {
-            let results = join_all(
-                batch
-                    .iter()
-                    .map(|settings| self.install_key(settings, &ids)),
-            )
-            .await;
+            let results = join_all(batch.iter().map(|settings| self.install_key(settings, &ids))).await;
             for (settings, result) in batch.iter().zip(results) {
-                for (arn, differences) in
-                    result.map_err(|cause| settings.at.problem(self.with_hint(cause)))?
-                {
-                    self.notice
-                        .add(&self.recorded.get(&arn).map_or(arn, label), differences);
+                for (arn, differences) in result.map_err(|cause| settings.at.problem(self.with_hint(cause)))? {
+                    self.notice.add(&self.recorded.get(&arn).map_or(arn, label), differences);
                 }
             }
         }
@@ -213,30 +176,19 @@ impl<'a> Installation<'a> {
 
     fn changed_ids(&self) -> ChangedIds {
         let identities = self.contents.identities.iter();
-        ChangedIds::find(
-            self.regions.home_state(),
-            identities.map(|(_, identity)| identity),
-        )
+        ChangedIds::find(self.regions.home_state(), identities.map(|(_, identity)| identity))
     }
 
     /// Returns the stacks with the ARNs and unique IDs of the identities that exist.
     fn installed_stacks(&self) -> Vec<LoadedStack> {
         let (mut stacks, ids) = (self.contents.catalog.stacks.clone(), self.changed_ids());
         let mut arns = BTreeMap::new();
-        for resource in stacks
-            .iter_mut()
-            .flat_map(|stack| stack.resources.values_mut())
-        {
+        for resource in stacks.iter_mut().flat_map(|stack| stack.resources.values_mut()) {
             let actual = self.regions.actual_arn(&resource.arn);
             arns.insert(std::mem::replace(&mut resource.arn, actual.clone()), actual);
         }
-        for output in stacks
-            .iter_mut()
-            .flat_map(|stack| stack.outputs.values_mut())
-        {
-            let items = output
-                .split(',')
-                .map(|item| arns.get(item).map_or(item, String::as_str));
+        for output in stacks.iter_mut().flat_map(|stack| stack.outputs.values_mut()) {
+            let items = output.split(',').map(|item| arns.get(item).map_or(item, String::as_str));
             *output = ids.apply(&Vec::from_iter(items).join(","));
         }
         stacks
@@ -247,9 +199,7 @@ impl<'a> Installation<'a> {
         if self.update || self.notice.changes.is_empty() {
             return cause;
         }
-        format!(
-            "{cause} (other resources differ from the templates, which --update-stacks resolves)"
-        )
+        format!("{cause} (other resources differ from the templates, which --update-stacks resolves)")
     }
 
     /// Returns whether existing resources were changed.
@@ -258,13 +208,8 @@ impl<'a> Installation<'a> {
     }
 
     /// Returns whether the identity was created, and how it differed.
-    async fn install_identity(
-        &self,
-        identity: &Identity,
-        ids: &ChangedIds,
-    ) -> Result<(bool, Differences), String> {
-        let parts =
-            ownership::of_identity(&self.recorded, identity).map(|record| record.parts.clone());
+    async fn install_identity(&self, identity: &Identity, ids: &ChangedIds) -> Result<(bool, Differences), String> {
+        let parts = ownership::of_identity(&self.recorded, identity).map(|record| record.parts.clone());
         let parts = parts.unwrap_or_default();
         let run = |transaction: &mut IamTransaction<'_>| {
             let state = transaction.state;
@@ -272,25 +217,20 @@ impl<'a> Installation<'a> {
             let Some(existing) = transaction.get(identity.name()) else {
                 let mut found = Differences::default();
                 if state.deletion_revision(&identity.name()).is_some() {
-                    found
-                        .changes
-                        .push("it was deleted earlier, although the template has it".to_owned());
+                    found.changes.push("it was deleted earlier, although the template has it".to_owned());
                 }
-                let policies = wanted
-                    .iam_settings()
-                    .into_iter()
-                    .flat_map(|iam| iam.policy_arns());
+                let policies = wanted.iam_settings().into_iter().flat_map(|iam| iam.policy_arns());
                 let missing = policies.filter(|arn| state.managed_policy_document(arn).is_none());
-                found
-                    .changes
-                    .extend(missing.map(|arn| format!("it cannot be created before {arn}")));
+                found.changes.extend(missing.map(|arn| format!("it cannot be created before {arn}")));
                 transaction.put = (self.update || found.changes.is_empty()).then_some(wanted);
                 return (transaction.put.is_some(), found);
             };
             let (updated, mut found) = identity_update::update(state, existing, &wanted, &parts);
             if !found.changes.is_empty() && arn_if_from_template(existing, "").is_none() {
                 found.remarks.append(&mut found.changes);
-                found.remarks.push("no template created it; delete it, so that an update can create the template's".to_owned());
+                found
+                    .remarks
+                    .push("no template created it; delete it, so that an update can create the template's".to_owned());
             } else if !found.changes.is_empty() && self.update {
                 transaction.delete = Some(existing.name()).filter(|name| *name != updated.name());
                 transaction.put = Some(updated);
@@ -311,51 +251,25 @@ impl<'a> Installation<'a> {
         let arn = key_arn(region, key.account, key.id);
         let Some(existing) = state.key(*key) else {
             // A replica that is still on its way must not stay unfinished.
-            let mut families = self
-                .regions
-                .states
-                .values()
-                .filter_map(|state| state.family(*key));
+            let mut families = self.regions.states.values().filter_map(|state| state.family(*key));
             if families.any(|family| family.roster.contains_key(region)) {
                 return Err(format!("the replica has not arrived in {region} yet"));
             }
             return Ok(Vec::new());
         };
-        let seed = self
-            .seeds
-            .iter()
-            .find(|seed| seed.key == *key && seed.regions().any(|own| own == region));
+        let seed = self.seeds.iter().find(|seed| seed.key == *key && seed.regions().any(|own| own == region));
         let seed = *seed.expect("every key of a template has a seed");
-        let parts = &self
-            .recorded
-            .get(&arn)
-            .map(|record| record.parts.clone())
-            .unwrap_or_default();
-        let wanted = WantedKey {
-            seed,
-            policy: ids.apply(&settings.policy),
-            is_enabled: settings.is_enabled,
-            parts,
-        };
-        let mut updates = vec![(
-            arn,
-            existing.policy.is_none(),
-            KeyUpdate::of_key(state, existing, wanted),
-        )];
+        let parts = &self.recorded.get(&arn).map(|record| record.parts.clone()).unwrap_or_default();
+        let wanted = WantedKey { seed, policy: ids.apply(&settings.policy), is_enabled: settings.is_enabled, parts };
+        let mut updates = vec![(arn, existing.policy.is_none(), KeyUpdate::of_key(state, existing, wanted))];
         for alias in seed.aliases_in(region) {
-            updates.push((
-                alias_arn(region, key.account, alias),
-                false,
-                KeyUpdate::of_alias(state, alias, *key),
-            ));
+            updates.push((alias_arn(region, key.account, alias), false, KeyUpdate::of_alias(state, alias, *key)));
         }
         let mut found = Vec::new();
         for (arn, is_unfinished, update) in updates {
             if is_unfinished || self.update {
                 for command in update.commands {
-                    let executed = self.regions.nodes[region]
-                        .execute_for_seed(key.account, command)
-                        .await;
+                    let executed = self.regions.nodes[region].execute_for_seed(key.account, command).await;
                     executed.map_err(|error| error.to_string())?;
                 }
             }
@@ -371,27 +285,15 @@ impl<'a> Installation<'a> {
             *stacks = self.regions.with_actual_arns(stacks);
         }
         *lock(&self.contents.installed) = self.installed_stacks();
-        leftovers::handle(
-            &self.regions,
-            &self.contents.catalog,
-            &mut self.recorded,
-            &mut self.notice,
-            self.update,
-        )
-        .await;
+        leftovers::handle(&self.regions, &self.contents.catalog, &mut self.recorded, &mut self.notice, self.update)
+            .await;
         for resource in self.wanted.iter() {
             let (exists, label) = (self.regions.find(&resource.arn).is_some(), label(resource));
-            if exists
-                && self.missing.contains(&resource.arn)
-                && !self.notice.changes.contains_key(&label)
-            {
+            if exists && self.missing.contains(&resource.arn) && !self.notice.changes.contains_key(&label) {
                 self.notice.created.push(label);
             } else if !exists && resource.key_id().is_some() {
-                let remark =
-                    "it was not created, because only an enabled primary key can be replicated";
-                self.notice
-                    .remarks
-                    .insert(label, [remark.to_owned()].into());
+                let remark = "it was not created, because only an enabled primary key can be replicated";
+                self.notice.remarks.insert(label, [remark.to_owned()].into());
             }
             // The parts of earlier templates are gone now.
             if self.update {

@@ -30,11 +30,7 @@ pub(super) struct Keys {
 }
 
 pub(super) fn translate(resources: &[Evaluated<'_>], report: &mut Report) -> Result<Keys> {
-    let of_kind = |kind| {
-        resources
-            .iter()
-            .filter(move |item| item.resource.kind == kind)
-    };
+    let of_kind = |kind| resources.iter().filter(move |item| item.resource.kind == kind);
     let (mut keys, mut aliases) = (Keys::default(), BTreeSet::new());
     for key in of_kind(KEY) {
         keys.add_key(key, report)?;
@@ -46,22 +42,14 @@ pub(super) fn translate(resources: &[Evaluated<'_>], report: &mut Report) -> Res
         let arn = keys.add_alias(alias)?;
         report.define(alias.resource, &arn);
         if !aliases.insert(arn.clone()) {
-            return Err(alias
-                .properties
-                .at
-                .problem(format!("{arn} is defined twice")));
+            return Err(alias.properties.at.problem(format!("{arn} is defined twice")));
         }
     }
     Ok(keys)
 }
 
 /// Parses a property that has one of the API's enumerated values.
-fn choice<T>(
-    properties: &Node,
-    name: &str,
-    default: T,
-    parse: impl Fn(&str) -> Option<T>,
-) -> Result<T> {
+fn choice<T>(properties: &Node, name: &str, default: T, parse: impl Fn(&str) -> Option<T>) -> Result<T> {
     let Some(node) = properties.get(name)? else {
         return Ok(default);
     };
@@ -94,25 +82,15 @@ impl Keys {
         seed.usage = choice(properties, "KeyUsage", seed.usage, KeyUsage::from_name)?;
         seed.origin = choice(properties, "Origin", seed.origin, Origin::from_name)?;
         if !seed.spec.usages().contains(&seed.usage) {
-            return Err(properties.at.problem(format!(
-                "`KeyUsage` cannot be {} for a {} key",
-                seed.usage, seed.spec
-            )));
+            return Err(properties.at.problem(format!("`KeyUsage` cannot be {} for a {} key", seed.usage, seed.spec)));
         }
         if properties.flag("EnableKeyRotation")? == Some(true) {
             let days = |text: &str| RotationDays::new(text.parse().ok()?).ok();
-            let period = choice(
-                properties,
-                "RotationPeriodInDays",
-                RotationDays::DEFAULT,
-                days,
-            )?;
+            let period = choice(properties, "RotationPeriodInDays", RotationDays::DEFAULT, days)?;
             seed.rotation = Some(RotationSeed { period, next: None });
         }
         if self.seeds.iter().any(|(_, other)| other.key == key) {
-            return Err(properties
-                .at
-                .problem("two stacks with the same name, account and Region define this key"));
+            return Err(properties.at.problem("two stacks with the same name, account and Region define this key"));
         }
         self.seeds.push((item.resource.node.at.clone(), seed));
         Ok(())
@@ -120,15 +98,9 @@ impl Keys {
 
     fn add_replica(&mut self, item: &Evaluated<'_>, report: &mut Report) -> Result<()> {
         let (key, settings) = self.add_member(item, report)?;
-        let (arn, region) = (
-            item.properties.require("PrimaryKeyArn")?,
-            &item.scope.stack.target.region,
-        );
-        let expected =
-            || arn.expected("the ARN of a key in another Region of this stack's account");
-        let [_, _, "kms", primary_region, account, _] =
-            arn.text()?.split(':').collect::<Vec<_>>()[..]
-        else {
+        let (arn, region) = (item.properties.require("PrimaryKeyArn")?, &item.scope.stack.target.region);
+        let expected = || arn.expected("the ARN of a key in another Region of this stack's account");
+        let [_, _, "kms", primary_region, account, _] = arn.text()?.split(':').collect::<Vec<_>>()[..] else {
             return Err(expected());
         };
         if account != key.account.to_string() || primary_region == region.as_str() {
@@ -145,29 +117,18 @@ impl Keys {
         let index = index.unwrap_or(self.seeds.len() - 1);
         let seed = &mut self.seeds[index].1;
         if seed.region.as_str() != primary_region {
-            return Err(arn
-                .at
-                .problem(format!("the primary key is in {}", seed.region)));
+            return Err(arn.at.problem(format!("the primary key is in {}", seed.region)));
         }
         if seed.replicas.insert(region.clone(), settings).is_some() {
-            return Err(arn
-                .at
-                .problem(format!("the key already has a replica in {region}")));
+            return Err(arn.at.problem(format!("the key already has a replica in {region}")));
         }
         Ok(())
     }
 
     /// Reads the properties that keys and replica keys have in common.
-    fn add_member(
-        &mut self,
-        item: &Evaluated<'_>,
-        report: &mut Report,
-    ) -> Result<(KeyRef, RegionalSettings)> {
+    fn add_member(&mut self, item: &Evaluated<'_>, report: &mut Report) -> Result<(KeyRef, RegionalSettings)> {
         let (properties, target) = (&item.properties, &item.scope.stack.target);
-        let key = KeyRef {
-            account: target.account,
-            id: item.scope.key_id(item.resource)?,
-        };
+        let key = KeyRef { account: target.account, id: item.scope.key_id(item.resource)? };
         let arn = item.scope.key_arn(key.id);
         let policy = match properties.get("KeyPolicy")? {
             Some(policy) => {
@@ -179,7 +140,9 @@ impl Keys {
         };
         let tags = item.tags()?;
         if tags.contains_key(CUSTOM_MATERIAL_TAG) {
-            return Err(properties.at.problem(format!("a template cannot set the tag {CUSTOM_MATERIAL_TAG}; use Keyrum's seed format for fixed key material")));
+            return Err(properties.at.problem(format!(
+                "a template cannot set the tag {CUSTOM_MATERIAL_TAG}; use Keyrum's seed format for fixed key material"
+            )));
         }
         self.final_settings.push(FinalSettings {
             at: item.resource.node.at.clone(),
@@ -199,34 +162,19 @@ impl Keys {
 
     /// Adds an alias to its key's seed, and returns the alias's ARN.
     fn add_alias(&mut self, item: &Evaluated<'_>) -> Result<String> {
-        let (name, key) = (
-            item.properties.require("AliasName")?,
-            item.properties.require("TargetKeyId")?,
-        );
-        let alias = AliasName::new(name.text()?)
-            .map_err(|error| name.at.problem(format!("the alias is invalid: {error}")))?;
-        let (account, region) = (
-            item.scope.stack.target.account,
-            &item.scope.stack.target.region,
-        );
+        let (name, key) = (item.properties.require("AliasName")?, item.properties.require("TargetKeyId")?);
+        let alias =
+            AliasName::new(name.text()?).map_err(|error| name.at.problem(format!("the alias is invalid: {error}")))?;
+        let (account, region) = (item.scope.stack.target.account, &item.scope.stack.target.region);
         let prefix = format!("arn:{}:kms:{region}:{account}:", region.partition());
-        let id = key
-            .text()?
-            .trim_start_matches(&format!("{prefix}key/"))
-            .parse()
-            .ok();
+        let id = key.text()?.trim_start_matches(&format!("{prefix}key/")).parse().ok();
         let mut seeds = self.seeds.iter_mut().map(|(_, seed)| seed);
         let seed = seeds.find(|seed| Some(seed.key.id) == id && seed.key.account == account);
         let settings = seed.and_then(|seed| {
-            if seed.region == *region {
-                Some(&mut seed.settings)
-            } else {
-                seed.replicas.get_mut(region)
-            }
+            if seed.region == *region { Some(&mut seed.settings) } else { seed.replicas.get_mut(region) }
         });
-        let settings = settings.ok_or_else(|| {
-            key.expected("a key that a loaded stack defines in this account and Region")
-        })?;
+        let settings =
+            settings.ok_or_else(|| key.expected("a key that a loaded stack defines in this account and Region"))?;
         settings.aliases.push(alias.clone());
         Ok(format!("{prefix}{alias}"))
     }

@@ -16,19 +16,15 @@ use super::resource::Evaluated;
 use super::stacks::{MANAGED_POLICY, Resource};
 
 /// The properties that may stay unknown.
-const OPTIONAL: &str =
-    "BypassPolicyLockoutSafetyCheck Description LoginProfile PendingWindowInDays";
+const OPTIONAL: &str = "BypassPolicyLockoutSafetyCheck Description LoginProfile PendingWindowInDays";
 
 /// Extends the error about one missing value to all of them. Any other error is returned unchanged.
 pub(super) fn list_all<'a>(evaluator: &'a Evaluator<'a>, first: Problem) -> Problem {
     if first.missing.is_none() {
         return first;
     }
-    let policies = evaluator
-        .resources()
-        .filter(|(_, resource)| resource.kind == MANAGED_POLICY);
-    let policies =
-        policies.filter_map(|(scope, resource)| Some(scope.iam_name(resource).ok()?.arn));
+    let policies = evaluator.resources().filter(|(_, resource)| resource.kind == MANAGED_POLICY);
+    let policies = policies.filter_map(|(scope, resource)| Some(scope.iam_name(resource).ok()?.arn));
     let policies = policies.collect();
     let mut needs = Needs::default();
     needs.add(&first);
@@ -52,9 +48,7 @@ pub(super) fn list_all<'a>(evaluator: &'a Evaluator<'a>, first: Problem) -> Prob
 fn needs_of<'a>(scope: Scope<'a>, resource: &'a Resource, policies: &BTreeSet<String>) -> Needs {
     let mut needs = Needs::default();
     let evaluated = super::evaluate_resource(scope, resource, &mut Report::default());
-    let Ok(Some(Evaluated { properties, .. })) =
-        evaluated.inspect_err(|problem| needs.add(problem))
-    else {
+    let Ok(Some(Evaluated { properties, .. })) = evaluated.inspect_err(|problem| needs.add(problem)) else {
         return needs;
     };
     for (name, value) in properties.map().into_iter().flatten() {
@@ -66,8 +60,7 @@ fn needs_of<'a>(scope: Scope<'a>, resource: &'a Resource, policies: &BTreeSet<St
         }
         for node in value.one_or_many() {
             if let Ok(arn) = node.text()
-                && PolicyArn::parse(arn)
-                    .is_some_and(|parts| parts.account == Some(scope.stack.target.account))
+                && PolicyArn::parse(arn).is_some_and(|parts| parts.account == Some(scope.stack.target.account))
                 && !policies.contains(arn)
                 && scope.supplied(arn).is_none()
             {
@@ -84,11 +77,7 @@ fn describe(needs: &Needs) -> Option<String> {
     needs.sort_by_key(|need| (&need.at.file, need.at.line));
     let (mut lines, mut flags) = (String::new(), BTreeSet::new());
     for need in &needs {
-        let note = if need.is_conditional {
-            " (another missing value decides whether it is needed)"
-        } else {
-            ""
-        };
+        let note = if need.is_conditional { " (another missing value decides whether it is needed)" } else { "" };
         lines += &format!("  {}: {} {}{note}\n", need.at, need.name, need.reason);
         flags.insert(format!(" --seed-parameter '{}=VALUE'", need.name));
     }
@@ -112,9 +101,7 @@ pub(super) fn unused<'a>(evaluator: &'a Evaluator<'a>) -> Option<&'a str> {
 fn look_up_all(scope: Scope<'_>, node: &Node) {
     let is_reference = match &node.value {
         Value::Text(text) => text.contains("{{resolve:") || text.contains(":policy/"),
-        Value::Map(fields) => fields
-            .keys()
-            .any(|name| name == "Ref" || name.starts_with("Fn::")),
+        Value::Map(fields) => fields.keys().any(|name| name == "Ref" || name.starts_with("Fn::")),
         _ => false,
     };
     if is_reference

@@ -80,9 +80,7 @@ impl Needs {
     }
 
     pub(super) fn conditional(mut self) -> Self {
-        self.0
-            .values_mut()
-            .for_each(|need| need.is_conditional = true);
+        self.0.values_mut().for_each(|need| need.is_conditional = true);
         self
     }
 }
@@ -99,9 +97,7 @@ impl Problem {
     /// Returns about how much memory the problem takes.
     pub(super) fn bytes(&self) -> usize {
         let need = |need: &Need| size_of::<Need>() + need.name.len() + need.reason.len();
-        let missing = |missing: &Missing| {
-            missing.pattern.len() + missing.needs.iter().map(need).sum::<usize>()
-        };
+        let missing = |missing: &Missing| missing.pattern.len() + missing.needs.iter().map(need).sum::<usize>();
         self.text.len() + self.missing.as_deref().map_or(0, missing)
     }
 }
@@ -136,31 +132,14 @@ impl Position {
     pub(super) fn missing(&self, name: &str, reason: &str, prefix: String) -> Problem {
         let text = format!("{name} {reason}; supply it with --seed-parameter '{name}=VALUE'");
         let (name, pattern) = (name.to_owned(), format!("${{{name}}}"));
-        let need = Need {
-            at: self.clone(),
-            name: name.clone(),
-            reason: reason.to_owned(),
-            is_conditional: false,
-        };
+        let need = Need { at: self.clone(), name: name.clone(), reason: reason.to_owned(), is_conditional: false };
         let needs = Needs([((self.file.clone(), name.clone()), need)].into());
-        Problem {
-            missing: Some(Box::new(Missing {
-                name,
-                prefix,
-                pattern,
-                needs,
-            })),
-            ..self.problem(text)
-        }
+        Problem { missing: Some(Box::new(Missing { name, prefix, pattern, needs })), ..self.problem(text) }
     }
 
     pub(super) fn node(&self, value: Value) -> Node {
         let at = self.clone();
-        Node {
-            at,
-            value,
-            derived_from: None,
-        }
+        Node { at, value, derived_from: None }
     }
 
     pub(super) fn text(&self, text: impl Into<String>) -> Node {
@@ -224,8 +203,7 @@ impl Node {
     }
 
     pub(super) fn require(&self, name: &str) -> Result<&Node> {
-        self.get(name)?
-            .ok_or_else(|| self.at.problem(format!("`{name}` is missing")))
+        self.get(name)?.ok_or_else(|| self.at.problem(format!("`{name}` is missing")))
     }
 
     pub(super) fn text_of(&self, name: &str) -> Result<Option<&str>> {
@@ -236,28 +214,17 @@ impl Node {
         self.get(name)?.map_or(Ok(&[]), Node::list)
     }
 
-    pub(super) fn entries_of(
-        &self,
-        name: &str,
-    ) -> Result<impl Iterator<Item = (&String, &Node)> + use<'_>> {
-        Ok(self
-            .get(name)?
-            .map(Node::map)
-            .transpose()?
-            .into_iter()
-            .flatten())
+    pub(super) fn entries_of(&self, name: &str) -> Result<impl Iterator<Item = (&String, &Node)> + use<'_>> {
+        Ok(self.get(name)?.map(Node::map).transpose()?.into_iter().flatten())
     }
 
     pub(super) fn flag(&self, name: &str) -> Result<Option<bool>> {
-        self.get(name)?
-            .map(|field| field.parse("true or false"))
-            .transpose()
+        self.get(name)?.map(|field| field.parse("true or false")).transpose()
     }
 
     /// Returns the value at the end of a path of mappings, if there is one.
     pub(super) fn find(&self, path: &[&str]) -> Option<&Node> {
-        path.iter()
-            .try_fold(self, |node, name| node.get(name).ok()?)
+        path.iter().try_fold(self, |node, name| node.get(name).ok()?)
     }
 
     /// Rejects a mapping that has other fields than `known`, which are separated by spaces.
@@ -271,8 +238,7 @@ impl Node {
     /// Returns the error for a field with this value whose name is not among `known`.
     pub(super) fn unknown_field(&self, name: &str, known: &str) -> Problem {
         let known = known.replace(' ', ", ");
-        self.at
-            .problem(format!("`{name}` is unknown here; expected one of {known}"))
+        self.at.problem(format!("`{name}` is unknown here; expected one of {known}"))
     }
 
     /// Returns the items of a list, or the values of a mapping.
@@ -287,23 +253,14 @@ impl Node {
 
     /// Returns another text that is made from this value.
     pub(super) fn with_text(&self, text: impl Into<String>) -> Node {
-        Node {
-            derived_from: self.derived_from.clone(),
-            ..self.at.text(text)
-        }
+        Node { derived_from: self.derived_from.clone(), ..self.at.text(text) }
     }
 
     /// Returns the name of the first missing or derived value at any depth.
     pub(super) fn first_unstated(&self) -> Option<&str> {
         match &self.value {
-            Value::Unknown(problem) => problem
-                .missing
-                .as_ref()
-                .map(|missing| missing.name.as_str()),
-            _ => self
-                .derived_from
-                .as_deref()
-                .or_else(|| self.children().find_map(Node::first_unstated)),
+            Value::Unknown(problem) => problem.missing.as_ref().map(|missing| missing.name.as_str()),
+            _ => self.derived_from.as_deref().or_else(|| self.children().find_map(Node::first_unstated)),
         }
     }
 
@@ -311,23 +268,15 @@ impl Node {
     pub(super) fn require_known(&self) -> Result<()> {
         match &self.value {
             Value::Unknown(problem) => Err((**problem).clone()),
-            _ => combine(
-                self.children()
-                    .filter_map(|child| child.require_known().err()),
-            ),
+            _ => combine(self.children().filter_map(|child| child.require_known().err())),
         }
     }
 }
 
 /// Fails with the first of these problems about missing values, which then has the needs of all.
 pub(super) fn combine(problems: impl IntoIterator<Item = Problem>) -> Result<()> {
-    let merge = |first: Problem, next: Problem| {
-        first.needing(
-            next.missing
-                .map(|missing| missing.needs)
-                .unwrap_or_default(),
-        )
-    };
+    let merge =
+        |first: Problem, next: Problem| first.needing(next.missing.map(|missing| missing.needs).unwrap_or_default());
     problems.into_iter().reduce(merge).map_or(Ok(()), Err)
 }
 

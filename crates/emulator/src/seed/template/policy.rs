@@ -52,26 +52,14 @@ pub(super) fn to_document(node: &Node, kind: PolicyKind, report: &mut Report) ->
         PolicyKind::Key => policy.check_strictly(),
         _ => Ok(()),
     });
-    checked.map_err(|error| {
-        node.at
-            .problem(format!("the policy is invalid: {error}").trim_end_matches('.'))
-    })?;
+    checked.map_err(|error| node.at.problem(format!("the policy is invalid: {error}").trim_end_matches('.')))?;
     report.note_derived(&policy);
-    let statements = policy
-        .find(&["Statement"])
-        .map_or(&[][..], Node::one_or_many);
+    let statements = policy.find(&["Statement"]).map_or(&[][..], Node::one_or_many);
     // The lines within a text are not those of the file.
     let line = |statement: &Node| {
-        if node.text().is_ok() {
-            node.at.clone()
-        } else {
-            statement.at.clone()
-        }
+        if node.text().is_ok() { node.at.clone() } else { statement.at.clone() }
     };
-    Ok(Document {
-        text,
-        statements: statements.iter().map(line).collect(),
-    })
+    Ok(Document { text, statements: statements.iter().map(line).collect() })
 }
 
 /// Adds the missing parts of a value to `needs`, except those that a placeholder would replace.
@@ -81,9 +69,7 @@ pub(super) fn add_needs(node: &Node, needs: &mut Needs) {
     } else if node.find(&["Effect"]).is_some() {
         let mut statement = node.clone();
         fill_statement(&mut statement, &mut BTreeSet::new());
-        statement
-            .children()
-            .for_each(|field| add_needs(field, needs));
+        statement.children().for_each(|field| add_needs(field, needs));
     } else {
         node.children().for_each(|child| add_needs(child, needs));
     }
@@ -91,23 +77,18 @@ pub(super) fn add_needs(node: &Node, needs: &mut Needs) {
 
 /// Returns the items of a list, or else the value as the only item.
 pub(super) fn json_items(value: &Json) -> &[Json] {
-    value
-        .as_array()
-        .map_or(std::slice::from_ref(value), Vec::as_slice)
+    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 
 /// Returns whether a valid policy has a Deny that is not limited to the actions of other services.
 pub(super) fn may_deny(text: &str) -> bool {
     let is_other = |action: &Json| {
-        action
-            .as_str()
-            .and_then(|action| action.split_once(':'))
-            .is_some_and(|(service, _)| is_other_service(service))
+        action.as_str().and_then(|action| action.split_once(':')).is_some_and(|(service, _)| is_other_service(service))
     };
     let policy: Json = serde_json::from_str(text).unwrap_or_default();
-    json_items(&policy["Statement"]).iter().any(|statement| {
-        statement["Effect"] != "Allow" && !json_items(&statement["Action"]).iter().all(is_other)
-    })
+    json_items(&policy["Statement"])
+        .iter()
+        .any(|statement| statement["Effect"] != "Allow" && !json_items(&statement["Action"]).iter().all(is_other))
 }
 
 fn one_or_many_mut(node: &mut Node) -> &mut [Node] {
@@ -143,9 +124,7 @@ fn fill_statement(statement: &mut Node, placeholders: &mut BTreeSet<String>) {
             }
             "Resource" | "NotResource" => {
                 for entry in one_or_many_mut(field) {
-                    if entry.first_unstated().is_some()
-                        && (never_applies || is_other_services_arn(entry))
-                    {
+                    if entry.first_unstated().is_some() && (never_applies || is_other_services_arn(entry)) {
                         *entry = replace(entry);
                     }
                 }
@@ -158,10 +137,7 @@ fn fill_statement(statement: &mut Node, placeholders: &mut BTreeSet<String>) {
 fn never_applies(statement: &Node) -> bool {
     let is_other_action = |action: &Node| {
         let action = action.text().unwrap_or_default();
-        action == "iam:PassRole"
-            || action
-                .split_once(':')
-                .is_some_and(|(service, _)| is_other_service(service))
+        action == "iam:PassRole" || action.split_once(':').is_some_and(|(service, _)| is_other_service(service))
     };
     let actions = statement.find(&["Action"]).map(Node::one_or_many);
     actions.is_some_and(|actions| actions.iter().all(is_other_action))
@@ -169,10 +145,7 @@ fn never_applies(statement: &Node) -> bool {
 
 fn is_other_services_arn(node: &Node) -> bool {
     let prefix = match &node.value {
-        Value::Unknown(problem) => problem
-            .missing
-            .as_ref()
-            .map_or("", |missing| &missing.prefix),
+        Value::Unknown(problem) => problem.missing.as_ref().map_or("", |missing| &missing.prefix),
         _ => node.text().unwrap_or_default(),
     };
     matches!(prefix.split(':').collect::<Vec<_>>()[..], ["arn", _, service, _, ..] if is_other_service(service))

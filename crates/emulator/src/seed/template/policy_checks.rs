@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use keyrum_authz::{
-    AuthorizationRequest, EmptyContext, IamDocument, IdentitySide, NamedPrincipal, Policy,
-    PolicyKind, PrincipalKind, Requester, check_for_iam, locks_out,
+    AuthorizationRequest, EmptyContext, IamDocument, IdentitySide, NamedPrincipal, Policy, PolicyKind, PrincipalKind,
+    Requester, check_for_iam, locks_out,
 };
 use keyrum_state::{Enforcement, State};
 use keyrum_types::AccountId;
@@ -18,39 +18,15 @@ use super::stacks::MANAGED_POLICY;
 
 /// Checks the policies of all resources. `identities` has the users and roles that the templates define.
 pub(super) fn check(resources: &[Evaluated<'_>], identities: &State, report: &mut Report) {
-    let accounts = resources
-        .iter()
-        .map(|item| item.scope.stack.target.account)
-        .collect();
+    let accounts = resources.iter().map(|item| item.scope.stack.target.account).collect();
     for item in resources {
         let (id, properties) = (&item.resource.id, &item.properties);
-        let own = if item.resource.kind == MANAGED_POLICY {
-            IamDocument::Managed
-        } else {
-            IamDocument::Inline
-        };
+        let own = if item.resource.kind == MANAGED_POLICY { IamDocument::Managed } else { IamDocument::Inline };
         let inline = properties.items_of("Policies").unwrap_or_default().iter();
-        let inline = inline.map(|policy| {
-            (
-                policy,
-                "PolicyDocument",
-                PolicyKind::Identity,
-                Some(IamDocument::Inline),
-            )
-        });
+        let inline = inline.map(|policy| (policy, "PolicyDocument", PolicyKind::Identity, Some(IamDocument::Inline)));
         for (holder, name, kind, iam_rules) in inline.chain([
-            (
-                properties,
-                "PolicyDocument",
-                PolicyKind::Identity,
-                Some(own),
-            ),
-            (
-                properties,
-                "AssumeRolePolicyDocument",
-                PolicyKind::Trust,
-                Some(IamDocument::Trust),
-            ),
+            (properties, "PolicyDocument", PolicyKind::Identity, Some(own)),
+            (properties, "AssumeRolePolicyDocument", PolicyKind::Trust, Some(IamDocument::Trust)),
             (properties, "KeyPolicy", PolicyKind::Key, None),
         ]) {
             let Some(node) = holder.find(&[name]) else {
@@ -60,24 +36,15 @@ pub(super) fn check(resources: &[Evaluated<'_>], identities: &State, report: &mu
                 continue;
             };
             if let Some(Err(error)) = iam_rules.map(|rules| check_for_iam(&document.text, rules)) {
-                report.warn(
-                    &node.at,
-                    format!("IAM would reject this policy of {id}: {error}"),
-                );
+                report.warn(&node.at, format!("IAM would reject this policy of {id}: {error}"));
             }
             let policy: Json = serde_json::from_str(&document.text).unwrap_or_default();
             let statements = json_items(&policy["Statement"]);
             for (statement, at) in statements.iter().zip(&document.statements) {
                 check_principals(statement, at, &accounts, identities, report);
             }
-            let is_checked = matches!(
-                properties.flag("BypassPolicyLockoutSafetyCheck"),
-                Ok(None | Some(false))
-            );
-            if kind == PolicyKind::Key
-                && is_checked
-                && locks_out_deployer(item, statements, report) == Some(true)
-            {
+            let is_checked = matches!(properties.flag("BypassPolicyLockoutSafetyCheck"), Ok(None | Some(false)));
+            if kind == PolicyKind::Key && is_checked && locks_out_deployer(item, statements, report) == Some(true) {
                 report.warn(&node.at, format!(
                     "the policy of {id} would fail the lockout safety check of AWS KMS; allow kms:PutKeyPolicy for the \
                      account, or for the principal that deploys the stack"
@@ -99,9 +66,7 @@ fn check_principals(
     identities: &State,
     report: &mut Report,
 ) {
-    let named = ["Principal", "NotPrincipal"]
-        .into_iter()
-        .flat_map(|name| json_items(&statement[name]["AWS"]));
+    let named = ["Principal", "NotPrincipal"].into_iter().flat_map(|name| json_items(&statement[name]["AWS"]));
     for arn in named.filter_map(Json::as_str) {
         // Services create their own roles.
         if account_of(arn).is_some_and(|account| accounts.contains(&account))
@@ -125,10 +90,7 @@ fn locks_out_deployer(key: &Evaluated<'_>, statements: &[Json], report: &Report)
     });
     let text = json!({"Version": "2012-10-17", "Statement": Vec::from_iter(statements)});
     let policy = Policy::parse(&text.to_string(), PolicyKind::Key).ok()?;
-    let (account, partition) = (
-        key.scope.stack.target.account,
-        key.scope.stack.target.region.partition(),
-    );
+    let (account, partition) = (key.scope.stack.target.account, key.scope.stack.target.region.partition());
     let root = format!("arn:{partition}:iam::{account}:root");
     let key_arn = key.scope.key_arn(key.scope.key_id(key.resource).ok()?);
     let is_locked_out = |arn: &String| {
@@ -139,13 +101,7 @@ fn locks_out_deployer(key: &Evaluated<'_>, statements: &[Json], report: &Report)
         };
         let role_arn = (kind == PrincipalKind::AssumedRole).then_some(arn.as_str());
         let request = AuthorizationRequest {
-            requester: Requester {
-                kind,
-                account,
-                arn,
-                role_arn,
-                unique_id: "",
-            },
+            requester: Requester { kind, account, arn, role_arn, unique_id: "" },
             service: "kms",
             action: "PutKeyPolicy",
             resource: &key_arn,
@@ -154,12 +110,10 @@ fn locks_out_deployer(key: &Evaluated<'_>, statements: &[Json], report: &Report)
         };
         locks_out(&policy, &request, &IdentitySide::of_root())
     };
-    let named = policy
-        .named_principals()
-        .filter_map(|principal| match principal {
-            NamedPrincipal::Arn(arn) if account_of(arn) == Some(account) => Some(arn),
-            _ => None,
-        });
+    let named = policy.named_principals().filter_map(|principal| match principal {
+        NamedPrincipal::Arn(arn) if account_of(arn) == Some(account) => Some(arn),
+        _ => None,
+    });
     let existing = named.filter(|arn| !report.defines(key.resource.stack, arn));
     Some([&root].into_iter().chain(existing).all(is_locked_out))
 }

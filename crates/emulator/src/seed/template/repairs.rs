@@ -3,21 +3,16 @@
 use serde_saphyr::granit_parser::{ErrorKind, Parser, ScanError};
 
 /// Returns the document without the cause of an error, and a warning about it. Indentation stops at `bytes_max`.
-pub(super) fn repair(
-    text: &str,
-    error: &ScanError,
-    bytes_max: usize,
-) -> Option<(String, &'static str)> {
+pub(super) fn repair(text: &str, error: &ScanError, bytes_max: usize) -> Option<(String, &'static str)> {
     let (before, after) = text.split_at(offset(text, error)?);
     Some(match error.kind() {
         ErrorKind::InvalidQuotedScalarIndent | ErrorKind::TabInIndentation => (
             indent_quoted(text, before, bytes_max)?,
             "this line continues a quoted text, but is not indented as YAML requires; indent it further",
         ),
-        ErrorKind::CommentNotSeparated if after.starts_with('#') && !before.ends_with(' ') => (
-            format!("{before} {after}"),
-            "YAML requires a space before this comment; add one",
-        ),
+        ErrorKind::CommentNotSeparated if after.starts_with('#') && !before.ends_with(' ') => {
+            (format!("{before} {after}"), "YAML requires a space before this comment; add one")
+        }
         ErrorKind::PlainScalarStartsWithDashFlowIndicator => (
             format!("{before}'-'{}", after.strip_prefix('-')?),
             "YAML requires quotes around a single `-` between brackets; add them",

@@ -41,30 +41,16 @@ impl Report {
             arn: arn.to_owned(),
             at: resource.node.at.clone(),
         };
-        self.resources
-            .entry(resource.stack)
-            .or_default()
-            .insert(resource.id.clone(), loaded);
+        self.resources.entry(resource.stack).or_default().insert(resource.id.clone(), loaded);
     }
 
     pub(super) fn defines(&self, stack: usize, arn: &str) -> bool {
-        self.resources
-            .get(&stack)
-            .is_some_and(|resources| resources.values().any(|resource| resource.arn == arn))
+        self.resources.get(&stack).is_some_and(|resources| resources.values().any(|resource| resource.arn == arn))
     }
 
-    pub(super) fn add_policy(
-        &mut self,
-        owner: &str,
-        name: Option<&str>,
-        statements: Vec<Position>,
-    ) {
+    pub(super) fn add_policy(&mut self, owner: &str, name: Option<&str>, statements: Vec<Position>) {
         let (owner, name) = (owner.to_owned(), name.map(str::to_owned));
-        self.catalog.policies.push(PolicyLines {
-            owner,
-            name,
-            statements,
-        });
+        self.catalog.policies.push(PolicyLines { owner, name, statements });
     }
 
     /// Reports the derived values at any depth, which a test needs in order to meet a condition.
@@ -72,8 +58,7 @@ impl Report {
         if let Some(name) = &node.derived_from
             && let Ok(text) = node.text()
         {
-            self.derived
-                .insert(format!("  derived from {name}: {text}\n"));
+            self.derived.insert(format!("  derived from {name}: {text}\n"));
         }
         node.children().for_each(|child| self.note_derived(child));
     }
@@ -85,19 +70,13 @@ impl Report {
 
     pub(super) fn skip(&mut self, resource: &Resource, reason: &str) {
         let groups = self.skipped.entry(resource.stack).or_default();
-        groups
-            .entry(reason.to_owned())
-            .or_default()
-            .push(resource.id.clone());
+        groups.entry(reason.to_owned()).or_default().push(resource.id.clone());
     }
 
     pub(super) fn render(&mut self, stacks: &[Stack]) -> String {
         let mut text = String::new();
         for (index, Stack { target, .. }) in stacks.iter().enumerate() {
-            text += &format!(
-                "  stack {} in {}, account {}\n",
-                target.name, target.region, target.account
-            );
+            text += &format!("  stack {} in {}, account {}\n", target.name, target.region, target.account);
             for line in self.loaded.remove(&index).unwrap_or_default() {
                 text += &format!("    {line}\n");
             }
@@ -107,20 +86,11 @@ impl Report {
         }
         text.extend(self.derived.iter().map(String::as_str));
         for (label, names) in [
-            (
-                "placeholders, which cannot change a KMS decision",
-                &self.placeholders,
-            ),
-            (
-                "AWS managed policies that allow nothing in Keyrum",
-                &self.unevaluated,
-            ),
+            ("placeholders, which cannot change a KMS decision", &self.placeholders),
+            ("AWS managed policies that allow nothing in Keyrum", &self.unevaluated),
         ] {
             if !names.is_empty() {
-                text += &format!(
-                    "  {label}: {}\n",
-                    Vec::from_iter(names.iter().cloned()).join(", ")
-                );
+                text += &format!("  {label}: {}\n", Vec::from_iter(names.iter().cloned()).join(", "));
             }
         }
         text

@@ -7,7 +7,8 @@ use super::node::{Node, Result, Value, is_listed};
 use super::report::Report;
 use super::stacks::{Resource, SAM_TRANSFORM};
 
-const ATTRIBUTES: &str = "Type Properties Condition DependsOn DeletionPolicy UpdateReplacePolicy Metadata CreationPolicy UpdatePolicy";
+const ATTRIBUTES: &str =
+    "Type Properties Condition DependsOn DeletionPolicy UpdateReplacePolicy Metadata CreationPolicy UpdatePolicy";
 
 /// Checks the fields beside a resource's `Type`. CloudFormation ignores two others, and SAM ignores all others.
 pub(super) fn check_attributes(resource: &Resource, report: &mut Report) -> Result<()> {
@@ -19,12 +20,8 @@ pub(super) fn check_attributes(resource: &Resource, report: &mut Report) -> Resu
         if !is_sam && !is_listed("Description Version", name) {
             return Err(field.unknown_field(name, ATTRIBUTES));
         }
-        report.warn(
-            &field.at,
-            format!(
-                "`{name}` beside `Type` has no effect; move it into `Properties`, or remove it"
-            ),
-        );
+        report
+            .warn(&field.at, format!("`{name}` beside `Type` has no effect; move it into `Properties`, or remove it"));
     }
     Ok(())
 }
@@ -34,12 +31,7 @@ pub(super) fn check_declaration(scope: Scope<'_>, resource: &Resource, report: &
     let (id, kind, at) = (&resource.id, &resource.kind, &resource.node.at);
     let is_word = |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric());
     if !is_word(id) && resource.sam_owner.is_none() {
-        report.warn(
-            at,
-            format!(
-                "CloudFormation would reject the logical ID {id:?}; use only letters and digits"
-            ),
-        );
+        report.warn(at, format!("CloudFormation would reject the logical ID {id:?}; use only letters and digits"));
     }
     let parts = Vec::from_iter(kind.split("::"));
     if parts[0] != "Custom" && (parts.len() < 3 || !parts.into_iter().all(is_word)) {
@@ -51,7 +43,10 @@ pub(super) fn check_declaration(scope: Scope<'_>, resource: &Resource, report: &
         report.catalog.unchecked.push((at.clone(), text));
     }
     if kind.starts_with("AWS::Serverless::") && !scope.stack.uses_sam() {
-        report.warn(at, format!("CloudFormation would reject the type {kind}; add `Transform: {SAM_TRANSFORM}` to the template"));
+        report.warn(
+            at,
+            format!("CloudFormation would reject the type {kind}; add `Transform: {SAM_TRANSFORM}` to the template"),
+        );
     }
 }
 
@@ -69,22 +64,12 @@ impl<'a> Evaluated<'a> {
         let properties = resource.node.get("Properties")?.unwrap_or(&empty);
         properties.check_fields(known)?;
         let properties = scope.evaluate(properties)?;
-        Ok(Self {
-            scope,
-            resource,
-            properties,
-        })
+        Ok(Self { scope, resource, properties })
     }
 
     /// Returns the description. It is empty if it is unknown, because no policy can test it.
     pub(super) fn description(&self) -> Option<String> {
-        Some(
-            self.properties
-                .find(&["Description"])?
-                .text()
-                .unwrap_or_default()
-                .to_owned(),
-        )
+        Some(self.properties.find(&["Description"])?.text().unwrap_or_default().to_owned())
     }
 
     /// Returns the tags of the stack and of the resource.

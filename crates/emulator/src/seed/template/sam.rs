@@ -33,18 +33,8 @@ const DEFAULT_TRUST: &str = r#"{"Version": "2012-10-17", "Statement": [
 fn role_tags<'a>(scope: Scope<'a>, resource: &'a Resource, tag: &str) -> Result<Vec<Node>> {
     let at = &resource.node.at;
     let mut tags = vec![at.map([("Key", at.text(tag)), ("Value", at.text("SAM"))])];
-    for node in [
-        scope.global(resource, "Tags"),
-        resource.node.find(&["Properties", "Tags"]),
-    ]
-    .into_iter()
-    .flatten()
-    {
-        let tag = |(name, value): (&String, &Node)| {
-            value
-                .at
-                .map([("Key", at.text(name)), ("Value", value.clone())])
-        };
+    for node in [scope.global(resource, "Tags"), resource.node.find(&["Properties", "Tags"])].into_iter().flatten() {
+        let tag = |(name, value): (&String, &Node)| value.at.map([("Key", at.text(name)), ("Value", value.clone())]);
         let node = scope.evaluate(node)?;
         match node.value {
             Value::Unknown(_) => tags.push(node),
@@ -67,33 +57,13 @@ pub(super) fn role<'a>(
     }
     check_attributes(resource, report)?;
     let (noun, known, service, tag) = match owner {
-        SamOwner::Function => (
-            "function",
-            FUNCTION_PROPERTIES,
-            "lambda",
-            "lambda:createdBy",
-        ),
-        SamOwner::StateMachine => (
-            "state machine",
-            STATE_MACHINE_PROPERTIES,
-            "states",
-            "stateMachine:createdBy",
-        ),
+        SamOwner::Function => ("function", FUNCTION_PROPERTIES, "lambda", "lambda:createdBy"),
+        SamOwner::StateMachine => ("state machine", STATE_MACHINE_PROPERTIES, "states", "stateMachine:createdBy"),
     };
-    let globals = scope
-        .stack
-        .template
-        .find(&["Globals", "Function"])
-        .filter(|_| owner == SamOwner::Function);
-    for source in [globals, resource.node.get("Properties")?]
-        .into_iter()
-        .flatten()
-    {
+    let globals = scope.stack.template.find(&["Globals", "Function"]).filter(|_| owner == SamOwner::Function);
+    for source in [globals, resource.node.get("Properties")?].into_iter().flatten() {
         for name in source.map()?.keys().filter(|name| !is_listed(known, name)) {
-            report.skip(
-                resource,
-                &format!("only the {noun}'s unknown property {name}"),
-            );
+            report.skip(resource, &format!("only the {noun}'s unknown property {name}"));
         }
     }
     let tags = role_tags(scope, resource, tag)?;
@@ -102,24 +72,14 @@ pub(super) fn role<'a>(
     let trust = scope.property(resource, "AssumeRolePolicyDocument")?;
     let boundary = scope.property(resource, "PermissionsBoundary")?;
     let properties = at.map([
-        (
-            "AssumeRolePolicyDocument",
-            trust.unwrap_or_else(|| at.text(DEFAULT_TRUST.replace("SERVICE", service))),
-        ),
-        (
-            "PermissionsBoundary",
-            boundary.unwrap_or_else(|| at.node(Value::Null)),
-        ),
+        ("AssumeRolePolicyDocument", trust.unwrap_or_else(|| at.text(DEFAULT_TRUST.replace("SERVICE", service)))),
+        ("PermissionsBoundary", boundary.unwrap_or_else(|| at.node(Value::Null))),
         ("Path", path.unwrap_or_else(|| at.node(Value::Null))),
         ("Policies", at.node(Value::List(inline))),
         ("ManagedPolicyArns", at.node(Value::List(attached))),
         ("Tags", at.node(Value::List(tags))),
     ]);
-    Ok(Some(Evaluated {
-        scope,
-        resource,
-        properties,
-    }))
+    Ok(Some(Evaluated { scope, resource, properties }))
 }
 
 /// Returns the inline policies and the ARNs of the managed policies.
@@ -132,38 +92,23 @@ fn policies(scope: Scope<'_>, resource: &Resource) -> Result<(Vec<Node>, Vec<Nod
             Value::Text(arn) if arn.starts_with("arn:") => attached.push(entry.clone()),
             Value::Text(name) => {
                 let known = aws_policies().iter().find(|known| known.name == name);
-                let (partition, path) = (
-                    scope.stack.target.region.partition(),
-                    known.map_or("/", |known| known.path),
-                );
-                attached.push(
-                    entry
-                        .at
-                        .text(format!("arn:{partition}:iam::aws:policy{path}{name}")),
-                );
+                let (partition, path) = (scope.stack.target.region.partition(), known.map_or("/", |known| known.path));
+                attached.push(entry.at.text(format!("arn:{partition}:iam::aws:policy{path}{name}")));
             }
             _ if entry.get("Statement")?.is_some() => documents.push(entry.clone()),
             _ => documents.extend(expand_template(scope, entry.map()?)?),
         }
     }
     // Kafka and MQ event sources may decrypt their secret.
-    let events = resource
-        .node
-        .find(&["Properties", "Events"])
-        .map(Node::map)
-        .transpose()?;
+    let events = resource.node.find(&["Properties", "Events"]).map(Node::map).transpose()?;
     for event in events.into_iter().flat_map(Map::values) {
         if let Some(key) = event.find(&["Properties", "SecretsManagerKmsKeyId"]) {
             documents.push(allow(scope, "Decrypt", &scope.evaluate(key)?)?);
         }
     }
     let named = documents.into_iter().enumerate().map(|(index, document)| {
-        let name = document
-            .at
-            .text(format!("{:.100}Policy{index}", resource.id));
-        name.at
-            .clone()
-            .map([("PolicyName", name), ("PolicyDocument", document)])
+        let name = document.at.text(format!("{:.100}Policy{index}", resource.id));
+        name.at.clone().map([("PolicyName", name), ("PolicyDocument", document)])
     });
     Ok((named.collect(), attached))
 }
@@ -175,9 +120,15 @@ fn expand_template(scope: Scope<'_>, entry: &Map) -> Result<Vec<Node>> {
         let actions = match name.as_str() {
             "KMSDecryptPolicy" => "Decrypt",
             "KMSEncryptPolicy" => "Encrypt",
-            "KMSEncryptPolicy_v2" => "Encrypt GenerateDataKey GenerateDataKeyWithoutPlaintext GenerateDataKeyPair GenerateDataKeyPairWithoutPlaintext",
+            "KMSEncryptPolicy_v2" => {
+                "Encrypt GenerateDataKey GenerateDataKeyWithoutPlaintext GenerateDataKeyPair GenerateDataKeyPairWithoutPlaintext"
+            }
             _ if is_listed(OTHER_TEMPLATES, name) => continue,
-            _ => return Err(parameters.at.problem(format!("{name} is not a policy template that Keyrum knows; correct the name, or write out its statements"))),
+            _ => {
+                return Err(parameters.at.problem(format!(
+                    "{name} is not a policy template that Keyrum knows; correct the name, or write out its statements"
+                )));
+            }
         };
         parameters.check_fields("KeyId")?;
         documents.push(allow(scope, actions, parameters.require("KeyId")?)?);
@@ -191,9 +142,7 @@ fn allow(scope: Scope<'_>, actions: &str, key_id: &Node) -> Result<Node> {
         return Ok(key_id.clone());
     }
     let at = &key_id.at;
-    let actions = actions
-        .split(' ')
-        .map(|action| at.text(format!("kms:{action}")));
+    let actions = actions.split(' ').map(|action| at.text(format!("kms:{action}")));
     let statement = at.map([
         ("Effect", at.text("Allow")),
         ("Action", at.node(Value::List(actions.collect()))),

@@ -80,30 +80,21 @@ pub(in crate::seed) struct StackFiles {
 /// Returns the name of a file up to its first dot, as a stack name.
 pub(super) fn default_name(file: &Path) -> String {
     let name = file.file_name().unwrap_or_default().to_string_lossy();
-    let stem = name
-        .split('.')
-        .find(|part| !part.is_empty())
-        .unwrap_or("stack");
+    let stem = name.split('.').find(|part| !part.is_empty()).unwrap_or("stack");
     stem.replace(|c: char| !c.is_ascii_alphanumeric(), "-")
 }
 
 /// Returns an absolute path. Only the directory's links are resolved, because services may link to one template.
 fn absolute(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    let resolved = path
-        .parent()
-        .and_then(|dir| Some(dir.canonicalize().ok()?.join(path.file_name()?)));
+    let resolved = path.parent().and_then(|dir| Some(dir.canonicalize().ok()?.join(path.file_name()?)));
     resolved.unwrap_or(path)
 }
 
 /// Returns the directory of a template, or that of its source if `sam build` has written it.
 fn project(file: &Path) -> PathBuf {
     let file = absolute(file);
-    file.parent()
-        .into_iter()
-        .flatten()
-        .take_while(|part| *part != SAM_BUILD)
-        .collect()
+    file.parent().into_iter().flatten().take_while(|part| *part != SAM_BUILD).collect()
 }
 
 /// A pipe or standard input identifies no project, and JSON cannot hold every path.
@@ -122,10 +113,7 @@ fn place(target: &Target) -> String {
 
 /// Returns a checksum that ignores line endings, which differ between checkouts.
 fn checksum(text: &str) -> String {
-    format!(
-        "{:032x}",
-        XxHash3_128::oneshot(text.replace('\r', "").as_bytes())
-    )
+    format!("{:032x}", XxHash3_128::oneshot(text.replace('\r', "").as_bytes()))
 }
 
 impl StackFile {
@@ -140,16 +128,11 @@ impl StackFile {
         }
         let has_same_directory_name = old.file_name() == new.file_name();
         let has_same_text = self.checksum == checksum(claim.text)
-            || !is_gone
-                && std::fs::read(&self.file).is_ok_and(|bytes| bytes == claim.text.as_bytes());
-        [
-            is_gone,
-            has_same_directory_name,
-            has_same_text && self.parameters == parameters,
-        ]
-        .into_iter()
-        .filter(|sign| *sign)
-        .count()
+            || !is_gone && std::fs::read(&self.file).is_ok_and(|bytes| bytes == claim.text.as_bytes());
+        [is_gone, has_same_directory_name, has_same_text && self.parameters == parameters]
+            .into_iter()
+            .filter(|sign| *sign)
+            .count()
             >= 2
     }
 
@@ -158,36 +141,20 @@ impl StackFile {
         let file = absolute(file);
         let is_built = file.iter().chain(&self.file).any(|part| part == SAM_BUILD);
         file == self.file
-            || is_built
-                && file.file_stem() == self.file.file_stem()
-                && project(&file) == project(&self.file)
+            || is_built && file.file_stem() == self.file.file_stem() && project(&file) == project(&self.file)
     }
 
     fn is_claimed(&self, claims: &[Claim<'_>]) -> bool {
-        let mut claims = claims
-            .iter()
-            .filter(|claim| place(&claim.target) == self.place);
-        claims.any(|claim| {
-            if claim.is_named {
-                claim.target.name == self.stack
-            } else {
-                self.is_from(claim.file)
-            }
-        })
+        let mut claims = claims.iter().filter(|claim| place(&claim.target) == self.place);
+        claims.any(|claim| if claim.is_named { claim.target.name == self.stack } else { self.is_from(claim.file) })
     }
 }
 
 impl StackFiles {
     /// Reads the record of a data directory, which may not exist yet.
-    pub(in crate::seed) fn read(
-        data_dir: Option<&Path>,
-        parameters: &[(String, String)],
-    ) -> Result<Self> {
+    pub(in crate::seed) fn read(data_dir: Option<&Path>, parameters: &[(String, String)]) -> Result<Self> {
         let mut stacks = Vec::new();
-        if let Some(file) = data_dir
-            .map(|dir| dir.join(STACK_FILES))
-            .filter(|file| file.exists())
-        {
+        if let Some(file) = data_dir.map(|dir| dir.join(STACK_FILES)).filter(|file| file.exists()) {
             let read = std::fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
             stacks = read.map_err(|cause| position(&file, 1).problem(format!(
                 "cannot read this record of earlier stacks ({cause}); delete it, and name each stack with --seed-file STACK=FILE"
@@ -212,7 +179,11 @@ impl StackFiles {
     /// Stores the record in the data directory, which settles the guesses.
     pub(in crate::seed) fn write(&self) -> Result<(), String> {
         if !self.is_written.load(Ordering::Relaxed) {
-            self.write_file().map_err(|cause| format!("cannot record the stacks in the data directory ({cause}); check its permissions and free space"))?;
+            self.write_file().map_err(|cause| {
+                format!(
+                    "cannot record the stacks in the data directory ({cause}); check its permissions and free space"
+                )
+            })?;
             self.is_written.store(true, Ordering::Relaxed);
         }
         Ok(())
@@ -221,10 +192,7 @@ impl StackFiles {
     fn write_file(&self) -> io::Result<()> {
         match &self.data_dir {
             Some(dir) if !self.stacks.is_empty() || dir.join(STACK_FILES).exists() => {
-                keyrum_node::files::replace(
-                    &dir.join(STACK_FILES),
-                    &serde_json::to_vec_pretty(&self.stacks)?,
-                )
+                keyrum_node::files::replace(&dir.join(STACK_FILES), &serde_json::to_vec_pretty(&self.stacks)?)
             }
             _ => Ok(()),
         }
@@ -259,8 +227,7 @@ impl StackFiles {
         for (claim, target) in claims.iter_mut().zip(targets) {
             let (stack, place, file) = (target.name.clone(), place(&target), absolute(claim.file));
             claim.target = target;
-            self.stacks
-                .retain(|earlier| earlier.stack != stack || earlier.place != place);
+            self.stacks.retain(|earlier| earlier.stack != stack || earlier.place != place);
             if is_recordable(&file) {
                 let relative = self.relative(&file);
                 self.stacks.push(StackFile {
@@ -281,8 +248,7 @@ impl StackFiles {
         let (default, place) = (&claim.target.name, place(&claim.target));
         let suffix = format!("-{default}");
         Vec::from_iter(self.stacks.iter().filter(|earlier| {
-            let has_prefix =
-                earlier.stack.ends_with(&suffix) && default_name(&earlier.file) == *default;
+            let has_prefix = earlier.stack.ends_with(&suffix) && default_name(&earlier.file) == *default;
             earlier.place == place && (earlier.stack == *default || has_prefix)
         }))
     }
@@ -292,10 +258,7 @@ impl StackFiles {
         if claim.is_named {
             return Some(claim.target.name.clone());
         }
-        let own = self
-            .namesakes(claim)
-            .into_iter()
-            .rfind(|earlier| earlier.is_from(claim.file));
+        let own = self.namesakes(claim).into_iter().rfind(|earlier| earlier.is_from(claim.file));
         own.map(|earlier| earlier.stack.clone())
     }
 
@@ -308,40 +271,28 @@ impl StackFiles {
             if self.has_moved_with_data(earlier, file) {
                 usize::MAX
             } else if earlier.stack == *default || is_qualified(&earlier.stack, default, &new) {
-                old.iter()
-                    .rev()
-                    .zip(new.iter().rev())
-                    .take_while(|(old, new)| old == new)
-                    .count()
+                old.iter().rev().zip(new.iter().rev()).take_while(|(old, new)| old == new).count()
             } else {
                 0
             }
         };
-        let free = self
-            .namesakes(claim)
-            .into_iter()
-            .filter(|earlier| !earlier.is_claimed(claims));
+        let free = self.namesakes(claim).into_iter().filter(|earlier| !earlier.is_claimed(claims));
         let best = free.max_by_key(|earlier| likeness(earlier, claim.file))?;
         let score = likeness(best, claim.file);
-        let contenders = claims.iter().filter(|other| {
-            other.target.is_same_stack(&claim.target) && likeness(best, other.file) >= score
-        });
+        let contenders = claims
+            .iter()
+            .filter(|other| other.target.is_same_stack(&claim.target) && likeness(best, other.file) >= score);
         (score > 0 && contenders.count() == 1).then(|| best.stack.clone())
     }
 
     /// Describes what is uncertain about a claim's new `target`. Fails if another project's file has that stack.
     fn guess(&self, claim: &Claim<'_>, target: &Target, loaded: &[Target]) -> Result<Guess> {
         let (name, region, path) = (&target.name, &target.region, claim.file.display());
-        let recorded = |name: &str| {
-            self.stacks
-                .iter()
-                .find(|earlier| earlier.stack == name && earlier.place == place(target))
-        };
+        let recorded =
+            |name: &str| self.stacks.iter().find(|earlier| earlier.stack == name && earlier.place == place(target));
         let holder = recorded(name);
-        let has_moved_with_data =
-            holder.is_some_and(|holder| self.has_moved_with_data(holder, claim.file));
-        if let Some(holder) = holder
-            .filter(|holder| !has_moved_with_data && !holder.resembles(claim, &self.parameters))
+        let has_moved_with_data = holder.is_some_and(|holder| self.has_moved_with_data(holder, claim.file));
+        if let Some(holder) = holder.filter(|holder| !has_moved_with_data && !holder.resembles(claim, &self.parameters))
         {
             return Err(position(claim.file, 1).problem(format!(
                 "the data directory has the stack {name} from {}, whose keys this file would share; for a separate \
@@ -349,20 +300,12 @@ impl StackFiles {
                 holder.file.display()
             )));
         }
-        let gone = self
-            .namesakes(claim)
-            .into_iter()
-            .filter(|earlier| !earlier.file.is_file());
+        let gone = self.namesakes(claim).into_iter().filter(|earlier| !earlier.file.is_file());
         let unrecorded = Some(&claim.target.name).filter(|default| recorded(default).is_none());
-        let other_names = gone
-            .map(|earlier| &earlier.stack)
-            .chain(unrecorded)
-            .filter(|name| {
-                let is_loaded = loaded
-                    .iter()
-                    .any(|other| other.name == **name && other.place() == target.place());
-                holder.is_none() && !is_loaded
-            });
+        let other_names = gone.map(|earlier| &earlier.stack).chain(unrecorded).filter(|name| {
+            let is_loaded = loaded.iter().any(|other| other.name == **name && other.place() == target.place());
+            holder.is_none() && !is_loaded
+        });
         Ok(Guess {
             file: claim.file.to_owned(),
             target: target.clone(),
@@ -376,9 +319,7 @@ impl StackFiles {
 /// Returns the names that a stack can have with one, two or more of its project's innermost directories.
 fn qualified_names<'a>(default: &str, project: &'a Path) -> impl Iterator<Item = String> + use<'a> {
     project.iter().rev().scan(default.to_owned(), |name, dir| {
-        let dir = dir
-            .to_string_lossy()
-            .replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+        let dir = dir.to_string_lossy().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
         *name = format!("{}-{name}", dir.trim_matches('-'));
         Some(name.clone())
     })
@@ -391,19 +332,10 @@ fn is_qualified(stack: &str, default: &str, project: &Path) -> bool {
 /// Returns the shortest name that no other project's claim could have.
 fn distinct_name(claim: &Claim<'_>, claims: &[Claim<'_>]) -> String {
     let (default, own_project) = (&claim.target.name, project(claim.file));
-    let rivals = claims
-        .iter()
-        .filter(|other| other.target.is_same_stack(&claim.target));
-    let rivals = rivals
-        .map(|other| project(other.file))
-        .filter(|other| *other != own_project);
+    let rivals = claims.iter().filter(|other| other.target.is_same_stack(&claim.target));
+    let rivals = rivals.map(|other| project(other.file)).filter(|other| *other != own_project);
     let rivals: Vec<_> = rivals.collect();
-    let is_distinct = |name: &String| {
-        !rivals
-            .iter()
-            .any(|other| is_qualified(name, default, other))
-    };
+    let is_distinct = |name: &String| !rivals.iter().any(|other| is_qualified(name, default, other));
     let name = qualified_names(default, &own_project).find(is_distinct);
-    name.filter(|_| !rivals.is_empty())
-        .unwrap_or_else(|| default.clone())
+    name.filter(|_| !rivals.is_empty()).unwrap_or_else(|| default.clone())
 }

@@ -66,13 +66,8 @@ pub(super) enum SamOwner {
 
 impl Stack {
     pub(super) fn uses_sam(&self) -> bool {
-        let transforms = self
-            .template
-            .find(&["Transform"])
-            .map_or(&[][..], Node::one_or_many);
-        transforms
-            .iter()
-            .any(|name| matches!(name.text(), Ok(SAM_TRANSFORM)))
+        let transforms = self.template.find(&["Transform"]).map_or(&[][..], Node::one_or_many);
+        transforms.iter().any(|name| matches!(name.text(), Ok(SAM_TRANSFORM)))
     }
 }
 
@@ -98,14 +93,10 @@ impl Target {
         let get = |name| overrides.get(&self.name, name);
         let [region, account, name] = ["AWS::Region", "AWS::AccountId", "AWS::StackName"].map(get);
         if let Some(region) = region {
-            self.region = at
-                .text(region)
-                .parse("a Region in --seed-parameter AWS::Region")?;
+            self.region = at.text(region).parse("a Region in --seed-parameter AWS::Region")?;
         }
         if let Some(account) = account {
-            self.account = at
-                .text(account)
-                .parse("12 digits in --seed-parameter AWS::AccountId")?;
+            self.account = at.text(account).parse("12 digits in --seed-parameter AWS::AccountId")?;
         }
         if let Some(name) = name {
             self.name = name.to_owned();
@@ -115,12 +106,7 @@ impl Target {
 
     /// Returns the bytes from which a resource's generated ID or name is made. They are the same at every start.
     pub(super) fn hash(&self, id: &str) -> u128 {
-        let Self {
-            account,
-            region,
-            name,
-            ..
-        } = self;
+        let Self { account, region, name, .. } = self;
         XxHash3_128::oneshot(format!("{account}/{region}/{name}/{id}").as_bytes())
     }
 
@@ -133,11 +119,7 @@ impl Target {
     pub(super) fn generated_name(&self, id: &str) -> String {
         let id_chars = 50 - self.name.len().min(25);
         let name_chars = 50 - id.len().min(id_chars);
-        format!(
-            "{:.name_chars$}-{id:.id_chars$}-{:012X}",
-            self.name,
-            self.hash(id) >> 80
-        )
+        format!("{:.name_chars$}-{id:.id_chars$}-{:012X}", self.name, self.hash(id) >> 80)
     }
 }
 
@@ -162,12 +144,7 @@ impl Loader<'_> {
     }
 
     /// Adds the stacks of a cloud assembly, which is the directory that `cdk synth` writes.
-    pub(super) fn add_assembly(
-        &mut self,
-        dir: &Path,
-        defaults: &Target,
-        named_at: &Position,
-    ) -> Result<()> {
+    pub(super) fn add_assembly(&mut self, dir: &Path, defaults: &Target, named_at: &Position) -> Result<()> {
         let manifest = self.read(&dir.join("manifest.json"), named_at)?;
         for (id, artifact) in manifest.require("artifacts")?.map()? {
             let kind = artifact.require("type")?.text()?;
@@ -196,33 +173,16 @@ impl Loader<'_> {
         self.check_name(&target, &template.at)?;
         let index = self.stacks.len();
         let resources = take_resources(&mut template, index)?;
-        let nested = resources.values().filter_map(|resource| {
-            Some((
-                resource.id.clone(),
-                local_template(resource)?,
-                resource.node.at.clone(),
-            ))
-        });
+        let nested = resources
+            .values()
+            .filter_map(|resource| Some((resource.id.clone(), local_template(resource)?, resource.node.at.clone())));
         let nested: Vec<_> = nested.collect();
-        self.stacks.push(Stack {
-            target: target.clone(),
-            source: self.source,
-            template,
-            resources,
-            parent,
-        });
+        self.stacks.push(Stack { target: target.clone(), source: self.source, template, resources, parent });
         for (id, file, at) in nested {
             let name = format!("{}-{id}", target.name);
             self.check_nesting(index, &file, &at)?;
             let template = self.read(&file, &at)?;
-            let child = self.add_stack(
-                template,
-                Target {
-                    name,
-                    ..target.clone()
-                },
-                Some((index, id.clone())),
-            )?;
+            let child = self.add_stack(template, Target { name, ..target.clone() }, Some((index, id.clone())))?;
             let resource = self.stacks[index].resources.entry(id);
             resource.and_modify(|resource| resource.child = Some(child));
         }
@@ -231,8 +191,7 @@ impl Loader<'_> {
 
     /// Rejects a stack that another seed file has too, because the two would share their keys.
     fn check_name(&self, target: &Target, at: &Position) -> Result<()> {
-        let is_rival =
-            |other: &&Stack| other.source != self.source && other.target.is_same_stack(target);
+        let is_rival = |other: &&Stack| other.source != self.source && other.target.is_same_stack(target);
         match self.stacks.iter().find(is_rival) {
         Some(other) => Err(at.problem(format!(
             "{} also defines the stack {} in {}; give each its own name or Region, as in --seed-file STACK@REGION=FILE",
@@ -247,10 +206,7 @@ impl Loader<'_> {
         let outer = |stack: &&Stack| Some(&self.stacks[stack.parent.as_ref()?.0]);
         let stacks = std::iter::successors(Some(&self.stacks[parent]), outer);
         let mut files = stacks.filter_map(|stack| stack.template.at.file.canonicalize().ok());
-        if file
-            .canonicalize()
-            .is_ok_and(|file| files.any(|outer| outer == file))
-        {
+        if file.canonicalize().is_ok_and(|file| files.any(|outer| outer == file)) {
             return Err(at.problem(format!(
                 "{} includes itself through this nested stack; name another template",
                 file.display()
@@ -262,17 +218,11 @@ impl Loader<'_> {
 
 /// Reads the name, environment and tags of a stack in a manifest.
 fn target_of(id: &str, artifact: &Node, defaults: &Target) -> Result<Target> {
-    let (properties, environment) = (
-        artifact.require("properties")?,
-        artifact.require("environment")?,
-    );
+    let (properties, environment) = (artifact.require("properties")?, artifact.require("environment")?);
     let mut target = defaults.clone();
     target.name = properties.text_of("stackName")?.unwrap_or(id).to_owned();
     let form = "an environment such as aws://111122223333/us-east-1";
-    let parts = environment
-        .text()?
-        .trim_start_matches("aws://")
-        .split_once('/');
+    let parts = environment.text()?.trim_start_matches("aws://").split_once('/');
     let (account, region) = parts.ok_or_else(|| environment.expected(form))?;
     if account != "unknown-account" {
         target.account = environment.at.text(account).parse(form)?;
@@ -289,17 +239,10 @@ fn target_of(id: &str, artifact: &Node, defaults: &Target) -> Result<Target> {
 /// Rejects unknown sections, and macros, which can rewrite any resource.
 fn check_sections(template: &Node) -> Result<()> {
     template.check_fields(SECTIONS)?;
-    for transform in template
-        .get("Transform")?
-        .map_or(&[][..], Node::one_or_many)
-    {
+    for transform in template.get("Transform")?.map_or(&[][..], Node::one_or_many) {
         let name = transform.text().unwrap_or_default();
-        if ![SAM_TRANSFORM, "AWS::LanguageExtensions"].contains(&name)
-            && !name.starts_with("AWS::SecretsManager-")
-        {
-            return Err(transform
-                .at
-                .problem(format!("Keyrum cannot run this transform; {USE_PROCESSED}")));
+        if ![SAM_TRANSFORM, "AWS::LanguageExtensions"].contains(&name) && !name.starts_with("AWS::SecretsManager-") {
+            return Err(transform.at.problem(format!("Keyrum cannot run this transform; {USE_PROCESSED}")));
         }
     }
     Ok(())
@@ -312,40 +255,23 @@ const USE_PROCESSED: &str =
 fn take_resources(template: &mut Node, stack: usize) -> Result<BTreeMap<String, Resource>> {
     let mut resources = BTreeMap::new();
     let section = match &mut template.value {
-        Value::Map(sections) => sections
-            .remove("Resources")
-            .filter(|section| !section.is_null()),
+        Value::Map(sections) => sections.remove("Resources").filter(|section| !section.is_null()),
         _ => None,
     };
     let definitions = match section {
-        Some(Node {
-            value: Value::Map(definitions),
-            ..
-        }) => definitions,
+        Some(Node { value: Value::Map(definitions), .. }) => definitions,
         Some(other) => return Err(other.expected("a mapping")),
         None => BTreeMap::new(),
     };
     for (id, node) in definitions {
         let node = Rc::new(node);
         if id.starts_with("Fn::") {
-            return Err(node
-                .at
-                .problem(format!("Keyrum cannot expand {id}; {USE_PROCESSED}")));
+            return Err(node.at.problem(format!("Keyrum cannot expand {id}; {USE_PROCESSED}")));
         }
         let kind = node.require("Type")?.text()?;
         let mut add = |id: String, kind: &str, sam_owner| {
             let (kind, node, child) = (kind.to_owned(), node.clone(), None);
-            resources.insert(
-                id.clone(),
-                Resource {
-                    stack,
-                    id,
-                    kind,
-                    node,
-                    child,
-                    sam_owner,
-                },
-            );
+            resources.insert(id.clone(), Resource { stack, id, kind, node, child, sam_owner });
         };
         add(id.clone(), kind, None);
         let role = node.find(&["Properties", "Role"]);
@@ -364,17 +290,10 @@ fn take_resources(template: &mut Node, stack: usize) -> Result<BTreeMap<String, 
 
 /// Returns the file of a nested stack, unless only a URL is known.
 fn local_template(resource: &Resource) -> Option<PathBuf> {
-    if !is_listed(
-        "AWS::CloudFormation::Stack AWS::Serverless::Application",
-        &resource.kind,
-    ) {
+    if !is_listed("AWS::CloudFormation::Stack AWS::Serverless::Application", &resource.kind) {
         return None;
     }
-    let places = [
-        ["Metadata", "aws:asset:path"],
-        ["Properties", "TemplateURL"],
-        ["Properties", "Location"],
-    ];
+    let places = [["Metadata", "aws:asset:path"], ["Properties", "TemplateURL"], ["Properties", "Location"]];
     let path = places.iter().find_map(|place| resource.node.find(place))?;
     match &path.value {
         Value::Text(text) if !text.contains("://") => Some(path.at.file.with_file_name(text)),

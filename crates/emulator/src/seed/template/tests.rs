@@ -7,25 +7,16 @@ use super::*;
 /// Translates a template or directory, and returns the report, seeds and policies as text, or else the error.
 fn describe(path: &Path, text: Option<&str>, parameters: &[&str]) -> String {
     let parameters = parameters.iter().map(|text| text.split_once('=').unwrap());
-    let parameters: Vec<_> = parameters
-        .map(|(name, value)| (name.into(), value.into()))
-        .collect();
-    let home = (
-        "111122223333".parse().unwrap(),
-        &"us-east-1".parse().unwrap(),
-    );
+    let parameters: Vec<_> = parameters.map(|(name, value)| (name.into(), value.into())).collect();
+    let home = ("111122223333".parse().unwrap(), &"us-east-1".parse().unwrap());
     let source = SeedSource::from(path.to_owned());
-    let sources = [TemplateSource {
-        source: &source,
-        text: text.map(str::to_owned),
-    }];
-    let (seeds, deployment) =
-        match translate(&sources, home, &parameters, &mut StackFiles::default()) {
-            Ok(translated) => translated,
-            Err(Problem { at, text, .. }) => {
-                return format!("{}:{}: {text}", at.file.display(), at.line);
-            }
-        };
+    let sources = [TemplateSource { source: &source, text: text.map(str::to_owned) }];
+    let (seeds, deployment) = match translate(&sources, home, &parameters, &mut StackFiles::default()) {
+        Ok(translated) => translated,
+        Err(Problem { at, text, .. }) => {
+            return format!("{}:{}: {text}", at.file.display(), at.line);
+        }
+    };
     let mut text = deployment.report;
     for (at, warning) in deployment.catalog.warnings {
         text += &format!("warning on line {}: {warning}\n", at.line);
@@ -35,16 +26,10 @@ fn describe(path: &Path, text: Option<&str>, parameters: &[&str]) -> String {
     }
     for (_, seed) in seeds {
         let days = seed.rotation.map(|rotation| rotation.period.days());
-        text += &format!(
-            "{} {} {days:?} {:?}\n",
-            seed.spec, seed.usage, seed.settings.tags
-        );
+        text += &format!("{} {} {days:?} {:?}\n", seed.spec, seed.usage, seed.settings.tags);
     }
     for settings in deployment.final_settings {
-        text += &format!(
-            "{} enabled={} {}\n",
-            settings.region, settings.is_enabled, settings.policy
-        );
+        text += &format!("{} enabled={} {}\n", settings.region, settings.is_enabled, settings.policy);
     }
     format!("{text}{:?}", deployment.identities).replace(['\\', '"'], "")
 }
@@ -75,9 +60,7 @@ Resources:
 /// Checks the outcome of each case: a tag's value, an override and a part of the result.
 fn check_values(cases: &[(&str, Option<&str>, &str)]) {
     for (value, parameter, expected) in cases {
-        let template = with_key(&format!(
-            "Tags: [{{Key: T, Value: {value}}}, !Ref AWS::NoValue]"
-        ));
+        let template = with_key(&format!("Tags: [{{Key: T, Value: {value}}}, !Ref AWS::NoValue]"));
         check(&template, parameter.as_slice(), &[expected]);
     }
 }
@@ -86,27 +69,11 @@ fn check_values(cases: &[(&str, Option<&str>, &str)]) {
 #[test]
 fn functions_give_their_value() {
     check_values(&[
-        (
-            "!Sub '${Stage}-${AWS::Region}-${!Literal}'",
-            None,
-            "dev-us-east-1-${Literal}",
-        ),
-        (
-            "!Sub ['${A}/${AWS::StackName}', {A: !Ref Stage}]",
-            Some("app:Stage=prod"),
-            "prod/app",
-        ),
+        ("!Sub '${Stage}-${AWS::Region}-${!Literal}'", None, "dev-us-east-1-${Literal}"),
+        ("!Sub ['${A}/${AWS::StackName}', {A: !Ref Stage}]", Some("app:Stage=prod"), "prod/app"),
         ("{'Fn::Join': ['+', {Ref: Names}]}", None, "(T, a+b)"),
-        (
-            "!Select [4, !Split [':', !GetAtt Key.Arn]]",
-            None,
-            "(T, 111122223333)",
-        ),
-        (
-            "!FindInMap [Ids, !Ref Stage, Account]",
-            None,
-            "(T, 012345678901)",
-        ),
+        ("!Select [4, !Split [':', !GetAtt Key.Arn]]", None, "(T, 111122223333)"),
+        ("!FindInMap [Ids, !Ref Stage, Account]", None, "(T, 012345678901)"),
         ("!If [Either, one, two]", None, "(T, one)"),
     ]);
 }
@@ -115,46 +82,14 @@ fn functions_give_their_value() {
 #[test]
 fn missing_values_must_be_supplied() {
     check_values(&[
-        (
-            "!If [Either, one, two]",
-            Some("Stage=prod"),
-            "app.yaml:6: Required is a parameter without a default",
-        ),
-        (
-            "!Ref Stage",
-            Some("Stage=test"),
-            "app.yaml:2: the parameter Stage must be one of dev, prod",
-        ),
-        (
-            "!Ref Stage",
-            Some("Stag=prod"),
-            "--seed-parameter Stag is not a parameter",
-        ),
-        (
-            "!Ref Bucket",
-            None,
-            "supply it with --seed-parameter 'Bucket=VALUE'",
-        ),
-        (
-            "!GetAtt [Bucket, Arn]",
-            Some("Bucket.Arn=given"),
-            "(T, given)",
-        ),
-        (
-            "!ImportValue Shared",
-            None,
-            "app.yaml:9: Shared is not exported",
-        ),
-        (
-            "!Sub '{{resolve:ssm:/${Stage}}}'",
-            None,
-            "--seed-parameter 'ssm:/dev=VALUE'",
-        ),
-        (
-            "!Cidr [a, 1, 2]",
-            None,
-            "app.yaml:9: Keyrum cannot evaluate Fn::Cidr",
-        ),
+        ("!If [Either, one, two]", Some("Stage=prod"), "app.yaml:6: Required is a parameter without a default"),
+        ("!Ref Stage", Some("Stage=test"), "app.yaml:2: the parameter Stage must be one of dev, prod"),
+        ("!Ref Stage", Some("Stag=prod"), "--seed-parameter Stag is not a parameter"),
+        ("!Ref Bucket", None, "supply it with --seed-parameter 'Bucket=VALUE'"),
+        ("!GetAtt [Bucket, Arn]", Some("Bucket.Arn=given"), "(T, given)"),
+        ("!ImportValue Shared", None, "app.yaml:9: Shared is not exported"),
+        ("!Sub '{{resolve:ssm:/${Stage}}}'", None, "--seed-parameter 'ssm:/dev=VALUE'"),
+        ("!Cidr [a, 1, 2]", None, "app.yaml:9: Keyrum cannot evaluate Fn::Cidr"),
         ("!If [Loop, a, b]", None, "refers to itself"),
     ]);
 }
@@ -163,31 +98,18 @@ fn missing_values_must_be_supplied() {
 #[test]
 fn key_properties_apply_or_are_rejected() {
     for (properties, expected) in [
-        (
-            "KeySpec: HMAC_256, KeyUsage: GENERATE_VERIFY_MAC",
-            "HMAC_256 GENERATE_VERIFY_MAC",
-        ),
-        (
-            "EnableKeyRotation: True, RotationPeriodInDays: 90",
-            "Some(90)",
-        ),
+        ("KeySpec: HMAC_256, KeyUsage: GENERATE_VERIFY_MAC", "HMAC_256 GENERATE_VERIFY_MAC"),
+        ("EnableKeyRotation: True, RotationPeriodInDays: 90", "Some(90)"),
         ("Enabled: false", "enabled=false"),
         ("MultiRegion: true", ":key/mrk-"),
         ("", "skipped Bucket (AWS::S3::Bucket)"),
-        (
-            "KeySpec: HMAC_256",
-            "app.yaml:9: `KeyUsage` cannot be ENCRYPT_DECRYPT",
-        ),
+        ("KeySpec: HMAC_256", "app.yaml:9: `KeyUsage` cannot be ENCRYPT_DECRYPT"),
         ("KeyPolicies: {}", "app.yaml:9: `KeyPolicies` is unknown"),
         ("Enabled: true, Enabled: false", "appears twice"),
     ] {
         check(&with_key(properties), &[], &[expected]);
     }
-    check(
-        "Transform: Macro\nResources: {}",
-        &[],
-        &["app.yaml:1: Keyrum cannot run"],
-    );
+    check("Transform: Macro\nResources: {}", &[], &["app.yaml:1: Keyrum cannot run"]);
 }
 
 /// Catches a placeholder that could change a decision, and a harmless reference that stops the load.
@@ -203,19 +125,9 @@ fn placeholders_stand_only_where_they_decide_nothing() {
         ("kms:*", "Resource: !Ref Bucket", false),
     ] {
         let document = format!("Statement: [{{Effect: Deny, Action: '{action}', {rest}}}]");
-        let policy = format!(
-            "Type: AWS::IAM::ManagedPolicy, Properties: {{PolicyDocument: {{{document}}}}}"
-        );
-        let expected = if is_harmless {
-            "cannot change a KMS decision: Bucket"
-        } else {
-            "app.yaml:10: Bucket"
-        };
-        check(
-            &format!("{}\n  Policy: {{{policy}}}", with_key("")),
-            &[],
-            &[expected],
-        );
+        let policy = format!("Type: AWS::IAM::ManagedPolicy, Properties: {{PolicyDocument: {{{document}}}}}");
+        let expected = if is_harmless { "cannot change a KMS decision: Bucket" } else { "app.yaml:10: Bucket" };
+        check(&format!("{}\n  Policy: {{{policy}}}", with_key("")), &[], &[expected]);
     }
 }
 
@@ -243,20 +155,11 @@ Resources:
         "skipped Extra (for outside, which no template defines)",
     ];
     check(template, &[], &expected);
-    check(
-        &template.replace("S3Read", "S4Read"),
-        &[],
-        &["app.yaml:7: S4ReadPolicy is not"],
-    );
+    check(&template.replace("S3Read", "S4Read"), &[], &["app.yaml:7: S4ReadPolicy is not"]);
     let arn = "arn:aws:iam::111122223333:policy/shared";
     let template = template.replace("!Ref Boundary", arn);
-    check(
-        &template,
-        &[],
-        &["app.yaml:2: no template defines the policy"],
-    );
-    let document =
-        format!("{arn}={{Statement: {{Effect: Deny, Action: kms:Verify, Resource: '*'}}}}");
+    check(&template, &[], &["app.yaml:2: no template defines the policy"]);
+    let document = format!("{arn}={{Statement: {{Effect: Deny, Action: kms:Verify, Resource: '*'}}}}");
     check(&template, &[&document], &["kms:Verify"]);
 }
 
@@ -270,15 +173,8 @@ fn stacks_of_a_directory_share_values() {
             "{name}: {{type: 'aws:cloudformation:stack', environment: 'aws://444455556666/{region}', properties: {{templateFile: {name}.json, tags: {{team: a}}}}}}"
         )
     };
-    let stacks = [
-        stack("A", "unknown-region"),
-        stack("B", "us-east-1"),
-        stack("C", "eu-west-1"),
-    ];
-    write(
-        "manifest.json",
-        &format!("artifacts: {{{}}}", stacks.join(", ")),
-    );
+    let stacks = [stack("A", "unknown-region"), stack("B", "us-east-1"), stack("C", "eu-west-1")];
+    write("manifest.json", &format!("artifacts: {{{}}}", stacks.join(", ")));
     write(
         "A.json",
         "Resources: {Nested: {Type: AWS::CloudFormation::Stack, Properties: {TemplateURL: N.json, Parameters: {Key: !ImportValue B-key}}}}",
@@ -287,15 +183,15 @@ fn stacks_of_a_directory_share_values() {
         "N.json",
         "{Parameters: {Key: {Type: String}}, Resources: {Alias: {Type: AWS::KMS::Alias, Properties: {AliasName: alias/a, TargetKeyId: !Ref Key}}}}",
     );
-    write("B.json", "Outputs: {Arn: {Value: !GetAtt Key.Arn, Export: {Name: !Sub '${AWS::StackName}-key'}}}
+    write(
+        "B.json",
+        "Outputs: {Arn: {Value: !GetAtt Key.Arn, Export: {Name: !Sub '${AWS::StackName}-key'}}}
 Resources:
   Key: {Type: AWS::KMS::Key, Properties: {MultiRegion: true}}
-  Writer: {Type: Custom::CrossRegionExportWriter, Properties: {WriterProps: {exports: {/arn: !GetAtt Key.Arn}}}}");
+  Writer: {Type: Custom::CrossRegionExportWriter, Properties: {WriterProps: {exports: {/arn: !GetAtt Key.Arn}}}}",
+    );
     for (primary, expected) in [
-        (
-            "!GetAtt Reader./arn",
-            "Replica: arn:aws:kms:eu-west-1:444455556666:key/mrk-",
-        ),
+        ("!GetAtt Reader./arn", "Replica: arn:aws:kms:eu-west-1:444455556666:key/mrk-"),
         (
             "!GetStackOutput {StackName: B, OutputName: Arn, Region: us-east-1}",
             "arn:aws:kms:us-east-1:444455556666:alias/a",
@@ -319,26 +215,14 @@ Resources:
 fn expansion_is_bounded() {
     let anchors = (1..40).map(|n| format!("  a{n}: &a{n} [*a{0}, *a{0}]\n", n - 1));
     check(
-        &format!(
-            "Metadata:\n  a0: &a0 {}\n{}",
-            "x".repeat(999),
-            String::from_iter(anchors)
-        ),
+        &format!("Metadata:\n  a0: &a0 {}\n{}", "x".repeat(999), String::from_iter(anchors)),
         &[],
         &["too large once its YAML anchors"],
     );
-    check(
-        &format!("Resources: {}{}", "[".repeat(99), "]".repeat(99)),
-        &[],
-        &["nested too deeply"],
-    );
+    check(&format!("Resources: {}{}", "[".repeat(99), "]".repeat(99)), &[], &["nested too deeply"]);
     let double = |inner, _| format!("!Sub ['${{A}}${{A}}', {{A: {inner}}}]");
     let text = (0..25).fold("x".repeat(999), double);
-    check(
-        &with_key(&format!("Description: {text}")),
-        &[],
-        &["too large once its functions"],
-    );
+    check(&with_key(&format!("Description: {text}")), &[], &["too large once its functions"]);
 }
 
 /// Catches a Deny that is lost because its resource or its holder is skipped.
@@ -350,27 +234,12 @@ fn a_skipped_resource_hides_no_deny() {
         )
     };
     for (resource, expected) in [
-        (
-            deny("kms:Encrypt", "outside"),
-            "a Deny for it would be lost",
-        ),
+        (deny("kms:Encrypt", "outside"), "a Deny for it would be lost"),
         (deny("s3:*", "outside"), "skipped It (for outside"),
-        (
-            deny("s3:*", "arn:aws:iam::111122223333:role/app"),
-            "not an ARN",
-        ),
-        (
-            "{Type: AWS::IAM::Polcy}".to_owned(),
-            "not a resource type that Keyrum knows",
-        ),
-        (
-            "{Type: AWS::IAM::InstanceProfile}".to_owned(),
-            "skipped It (AWS::IAM::InstanceProfile)",
-        ),
-        (
-            "{Type: AWS::Organizations::Policy}".to_owned(),
-            "could deny what Keyrum allows",
-        ),
+        (deny("s3:*", "arn:aws:iam::111122223333:role/app"), "not an ARN"),
+        ("{Type: AWS::IAM::Polcy}".to_owned(), "not a resource type that Keyrum knows"),
+        ("{Type: AWS::IAM::InstanceProfile}".to_owned(), "skipped It (AWS::IAM::InstanceProfile)"),
+        ("{Type: AWS::Organizations::Policy}".to_owned(), "could deny what Keyrum allows"),
     ] {
         check(&format!("Resources:\n  It: {resource}"), &[], &[expected]);
     }
@@ -389,47 +258,22 @@ Resources:
     Properties:
       AssumeRolePolicyDocument:
         Statement: {Effect: Allow, Action: 'sts:AssumeRoleWithWebIdentity', Principal: {Federated: !Ref Provider}}";
-    check(
-        template,
-        &[],
-        &["arn:aws:iam::111122223333:oidc-provider/ci.example.com"],
-    );
+    check(template, &[], &["arn:aws:iam::111122223333:oidc-provider/ci.example.com"]);
 }
 
 /// Catches a wrong name or ARN of a skipped resource, and a pattern in the table that cannot be expanded.
 #[test]
 fn skipped_resources_have_names_and_arns() {
     let check_attribute = |kind: &str, properties: &str, reference: &str, expected: &str| {
-        let key = with_key(&format!(
-            "Tags: [{{Key: T, Value: !Sub '${{{reference}}}'}}]"
-        ));
-        check(
-            &format!("{key}\n  It: {{Type: AWS::{kind}, Properties: {{{properties}}}}}"),
-            &[],
-            &[expected],
-        );
+        let key = with_key(&format!("Tags: [{{Key: T, Value: !Sub '${{{reference}}}'}}]"));
+        check(&format!("{key}\n  It: {{Type: AWS::{kind}, Properties: {{{properties}}}}}"), &[], &[expected]);
     };
     for (kind, properties, reference, expected) in [
-        (
-            "SNS::Topic",
-            "TopicName: !Ref Stage",
-            "It",
-            "(T, arn:aws:sns:us-east-1:111122223333:dev)",
-        ),
+        ("SNS::Topic", "TopicName: !Ref Stage", "It", "(T, arn:aws:sns:us-east-1:111122223333:dev)"),
         ("SQS::Queue", "FifoQueue: true", "It.Arn", ".fifo)"),
         ("S3::Bucket", "", "It.Arn", "(T, arn:aws:s3:::app-it-"),
-        (
-            "Events::Rule",
-            "Name: r, EventBusName: b",
-            "It.Arn",
-            ":rule/b/r)",
-        ),
-        (
-            "S3::Bucket",
-            "BucketName: !Ref Required",
-            "It",
-            "'Required=VALUE'",
-        ),
+        ("Events::Rule", "Name: r, EventBusName: b", "It.Arn", ":rule/b/r)"),
+        ("S3::Bucket", "BucketName: !Ref Required", "It", "'Required=VALUE'"),
         ("S3::Bucket", "BucketName: !Ref It", "It", "'It=VALUE'"),
         (
             "Lambda::Alias",
@@ -437,34 +281,19 @@ fn skipped_resources_have_names_and_arns() {
             "It",
             "(T, arn:aws:lambda:us-east-1:111122223333:function:f:live)",
         ),
-        (
-            "Serverless::Function",
-            "FunctionName: f, AutoPublishAlias: live",
-            "It.Alias",
-            ":function:f:live)",
-        ),
+        ("Serverless::Function", "FunctionName: f, AutoPublishAlias: live", "It.Alias", ":function:f:live)"),
         ("Serverless::Function", "", "It.Alias", "'It.Alias=VALUE'"),
         ("Serverless::LayerVersion", "", "It", ":layer:It:1)"),
         ("S3::Bucket", "", "It.Arm", "'It.Arm=VALUE'"),
     ] {
         check_attribute(kind, properties, reference, expected);
     }
-    for row in include_str!("derived_values.txt")
-        .lines()
-        .filter(|row| !row.starts_with('#'))
-    {
+    for row in include_str!("derived_values.txt").lines().filter(|row| !row.starts_with('#')) {
         let columns: Vec<_> = row.split(' ').collect();
-        for attribute in columns[2..]
-            .iter()
-            .filter_map(|column| column.split([',', '=']).next())
-        {
+        for attribute in columns[2..].iter().filter_map(|column| column.split([',', '=']).next()) {
             check_attribute(
                 columns[0],
-                if row.contains("{.") {
-                    "Name: a, StageName: a, AutoPublishAlias: a"
-                } else {
-                    ""
-                },
+                if row.contains("{.") { "Name: a, StageName: a, AutoPublishAlias: a" } else { "" },
                 &format!("It.{attribute}").replace(".Ref", ""),
                 "(T, ",
             );
@@ -487,18 +316,9 @@ Resources:
       Policies:
         - KMSDecryptPolicy: {KeyId: !Sub '${C}${D}'}
         - Statement: {Effect: Allow, Action: 's3:*', Resource: !Ref Harmless}";
-    check(
-        template,
-        &[],
-        &[
-            "9 values are missing",
-            "app.yaml, line 11: D is a parameter",
-        ],
-    );
+    check(template, &[], &["9 values are missing", "app.yaml, line 11: D is a parameter"]);
     let limit = "arn:aws:iam::111122223333:policy/limit={Statement: {Effect: Allow, Action: '*', Resource: '*'}}";
-    let values = [
-        "A=1", "B=2", "C=c", "D=d", "E=e", "F=true", "ssm:g=g", "ssm:h=h", limit,
-    ];
+    let values = ["A=1", "B=2", "C=c", "D=d", "E=e", "F=true", "ssm:g=g", "ssm:h=h", limit];
     check(template, &values, &["key/cd", "one: gh"]);
 }
 
@@ -530,11 +350,7 @@ key'
             "line 13: this",
         ],
     );
-    check(
-        &template.replace("Description", "KeyPolicy"),
-        &[],
-        &["app.yaml:4: `KeyPolicy` is unknown"],
-    );
+    check(&template.replace("Description", "KeyPolicy"), &[], &["app.yaml:4: `KeyPolicy` is unknown"]);
     for value in ["'a-b'#c", "!Join [-, [a, b]]", "\n        |-\n         a-b"] {
         let template = format!(
             "Description: Keys\nResources:\n Key:\n  Type: AWS::KMS::Key\n  Properties:\n      Tags:\n      - Key: é\n        Value: {value}\n"
@@ -542,11 +358,7 @@ key'
         assert!(document::is_template(&template));
         check(&template, &[], &["(é, a-b)", "YAML requires"]);
     }
-    check(
-        &format!("Metadata: [{}]", "-,".repeat(251)),
-        &[],
-        &["app.yaml:1: plain scalar"],
-    );
+    check(&format!("Metadata: [{}]", "-,".repeat(251)), &[], &["app.yaml:1: plain scalar"]);
 }
 
 /// Catches a template that AWS would reject but that loads silently, and a warning about one that AWS would deploy.
@@ -556,18 +368,8 @@ fn undeployable_templates_get_a_warning() {
     let outside = "arn:aws:iam::111122223333:role/outside";
     for (admin, user, resource, expected) in [
         (root, role, "'*'", None),
-        (
-            root,
-            "arn:aws:iam::444455556666:role/partner",
-            "!GetAtt Key.Arn",
-            None,
-        ),
-        (
-            outside,
-            role,
-            "'*'",
-            Some("line 7: unknown arn:aws:iam::111122223333:role/outside"),
-        ),
+        (root, "arn:aws:iam::444455556666:role/partner", "!GetAtt Key.Arn", None),
+        (outside, role, "'*'", Some("line 7: unknown arn:aws:iam::111122223333:role/outside")),
         (role, root, "'*'", Some("lockout")),
         ("444455556666", root, "'*'", Some("lockout")),
         (root, role, "!Sub '${Key.Arn}'", Some("Key -> Role -> Key")),
@@ -586,11 +388,7 @@ fn undeployable_templates_get_a_warning() {
       AssumeRolePolicyDocument: {{Statement: {{Effect: Allow, Action: 'sts:AssumeRole', Principal: {{AWS: {root}}}}}}}
       Policies: [{{PolicyName: p, PolicyDocument: {{Statement: {{Effect: Allow, Action: 'kms:*', Resource: {resource}}}}}}}]");
         let text = describe(Path::new("app.yaml"), Some(&template), &[]);
-        assert_eq!(
-            text.matches("warning").count(),
-            expected.iter().count(),
-            "{text}"
-        );
+        assert_eq!(text.matches("warning").count(), expected.iter().count(), "{text}");
         assert!(text.contains(expected.unwrap_or("enabled=true")), "{text}");
     }
 }
@@ -637,24 +435,12 @@ fn files_share_one_budget() {
 #[test]
 fn mistyped_resources_get_a_warning() {
     for (template, expected) in [
-        (
-            "Resources:\n  A: {Type: \u{a0}AWS::KMS::Key}",
-            "line 2: the line contains a non-ASCII space",
-        ),
+        ("Resources:\n  A: {Type: \u{a0}AWS::KMS::Key}", "line 2: the line contains a non-ASCII space"),
         ("Resources: {A: {Type: “AWS::KMS::Key”}}", "curly quotes"),
-        (
-            "{\"Resources\": {\n/* c */ \"A\": {\"Type\": \"AWS::KMS::Key\"}}}",
-            "line 2: the line contains a comment",
-        ),
+        ("{\"Resources\": {\n/* c */ \"A\": {\"Type\": \"AWS::KMS::Key\"}}}", "line 2: the line contains a comment"),
         ("Resources: {A: {Type: AWS:IAM::Policy}}", "A is not loaded"),
-        (
-            "Resources: {My-Key: {Type: AWS::KMS::Key}}",
-            "reject the logical ID",
-        ),
-        (
-            "Resources: {A: {Type: AWS::Serverless::Function}}",
-            "add `Transform",
-        ),
+        ("Resources: {My-Key: {Type: AWS::KMS::Key}}", "reject the logical ID"),
+        ("Resources: {A: {Type: AWS::Serverless::Function}}", "add `Transform"),
     ] {
         check(template, &[], &[expected]);
     }
@@ -663,10 +449,7 @@ fn mistyped_resources_get_a_warning() {
         r#"{"Description": "\" it's “http://a/*”", "Resources": {"A": {"Type": "A::B::C::MODULE"}}}"#,
     ] {
         let text = describe(Path::new("app.yaml"), Some(template), &[]);
-        assert!(
-            text.contains("skipped A") && !text.contains("warning"),
-            "{text}"
-        );
+        assert!(text.contains("skipped A") && !text.contains("warning"), "{text}");
     }
 }
 
@@ -683,15 +466,14 @@ Resources: {Key: {Type: AWS::KMS::Key, Properties: {Description: !ImportValue sh
         ("Stage: prod", "other", Some("Team has no value")),
         ("Team: a", "shared", Some("app -> app-Child -> app")),
     ] {
-        let parent = format!("Resources:
+        let parent = format!(
+            "Resources:
   Child: {{Type: AWS::CloudFormation::Stack, Properties: {{TemplateURL: child.yaml, Parameters: {{{parameters}}}}}}}
-Outputs: {{Name: {{Value: a, Export: {{Name: {export}}}}}}}");
+Outputs: {{Name: {{Value: a, Export: {{Name: {export}}}}}}}"
+        );
         let text = describe(&dir.path().join("app.yaml"), Some(&parent), &[]);
         assert_eq!(text.contains("warning"), expected.is_some(), "{text}");
-        assert!(
-            text.contains(expected.unwrap_or("stack app-Child")),
-            "{text}"
-        );
+        assert!(text.contains(expected.unwrap_or("stack app-Child")), "{text}");
     }
 }
 

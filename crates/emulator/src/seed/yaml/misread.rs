@@ -10,11 +10,7 @@ const COMMENT: &str = "the line contains a comment, which JSON does not allow: r
 
 /// Returns the number of the first such line, with the cause and the remedy.
 pub(in crate::seed) fn misread_line(text: &str) -> Option<(usize, &'static str)> {
-    if text.trim_start().starts_with(['{', '/']) {
-        in_json(text)
-    } else {
-        in_yaml(text)
-    }
+    if text.trim_start().starts_with(['{', '/']) { in_json(text) } else { in_yaml(text) }
 }
 
 /// Searches the text between the strings.
@@ -48,13 +44,9 @@ fn in_yaml(text: &str) -> Option<(usize, &'static str)> {
         value.ends_with(is_unusual_space) || parts.any(|part| part.starts_with(is_lookalike))
     };
     let mut events = Parser::new_from_str(text).map_while(Result::ok);
-    let (_, span) = events.find(|(event, _)| {
-        matches!(event, Event::Scalar(value, ScalarStyle::Plain, ..) if is_misread(value))
-    })?;
-    let mut lines = text
-        .lines()
-        .zip(1..)
-        .skip(span.start.line().saturating_sub(1));
+    let (_, span) =
+        events.find(|(event, _)| matches!(event, Event::Scalar(value, ScalarStyle::Plain, ..) if is_misread(value)))?;
+    let mut lines = text.lines().zip(1..).skip(span.start.line().saturating_sub(1));
     lines.find_map(|(text, line)| Some((line, suspicious_character_hint(text, 1)?)))
 }
 

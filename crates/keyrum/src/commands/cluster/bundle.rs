@@ -31,16 +31,9 @@ pub(crate) async fn create(args: &CreateBundle) -> Result<(), Failure> {
     let world = World::real();
     if args.output.exists() {
         let to = args.output.display();
-        return Err(format!(
-            "nothing was bundled: {to} already exists; choose another file with --output"
-        )
-        .into());
+        return Err(format!("nothing was bundled: {to} already exists; choose another file with --output").into());
     }
-    let selector = cli::ClusterSelector {
-        config: args.config.clone(),
-        data: args.data.clone(),
-        endpoint: None,
-    };
+    let selector = cli::ClusterSelector { config: args.config.clone(), data: args.data.clone(), endpoint: None };
     let data = selection::refreshed_data_dir(&selector).await?;
     let config = match &args.config {
         Some(config) => config.clone(),
@@ -48,14 +41,16 @@ pub(crate) async fn create(args: &CreateBundle) -> Result<(), Failure> {
     };
     let (topology, topology_text) = Topology::load_with_text(&config)?;
     if !topology.seed_files.is_empty() {
-        return Err("a cluster on several hosts cannot load `seed_files`; remove the setting. To get the keys onto several \
-            hosts, load them with `keyrum cluster up`, and use `keyrum cluster backup` and `restore`".into());
+        return Err(
+            "a cluster on several hosts cannot load `seed_files`; remove the setting. To get the keys onto several \
+            hosts, load them with `keyrum cluster up`, and use `keyrum cluster backup` and `restore`"
+                .into(),
+        );
     }
     let data_dir = DataDir::claim_multi_host(&data, &topology, &topology_text, &*world.entropy)?;
     let already_bundled = possibly_started_elsewhere(&data_dir, &args.nodes).await?;
     let expires_at_ms = world.clock.now().0 + to_millis(args.valid_for);
-    let (bundle_text, code) =
-        data_dir.bundle(&args.nodes, UnixMillis(expires_at_ms), &*world.entropy)?;
+    let (bundle_text, code) = data_dir.bundle(&args.nodes, UnixMillis(expires_at_ms), &*world.entropy)?;
     files::replace(&args.output, bundle_text.as_bytes()).map_err(io_at(&args.output))?;
     if !already_bundled.is_empty() {
         output::print_stderr(&format!(
@@ -71,15 +66,10 @@ pub(crate) async fn create(args: &CreateBundle) -> Result<(), Failure> {
          that machine. The command prompts for the following code. Send the code separately from the file:",
         args.output.display(),
         list(&args.nodes),
-        humantime::format_rfc3339_seconds(
-            UNIX_EPOCH + Duration::from_millis(expires_at_ms.min(YEAR_9999_MS))
-        ),
+        humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(expires_at_ms.min(YEAR_9999_MS))),
         args.output.display(),
     ));
-    let (code, nodes) = (
-        code.to_display_string(),
-        args.nodes.iter().map(NodeName::to_string),
-    );
+    let (code, nodes) = (code.to_display_string(), args.nodes.iter().map(NodeName::to_string));
     let json = json!({
         "output": std::path::absolute(&args.output)?.to_string_lossy(), "code": *code,
         "nodes": Vec::from_iter(nodes), "expires_at_ms": expires_at_ms,
@@ -87,10 +77,7 @@ pub(crate) async fn create(args: &CreateBundle) -> Result<(), Failure> {
     output::report(&format!("{}\n", *code), &json)?;
     let local_nodes = data_dir.own_nodes();
     if !local_nodes.is_empty() {
-        output::print_stderr(&format!(
-            "keyrum: these nodes remain on this machine: {}",
-            list(&local_nodes)
-        ));
+        output::print_stderr(&format!("keyrum: these nodes remain on this machine: {}", list(&local_nodes)));
     }
     Ok(())
 }
@@ -99,15 +86,11 @@ pub(crate) async fn create(args: &CreateBundle) -> Result<(), Failure> {
 pub(crate) async fn unpack(args: &UnpackBundle) -> Result<(), Failure> {
     let mut signals = Signals::catch()?;
     let world = World::real();
-    let data = selection::data_dir_to_create(&cli::ClusterSelector {
-        config: None,
-        data: args.data.clone(),
-        endpoint: None,
-    })?;
+    let data =
+        selection::data_dir_to_create(&cli::ClusterSelector { config: None, data: args.data.clone(), endpoint: None })?;
     let bundle = Bundle::read(&args.file, &data, &*world.clock)?;
     let nodes = list(&bundle.header().nodes);
-    let prompt =
-        format!("Enter the code that was printed with the bundle for {nodes} (input is hidden):");
+    let prompt = format!("Enter the code that was printed with the bundle for {nodes} (input is hidden):");
     let code = unlock::read_bundle_code(&world, &prompt, &mut signals).await?;
     let data_dir = bundle.unpack(&code, &*world.entropy)?;
     // The bundle may be older than the cluster's last membership change.
@@ -117,17 +100,14 @@ pub(crate) async fn unpack(args: &UnpackBundle) -> Result<(), Failure> {
     exposure::warn_about_exposed_files(&data_dir, &topology);
     for node in data_dir.own_nodes() {
         let (region, id, data) = (&node.region, node.id, root.display());
-        start_commands += &format!(
-            "  keyrum node --region {region} --node {id} --config {data}/{TOPOLOGY} --data {data}\n"
-        );
+        start_commands +=
+            &format!("  keyrum node --region {region} --node {id} --config {data}/{TOPOLOGY} --data {data}\n");
     }
     output::print(&format!(
         "unpacked the bundle. Start each of this machine's nodes with its command:\n\n{start_commands}"
     ))?;
     let nodes = Vec::from_iter(data_dir.own_nodes().iter().map(NodeName::to_string));
-    Ok(output::report_messages(
-        json!({ "data": root.to_string_lossy(), "nodes": nodes }),
-    )?)
+    Ok(output::report_messages(json!({ "data": root.to_string_lossy(), "nodes": nodes }))?)
 }
 
 /// Returns the `nodes` that belong to another host, except those that were only registered: the nodes of a Region that
@@ -136,16 +116,14 @@ async fn possibly_started_elsewhere<'a>(
     data_dir: &DataDir,
     nodes: &'a [NodeName],
 ) -> Result<Vec<&'a NodeName>, Failure> {
-    let is_elsewhere =
-        |node: &&NodeName| !data_dir.is_own(node) && !data_dir.is_joining(&node.region);
+    let is_elsewhere = |node: &&NodeName| !data_dir.is_own(node) && !data_dir.is_joining(&node.region);
     let mut nodes = Vec::from_iter(nodes.iter().filter(is_elsewhere));
     if !nodes.is_empty() {
         let reports = status::report(&RunningCluster::standalone(data_dir)?).await?;
         let statuses = reports.iter().filter_map(|report| report.status.as_ref());
         for leader in statuses.filter(|status| status.role == Role::Leader) {
             let members = [&leader.voters[..], &leader.learners].concat();
-            nodes
-                .retain(|node| node.region.as_str() != leader.region || members.contains(&node.id));
+            nodes.retain(|node| node.region.as_str() != leader.region || members.contains(&node.id));
         }
     }
     Ok(nodes)

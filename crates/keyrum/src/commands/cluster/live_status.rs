@@ -17,9 +17,7 @@ use crate::{Failure, watch};
 /// The maximum line width, which fits a standard terminal.
 const LINE_WIDTH_MAX: usize = 80;
 
-const HEADINGS: [&str; 8] = [
-    "NODE", "ROLE", "TERM", "APPLIED", "BEHIND", "APPLY/S", "PENDING", "KEYS",
-];
+const HEADINGS: [&str; 8] = ["NODE", "ROLE", "TERM", "APPLIED", "BEHIND", "APPLY/S", "PENDING", "KEYS"];
 
 /// Shows the cluster until an interrupt, or until the output is closed.
 pub(super) async fn watch(controller: &Controller) -> Result<(), Failure> {
@@ -28,11 +26,7 @@ pub(super) async fn watch(controller: &Controller) -> Result<(), Failure> {
         let reports = controller.status().await?.nodes;
         let problems = describe_problems(&reports, World::real().clock.now());
         let current = AppliedSample::from_reports(&reports);
-        let text = format!(
-            "{}{}",
-            table(&reports, &previous, &current),
-            wrap_lines(&problems)
-        );
+        let text = format!("{}{}", table(&reports, &previous, &current), wrap_lines(&problems));
         previous = current;
         Ok(text)
     };
@@ -53,20 +47,14 @@ impl AppliedSample {
             let applied = report.status.as_ref()?.applied?;
             Some((report.node.clone(), applied))
         });
-        Self {
-            at: Some(Instant::now()),
-            applied: applied.collect(),
-        }
+        Self { at: Some(Instant::now()), applied: applied.collect() }
     }
 
     /// Returns how many log entries per second `node` has applied since `previous`, or `None` if either sample lacks
     /// the node.
     fn apply_rate(&self, previous: &Self, node: &NodeName) -> Option<u64> {
         let elapsed_ms = self.at?.duration_since(previous.at?).as_millis().max(1);
-        let entries = self
-            .applied
-            .get(node)?
-            .saturating_sub(*previous.applied.get(node)?);
+        let entries = self.applied.get(node)?.saturating_sub(*previous.applied.get(node)?);
         u64::try_from(u128::from(entries) * 1000 / elapsed_ms).ok()
     }
 }
@@ -98,10 +86,7 @@ fn table(reports: &[NodeReport], previous: &AppliedSample, current: &AppliedSamp
             role(status),
             status.term.to_string(),
             applied.to_string(),
-            highest_commit
-                .unwrap_or(0)
-                .saturating_sub(applied)
-                .to_string(),
+            highest_commit.unwrap_or(0).saturating_sub(applied).to_string(),
             rate.map_or_else(|| "-".to_owned(), |rate| rate.to_string()),
             status.proposing.to_string(),
             status.keys.to_string(),
@@ -170,23 +155,13 @@ mod tests {
     /// Catches a table that is too wide for a standard terminal, and one that does not show that a node lags.
     #[test]
     fn the_table_fits_the_terminal_and_shows_lag() {
-        let mut reports = vec![
-            node_report(1, 123_456_789),
-            node_report(2, 123_456_700),
-            node_report(3, 0),
-        ];
+        let mut reports = vec![node_report(1, 123_456_789), node_report(2, 123_456_700), node_report(3, 0)];
         reports[2].status = None;
         reports[2].process_state = ProcessState::Killed;
         let current = AppliedSample::from_reports(&reports);
         let table = table(&reports, &AppliedSample::default(), &current);
-        assert!(
-            table.lines().all(|line| line.len() <= LINE_WIDTH_MAX),
-            "{table}"
-        );
-        let rows: Vec<Vec<_>> = table
-            .lines()
-            .map(|line| line.split_whitespace().collect())
-            .collect();
+        assert!(table.lines().all(|line| line.len() <= LINE_WIDTH_MAX), "{table}");
+        let rows: Vec<Vec<_>> = table.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(rows[1][1..5], ["LEADER", "1234", "123456789", "0"]);
         assert_eq!(rows[2][1..5], ["follower", "1234", "123456700", "89"]);
         assert_eq!(rows[3][1], "killed");
@@ -197,10 +172,7 @@ mod tests {
     fn long_lines_are_wrapped() {
         let text = "word ".repeat(40);
         let wrapped = wrap_lines(&text);
-        assert!(
-            wrapped.lines().all(|line| line.len() <= LINE_WIDTH_MAX),
-            "{wrapped}"
-        );
+        assert!(wrapped.lines().all(|line| line.len() <= LINE_WIDTH_MAX), "{wrapped}");
         assert_eq!(wrapped.split_whitespace().count(), 40);
         assert!(wrapped.lines().count() >= 3);
     }

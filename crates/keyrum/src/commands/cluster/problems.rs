@@ -28,9 +28,7 @@ fn describe_backlog(region: &Region, channel: &ChannelStatus) -> String {
 
 /// Returns the problems that the table does not show, one per line.
 pub(super) fn describe_problems(reports: &[NodeReport], now: UnixMillis) -> String {
-    describe_node_problems(reports, now)
-        + &describe_region_problems(reports)
-        + &describe_membership(reports)
+    describe_node_problems(reports, now) + &describe_region_problems(reports) + &describe_membership(reports)
 }
 
 /// Describes why nodes have exited or are not ready, clock jumps, and problems with key files and certificates.
@@ -77,10 +75,7 @@ fn describe_node_problems(reports: &[NodeReport], now: UnixMillis) -> String {
 /// Describes undelivered messages between Regions, and Regions in which no node responds.
 fn describe_region_problems(reports: &[NodeReport]) -> String {
     let (mut text, mut seen_broken_channels) = (String::new(), BTreeSet::new());
-    let regions: BTreeSet<Region> = reports
-        .iter()
-        .map(|report| report.node.region.clone())
-        .collect();
+    let regions: BTreeSet<Region> = reports.iter().map(|report| report.node.region.clone()).collect();
     for region in &regions {
         let leader = leader_status(reports, region);
         let channels = leader.map_or(&[][..], |status| &status.channels);
@@ -89,11 +84,7 @@ fn describe_region_problems(reports: &[NodeReport]) -> String {
                 text.push_str(&describe_backlog(region, channel));
             }
             // Both Regions report the same reason, so print it once.
-            if let Some(reason) = channel
-                .broken
-                .as_ref()
-                .filter(|why| seen_broken_channels.insert(*why))
-            {
+            if let Some(reason) = channel.broken.as_ref().filter(|why| seen_broken_channels.insert(*why)) {
                 text.push_str(&format!("{region} and {}: {reason}\n", channel.to));
             }
         }
@@ -122,11 +113,7 @@ pub(super) fn describe_membership(reports: &[NodeReport]) -> String {
         if let Some((before, after)) = leader.voter_sets().unfinished_change()
             && before.contains(&node.id) != after.contains(&node.id)
         {
-            let change = if after.contains(&node.id) {
-                "addition"
-            } else {
-                "removal"
-            };
+            let change = if after.contains(&node.id) { "addition" } else { "removal" };
             return Some(format!(
                 "{node}: its {change} is unfinished, so a quorum needs a majority of the nodes {before:?} and of the \
                  nodes {after:?}; start those nodes, and their leader finishes the change\n"

@@ -21,16 +21,9 @@ pub(super) fn cell(report: &NodeReport) -> String {
 
 /// Returns everything that keeps a node from serving, each reason once.
 pub(super) fn reasons(status: &NodeStatus) -> Vec<String> {
-    let errors = [
-        &status.stopped,
-        &status.mutations_stopped,
-        &status.audit_trouble,
-    ];
+    let errors = [&status.stopped, &status.mutations_stopped, &status.audit_trouble];
     let mut reasons: Vec<_> = errors.into_iter().flatten().cloned().collect();
-    if let Some(why) = status
-        .why_not_ready()
-        .filter(|why| !reasons.contains(&why.reason))
-    {
+    if let Some(why) = status.why_not_ready().filter(|why| !reasons.contains(&why.reason)) {
         reasons.push(format!("not ready: {}", why.reason));
     }
     reasons
@@ -39,17 +32,13 @@ pub(super) fn reasons(status: &NodeStatus) -> Vec<String> {
 /// Fails unless every node is ready. The error names the nodes that are not ready, and the Regions that have no ready
 /// node.
 pub(super) fn check(reports: &[NodeReport]) -> Result<(), String> {
-    let describe =
-        |report: &NodeReport| Some(format!("{} ({})", report.node, not_ready_cause(report)?));
+    let describe = |report: &NodeReport| Some(format!("{} ({})", report.node, not_ready_cause(report)?));
     let nodes: Vec<_> = reports.iter().filter_map(describe).collect();
     if nodes.is_empty() {
         return Ok(());
     }
     let mut unavailable: BTreeSet<_> = reports.iter().map(NodeReport::region).collect();
-    for report in reports
-        .iter()
-        .filter(|report| not_ready_cause(report).is_none())
-    {
+    for report in reports.iter().filter(|report| not_ready_cause(report).is_none()) {
         unavailable.remove(report.region());
     }
     let impact = match Vec::from_iter(unavailable).as_slice() {

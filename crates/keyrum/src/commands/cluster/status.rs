@@ -25,8 +25,7 @@ pub(super) async fn run(args: &cli::Status, check: bool) -> Result<(), Failure> 
     }
     let reports = controller.status().await?.nodes;
     let mut node_problems = describe_problems(&reports, World::real().clock.now());
-    if matches!(&controller, Controller::Local(local) if !local.directory.join("cluster.json").exists())
-    {
+    if matches!(&controller, Controller::Local(local) if !local.directory.join("cluster.json").exists()) {
         node_problems.push_str(
             "cluster.json is missing from the data directory. The running cluster rewrites it within a second, \
              or prints why it cannot. The cluster rejects stop requests until the file is restored\n",
@@ -42,16 +41,12 @@ pub(super) async fn run(args: &cli::Status, check: bool) -> Result<(), Failure> 
         (false, true) => Vec::new(),
     };
     if !output::is_json() {
-        region_differences
-            .iter()
-            .try_for_each(|problem| output::print(&format!("{problem}\n")))?;
+        region_differences.iter().try_for_each(|problem| output::print(&format!("{problem}\n")))?;
     }
     if check {
         ready?;
         let membership = describe_membership(&reports);
-        let mut problems = membership
-            .lines()
-            .chain(region_differences.iter().map(String::as_str));
+        let mut problems = membership.lines().chain(region_differences.iter().map(String::as_str));
         if let Some(problem) = problems.next() {
             return Err(format!("every node is ready, but the check failed: {problem}").into());
         }
@@ -60,19 +55,13 @@ pub(super) async fn run(args: &cli::Status, check: bool) -> Result<(), Failure> 
 }
 
 /// Returns the differences between the Regions. A comparison that fails or times out is reported as a difference.
-async fn compare_regions(
-    controller: &Controller,
-    reports: &[NodeReport],
-    timeout: Duration,
-) -> Vec<String> {
+async fn compare_regions(controller: &Controller, reports: &[NodeReport], timeout: Duration) -> Vec<String> {
     let cause = match tokio::time::timeout(timeout, controller.consistency(reports)).await {
         Ok(Ok(report)) => return report.problems,
         Ok(Err(error)) => error.to_string(),
         Err(_) => format!("that takes over {} s", timeout.as_secs()),
     };
-    vec![format!(
-        "the Regions were not compared with each other: {cause}"
-    )]
+    vec![format!("the Regions were not compared with each other: {cause}")]
 }
 
 const HEADINGS: [&str; 13] = [
@@ -98,9 +87,7 @@ fn table(reports: &[NodeReport]) -> String {
     let number = |value: Option<u64>| value.map_or_else(|| "-".to_owned(), |n| n.to_string());
     let mut rows = vec![HEADINGS.map(str::to_owned)];
     for report in reports {
-        let cell = |get: &dyn Fn(&NodeStatus) -> String| {
-            report.status.as_ref().map_or_else(|| "-".to_owned(), get)
-        };
+        let cell = |get: &dyn Fn(&NodeStatus) -> String| report.status.as_ref().map_or_else(|| "-".to_owned(), get);
         rows.push([
             report.node.to_string(),
             report.process_state.to_string(),
@@ -112,13 +99,7 @@ fn table(reports: &[NodeReport]) -> String {
             cell(&|s| number(s.applied)),
             cell(&|s| number(s.snapshot)),
             cell(&|s| s.keys.to_string()),
-            cell(&|s| {
-                format!(
-                    "{}@{}",
-                    s.digest.get(..12).unwrap_or(&s.digest),
-                    s.digest_index
-                )
-            }),
+            cell(&|s| format!("{}@{}", s.digest.get(..12).unwrap_or(&s.digest), s.digest_index)),
             cell(&|s| match (&s.version, s.supported_feature_level) {
                 (Some(version), Some(level)) => format!("{version}+level{level}"),
                 _ => "older".to_owned(),

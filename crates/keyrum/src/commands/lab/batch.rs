@@ -39,8 +39,7 @@ pub(super) async fn run_all<L>(
     let scenario_copy = scenario.map(|_| scenario_copy.path());
     let cores = std::thread::available_parallelism()?.get();
     let progress = Progress::new(count, "simulations finished".to_owned());
-    let runs =
-        stream::iter(jobs).map(async |(label, args)| (label, run_one(&args, scenario_copy).await));
+    let runs = stream::iter(jobs).map(async |(label, args)| (label, run_one(&args, scenario_copy).await));
     // Dropping this stream kills the processes that are still running.
     let mut results = runs.buffer_unordered(cores);
     let work = async {
@@ -62,18 +61,12 @@ pub(super) async fn run_all<L>(
 
 /// Runs the simulation of one seed in a child process, which reads `scenario_copy`, if given, instead of the scenario
 /// file. An error explains why there is no verdict.
-pub(super) async fn run_one(
-    args: &LabSim,
-    scenario_copy: Option<&Path>,
-) -> Result<Verdict, String> {
+pub(super) async fn run_one(args: &LabSim, scenario_copy: Option<&Path>) -> Result<Verdict, String> {
     let scenario = scenario_copy.map(Path::to_owned).or(args.scenario.clone());
     let run = async {
         Command::new(std::env::current_exe()?)
             .args(["lab", "sim", "--json"])
-            .args(sim_flags(&LabSim {
-                scenario,
-                ..args.clone()
-            }))
+            .args(sim_flags(&LabSim { scenario, ..args.clone() }))
             .stdin(Stdio::null())
             // Use a separate process group, so that Ctrl-C reaches only the parent.
             .process_group(0)
@@ -85,14 +78,8 @@ pub(super) async fn run_one(
         Ok(output) => match serde_json::from_slice(&output.stdout) {
             Ok(verdict) => {
                 // The child may have read a temporary copy, so name the original scenario file in the verdict.
-                let scenario = args
-                    .scenario
-                    .as_ref()
-                    .map(|file| file.display().to_string());
-                return Ok(Verdict {
-                    scenario,
-                    ..verdict
-                });
+                let scenario = args.scenario.as_ref().map(|file| file.display().to_string());
+                return Ok(Verdict { scenario, ..verdict });
             }
             Err(_) => (output.status.to_string(), output.stderr),
         },
@@ -108,10 +95,7 @@ pub(super) async fn run_one(
 
 /// Returns the shell command that runs these simulations.
 pub(super) fn replay_command(args: &LabSim) -> String {
-    let quoted_flags: Vec<String> = sim_flags(args)
-        .iter()
-        .map(|flag| shell_quote(flag))
-        .collect();
+    let quoted_flags: Vec<String> = sim_flags(args).iter().map(|flag| shell_quote(flag)).collect();
     format!("keyrum lab sim {}", quoted_flags.join(" "))
 }
 
@@ -126,17 +110,11 @@ fn sim_flags(args: &LabSim) -> Vec<String> {
     let file = args.scenario.as_ref();
     add("--seeds", args.seeds.map(|count| count.to_string()));
     add("--scenario", file.map(|file| file.display().to_string()));
-    add(
-        "--region-count",
-        args.region_count.map(|count| count.to_string()),
-    );
+    add("--region-count", args.region_count.map(|count| count.to_string()));
     add("--nodes", args.nodes.map(|count| count.to_string()));
     add("--minutes", args.minutes.map(|minutes| minutes.to_string()));
     add("--faults", args.faults.as_ref().map(format_fault_numbers));
-    add(
-        "--disaster",
-        args.disaster.map(|disaster| disaster.to_string()),
-    );
+    add("--disaster", args.disaster.map(|disaster| disaster.to_string()));
     for setting in &args.overrides {
         add("--set", Some(setting.to_string()));
     }
@@ -145,16 +123,8 @@ fn sim_flags(args: &LabSim) -> Vec<String> {
     }
     let history = args.outputs.history.as_ref();
     add("--history", history.map(|file| file.display().to_string()));
-    add(
-        "--space-time",
-        args.space_time.map(|mechanism| mechanism.to_string()),
-    );
-    flags.extend(
-        args.deployment
-            .flags()
-            .iter()
-            .map(|flag| flag.to_string_lossy().into_owned()),
-    );
+    add("--space-time", args.space_time.map(|mechanism| mechanism.to_string()));
+    flags.extend(args.deployment.flags().iter().map(|flag| flag.to_string_lossy().into_owned()));
     flags.extend(args.outputs.measure.then(|| "--measure".to_owned()));
     flags
 }
@@ -163,11 +133,7 @@ fn sim_flags(args: &LabSim) -> Vec<String> {
 pub(super) fn each_seed(args: &LabSim) -> impl Iterator<Item = (u64, LabSim)> {
     (0..args.seed_count()).map(|nth| {
         let seed = first_seed(args).wrapping_add(nth);
-        let seed_args = LabSim {
-            seed: Some(seed),
-            seeds: None,
-            ..args.clone()
-        };
+        let seed_args = LabSim { seed: Some(seed), seeds: None, ..args.clone() };
         (seed, seed_args)
     })
 }

@@ -40,12 +40,7 @@ pub(crate) async fn run(args: &LabCompare) -> Result<ExitCode, Failure> {
         None => super::deployment::adapt_built_in(built_in, &args.deployment)?,
     };
     std::fs::write(&built_in_file, built_in)?;
-    let (runs, scenario) = Runs::new(
-        args,
-        deployment,
-        mechanism,
-        args.scenario.as_deref().unwrap_or(&built_in_file),
-    )?;
+    let (runs, scenario) = Runs::new(args, deployment, mechanism, args.scenario.as_deref().unwrap_or(&built_in_file))?;
     let seeds = match args.seeds {
         None => Some(Vec::new()),
         Some(count) => runs.judge_seeds(args.seed, count).await?,
@@ -61,9 +56,7 @@ pub(crate) async fn run(args: &LabCompare) -> Result<ExitCode, Failure> {
     let comparison = Comparison {
         mechanism,
         title: scenario.title,
-        is_built_in: args.scenario.is_none()
-            && args.overrides.is_empty()
-            && args.deployment == Deployment::default(),
+        is_built_in: args.scenario.is_none() && args.overrides.is_empty() && args.deployment == Deployment::default(),
         seed,
         replay: replay_command(args, mechanism, seed),
         with,
@@ -72,11 +65,7 @@ pub(crate) async fn run(args: &LabCompare) -> Result<ExitCode, Failure> {
     };
     let mut text = comparison.to_string();
     match &args.report {
-        Some(file) => write_output(
-            "--output",
-            file,
-            report::comparison::html(&comparison).as_bytes(),
-        )?,
+        Some(file) => write_output("--output", file, report::comparison::html(&comparison).as_bytes())?,
         None => text += "Add --output FILE.html to see both runs side by side.\n",
     }
     output::report_line(&text, &comparison.json().to_string())?;
@@ -93,10 +82,7 @@ fn list_mechanisms() -> Result<ExitCode, Failure> {
         let profile = profile(mechanism);
         json!({ "name": mechanism, "rule": profile.rule, "failure": profile.failure, "cost": profile.cost })
     };
-    output::report(
-        &text,
-        &json!({ "mechanisms": Value::from_iter(Mechanism::ALL.map(describe)) }),
-    )?;
+    output::report(&text, &json!({ "mechanisms": Value::from_iter(Mechanism::ALL.map(describe)) }))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -125,63 +111,31 @@ impl Runs {
         let prepared = sim::prepare(&with).map_err(|error| match args.scenario {
             Some(_) => error,
             // The file is temporary.
-            None => error
-                .to_string()
-                .replace(&file.display().to_string(), "the built-in scenario")
-                .into(),
+            None => error.to_string().replace(&file.display().to_string(), "the built-in scenario").into(),
         });
         let (_, scenario) = prepared?.scenario.expect("the arguments name a scenario");
         let mut others = scenario.without();
         if others.remove(&mechanism) {
-            with.overrides.push(Override {
-                name: "without".to_owned(),
-                value: json!(others).to_string(),
-            });
+            with.overrides.push(Override { name: "without".to_owned(), value: json!(others).to_string() });
         }
-        let without = LabSim {
-            without: vec![mechanism],
-            ..with.clone()
-        };
-        Ok((
-            Self {
-                mechanism,
-                sides: [with, without],
-            },
-            scenario,
-        ))
+        let without = LabSim { without: vec![mechanism], ..with.clone() };
+        Ok((Self { mechanism, sides: [with, without] }, scenario))
     }
 
     /// Returns the outcome of each seed, or `None` if a signal interrupted the runs.
-    async fn judge_seeds(
-        &self,
-        first: u64,
-        count: NonZeroU32,
-    ) -> Result<Option<Vec<(u64, Outcome)>>, Failure> {
+    async fn judge_seeds(&self, first: u64, count: NonZeroU32) -> Result<Option<Vec<(u64, Outcome)>>, Failure> {
         let seeds = (0..count.get()).map(|nth| first.wrapping_add(nth.into()));
         let jobs = seeds.clone().flat_map(|seed| {
-            [0, 1].map(|side| {
-                (
-                    (seed, side),
-                    LabSim {
-                        seed: Some(seed),
-                        ..self.sides[side].clone()
-                    },
-                )
-            })
+            [0, 1].map(|side| ((seed, side), LabSim { seed: Some(seed), ..self.sides[side].clone() }))
         });
         let mut results = BTreeMap::new();
         let scenario = self.sides[0].scenario.as_deref();
-        let interrupted = batch::run_all(
-            scenario,
-            jobs,
-            2 * count.get() as usize,
-            |(seed, side), result| {
-                let verdict = result.map_err(|cause| self.crash_error(side, &cause))?;
-                let skips = verdict.without.get(&self.mechanism).copied().unwrap_or(0);
-                results.insert((seed, side), (verdict.status, skips));
-                Ok(())
-            },
-        )
+        let interrupted = batch::run_all(scenario, jobs, 2 * count.get() as usize, |(seed, side), result| {
+            let verdict = result.map_err(|cause| self.crash_error(side, &cause))?;
+            let skips = verdict.without.get(&self.mechanism).copied().unwrap_or(0);
+            results.insert((seed, side), (verdict.status, skips));
+            Ok(())
+        })
         .await?;
         let judge = |seed| {
             let ((with, _), (without, skips)) = (results[&(seed, 0)], results[&(seed, 1)]);
@@ -191,11 +145,7 @@ impl Runs {
     }
 
     /// Returns both runs of a seed with the details for their diagrams, or `None` if a signal interrupted them.
-    async fn record(
-        &self,
-        seed: u64,
-        directory: &Path,
-    ) -> Result<Option<[Experiment; 2]>, Failure> {
+    async fn record(&self, seed: u64, directory: &Path) -> Result<Option<[Experiment; 2]>, Failure> {
         let history = |side| directory.join(format!("history-{side}.json"));
         let jobs = [0, 1].map(|side| {
             let mut args = self.sides[side].clone();
@@ -203,19 +153,9 @@ impl Runs {
                 (Some(seed), Some(self.mechanism), Some(history(side)));
             (side, args)
         });
-        let on_finished = |side, result: Result<_, String>| {
-            result
-                .map(drop)
-                .map_err(|cause| self.crash_error(side, &cause))
-        };
-        if batch::run_all(
-            self.sides[0].scenario.as_deref(),
-            jobs.into_iter(),
-            2,
-            on_finished,
-        )
-        .await?
-        {
+        let on_finished =
+            |side, result: Result<_, String>| result.map(drop).map_err(|cause| self.crash_error(side, &cause));
+        if batch::run_all(self.sides[0].scenario.as_deref(), jobs.into_iter(), 2, on_finished).await? {
             return Ok(None);
         }
         let read = |side| Ok::<_, Failure>(serde_json::from_slice(&std::fs::read(history(side))?)?);
@@ -223,12 +163,7 @@ impl Runs {
     }
 
     fn crash_error(&self, side: usize, cause: &str) -> Failure {
-        format!(
-            "the run {} {} crashed: {cause}",
-            ["with", "without"][side],
-            self.mechanism
-        )
-        .into()
+        format!("the run {} {} crashed: {cause}", ["with", "without"][side], self.mechanism).into()
     }
 }
 

@@ -31,10 +31,7 @@ pub(super) fn add_to(options: &mut SimOptions, args: &LabSim) -> Result<(), Fail
         None if args.deployment == Deployment::default() => return Ok(()),
         None => {
             let named = Some(args.deployment.regions.len()).filter(|count| *count > 0);
-            if named
-                .zip(args.region_count)
-                .is_some_and(|(named, count)| named != count)
-            {
+            if named.zip(args.region_count).is_some_and(|(named, count)| named != count) {
                 return Err("--region-count contradicts --regions; omit one of them".into());
             }
             options.regions = named.unwrap_or(options.regions);
@@ -53,10 +50,7 @@ pub(super) fn add_to(options: &mut SimOptions, args: &LabSim) -> Result<(), Fail
 
 /// Adapts a mechanism's built-in scenario to a deployment's Regions and hold. Returns its text, and the deployment with
 /// all Regions that either of them needs.
-pub(super) fn adapt_built_in(
-    text: &str,
-    deployment: &Deployment,
-) -> Result<(String, Deployment), Failure> {
+pub(super) fn adapt_built_in(text: &str, deployment: &Deployment) -> Result<(String, Deployment), Failure> {
     let text = &match deployment.hold_allowance().as_millis() {
         0 => text.to_owned(),
         ms => text.replace(HOLD_MARK, &format!("\nwait {ms}ms")),
@@ -64,17 +58,10 @@ pub(super) fn adapt_built_in(
     if deployment.regions.is_empty() && deployment.seed_files.is_empty() {
         return Ok((text.to_owned(), deployment.clone()));
     }
-    let scenario = Scenario::parse(
-        Path::new("the built-in scenario"),
-        text,
-        ExecutionMode::Simulation,
-    )?;
+    let scenario = Scenario::parse(Path::new("the built-in scenario"), text, ExecutionMode::Simulation)?;
     let count = scenario.topology.regions().len();
     if (1..count).contains(&deployment.regions.len()) {
-        return Err(format!(
-            "the built-in scenario needs {count} Regions; list that many in --regions"
-        )
-        .into());
+        return Err(format!("the built-in scenario needs {count} Regions; list that many in --regions").into());
     }
     let deployment = with_regions(deployment, count)?;
     // Rename in two passes, because the new names may be the old ones in another order.
@@ -91,16 +78,10 @@ pub(super) fn adapt_built_in(
 /// Returns the deployment with its Regions. Unless it names them, they are the first default Region, those of the seeds,
 /// and further default Regions up to `count_min`.
 fn with_regions(deployment: &Deployment, count_min: usize) -> Result<Deployment, Failure> {
-    let mut complete = Deployment {
-        regions: Vec::new(),
-        ..deployment.clone()
-    };
+    let mut complete = Deployment { regions: Vec::new(), ..deployment.clone() };
     add_missing(&mut complete.regions, deployment.regions.iter().cloned());
     if complete.regions != deployment.regions || complete.regions.len() > REGIONS_MAX {
-        return Err(format!(
-            "--regions must name 1 to {REGIONS_MAX} different Regions in a simulation"
-        )
-        .into());
+        return Err(format!("--regions must name 1 to {REGIONS_MAX} different Regions in a simulation").into());
     }
     if complete.regions.is_empty() {
         complete.regions = default_regions()[..1].to_vec();
@@ -117,15 +98,12 @@ fn read(deployment: &Deployment) -> Result<InitialContents, Failure> {
     let is_stream = |file: &&Path| file.exists() && !file.is_file() && !file.is_dir();
     if let Some(file) = deployment.input_files().find(is_stream) {
         let file = file.display();
-        return Err(format!(
-            "{file} is not a regular file, and each run must read it; save it to a file"
-        )
-        .into());
+        return Err(format!("{file} is not a regular file, and each run must read it; save it to a file").into());
     }
-    if deployment.propagation_affects_writes
-        && deployment.propagation_delay.unwrap_or_default().is_zero()
-    {
-        return Err("--propagation-affects-writes has no effect without a propagation delay; add --propagation-delay".into());
+    if deployment.propagation_affects_writes && deployment.propagation_delay.unwrap_or_default().is_zero() {
+        return Err(
+            "--propagation-affects-writes has no effect without a propagation delay; add --propagation-delay".into()
+        );
     }
     let _ = attestation_roots(deployment.attestation_root.as_deref())?;
     InitialContents::read_for_any_region(deployment, None, SeedOptions::default())

@@ -23,18 +23,13 @@ pub(crate) use sim::run_simulation;
 pub(crate) async fn run_simulations(args: &LabSim) -> Result<ExitCode, Failure> {
     // Validate the arguments here, so that an error is reported once instead of by every child process.
     sim::prepare(args)?;
-    let needs_one_run = args.shorten
-        || args.faults.is_some()
-        || args.trace.is_some()
-        || args.outputs.writes_files();
+    let needs_one_run = args.shorten || args.faults.is_some() || args.trace.is_some() || args.outputs.writes_files();
     if args.is_search() && needs_one_run {
-        return Err("--trace, --history, --output, --faults and --shorten apply to one run; choose it with --seed".into());
+        return Err(
+            "--trace, --history, --output, --faults and --shorten apply to one run; choose it with --seed".into()
+        );
     }
-    if args.shorten {
-        shrink::shrink(args).await
-    } else {
-        series::run(args).await
-    }
+    if args.shorten { shrink::shrink(args).await } else { series::run(args).await }
 }
 
 /// Runs `keyrum lab explore` until the exploration finishes or is interrupted.

@@ -54,25 +54,14 @@ pub(super) async fn run(args: &LabSim) -> Result<ExitCode, Failure> {
     series.wall_time = started.elapsed();
     let mut text = series.to_string();
     if interrupted {
-        text = format!(
-            "interrupted after {} of {count} seeds\n{text}",
-            series.runs()
-        );
+        text = format!("interrupted after {} of {count} seeds\n{text}", series.runs());
     }
     let table = series.fault_table();
     // Beside JSON or Markdown, the summary for people goes to standard error.
-    let result = if args.markdown {
-        table.markdown()
-    } else {
-        format!("{text}{table}")
-    };
+    let result = if args.markdown { table.markdown() } else { format!("{text}{table}") };
     output::report_line(&result, &series.json().to_string())?;
     if args.markdown || output::is_json() {
         output::print_stderr(text.trim_end());
     }
-    Ok(ExitCode::from(if interrupted {
-        INTERRUPTED
-    } else {
-        series.exit_code()
-    }))
+    Ok(ExitCode::from(if interrupted { INTERRUPTED } else { series.exit_code() }))
 }

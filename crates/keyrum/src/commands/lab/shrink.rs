@@ -19,10 +19,7 @@ use crate::cli::LabSim;
 pub(super) async fn shrink(args: &LabSim) -> Result<ExitCode, Failure> {
     let mut signals = Signals::catch()?;
     let run = async |faults: Option<BTreeSet<usize>>| {
-        let args = LabSim {
-            faults,
-            ..args.clone()
-        };
+        let args = LabSim { faults, ..args.clone() };
         run_one(&args, None).await.ok()
     };
     let original = tokio::select! {
@@ -33,16 +30,10 @@ pub(super) async fn shrink(args: &LabSim) -> Result<ExitCode, Failure> {
     let smallest = RefCell::new(original.clone());
     let on_smaller = |verdict: &Verdict, runs: usize| {
         let remaining = verdict.faults.as_ref().map_or(0, BTreeSet::len);
-        output::print_stderr(&format!(
-            "the failure still occurs with {remaining} faults (after {runs} runs)"
-        ));
+        output::print_stderr(&format!("the failure still occurs with {remaining} faults (after {runs} runs)"));
         *smallest.borrow_mut() = verdict.clone();
     };
-    if let Some(first) = original
-        .findings
-        .first()
-        .filter(|_| original.status == Status::Failed)
-    {
+    if let Some(first) = original.findings.first().filter(|_| original.status == Status::Failed) {
         let count = original.plan.len();
         output::print_stderr(&format!("failure with all {count} planned faults: {first}"));
     }
@@ -53,9 +44,5 @@ pub(super) async fn shrink(args: &LabSim) -> Result<ExitCode, Failure> {
     };
     let smallest = smallest.into_inner();
     output::report_line(&smallest.to_string(), &to_json(&smallest))?;
-    Ok(ExitCode::from(if interrupted {
-        INTERRUPTED
-    } else {
-        smallest.exit_code()
-    }))
+    Ok(ExitCode::from(if interrupted { INTERRUPTED } else { smallest.exit_code() }))
 }

@@ -26,15 +26,10 @@ pub(super) fn prepare(args: &LabSim) -> Result<SimOptions, Failure> {
     if let Some(file) = &args.scenario {
         let overrides = Override::with_deployment(&args.deployment, &args.overrides);
         let scenario = Scenario::load_with(file, ExecutionMode::Simulation, &overrides)?;
-        if let Some(name) = scenario
-            .script()
-            .and_then(|script| script.inspections().first())
-        {
-            return Err(format!(
-                "{}: only a Rust test can run the line `inspect {name}`; remove it",
-                file.display()
-            )
-            .into());
+        if let Some(name) = scenario.script().and_then(|script| script.inspections().first()) {
+            return Err(
+                format!("{}: only a Rust test can run the line `inspect {name}`; remove it", file.display()).into()
+            );
         }
         options.minutes = scenario.minutes();
         options.scenario = Some((file.display().to_string(), scenario));
@@ -87,7 +82,9 @@ pub(crate) fn run_simulation(args: &LabSim) -> Result<ExitCode, Failure> {
 /// Prints the scenario that a seed draws.
 fn print_scenario(args: &LabSim) -> Result<ExitCode, Failure> {
     if !args.is_swarm() {
-        return Err("a seed draws a scenario only if no flag describes the run; use --print-scenario with --seed alone".into());
+        return Err(
+            "a seed draws a scenario only if no flag describes the run; use --print-scenario with --seed alone".into(),
+        );
     }
     let text = Swarm::draw(first_seed(args)).text;
     output::report_line(&text, &serde_json::json!({ "scenario": text }).to_string())?;
@@ -100,12 +97,10 @@ fn check_simulator_available() -> Result<(), Failure> {
     if keyrum_sim::CAN_RUN {
         Ok(())
     } else {
-        Err(
-            "this build does not support simulation, although all other commands work. Install a \
+        Err("this build does not support simulation, although all other commands work. Install a \
              prebuilt package, or rerun `cargo install --force` with RUSTFLAGS='--cfg \
              tokio_unstable' set"
-                .into(),
-        )
+            .into())
     }
 }
 
@@ -116,9 +111,8 @@ fn open_trace(file: &Path) -> io::Result<Box<dyn Write>> {
         let out = IgnoreBrokenPipe::new(io::stdout().lock());
         return Ok(Box::new(BufWriter::new(out)));
     }
-    let opened = File::create(file).map_err(|error| {
-        io::Error::new(error.kind(), format!("--trace {}: {error}", file.display()))
-    })?;
+    let opened = File::create(file)
+        .map_err(|error| io::Error::new(error.kind(), format!("--trace {}: {error}", file.display())))?;
     Ok(Box::new(BufWriter::new(opened)))
 }
 

@@ -20,15 +20,8 @@ use crate::cli::{LabOutputs, LabSim, LabSweep};
 
 /// Runs a sweep, and returns the exit code of its worst run. An interrupted sweep still reports the runs that finished.
 pub(crate) async fn run(args: &LabSweep) -> Result<ExitCode, Failure> {
-    let args = &LabSweep {
-        overrides: Override::with_deployment(&args.deployment, &args.overrides),
-        ..args.clone()
-    };
-    let files = [
-        ("--output", &args.report),
-        ("--csv", &args.csv),
-        ("--plot", &args.plot),
-    ];
+    let args = &LabSweep { overrides: Override::with_deployment(&args.deployment, &args.overrides), ..args.clone() };
+    let files = [("--output", &args.report), ("--csv", &args.csv), ("--plot", &args.plot)];
     check_writable(&files)?;
     let mut sweep = Sweep::new(&axes(args)?, &args.overrides)?;
     sweep.replay = replay_command(args);
@@ -67,11 +60,7 @@ pub(crate) async fn run(args: &LabSweep) -> Result<ExitCode, Failure> {
             write_output(flag, file, format(&sweep).as_bytes())?;
         }
     }
-    Ok(ExitCode::from(if sweep.interrupted {
-        INTERRUPTED
-    } else {
-        sweep.status().exit_code()
-    }))
+    Ok(ExitCode::from(if sweep.interrupted { INTERRUPTED } else { sweep.status().exit_code() }))
 }
 
 /// Returns the settings of `--vary`, followed by the one that `--without` stands for. Any other mechanisms that the
@@ -80,15 +69,10 @@ fn axes(args: &LabSweep) -> Result<Vec<Axis>, Failure> {
     let mut axes = args.vary.clone();
     if !args.without.is_empty() {
         let varied = BTreeSet::from_iter(args.without.iter().copied());
-        let others = &Scenario::load_with(&args.file, ExecutionMode::Simulation, &args.overrides)?
-            .without()
-            - &varied;
+        let others = &Scenario::load_with(&args.file, ExecutionMode::Simulation, &args.overrides)?.without() - &varied;
         let value = |mechanism: Option<&Mechanism>| list(others.iter().chain(mechanism));
         let mechanisms = [None].into_iter().chain(varied.iter().map(Some));
-        axes.push(Axis {
-            name: "without".to_owned(),
-            values: mechanisms.map(value).collect(),
-        });
+        axes.push(Axis { name: "without".to_owned(), values: mechanisms.map(value).collect() });
     }
     Ok(axes)
 }
@@ -100,10 +84,7 @@ fn cell_args(args: &LabSweep, cell: &Cell) -> LabSim {
         seeds: Some(args.seeds.into()),
         scenario: Some(args.file.clone()),
         overrides: [&args.overrides[..], &cell.settings].concat(),
-        outputs: LabOutputs {
-            measure: true,
-            ..LabOutputs::default()
-        },
+        outputs: LabOutputs { measure: true, ..LabOutputs::default() },
         ..LabSim::default()
     }
 }
@@ -111,10 +92,7 @@ fn cell_args(args: &LabSweep, cell: &Cell) -> LabSim {
 /// Adds a run's status and measurements to its cell, and keeps the finding of the cell's worst run.
 fn record(cell: &mut Cell, verdict: Verdict) {
     cell.tally.add(verdict.seed, Some(verdict.status));
-    let is_worst = cell
-        .worst_run
-        .as_ref()
-        .is_none_or(|(status, ..)| verdict.status > *status);
+    let is_worst = cell.worst_run.as_ref().is_none_or(|(status, ..)| verdict.status > *status);
     if let Some(reason) = verdict.findings.first().filter(|_| is_worst) {
         cell.worst_run = Some((verdict.status, reason.clone(), verdict.replay_command()));
     }
@@ -123,15 +101,9 @@ fn record(cell: &mut Cell, verdict: Verdict) {
 
 /// Returns the shell command that repeats the sweep.
 fn replay_command(args: &LabSweep) -> String {
-    let mut command = format!(
-        "keyrum lab sweep {}",
-        shell_quote(&args.file.to_string_lossy())
-    );
+    let mut command = format!("keyrum lab sweep {}", shell_quote(&args.file.to_string_lossy()));
     for axis in &args.vary {
-        command += &format!(
-            " --vary {}",
-            shell_quote(&format!("{}={}", axis.name, axis.values.join(",")))
-        );
+        command += &format!(" --vary {}", shell_quote(&format!("{}={}", axis.name, axis.values.join(","))));
     }
     for mechanism in &args.without {
         command += &format!(" --without {mechanism}");

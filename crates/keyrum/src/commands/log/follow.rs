@@ -25,44 +25,27 @@ type Anchor = (LogIndex, u64);
 
 /// Prints new entries until the output is closed. `last_page` is the last page that was already printed.
 pub(super) async fn follow(mut printer: Printer, last_page: HistoryPage) -> Result<(), Failure> {
-    let mut regions = last_page
-        .regions
-        .into_iter()
-        .filter(|coverage| coverage.error.is_none());
-    let mut detector = ResetDetector {
-        region: regions.next().map(|coverage| coverage.region),
-        anchor: None,
-        misses: 0,
-    };
+    let mut regions = last_page.regions.into_iter().filter(|coverage| coverage.error.is_none());
+    let mut detector =
+        ResetDetector { region: regions.next().map(|coverage| coverage.region), anchor: None, misses: 0 };
     let mut is_failing = false;
     while !printer.is_closed() {
         // The check fails while the detector's Region is down. Keep following the other Regions in that case.
-        match detector
-            .check(&printer)
-            .await
-            .unwrap_or(Continuity::Continuous)
-        {
+        match detector.check(&printer).await.unwrap_or(Continuity::Continuous) {
             Continuity::Continuous => {}
             Continuity::Uncertain => {
                 sleep(POLL_INTERVAL).await;
                 continue;
             }
             Continuity::Replaced => {
-                output::print_stderr(
-                    "keyrum: the cluster was reset or restored; following its new history",
-                );
+                output::print_stderr("keyrum: the cluster was reset or restored; following its new history");
                 (printer.query.cursor, printer.query.since) = (None, None);
             }
         }
         let error = match printer.print_rest().await {
             Ok(page) => {
-                let responding = page
-                    .regions
-                    .iter()
-                    .find(|coverage| coverage.error.is_none());
-                detector.region = detector
-                    .region
-                    .or(responding.map(|coverage| coverage.region.clone()));
+                let responding = page.regions.iter().find(|coverage| coverage.error.is_none());
+                detector.region = detector.region.or(responding.map(|coverage| coverage.region.clone()));
                 page.regions.into_iter().find_map(|coverage| coverage.error)
             }
             // An I/O error means that the output cannot be written, which a retry would not fix.
@@ -71,9 +54,7 @@ pub(super) async fn follow(mut printer: Printer, last_page: HistoryPage) -> Resu
         };
         // Report only the start and the end of a failure, not every poll.
         match (&error, is_failing) {
-            (Some(error), false) => {
-                output::print_stderr(&format!("keyrum: {error}. Retrying; press Ctrl-C to stop"))
-            }
+            (Some(error), false) => output::print_stderr(&format!("keyrum: {error}. Retrying; press Ctrl-C to stop")),
             (None, true) => output::print_stderr("keyrum: the history is available again"),
             _ => {}
         }
@@ -107,23 +88,13 @@ impl ResetDetector {
         let Some(region) = self.region.clone() else {
             return Ok(Continuity::Continuous);
         };
-        let anchor_in = |page: &HistoryPage| {
-            page.entries
-                .first()
-                .map(|entry| (entry.logged.index, entry.logged.at_ms))
-        };
-        let query = HistoryQuery {
-            region: Some(region.clone()),
-            limit: 1,
-            ..HistoryQuery::default()
-        };
+        let anchor_in = |page: &HistoryPage| page.entries.first().map(|entry| (entry.logged.index, entry.logged.at_ms));
+        let query = HistoryQuery { region: Some(region.clone()), limit: 1, ..HistoryQuery::default() };
         let newest = anchor_in(&printer.fetch_page(&query).await?);
         if let Some((index, at_ms)) = self.anchor.filter(|_| self.anchor != newest) {
             // The query returns entries newest first, so this cursor fetches the entry at the anchor's index.
             let cursor = Some(Cursor::from_iter([(region, index + 1)]));
-            let page = printer
-                .fetch_page(&HistoryQuery { cursor, ..query })
-                .await?;
+            let page = printer.fetch_page(&HistoryQuery { cursor, ..query }).await?;
             let coverage = &page.regions[0];
             // An anchor that was only trimmed from the start of the history does not indicate a reset.
             let is_trimmed = coverage.begins > index && coverage.through > index;

@@ -11,14 +11,7 @@ use serde_json::Value;
 
 /// Returns a line for the entry, and one for each of its events and sent messages.
 pub(super) fn describe(entry: &RegionEntry) -> String {
-    let LogEntry {
-        index,
-        at_ms,
-        caller,
-        command,
-        events,
-        ..
-    } = &entry.logged;
+    let LogEntry { index, at_ms, caller, command, events, .. } = &entry.logged;
     // The entry's own line.
     let mut text = format!("{index:>8}  {}  ", format_time(*at_ms));
     if entry.links.is_some() {
@@ -26,17 +19,8 @@ pub(super) fn describe(entry: &RegionEntry) -> String {
     }
     text.push_str(command);
     text.extend(caller.iter().map(|arn| format!(" by {arn}")));
-    for (position, received) in entry
-        .links
-        .iter()
-        .flat_map(|links| &links.received)
-        .enumerate()
-    {
-        text.push_str(&format!(
-            "{} {}",
-            if position == 0 { " from" } else { "," },
-            received.from
-        ));
+    for (position, received) in entry.links.iter().flat_map(|links| &links.received).enumerate() {
+        text.push_str(&format!("{} {}", if position == 0 { " from" } else { "," }, received.from));
         text.extend(received.sent_at.map(|index| format!(" entry {index}")));
     }
     text.push('\n');
@@ -65,14 +49,9 @@ pub(super) fn describe(entry: &RegionEntry) -> String {
             (_, Some(index)) => format!("received at {index}"),
             (DeliveryStatus::Pending, _) => "not delivered yet".to_owned(),
             (DeliveryStatus::NoEffect, _) => "no effect".to_owned(),
-            (DeliveryStatus::Received | DeliveryStatus::Unknown, None) => {
-                "delivery unknown".to_owned()
-            }
+            (DeliveryStatus::Received | DeliveryStatus::Unknown, None) => "delivery unknown".to_owned(),
         };
-        text.push_str(&format!(
-            "{:>10}-> {}: {} ({outcome})\n",
-            "", sent.to, sent.what
-        ));
+        text.push_str(&format!("{:>10}-> {}: {} ({outcome})\n", "", sent.to, sent.what));
     }
     text
 }
@@ -94,51 +73,32 @@ pub(super) fn describe_coverage(coverage: &Coverage) -> String {
         ));
     }
     let gaps = coverage.gaps.iter();
-    parts.extend(gaps.map(|gap| {
-        format!(
-            "the history has a gap from log entry {} to {}",
-            gap.from, gap.through
-        )
-    }));
+    parts.extend(gaps.map(|gap| format!("the history has a gap from log entry {} to {}", gap.from, gap.through)));
     match (coverage.unreachable.is_empty(), coverage.is_complete()) {
-        (false, false) => parts.push(format!(
-            "nodes that do not respond may have more ({})",
-            coverage.unreachable.join(", ")
-        )),
-        (true, false) if !coverage.gaps.is_empty() => {
-            parts.push("no node has the missing entries".to_owned())
+        (false, false) => {
+            parts.push(format!("nodes that do not respond may have more ({})", coverage.unreachable.join(", ")))
         }
+        (true, false) if !coverage.gaps.is_empty() => parts.push("no node has the missing entries".to_owned()),
         _ => {}
     }
     if !coverage.has_quorum {
-        parts.push(format!(
-            "the Region has no quorum, so entries after {} may be missing",
-            coverage.through
-        ));
+        parts.push(format!("the Region has no quorum, so entries after {} may be missing", coverage.through));
     }
     parts.join("; ")
 }
 
 /// Returns a field's name for display. Timestamps are printed as dates, so they lose the suffix `_ms`.
 fn display_name(name: &str) -> &str {
-    name.strip_suffix("_ms")
-        .filter(|name| ["due", "now", "next"].contains(name))
-        .unwrap_or(name)
+    name.strip_suffix("_ms").filter(|name| ["due", "now", "next"].contains(name)).unwrap_or(name)
 }
 
 /// Formats a field's value: a timestamp as a date, a key as its ID, a single word without quotes, and anything else as
 /// JSON.
 fn display_value(name: &str, value: &Value) -> String {
     match (name, value) {
-        ("due_ms" | "now_ms" | "next_ms", Value::Number(ms)) => {
-            format_time(ms.as_u64().unwrap_or(0))
-        }
-        (_, Value::Object(key)) if key.contains_key("id") => {
-            key["id"].as_str().unwrap_or("?").to_owned()
-        }
-        (_, Value::String(text)) if !text.is_empty() && !text.contains(char::is_whitespace) => {
-            text.clone()
-        }
+        ("due_ms" | "now_ms" | "next_ms", Value::Number(ms)) => format_time(ms.as_u64().unwrap_or(0)),
+        (_, Value::Object(key)) if key.contains_key("id") => key["id"].as_str().unwrap_or("?").to_owned(),
+        (_, Value::String(text)) if !text.is_empty() && !text.contains(char::is_whitespace) => text.clone(),
         _ => value.to_string(),
     }
 }

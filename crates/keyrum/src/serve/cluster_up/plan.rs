@@ -11,8 +11,7 @@ use crate::serve::layout::{Layout, LayoutFlags, add_missing};
 use crate::{Failure, cli, selection};
 
 /// The line that marks the topology of a cluster that was started without a file.
-pub(super) const GENERATED: &str =
-    "# `keyrum cluster up` without --config generates this file at each start.\n";
+pub(super) const GENERATED: &str = "# `keyrum cluster up` without --config generates this file at each start.\n";
 
 /// Returns the text of a user's file, which may have begun as a generated one, with the same line numbers.
 pub(super) fn without_marker(text: &str) -> String {
@@ -50,29 +49,15 @@ impl Plan {
         let data = selection::data_dir_to_start(args.data.as_deref(), &topology);
         if let Ok(data_dir) = DataDir::read(&data) {
             let recorded = data_dir.record().regions.iter();
-            add_missing(
-                &mut deployment.regions,
-                recorded.map(|region| region.name.clone()),
-            );
+            add_missing(&mut deployment.regions, recorded.map(|region| region.name.clone()));
         }
-        let contents =
-            InitialContents::read_for_any_region(&deployment, Some(data), args.seed_options)?;
-        contents.require_regions(
-            &deployment.regions,
-            &format!("add a [[region]] table to {file}"),
-        )?;
-        Ok(Self {
-            topology,
-            text,
-            contents,
-        })
+        let contents = InitialContents::read_for_any_region(&deployment, Some(data), args.seed_options)?;
+        contents.require_regions(&deployment.regions, &format!("add a [[region]] table to {file}"))?;
+        Ok(Self { topology, text, contents })
     }
 
     fn from_flags(args: &cli::Up, settings: &str) -> Result<Self, Failure> {
-        let data = args
-            .data
-            .clone()
-            .unwrap_or_else(|| PathBuf::from(cli::DEFAULT_DATA_DIR));
+        let data = args.data.clone().unwrap_or_else(|| PathBuf::from(cli::DEFAULT_DATA_DIR));
         let copy = data.join(TOPOLOGY);
         // The defaults accept any access key and allow a reset, so they must not replace an operator's settings.
         if copy.exists() && !Topology::read_text(&copy)?.contains(GENERATED) {
@@ -91,19 +76,13 @@ impl Plan {
         })?;
         let mut text = format!("{GENERATED}credentials = \"any\"\ntest_clock = true\n");
         for (region, nodes) in &layout.regions {
-            let nodes =
-                Vec::from_iter(nodes.iter().map(|id| format!("{{ id = {id} }}"))).join(", ");
+            let nodes = Vec::from_iter(nodes.iter().map(|id| format!("{{ id = {id} }}"))).join(", ");
             text += &format!("\n[[region]]\nname = \"{region}\"\nnodes = [{nodes}]\n");
         }
-        let (topology, text) =
-            Topology::parse_with(&copy, &text, settings).map_err(|error| match error {
-                TopologyError::Invalid { what, .. } => TopologyError::Flags(what),
-                other => other,
-            })?;
-        Ok(Self {
-            topology,
-            text,
-            contents: layout.contents,
-        })
+        let (topology, text) = Topology::parse_with(&copy, &text, settings).map_err(|error| match error {
+            TopologyError::Invalid { what, .. } => TopologyError::Flags(what),
+            other => other,
+        })?;
+        Ok(Self { topology, text, contents: layout.contents })
     }
 }

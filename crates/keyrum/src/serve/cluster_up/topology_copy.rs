@@ -18,20 +18,11 @@ fn is_config(copy: &Path, config: Option<&Path>) -> bool {
 
 /// Returns the settings of a deployment that the nodes need. The supervisor loads the seed files.
 fn for_nodes(topology: &Topology) -> Deployment {
-    Deployment {
-        seed_files: Vec::new(),
-        seed_parameters: Vec::new(),
-        ..topology.deployment()
-    }
+    Deployment { seed_files: Vec::new(), seed_parameters: Vec::new(), ..topology.deployment() }
 }
 
 /// Fails if the copy of `topology`, which is `text`, would replace the `--config` file or one that predates the cluster.
-pub(super) fn check(
-    data: &Path,
-    args: &cli::Up,
-    topology: &Topology,
-    text: &str,
-) -> Result<(), Failure> {
+pub(super) fn check(data: &Path, args: &cli::Up, topology: &Topology, text: &str) -> Result<(), Failure> {
     let copy = data.join(TOPOLOGY);
     let is_own = |existing: String| existing == text || existing.contains(GENERATED);
     let remedy = if is_config(&copy, args.config.as_deref()) {
@@ -39,25 +30,17 @@ pub(super) fn check(
             return Ok(());
         }
         "write the flags' settings into that file, or move it out of the data directory"
-    } else if copy.exists()
-        && !DataDir::has_record(data)
-        && !Topology::read_text(&copy).is_ok_and(is_own)
-    {
+    } else if copy.exists() && !DataDir::has_record(data) && !Topology::read_text(&copy).is_ok_and(is_own) {
         "move that file, or choose another directory with --data"
     } else {
         return Ok(());
     };
-    Err(format!(
-        "the nodes read {}, so this start would overwrite it; {remedy}",
-        copy.display()
-    )
-    .into())
+    Err(format!("the nodes read {}, so this start would overwrite it; {remedy}", copy.display()).into())
 }
 
 /// Stores `text` in the data directory, unless the `--config` file is there already. Returns the file.
 pub(super) fn write(data: &Path, config: Option<&Path>, text: &str) -> Result<PathBuf, Failure> {
-    let store =
-        |file: &Path, text: &str| files::replace(file, text.as_bytes()).map_err(io_at(file));
+    let store = |file: &Path, text: &str| files::replace(file, text.as_bytes()).map_err(io_at(file));
     let copy = data.join(TOPOLOGY);
     let existing = Topology::read_text(&copy).unwrap_or_default();
     if !is_config(&copy, config) {

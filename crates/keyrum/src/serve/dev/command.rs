@@ -28,9 +28,7 @@ pub(super) async fn run(
 ) -> io::Result<ExitCode> {
     let mut process = Command::new(&command[0]);
     process.args(&command[1..]);
-    client_env
-        .warning()
-        .inspect(|warning| output::print_stderr(warning));
+    client_env.warning().inspect(|warning| output::print_stderr(warning));
     client_env.apply_to(&mut process);
     let mut child = match process.spawn() {
         Ok(child) => child,
@@ -38,10 +36,7 @@ pub(super) async fn run(
             let name = command[0].to_string_lossy();
             let (code, reason) = match error.kind() {
                 io::ErrorKind::NotFound => (EXIT_NOT_FOUND, "command not found".to_owned()),
-                _ => (
-                    EXIT_NOT_EXECUTABLE,
-                    format!("cannot run the command: {error}"),
-                ),
+                _ => (EXIT_NOT_EXECUTABLE, format!("cannot run the command: {error}")),
             };
             output::print_stderr(&format!("keyrum: {name}: {reason}"));
             return Ok(ExitCode::from(code));

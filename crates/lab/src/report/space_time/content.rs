@@ -26,35 +26,18 @@ pub(super) fn nodes(comparison: &Comparison) -> Vec<String> {
     let cited = runs.into_iter().flat_map(|run| {
         main_violations(run).into_iter().filter_map(|violation| {
             let offender = violation.offender.and_then(|number| run.calls.get(number));
-            offender
-                .map(|call| call.region.as_str())
-                .or(violation.finding.region.as_deref())
+            offender.map(|call| call.region.as_str()).or(violation.finding.region.as_deref())
         })
     });
     let diverged = comparison.divergence().map(|event| region_of(&event.node));
-    let only_region = cited
-        .chain(diverged)
-        .next()
-        .filter(|_| !comparison.profile().topics.contains(&RpcTopic::Delivery));
-    let events = runs
-        .into_iter()
-        .flat_map(|run| &run.space_time)
-        .flat_map(|recorded| &recorded.events);
+    let only_region =
+        cited.chain(diverged).next().filter(|_| !comparison.profile().topics.contains(&RpcTopic::Delivery));
+    let events = runs.into_iter().flat_map(|run| &run.space_time).flat_map(|recorded| &recorded.events);
     let nodes = BTreeSet::from_iter(events.map(|event| &event.node));
-    let mut nodes: Vec<String> = nodes
-        .into_iter()
-        .filter(|node| only_region.is_none_or(|region| region == region_of(node)))
-        .cloned()
-        .collect();
+    let mut nodes: Vec<String> =
+        nodes.into_iter().filter(|node| only_region.is_none_or(|region| region == region_of(node))).cloned().collect();
     let regions = &comparison.with.regions;
-    nodes.sort_by_key(|node| {
-        (
-            regions
-                .iter()
-                .position(|region| region.name == region_of(node)),
-            node.len(),
-        )
-    });
+    nodes.sort_by_key(|node| (regions.iter().position(|region| region.name == region_of(node)), node.len()));
     nodes
 }
 
@@ -64,10 +47,7 @@ fn region_of(node: &str) -> &str {
 
 /// Returns the panels of the runs with and without the mechanism.
 pub(super) fn panels(comparison: &Comparison, nodes: &[String]) -> [Panel; 2] {
-    let is_busy = comparison
-        .runs()
-        .iter()
-        .any(|(_, run)| run.calls.len() > CALLS_MAX);
+    let is_busy = comparison.runs().iter().any(|(_, run)| run.calls.len() > CALLS_MAX);
     let nothing = SpaceTime::default();
     comparison.runs().map(|(word, run)| {
         let status = run.conclusion().status;
@@ -92,10 +72,7 @@ pub(super) fn panels(comparison: &Comparison, nodes: &[String]) -> [Panel; 2] {
         builder.add_node_events();
         builder.add_messages(&calls);
         builder.add_violations();
-        builder
-            .panel
-            .labels
-            .sort_by_key(|label| (label.at_ms, label.kind));
+        builder.panel.labels.sort_by_key(|label| (label.at_ms, label.kind));
         builder.panel
     })
 }
@@ -104,25 +81,13 @@ fn causes(comparison: &Comparison) -> Vec<&Arrow> {
     let Some(NodeEvent { at_ms, node, .. }) = comparison.divergence() else {
         return Vec::new();
     };
-    let arrows = comparison
-        .without
-        .space_time
-        .iter()
-        .flat_map(|recorded| &recorded.arrows);
-    let is_request = |arrow: &&Arrow| {
-        matches!(arrow.topic, Some(RpcTopic::Proposal | RpcTopic::Delivery)) && !arrow.is_response
-    };
-    let is_recent = |arrow: &&Arrow| {
-        arrow
-            .arrived_ms
-            .is_some_and(|arrived_ms| (arrived_ms..arrived_ms + CAUSE_MS).contains(at_ms))
-    };
+    let arrows = comparison.without.space_time.iter().flat_map(|recorded| &recorded.arrows);
+    let is_request =
+        |arrow: &&Arrow| matches!(arrow.topic, Some(RpcTopic::Proposal | RpcTopic::Delivery)) && !arrow.is_response;
+    let is_recent =
+        |arrow: &&Arrow| arrow.arrived_ms.is_some_and(|arrived_ms| (arrived_ms..arrived_ms + CAUSE_MS).contains(at_ms));
     let is_in_region = |arrow: &&Arrow| arrow.to.as_deref().map(region_of) == Some(region_of(node));
-    arrows
-        .filter(is_request)
-        .filter(is_recent)
-        .filter(is_in_region)
-        .collect()
+    arrows.filter(is_request).filter(is_recent).filter(is_in_region).collect()
 }
 
 struct PanelBuilder<'c> {
@@ -167,106 +132,52 @@ impl<'c> PanelBuilder<'c> {
             | LabelKind::Message => self.is_during_run(at_ms),
         };
         if is_shown {
-            self.panel.labels.push(Label {
-                at_ms,
-                lane,
-                kind,
-                text,
-            });
+            self.panel.labels.push(Label { at_ms, lane, kind, text });
         }
     }
 
     /// Returns the times at which a shown call or fault begins or ends. A repetition counts as new after each of them.
     fn turning_points(&self) -> Vec<u64> {
-        let labels = self
-            .panel
-            .labels
-            .iter()
-            .filter(|label| matches!(label.kind, LabelKind::Call | LabelKind::Fault));
+        let labels = self.panel.labels.iter().filter(|label| matches!(label.kind, LabelKind::Call | LabelKind::Fault));
         let mut times: Vec<u64> = labels.map(|label| label.at_ms).collect();
         times.sort_unstable();
         times
     }
 
     fn add_faults(&mut self) {
-        for fault in self
-            .run
-            .faults
-            .iter()
-            .filter(|fault| fault.skipped.is_none())
-        {
-            let lanes: Vec<usize> = (1..)
-                .zip(self.nodes)
-                .filter(|(_, node)| affects(fault, node))
-                .map(|(lane, _)| lane)
-                .collect();
+        for fault in self.run.faults.iter().filter(|fault| fault.skipped.is_none()) {
+            let lanes: Vec<usize> =
+                (1..).zip(self.nodes).filter(|(_, node)| affects(fault, node)).map(|(lane, _)| lane).collect();
             if lanes.is_empty() {
                 continue;
             }
-            let (from_ms, until_ms) = (
-                fault.from_us / 1_000,
-                fault.until_us.map_or(u64::MAX, |us| us / 1_000),
-            );
-            self.label(
-                from_ms,
-                None,
-                LabelKind::Fault,
-                format!("fault: {}", fault.description),
-            );
+            let (from_ms, until_ms) = (fault.from_us / 1_000, fault.until_us.map_or(u64::MAX, |us| us / 1_000));
+            self.label(from_ms, None, LabelKind::Fault, format!("fault: {}", fault.description));
             if until_ms > from_ms && until_ms < self.panel.ends_ms {
-                self.label(
-                    until_ms,
-                    None,
-                    LabelKind::Fault,
-                    format!("fault ends: {}", fault.description),
-                );
+                self.label(until_ms, None, LabelKind::Fault, format!("fault ends: {}", fault.description));
             }
             let kind = BandKind::Faulty;
-            self.panel.bands.extend(lanes.into_iter().map(|lane| Band {
-                from_ms,
-                until_ms,
-                lane,
-                kind,
-            }));
+            self.panel.bands.extend(lanes.into_iter().map(|lane| Band { from_ms, until_ms, lane, kind }));
         }
     }
 
     /// Adds the calls and their results, and returns those that are shown.
     fn add_calls(&mut self) -> Vec<&'c Call> {
-        let cited: BTreeSet<usize> = main_violations(self.run)
-            .into_iter()
-            .take(1)
-            .flat_map(|violation| &violation.calls)
-            .copied()
-            .collect();
+        let cited: BTreeSet<usize> =
+            main_violations(self.run).into_iter().take(1).flat_map(|violation| &violation.calls).copied().collect();
         let calls = self.run.calls.iter().enumerate();
-        let calls: Vec<&Call> = calls
-            .filter(|(number, _)| !self.is_busy || cited.contains(number))
-            .map(|(_, call)| call)
-            .collect();
+        let calls: Vec<&Call> =
+            calls.filter(|(number, _)| !self.is_busy || cited.contains(number)).map(|(_, call)| call).collect();
         for call in &calls {
             let text = match call.reads.as_deref() {
                 Some(mode) if mode != "linearizable" => format!("{} ({mode})", call.operation),
                 _ => call.operation.clone(),
             };
             let end_ms = call.end_us.map(|us| us / 1_000);
-            self.panel.ends_ms = self
-                .panel
-                .ends_ms
-                .max(end_ms.filter(|_| self.is_busy).unwrap_or(0));
-            self.label(
-                call.start_us / 1_000,
-                Some(CLIENT_LANE),
-                LabelKind::Call,
-                text,
-            );
+            self.panel.ends_ms = self.panel.ends_ms.max(end_ms.filter(|_| self.is_busy).unwrap_or(0));
+            self.label(call.start_us / 1_000, Some(CLIENT_LANE), LabelKind::Call, text);
             if let Some(end_ms) = end_ms {
-                self.label(
-                    end_ms,
-                    Some(CLIENT_LANE),
-                    LabelKind::Result,
-                    describe_result(call),
-                );
+                self.label(end_ms, Some(CLIENT_LANE), LabelKind::Result, describe_result(call));
             }
         }
         calls
@@ -276,12 +187,7 @@ impl<'c> PanelBuilder<'c> {
         let (turning_points, divergence) = (self.turning_points(), self.comparison.divergence());
         let mut states: BTreeMap<usize, (u64, RaftState)> = BTreeMap::new();
         let mut skips = BTreeSet::new();
-        for event @ NodeEvent {
-            at_ms,
-            node,
-            change,
-        } in &self.recorded.events
-        {
+        for event @ NodeEvent { at_ms, node, change } in &self.recorded.events {
             let Some(lane) = self.lane(Some(node)) else {
                 continue;
             };
@@ -290,9 +196,7 @@ impl<'c> PanelBuilder<'c> {
                     let previous = states.insert(lane, (*at_ms, *state));
                     if let Some((from_ms, previous)) = previous {
                         self.add_role_bands(lane, from_ms, *at_ms, previous);
-                        if let Some(text) =
-                            describe_change(previous, *state, *last_log, || self.grants_vote(event))
-                        {
+                        if let Some(text) = describe_change(previous, *state, *last_log, || self.grants_vote(event)) {
                             self.label(*at_ms, Some(lane), LabelKind::Raft, text);
                         }
                     }
@@ -300,11 +204,8 @@ impl<'c> PanelBuilder<'c> {
                 Change::Key(_) if self.is_busy => {}
                 Change::Key(text) => self.label(*at_ms, Some(lane), LabelKind::Key, text.clone()),
                 Change::Skip(mechanism) => {
-                    let is_new = skips.insert((
-                        lane,
-                        *mechanism,
-                        turning_points.partition_point(|point| point <= at_ms),
-                    ));
+                    let is_new =
+                        skips.insert((lane, *mechanism, turning_points.partition_point(|point| point <= at_ms)));
                     if is_new && divergence != Some(event) {
                         self.label(*at_ms, Some(lane), LabelKind::Skip, String::new());
                     }
@@ -333,9 +234,7 @@ impl<'c> PanelBuilder<'c> {
         let later = arrows[arrows.partition_point(|arrow| arrow.sent_ms < event.at_ms)..].iter();
         let mut soon = later.take_while(|arrow| arrow.sent_ms < event.at_ms + CAUSE_MS);
         soon.any(|arrow| {
-            arrow.topic == Some(RpcTopic::Vote)
-                && arrow.from.as_ref() == Some(&event.node)
-                && arrow.label == "yes"
+            arrow.topic == Some(RpcTopic::Vote) && arrow.from.as_ref() == Some(&event.node) && arrow.label == "yes"
         })
     }
 
@@ -346,15 +245,8 @@ impl<'c> PanelBuilder<'c> {
             Role::Down => Some(BandKind::Down),
             Role::Follower => None,
         };
-        let kinds = role
-            .into_iter()
-            .chain(state.has_lease.then_some(BandKind::Lease));
-        self.panel.bands.extend(kinds.map(|kind| Band {
-            from_ms,
-            until_ms,
-            lane,
-            kind,
-        }));
+        let kinds = role.into_iter().chain(state.has_lease.then_some(BandKind::Lease));
+        self.panel.bands.extend(kinds.map(|kind| Band { from_ms, until_ms, lane, kind }));
     }
 
     /// Returns whether a message is worth drawing, apart from repetitions.
@@ -368,28 +260,17 @@ impl<'c> PanelBuilder<'c> {
             at_us.map(|us| us / 1_000) == client_end_ms && call.node.is_none_or(is_its_node)
         };
         // A busy run shows the causes of its divergence, with their earlier copies.
-        let is_cause = || {
-            self.causes
-                .iter()
-                .any(|cause| (&cause.from, &cause.label) == (&arrow.from, &arrow.label))
-        };
+        let is_cause = || self.causes.iter().any(|cause| (&cause.from, &cause.label) == (&arrow.from, &arrow.label));
         match arrow.topic {
             Some(_) if self.is_busy && is_cause() => true,
             None => !self.is_busy || calls.iter().any(belongs_to),
             Some(RpcTopic::PreVote | RpcTopic::Vote) => true,
             Some(RpcTopic::Heartbeat) => !self.is_busy && !arrow.label.is_empty(),
-            Some(RpcTopic::Entries | RpcTopic::LeadershipCheck | RpcTopic::Proposal) => {
-                !self.is_busy
-            }
+            Some(RpcTopic::Entries | RpcTopic::LeadershipCheck | RpcTopic::Proposal) => !self.is_busy,
             // The messages that set a key up, and the acknowledgments that arrive, would hide the few that matter.
             Some(RpcTopic::Delivery) => {
-                let is_setup = self
-                    .run
-                    .faults
-                    .first()
-                    .is_some_and(|fault| arrow.sent_ms < fault.from_us / 1_000);
-                let is_routine =
-                    arrow.is_response && arrow.arrived_ms.is_some() && !self.is_held(arrow);
+                let is_setup = self.run.faults.first().is_some_and(|fault| arrow.sent_ms < fault.from_us / 1_000);
+                let is_routine = arrow.is_response && arrow.arrived_ms.is_some() && !self.is_held(arrow);
                 !self.is_busy && !is_setup && !is_routine
             }
         }
@@ -400,29 +281,19 @@ impl<'c> PanelBuilder<'c> {
         // Group the repetitions of each message.
         let mut series: BTreeMap<_, Vec<&Arrow>> = BTreeMap::new();
         for arrow in &self.recorded.arrows {
-            if let Some(lanes) = self
-                .lane(arrow.from.as_ref())
-                .zip(self.lane(arrow.to.as_ref()))
+            if let Some(lanes) = self.lane(arrow.from.as_ref()).zip(self.lane(arrow.to.as_ref()))
                 && self.is_during_run(arrow.sent_ms)
                 && self.is_relevant(arrow, calls)
             {
                 let period = turning_points.partition_point(|point| *point <= arrow.sent_ms);
-                series
-                    .entry((period, lanes.0, &arrow.label, arrow.is_response, lanes.1))
-                    .or_default()
-                    .push(arrow);
+                series.entry((period, lanes.0, &arrow.label, arrow.is_response, lanes.1)).or_default().push(arrow);
             }
         }
         let mut labelled = BTreeSet::new();
         for ((period, from, label, _, to), arrows) in series {
             // A broadcast gets one label.
             if !label.is_empty() && labelled.insert((period, from, label)) {
-                self.label(
-                    arrows[0].sent_ms,
-                    Some(from),
-                    LabelKind::Message,
-                    label.clone(),
-                );
+                self.label(arrows[0].sent_ms, Some(from), LabelKind::Message, label.clone());
             }
             let mut next_ms = 0;
             for (index, arrow) in arrows.iter().enumerate() {
@@ -437,33 +308,15 @@ impl<'c> PanelBuilder<'c> {
     /// Draws a message. One that a partition has held back is drawn as blocked, and if it carries data between Regions,
     /// again when it arrives.
     fn add_line(&mut self, arrow: &Arrow, from: usize, to: usize) {
-        let Arrow {
-            sent_ms,
-            is_response,
-            ..
-        } = *arrow;
-        let line = |sent_ms, arrived_ms| Line {
-            sent_ms,
-            arrived_ms,
-            from,
-            to,
-            is_response,
-        };
+        let Arrow { sent_ms, is_response, .. } = *arrow;
+        let line = |sent_ms, arrived_ms| Line { sent_ms, arrived_ms, from, to, is_response };
         let held_until = arrow.arrived_ms.filter(|_| self.is_held(arrow));
-        self.panel.lines.push(line(
-            sent_ms,
-            arrow.arrived_ms.filter(|_| held_until.is_none()),
-        ));
+        self.panel.lines.push(line(sent_ms, arrow.arrived_ms.filter(|_| held_until.is_none())));
         if let Some(at_ms) = held_until
             && arrow.topic == Some(RpcTopic::Delivery)
             && self.is_during_run(at_ms)
         {
-            self.label(
-                at_ms,
-                Some(from),
-                LabelKind::Message,
-                format!("late: {}", arrow.label),
-            );
+            self.label(at_ms, Some(from), LabelKind::Message, format!("late: {}", arrow.label));
             self.panel.lines.push(line(at_ms, Some(at_ms)));
         }
     }
@@ -473,13 +326,9 @@ impl<'c> PanelBuilder<'c> {
         let is_held_by = |fault: &FaultWindow| {
             let is_over_at = |at_ms: u64| fault.until_us.is_some_and(|us| us / 1_000 <= at_ms);
             let is_end = |end: &String, node: &Option<String>| {
-                node.as_ref()
-                    .is_some_and(|node| node == end || region_of(node) == end)
+                node.as_ref().is_some_and(|node| node == end || region_of(node) == end)
             };
-            let cuts_link = fault
-                .cut_links
-                .iter()
-                .any(|(from, to)| is_end(from, &arrow.from) && is_end(to, &arrow.to));
+            let cuts_link = fault.cut_links.iter().any(|(from, to)| is_end(from, &arrow.from) && is_end(to, &arrow.to));
             cuts_link && !is_over_at(arrow.sent_ms) && arrow.arrived_ms.is_some_and(is_over_at)
         };
         self.run.faults.iter().any(is_held_by)
@@ -489,14 +338,8 @@ impl<'c> PanelBuilder<'c> {
     fn add_violations(&mut self) {
         for violation in main_violations(self.run) {
             let finding = &violation.finding;
-            let call_ends_us = violation
-                .offender
-                .and_then(|number| self.run.calls.get(number)?.end_us);
-            let detected = self
-                .recorded
-                .violations
-                .iter()
-                .find(|(_, detected)| detected == finding);
+            let call_ends_us = violation.offender.and_then(|number| self.run.calls.get(number)?.end_us);
+            let detected = self.recorded.violations.iter().find(|(_, detected)| detected == finding);
             let (at_ms, lane) = match (call_ends_us, detected) {
                 (Some(at_us), _) => (at_us / 1_000, Some(CLIENT_LANE)),
                 (None, Some((at_ms, _))) if *at_ms <= self.panel.ends_ms => (*at_ms, None),
@@ -510,12 +353,11 @@ impl<'c> PanelBuilder<'c> {
                 _ => finding.check.to_string(),
             };
             self.panel.ends_ms = self.panel.ends_ms.max(at_ms);
-            let text =
-                if self.comparison.is_built_in && self.is_without() && finding.check == "script" {
-                    format!("Violation: {}", self.comparison.profile().failure)
-                } else {
-                    format!("Violation ({check}): {}", first_sentence(finding))
-                };
+            let text = if self.comparison.is_built_in && self.is_without() && finding.check == "script" {
+                format!("Violation: {}", self.comparison.profile().failure)
+            } else {
+                format!("Violation ({check}): {}", first_sentence(finding))
+            };
             self.label(at_ms, lane, LabelKind::Violation, text);
         }
     }
@@ -523,9 +365,7 @@ impl<'c> PanelBuilder<'c> {
     fn has_timed_violation(&self) -> bool {
         let is_during_run = |(at_ms, _): &(u64, _)| *at_ms <= self.panel.ends_ms;
         self.recorded.violations.iter().any(is_during_run)
-            || main_violations(self.run)
-                .iter()
-                .any(|violation| violation.offender.is_some())
+            || main_violations(self.run).iter().any(|violation| violation.offender.is_some())
     }
 }
 
@@ -534,20 +374,12 @@ fn affects(fault: &FaultWindow, node: &str) -> bool {
     match &fault.region {
         None => true,
         Some(region) if fault.nodes.is_empty() => region == region_of(node),
-        Some(region) => fault
-            .nodes
-            .iter()
-            .any(|id| format!("{region}/{id}") == node),
+        Some(region) => fault.nodes.iter().any(|id| format!("{region}/{id}") == node),
     }
 }
 
 /// Describes a change of a node's Raft state, unless it is not worth a label.
-fn describe_change(
-    before: RaftState,
-    now: RaftState,
-    last_log: u64,
-    grants_vote: impl Fn() -> bool,
-) -> Option<String> {
+fn describe_change(before: RaftState, now: RaftState, last_log: u64, grants_vote: impl Fn() -> bool) -> Option<String> {
     let RaftState { term, vote, .. } = now;
     let has_new_vote = (before.term, before.vote) != (term, vote);
     Some(match now.role {
@@ -578,15 +410,14 @@ fn describe_result(call: &Call) -> String {
     let detail = match call.kms_operation() {
         Some(Operation::Decrypt) => Some("plaintext".to_owned()),
         Some(Operation::DescribeKey) => {
-            text("/KeyMetadata/MultiRegionConfiguration/MultiRegionKeyType")
-                .or(text("/KeyMetadata/KeyState"))
+            text("/KeyMetadata/MultiRegionConfiguration/MultiRegionKeyType").or(text("/KeyMetadata/KeyState"))
         }
-        Some(Operation::ListKeys) => response["Keys"]
-            .as_array()
-            .map(|keys| crate::formatting::count(keys.len(), "key", "keys")),
-        Some(Operation::GetKeyRotationStatus) => response["RotationPeriodInDays"]
-            .as_u64()
-            .map(|days| format!("every {days} days")),
+        Some(Operation::ListKeys) => {
+            response["Keys"].as_array().map(|keys| crate::formatting::count(keys.len(), "key", "keys"))
+        }
+        Some(Operation::GetKeyRotationStatus) => {
+            response["RotationPeriodInDays"].as_u64().map(|days| format!("every {days} days"))
+        }
         _ => None,
     };
     detail.map_or("ok".to_owned(), |detail| format!("ok: {detail}"))

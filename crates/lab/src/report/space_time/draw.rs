@@ -57,10 +57,7 @@ impl Lanes {
     fn new(nodes: usize) -> Self {
         let margins = LEFT_MARGIN + RIGHT_MARGIN;
         let distance = ((PANEL_WIDTH_MIN - margins) / nodes.max(1) as f64).max(LANE_DISTANCE_MIN);
-        Self {
-            distance,
-            panel_width: margins + distance * nodes.max(1) as f64,
-        }
+        Self { distance, panel_width: margins + distance * nodes.max(1) as f64 }
     }
 
     fn x(&self, lane: usize) -> f64 {
@@ -81,29 +78,14 @@ struct Placed<'p> {
 impl<'p> Placed<'p> {
     fn new(label: &'p Label, lanes: &Lanes) -> Self {
         let text = truncate(&label.text, TEXT_CHARS_MAX);
-        let (width, x) = (
-            text.chars().count() as f64 * CHAR_WIDTH,
-            lanes.x(label.lane.unwrap_or(CLIENT_LANE)),
-        );
-        let is_left_of_lane =
-            label.lane == Some(CLIENT_LANE) || x + 10.0 + width > lanes.panel_width;
+        let (width, x) = (text.chars().count() as f64 * CHAR_WIDTH, lanes.x(label.lane.unwrap_or(CLIENT_LANE)));
+        let is_left_of_lane = label.lane == Some(CLIENT_LANE) || x + 10.0 + width > lanes.panel_width;
         let (rows, left, right) = match (label.kind.is_banner(), is_left_of_lane) {
-            (true, _) => (
-                wrap(&text, (lanes.panel_width / CHAR_WIDTH) as usize),
-                0.0,
-                lanes.panel_width,
-            ),
+            (true, _) => (wrap(&text, (lanes.panel_width / CHAR_WIDTH) as usize), 0.0, lanes.panel_width),
             (false, true) => (vec![text], x - 10.0 - width, x + 4.0),
             (false, false) => (vec![text], x - 4.0, x + 10.0 + width),
         };
-        Self {
-            label,
-            rows,
-            left,
-            right,
-            is_left_of_lane,
-            y: 0.0,
-        }
+        Self { label, rows, left, right, is_left_of_lane, y: 0.0 }
     }
 
     /// Returns the highest `y` at which this label is below all of `earlier` that share its columns.
@@ -111,9 +93,7 @@ impl<'p> Placed<'p> {
         if self.label.text.is_empty() {
             return 0.0;
         }
-        let above = earlier
-            .iter()
-            .filter(|other| other.left < self.right && self.left < other.right);
+        let above = earlier.iter().filter(|other| other.left < self.right && self.left < other.right);
         above.map(Self::next_y).fold(0.0, f64::max)
     }
 
@@ -129,11 +109,7 @@ impl<'p> Placed<'p> {
 
     /// Returns the position at which a message leaves the label's lane.
     fn departure_y(&self) -> f64 {
-        if self.label.kind == LabelKind::Message {
-            self.y + DEPARTURE
-        } else {
-            self.y
-        }
+        if self.label.kind == LabelKind::Message { self.y + DEPARTURE } else { self.y }
     }
 }
 
@@ -141,9 +117,7 @@ fn wrap(text: &str, chars_max: usize) -> Vec<String> {
     let mut rows: Vec<String> = Vec::new();
     for word in text.split_whitespace() {
         match rows.last_mut() {
-            Some(row) if row.chars().count() + 1 + word.chars().count() <= chars_max => {
-                *row += &format!(" {word}")
-            }
+            Some(row) if row.chars().count() + 1 + word.chars().count() <= chars_max => *row += &format!(" {word}"),
             _ => rows.push(truncate(word, chars_max)),
         }
     }
@@ -166,36 +140,19 @@ impl Scale {
         let mut times = BTreeSet::new();
         for panel in panels {
             times.extend(panel.labels.iter().map(|label| label.at_ms));
-            times.extend(
-                panel
-                    .lines
-                    .iter()
-                    .flat_map(|line| [Some(line.sent_ms), line.arrived_ms])
-                    .flatten(),
-            );
-            times.extend(
-                panel
-                    .bands
-                    .iter()
-                    .flat_map(|band| [band.from_ms, band.until_ms]),
-            );
+            times.extend(panel.lines.iter().flat_map(|line| [Some(line.sent_ms), line.arrived_ms]).flatten());
+            times.extend(panel.bands.iter().flat_map(|band| [band.from_ms, band.until_ms]));
         }
         let mut placed: [Vec<Placed<'p>>; 2] = Default::default();
-        let (mut y_by_ms, mut y, mut previous_ms) =
-            (BTreeMap::new(), HEADER_HEIGHT + 14.0, *period.start());
+        let (mut y_by_ms, mut y, mut previous_ms) = (BTreeMap::new(), HEADER_HEIGHT + 14.0, *period.start());
         for &at_ms in times.range(period.clone()) {
             y += (2.5 * ((at_ms - previous_ms) as f64).sqrt()).min(16.0);
             let now = panels.each_ref().map(|panel| {
                 let labels = panel.labels.iter().filter(|label| label.at_ms == at_ms);
-                labels
-                    .map(|label| Placed::new(label, lanes))
-                    .collect::<Vec<_>>()
+                labels.map(|label| Placed::new(label, lanes)).collect::<Vec<_>>()
             });
             for (labels, earlier) in now.iter().zip(&placed) {
-                y = labels
-                    .iter()
-                    .map(|label| label.clear_of(earlier))
-                    .fold(y, f64::max);
+                y = labels.iter().map(|label| label.clear_of(earlier)).fold(y, f64::max);
             }
             y_by_ms.insert(at_ms, y);
             // Labels of one moment that overlap each other are stacked below it.
@@ -208,21 +165,13 @@ impl Scale {
             }
             previous_ms = at_ms;
         }
-        let bottom = placed
-            .iter()
-            .flatten()
-            .map(Placed::next_y)
-            .fold(y, f64::max)
-            + 8.0;
+        let bottom = placed.iter().flatten().map(Placed::next_y).fold(y, f64::max) + 8.0;
         (Self { y_by_ms, bottom }, placed)
     }
 
     /// Returns the position of a moment, or the edge of the diagram if the moment is beyond it.
     fn y(&self, at_ms: u64) -> f64 {
-        match (
-            self.y_by_ms.range(..=at_ms).next_back(),
-            self.y_by_ms.range(at_ms..).next(),
-        ) {
+        match (self.y_by_ms.range(..=at_ms).next_back(), self.y_by_ms.range(at_ms..).next()) {
             (None, _) => HEADER_HEIGHT,
             (_, None) => self.bottom,
             (Some((_, y)), Some(_)) => *y,
@@ -238,42 +187,23 @@ pub(super) fn svg(nodes: &[String], panels: &[Panel; 2], period: &RangeInclusive
         "<svg class=\"space-time\" viewBox=\"0 0 {width:.0} {:.0}\" role=\"img\" aria-label=\"Space-time diagrams of both runs. The results below describe the same events.\">\n",
         scale.bottom
     );
-    let labelled: BTreeSet<u64> = placed
-        .iter()
-        .flatten()
-        .map(|placed| placed.label.at_ms)
-        .collect();
+    let labelled: BTreeSet<u64> = placed.iter().flatten().map(|placed| placed.label.at_ms).collect();
     let mut free_y = 0.0;
     for (at_ms, y) in labelled.into_iter().map(|at_ms| (at_ms, scale.y(at_ms))) {
         if y >= free_y {
-            text(
-                &mut svg,
-                "time",
-                (0.0, y),
-                "start",
-                &format!("{:.3} s", at_ms as f64 / 1e3),
-            );
+            text(&mut svg, "time", (0.0, y), "start", &format!("{:.3} s", at_ms as f64 / 1e3));
             free_y = y + 1.5 * ROW_HEIGHT;
         }
     }
     for (index, (panel, labels)) in panels.iter().zip(&placed).enumerate() {
         let left = TIME_WIDTH + index as f64 * (lanes.panel_width + PANEL_GAP);
         let _ = writeln!(svg, "<g class=\"run\" transform=\"translate({left:.0})\">");
-        let ends_y = if panel.ends_ms < *period.end() {
-            scale.y(panel.ends_ms) + ROW_HEIGHT
-        } else {
-            scale.bottom
-        };
+        let ends_y = if panel.ends_ms < *period.end() { scale.y(panel.ends_ms) + ROW_HEIGHT } else { scale.bottom };
         write_lanes(&mut svg, panel, nodes, &lanes, ends_y);
         let mut bands: Vec<&Band> = panel.bands.iter().collect();
         bands.sort_by_key(|band| band.kind);
         for band in bands {
-            write_band(
-                &mut svg,
-                band,
-                &lanes,
-                (scale.y(band.from_ms), scale.y(band.until_ms).min(ends_y)),
-            );
+            write_band(&mut svg, band, &lanes, (scale.y(band.from_ms), scale.y(band.until_ms).min(ends_y)));
         }
         for line in &panel.lines {
             write_line(&mut svg, line, &lanes, line_ys(line, labels, &scale));
@@ -303,22 +233,12 @@ fn write_lanes(svg: &mut String, panel: &Panel, nodes: &[String], lanes: &Lanes,
         Some(Status::Inconclusive) | None => "heading",
     };
     text(svg, class, (0.0, 12.0), "start", &panel.heading);
-    let nodes = nodes
-        .iter()
-        .filter_map(|node| node.split_once('/'))
-        .map(|(region, id)| (region, format!("node {id}")));
-    for (lane, (region, name)) in [("", "clients".to_owned())]
-        .into_iter()
-        .chain(nodes)
-        .enumerate()
-    {
+    let nodes = nodes.iter().filter_map(|node| node.split_once('/')).map(|(region, id)| (region, format!("node {id}")));
+    for (lane, (region, name)) in [("", "clients".to_owned())].into_iter().chain(nodes).enumerate() {
         let x = lanes.x(lane);
         text(svg, "time", (x, HEADER_HEIGHT - 24.0), "middle", region);
         text(svg, "host", (x, HEADER_HEIGHT - 10.0), "middle", &name);
-        let _ = writeln!(
-            svg,
-            "<path class=\"lifeline\" d=\"M{x:.0} {HEADER_HEIGHT}V{ends_y:.0}\"/>"
-        );
+        let _ = writeln!(svg, "<path class=\"lifeline\" d=\"M{x:.0} {HEADER_HEIGHT}V{ends_y:.0}\"/>");
     }
 }
 
@@ -345,51 +265,26 @@ fn line_ys(line: &Line, labels: &[Placed<'_>], scale: &Scale) -> (f64, Option<f6
         (placed.label.at_ms, placed.label.lane) == (line.sent_ms, Some(line.from))
             && placed.label.kind != LabelKind::Violation
     };
-    let from_y = labels
-        .iter()
-        .filter(is_cause)
-        .map(Placed::departure_y)
-        .fold(scale.y(line.sent_ms), f64::max);
-    (
-        from_y,
-        line.arrived_ms.map(|at_ms| scale.y(at_ms).max(from_y)),
-    )
+    let from_y = labels.iter().filter(is_cause).map(Placed::departure_y).fold(scale.y(line.sent_ms), f64::max);
+    (from_y, line.arrived_ms.map(|at_ms| scale.y(at_ms).max(from_y)))
 }
 
-fn write_line(
-    svg: &mut String,
-    line: &Line,
-    lanes: &Lanes,
-    (from_y, arrived_y): (f64, Option<f64>),
-) {
-    let client = if line.from == CLIENT_LANE || line.to == CLIENT_LANE {
-        " client"
-    } else {
-        ""
-    };
+fn write_line(svg: &mut String, line: &Line, lanes: &Lanes, (from_y, arrived_y): (f64, Option<f64>)) {
+    let client = if line.from == CLIENT_LANE || line.to == CLIENT_LANE { " client" } else { "" };
     let response = if line.is_response { " response" } else { "" };
     let (from_x, to_x) = (lanes.x(line.from), lanes.x(line.to));
     let (x, y) = match arrived_y {
         Some(y) => (to_x - 3.0 * (to_x - from_x).signum(), y),
-        None => (
-            to_x - lanes.distance / 2.0 * (to_x - from_x).signum(),
-            from_y + 7.0,
-        ),
+        None => (to_x - lanes.distance / 2.0 * (to_x - from_x).signum(), from_y + 7.0),
     };
-    let _ = write!(
-        svg,
-        "<path class=\"arrow{client}{response}\" d=\"M{from_x:.0} {from_y:.1}L{x:.0} {y:.1}\"/>"
-    );
+    let _ = write!(svg, "<path class=\"arrow{client}{response}\" d=\"M{from_x:.0} {from_y:.1}L{x:.0} {y:.1}\"/>");
     let degrees = (y - from_y).atan2(x - from_x).to_degrees();
     let _ = match arrived_y {
         Some(_) => writeln!(
             svg,
             "<path class=\"head{client}\" d=\"M0 0L-7 -3V3Z\" transform=\"translate({x:.0} {y:.1}) rotate({degrees:.0})\"/>"
         ),
-        None => writeln!(
-            svg,
-            "<path class=\"cross\" d=\"M{x:.0} {y:.1}m-3.5 -3.5l7 7m0 -7l-7 7\"/>"
-        ),
+        None => writeln!(svg, "<path class=\"cross\" d=\"M{x:.0} {y:.1}m-3.5 -3.5l7 7m0 -7l-7 7\"/>"),
     };
 }
 
@@ -397,43 +292,24 @@ fn write_label(svg: &mut String, placed: &Placed<'_>, lanes: &Lanes) {
     let (kind, y) = (placed.label.kind, placed.y);
     let (class, x) = (kind.class(), placed.label.lane.map(|lane| lanes.x(lane)));
     if kind.is_banner() {
-        let _ = writeln!(
-            svg,
-            "<line class=\"{class}\" x2=\"{:.0}\" y1=\"{y:.1}\" y2=\"{y:.1}\"/>",
-            lanes.panel_width
-        );
+        let _ = writeln!(svg, "<line class=\"{class}\" x2=\"{:.0}\" y1=\"{y:.1}\" y2=\"{y:.1}\"/>", lanes.panel_width);
         for (index, row) in placed.rows.iter().enumerate() {
-            text(
-                svg,
-                class,
-                (0.0, y + 11.0 + ROW_HEIGHT * index as f64),
-                "start",
-                row,
-            );
+            text(svg, class, (0.0, y + 11.0 + ROW_HEIGHT * index as f64), "start", row);
         }
     }
     let Some(x) = x else { return };
     let _ = match kind {
-        LabelKind::Skip | LabelKind::Divergence => writeln!(
-            svg,
-            "<path class=\"diamond\" d=\"M{x:.0} {y:.1}m0 -6l6 6l-6 6l-6 -6Z\"/>"
-        ),
-        LabelKind::Violation => writeln!(
-            svg,
-            "<circle class=\"ring\" cx=\"{x:.0}\" cy=\"{y:.1}\" r=\"5\"/>"
-        ),
-        LabelKind::Raft | LabelKind::Key => writeln!(
-            svg,
-            "<circle class=\"dot\" cx=\"{x:.0}\" cy=\"{y:.1}\" r=\"2.5\"/>"
-        ),
+        LabelKind::Skip | LabelKind::Divergence => {
+            writeln!(svg, "<path class=\"diamond\" d=\"M{x:.0} {y:.1}m0 -6l6 6l-6 6l-6 -6Z\"/>")
+        }
+        LabelKind::Violation => writeln!(svg, "<circle class=\"ring\" cx=\"{x:.0}\" cy=\"{y:.1}\" r=\"5\"/>"),
+        LabelKind::Raft | LabelKind::Key => {
+            writeln!(svg, "<circle class=\"dot\" cx=\"{x:.0}\" cy=\"{y:.1}\" r=\"2.5\"/>")
+        }
         LabelKind::Call | LabelKind::Result | LabelKind::Message | LabelKind::Fault => Ok(()),
     };
     if !kind.is_banner() && !placed.label.text.is_empty() {
-        let (x, anchor) = if placed.is_left_of_lane {
-            (x - 10.0, "end")
-        } else {
-            (x + 10.0, "start")
-        };
+        let (x, anchor) = if placed.is_left_of_lane { (x - 10.0, "end") } else { (x + 10.0, "start") };
         text(svg, class, (x, y), anchor, &placed.rows[0]);
     }
 }

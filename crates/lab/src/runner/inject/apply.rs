@@ -13,9 +13,7 @@ use keyrum_runtime::World;
 use keyrum_server::admin::bodies::AdvanceClockRequest;
 use keyrum_types::Region;
 
-use super::{
-    PowerCut, ScenarioInjector, StopKind, Undo, clear_node_faults, new_node_name, processes,
-};
+use super::{PowerCut, ScenarioInjector, StopKind, Undo, clear_node_faults, new_node_name, processes};
 use crate::runner::packets::{self, NodeAddresses};
 use crate::scenario::effect::{Effect, StopMode};
 
@@ -34,13 +32,9 @@ impl ScenarioInjector {
         let (mut parts, mut api_faults, mut undos) = (Vec::new(), Vec::new(), Vec::new());
         for effect in effects {
             match effect {
-                Effect::Link(link) => {
-                    parts.push((link.node.clone(), link.node_fault().ok_or(ONLY_SIMULATED)?))
-                }
+                Effect::Link(link) => parts.push((link.node.clone(), link.node_fault().ok_or(ONLY_SIMULATED)?)),
                 Effect::Disk(node, change) => parts.push((node, change.node_fault())),
-                Effect::Service(nodes, fault) => {
-                    parts.extend(nodes.into_iter().map(|node| (node, fault.clone())))
-                }
+                Effect::Service(nodes, fault) => parts.extend(nodes.into_iter().map(|node| (node, fault.clone()))),
                 Effect::Api(injection) => {
                     // An unknown caller needs no warning, because a fault without effect makes the run inconclusive.
                     if let Some(caller) = &injection.fault.caller {
@@ -61,19 +55,12 @@ impl ScenarioInjector {
                 }
                 Effect::AddMember(region) => {
                     let node = new_node_name(injector, &region);
-                    self.request_for_node(|node| Request::Add { node }, &node)
-                        .await?;
+                    self.request_for_node(|node| Request::Add { node }, &node).await?;
                 }
-                Effect::RemoveMember(node) => {
-                    self.request_for_node(|node| Request::Remove { node }, &node)
-                        .await?
-                }
+                Effect::RemoveMember(node) => self.request_for_node(|node| Request::Remove { node }, &node).await?,
                 Effect::AdvanceClock(region, by_ms) => {
                     let leader = self.record_clock_advance(region, by_ms)?;
-                    let request = AdvanceClockRequest {
-                        by_ms,
-                        is_step: false,
-                    };
+                    let request = AdvanceClockRequest { by_ms, is_step: false };
                     injector.nodes[&leader].advance_clock(request).await?;
                 }
                 Effect::RecordClockAdvance(region, by_ms) => {
@@ -93,10 +80,7 @@ impl ScenarioInjector {
         }
         while !parts.is_empty() || !api_faults.is_empty() {
             let parts = std::mem::take(&mut parts);
-            undos.push(
-                self.inject_parts(plan_index, injector, parts, api_faults.pop(), is_rule)
-                    .await?,
-            );
+            undos.push(self.inject_parts(plan_index, injector, parts, api_faults.pop(), is_rule).await?);
         }
         Ok(undos)
     }
@@ -110,26 +94,15 @@ impl ScenarioInjector {
             }
             StopMode::Pause => {
                 for node in &nodes {
-                    self.request_for_node(|node| Request::Pause { node, for_ms: None }, node)
-                        .await?;
+                    self.request_for_node(|node| Request::Pause { node, for_ms: None }, node).await?;
                 }
                 Undo::Resume(nodes)
             }
-            StopMode::PowerLoss {
-                is_torn,
-                after_syncs,
-            } => {
+            StopMode::PowerLoss { is_torn, after_syncs } => {
                 let torn_by = is_torn.then(|| self.rng.between(1, u64::from(u32::MAX)) as u32);
-                let loss = PowerLoss {
-                    torn_by,
-                    after_syncs,
-                };
+                let loss = PowerLoss { torn_by, after_syncs };
                 let lost_changes = self.request_power_loss(&nodes, loss).await?;
-                Undo::RestorePower(PowerCut {
-                    nodes,
-                    loss,
-                    lost_changes,
-                })
+                Undo::RestorePower(PowerCut { nodes, loss, lost_changes })
             }
         })
     }
@@ -140,8 +113,7 @@ impl ScenarioInjector {
             let kill = |node| Request::Kill { node, for_ms: None };
             if let Err(failure) = self.request_for_node(kill, node).await {
                 for killed in &nodes[..nth] {
-                    self.request_for_node(|node| Request::Restart { node }, killed)
-                        .await?;
+                    self.request_for_node(|node| Request::Restart { node }, killed).await?;
                 }
                 return Err(failure);
             }
@@ -150,22 +122,13 @@ impl ScenarioInjector {
     }
 
     /// Kills a node, and corrupts a file, by default its journal. Restarts the node if the corruption fails.
-    async fn corrupt(
-        &self,
-        node: &NodeName,
-        corruption: Corruption,
-        file: Option<String>,
-    ) -> Result<(), Failure> {
+    async fn corrupt(&self, node: &NodeName, corruption: Corruption, file: Option<String>) -> Result<(), Failure> {
         // As on the command line, an earlier fault may have killed the node.
         let was_up = !self.restartable(vec![node.clone()])?.is_empty();
         if was_up {
             self.kill_all_or_none(std::slice::from_ref(node)).await?;
         }
-        let corrupt = |node| Request::Damage {
-            node,
-            corruption,
-            file: file.unwrap_or_else(|| "journal".to_owned()),
-        };
+        let corrupt = |node| Request::Damage { node, corruption, file: file.unwrap_or_else(|| "journal".to_owned()) };
         if let Err(failure) = self.request_for_node(corrupt, node).await {
             self.restart(vec![node.clone()]).await?;
             return Err(failure);
@@ -177,8 +140,7 @@ impl ScenarioInjector {
     fn record_clock_advance(&self, region: Region, by_ms: u64) -> Result<NodeName, Failure> {
         let leader = self.observations.leader(region.as_str());
         let id = leader.ok_or("the Region has no leader")?;
-        self.program_faults
-            .register_lab_clock_advance(region.as_str(), by_ms);
+        self.program_faults.register_lab_clock_advance(region.as_str(), by_ms);
         Ok(NodeName { region, id })
     }
 
@@ -193,14 +155,8 @@ impl ScenarioInjector {
     ) -> Result<Undo, Failure> {
         let stopping = faults.iter().filter(|(_, fault)| fault.stops_node());
         let nodes_to_restart = stopping.map(|(node, _)| node.clone()).collect();
-        let targets = faults
-            .iter()
-            .filter(|_| !is_rule)
-            .map(|(node, _)| node.clone())
-            .collect();
-        let (drops_packets, fault_numbers) = self
-            .inject_node_faults(plan_index, faults, injector, is_rule)
-            .await?;
+        let targets = faults.iter().filter(|_| !is_rule).map(|(node, _)| node.clone()).collect();
+        let (drops_packets, fault_numbers) = self.inject_node_faults(plan_index, faults, injector, is_rule).await?;
         let mut api_fault_number = None;
         if let Some(mut api_fault) = api_fault {
             api_fault.number = injector.allocate_number(&[]).await?;
@@ -226,9 +182,8 @@ impl ScenarioInjector {
         injector: &FaultInjector,
         is_rule: bool,
     ) -> Result<(bool, Vec<u64>), Failure> {
-        let (packet_faults, emulated_faults): (Vec<_>, Vec<_>) = faults
-            .into_iter()
-            .partition(|(_, fault)| self.packets.is_some() && packets::supports(fault));
+        let (packet_faults, emulated_faults): (Vec<_>, Vec<_>) =
+            faults.into_iter().partition(|(_, fault)| self.packets.is_some() && packets::supports(fault));
         let mut node_fault_numbers = Vec::new();
         for batch in batch_by_node(emulated_faults) {
             let injection = async {
@@ -260,19 +215,12 @@ impl ScenarioInjector {
     }
 
     /// Injects the parts of the running nodes, and stores all parts for nodes that start later. Returns their number.
-    async fn inject_rule(
-        &self,
-        injector: &FaultInjector,
-        mut parts: Vec<(NodeName, Fault)>,
-    ) -> Result<u64, Failure> {
+    async fn inject_rule(&self, injector: &FaultInjector, mut parts: Vec<(NodeName, Fault)>) -> Result<u64, Failure> {
         let rule_part = |(node, fault): &(NodeName, Fault)| {
             // A part that a whole Region shares also covers the nodes that join it.
             let mut members = injector.nodes_of(&node.region).into_iter();
             let is_shared = members.all(|member| parts.contains(&(member, fault.clone())));
-            let target = NodeOrRegion {
-                region: node.region.clone(),
-                node: (!is_shared).then_some(node.id),
-            };
+            let target = NodeOrRegion { region: node.region.clone(), node: (!is_shared).then_some(node.id) };
             (Some(target), fault.clone())
         };
         let rule_parts = parts.iter().map(rule_part).collect();
@@ -280,32 +228,20 @@ impl ScenarioInjector {
         parts.retain(|(node, _)| running.contains(node));
         let number = injector.allocate_number(&parts).await?;
         self.program_faults.register_lab_fault(number);
-        let rule = FaultRule {
-            number,
-            parts: rule_parts,
-            since: World::real().clock.now(),
-            for_ms: None,
-        };
+        let rule = FaultRule { number, parts: rule_parts, since: World::real().clock.now(), for_ms: None };
         injector.inject_rule(&rule, &parts).await?;
         Ok(number)
     }
 
     /// Requests a power loss from the supervisor. Returns the number of changes that the nodes lost, or `None` if they
     /// have not lost power yet.
-    pub(super) async fn request_power_loss(
-        &self,
-        nodes: &[NodeName],
-        loss: PowerLoss,
-    ) -> Result<Option<u64>, Failure> {
+    pub(super) async fn request_power_loss(&self, nodes: &[NodeName], loss: PowerLoss) -> Result<Option<u64>, Failure> {
         let nodes: BTreeSet<NodeName> = nodes.iter().cloned().collect();
         for node in &nodes {
-            self.program_faults
-                .register_lab_stop(node, StopKind::Killed);
+            self.program_faults.register_lab_stop(node, StopKind::Killed);
         }
         match processes::request(&self.data_dir, Request::CutPower { nodes, loss }).await? {
-            Reply::PowerLost {
-                undone: lost_changes,
-            } => Ok(Some(lost_changes)),
+            Reply::PowerLost { undone: lost_changes } => Ok(Some(lost_changes)),
             Reply::Failed(cause) => Err(cause.into()),
             _ => Ok(None),
         }
@@ -317,8 +253,7 @@ impl ScenarioInjector {
 fn batch_by_node(faults: Vec<(NodeName, Fault)>) -> Vec<Vec<(NodeName, Fault)>> {
     let mut batches: Vec<Vec<(NodeName, Fault)>> = Vec::new();
     for (node, fault) in faults {
-        let lacks_node =
-            |batch: &&mut Vec<(NodeName, Fault)>| batch.iter().all(|(other, _)| *other != node);
+        let lacks_node = |batch: &&mut Vec<(NodeName, Fault)>| batch.iter().all(|(other, _)| *other != node);
         match batches.iter_mut().find(lacks_node) {
             Some(batch) => batch.push((node, fault)),
             None => batches.push(vec![(node, fault)]),

@@ -9,32 +9,30 @@ use super::{Descriptor, FaultKind, StoreFault};
 
 // Why a fault had no effect.
 const ALREADY_STOPPED: &str = "another fault had already stopped its nodes";
-const NOTHING_UNSYNCED: &str =
-    "the node had no unsynced write to lose; add writes, or lower `after_syncs`";
-const NO_WRITE: &str =
-    "the node did not write to its disk meanwhile; add writes, or make the fault last longer";
+const NOTHING_UNSYNCED: &str = "the node had no unsynced write to lose; add writes, or lower `after_syncs`";
+const NO_WRITE: &str = "the node did not write to its disk meanwhile; add writes, or make the fault last longer";
 const DAMAGE_UNREAD: &str = "the node never read the damaged bytes, or it was down, or another disk of its Region was already damaged; try another seed";
-const NOT_DAMAGED: &str =
-    "the lab damages only one disk of a Region at a time, and only that of a running node";
-const NO_MEMBERSHIP_CHANGE: &str =
-    "the membership change did not complete; a Region's last node cannot be removed";
+const NOT_DAMAGED: &str = "the lab damages only one disk of a Region at a time, and only that of a running node";
+const NO_MEMBERSHIP_CHANGE: &str = "the membership change did not complete; a Region's last node cannot be removed";
 const NOT_RUNNING: &str = "the node was not running";
 const NO_LEADER: &str = "the Region had no leader that could commit the change";
 const CLOCK_UNREAD: &str = "the node did not read its clock meanwhile";
 const NO_REQUEST: &str = "no request matched it meanwhile";
 const NO_CLIENT: &str = "no client used the node meanwhile";
 const NO_STORE_REQUEST: &str = "no request reached a custom key store meanwhile";
-const NO_MESSAGE: &str =
-    "no message used the affected links meanwhile; make the fault last longer, or add traffic";
-const NO_LAGGING_READ: &str = "no request could lag meanwhile; call without `reads=`, or give a workload `reads = \"eventual\"`";
+const NO_MESSAGE: &str = "no message used the affected links meanwhile; make the fault last longer, or add traffic";
+const NO_LAGGING_READ: &str =
+    "no request could lag meanwhile; call without `reads=`, or give a workload `reads = \"eventual\"`";
 const NOTHING_HELD: &str =
     "no message between Regions and no rotation waited for it; replicate or rotate a key meanwhile";
-const NO_READ: &str = "the node did not read its disk meanwhile; it does so to send a snapshot, and to query its history";
+const NO_READ: &str =
+    "the node did not read its disk meanwhile; it does so to send a snapshot, and to query its history";
 
 // Why a mode cannot inject a fault, and which mode can.
 const CANNOT_PAUSE: &str = "a simulated node cannot be paused; use `stall`, which holds back all of the \
     node's traffic, or use `keyrum lab run`, which pauses real processes";
-const CANNOT_TEAR: &str = "the simulator does not model this fault; use `keyrum lab run`, or `torn-writes` in a simulation";
+const CANNOT_TEAR: &str =
+    "the simulator does not model this fault; use `keyrum lab run`, or `torn-writes` in a simulation";
 const SYSTEM_CLOCK: &str = "real processes use the system clock, which the lab cannot change; use `keyrum \
     lab sim`";
 const TCP_ORDERS: &str = "TCP prevents duplicated and reordered messages between real processes; use \

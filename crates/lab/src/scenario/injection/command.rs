@@ -59,10 +59,7 @@ impl FaultPlan {
         nodes: &[NodeName],
         run_seed: u64,
     ) -> Result<Vec<Effect>, String> {
-        let node = NodeName {
-            region: self.region(),
-            id: self.node_id().unwrap_or_default(),
-        };
+        let node = NodeName { region: self.region(), id: self.node_id().unwrap_or_default() };
         let links = |change| {
             // A minority consists of the first nodes, and must include the leader.
             let mut ordered = nodes.to_vec();
@@ -70,63 +67,23 @@ impl FaultPlan {
             change_links(spec.clone(), &ordered, change)
         };
         let effect = match spec.clone() {
-            FaultSpec::Cut {
-                targets: _,
-                direction: _,
-                clients: _,
-                shape: _,
-            } => return links(LinkChange::Cut),
-            FaultSpec::Delay {
-                targets: _,
-                direction: _,
-                clients: _,
-                by_ms,
-                jitter_ms,
-            } => return links(LinkChange::Delay { by_ms, jitter_ms }),
-            FaultSpec::Lose {
-                targets: _,
-                direction: _,
-                clients: _,
-                share,
-            } => return links(LinkChange::Lose(share)),
-            FaultSpec::Bandwidth {
-                targets: _,
-                direction: _,
-                clients: _,
-                bits_per_second,
-            } => return links(LinkChange::Limit(bits_per_second)),
-            FaultSpec::Answer {
-                answer,
-                operations,
-                region,
-                key,
-                caller,
-                share,
-                seed,
-                times,
-                after_change,
-            } => {
+            FaultSpec::Cut { targets: _, direction: _, clients: _, shape: _ } => return links(LinkChange::Cut),
+            FaultSpec::Delay { targets: _, direction: _, clients: _, by_ms, jitter_ms } => {
+                return links(LinkChange::Delay { by_ms, jitter_ms });
+            }
+            FaultSpec::Lose { targets: _, direction: _, clients: _, share } => return links(LinkChange::Lose(share)),
+            FaultSpec::Bandwidth { targets: _, direction: _, clients: _, bits_per_second } => {
+                return links(LinkChange::Limit(bits_per_second));
+            }
+            FaultSpec::Answer { answer, operations, region, key, caller, share, seed, times, after_change } => {
                 let (share, seed) = (share.unwrap_or(1.0), seed.unwrap_or(run_seed));
                 checked_api_effect(
-                    ApiFault {
-                        answer,
-                        after_change,
-                        operations,
-                        region,
-                        key,
-                        caller,
-                        share,
-                        seed,
-                    },
+                    ApiFault { answer, after_change, operations, region, key, caller, share, seed },
                     times,
                 )?
             }
             // A scenario ignores KEYRUM_OUTAGE_KMS_ONLY, so that its file and seed determine the run.
-            FaultSpec::Outage {
-                region,
-                mode,
-                kms_only,
-            } => {
+            FaultSpec::Outage { region, mode, kms_only } => {
                 let api_fault = ApiFault::for_region(mode.api_effect(), Some(region));
                 return self.outage_effects(nodes, api_fault, kms_only.unwrap_or(false));
             }
@@ -134,32 +91,19 @@ impl FaultPlan {
                 let nodes = region.map_or(nodes.to_vec(), |region| members_of(nodes, &region));
                 Effect::Service(nodes, Fault::Lag)
             }
-            FaultSpec::Hold {
-                key,
-                pending_rotations,
-            } => Effect::Service(
+            FaultSpec::Hold { key, pending_rotations } => Effect::Service(
                 nodes.to_vec(),
-                Fault::Hold {
-                    key: key.map(KeyName::into_real).transpose()?,
-                    pending_rotations,
-                },
+                Fault::Hold { key: key.map(KeyName::into_real).transpose()?, pending_rotations },
             ),
             FaultSpec::Kill { node: _ } => Effect::Stop(vec![node], self.stop_mode()),
             FaultSpec::Pause { node: _ } => Effect::Stop(vec![node], StopMode::Pause),
-            FaultSpec::SyncFails { node: _, after } => {
-                Effect::Disk(node, DiskChange::SyncFails(after))
-            }
+            FaultSpec::SyncFails { node: _, after } => Effect::Disk(node, DiskChange::SyncFails(after)),
             FaultSpec::DiskFull { node: _, after } => Effect::Disk(node, DiskChange::Full(after)),
-            FaultSpec::ReadFails { node: _, after } => {
-                Effect::Disk(node, DiskChange::ReadFails(after))
-            }
+            FaultSpec::ReadFails { node: _, after } => Effect::Disk(node, DiskChange::ReadFails(after)),
             FaultSpec::SlowDisk { node: _, by_ms } => Effect::Disk(node, DiskChange::Slow(by_ms)),
             FaultSpec::Flip { node: _, file } => Effect::Corrupt(node, Corruption::Flip, file),
             FaultSpec::Tear { node: _, file } => Effect::Corrupt(node, Corruption::Tear, file),
-            FaultSpec::Store {
-                fault,
-                only: Some(only),
-            } if !fault.applies_to(only == MockStore::Hsm) => {
+            FaultSpec::Store { fault, only: Some(only) } if !fault.applies_to(only == MockStore::Hsm) => {
                 return Err("this fault does not apply to that key store; omit --only".to_owned());
             }
             FaultSpec::Store { fault, only } => Effect::KeyStore(fault, only),
@@ -191,19 +135,9 @@ fn classify(spec: &FaultSpec) -> (FaultKind, Vec<Party>) {
         parties.sort_by_key(|(_, node)| node.is_none());
         parties
     };
-    let on_region = |kind, region: Option<&Region>| {
-        (
-            kind,
-            Vec::from_iter(region.map(|region| (region.clone(), None))),
-        )
-    };
+    let on_region = |kind, region: Option<&Region>| (kind, Vec::from_iter(region.map(|region| (region.clone(), None))));
     match spec {
-        FaultSpec::Cut {
-            targets,
-            direction,
-            clients,
-            shape,
-        } => {
+        FaultSpec::Cut { targets, direction, clients, shape } => {
             let parties = on_links(targets);
             let kind = match (shape, &parties[..]) {
                 (Some(shape), _) => FaultKind::of_shape(*shape),
@@ -216,12 +150,8 @@ fn classify(spec: &FaultSpec) -> (FaultKind, Vec<Party>) {
             };
             (kind, parties)
         }
-        FaultSpec::Delay {
-            targets, clients, ..
-        } => match on_links(targets) {
-            parties if !clients && matches!(parties[..], [(_, None), ..]) => {
-                (FaultKind::Distant, parties)
-            }
+        FaultSpec::Delay { targets, clients, .. } => match on_links(targets) {
+            parties if !clients && matches!(parties[..], [(_, None), ..]) => (FaultKind::Distant, parties),
             parties => (FaultKind::Slow, parties),
         },
         FaultSpec::Lose { targets, .. } => (FaultKind::Lose, on_links(targets)),

@@ -31,16 +31,10 @@ impl ScriptClient<'_> {
     ) -> Result<(Value, String), LineError> {
         let (run, region) = (self.run, call.target.region);
         let mut input = json!({});
-        let operation = Model::get()
-            .operation(call.operation)
-            .expect("the parser accepts only operations of the service model");
+        let operation =
+            Model::get().operation(call.operation).expect("the parser accepts only operations of the service model");
         for (path, template) in &call.parameters {
-            set_request_member(
-                &mut input,
-                operation.input,
-                path,
-                self.evaluate(template, region)?,
-            );
+            set_request_member(&mut input, operation.input, path, self.evaluate(template, region)?);
         }
         self.api.caller = call.caller.resolve(&run.principals.borrow());
         self.api.has_default_reads = call.reads.is_none();
@@ -58,35 +52,25 @@ impl ScriptClient<'_> {
                 reads: call.reads.unwrap_or(run.default_reads),
             };
             let outcome = self.api.call(request, call.attempts, &mut self.rng).await;
-            has_unknown_write |= self.api.had_unknown_attempt
-                && !operation.id.is_read_only()
-                && run.has_random_faults;
+            has_unknown_write |= self.api.had_unknown_attempt && !operation.id.is_read_only() && run.has_random_faults;
             let (is_expected, actual) = self.match_outcome(call, &outcome)?;
             // If an earlier attempt was applied, KMS may reject the retry as a duplicate. That counts as success if the
             // line expects a plain `ok` and saves no response.
             let is_accepted_duplicate = has_unknown_write
                 && call.patterns == [OutcomePattern::Success(Vec::new())]
                 && statement.save_as.is_none()
-                && outcome
-                    .error()
-                    .is_some_and(|error| duplicate_request_error(call.operation) == Some(error));
+                && outcome.error().is_some_and(|error| duplicate_request_error(call.operation) == Some(error));
             // The first write with an unknown outcome may explain a mismatch in any later line.
             if has_unknown_write {
-                run.unknown_write_line
-                    .set(run.unknown_write_line.get().or(Some(statement.line)));
+                run.unknown_write_line.set(run.unknown_write_line.get().or(Some(statement.line)));
             }
             if is_expected || is_accepted_duplicate {
                 if let Some(name) = &statement.save_as {
                     self.record_for_count(name, &outcome);
                 }
                 // An empty response is saved as `{}`, because null marks the variable of a call that did not succeed.
-                let response = outcome.response().map(|response| {
-                    if response.is_null() {
-                        json!({})
-                    } else {
-                        response.clone()
-                    }
-                });
+                let response =
+                    outcome.response().map(|response| if response.is_null() { json!({}) } else { response.clone() });
                 return Ok((response.unwrap_or_default(), actual));
             }
             // The outcome is unexpected, so either fail the line or repeat the call.
@@ -111,15 +95,8 @@ impl ScriptClient<'_> {
 
     /// Records a call's outcome for the script's `count NAME RESULT` operand, which does not need the response.
     fn record_for_count(&self, name: &str, outcome: &Outcome) {
-        let without_response = outcome
-            .response()
-            .map_or(outcome.clone(), |_| Outcome::Done(Value::Null));
-        self.run
-            .outcomes
-            .borrow_mut()
-            .entry(name.to_owned())
-            .or_default()
-            .push(without_response);
+        let without_response = outcome.response().map_or(outcome.clone(), |_| Outcome::Done(Value::Null));
+        self.run.outcomes.borrow_mut().entry(name.to_owned()).or_default().push(without_response);
     }
 
     /// Returns whether an outcome matches one of the call's expected outcomes, and a short description of the outcome.
@@ -127,24 +104,13 @@ impl ScriptClient<'_> {
         let mut is_expected = false;
         // The response fields that the line tests, each as `Name=value`.
         let mut tested_fields = Vec::new();
-        for pattern in call
-            .patterns
-            .iter()
-            .filter(|pattern| pattern.matches_outcome(outcome))
-        {
+        for pattern in call.patterns.iter().filter(|pattern| pattern.matches_outcome(outcome)) {
             let mut holds = true;
             for condition in pattern.conditions() {
                 let actual = condition.actual(outcome);
-                holds &= condition.comparison.holds(
-                    &actual,
-                    &self.evaluate(&condition.value, call.target.region)?,
-                );
+                holds &= condition.comparison.holds(&actual, &self.evaluate(&condition.value, call.target.region)?);
                 let name = condition.member.name();
-                tested_fields.push(format!(
-                    "{}={}",
-                    condition.member.label(),
-                    self.run.format_value(name, &actual)
-                ));
+                tested_fields.push(format!("{}={}", condition.member.label(), self.run.format_value(name, &actual)));
             }
             is_expected |= holds;
         }
@@ -167,14 +133,10 @@ impl ScriptClient<'_> {
 fn duplicate_request_error(operation: &str) -> Option<&'static str> {
     match Operation::from_name(operation) {
         Some(Operation::CreateAlias | Operation::ReplicateKey) => Some("AlreadyExistsException"),
-        Some(Operation::DeleteAlias | Operation::RetireGrant | Operation::RevokeGrant) => {
-            Some("NotFoundException")
+        Some(Operation::DeleteAlias | Operation::RetireGrant | Operation::RevokeGrant) => Some("NotFoundException"),
+        Some(Operation::CancelKeyDeletion | Operation::ScheduleKeyDeletion | Operation::UpdatePrimaryRegion) => {
+            Some("KMSInvalidStateException")
         }
-        Some(
-            Operation::CancelKeyDeletion
-            | Operation::ScheduleKeyDeletion
-            | Operation::UpdatePrimaryRegion,
-        ) => Some("KMSInvalidStateException"),
         _ => None,
     }
 }

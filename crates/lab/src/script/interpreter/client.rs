@@ -17,10 +17,7 @@ use crate::formatting::compact_duration;
 use crate::scenario::{FaultKind, FaultPlan, NodeChoice};
 use crate::script::expectation::Comparison;
 use crate::script::values::{Template, Variables};
-use crate::script::{
-    Action, CLIENTS_MAX, ControlRequest, FaultWord, NodeRef, Operand, RepeatLimit, Statement,
-    Target,
-};
+use crate::script::{Action, CLIENTS_MAX, ControlRequest, FaultWord, NodeRef, Operand, RepeatLimit, Statement, Target};
 use crate::seeded_rng::SeededRng;
 use crate::workload::api::RecordingClient;
 use crate::workload::cluster_map::NodeLocation;
@@ -78,8 +75,7 @@ impl<'s> ScriptClient<'s> {
                     Action::Repeat(limit, body) => {
                         // The block counts its repetitions in `$i`, so an enclosing block's `$i` is restored
                         // afterwards.
-                        let (started_at, outer_counter) =
-                            (Instant::now(), self.variables.get("i").cloned());
+                        let (started_at, outer_counter) = (Instant::now(), self.variables.get("i").cloned());
                         for i in 1_u64.. {
                             self.variables.insert("i".to_owned(), json!(i));
                             self.execute_block(body, new_clients).await?;
@@ -92,13 +88,10 @@ impl<'s> ScriptClient<'s> {
                                 _ => sleep(Duration::from_millis(1)).await,
                             }
                         }
-                        self.variables
-                            .extend(outer_counter.map(|i| ("i".to_owned(), i)));
+                        self.variables.extend(outer_counter.map(|i| ("i".to_owned(), i)));
                     }
                     // Only the run shows how many earlier clients have finished.
-                    Action::Clients(clients, _)
-                        if run.running_clients.get() + clients > CLIENTS_MAX =>
-                    {
+                    Action::Clients(clients, _) if run.running_clients.get() + clients > CLIENTS_MAX => {
                         let message = format!(
                             "at most {CLIENTS_MAX} clients can run at the same time; add `join` \
                              before this line, or lower the counts"
@@ -115,9 +108,9 @@ impl<'s> ScriptClient<'s> {
                             );
                             client.variables.insert("client".to_owned(), json!(number));
                             run.running_clients.set(run.running_clients.get() + 1);
-                            new_clients.borrow_mut().push(Box::pin(async move {
-                                client.execute_block(body, &RefCell::default()).await
-                            }));
+                            new_clients
+                                .borrow_mut()
+                                .push(Box::pin(async move { client.execute_block(body, &RefCell::default()).await }));
                         }
                     }
                     _ => self.execute_statement(statement).await?,
@@ -137,8 +130,7 @@ impl<'s> ScriptClient<'s> {
         };
         match result {
             Ok((value, result)) => {
-                self.variables
-                    .extend(statement.save_as.clone().map(|name| (name, value)));
+                self.variables.extend(statement.save_as.clone().map(|name| (name, value)));
                 run.record_step(statement, start_us, result, false);
                 Some(())
             }
@@ -149,18 +141,13 @@ impl<'s> ScriptClient<'s> {
     /// Records the error that stops the script at `statement`, and returns `None`.
     fn stop(&self, statement: &Statement, start_us: u64, error: LineError) -> Option<()> {
         let (LineError::Mismatch(message, _) | LineError::Untested(message)) = &error;
-        self.run
-            .record_step(statement, start_us, format!("STOPPED: {message}"), true);
+        self.run.record_step(statement, start_us, format!("STOPPED: {message}"), true);
         self.run.failure.replace(Some((statement.line, error)));
         None
     }
 
     /// Retries a statement after each mismatch, until it succeeds or `limit` has passed.
-    async fn execute_within(
-        &mut self,
-        limit: Duration,
-        statement: &Statement,
-    ) -> Result<(Value, String), LineError> {
+    async fn execute_within(&mut self, limit: Duration, statement: &Statement) -> Result<(Value, String), LineError> {
         let deadline = Instant::now() + limit;
         self.last_mismatch = None;
         let tries = async {
@@ -177,18 +164,12 @@ impl<'s> ScriptClient<'s> {
                 Some(LineError::Mismatch(message, calls)) => (message, calls),
                 _ => ("there was no response".to_owned(), Vec::new()),
             };
-            Err(LineError::Mismatch(
-                format!("after {}, {message}", compact_duration(limit)),
-                calls,
-            ))
+            Err(LineError::Mismatch(format!("after {}, {message}", compact_duration(limit)), calls))
         })
     }
 
     /// Executes one line once, and returns the value to save and the result to show.
-    async fn execute_action(
-        &mut self,
-        statement: &Statement,
-    ) -> Result<(Value, String), LineError> {
+    async fn execute_action(&mut self, statement: &Statement) -> Result<(Value, String), LineError> {
         let run = self.run;
         let value = match &statement.action {
             Action::Call(call) => return self.execute_call(statement, call).await,
@@ -202,20 +183,14 @@ impl<'s> ScriptClient<'s> {
                 return Ok((Value::Null, self.await_leader(*region).await?));
             }
             Action::Evaluate(operand) => return self.evaluate_operand(operand).await,
-            Action::Wrap {
-                public_key,
-                material,
-                algorithm,
-            } => json!(self.wrap(public_key, material, *algorithm)?),
+            Action::Wrap { public_key, material, algorithm } => json!(self.wrap(public_key, material, *algorithm)?),
             Action::Fault(fault, words) => self.inject_words(fault, words).await?,
             Action::AdvanceClock(faults) => {
                 self.advance_clocks(faults).await?;
                 Value::Null
             }
             Action::Heal(name) => {
-                let fault_index = name
-                    .as_ref()
-                    .and_then(|name| self.variables.get(name)?.as_u64());
+                let fault_index = name.as_ref().and_then(|name| self.variables.get(name)?.as_u64());
                 let request = ControlRequest::Heal(fault_index.map(|index| index as usize));
                 let reply = run.request_control(request).await;
                 reply.map_err(LineError::Untested)?
@@ -248,12 +223,7 @@ impl<'s> ScriptClient<'s> {
     }
 
     /// Checks the comparison of an `expect` line, and returns the text of its left side.
-    async fn expect(
-        &self,
-        left: &Operand,
-        comparison: &Comparison,
-        right: &Operand,
-    ) -> Result<String, LineError> {
+    async fn expect(&self, left: &Operand, comparison: &Comparison, right: &Operand) -> Result<String, LineError> {
         let (actual, actual_text) = self.evaluate_operand(left).await?;
         let (expected, expected_text) = self.evaluate_operand(right).await?;
         if comparison.holds(&actual, &expected) {
@@ -283,32 +253,20 @@ impl<'s> ScriptClient<'s> {
     ) -> Result<String, LineError> {
         let decode_blob = |template: &Template| -> Result<Vec<u8>, LineError> {
             let value = self.evaluate(template, FIRST_REGION)?;
-            Ok(STANDARD
-                .decode(value.as_str().unwrap_or_default())
-                .unwrap_or_default())
+            Ok(STANDARD.decode(value.as_str().unwrap_or_default()).unwrap_or_default())
         };
         let entropy = &*self.run.context.hosts[0].world.entropy;
-        let wrapped = keyrum_crypto::wrap_for_import(
-            &decode_blob(public_key)?,
-            algorithm,
-            &decode_blob(material)?,
-            entropy,
-        );
+        let wrapped =
+            keyrum_crypto::wrap_for_import(&decode_blob(public_key)?, algorithm, &decode_blob(material)?, entropy);
         let wrap_error = |_| {
-            let message = format!(
-                "{algorithm} cannot wrap this material; RSA_AES_KEY_WRAP_SHA_256 accepts any length"
-            );
+            let message = format!("{algorithm} cannot wrap this material; RSA_AES_KEY_WRAP_SHA_256 accepts any length");
             LineError::Mismatch(message, Vec::new())
         };
         Ok(STANDARD.encode(wrapped.map_err(wrap_error)?))
     }
 
     /// Injects the fault of a `fault` line, and returns its index in the run's plan.
-    async fn inject_words(
-        &self,
-        validated: &FaultPlan,
-        line: &[FaultWord],
-    ) -> Result<Value, LineError> {
+    async fn inject_words(&self, validated: &FaultPlan, line: &[FaultWord]) -> Result<Value, LineError> {
         let mut words = Vec::new();
         for word in line {
             words.push(match word {
@@ -316,16 +274,13 @@ impl<'s> ScriptClient<'s> {
                 FaultWord::Key(template) => {
                     let member = template.member().map_or("", |member| member.name());
                     // This keeps a secret out of the fault's description.
-                    self.run
-                        .format_value(member, &self.evaluate(template, FIRST_REGION)?)
+                    self.run.format_value(member, &self.evaluate(template, FIRST_REGION)?)
                 }
                 FaultWord::Node(target) => {
                     let node = match &target.node {
                         // If a fault waits for an event, its role is resolved to a node when that event occurs.
                         Some(NodeRef::Choice(role)) if validated.when.is_some() => *role,
-                        _ => {
-                            NodeChoice::Number(self.resolve_node(target).await?.unwrap_or_default())
-                        }
+                        _ => NodeChoice::Number(self.resolve_node(target).await?.unwrap_or_default()),
                     };
                     format!("{}/{node}", self.api.cluster().regions[target.region])
                 }
@@ -344,17 +299,13 @@ impl<'s> ScriptClient<'s> {
             self.inject(fault).await?;
         }
         let to_move = |name: &String| {
-            let own = faults
-                .iter()
-                .filter(|fault| fault.region.as_ref() == Some(name));
+            let own = faults.iter().filter(|fault| fault.region.as_ref() == Some(name));
             let region = name.parse().expect("the topology's Region names are valid");
             (region, own.map(FaultPlan::advance_ms).sum())
         };
         let moves = self.api.cluster().regions.iter().map(to_move).collect();
         // An advance limits its own waits, and can take longer than the script's limit for one wait.
-        let advanced = self
-            .run
-            .request_control_without_limit(ControlRequest::AdvanceClocks(moves));
+        let advanced = self.run.request_control_without_limit(ControlRequest::AdvanceClocks(moves));
         advanced.await.map(drop).map_err(LineError::Untested)
     }
 
@@ -367,12 +318,7 @@ impl<'s> ScriptClient<'s> {
             .retry_until_wait_limit(async || {
                 let node = (run.context.leader_of)(region).ok_or("the Region has no leader")?;
                 let input = json!({ "Limit": 1 });
-                let read = api.call_node(
-                    NodeLocation { region, node },
-                    "ListKeys",
-                    &input,
-                    ReadMode::Linearizable,
-                );
+                let read = api.call_node(NodeLocation { region, node }, "ListKeys", &input, ReadMode::Linearizable);
                 match timeout(limit, read).await {
                     Ok(outcome) if outcome.is_definite() => Ok(node),
                     _ => {
@@ -382,37 +328,23 @@ impl<'s> ScriptClient<'s> {
                 }
             })
             .await;
-        Ok(format!(
-            "{}/{}",
-            self.api.cluster().regions[region],
-            confirmed?
-        ))
+        Ok(format!("{}/{}", self.api.cluster().regions[region], confirmed?))
     }
 
     /// Injects a fault, and returns its index in the run's plan.
     async fn inject(&self, fault: FaultPlan) -> Result<Value, LineError> {
         let regions = &self.api.cluster().regions;
-        let region = regions
-            .iter()
-            .position(|name| Some(name) == fault.region.as_ref())
-            .unwrap_or(0);
+        let region = regions.iter().position(|name| Some(name) == fault.region.as_ref()).unwrap_or(0);
         let starts_immediately = fault.when.is_none();
         let defaults_to_leader = fault.has_node() && fault.node_id().is_none();
         if starts_immediately && (!fault.kind.has_duration() || defaults_to_leader) {
             // Wait until the Region has a leader.
-            self.resolve_node(&Target {
-                region,
-                node: Some(NodeRef::Choice(NodeChoice::Leader)),
-            })
-            .await?;
+            self.resolve_node(&Target { region, node: Some(NodeRef::Choice(NodeChoice::Leader)) }).await?;
         }
         if fault.kind == FaultKind::TimePasses {
             self.run.advanced_ms.borrow_mut()[region] += fault.advance_ms();
         }
-        let injected = self
-            .run
-            .request_control(ControlRequest::Inject(Box::new(fault)))
-            .await;
+        let injected = self.run.request_control(ControlRequest::Inject(Box::new(fault))).await;
         injected.map_err(not_injected)
     }
 
@@ -424,27 +356,17 @@ impl<'s> ScriptClient<'s> {
             None => None,
             Some(NodeRef::Choice(NodeChoice::Number(node))) => Some(*node),
             // A saved node has the form `REGION/ID`.
-            Some(NodeRef::Saved(name)) => self
-                .variables
-                .get(name)
-                .and_then(|node| node.as_str()?.rsplit('/').next()?.parse().ok()),
+            Some(NodeRef::Saved(name)) => {
+                self.variables.get(name).and_then(|node| node.as_str()?.rsplit('/').next()?.parse().ok())
+            }
             Some(NodeRef::Counter(name)) => {
-                let node = self
-                    .variables
-                    .get(name)
-                    .and_then(Value::as_u64)
-                    .unwrap_or_default();
-                let selected =
-                    NodeChoice::Number(node).select_from(&cluster.nodes_of(target.region), None);
+                let node = self.variables.get(name).and_then(Value::as_u64).unwrap_or_default();
+                let selected = NodeChoice::Number(node).select_from(&cluster.nodes_of(target.region), None);
                 Some(selected.map_err(|reason| LineError::Mismatch(reason, Vec::new()))?)
             }
             Some(NodeRef::Choice(role)) => {
-                let find = async || {
-                    role.select_from(
-                        &cluster.nodes_of(target.region),
-                        (run.context.leader_of)(target.region),
-                    )
-                };
+                let find =
+                    async || role.select_from(&cluster.nodes_of(target.region), (run.context.leader_of)(target.region));
                 Some(run.retry_until_wait_limit(find).await?)
             }
         })
@@ -453,8 +375,7 @@ impl<'s> ScriptClient<'s> {
     /// Evaluates a value with this client's variables. A relative time such as `+1h` counts from the clock of `region`,
     /// including the script's advances of that clock.
     pub(super) fn evaluate(&self, template: &Template, region: usize) -> Result<Value, LineError> {
-        let now_ms =
-            self.run.context.hosts[0].world.clock.now().0 + self.run.advanced_ms.borrow()[region];
+        let now_ms = self.run.context.hosts[0].world.clock.now().0 + self.run.advanced_ms.borrow()[region];
         let evaluated = template.evaluate(&self.variables, now_ms / 1_000);
         let (value, text) = evaluated.map_err(|reason| LineError::Mismatch(reason, Vec::new()))?;
         // Remember the text of a blob, so that results can show the text instead of a fingerprint.
@@ -470,10 +391,9 @@ impl<'s> ScriptClient<'s> {
     async fn evaluate_operand(&self, operand: &Operand) -> Result<(Value, String), LineError> {
         // If the value is a response field, the field's name decides whether it is shown as a secret.
         let (field_name, value) = match operand {
-            Operand::Value(template) => (
-                template.member().map_or("", |field_name| field_name.name()),
-                self.evaluate(template, FIRST_REGION)?,
-            ),
+            Operand::Value(template) => {
+                (template.member().map_or("", |field_name| field_name.name()), self.evaluate(template, FIRST_REGION)?)
+            }
             Operand::Node(target) => {
                 let node = self.resolve_node(target).await?.unwrap_or_default();
                 let region = &self.api.cluster().regions[target.region];
@@ -482,27 +402,19 @@ impl<'s> ScriptClient<'s> {
             Operand::Raft(target, member) => {
                 let region = &self.api.cluster().regions[target.region];
                 let node = NodeName {
-                    region: region
-                        .parse()
-                        .expect("the topology's Region names are valid"),
+                    region: region.parse().expect("the topology's Region names are valid"),
                     id: self.resolve_node(target).await?.unwrap_or_default(),
                 };
                 let request = ControlRequest::ReadRaft(node.clone(), *member);
                 let value = self.run.request_control(request).await;
-                let error = |reason| {
-                    LineError::Mismatch(format!("cannot read {node}: {reason}"), Vec::new())
-                };
+                let error = |reason| LineError::Mismatch(format!("cannot read {node}: {reason}"), Vec::new());
                 ("", value.map_err(error)?)
             }
             Operand::Word(word) => ("", word.parse::<u64>().map_or(json!(word), Value::from)),
             Operand::Count(name, pattern) => {
                 let outcomes = self.run.outcomes.borrow();
-                let count = outcomes
-                    .get(name)
-                    .into_iter()
-                    .flatten()
-                    .filter(|outcome| pattern.matches_outcome(outcome))
-                    .count();
+                let count =
+                    outcomes.get(name).into_iter().flatten().filter(|outcome| pattern.matches_outcome(outcome)).count();
                 ("", json!(count))
             }
         };

@@ -20,19 +20,16 @@ impl Parser<'_> {
     /// Without `=>`, the call must succeed.
     pub(super) fn parse_call(&mut self, words: &[String]) -> Result<Call, String> {
         let target = self.parse_target(&words[0])?;
-        let arrow_index = words
-            .iter()
-            .position(|word| word == "=>")
-            .unwrap_or(words.len());
+        let arrow_index = words.iter().position(|word| word == "=>").unwrap_or(words.len());
         let (request, expected) = (&words[1..arrow_index], words.get(arrow_index + 1..));
         let operation_index = request.iter().position(|word| !word.contains('='));
-        let operation_index = operation_index
-            .ok_or_else(|| format!("an operation is missing, as in `{} CreateKey`", words[0]))?;
+        let operation_index =
+            operation_index.ok_or_else(|| format!("an operation is missing, as in `{} CreateKey`", words[0]))?;
         let model = Model::get();
         let names = || model.operations().iter().map(|operation| operation.name);
-        let operation = model.operation(&request[operation_index]).ok_or_else(|| {
-            unknown_name_error("KMS operation", &request[operation_index], names())
-        })?;
+        let operation = model
+            .operation(&request[operation_index])
+            .ok_or_else(|| unknown_name_error("KMS operation", &request[operation_index], names()))?;
         self.uses_key_stores |= operation.name == "CreateCustomKeyStore";
         // Parse the acceptable outcomes, which are separated by `or`.
         let patterns = match expected {
@@ -43,9 +40,9 @@ impl Parser<'_> {
                 .collect::<Result<_, _>>()?,
         };
         // A line that expects a ValidationException may omit required parameters and use invalid enumeration values.
-        let must_be_valid = !patterns.iter().any(
-            |pattern| matches!(pattern, OutcomePattern::Error(name, _) if name == "ValidationException"),
-        );
+        let must_be_valid = !patterns
+            .iter()
+            .any(|pattern| matches!(pattern, OutcomePattern::Error(name, _) if name == "ValidationException"));
         let mut call = Call {
             target,
             operation: operation.name,
@@ -57,10 +54,7 @@ impl Parser<'_> {
             expected_text: expected.map_or("ok".to_owned(), |words| words.join(" ")),
         };
         // Every word of the request except the operation is a client setting or a request parameter.
-        for word in request[..operation_index]
-            .iter()
-            .chain(&request[operation_index + 1..])
-        {
+        for word in request[..operation_index].iter().chain(&request[operation_index + 1..]) {
             match parse_setting(word)? {
                 ("reads", mode) => call.reads = Some(parse_read_mode(mode)?),
                 ("attempts", count) => call.attempts = parse_count(count, ATTEMPTS_MAX)? as u32,
@@ -69,17 +63,17 @@ impl Parser<'_> {
                     let is_response = false;
                     let member = Member::of(operation.input, path, is_response)
                         .map_err(|message| format!("{}: {message}", operation.name))?;
-                    let value = Template::parse(value, &member, &self.scope)
-                        .map_err(|message| format!("{path}: {message}"))?;
+                    let value =
+                        Template::parse(value, &member, &self.scope).map_err(|message| format!("{path}: {message}"))?;
                     if must_be_valid {
-                        value
-                            .check_enumeration()
-                            .map_err(|message| format!("{path}: {message}"))?;
+                        value.check_enumeration().map_err(|message| format!("{path}: {message}"))?;
                     }
                     // Paths also conflict if one is inside the other, as `Tags.0` is inside `Tags`.
-                    if call.parameters.iter().any(|(other, _)| {
-                        other.starts_with(&member.path) || member.path.starts_with(other)
-                    }) {
+                    if call
+                        .parameters
+                        .iter()
+                        .any(|(other, _)| other.starts_with(&member.path) || member.path.starts_with(other))
+                    {
                         return Err(format!("{path} is set twice"));
                     }
                     call.parameters.push((member.path, value));
@@ -93,10 +87,7 @@ impl Parser<'_> {
             .iter()
             .find(|member| must_be_valid && member.required && !is_set(member.name))
         {
-            Some(missing) => Err(format!(
-                "{} requires the parameter {}",
-                operation.name, missing.name
-            )),
+            Some(missing) => Err(format!("{} requires the parameter {}", operation.name, missing.name)),
             None => Ok(call),
         }
     }
@@ -104,21 +95,14 @@ impl Parser<'_> {
     /// Parses a `wrap` line, which encrypts key material for import. `parameters` is the variable with a saved
     /// GetParametersForImport response.
     pub(super) fn parse_wrap(&self, parameters: &str, material: &str) -> Result<Action, String> {
-        let algorithm = parameters
-            .strip_prefix('$')
-            .and_then(|name| self.wrapping_algorithms.get(name));
-        let algorithm = algorithm.ok_or_else(|| {
-            format!("{parameters} must be a saved GetParametersForImport response")
-        })?;
+        let algorithm = parameters.strip_prefix('$').and_then(|name| self.wrapping_algorithms.get(name));
         let algorithm =
-            WrappingAlgorithm::from_name(algorithm).filter(|_| algorithm.starts_with("RSA"));
+            algorithm.ok_or_else(|| format!("{parameters} must be a saved GetParametersForImport response"))?;
+        let algorithm = WrappingAlgorithm::from_name(algorithm).filter(|_| algorithm.starts_with("RSA"));
         // A value is parsed as a *member*, a typed field of a request or response. The material has no member of its
         // own, so it is parsed as a `Plaintext` with the public key's type, a blob.
         let public_key = Member::of_response("GetParametersForImport", "PublicKey")?;
-        let plaintext = Member {
-            path: vec!["Plaintext".to_owned()],
-            shape: public_key.shape,
-        };
+        let plaintext = Member { path: vec!["Plaintext".to_owned()], shape: public_key.shape };
         Ok(Action::Wrap {
             public_key: Template::parse(parameters, &public_key, &self.scope)?,
             material: Template::parse(material, &plaintext, &self.scope)?,
@@ -128,12 +112,7 @@ impl Parser<'_> {
 }
 
 fn parse_read_mode(name: &str) -> Result<ReadMode, String> {
-    let modes = [
-        ReadMode::Linearizable,
-        ReadMode::Lease,
-        ReadMode::Local,
-        ReadMode::Eventual,
-    ];
+    let modes = [ReadMode::Linearizable, ReadMode::Lease, ReadMode::Local, ReadMode::Eventual];
     let mode = modes.into_iter().find(|mode| mode.name() == name);
     mode.ok_or_else(|| unknown_name_error("read mode", name, modes.map(ReadMode::name)))
 }

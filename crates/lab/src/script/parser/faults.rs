@@ -19,31 +19,18 @@ impl Parser<'_> {
         let written = unquoted_words(line)?;
         for text in written.iter().cloned() {
             let is_variable = text.starts_with('$') && !text.contains(['.', '{']);
-            let is_node = is_variable
-                || text
-                    .split_once('/')
-                    .is_some_and(|(region, _)| region.parse::<Region>().is_ok());
+            let is_node =
+                is_variable || text.split_once('/').is_some_and(|(region, _)| region.parse::<Region>().is_ok());
             if example.last().is_some_and(|last| last == "--key") && text.contains('$') {
-                let member = Member {
-                    path: vec!["KeyId".into()],
-                    shape: None,
-                };
-                words.push(FaultWord::Key(Template::parse(
-                    &text,
-                    &member,
-                    &self.scope,
-                )?));
+                let member = Member { path: vec!["KeyId".into()], shape: None };
+                words.push(FaultWord::Key(Template::parse(&text, &member, &self.scope)?));
                 example.push(PLACEHOLDER_KEY.to_owned());
             } else if is_node {
                 let node = self.parse_target(&text)?;
                 if nodes.contains(&node) {
                     return Err("its two targets are the same".to_owned());
                 }
-                let role = if nodes.is_empty() {
-                    "leader"
-                } else {
-                    "follower"
-                };
+                let role = if nodes.is_empty() { "leader" } else { "follower" };
                 example.push(format!("{}/{role}", self.regions[node.region]));
                 nodes.push(node.clone());
                 words.push(FaultWord::Node(node));
@@ -56,20 +43,14 @@ impl Parser<'_> {
                 words.push(FaultWord::Text(text));
             }
         }
-        let fault = self
-            .scenario
-            .script_fault(&example, self.execution_mode)
-            .map_err(|error| {
-                // An error must quote the script's word, not its placeholder.
-                example
-                    .iter()
-                    .zip(&written)
-                    .fold(error, |error, (placeholder, word)| {
-                        error
-                            .replace(&format!("'{placeholder}'"), &format!("'{word}'"))
-                            .replace(&format!("`{placeholder}`"), &format!("`{word}`"))
-                    })
-            })?;
+        let fault = self.scenario.script_fault(&example, self.execution_mode).map_err(|error| {
+            // An error must quote the script's word, not its placeholder.
+            example.iter().zip(&written).fold(error, |error, (placeholder, word)| {
+                error
+                    .replace(&format!("'{placeholder}'"), &format!("'{word}'"))
+                    .replace(&format!("`{placeholder}`"), &format!("`{word}`"))
+            })
+        })?;
         if let (None, Some(lasts)) = (&fault.spec, fault.lasts) {
             parse_script_duration(&compact_duration(lasts))?;
         }
@@ -83,10 +64,7 @@ impl Parser<'_> {
     /// Lets later lines use the ID of the node that each execution of this line adds. The number of executions is the
     /// product of the counts of the enclosing blocks, and is unlimited if a block has no count.
     fn allow_added_nodes(&mut self, region: Option<&str>) -> Result<(), String> {
-        let block_counts = self
-            .blocks
-            .iter()
-            .map(|block| block.count.unwrap_or(u64::MAX));
+        let block_counts = self.blocks.iter().map(|block| block.count.unwrap_or(u64::MAX));
         let executions = block_counts.fold(1, u64::saturating_mul);
         // Without a target, the fault applies to the first Region.
         let region = region.map_or(Ok(0), |name| self.region_index(name))?;
@@ -100,10 +78,7 @@ impl Parser<'_> {
 fn unquoted_words(line: &[&str]) -> Result<Vec<String>, String> {
     let mut words = grammar::split(&unquote(line[0])?)?;
     for word in &line[1..] {
-        match word
-            .split_once('=')
-            .filter(|_| !word.starts_with(['"', '\'']))
-        {
+        match word.split_once('=').filter(|_| !word.starts_with(['"', '\''])) {
             Some(("--key", value)) => words.extend(["--key".to_owned(), unquote(value)?]),
             Some((name, value)) => words.push(format!("{name}={}", unquote(value)?)),
             None => words.push(unquote(word)?),

@@ -13,10 +13,7 @@ const COUNTER_TAG: &str = "count";
 
 /// Increments the counter, unless it cannot be read.
 pub(crate) async fn step(client: &mut WorkloadClient, key: &str) {
-    let Outcome::Done(tags) = client
-        .call(Operation::ListResourceTags, json!({ "KeyId": key }))
-        .await
-    else {
+    let Outcome::Done(tags) = client.call(Operation::ListResourceTags, json!({ "KeyId": key })).await else {
         return;
     };
     let tags = tags["Tags"].as_array().map_or(&[][..], Vec::as_slice);

@@ -66,12 +66,7 @@ struct FamilyClient {
 
 /// Runs one client, from its first call to its final reads.
 pub(crate) async fn run(worker: &Worker, client: WorkloadClient, rival: WorkloadClient) {
-    let mut family_client = FamilyClient {
-        client,
-        rival,
-        families: Vec::new(),
-        ciphertexts: Vec::new(),
-    };
+    let mut family_client = FamilyClient { client, rival, families: Vec::new(), ciphertexts: Vec::new() };
     while family_client.client.is_working() {
         worker.choose_read_mode(&mut family_client.client);
         family_client.step(worker).await;
@@ -80,27 +75,15 @@ pub(crate) async fn run(worker: &Worker, client: WorkloadClient, rival: Workload
         }
         worker.pause(&mut family_client.client).await;
     }
-    let FamilyClient {
-        mut client,
-        rival,
-        families,
-        ciphertexts,
-    } = family_client;
+    let FamilyClient { mut client, rival, families, ciphertexts } = family_client;
     // In the final reads, read each key in every Region, and decrypt its ciphertexts wherever it is enabled.
     client.last_unknown_at = client.last_unknown_at.max(rival.last_unknown_at);
     worker.wait_for_final_reads(&mut client).await;
     for (index, family) in families.iter().enumerate() {
-        let enabled_regions =
-            primary_moves::final_reads(&mut client, json!({ "KeyId": family.id })).await;
+        let enabled_regions = primary_moves::final_reads(&mut client, json!({ "KeyId": family.id })).await;
         for region in enabled_regions {
             for (_, blob) in ciphertexts.iter().filter(|(key, _)| *key == index) {
-                client
-                    .call_until_definite(
-                        region,
-                        Operation::Decrypt,
-                        json!({ "CiphertextBlob": blob }),
-                    )
-                    .await;
+                client.call_until_definite(region, Operation::Decrypt, json!({ "CiphertextBlob": blob })).await;
             }
         }
     }
@@ -108,67 +91,36 @@ pub(crate) async fn run(worker: &Worker, client: WorkloadClient, rival: Workload
 
 impl KeyRequest {
     async fn send(&self, client: &mut WorkloadClient) -> Outcome {
-        client
-            .call_in(self.region, self.operation, self.input.clone())
-            .await
+        client.call_in(self.region, self.operation, self.input.clone()).await
     }
 }
 
 impl Family {
     fn exists_in_any_region(&self) -> bool {
-        self.members
-            .iter()
-            .any(|state| *state != KnownState::Absent)
+        self.members.iter().any(|state| *state != KnownState::Absent)
     }
 
-    fn request(
-        &self,
-        region: usize,
-        operation: Operation,
-        parameter: Option<(&str, Value)>,
-    ) -> KeyRequest {
+    fn request(&self, region: usize, operation: Operation, parameter: Option<(&str, Value)>) -> KeyRequest {
         let mut input = json!({ "KeyId": self.id });
         if let Some((name, value)) = parameter {
             input[name] = value;
         }
-        KeyRequest {
-            region,
-            operation,
-            input,
-        }
+        KeyRequest { region, operation, input }
     }
 
     /// Returns a random Region that satisfies a condition. Returns any Region if none does, and in 5% of the other
     /// cases.
-    fn pick_region(
-        &self,
-        client: &mut WorkloadClient,
-        condition: impl Fn(usize, KnownState) -> bool,
-    ) -> usize {
-        let regions: Vec<usize> = (0..self.members.len())
-            .filter(|region| condition(*region, self.members[*region]))
-            .collect();
-        if regions.is_empty() || client.rng.percent(5) {
-            client.random_region()
-        } else {
-            client.rng.pick(&regions)
-        }
+    fn pick_region(&self, client: &mut WorkloadClient, condition: impl Fn(usize, KnownState) -> bool) -> usize {
+        let regions: Vec<usize> =
+            (0..self.members.len()).filter(|region| condition(*region, self.members[*region])).collect();
+        if regions.is_empty() || client.rng.percent(5) { client.random_region() } else { client.rng.pick(&regions) }
     }
 
     /// Chooses a Region to move the primary to. Returns its index and the UpdatePrimaryRegion request.
     fn move_request(&self, client: &mut WorkloadClient) -> (usize, KeyRequest) {
-        let to = self.pick_region(client, |region, state| {
-            region != self.primary && state != KnownState::Absent
-        });
+        let to = self.pick_region(client, |region, state| region != self.primary && state != KnownState::Absent);
         let parameter = ("PrimaryRegion", json!(client.region_name(to)));
-        (
-            to,
-            self.request(
-                self.primary,
-                Operation::UpdatePrimaryRegion,
-                Some(parameter),
-            ),
-        )
+        (to, self.request(self.primary, Operation::UpdatePrimaryRegion, Some(parameter)))
     }
 
     /// Returns a request that schedules the key's deletion in a Region, or cancels a scheduled deletion.
@@ -185,31 +137,26 @@ impl Family {
     fn update(&mut self, request: &KeyRequest, outcome: &Outcome, client: &mut WorkloadClient) {
         let regions = &client.api.cluster().regions;
         let region_index = |name: &Value| regions.iter().position(|region| name == region);
-        let target = region_index(&request.input["ReplicaRegion"])
-            .or(region_index(&request.input["PrimaryRegion"]));
+        let target = region_index(&request.input["ReplicaRegion"]).or(region_index(&request.input["PrimaryRegion"]));
         let (request_region, target_region) = (request.region, target.unwrap_or(request.region));
         match (request.operation, outcome.response(), outcome.error()) {
             (Operation::DescribeKey, Some(response), _) => {
                 let key = &response["KeyMetadata"];
                 self.primary =
-                    region_index(&key["MultiRegionConfiguration"]["PrimaryKey"]["Region"])
-                        .unwrap_or(self.primary);
+                    region_index(&key["MultiRegionConfiguration"]["PrimaryKey"]["Region"]).unwrap_or(self.primary);
                 self.members[request_region] = match key["KeyState"].as_str() {
                     Some("Disabled") => KnownState::Disabled,
                     Some("PendingDeletion" | "PendingReplicaDeletion") => KnownState::Deleting,
                     _ => KnownState::Usable,
                 };
             }
-            (Operation::ReplicateKey | Operation::EnableKey, Some(_), _)
-            | (_, _, Some("AlreadyExistsException")) => {
+            (Operation::ReplicateKey | Operation::EnableKey, Some(_), _) | (_, _, Some("AlreadyExistsException")) => {
                 self.members[target_region] = KnownState::Usable
             }
             (Operation::DisableKey | Operation::CancelKeyDeletion, Some(_), _) => {
                 self.members[request_region] = KnownState::Disabled
             }
-            (Operation::ScheduleKeyDeletion, Some(_), _) => {
-                self.members[request_region] = KnownState::Deleting
-            }
+            (Operation::ScheduleKeyDeletion, Some(_), _) => self.members[request_region] = KnownState::Deleting,
             (Operation::UpdatePrimaryRegion, Some(_), _) => self.primary = target_region,
             (Operation::UpdatePrimaryRegion, _, Some("ValidationException")) => {
                 self.members[target_region] = KnownState::Absent
@@ -233,10 +180,7 @@ impl FamilyClient {
         let count = self.families.len();
         let offset_from_newest = self.client.rng.index(count.clamp(1, KEYS_IN_USE));
         let index = count.saturating_sub(1 + offset_from_newest);
-        let exists = self
-            .families
-            .get(index)
-            .is_some_and(Family::exists_in_any_region);
+        let exists = self.families.get(index).is_some_and(Family::exists_in_any_region);
         // Create a new key if the chosen key does not exist in any Region, and in 2% of the other cases.
         if !exists || self.client.rng.percent(2) {
             return self.create(worker).await;
@@ -251,51 +195,26 @@ impl FamilyClient {
         let request = match client.rng.below(total_weight) {
             0..3 | 100.. => {
                 let to = family.pick_region(client, |_, state| state == KnownState::Absent);
-                let to = if to == primary {
-                    (to + 1) % client.region_count()
-                } else {
-                    to
-                };
-                family.request(
-                    primary,
-                    Operation::ReplicateKey,
-                    Some(("ReplicaRegion", json!(client.region_name(to)))),
-                )
+                let to = if to == primary { (to + 1) % client.region_count() } else { to };
+                family.request(primary, Operation::ReplicateKey, Some(("ReplicaRegion", json!(client.region_name(to)))))
             }
             3..22 => family.move_request(client).1,
             22..31 => family.request(primary, Operation::RotateKeyOnDemand, None),
             31..33 => family.request(primary, Operation::DisableKeyRotation, None),
             33..37 => {
                 let days = json!(client.rng.pick(&[90, 90, 91, 365]));
-                family.request(
-                    primary,
-                    Operation::EnableKeyRotation,
-                    Some(("RotationPeriodInDays", days)),
-                )
+                family.request(primary, Operation::EnableKeyRotation, Some(("RotationPeriodInDays", days)))
             }
             37..54 => {
                 let length = 1 + client.rng.index(64);
                 let plaintext = json!(STANDARD.encode(client.rng.bytes(length)));
-                family.request(
-                    member_region,
-                    Operation::Encrypt,
-                    Some(("Plaintext", plaintext)),
-                )
+                family.request(member_region, Operation::Encrypt, Some(("Plaintext", plaintext)))
             }
             54..72 if !self.ciphertexts.is_empty() => return self.decrypt(worker).await,
             72..83 => {
                 let region = family.pick_region(client, |_, state| state == KnownState::Disabled);
-                let disables =
-                    family.members[region] == KnownState::Usable && client.rng.percent(10);
-                family.request(
-                    region,
-                    if disables {
-                        Operation::DisableKey
-                    } else {
-                        Operation::EnableKey
-                    },
-                    None,
-                )
+                let disables = family.members[region] == KnownState::Usable && client.rng.percent(10);
+                family.request(region, if disables { Operation::DisableKey } else { Operation::EnableKey }, None)
             }
             83..89 => family.deletion_request(client, member_region),
             89..94 => return self.race(index).await,
@@ -321,42 +240,24 @@ impl FamilyClient {
 
     async fn create(&mut self, worker: &Worker) {
         let primary = self.client.random_region();
-        let input =
-            json!({ "MultiRegion": true, "Description": worker.shared.unique_name(&worker.name) });
-        let created = self
-            .client
-            .call_in(primary, Operation::CreateKey, input)
-            .await;
-        if let Some(id) = created
-            .response()
-            .and_then(|response| response["KeyMetadata"]["KeyId"].as_str())
-        {
+        let input = json!({ "MultiRegion": true, "Description": worker.shared.unique_name(&worker.name) });
+        let created = self.client.call_in(primary, Operation::CreateKey, input).await;
+        if let Some(id) = created.response().and_then(|response| response["KeyMetadata"]["KeyId"].as_str()) {
             let mut members = vec![KnownState::Absent; self.client.region_count()];
             members[primary] = KnownState::Usable;
-            self.families.push(Family {
-                id: id.to_owned(),
-                primary,
-                members,
-            });
+            self.families.push(Family { id: id.to_owned(), primary, members });
         }
     }
 
     async fn decrypt(&mut self, worker: &Worker) {
         let client = &mut self.client;
         let (index, blob) = &self.ciphertexts[client.rng.index(self.ciphertexts.len())];
-        let region =
-            self.families[*index].pick_region(client, |_, state| state != KnownState::Absent);
+        let region = self.families[*index].pick_region(client, |_, state| state != KnownState::Absent);
         // Sometimes use a local read, because even a node that lags must find the key material.
         if worker.workload.reads.is_none() && client.rng.percent(25) {
             client.reads = ReadMode::Local;
         }
-        client
-            .call_in(
-                region,
-                Operation::Decrypt,
-                json!({ "CiphertextBlob": blob }),
-            )
-            .await;
+        client.call_in(region, Operation::Decrypt, json!({ "CiphertextBlob": blob })).await;
     }
 
     /// Moves the primary while the second client sends a request that may conflict with the move.
@@ -374,10 +275,8 @@ impl FamilyClient {
             4 => family.request(family.primary, Operation::RotateKeyOnDemand, None),
             _ => family.move_request(client).1,
         };
-        let (move_outcome, rival_outcome) = tokio::join!(
-            move_request.send(client),
-            rival_request.send(&mut self.rival)
-        );
+        let (move_outcome, rival_outcome) =
+            tokio::join!(move_request.send(client), rival_request.send(&mut self.rival));
         family.update(&move_request, &move_outcome, client);
         family.update(&rival_request, &rival_outcome, client);
     }

@@ -19,12 +19,7 @@ pub(crate) const PATIENT_TRIES: u32 = 10;
 const FIRST_WAIT: Duration = Duration::from_millis(50);
 
 /// Creates a key and encrypts with it. Tries up to `tries` times while the key is not found.
-pub(crate) async fn step(
-    client: &mut WorkloadClient,
-    shared: &SharedState,
-    workload_name: &str,
-    tries: u32,
-) {
+pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState, workload_name: &str, tries: u32) {
     let description = shared.unique_name(workload_name);
     let input = json!({ "Description": description });
     let Outcome::Done(created) = client.call(Operation::CreateKey, input).await else {

@@ -32,8 +32,7 @@ pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState, is_g
                 "GranteePrincipal": iam_arn(guest_account(), "root"),
                 "Name": shared.unique_name("grant"),
             });
-            if let Outcome::Done(response) =
-                client.call_in(home, Operation::CreateGrant, input).await
+            if let Outcome::Done(response) = client.call_in(home, Operation::CreateGrant, input).await
                 && let Some(id) = response["GrantId"].as_str()
             {
                 shared.publish(key_index, id);
@@ -50,10 +49,6 @@ pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState, is_g
                 live_grants.retain(|other| other.text != grant.text);
             }
         }
-        _ => drop(
-            client
-                .call(Operation::ListGrants, json!({ "KeyId": arn }))
-                .await,
-        ),
+        _ => drop(client.call(Operation::ListGrants, json!({ "KeyId": arn })).await),
     }
 }

@@ -40,24 +40,16 @@ pub(crate) async fn run(worker: &Worker, mut client: WorkloadClient) {
         if roles.len() < worker.workload.key_count {
             let name = format!("{}-{}-{created}", worker.name, worker.index);
             if create_role(&mut client, &name).await {
-                roles.push(Role {
-                    name,
-                    is_allowed: false,
-                });
+                roles.push(Role { name, is_allowed: false });
                 created += 1;
             }
         } else {
             let index = client.rng.index(roles.len());
             if client.rng.percent(40) {
                 let (role, region) = (&roles[index], client.home);
-                let must_be_current =
-                    region == HOME_REGION && client.reads == ReadMode::Linearizable;
+                let must_be_current = region == HOME_REGION && client.reads == ReadMode::Linearizable;
                 let finding = call_as(&mut client, role, region).await.unwrap_or_default();
-                worker
-                    .progress
-                    .findings
-                    .borrow_mut()
-                    .extend(finding.filter(|_| must_be_current));
+                worker.progress.findings.borrow_mut().extend(finding.filter(|_| must_be_current));
             } else {
                 let role = roles.swap_remove(index);
                 roles.extend(reverse_policy(worker, &mut client, role).await);
@@ -82,8 +74,7 @@ pub(crate) async fn run(worker: &Worker, mut client: WorkloadClient) {
 /// Creates a role without permissions, and returns whether it is known to exist.
 async fn create_role(client: &mut WorkloadClient, name: &str) -> bool {
     let root = iam_arn(&account().to_string(), "root");
-    let statement =
-        json!({ "Effect": "Allow", "Principal": { "AWS": root }, "Action": "sts:AssumeRole" });
+    let statement = json!({ "Effect": "Allow", "Principal": { "AWS": root }, "Action": "sts:AssumeRole" });
     let trust = json!({ "Version": "2012-10-17", "Statement": [statement] }).to_string();
     let parameters = [("RoleName", name), ("AssumeRolePolicyDocument", &trust)];
     let outcome = client.api.call_iam("CreateRole", &parameters).await;
@@ -96,11 +87,7 @@ async fn reverse_policy(worker: &Worker, client: &mut WorkloadClient, role: Role
     let effect = if is_allowed { "Allow" } else { "Deny" };
     let statement = json!({ "Effect": effect, "Action": "kms:ListAliases", "Resource": "*" });
     let policy = json!({ "Version": "2012-10-17", "Statement": [statement] }).to_string();
-    let parameters = [
-        ("RoleName", &*role.name),
-        ("PolicyName", "lab"),
-        ("PolicyDocument", &policy),
-    ];
+    let parameters = [("RoleName", &*role.name), ("PolicyName", "lab"), ("PolicyDocument", &policy)];
     match client.api.call_iam("PutRolePolicy", &parameters).await {
         Outcome::Done(_) => {
             let writes = &worker.progress.identity_writes;
@@ -121,9 +108,7 @@ async fn final_call_as(client: &mut WorkloadClient, role: &Role, region: usize) 
             Err(_) if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
             Err(cause) => {
                 let (region, name) = (client.region_name(region), &role.name);
-                let message = format!(
-                    "{region} has recovered, but neither allows nor denies the role {name}: {cause}"
-                );
+                let message = format!("{region} has recovered, but neither allows nor denies the role {name}: {cause}");
                 return Some(Finding::new(CHECK, message));
             }
         }
@@ -132,15 +117,9 @@ async fn final_call_as(client: &mut WorkloadClient, role: &Role, region: usize) 
 
 /// Calls KMS as a role. Returns a finding if the decision is not that of the role's last acknowledged policy, and fails
 /// with the cause if there is no decision.
-async fn call_as(
-    client: &mut WorkloadClient,
-    role: &Role,
-    region: usize,
-) -> Result<Option<Finding>, String> {
+async fn call_as(client: &mut WorkloadClient, role: &Role, region: usize) -> Result<Option<Finding>, String> {
     client.api.caller.role = Some(role.name.clone());
-    let outcome = client
-        .call_in(region, Operation::ListAliases, json!({ "Limit": 1 }))
-        .await;
+    let outcome = client.call_in(region, Operation::ListAliases, json!({ "Limit": 1 })).await;
     let (observed, required) = match (is_allowed(outcome)?, role.is_allowed) {
         (false, true) => ("denied", "allows"),
         (true, false) => ("allowed", "does not allow"),
@@ -160,8 +139,6 @@ fn is_allowed(outcome: Outcome) -> Result<bool, String> {
     match outcome {
         Outcome::Done(_) => Ok(true),
         _ if outcome.error() == Some("AccessDeniedException") => Ok(false),
-        Outcome::Refused { message: cause, .. }
-        | Outcome::NotDone(cause)
-        | Outcome::Unknown(cause) => Err(cause),
+        Outcome::Refused { message: cause, .. } | Outcome::NotDone(cause) | Outcome::Unknown(cause) => Err(cause),
     }
 }

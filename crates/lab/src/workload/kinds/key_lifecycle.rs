@@ -12,11 +12,7 @@ use crate::workload::client::WorkloadClient;
 const TAG: &str = "lab";
 
 /// Makes one random call, and returns the ID of the key that it chose.
-pub(crate) async fn step(
-    client: &mut WorkloadClient,
-    shared: &SharedState,
-    workload_name: &str,
-) -> String {
+pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState, workload_name: &str) -> String {
     let key = client.rng.index(shared.key_count());
     let key_input = json!({ "KeyId": shared.key(key) });
     let input_with = |field: &str, value: Value| {
@@ -42,9 +38,7 @@ pub(crate) async fn step(
         48..56 => {
             let text = shared.unique_name(workload_name);
             let tags = json!([{ "TagKey": TAG, "TagValue": text }]);
-            client
-                .call(Operation::TagResource, input_with("Tags", tags))
-                .await
+            client.call(Operation::TagResource, input_with("Tags", tags)).await
         }
         56..58 => {
             let input = input_with("TagKeys", json!([TAG]));
@@ -55,9 +49,7 @@ pub(crate) async fn step(
             // Build a unique plaintext that is valid Base64: `AAAA/NUMBER`, padded with `A` to 16 characters.
             let text = shared.unique_name("AAAA").replace('-', "/");
             let text = format!("{text:A<16}");
-            client
-                .call(Operation::Encrypt, input_with("Plaintext", json!(text)))
-                .await
+            client.call(Operation::Encrypt, input_with("Plaintext", json!(text))).await
         }
         74..82 => match shared.random_artifact(&mut client.rng) {
             Some(ciphertext) => {
@@ -81,8 +73,6 @@ pub(crate) async fn step(
 pub(crate) async fn final_reads(client: &mut WorkloadClient, key_input: Value) {
     let home = client.home;
     for operation in [Operation::DescribeKey, Operation::ListResourceTags] {
-        client
-            .call_until_definite(home, operation, key_input.clone())
-            .await;
+        client.call_until_definite(home, operation, key_input.clone()).await;
     }
 }

@@ -14,9 +14,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use keyrum_consensus::ReadMode;
 use keyrum_types::Operation;
-use keyrum_xks::{
-    MOCK_CLUSTER_ID, MOCK_INITIAL_PASSWORD, MOCK_PROXY_CREDENTIAL, MOCK_PROXY_HOST, MOCK_PROXY_PATH,
-};
+use keyrum_xks::{MOCK_CLUSTER_ID, MOCK_INITIAL_PASSWORD, MOCK_PROXY_CREDENTIAL, MOCK_PROXY_HOST, MOCK_PROXY_PATH};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -96,20 +94,13 @@ pub(crate) async fn run(worker: &Worker, client: WorkloadClient) {
         is_disconnected: true,
         may_connect_until: None,
     };
-    let behind_proxy =
-        |suffix: &str| store(suffix, Some(format!("/{name}/{suffix}{MOCK_PROXY_PATH}")));
+    let behind_proxy = |suffix: &str| store(suffix, Some(format!("/{name}/{suffix}{MOCK_PROXY_PATH}")));
     let mut stores = vec![behind_proxy("one"), behind_proxy("other")];
     // A CloudHSM cluster can back only one store, so only the first client uses it.
     stores.extend((worker.index == 0).then(|| store("cluster", None)));
     // The temporary store, which never has keys.
     stores.push(behind_proxy("passing"));
-    let mut store_client = StoreClient {
-        worker,
-        client,
-        stores,
-        keys: Vec::new(),
-        ciphertexts: Vec::new(),
-    };
+    let mut store_client = StoreClient { worker, client, stores, keys: Vec::new(), ciphertexts: Vec::new() };
     while store_client.client.is_working() {
         store_client.step().await;
         worker.pause(&mut store_client.client).await;
@@ -132,11 +123,8 @@ impl StoreClient<'_> {
     /// Performs one random action on a random store or key.
     async fn step(&mut self) {
         let temporary_store = self.stores.len() - 1;
-        let store_index = if self.client.rng.percent(8) {
-            temporary_store
-        } else {
-            self.client.rng.index(temporary_store)
-        };
+        let store_index =
+            if self.client.rng.percent(8) { temporary_store } else { self.client.rng.index(temporary_store) };
         if self.stores[store_index].id.is_none() {
             return self.create_store(store_index).await;
         }
@@ -150,10 +138,7 @@ impl StoreClient<'_> {
         let disconnect_percent = 30;
         // The width of each range is the action's probability in percent.
         match (self.client.rng.below(100), key) {
-            (0..15, _) => {
-                self.toggle_connection(store_index, disconnect_percent)
-                    .await
-            }
+            (0..15, _) => self.toggle_connection(store_index, disconnect_percent).await,
             (15..30, _) | (_, None) => self.create_key(store_index).await,
             (30..60, Some(key)) => self.encrypt(key).await,
             (60..85, _) => self.decrypt_random().await,
@@ -163,11 +148,7 @@ impl StoreClient<'_> {
     }
 
     async fn create_store(&mut self, store_index: usize) {
-        let Store {
-            name,
-            proxy_path: path,
-            ..
-        } = &self.stores[store_index];
+        let Store { name, proxy_path: path, .. } = &self.stores[store_index];
         let mut input = json!({ "CustomKeyStoreName": name });
         let settings = match path {
             Some(path) => json!({
@@ -184,20 +165,12 @@ impl StoreClient<'_> {
                 "KeyStorePassword": MOCK_INITIAL_PASSWORD,
             }),
         };
-        let settings = settings
-            .as_object()
-            .expect("the settings are a JSON object")
-            .clone();
-        input
-            .as_object_mut()
-            .expect("the input is a JSON object")
-            .extend(settings);
+        let settings = settings.as_object().expect("the settings are a JSON object").clone();
+        input.as_object_mut().expect("the input is a JSON object").extend(settings);
         if let Outcome::Done(response) = self.call(Operation::CreateCustomKeyStore, input).await {
             let id = response["CustomKeyStoreId"].as_str().map(str::to_owned);
             if id.is_none() {
-                self.report(format_args!(
-                    "CreateCustomKeyStore returned an invalid response: {response}"
-                ));
+                self.report(format_args!("CreateCustomKeyStore returned an invalid response: {response}"));
             }
             self.stores[store_index].id = id;
         }
@@ -213,10 +186,7 @@ impl StoreClient<'_> {
         let id = self.store_input(store_index);
         self.call(Operation::ConnectCustomKeyStore, id).await;
         // Even a call that succeeded may have had an attempt with an unknown outcome.
-        self.stores[store_index].may_connect_until = self
-            .client
-            .last_unknown_at
-            .map(|ended| ended + LATE_APPLY_MAX);
+        self.stores[store_index].may_connect_until = self.client.last_unknown_at.map(|ended| ended + LATE_APPLY_MAX);
     }
 
     /// Disconnects a store. The store counts as certainly disconnected only if no earlier connect call can still be
@@ -252,8 +222,7 @@ impl StoreClient<'_> {
                 self.disconnect(store_index).await;
                 // Use one of the store's keys immediately, often through another node.
                 self.client.switch_nodes();
-                let mut keys =
-                    (0..self.keys.len()).filter(|key| self.keys[*key].store == store_index);
+                let mut keys = (0..self.keys.len()).filter(|key| self.keys[*key].store == store_index);
                 if let Some(key) = keys.next() {
                     self.encrypt(key).await;
                     self.describe(key).await;
@@ -267,9 +236,7 @@ impl StoreClient<'_> {
     async fn cycle_temporary_store(&mut self, store_index: usize) {
         if !self.stores[store_index].is_disconnected || self.client.rng.percent(50) {
             let disconnect_percent = 100;
-            return self
-                .toggle_connection(store_index, disconnect_percent)
-                .await;
+            return self.toggle_connection(store_index, disconnect_percent).await;
         }
         let id = self.store_input(store_index);
         if let Outcome::Done(_) = self.call(Operation::DeleteCustomKeyStore, id.clone()).await {
@@ -278,9 +245,7 @@ impl StoreClient<'_> {
             if let Outcome::Done(response) = self.call(Operation::DescribeCustomKeyStores, id).await
                 && self.has_strong_reads()
             {
-                self.report(format_args!(
-                    "a custom key store still exists after it was deleted: {response}"
-                ));
+                self.report(format_args!("a custom key store still exists after it was deleted: {response}"));
             }
         }
     }
@@ -294,15 +259,9 @@ impl StoreClient<'_> {
     async fn create_key(&mut self, store_index: usize) {
         let is_in_store = |key: &&Key| key.store == store_index;
         let behind_proxy = self.stores[store_index].proxy_path.is_some();
-        let external_key_per_kms_key: Vec<_> = self
-            .keys
-            .iter()
-            .filter(is_in_store)
-            .map(|key| key.external_key)
-            .collect();
-        let free_external_key = EXTERNAL_KEYS
-            .into_iter()
-            .find(|name| !external_key_per_kms_key.contains(&Some(name)));
+        let external_key_per_kms_key: Vec<_> =
+            self.keys.iter().filter(is_in_store).map(|key| key.external_key).collect();
+        let free_external_key = EXTERNAL_KEYS.into_iter().find(|name| !external_key_per_kms_key.contains(&Some(name)));
         let description = self.worker.shared.unique_name(&self.worker.name);
         let mut input = self.store_input(store_index);
         input["Description"] = json!(description);
@@ -319,23 +278,14 @@ impl StoreClient<'_> {
             _ => return self.decrypt_random().await,
         };
         if let Outcome::Done(response) = self.call(Operation::CreateKey, input).await {
-            let id = response["KeyMetadata"]["KeyId"]
-                .as_str()
-                .unwrap_or_default()
-                .to_owned();
+            let id = response["KeyMetadata"]["KeyId"].as_str().unwrap_or_default().to_owned();
             if self.stores[store_index].is_disconnected {
-                self.report(format_args!(
-                    "key {id} was created in a disconnected custom key store"
-                ));
+                self.report(format_args!("key {id} was created in a disconnected custom key store"));
             }
             // Share the key with the workload's read-only clients, which wait until there is one.
             self.worker.shared.keys.borrow_mut().push(id.clone());
             self.worker.shared.ready.set(true);
-            self.keys.push(Key {
-                id,
-                store: store_index,
-                external_key: external,
-            });
+            self.keys.push(Key { id, store: store_index, external_key: external });
         }
     }
 
@@ -347,9 +297,7 @@ impl StoreClient<'_> {
         };
         let Key { id, store, .. } = &self.keys[key];
         if self.stores[*store].is_disconnected && self.has_strong_reads() {
-            self.report(format_args!(
-                "key {id} was used while its custom key store was disconnected"
-            ));
+            self.report(format_args!("key {id} was used while its custom key store was disconnected"));
         }
         Some(response)
     }
@@ -358,37 +306,23 @@ impl StoreClient<'_> {
         let id = self.keys[key].id.clone();
         let (operation, input) = if self.client.rng.percent(70) {
             let plaintext = STANDARD.encode(self.client.rng.bytes(PLAINTEXT_BYTES));
-            (
-                Operation::Encrypt,
-                json!({ "KeyId": id, "Plaintext": plaintext }),
-            )
+            (Operation::Encrypt, json!({ "KeyId": id, "Plaintext": plaintext }))
         } else {
-            (
-                Operation::GenerateDataKey,
-                json!({ "KeyId": id, "NumberOfBytes": PLAINTEXT_BYTES }),
-            )
+            (Operation::GenerateDataKey, json!({ "KeyId": id, "NumberOfBytes": PLAINTEXT_BYTES }))
         };
         let outcome = self.call(operation, input.clone()).await;
         let Some(response) = self.check_key_use(key, outcome) else {
             return;
         };
-        let plaintext = input["Plaintext"]
-            .as_str()
-            .or(response["Plaintext"].as_str());
+        let plaintext = input["Plaintext"].as_str().or(response["Plaintext"].as_str());
         let (Some(plaintext), Some(blob)) = (plaintext, response["CiphertextBlob"].as_str()) else {
-            return self.report(format_args!(
-                "{operation} returned an invalid response: {response}"
-            ));
+            return self.report(format_args!("{operation} returned an invalid response: {response}"));
         };
         if self.ciphertexts.len() == CIPHERTEXTS_MAX {
             let evicted = self.client.rng.index(CIPHERTEXTS_MAX);
             self.ciphertexts.swap_remove(evicted);
         }
-        self.ciphertexts.push(Ciphertext {
-            key,
-            plaintext: plaintext.to_owned(),
-            blob: blob.to_owned(),
-        });
+        self.ciphertexts.push(Ciphertext { key, plaintext: plaintext.to_owned(), blob: blob.to_owned() });
     }
 
     async fn decrypt_random(&mut self) {
@@ -401,11 +335,7 @@ impl StoreClient<'_> {
     /// Decrypts one of the remembered ciphertexts and verifies the plaintext. Returns the outcome as the error if the
     /// call did not succeed.
     async fn decrypt_and_verify(&mut self, ciphertext_index: usize) -> Result<(), Outcome> {
-        let Ciphertext {
-            key,
-            blob,
-            plaintext,
-        } = &self.ciphertexts[ciphertext_index];
+        let Ciphertext { key, blob, plaintext } = &self.ciphertexts[ciphertext_index];
         let (key, plaintext) = (*key, plaintext.clone());
         let input = json!({ "CiphertextBlob": blob });
         let outcome = self.call(Operation::Decrypt, input).await;
@@ -414,9 +344,7 @@ impl StoreClient<'_> {
         };
         if response["Plaintext"] != json!(plaintext) {
             let id = &self.keys[key].id;
-            self.report(format_args!(
-                "a ciphertext of key {id} decrypts to the wrong plaintext"
-            ));
+            self.report(format_args!("a ciphertext of key {id} decrypts to the wrong plaintext"));
         }
         Ok(())
     }
@@ -425,9 +353,7 @@ impl StoreClient<'_> {
     async fn decrypt_with_wrong_key(&mut self) {
         let share_external_key = |one: &Ciphertext, other: &Ciphertext| {
             let (one, other) = (&self.keys[one.key], &self.keys[other.key]);
-            one.id != other.id
-                && one.external_key.is_some()
-                && one.external_key == other.external_key
+            one.id != other.id && one.external_key.is_some() && one.external_key == other.external_key
         };
         let pairs: Vec<_> = (self.ciphertexts.iter())
             .flat_map(|one| self.ciphertexts.iter().map(move |other| (one, other)))
@@ -457,15 +383,10 @@ impl StoreClient<'_> {
         let Key { id, store, .. } = &self.keys[key];
         let id = id.clone();
         let must_be_unavailable = self.stores[*store].is_disconnected && self.has_strong_reads();
-        if let Outcome::Done(response) = self
-            .call(Operation::DescribeKey, json!({ "KeyId": id }))
-            .await
-        {
+        if let Outcome::Done(response) = self.call(Operation::DescribeKey, json!({ "KeyId": id })).await {
             let state = &response["KeyMetadata"]["KeyState"];
             if must_be_unavailable && state == "Enabled" {
-                self.report(format_args!(
-                    "key {id} is {state} while its custom key store is disconnected"
-                ));
+                self.report(format_args!("key {id} is {state} while its custom key store is disconnected"));
             }
         }
     }
@@ -495,8 +416,7 @@ impl StoreClient<'_> {
 
     /// Tries to connect a store until `RECOVERY_TIMEOUT` and its held states have passed, and returns whether it succeeded.
     async fn reconnect(&mut self, store_index: usize) -> bool {
-        let deadline =
-            Instant::now() + RECOVERY_TIMEOUT + self.client.api.cluster().hold_allowance.get();
+        let deadline = Instant::now() + RECOVERY_TIMEOUT + self.client.api.cluster().hold_allowance.get();
         loop {
             let state = self.connection_state(store_index).await;
             match state.as_deref() {

@@ -14,12 +14,7 @@ const ALIASES_MAX: usize = 12;
 const PAGE_SIZE: usize = 3;
 
 /// Creates or deletes a random alias. A client with `paginates` set sometimes lists all aliases instead.
-pub(crate) async fn step(
-    client: &mut WorkloadClient,
-    shared: &SharedState,
-    name: &str,
-    paginates: bool,
-) {
+pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState, name: &str, paginates: bool) {
     if paginates && client.rng.percent(30) {
         let reads = client.reads;
         return paginate(client, reads).await;
@@ -30,9 +25,7 @@ pub(crate) async fn step(
         let input = json!({ "AliasName": alias, "TargetKeyId": key });
         client.call(Operation::CreateAlias, input).await;
     } else {
-        client
-            .call(Operation::DeleteAlias, json!({ "AliasName": alias }))
-            .await;
+        client.call(Operation::DeleteAlias, json!({ "AliasName": alias })).await;
     }
 }
 

@@ -31,9 +31,7 @@ pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState, is_g
         return;
     }
     if client.rng.percent(30) {
-        client
-            .call(Operation::GetKeyPolicy, json!({ "KeyId": arn }))
-            .await;
+        client.call(Operation::GetKeyPolicy, json!({ "KeyId": arn })).await;
         return;
     }
     let allows_guest = client.rng.percent(50);

@@ -17,23 +17,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const POLLS_MAX: u32 = 400;
 
 /// Replicates a new key to all other Regions, and waits until each replica is enabled.
-pub(crate) async fn replicate_everywhere(
-    client: &mut WorkloadClient,
-    key: &str,
-    phase: &Cell<Phase>,
-) {
+pub(crate) async fn replicate_everywhere(client: &mut WorkloadClient, key: &str, phase: &Cell<Phase>) {
     let home = client.home;
     for region in (0..client.region_count()).filter(|region| *region != home) {
         let to = client.region_name(region);
         let input = json!({ "KeyId": key, "ReplicaRegion": to });
-        client
-            .call_until_definite(home, Operation::ReplicateKey, input)
-            .await;
+        client.call_until_definite(home, Operation::ReplicateKey, input).await;
         for _ in (0..POLLS_MAX).take_while(|_| phase.get() == Phase::Load) {
             let input = json!({ "KeyId": key });
             let outcome = client.call_in(region, Operation::DescribeKey, input).await;
-            if matches!(&outcome, Outcome::Done(response) if response["KeyMetadata"]["KeyState"] == "Enabled")
-            {
+            if matches!(&outcome, Outcome::Done(response) if response["KeyMetadata"]["KeyState"] == "Enabled") {
                 break;
             }
             sleep(POLL_INTERVAL).await;
@@ -52,15 +45,11 @@ pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState) {
             let to = client.rng.index(client.region_count());
             let to = client.region_name(to);
             let input = json!({ "KeyId": id, "PrimaryRegion": to });
-            client
-                .call_in(region, Operation::UpdatePrimaryRegion, input)
-                .await;
+            client.call_in(region, Operation::UpdatePrimaryRegion, input).await;
         }
         20..25 => {
             let input = json!({ "KeyId": id });
-            client
-                .call_in(region, Operation::RotateKeyOnDemand, input)
-                .await;
+            client.call_in(region, Operation::RotateKeyOnDemand, input).await;
         }
         25..50 => {
             // Build a unique plaintext that is valid Base64: `AAAA/NUMBER`, padded with `A` to 16 characters.
@@ -79,11 +68,7 @@ pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState) {
                 client.call_in(region, Operation::Decrypt, input).await;
             }
         }
-        _ => drop(
-            client
-                .call_in(region, Operation::DescribeKey, json!({ "KeyId": id }))
-                .await,
-        ),
+        _ => drop(client.call_in(region, Operation::DescribeKey, json!({ "KeyId": id })).await),
     }
 }
 
@@ -93,18 +78,11 @@ pub(crate) async fn final_reads(client: &mut WorkloadClient, key_input: Value) -
     let mut enabled = Vec::new();
     let list_input = json!({ "KeyId": key_input["KeyId"], "IncludeKeyMaterial": "ALL_KEY_MATERIAL", "Limit": 1000 });
     for region in 0..client.region_count() {
-        let Some(key) = client
-            .call_until_definite(region, Operation::DescribeKey, key_input.clone())
-            .await
-        else {
+        let Some(key) = client.call_until_definite(region, Operation::DescribeKey, key_input.clone()).await else {
             continue;
         };
-        client
-            .call_until_definite(region, Operation::GetKeyRotationStatus, key_input.clone())
-            .await;
-        client
-            .call_until_definite(region, Operation::ListKeyRotations, list_input.clone())
-            .await;
+        client.call_until_definite(region, Operation::GetKeyRotationStatus, key_input.clone()).await;
+        client.call_until_definite(region, Operation::ListKeyRotations, list_input.clone()).await;
         if key["KeyMetadata"]["KeyState"] == "Enabled" {
             enabled.push(region);
         }
@@ -118,9 +96,7 @@ pub(crate) async fn decrypt_all(client: &mut WorkloadClient, shared: &SharedStat
     for ciphertext in ciphertexts {
         for region in 0..client.region_count() {
             let input = json!({ "CiphertextBlob": ciphertext.text });
-            client
-                .call_until_definite(region, Operation::Decrypt, input)
-                .await;
+            client.call_until_definite(region, Operation::Decrypt, input).await;
         }
     }
 }

@@ -61,9 +61,7 @@ pub(crate) async fn run(worker: &Worker, mut client: WorkloadClient) {
                 let key = key_lifecycle::step(&mut client, &own, &name).await;
                 if client.rng.percent(25) {
                     client.switch_nodes();
-                    let operation = client
-                        .rng
-                        .pick(&[Operation::DescribeKey, Operation::ListResourceTags]);
+                    let operation = client.rng.pick(&[Operation::DescribeKey, Operation::ListResourceTags]);
                     client.call(operation, json!({ "KeyId": key })).await;
                 }
             }
@@ -79,24 +77,14 @@ pub(crate) async fn run(worker: &Worker, mut client: WorkloadClient) {
         key_lifecycle::final_reads(&mut client, json!({ "KeyId": key })).await;
     }
     for ciphertext in own.artifacts.take() {
-        client
-            .call_until_definite(
-                client.home,
-                Operation::Decrypt,
-                json!({ "CiphertextBlob": ciphertext.text }),
-            )
-            .await;
+        client.call_until_definite(client.home, Operation::Decrypt, json!({ "CiphertextBlob": ciphertext.text })).await;
     }
 }
 
 async fn create_key(client: &mut WorkloadClient, own: &SharedState, name: &str) -> Option<String> {
     let input = json!({ "Description": own.unique_name(name) });
     let created = client.call(Operation::CreateKey, input).await;
-    Some(
-        created.response()?["KeyMetadata"]["KeyId"]
-            .as_str()?
-            .to_owned(),
-    )
+    Some(created.response()?["KeyMetadata"]["KeyId"].as_str()?.to_owned())
 }
 
 /// Encrypts with a key, and keeps the ciphertext among the `artifacts` of `own`.
@@ -114,24 +102,12 @@ async fn rotate(client: &mut WorkloadClient, key: &str) -> bool {
     if client.rng.percent(45) {
         let denied_action = client.rng.percent(50).then_some("kms:RotateKeyOnDemand");
         let policy = policy(denied_action);
-        client
-            .call(
-                Operation::PutKeyPolicy,
-                json!({ "KeyId": key, "Policy": policy }),
-            )
-            .await;
+        client.call(Operation::PutKeyPolicy, json!({ "KeyId": key, "Policy": policy })).await;
         client.switch_nodes();
     }
-    let rotated = client
-        .call(Operation::RotateKeyOnDemand, json!({ "KeyId": key }))
-        .await;
+    let rotated = client.call(Operation::RotateKeyOnDemand, json!({ "KeyId": key })).await;
     if client.rng.percent(25) {
-        client
-            .call(
-                Operation::ListKeyRotations,
-                json!({ "KeyId": key, "Limit": 1000 }),
-            )
-            .await;
+        client.call(Operation::ListKeyRotations, json!({ "KeyId": key, "Limit": 1000 })).await;
     }
     // A later policy can undo a denial, but any other rejection, such as the limit on rotations, is permanent.
     !matches!(rotated, Outcome::Refused { error, .. } if error != "AccessDeniedException")
@@ -139,9 +115,8 @@ async fn rotate(client: &mut WorkloadClient, key: &str) -> bool {
 
 /// Returns a key policy that allows everything except the `denied` action, if there is one.
 pub(crate) fn policy(denied: Option<&str>) -> String {
-    let statement = |effect, action| json!({ "Effect": effect, "Principal": { "AWS": "*" }, "Action": action, "Resource": "*" });
-    let statements = [statement("Allow", "kms:*")]
-        .into_iter()
-        .chain(denied.map(|action| statement("Deny", action)));
+    let statement =
+        |effect, action| json!({ "Effect": effect, "Principal": { "AWS": "*" }, "Action": action, "Resource": "*" });
+    let statements = [statement("Allow", "kms:*")].into_iter().chain(denied.map(|action| statement("Deny", action)));
     json!({ "Version": "2012-10-17", "Statement": Value::from_iter(statements) }).to_string()
 }

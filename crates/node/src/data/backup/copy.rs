@@ -25,9 +25,7 @@ use keyrum_peers::NodeName;
 use keyrum_store::{RealDisk, Store, StoreConfig};
 use keyrum_types::{Entropy, hex};
 
-use crate::data::{
-    DataDir, DataError, InitialContents, PortAllocator, absolute, disposable, io_at, lock,
-};
+use crate::data::{DataDir, DataError, InitialContents, PortAllocator, absolute, disposable, io_at, lock};
 use crate::files;
 
 /// The file in which a copy keeps the original's `cluster.json`, in case the original loses that file. The copy's own
@@ -98,36 +96,22 @@ impl DataDir {
     }
 
     /// Prepares a copy to the directory `to`, which must not exist.
-    pub fn begin_copy(
-        &self,
-        to: &Path,
-        entropy: &dyn Entropy,
-        cancel: CancelFlag,
-    ) -> Result<PendingCopy, DataError> {
+    pub fn begin_copy(&self, to: &Path, entropy: &dyn Entropy, cancel: CancelFlag) -> Result<PendingCopy, DataError> {
         let to = self.check_copy_destination(to)?;
         if self.record.is_multi_host() {
-            return Err(DataError::DataOnOtherHosts {
-                dir: self.root.clone(),
-            });
+            return Err(DataError::DataOnOtherHosts { dir: self.root.clone() });
         }
         if self.record.resetting {
-            return Err(DataError::Resetting {
-                dir: self.root.clone(),
-            });
+            return Err(DataError::Resetting { dir: self.root.clone() });
         }
         // A copy is useless without each Region's key files and the data of a majority of its nodes.
         for region in &self.record.regions {
             self.check_key_files_complete(&region.name)?;
             let missing = self.nodes_with_lost_data(&region.name);
             let nodes = region.nodes.len();
-            if !missing.is_empty() && !self.is_quorum(&region.name, |node| !missing.contains(node))
-            {
+            if !missing.is_empty() && !self.is_quorum(&region.name, |node| !missing.contains(node)) {
                 let region = region.name.clone();
-                return Err(DataError::QuorumDataMissing {
-                    region,
-                    missing: missing.len(),
-                    nodes,
-                });
+                return Err(DataError::QuorumDataMissing { region, missing: missing.len(), nodes });
             }
         }
         let staging = staging_path(&to)?;
@@ -137,12 +121,7 @@ impl DataDir {
         let mut random = [0; 16];
         entropy.fill(&mut random);
         copy.record.cluster_id = hex(&random);
-        Ok(PendingCopy {
-            from: self.with_root(&self.root),
-            copy,
-            to,
-            cancel,
-        })
+        Ok(PendingCopy { from: self.with_root(&self.root), copy, to, cancel })
     }
 }
 
@@ -183,12 +162,7 @@ impl PendingCopy {
                 self.copy_directory(&directory, &to.root.join(relative))?;
             }
         }
-        for name in [
-            "topology.toml",
-            crate::data::STACK_FILES,
-            "domain-key.rotating",
-            super::image::GAPS_FILE,
-        ] {
+        for name in ["topology.toml", crate::data::STACK_FILES, "domain-key.rotating", super::image::GAPS_FILE] {
             if from.root.join(name).exists() {
                 self.copy_file(&from.root.join(name), &to.root.join(name))?;
             }
@@ -200,11 +174,7 @@ impl PendingCopy {
 
     /// Fails if the copy has been cancelled.
     fn check_not_cancelled(&self) -> Result<(), DataError> {
-        if self.cancel.load(Ordering::Relaxed) {
-            Err(DataError::CopyCancelled)
-        } else {
-            Ok(())
-        }
+        if self.cancel.load(Ordering::Relaxed) { Err(DataError::CopyCancelled) } else { Ok(()) }
     }
 
     fn copy_file(&self, from: &Path, to: &Path) -> Result<(), DataError> {
@@ -220,11 +190,7 @@ impl PendingCopy {
                 continue;
             }
             let to = to.join(path.file_name().unwrap_or_default());
-            if path.is_dir() {
-                self.copy_directory(&path, &to)?
-            } else {
-                self.copy_file(&path, &to)?
-            }
+            if path.is_dir() { self.copy_directory(&path, &to)? } else { self.copy_file(&path, &to)? }
         }
         Ok(())
     }
@@ -247,9 +213,8 @@ impl PendingCopy {
             if self.copy.has_store(&node)
                 && let Err(cause) = self.set_cluster_id(&node)
             {
-                warnings.push(format!(
-                    "{node}: the node's data cannot be used, in the original or in the copy: {cause}"
-                ));
+                warnings
+                    .push(format!("{node}: the node's data cannot be used, in the original or in the copy: {cause}"));
             }
         }
         self.copy.save()?;
@@ -264,10 +229,7 @@ impl PendingCopy {
     /// Verifies the copy like a backup. Every Region needs a majority of intact nodes.
     fn verify(&self) -> Result<(), DataError> {
         let may_be_partial = false;
-        let verified = self
-            .copy
-            .image(may_be_partial)
-            .and_then(|image| image.verify(&self.from.root));
+        let verified = self.copy.image(may_be_partial).and_then(|image| image.verify(&self.from.root));
         let problems = match verified {
             Ok(verified) => verified.problems,
             Err(DataError::Backup { problem, .. }) => vec![problem],
@@ -282,8 +244,7 @@ impl PendingCopy {
     /// Returns a warning for each unknown entry of the original directory that the copy lacks.
     fn uncopied_file_warnings(&self) -> Vec<String> {
         let recursive = self.from.recursive_directories();
-        let mut unexpected =
-            disposable::unexpected_entries(&self.from.root, &self.copy.root, &recursive);
+        let mut unexpected = disposable::unexpected_entries(&self.from.root, &self.copy.root, &recursive);
         // The data of removed nodes and Regions is omitted on purpose, because it must never be started again.
         for region in &self.from.record.regions {
             for &id in &region.removed {
@@ -337,9 +298,7 @@ pub(crate) fn staging_path(to: &Path) -> Result<PathBuf, DataError> {
     name.push(".keyrum-copy");
     let staging = to.with_file_name(name);
     let parent = to.parent().unwrap_or(Path::new("/"));
-    files::create_private_dir(parent)
-        .and_then(|()| files::remove_all(&staging))
-        .map_err(not_copied(&staging))?;
+    files::create_private_dir(parent).and_then(|()| files::remove_all(&staging)).map_err(not_copied(&staging))?;
     Ok(staging)
 }
 
@@ -359,11 +318,7 @@ fn sync_all(dir: &Path) -> Result<(), DataError> {
     let sync = |path: &Path| -> io::Result<()> { File::open(path)?.sync_all() };
     for entry in fs::read_dir(dir).map_err(not_copied(dir))? {
         let path = entry.map_err(not_copied(dir))?.path();
-        if path.is_dir() {
-            sync_all(&path)?
-        } else {
-            sync(&path).map_err(not_copied(&path))?
-        }
+        if path.is_dir() { sync_all(&path)? } else { sync(&path).map_err(not_copied(&path))? }
     }
     sync(dir).map_err(not_copied(dir))
 }

@@ -61,10 +61,7 @@ pub struct BackupFile {
 
 /// Returns the error for a backup that cannot be used.
 pub(crate) fn backup_error(path: &Path, problem: impl ToString) -> DataError {
-    DataError::Backup {
-        path: path.to_owned(),
-        problem: problem.to_string(),
-    }
+    DataError::Backup { path: path.to_owned(), problem: problem.to_string() }
 }
 
 impl BackupFile {
@@ -72,16 +69,10 @@ impl BackupFile {
     pub fn read(path: &Path) -> Result<Self, DataError> {
         let archive = File::open(path).and_then(|file| Archive::read(BufReader::new(file)));
         let archive = archive.map_err(|error| match error.kind() {
-            io::ErrorKind::InvalidData => backup_error(
-                path,
-                format_args!("{error}; use another copy of the backup"),
-            ),
+            io::ErrorKind::InvalidData => backup_error(path, format_args!("{error}; use another copy of the backup")),
             _ => backup_error(path, format_args!("it cannot be read: {error}")),
         })?;
-        Ok(Self {
-            path: path.to_owned(),
-            archive,
-        })
+        Ok(Self { path: path.to_owned(), archive })
     }
 
     /// Returns whether opening the file requires a passphrase.
@@ -92,19 +83,10 @@ impl BackupFile {
     /// Decodes the cluster in the file. The passphrase is ignored if the file is not encrypted.
     pub fn open(self, passphrase: &str) -> Result<ClusterImage, DataError> {
         let frames = self.archive.open(passphrase);
-        let frames = frames.ok_or_else(|| {
-            backup_error(
-                &self.path,
-                "the passphrase is wrong, or the file was modified",
-            )
-        })?;
+        let frames =
+            frames.ok_or_else(|| backup_error(&self.path, "the passphrase is wrong, or the file was modified"))?;
         let image = ClusterImage::from_frames(frames.into_iter());
-        image.ok_or_else(|| {
-            backup_error(
-                &self.path,
-                "it is incomplete, or a newer version of Keyrum wrote it",
-            )
-        })
+        image.ok_or_else(|| backup_error(&self.path, "it is incomplete, or a newer version of Keyrum wrote it"))
     }
 }
 
@@ -117,16 +99,8 @@ impl ClusterImage {
             let chunks: Vec<_> = frames.by_ref().take(count).collect();
             (chunks.len() == count).then_some((region, StateImage { summary, chunks }))
         };
-        let states = manifest
-            .states
-            .into_iter()
-            .map(read_state)
-            .collect::<Option<_>>()?;
-        Some(Self {
-            record: manifest.record,
-            files,
-            states,
-        })
+        let states = manifest.states.into_iter().map(read_state).collect::<Option<_>>()?;
+        Some(Self { record: manifest.record, files, states })
     }
 
     /// Records a *gap*, a one-line description of something that this backup lacks. This marks the backup as partial.
@@ -134,12 +108,8 @@ impl ClusterImage {
         let mut gaps = self.gaps();
         gaps.push(gap.replace('\n', " "));
         let text = gaps.join("\n");
-        self.files
-            .0
-            .retain(|(path, _)| path != Path::new(GAPS_FILE));
-        self.files
-            .0
-            .push((GAPS_FILE.into(), text.into_bytes().into()));
+        self.files.0.retain(|(path, _)| path != Path::new(GAPS_FILE));
+        self.files.0.push((GAPS_FILE.into(), text.into_bytes().into()));
     }
 
     /// Adds the state of one node for a Region that has no quorum, and marks the backup as partial.
@@ -155,12 +125,7 @@ impl ClusterImage {
     /// Records that a Region may have lost log entries. After a restore, the Region then compares its state with the
     /// other Regions before it sends them any message.
     pub fn record_log_loss(&mut self, region: &Region) -> Result<(), String> {
-        let others = self
-            .record
-            .regions
-            .iter()
-            .map(|other| other.name.clone())
-            .collect();
+        let others = self.record.regions.iter().map(|other| other.name.clone()).collect();
         if let Some(state) = self.states.get_mut(region) {
             *state = state.with_log_loss(region, others)?;
         }
@@ -178,17 +143,13 @@ impl ClusterImage {
 
     /// Returns what this backup lacks. The list is empty unless it is partial.
     pub fn gaps(&self) -> Vec<String> {
-        let text =
-            String::from_utf8_lossy(self.files.get(Path::new(GAPS_FILE)).unwrap_or_default());
+        let text = String::from_utf8_lossy(self.files.get(Path::new(GAPS_FILE)).unwrap_or_default());
         text.lines().map(str::to_owned).collect()
     }
 
     /// Returns whether the backup holds the CA of a multi-host cluster.
     pub fn has_authority(&self) -> bool {
-        self.files
-            .0
-            .iter()
-            .any(|(path, _)| path.starts_with(ORIGINAL_AUTHORITY))
+        self.files.0.iter().any(|(path, _)| path.starts_with(ORIGINAL_AUTHORITY))
     }
 
     /// Returns whether the backup holds a topology file. A cluster of `keyrum dev` has none.
@@ -200,31 +161,15 @@ impl ClusterImage {
     pub fn describe(&self) -> String {
         let regions = self.record.regions.iter().filter_map(|region| {
             let keys = self.states.get(&region.name)?.summary.keys;
-            Some(format!(
-                "{} ({keys} key{})",
-                region.name,
-                if keys == 1 { "" } else { "s" }
-            ))
+            Some(format!("{} ({keys} key{})", region.name, if keys == 1 { "" } else { "s" }))
         });
         regions.collect::<Vec<_>>().join(", ")
     }
 
     /// Writes a backup file atomically.
-    pub fn write_file(
-        &self,
-        to: &Path,
-        key: Option<ArchiveKey>,
-        cancel: &CancelFlag,
-    ) -> Result<(), DataError> {
+    pub fn write_file(&self, to: &Path, key: Option<ArchiveKey>, cancel: &CancelFlag) -> Result<(), DataError> {
         let staging = staging_path(to)?;
-        let written = write_archive(
-            &staging,
-            &self.record,
-            &self.files,
-            self.states.iter().collect(),
-            key,
-            cancel,
-        );
+        let written = write_archive(&staging, &self.record, &self.files, self.states.iter().collect(), key, cancel);
         let written = written.and_then(|()| files::publish(&staging, to).map_err(not_copied(to)));
         written.inspect_err(|_| drop(files::remove_all(&staging)))
     }
@@ -239,44 +184,22 @@ pub(crate) fn write_archive(
     key: Option<ArchiveKey>,
     cancel: &CancelFlag,
 ) -> Result<(), DataError> {
-    let summaries = states
-        .iter()
-        .map(|(region, state)| ((*region).clone(), state.summary, state.chunks.len()));
-    let manifest = Manifest {
-        record: record.clone(),
-        states: summaries.collect(),
-    };
-    let manifest =
-        serde_json::to_vec(&manifest).expect("a manifest can always be serialized as JSON");
+    let summaries = states.iter().map(|(region, state)| ((*region).clone(), state.summary, state.chunks.len()));
+    let manifest = Manifest { record: record.clone(), states: summaries.collect() };
+    let manifest = serde_json::to_vec(&manifest).expect("a manifest can always be serialized as JSON");
     let files = files.encode();
-    let chunks = states
-        .iter()
-        .flat_map(|(_, state)| &state.chunks)
-        .map(Vec::as_slice);
+    let chunks = states.iter().flat_map(|(_, state)| &state.chunks).map(Vec::as_slice);
     let frames = [&manifest[..], &files[..]]
         .into_iter()
         .chain(chunks)
-        .map(|frame| {
-            if cancel.load(Ordering::Relaxed) {
-                Err(io::Error::other("interrupted"))
-            } else {
-                Ok(frame)
-            }
-        });
-    let file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path);
-    let written =
-        file.and_then(|file| Archive::write(&file, key, frames).and_then(|()| file.sync_all()));
-    written.map_err(|cause| {
-        if cancel.load(Ordering::Relaxed) {
-            DataError::CopyCancelled
-        } else {
-            not_copied(path)(cause)
-        }
-    })
+        .map(|frame| if cancel.load(Ordering::Relaxed) { Err(io::Error::other("interrupted")) } else { Ok(frame) });
+    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
+    let written = file.and_then(|file| Archive::write(&file, key, frames).and_then(|()| file.sync_all()));
+    written.map_err(
+        |cause| {
+            if cancel.load(Ordering::Relaxed) { DataError::CopyCancelled } else { not_copied(path)(cause) }
+        },
+    )
 }
 
 impl DataDir {
@@ -284,26 +207,16 @@ impl DataDir {
     /// must be intact, unless `may_be_partial` is set.
     pub fn image(&self, may_be_partial: bool) -> Result<ClusterImage, DataError> {
         if self.record.resetting {
-            return Err(DataError::Resetting {
-                dir: self.root.clone(),
-            });
+            return Err(DataError::Resetting { dir: self.root.clone() });
         }
-        let mut image = ClusterImage {
-            record: self.record.clone(),
-            files: self.shared_files()?,
-            states: BTreeMap::new(),
-        };
+        let mut image =
+            ClusterImage { record: self.record.clone(), files: self.shared_files()?, states: BTreeMap::new() };
         // A copy that has never run is a backup of its original, so the image gets the original's cluster ID and CA.
-        let original = fs::read(self.root.join(ORIGINAL_RECORD))
-            .ok()
-            .filter(|_| self.started_here().is_empty());
+        let original = fs::read(self.root.join(ORIGINAL_RECORD)).ok().filter(|_| self.started_here().is_empty());
         match original.and_then(|text| serde_json::from_slice::<ClusterRecord>(&text).ok()) {
             Some(original) => {
                 image.record.cluster_id = original.cluster_id;
-                let paths = self
-                    .relative_files(ORIGINAL_AUTHORITY)
-                    .into_iter()
-                    .chain([GAPS_FILE.into()]);
+                let paths = self.relative_files(ORIGINAL_AUTHORITY).into_iter().chain([GAPS_FILE.into()]);
                 image.files.extend(self.read_existing(paths)?);
             }
             None => image.files.extend(self.authority_files()?),
@@ -311,13 +224,8 @@ impl DataDir {
         for region in &self.record.regions {
             // Use the node with the most up-to-date log. Among a majority, that log has every committed entry.
             let (intact, problem) = self.stored_logs(&region.name);
-            let has_majority = self.is_quorum(&region.name, |node| {
-                intact.iter().any(|(_, has_log)| has_log == node)
-            });
-            let newest = intact
-                .into_iter()
-                .max()
-                .filter(|_| has_majority || may_be_partial);
+            let has_majority = self.is_quorum(&region.name, |node| intact.iter().any(|(_, has_log)| has_log == node));
+            let newest = intact.into_iter().max().filter(|_| has_majority || may_be_partial);
             let region = &region.name;
             let Some((_, node)) = newest else {
                 if !may_be_partial {
@@ -330,9 +238,7 @@ impl DataDir {
             if has_majority {
                 image.states.insert(region.clone(), state);
             } else {
-                image
-                    .add_minority_state(&node, state)
-                    .map_err(|problem| backup_error(&self.root, problem))?
+                image.add_minority_state(&node, state).map_err(|problem| backup_error(&self.root, problem))?
             }
             image.files.extend(self.key_files(region)?);
         }
@@ -344,9 +250,7 @@ impl DataDir {
     fn no_majority_error(&self, region: &Region, read_error: Option<String>) -> DataError {
         match read_error {
             Some(problem) => backup_error(&self.root, problem),
-            None if self.record.is_multi_host() => DataError::DataOnOtherHosts {
-                dir: self.root.clone(),
-            },
+            None if self.record.is_multi_host() => DataError::DataOnOtherHosts { dir: self.root.clone() },
             None => {
                 let problem = format!("the data of a majority of the nodes of {region} is missing");
                 backup_error(&self.root, problem)
@@ -358,11 +262,7 @@ impl DataDir {
     /// also returns the error message.
     pub fn stored_logs(&self, region: &Region) -> (Vec<(LogEnd, NodeName)>, Option<String>) {
         let (mut intact, mut problem) = (Vec::new(), None);
-        for node in self
-            .nodes()
-            .into_iter()
-            .filter(|node| node.region == *region)
-        {
+        for node in self.nodes().into_iter().filter(|node| node.region == *region) {
             if self.restored_state_file(&node).exists() {
                 // A restored node that has never started has a state, but no log yet.
                 intact.push(((None, None), node));
@@ -372,9 +272,7 @@ impl DataDir {
                     .and_then(|store| read_group_info(&store).map_err(|error| error.to_string()))
                 {
                     Ok(log) => intact.push(((log.last_log_leader, log.last_log), node)),
-                    Err(error) => {
-                        problem = Some(format!("the data of {node} cannot be read: {error}"))
-                    }
+                    Err(error) => problem = Some(format!("the data of {node} cannot be read: {error}")),
                 }
             }
         }
@@ -388,39 +286,25 @@ impl DataDir {
             let (_, state) = read_restored_state(&restored, &node.region)?;
             return Ok(state);
         }
-        let store = self
-            .open_store(node)
-            .map_err(|error| backup_error(&self.root, error))?;
+        let store = self.open_store(node).map_err(|error| backup_error(&self.root, error))?;
         StateImage::of_store(&store, &node.region).map_err(|error| backup_error(&self.root, error))
     }
 
     /// Opens a stopped node's store, and checks that the store belongs to that node of this cluster.
     fn open_store(&self, node: &NodeName) -> Result<Store, String> {
-        let store = Store::open(
-            RealDisk::shared(),
-            &self.store(node),
-            StoreConfig::default(),
-        );
+        let store = Store::open(RealDisk::shared(), &self.store(node), StoreConfig::default());
         let store = store.map_err(|error| error.to_string())?;
-        check_owner(&store, &node.region, node.id, &self.record.cluster_id)
-            .map_err(|error| error.to_string())?;
+        check_owner(&store, &node.region, node.id, &self.record.cluster_id).map_err(|error| error.to_string())?;
         Ok(store)
     }
 }
 
 /// Reads the file with the initial state of a restored node. Also returns the Region's record, which lists its initial
 /// members.
-pub(crate) fn read_restored_state(
-    path: &Path,
-    region: &Region,
-) -> Result<(RegionRecord, StateImage), DataError> {
+pub(crate) fn read_restored_state(path: &Path, region: &Region) -> Result<(RegionRecord, StateImage), DataError> {
     // This file is never encrypted, so the passphrase is empty.
     let mut image = BackupFile::read(path)?.open("")?;
-    let region_record = image
-        .record
-        .regions
-        .into_iter()
-        .find(|known| known.name == *region);
+    let region_record = image.record.regions.into_iter().find(|known| known.name == *region);
     region_record
         .zip(image.states.remove(region))
         .ok_or_else(|| backup_error(path, format_args!("it is not a state of {region}")))

@@ -44,9 +44,7 @@ impl ClusterImage {
         cancel: &CancelFlag,
     ) -> Result<DataDir, DataError> {
         let to = absolute(to)?;
-        let record = self
-            .new_record(layout, entropy)
-            .map_err(|problem| backup_error(backup, problem))?;
+        let record = self.new_record(layout, entropy).map_err(|problem| backup_error(backup, problem))?;
         let staging = staging_path(&to)?;
         let mut data_dir = DataDir::in_memory(staging.clone(), record);
         let written = self.write_files(&mut data_dir, layout, entropy, cancel);
@@ -58,11 +56,7 @@ impl ClusterImage {
     }
 
     /// Returns the record of the restored cluster, which has a new cluster ID and the original's public Region keys.
-    fn new_record(
-        &self,
-        layout: RestoreLayout<'_>,
-        entropy: &dyn Entropy,
-    ) -> Result<ClusterRecord, String> {
+    fn new_record(&self, layout: RestoreLayout<'_>, entropy: &dyn Entropy) -> Result<ClusterRecord, String> {
         let mut record = self.record.clone();
         if let RestoreLayout::Topology(topology, _) = layout {
             record = new_record(topology, entropy);
@@ -71,17 +65,11 @@ impl ClusterImage {
                 record.remove_region(region);
             }
             let names = |record: &ClusterRecord| -> Vec<Region> {
-                record
-                    .regions
-                    .iter()
-                    .map(|region| region.name.clone())
-                    .collect()
+                record.regions.iter().map(|region| region.name.clone()).collect()
             };
             let (saved, requested) = (names(&self.record), names(&record));
             // The first Region must stay first, because it serves unsigned requests.
-            if saved.first() != requested.first()
-                || BTreeSet::from_iter(&saved) != BTreeSet::from_iter(&requested)
-            {
+            if saved.first() != requested.first() || BTreeSet::from_iter(&saved) != BTreeSet::from_iter(&requested) {
                 let saved: Vec<_> = saved.iter().map(Region::as_str).collect();
                 return Err(format!(
                     "the topology file must list exactly its Regions, with the same one first: {}",
@@ -93,18 +81,11 @@ impl ClusterImage {
         entropy.fill(&mut id);
         record.cluster_id = hex(&id);
         for region in &mut record.regions {
-            let saved = self
-                .record
-                .regions
-                .iter()
-                .find(|saved| saved.name == region.name);
+            let saved = self.record.regions.iter().find(|saved| saved.name == region.name);
             region.public_key = saved.and_then(|saved| saved.public_key.clone());
             // The restored state includes the group's membership, so no node may bootstrap the Region again.
             region.bootstrapped = true;
-            region
-                .nodes
-                .iter_mut()
-                .for_each(|node| node.started = false);
+            region.nodes.iter_mut().for_each(|node| node.started = false);
         }
         Ok(record)
     }
@@ -123,8 +104,7 @@ impl ClusterImage {
         // Only a copy, which can serve as a backup, keeps the original's CA and the list of what a partial backup
         // lacks.
         self.files.write(&root, |path| {
-            let is_only_for_copies =
-                path.starts_with(ORIGINAL_AUTHORITY) || path == Path::new(GAPS_FILE);
+            let is_only_for_copies = path.starts_with(ORIGINAL_AUTHORITY) || path == Path::new(GAPS_FILE);
             matches!(layout, RestoreLayout::Copy) || !is_only_for_copies
         })?;
         let layout_file = match layout {
@@ -142,24 +122,15 @@ impl ClusterImage {
             // A partial backup may hold another Region's domain key. Move it aside, because a node would bind its data
             // to that key and later reject the right one.
             let key_file = data_dir.domain_key_file(region);
-            if let Err(KeyFileError::DifferentDomainKey { .. }) =
-                keyrum_crypto::missing_active_version(&key_file)
-            {
-                fs::rename(&key_file, key_file.with_extension("key.foreign"))
-                    .map_err(not_copied(&key_file))?;
+            if let Err(KeyFileError::DifferentDomainKey { .. }) = keyrum_crypto::missing_active_version(&key_file) {
+                fs::rename(&key_file, key_file.with_extension("key.foreign")).map_err(not_copied(&key_file))?;
             }
             // Give each of the Region's nodes a file with the Region's state.
             let mut previous: Option<PathBuf> = None;
-            for node in data_dir
-                .nodes()
-                .iter()
-                .filter(|node| node.region == *region)
-            {
+            for node in data_dir.nodes().iter().filter(|node| node.region == *region) {
                 let path = data_dir.restored_state_file(node);
                 // Link to the previous node's file, or write a copy if the file system has no hard links.
-                let is_linked = previous
-                    .as_ref()
-                    .is_some_and(|previous| fs::hard_link(previous, &path).is_ok());
+                let is_linked = previous.as_ref().is_some_and(|previous| fs::hard_link(previous, &path).is_ok());
                 if !is_linked {
                     let encryption_key = None;
                     write_archive(
@@ -180,32 +151,19 @@ impl ClusterImage {
 
     /// Restores the CA from this backup into the data directory of the original cluster, and issues the certificates
     /// that this host lacks. Returns the nodes that got a certificate.
-    pub fn restore_authority(
-        &self,
-        backup: &Path,
-        data_dir: &DataDir,
-    ) -> Result<Vec<NodeName>, DataError> {
+    pub fn restore_authority(&self, backup: &Path, data_dir: &DataDir) -> Result<Vec<NodeName>, DataError> {
         let (certs_dir, cluster_id) = (data_dir.certs(), &data_dir.record.cluster_id);
         if self.record.cluster_id != *cluster_id {
             return Err(backup_error(
                 backup,
-                format_args!(
-                    "it is not a backup of the cluster in {}",
-                    data_dir.root.display()
-                ),
+                format_args!("it is not a backup of the cluster in {}", data_dir.root.display()),
             ));
         }
         let saved_file = |name: &Path| self.files.get(&Path::new(ORIGINAL_AUTHORITY).join(name));
         let saved_certificate = saved_file(Path::new("authority.pem"));
-        let saved_certificate = saved_certificate.ok_or_else(|| {
-            backup_error(
-                backup,
-                "it has no certificate authority (CA); use another backup",
-            )
-        })?;
-        if fs::read(certs_dir.join("authority.pem"))
-            .is_ok_and(|present| present != saved_certificate)
-        {
+        let saved_certificate = saved_certificate
+            .ok_or_else(|| backup_error(backup, "it has no certificate authority (CA); use another backup"))?;
+        if fs::read(certs_dir.join("authority.pem")).is_ok_and(|present| present != saved_certificate) {
             return Err(backup_error(
                 backup,
                 "the certificate authority (CA) has been replaced since; use a newer backup",

@@ -41,11 +41,7 @@ pub struct WrappedFiles(Vec<Vec<u8>>);
 impl WrappedFiles {
     /// Returns the files that a node of `region` wrapped for `key`.
     pub fn open(self, region: &Region, key: &RegionKey) -> Option<FileList> {
-        let parts: Vec<_> = self
-            .0
-            .into_iter()
-            .map(|part| SealedMaterial(part.into()))
-            .collect();
+        let parts: Vec<_> = self.0.into_iter().map(|part| SealedMaterial(part.into())).collect();
         FileList::decode(&unwrap_from_node(region, key, &parts)?)
     }
 }
@@ -60,13 +56,10 @@ impl DataDir {
 
     /// Reads the CA's files, or returns an empty list if this host is not the CA of a multi-host cluster.
     pub fn authority_files(&self) -> Result<FileList, DataError> {
-        if !self.record.is_multi_host()
-            || !certs::is_trusted_signer(&self.certs(), &self.record.cluster_id)
-        {
+        if !self.record.is_multi_host() || !certs::is_trusted_signer(&self.certs(), &self.record.cluster_id) {
             return Ok(FileList::default());
         }
-        let mut files =
-            self.read_existing(certs::authority_files().map(|name| Path::new("certs").join(name)))?;
+        let mut files = self.read_existing(certs::authority_files().map(|name| Path::new("certs").join(name)))?;
         for (path, _) in &mut files.0 {
             *path = Path::new(ORIGINAL_AUTHORITY).join(path.file_name().unwrap_or_default());
         }
@@ -82,22 +75,12 @@ impl DataDir {
     /// Returns the files in a subdirectory, relative to the data directory.
     pub(crate) fn relative_files(&self, directory: &str) -> Vec<PathBuf> {
         let files = files_below(&self.root, &self.root.join(directory)).into_iter();
-        files
-            .filter_map(|path| Some(path.strip_prefix(&self.root).ok()?.to_owned()))
-            .collect()
+        files.filter_map(|path| Some(path.strip_prefix(&self.root).ok()?.to_owned())).collect()
     }
 
     /// Reads those of the given files that exist.
-    pub(crate) fn read_existing(
-        &self,
-        paths: impl IntoIterator<Item = PathBuf>,
-    ) -> Result<FileList, DataError> {
-        FileList::read(
-            &self.root,
-            paths
-                .into_iter()
-                .filter(|path| self.root.join(path).exists()),
-        )
+    pub(crate) fn read_existing(&self, paths: impl IntoIterator<Item = PathBuf>) -> Result<FileList, DataError> {
+        FileList::read(&self.root, paths.into_iter().filter(|path| self.root.join(path).exists()))
     }
 
     /// Returns the requested files, wrapped for the public key in the request.
@@ -117,8 +100,6 @@ impl DataDir {
             path: self.root.clone(),
             problem: "the request has no valid public key".to_owned(),
         })?;
-        Ok(WrappedFiles(
-            parts.iter().map(|part| part.0.to_vec()).collect(),
-        ))
+        Ok(WrappedFiles(parts.iter().map(|part| part.0.to_vec()).collect()))
     }
 }

@@ -50,22 +50,16 @@ pub struct Verification {
 impl Requirements {
     /// Decodes a Region's state, and fails unless it matches its digest.
     pub fn of(region: &Region, image: &StateImage) -> Result<Self, String> {
-        let StateOutline { state, samples, .. } = image
-            .outline(region)
-            .map_err(|problem| format!("the state of {region} cannot be read: {problem}"))?;
-        let in_use = samples
-            .keys()
-            .copied()
-            .chain([state.active_domain_key_version()]);
+        let StateOutline { state, samples, .. } =
+            image.outline(region).map_err(|problem| format!("the state of {region} cannot be read: {problem}"))?;
+        let in_use = samples.keys().copied().chain([state.active_domain_key_version()]);
         let fingerprint = |version| Some(state.domain_key_version(version)?.fingerprint);
         // A channel counts the messages between two Regions, so one in its default state was never used.
         let mut channels = state.channels();
         channels.retain(|peer, channel| *channel != Channel::default() && !state.is_removed(peer));
         Ok(Self {
             region: region.clone(),
-            versions: in_use
-                .map(|version| (version, fingerprint(version)))
-                .collect(),
+            versions: in_use.map(|version| (version, fingerprint(version))).collect(),
             samples,
             peers: channels.into_keys().collect(),
         })
@@ -74,14 +68,12 @@ impl Requirements {
     /// Fails if the state refers to a Region that `record` does not know.
     pub fn check_regions(&self, record: &ClusterRecord) -> Result<(), String> {
         let is_known = |peer: &&Region| {
-            record.removed_regions.contains(*peer)
-                || record.regions.iter().any(|known| known.name == **peer)
+            record.removed_regions.contains(*peer) || record.regions.iter().any(|known| known.name == **peer)
         };
         match self.peers.iter().find(|peer| !is_known(peer)) {
-            Some(peer) => Err(format!(
-                "the Region {peer} is missing, although {} has exchanged messages with it",
-                self.region
-            )),
+            Some(peer) => {
+                Err(format!("the Region {peer} is missing, although {} has exchanged messages with it", self.region))
+            }
             None => Ok(()),
         }
     }
@@ -96,18 +88,13 @@ impl Requirements {
         // The Region key file must match the public key that the cluster record has for this Region.
         let known = record.regions.iter().find(|known| known.name == *region);
         if let Some(pinned) = known.and_then(|known| known.public_key.as_ref())
-            && !parse_region_public_key(file(REGION_KEY)?)
-                .is_ok_and(|actual| actual.to_string() == *pinned)
+            && !parse_region_public_key(file(REGION_KEY)?).is_ok_and(|actual| actual.to_string() == *pinned)
         {
-            return Err(format!(
-                "{REGION_KEY} of {region} is corrupt, or belongs to another Region"
-            ));
+            return Err(format!("{REGION_KEY} of {region} is corrupt, or belongs to another Region"));
         }
         // The domain key file must have every version in use. The optional `.seals` file names the active version.
-        let contents =
-            DomainKeyContents::parse(file("domain.key")?, file(".domain.key.seals").ok());
-        let contents = contents
-            .map_err(|problem| format!("domain.key of {region} cannot be used: {problem}"))?;
+        let contents = DomainKeyContents::parse(file("domain.key")?, file(".domain.key.seals").ok());
+        let contents = contents.map_err(|problem| format!("domain.key of {region} cannot be used: {problem}"))?;
         let missing_version_error = |version: u32| {
             format!(
                 "domain.key of {region} lacks version {version} of the domain key, which encrypts the Region's keys"
@@ -126,10 +113,7 @@ impl Requirements {
         for (&version, (sealed_as, sealed)) in &self.samples {
             let is_unsealed = match sealed_as {
                 SecretBinding::Material(key, material) => {
-                    let name = KeyName {
-                        account: key.account,
-                        key: key.id,
-                    };
+                    let name = KeyName { account: key.account, key: key.id };
                     keyring.unseal(name, *material, sealed).is_ok()
                 }
                 SecretBinding::Identity(name) => keyring.unseal_identity(name, sealed).is_ok(),
@@ -149,14 +133,9 @@ impl ClusterImage {
         let mut verification = Verification::default();
         for region in self.record.regions.iter().map(|region| &region.name) {
             let state = self.states.get(region);
-            let state = state.ok_or_else(|| {
-                backup_error(path, format_args!("it lacks the state of {region}"))
-            })?;
-            let requirements =
-                Requirements::of(region, state).map_err(|problem| backup_error(path, problem))?;
-            verification
-                .problems
-                .extend(requirements.check_regions(&self.record).err());
+            let state = state.ok_or_else(|| backup_error(path, format_args!("it lacks the state of {region}")))?;
+            let requirements = Requirements::of(region, state).map_err(|problem| backup_error(path, problem))?;
+            verification.problems.extend(requirements.check_regions(&self.record).err());
             match requirements.check_keys(&self.record, &self.files) {
                 Ok(KeyProof::Unsealed) => {}
                 Ok(KeyProof::Locked) => verification.locked.push(region.clone()),

@@ -34,9 +34,7 @@ impl DataDir {
             let mut region = match data_dir.region(name) {
                 None => RegionRecord::new(name, ids, is_added_later),
                 // A repeated call: the Region is still hidden, and has the same number of nodes.
-                Some(known) if !known.is_visible_to_others() && known.initial_members == ids => {
-                    known.clone()
-                }
+                Some(known) if !known.is_visible_to_others() && known.initial_members == ids => known.clone(),
                 Some(_) => {
                     return Err(DataError::RegionExists {
                         region: name.clone(),
@@ -49,21 +47,11 @@ impl DataDir {
                 check_no_data(root, name)?;
             }
             // Collect the nodes of all other Regions, whose ports the new nodes must avoid.
-            let others = data_dir
-                .record
-                .regions
-                .iter()
-                .filter(|other| other.name != *name);
+            let others = data_dir.record.regions.iter().filter(|other| other.name != *name);
             let mut other_nodes: Vec<_> = others.flat_map(|region| region.nodes.clone()).collect();
-            let ports: Vec<_> = placements
-                .iter()
-                .map(|placement| initial_ports(&other_nodes, placement))
-                .collect();
+            let ports: Vec<_> = placements.iter().map(|placement| initial_ports(&other_nodes, placement)).collect();
             for ((node, placement), ports) in region.nodes.iter_mut().zip(placements).zip(ports) {
-                let name = NodeName {
-                    region: name.clone(),
-                    id: node.id,
-                };
+                let name = NodeName { region: name.clone(), id: node.id };
                 assign_address_and_ports(&other_nodes, &name, node, placement, ports)?;
                 other_nodes.push(node.clone());
             }
@@ -102,13 +90,7 @@ fn initial_ports(other_nodes: &[NodeRecord], placement: &NodePlacement) -> [u16;
         let greatest = other_nodes.iter().map(port).max();
         greatest.unwrap_or(0).saturating_add(1)
     };
-    let unused_ports = || {
-        [
-            next_port(|node| node.api),
-            next_port(|node| node.peer),
-            next_port(|node| node.admin),
-        ]
-    };
+    let unused_ports = || [next_port(|node| node.api), next_port(|node| node.peer), next_port(|node| node.admin)];
     placement.ports.unwrap_or_else(unused_ports)
 }
 
@@ -123,12 +105,8 @@ fn assign_address_and_ports(
 ) -> Result<(), DataError> {
     node.address = placement.address.clone();
     node.bind = placement.bind;
-    let same_address = other_nodes
-        .iter()
-        .filter(|other| other.address == node.address);
-    let used_ports: Vec<_> = same_address
-        .flat_map(|other| [other.api, other.peer, other.admin])
-        .collect();
+    let same_address = other_nodes.iter().filter(|other| other.address == node.address);
+    let used_ports: Vec<_> = same_address.flat_map(|other| [other.api, other.peer, other.admin]).collect();
     while let Some(port) = ports.into_iter().find(|port| used_ports.contains(port)) {
         if placement.ports.is_some() || ports.contains(&u16::MAX) {
             let node = name.clone();

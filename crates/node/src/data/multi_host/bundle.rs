@@ -169,16 +169,9 @@ impl DataDir {
             }
         }
         // The receiving host's CLI authenticates to the admin APIs with this operator certificate.
-        let operator = certs::issue_operator(
-            &self.certs(),
-            &self.record.cluster_id,
-            &self.hosted_with(nodes),
-        );
+        let operator = certs::issue_operator(&self.certs(), &self.record.cluster_id, &self.hosted_with(nodes));
         for (name, text) in operator.map_err(DataError::from)? {
-            files.0.push((
-                Path::new("certs").join(name),
-                Zeroizing::new(text.into_bytes()),
-            ));
+            files.0.push((Path::new("certs").join(name), Zeroizing::new(text.into_bytes())));
         }
         let content = files.encode();
         let header = BundleHeader {
@@ -186,8 +179,7 @@ impl DataDir {
             nodes: nodes.iter().map(NodeName::to_string).collect(),
             until,
         };
-        let header = serde_json::to_string(&header)
-            .expect("a bundle header can always be serialized as JSON");
+        let header = serde_json::to_string(&header).expect("a bundle header can always be serialized as JSON");
         Ok(Parcel::seal(&header, &content, entropy))
     }
 
@@ -217,13 +209,10 @@ impl Bundle {
     /// Reads a bundle for the data directory `root`, and runs all checks that do not need the bundle's code.
     pub fn read(file: &Path, root: &Path, clock: &dyn Clock) -> Result<Self, BundleError> {
         let file = file.to_owned();
-        let corrupt = |what: &str| BundleError::Corrupt {
-            file: file.clone(),
-            what: what.to_owned(),
-        };
+        let corrupt = |what: &str| BundleError::Corrupt { file: file.clone(), what: what.to_owned() };
         let bytes = std::fs::read(&file).map_err(|error| corrupt(&error.to_string()))?;
-        let parcel = Parcel::parse(&bytes)
-            .map_err(|what| corrupt(&format!("the file is not a valid bundle: {what}")))?;
+        let parcel =
+            Parcel::parse(&bytes).map_err(|what| corrupt(&format!("the file is not a valid bundle: {what}")))?;
         let header: BundleHeader = serde_json::from_str(parcel.about())
             .map_err(|_| corrupt("the file is not a bundle for this version of Keyrum"))?;
         let root = absolute(root)?;
@@ -236,35 +225,21 @@ impl Bundle {
             let is_unpacked = |node: &&String| {
                 let node = node.parse::<NodeName>();
                 node.is_ok_and(|node| {
-                    let has_started = has_data(&data_dir.node_dir(&node))
-                        || data_dir.last_start_file(&node).exists();
+                    let has_started = has_data(&data_dir.node_dir(&node)) || data_dir.last_start_file(&node).exists();
                     has_started && !data_dir.lacks_certificates(&node)
                 })
             };
             if let Some(node) = header.nodes.iter().find(is_unpacked) {
-                return Err(BundleError::AlreadyUnpacked {
-                    node: node.clone(),
-                    file,
-                    dir: root,
-                });
+                return Err(BundleError::AlreadyUnpacked { node: node.clone(), file, dir: root });
             }
         }
         let now = clock.now();
         if now > header.until {
             let expired_for_s = (now.0 - header.until.0) / 1000;
             let since = humantime::format_duration(std::time::Duration::from_secs(expired_for_s));
-            return Err(BundleError::Expired {
-                file,
-                since: since.to_string(),
-                nodes: header.nodes,
-            });
+            return Err(BundleError::Expired { file, since: since.to_string(), nodes: header.nodes });
         }
-        Ok(Self {
-            file,
-            parcel,
-            header,
-            root,
-        })
+        Ok(Self { file, parcel, header, root })
     }
 
     /// Returns the bundle's unencrypted header.
@@ -276,9 +251,7 @@ impl Bundle {
     /// they are newer.
     pub fn unpack(&self, code: &str, entropy: &dyn Entropy) -> Result<DataDir, BundleError> {
         let opened = ParcelCode::parse(code).and_then(|code| self.parcel.open(&code));
-        let content = opened.ok_or_else(|| BundleError::WrongCode {
-            file: self.file.clone(),
-        })?;
+        let content = opened.ok_or_else(|| BundleError::WrongCode { file: self.file.clone() })?;
         let corrupt = || BundleError::Corrupt {
             file: self.file.clone(),
             what: "the bundle's contents cannot be parsed".to_owned(),
@@ -288,17 +261,14 @@ impl Bundle {
         crate::data::hide_from_git(&self.root);
         let existing_record = read_record(&self.root)?;
         let files = FileList::decode(&content).ok_or_else(corrupt)?;
-        let bundled_record = files
-            .get(Path::new(RECORD_FILE))
-            .and_then(|bytes| serde_json::from_slice::<ClusterRecord>(bytes).ok());
+        let bundled_record =
+            files.get(Path::new(RECORD_FILE)).and_then(|bytes| serde_json::from_slice::<ClusterRecord>(bytes).ok());
         let mut record = bundled_record.ok_or_else(corrupt)?;
         // Replace this host's operator certificate with the bundled one, which also names the new nodes. Keep the
         // existing one if this host is the CA, or if the CA has been replaced since the bundle was created.
         let authority = Path::new("certs/authority.pem");
         let own_authority = std::fs::read(self.root.join(authority)).ok();
-        let has_same_authority = own_authority
-            .as_deref()
-            .is_none_or(|own| files.get(authority) == Some(own));
+        let has_same_authority = own_authority.as_deref().is_none_or(|own| files.get(authority) == Some(own));
         let renews_operator = has_same_authority && !certs::can_sign(&self.root.join("certs"));
         files.write(&self.root, |path| {
             let is_operator = path.file_stem().is_some_and(|stem| stem == "operator");

@@ -34,10 +34,7 @@ pub struct MembershipGossip {
 impl MembershipGossip {
     /// Returns the nodes that the sender runs.
     pub fn own_nodes(&self) -> Vec<NodeName> {
-        self.own
-            .iter()
-            .filter_map(|name| name.parse().ok())
-            .collect()
+        self.own.iter().filter_map(|name| name.parse().ok()).collect()
     }
 
     fn sender_runs(&self, region: &Region, node: &NodeRecord) -> bool {
@@ -59,26 +56,17 @@ pub struct NodePlacement {
 impl DataDir {
     /// Records a new node that another host will run. By default, the node gets the same ports as its Region's first
     /// node.
-    pub fn record_remote_node(
-        root: &Path,
-        node: &NodeName,
-        placement: NodePlacement,
-    ) -> Result<Self, DataError> {
+    pub fn record_remote_node(root: &Path, node: &NodeName, placement: NodePlacement) -> Result<Self, DataError> {
         Self::update_record(root, |data_dir| {
             data_dir.check_unused(node)?;
             let mut record = NodeRecord::without_ports(node.id);
             let region = data_dir.region_mut(&node.region)?;
             let default_ports = region.nodes.first();
-            let default_ports =
-                default_ports.map_or([0; 3], |first| [first.api, first.peer, first.admin]);
+            let default_ports = default_ports.map_or([0; 3], |first| [first.api, first.peer, first.admin]);
             [record.api, record.peer, record.admin] = placement.ports.unwrap_or(default_ports);
             record.address = placement.address;
             record.bind = placement.bind;
-            let others = data_dir
-                .record
-                .regions
-                .iter()
-                .flat_map(|region| &region.nodes);
+            let others = data_dir.record.regions.iter().flat_map(|region| &region.nodes);
             for other in others.filter(|other| other.address == record.address) {
                 let used_ports = [other.api, other.peer, other.admin];
                 let new_ports = [record.api, record.peer, record.admin];
@@ -129,17 +117,11 @@ impl DataDir {
     /// Returns this host's gossip message.
     pub fn gossip(&self) -> MembershipGossip {
         let own = self.own_nodes();
-        MembershipGossip {
-            record: self.record.clone(),
-            own: own.iter().map(NodeName::to_string).collect(),
-        }
+        MembershipGossip { record: self.record.clone(), own: own.iter().map(NodeName::to_string).collect() }
     }
 
     /// Merges another host's gossip into `cluster.json`, and returns this host's updated gossip.
-    pub fn receive_gossip(
-        root: &Path,
-        gossip: &MembershipGossip,
-    ) -> Result<MembershipGossip, DataError> {
+    pub fn receive_gossip(root: &Path, gossip: &MembershipGossip) -> Result<MembershipGossip, DataError> {
         let mut data_dir = Self::read(root)?;
         // Merge in memory first, so that the lock is taken only if the gossip changes something.
         if data_dir.merge_gossip(gossip) {
@@ -153,12 +135,7 @@ impl DataDir {
 
     /// Returns the handlers for the admin API routes that act on the whole host: exchanging gossip, returning secret
     /// files for a backup, and renewing certificates. `node` is the node of this host that serves them.
-    pub(crate) fn host_handlers(
-        &self,
-        world: &World,
-        node: &NodeName,
-        credentials: Arc<TlsCredentials>,
-    ) -> HostRoutes {
+    pub(crate) fn host_handlers(&self, world: &World, node: &NodeName, credentials: Arc<TlsCredentials>) -> HostRoutes {
         let (root, node, clock) = (self.root.clone(), node.clone(), world.clock.clone());
         HostRoutes {
             compare_nodes: json_handler(world, {
@@ -172,11 +149,8 @@ impl DataDir {
                 }
             }),
             secret_files: json_handler(world, {
-                let (root, region, entropy) =
-                    (root.clone(), node.region.clone(), world.entropy.clone());
-                move |request: SecretFilesRequest| {
-                    Self::read(&root)?.wrap_secret_files(&region, &request, &*entropy)
-                }
+                let (root, region, entropy) = (root.clone(), node.region.clone(), world.entropy.clone());
+                move |request: SecretFilesRequest| Self::read(&root)?.wrap_secret_files(&region, &request, &*entropy)
             }),
             certificates: json_handler(world, move |cert_request: CertRequest| {
                 let data_dir = Self::read(&root)?;
@@ -209,10 +183,7 @@ impl DataDir {
                 // Other hosts must not learn of a Region before it has been bootstrapped.
                 None if region.is_visible_to_others() => {
                     let mut region = region.clone();
-                    region
-                        .nodes
-                        .iter_mut()
-                        .for_each(|node| node.started = false);
+                    region.nodes.iter_mut().for_each(|node| node.started = false);
                     self.record.regions.push(region);
                 }
                 None => {}
@@ -314,11 +285,7 @@ mod tests {
     fn all_hosts_converge_on_the_same_nodes() {
         let hosts = [host(), host(), host()];
         let [a, b, c] = &hosts;
-        let placement = |address: &str| NodePlacement {
-            address: address.parse().unwrap(),
-            bind: None,
-            ports: None,
-        };
+        let placement = |address: &str| NodePlacement { address: address.parse().unwrap(), bind: None, ports: None };
         // One host adds node 4, and another removes node 2.
         DataDir::record_remote_node(a.path(), &node(4), placement("10.0.0.4")).unwrap();
         DataDir::record_node_removed(b.path(), &node(2)).unwrap();
@@ -334,19 +301,13 @@ mod tests {
             let data_dir = DataDir::read(host.path()).unwrap();
             assert_eq!(data_dir.nodes(), [1, 3, 4].map(node));
             let api_address = |id| data_dir.node(&node(id)).unwrap().api_address();
-            assert_eq!(
-                [api_address(3), api_address(4)],
-                ["10.0.0.33:1", "10.0.0.4:1"]
-            );
+            assert_eq!([api_address(3), api_address(4)], ["10.0.0.33:1", "10.0.0.4:1"]);
         }
         // The third host has learned of both changes, so it rejects the ID of node 2 and the ports of node 4.
         let again = DataDir::record_remote_node(c.path(), &node(2), placement("10.0.0.5"));
         assert!(matches!(again, Err(DataError::IdUsed { .. })), "{again:?}");
         let duplicate_port = DataDir::record_remote_node(c.path(), &node(5), placement("10.0.0.4"));
-        assert!(matches!(
-            duplicate_port,
-            Err(DataError::DuplicatePort { .. })
-        ));
+        assert!(matches!(duplicate_port, Err(DataError::DuplicatePort { .. })));
         // Gossip from another cluster is ignored.
         let mut foreign = gossip_of(a);
         foreign.record.cluster_id = "d".to_owned();

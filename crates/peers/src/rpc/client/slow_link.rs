@@ -19,11 +19,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Replaces a slow connection once a new one opens in less than a slow round trip. Its calls then fail.
 pub(super) async fn replace_once_fast(client: Weak<ClientInner>, connection: Weak<Connection>) {
-    let if_slow = || {
-        connection
-            .upgrade()
-            .filter(|connection| lock(&connection.pending).round_trip >= SLOW_ROUND_TRIP)
-    };
+    let if_slow = || connection.upgrade().filter(|connection| lock(&connection.pending).round_trip >= SLOW_ROUND_TRIP);
     loop {
         sleep(CHECK_INTERVAL).await;
         let Some(client) = client.upgrade().filter(|_| if_slow().is_some()) else {

@@ -5,8 +5,8 @@
 //! multi-Region key. `sent` lists the messages that an event sent to other Regions.
 
 use keyrum_state::{
-    DomainKeyConfirmation, Event, FamilyChange, GrantPrincipal, KeyRef, KeyStore,
-    KeyStoreConnection, KeyUse, Message, State,
+    DomainKeyConfirmation, Event, FamilyChange, GrantPrincipal, KeyRef, KeyStore, KeyStoreConnection, KeyUse, Message,
+    State,
 };
 use keyrum_types::Region;
 use serde_json::{Value, json};
@@ -16,8 +16,7 @@ use super::messages::describe;
 /// Returns an event as a JSON object whose `event` field names the kind of event. `state` supplies the ARNs of
 /// principals that are bound to unique IDs.
 pub fn event_json(state: &State, event: &Event) -> Value {
-    let key_json =
-        |key: &KeyRef| json!({ "account": key.account.to_string(), "id": key.id.to_string() });
+    let key_json = |key: &KeyRef| json!({ "account": key.account.to_string(), "id": key.id.to_string() });
     match event {
         Event::KeyCreated { key } => json!({
             "event": "KeyCreated",
@@ -31,11 +30,7 @@ pub fn event_json(state: &State, event: &Event) -> Value {
         }),
         Event::KeyEnabled { key } => json!({ "event": "KeyEnabled", "key": key_json(key) }),
         Event::KeyDisabled { key } => json!({ "event": "KeyDisabled", "key": key_json(key) }),
-        Event::KeyDeletionScheduled {
-            key,
-            due,
-            wait_days,
-        } => json!({
+        Event::KeyDeletionScheduled { key, due, wait_days } => json!({
             "event": "KeyDeletionScheduled",
             "key": key_json(key),
             "due_ms": due.0,
@@ -61,22 +56,13 @@ pub fn event_json(state: &State, event: &Event) -> Value {
             "alias": alias.as_str(),
             "target": key_json(target),
         }),
-        Event::AliasUpdated {
-            alias,
-            previous: previous_target,
-            target,
-            ..
-        } => json!({
+        Event::AliasUpdated { alias, previous: previous_target, target, .. } => json!({
             "event": "AliasUpdated",
             "alias": alias.as_str(),
             "former": key_json(previous_target),
             "target": key_json(target),
         }),
-        Event::AliasDeleted {
-            account,
-            alias,
-            target,
-        } => json!({
+        Event::AliasDeleted { account, alias, target } => json!({
             "event": "AliasDeleted",
             "account": account.to_string(),
             "alias": alias.as_str(),
@@ -111,14 +97,7 @@ pub fn event_json(state: &State, event: &Event) -> Value {
         Event::KeyRotationDisabled { key } => {
             json!({ "event": "KeyRotationDisabled", "key": key_json(key) })
         }
-        Event::KeyRotated {
-            key,
-            previous,
-            material,
-            kind,
-            next,
-            ..
-        } => json!({
+        Event::KeyRotated { key, previous, material, kind, next, .. } => json!({
             "event": "KeyRotated",
             "key": key_json(key),
             "kind": kind.name(),
@@ -126,13 +105,7 @@ pub fn event_json(state: &State, event: &Event) -> Value {
             "material": material.id.to_string(),
             "next_ms": next.map(|next| next.0),
         }),
-        Event::KeyRotationStarted {
-            key,
-            material,
-            at,
-            kind,
-            next,
-        } => json!({
+        Event::KeyRotationStarted { key, material, at, kind, next } => json!({
             "event": "KeyRotationStarted",
             "key": key_json(key),
             "material": material.id.to_string(),
@@ -140,9 +113,7 @@ pub fn event_json(state: &State, event: &Event) -> Value {
             "kind": kind.name(),
             "next_ms": next.map(|next| next.0),
         }),
-        Event::KeyReplicated {
-            key, family, sent, ..
-        } => json!({
+        Event::KeyReplicated { key, family, sent, .. } => json!({
             "event": "KeyReplicated",
             "key": key_json(&key.reference()),
             "description": *key.description,
@@ -151,15 +122,7 @@ pub fn event_json(state: &State, event: &Event) -> Value {
             "version": family.stamp.version,
             "sent": describe_sent(sent),
         }),
-        Event::FamilyChanged {
-            key,
-            change,
-            family,
-            state,
-            materials,
-            sent,
-            rotation: _,
-        } => {
+        Event::FamilyChanged { key, change, family, state, materials, sent, rotation: _ } => {
             let (event_name, region) = describe_family_change(change);
             json!({
                 "event": event_name,
@@ -193,14 +156,7 @@ pub fn event_json(state: &State, event: &Event) -> Value {
             };
             json!({ "event": "KeyUsesRecorded", "uses": uses.iter().map(use_json).collect::<Vec<_>>() })
         }
-        Event::KeyMaterialImported {
-            key,
-            material,
-            pending,
-            expires,
-            description,
-            state,
-        } => json!({
+        Event::KeyMaterialImported { key, material, pending, expires, description, state } => json!({
             "event": "KeyMaterialImported",
             "key": key_json(key),
             "material": material.id.to_string(),
@@ -209,21 +165,13 @@ pub fn event_json(state: &State, event: &Event) -> Value {
             "description": description,
             "state": state.name(),
         }),
-        Event::KeyMaterialDeleted {
-            key,
-            material,
-            state,
-        } => json!({
+        Event::KeyMaterialDeleted { key, material, state } => json!({
             "event": "KeyMaterialDeleted",
             "key": key_json(key),
             "material": material.to_string(),
             "state": state.name(),
         }),
-        Event::KeyMaterialExpired {
-            key,
-            material,
-            state,
-        } => json!({
+        Event::KeyMaterialExpired { key, material, state } => json!({
             "event": "KeyMaterialExpired",
             "key": key_json(key),
             "material": material.to_string(),
@@ -291,20 +239,12 @@ pub fn event_json(state: &State, event: &Event) -> Value {
                 "gone": update.identity.is_none(),
             })
         }
-        Event::DomainKeyAnnounced {
-            version,
-            fingerprint,
-            ..
-        } => json!({
+        Event::DomainKeyAnnounced { version, fingerprint, .. } => json!({
             "event": "DomainKeyAnnounced",
             "version": version,
             "fingerprint": fingerprint.to_string(),
         }),
-        Event::DomainKeyConfirmed {
-            version,
-            node,
-            confirmation,
-        } => json!({
+        Event::DomainKeyConfirmed { version, node, confirmation } => json!({
             "event": "DomainKeyConfirmed",
             "version": version,
             "node": node,
@@ -331,9 +271,7 @@ pub fn event_json(state: &State, event: &Event) -> Value {
         }
         Event::KeyStoreCreated { store } => key_store_event_json("KeyStoreCreated", store),
         Event::KeyStoreUpdated { store } => key_store_event_json("KeyStoreUpdated", store),
-        Event::KeyStoreConnectionChanged { store } => {
-            key_store_event_json("KeyStoreConnectionChanged", store)
-        }
+        Event::KeyStoreConnectionChanged { store } => key_store_event_json("KeyStoreConnectionChanged", store),
         Event::KeyStoreDeleted { store } => key_store_event_json("KeyStoreDeleted", store),
         Event::BackingKeyLinked { key, stored, .. } => json!({
             "event": "KeyStored",
@@ -344,12 +282,7 @@ pub fn event_json(state: &State, event: &Event) -> Value {
         Event::BackingKeyCleanupQueued { key } => {
             json!({ "event": "BackingKeyLeft", "key": key_json(key) })
         }
-        Event::BackingKeyCleanupFinished {
-            key,
-            store,
-            cluster,
-            destroyed,
-        } => json!({
+        Event::BackingKeyCleanupFinished { key, store, cluster, destroyed } => json!({
             "event": "BackingKeyEnded",
             "key": key_json(key),
             "store": store.to_string(),
@@ -376,9 +309,7 @@ pub fn event_json(state: &State, event: &Event) -> Value {
             "revision": update.revision,
             "gone": update.identity.is_none(),
         }),
-        Event::IdentitiesMoved {
-            home, forgotten, ..
-        } => json!({
+        Event::IdentitiesMoved { home, forgotten, .. } => json!({
             "event": "IdentitiesMoved",
             "home": home.as_str(),
             "forgotten": forgotten.iter().map(ToString::to_string).collect::<Vec<_>>(),
@@ -388,11 +319,7 @@ pub fn event_json(state: &State, event: &Event) -> Value {
             "key": key_json(key),
             "materials": materials.iter().map(|material| material.id.to_string()).collect::<Vec<_>>(),
         }),
-        Event::ChannelResumed {
-            with,
-            received,
-            acknowledged,
-        } => json!({
+        Event::ChannelResumed { with, received, acknowledged } => json!({
             "event": "RegionsReunited",
             "with": with.as_str(),
             "heard": received,
@@ -452,7 +379,5 @@ fn describe_family_change(change: &FamilyChange) -> (&'static str, Option<&Regio
 
 /// Returns one line for each message.
 fn describe_sent(sent: &[(Region, Message)]) -> Vec<String> {
-    sent.iter()
-        .map(|(to, message)| format!("{to}: {}", describe(message)))
-        .collect()
+    sent.iter().map(|(to, message)| format!("{to}: {}", describe(message))).collect()
 }

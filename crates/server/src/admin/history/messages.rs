@@ -51,11 +51,7 @@ pub struct SentMessage {
 
 impl SentMessage {
     fn new(to: &Region, message: &Message) -> Self {
-        Self {
-            to: to.clone(),
-            what: describe(message),
-            tag: tag(message),
-        }
+        Self { to: to.clone(), what: describe(message), tag: tag(message) }
     }
 }
 
@@ -63,34 +59,19 @@ impl SentMessage {
 pub(super) fn exchanges(entry: &HistoryEntry, key: KeyId) -> Vec<Exchange> {
     let is_about_key = |event: &&Event| event.keys().iter().any(|key_ref| key_ref.id == key);
     // Each received message starts a new group with its `MessageApplied` event, followed by the events that it caused.
-    let groups = entry
-        .events
-        .chunk_by(|_, next| !matches!(next, Event::MessageApplied { .. }));
+    let groups = entry.events.chunk_by(|_, next| !matches!(next, Event::MessageApplied { .. }));
     let exchanges = groups.filter_map(|group| {
         let events: Vec<_> = group.iter().filter(is_about_key).collect();
         let sent = events.iter().flat_map(|event| sent_by(event));
-        let sent =
-            sent.filter(|(_, message)| message.key().is_some_and(|key_ref| key_ref.id == key));
+        let sent = sent.filter(|(_, message)| message.key().is_some_and(|key_ref| key_ref.id == key));
         let received = match &group[0] {
             Event::MessageApplied { from, number } if !events.is_empty() => {
-                let tags = events
-                    .iter()
-                    .flat_map(|event| possible_cause_tags(event))
-                    .collect();
-                Some(ReceivedMessage {
-                    from: from.clone(),
-                    number: *number,
-                    tags,
-                })
+                let tags = events.iter().flat_map(|event| possible_cause_tags(event)).collect();
+                Some(ReceivedMessage { from: from.clone(), number: *number, tags })
             }
             _ => None,
         };
-        let exchange = Exchange {
-            received,
-            sent: sent
-                .map(|(to, message)| SentMessage::new(to, message))
-                .collect(),
-        };
+        let exchange = Exchange { received, sent: sent.map(|(to, message)| SentMessage::new(to, message)).collect() };
         // Skip a group that neither received nor sent a message about the key.
         (exchange != Exchange::default()).then_some(exchange)
     });
@@ -99,21 +80,14 @@ pub(super) fn exchanges(entry: &HistoryEntry, key: KeyId) -> Vec<Exchange> {
 
 /// Returns the messages about a key that wait to be delivered.
 pub(super) fn undelivered(state: &State, key: KeyId) -> Vec<SentMessage> {
-    let all = state
-        .peer_regions()
-        .flat_map(|to| state.outbox(to).map(move |(_, message)| (to, message)));
-    let about_key =
-        all.filter(|(_, message)| message.key().is_some_and(|key_ref| key_ref.id == key));
-    about_key
-        .map(|(to, message)| SentMessage::new(to, message))
-        .collect()
+    let all = state.peer_regions().flat_map(|to| state.outbox(to).map(move |(_, message)| (to, message)));
+    let about_key = all.filter(|(_, message)| message.key().is_some_and(|key_ref| key_ref.id == key));
+    about_key.map(|(to, message)| SentMessage::new(to, message)).collect()
 }
 
 fn sent_by(event: &Event) -> &[(Region, Message)] {
     match event {
-        Event::KeyReplicated { sent, .. }
-        | Event::FamilyChanged { sent, .. }
-        | Event::MessagesSent { sent } => sent,
+        Event::KeyReplicated { sent, .. } | Event::FamilyChanged { sent, .. } | Event::MessagesSent { sent } => sent,
         _ => &[],
     }
 }
@@ -126,12 +100,9 @@ fn versioned_tag(kind: &str, stamp: Stamp) -> String {
 /// Returns the tag of a sent message. A message about identities concerns no key, so its tag is empty.
 fn tag(message: &Message) -> String {
     match message {
-        Message::MoveRequest { record, .. }
-        | Message::ImportedRecord {
-            record,
-            request: Some(_),
-            ..
-        } => versioned_tag("move", record.stamp),
+        Message::MoveRequest { record, .. } | Message::ImportedRecord { record, request: Some(_), .. } => {
+            versioned_tag("move", record.stamp)
+        }
         Message::Record { record, .. }
         | Message::FirstRecord { record, .. }
         | Message::ImportedRecord { record, .. }
@@ -153,13 +124,7 @@ fn possible_cause_tags(event: &Event) -> Vec<String> {
             FamilyChange::SteppedUp | FamilyChange::Recovered => {
                 // The new primary increased the version after it received the record.
                 let version = family.stamp.version.saturating_sub(1);
-                Some(versioned_tag(
-                    "record",
-                    Stamp {
-                        version,
-                        ..family.stamp
-                    },
-                ))
+                Some(versioned_tag("record", Stamp { version, ..family.stamp }))
             }
             FamilyChange::SteppedDown { .. } => {
                 // Stepping down increased the epoch, so the response to the move request had the previous one.
@@ -174,12 +139,10 @@ fn possible_cause_tags(event: &Event) -> Vec<String> {
         _ => None,
     };
     // An event that sent a response to a move request was caused by that request.
-    let move_requests = sent_by(event)
-        .iter()
-        .filter_map(|(_, message)| match message {
-            Message::MoveResponse { at, .. } => Some(versioned_tag("move", *at)),
-            _ => None,
-        });
+    let move_requests = sent_by(event).iter().filter_map(|(_, message)| match message {
+        Message::MoveResponse { at, .. } => Some(versioned_tag("move", *at)),
+        _ => None,
+    });
     direct.into_iter().chain(move_requests).collect()
 }
 
@@ -192,39 +155,21 @@ pub(super) fn describe(message: &Message) -> String {
     match message {
         Message::Record { record, .. }
         | Message::FirstRecord { record, .. }
-        | Message::ImportedRecord {
-            record,
-            request: None,
-            ..
-        } => {
-            format!(
-                "record {}.{}",
-                record.stamp.primary_number(),
-                record.stamp.version
-            )
+        | Message::ImportedRecord { record, request: None, .. } => {
+            format!("record {}.{}", record.stamp.primary_number(), record.stamp.version)
         }
         Message::Confirmation { materials, .. } => {
             format!("confirmation of {}", versions(materials.len()))
         }
         Message::Tombstone { .. } | Message::Ended { .. } => "tombstone".to_owned(),
-        Message::MoveRequest { .. } | Message::ImportedRecord { .. } => {
-            "request to become primary".to_owned()
-        }
+        Message::MoveRequest { .. } | Message::ImportedRecord { .. } => "request to become primary".to_owned(),
         Message::Identity(update) => update.name.to_string(),
         Message::Contribution { materials, .. } => {
             format!("contribution of {}", versions(materials.len()))
         }
-        Message::ImportReport {
-            has_material: true, ..
-        } => "has the imported material".to_owned(),
-        Message::ImportReport {
-            has_material: false,
-            ..
-        } => "lacks the imported material".to_owned(),
+        Message::ImportReport { has_material: true, .. } => "has the imported material".to_owned(),
+        Message::ImportReport { has_material: false, .. } => "lacks the imported material".to_owned(),
         Message::MoveResponse { refusal: None, .. } => "ready to become primary".to_owned(),
-        Message::MoveResponse {
-            refusal: Some(refusal),
-            ..
-        } => format!("refusal to become primary: {refusal}"),
+        Message::MoveResponse { refusal: Some(refusal), .. } => format!("refusal to become primary: {refusal}"),
     }
 }

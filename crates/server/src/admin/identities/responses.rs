@@ -118,9 +118,7 @@ impl IdentityList {
     /// Returns the full name of a caller, which can also be an AWS service.
     pub fn resolve_caller(&self, name: &PrincipalName) -> Result<PrincipalName, PrincipalError> {
         match name {
-            PrincipalName::Bare(service) if keyrum_authz::is_service_name(service) => {
-                Ok(name.clone())
-            }
+            PrincipalName::Bare(service) if keyrum_authz::is_service_name(service) => Ok(name.clone()),
             _ => self.resolve(name),
         }
     }
@@ -137,15 +135,9 @@ impl IdentityList {
     pub(super) fn new(home: &Region, state: &State) -> Self {
         let partition = state.region().partition();
         let boundary = |document: &Option<StoredPolicy>, iam: &IamSettings| {
-            state
-                .boundary_of(document.as_ref(), iam)
-                .flatten()
-                .map(policy_text)
+            state.boundary_of(document.as_ref(), iam).flatten().map(policy_text)
         };
-        let ids: BTreeSet<_> = state
-            .identities()
-            .filter_map(|record| record.identity.name().account())
-            .collect();
+        let ids: BTreeSet<_> = state.identities().filter_map(|record| record.identity.name().account()).collect();
         let accounts = ids.into_iter().map(|id| {
             let users = state.users(id).map(|user| ListedUser {
                 principal: ListedPrincipal {
@@ -159,10 +151,7 @@ impl IdentityList {
                     attached_policies: user.iam.attached.clone(),
                 },
                 access_keys: list_access_keys(&user.access_keys),
-                groups: state
-                    .groups_of(&user.iam)
-                    .map(|group| group.name.clone())
-                    .collect(),
+                groups: state.groups_of(&user.iam).map(|group| group.name.clone()).collect(),
             });
             let roles = state.roles(id).map(|role| ListedRole {
                 principal: ListedPrincipal {
@@ -192,9 +181,7 @@ impl IdentityList {
         });
         Self {
             home: home.as_str().to_owned(),
-            revision: state
-                .identity_replication()
-                .map_or(0, |replication| replication.revision),
+            revision: state.identity_replication().map_or(0, |replication| replication.revision),
             accounts: accounts.collect(),
             stacks: state.stacks().clone(),
         }
@@ -215,17 +202,12 @@ fn policy_text(policy: &StoredPolicy) -> String {
 
 fn policy_texts(policies: &BTreeMap<String, StoredPolicy>) -> BTreeMap<String, String> {
     let texts = policies.iter();
-    texts
-        .map(|(name, policy)| (name.clone(), policy_text(policy)))
-        .collect()
+    texts.map(|(name, policy)| (name.clone(), policy_text(policy))).collect()
 }
 
 fn list_access_keys(keys: &[AccessKey]) -> Vec<ListedAccessKey> {
-    let listed = keys.iter().map(|key| ListedAccessKey {
-        id: key.id.clone(),
-        active: key.active,
-        created_ms: key.created.0,
-    });
+    let listed =
+        keys.iter().map(|key| ListedAccessKey { id: key.id.clone(), active: key.active, created_ms: key.created.0 });
     listed.collect()
 }
 
@@ -284,10 +266,7 @@ pub struct GeneratedAccessKey {
 
 impl From<&NewAccessKey> for GeneratedAccessKey {
     fn from(key: &NewAccessKey) -> Self {
-        Self {
-            id: key.id.clone(),
-            secret: key.secret.as_str().to_owned(),
-        }
+        Self { id: key.id.clone(), secret: key.secret.as_str().to_owned() }
     }
 }
 

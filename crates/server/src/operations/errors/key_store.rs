@@ -13,10 +13,7 @@ pub(super) fn invalid_state(message: impl Into<std::borrow::Cow<'static, str>>) 
 }
 
 pub(super) fn cluster_not_active() -> ApiError {
-    ApiError::client(
-        "CloudHsmClusterNotActiveException",
-        "Cluster is not active.",
-    )
+    ApiError::client("CloudHsmClusterNotActiveException", "Cluster is not active.")
 }
 
 // The following messages are Keyrum's own.
@@ -48,15 +45,11 @@ pub(super) fn incorrect_trust_anchor() -> ApiError {
 pub(super) fn proxy_error(cause: StoreCheckError, text: &'static str) -> ApiError {
     let code = match cause {
         StoreCheckError::Unreachable => "XksProxyUriUnreachableException",
-        StoreCheckError::IncorrectCredential => {
-            "XksProxyIncorrectAuthenticationCredentialException"
-        }
+        StoreCheckError::IncorrectCredential => "XksProxyIncorrectAuthenticationCredentialException",
         StoreCheckError::InvalidConfiguration => "XksProxyInvalidConfigurationException",
         StoreCheckError::InvalidResponse => "XksProxyInvalidResponseException",
         StoreCheckError::VpcServiceNotFound => "XksProxyVpcEndpointServiceNotFoundException",
-        StoreCheckError::VpcServiceInvalid => {
-            "XksProxyVpcEndpointServiceInvalidConfigurationException"
-        }
+        StoreCheckError::VpcServiceInvalid => "XksProxyVpcEndpointServiceInvalidConfigurationException",
     };
     ApiError::client(code, text)
 }

@@ -7,9 +7,8 @@ use keyrum_state::{Feature, Refusal, grant_operations_for};
 use keyrum_types::{GrantOperation, KeyState, key_arn};
 
 use super::{
-    ErrorContext, incorrect_material, invalid_arn, invalid_state, key_state_error, key_store,
-    limit_exceeded, malformed_policy, not_authorized, not_found, outcome_unknown, tag_error,
-    unsupported,
+    ErrorContext, incorrect_material, invalid_arn, invalid_state, key_state_error, key_store, limit_exceeded,
+    malformed_policy, not_authorized, not_found, outcome_unknown, tag_error, unsupported,
 };
 use crate::protocol::error::ApiError;
 

@@ -8,15 +8,8 @@ use super::*;
 fn format_error(error: ServiceError) -> String {
     let region = "us-east-1".parse().unwrap();
     let account = "111122223333".parse().unwrap();
-    let error = api_error(
-        error,
-        ErrorContext {
-            region: &region,
-            account,
-            caller: "arn:caller",
-            operation: "DescribeKey",
-        },
-    );
+    let error =
+        api_error(error, ErrorContext { region: &region, account, caller: "arn:caller", operation: "DescribeKey" });
     format!("{} {}: {}", error.status, error.code, error.message)
 }
 
@@ -25,9 +18,7 @@ fn format_error(error: ServiceError) -> String {
 fn errors_match_aws() {
     let key = KeyRef {
         account: "111122223333".parse().unwrap(),
-        id: "1234abcd-12ab-34cd-56ef-1234567890ab"
-            .parse::<KeyId>()
-            .unwrap(),
+        id: "1234abcd-12ab-34cd-56ef-1234567890ab".parse::<KeyId>().unwrap(),
     };
     let arn = "arn:aws:kms:us-east-1:111122223333:key/1234abcd-12ab-34cd-56ef-1234567890ab";
     let alias = AliasName::new("alias/a").unwrap();
@@ -38,30 +29,17 @@ fn errors_match_aws() {
             ServiceError::Refused(Refusal::NoSuchKey { key }),
             format!("400 NotFoundException: Key '{arn}' does not exist"),
         ),
+        (state(KeyState::Disabled), format!("400 DisabledException: {arn} is disabled.")),
+        (state(KeyState::PendingDeletion), format!("400 KMSInvalidStateException: {arn} is pending deletion.")),
         (
-            state(KeyState::Disabled),
-            format!("400 DisabledException: {arn} is disabled."),
-        ),
-        (
-            state(KeyState::PendingDeletion),
-            format!("400 KMSInvalidStateException: {arn} is pending deletion."),
-        ),
-        (
-            ServiceError::Refused(Refusal::AliasExists {
-                alias: alias.clone(),
-            }),
-            format!(
-                "400 AlreadyExistsException: An alias with the name {alias_arn} already exists"
-            ),
+            ServiceError::Refused(Refusal::AliasExists { alias: alias.clone() }),
+            format!("400 AlreadyExistsException: An alias with the name {alias_arn} already exists"),
         ),
         (
             ServiceError::Refused(Refusal::NoSuchAlias { alias }),
             format!("400 NotFoundException: Alias {alias_arn} is not found."),
         ),
-        (
-            ServiceError::Refused(Refusal::TooManyTags),
-            "400 TagException: Too many tags".to_owned(),
-        ),
+        (ServiceError::Refused(Refusal::TooManyTags), "400 TagException: Too many tags".to_owned()),
         (
             ServiceError::Refused(Refusal::NotAuthorized(Denied {
                 principal: "arn:me".to_owned(),
@@ -82,22 +60,14 @@ fn errors_match_aws() {
                 .to_owned(),
         ),
         (
-            Refusal::OriginNotForOperation {
-                key,
-                origin: Origin::External,
-            }
-            .into(),
+            Refusal::OriginNotForOperation { key, origin: Origin::External }.into(),
             format!(
                 "400 UnsupportedOperationException: {arn} origin is EXTERNAL which is not \
                  valid for this operation."
             ),
         ),
         (
-            Refusal::SpecNotForOperation {
-                key,
-                spec: KeySpec::Rsa2048,
-            }
-            .into(),
+            Refusal::SpecNotForOperation { key, spec: KeySpec::Rsa2048 }.into(),
             "400 UnsupportedOperationException: ".to_owned(),
         ),
         (
@@ -122,15 +92,10 @@ fn errors_match_aws() {
                 .to_owned(),
         ),
         (
-            ServiceError::InvalidKeyId {
-                text: "nosuchkey".to_owned(),
-            },
+            ServiceError::InvalidKeyId { text: "nosuchkey".to_owned() },
             "400 NotFoundException: Invalid keyId 'nosuchkey'".to_owned(),
         ),
-        (
-            ServiceError::InvalidCiphertext,
-            "400 InvalidCiphertextException: ".to_owned(),
-        ),
+        (ServiceError::InvalidCiphertext, "400 InvalidCiphertextException: ".to_owned()),
         (
             ServiceError::NoSuchAccount,
             "400 AccessDeniedException: User: arn:caller is not authorized to perform: \
@@ -149,21 +114,13 @@ fn errors_match_aws() {
 fn unknown_outcomes_are_marked() {
     let region = "us-east-1".parse().unwrap();
     let account = "111122223333".parse().unwrap();
-    let context = ErrorContext {
-        region: &region,
-        account,
-        caller: "arn:caller",
-        operation: "DescribeKey",
-    };
+    let context = ErrorContext { region: &region, account, caller: "arn:caller", operation: "DescribeKey" };
     for error in [ServiceError::OutcomeUnknown, Refusal::OutcomeUnknown.into()] {
         let error = api_error(error, context);
         assert_eq!((error.status, error.code), (500, "KMSInternalException"));
         assert!(error.outcome_unknown);
     }
     let error = api_error(ServiceError::DependencyTimeout, context);
-    assert_eq!(
-        (error.status, error.code),
-        (500, "DependencyTimeoutException")
-    );
+    assert_eq!((error.status, error.code), (500, "DependencyTimeoutException"));
     assert!(!error.outcome_unknown);
 }

@@ -16,9 +16,7 @@ fn metadata_matches_aws() {
     let arn = "arn:aws:kms:us-east-1:111122223333:key/1234abcd-12ab-34cd-56ef-1234567890ab";
     let mut key = KeyMetadata {
         account: "111122223333".parse().unwrap(),
-        key_id: "1234abcd-12ab-34cd-56ef-1234567890ab"
-            .parse::<KeyId>()
-            .unwrap(),
+        key_id: "1234abcd-12ab-34cd-56ef-1234567890ab".parse::<KeyId>().unwrap(),
         arn: arn.to_owned(),
         created: UnixMillis(1_789_212_697_616),
         enabled: true,
@@ -43,19 +41,12 @@ fn metadata_matches_aws() {
     // An AWS managed key.
     key.aws_managed = true;
     let fragment = r#""Origin":"AWS_KMS","KeyManager":"AWS","CustomerMasterKeySpec""#;
-    assert!(
-        metadata_json(&key).contains(fragment),
-        "{}",
-        metadata_json(&key)
-    );
+    assert!(metadata_json(&key).contains(fragment), "{}", metadata_json(&key));
     // A key with imported material, for each kind of expiration.
     key.aws_managed = false;
     key.origin = Origin::External;
     for (expiration, fragment) in [
-        (
-            None,
-            r#""KeyState":"Enabled","Origin":"EXTERNAL","KeyManager""#,
-        ),
+        (None, r#""KeyState":"Enabled","Origin":"EXTERNAL","KeyManager""#),
         (
             Some(Expiration::Never),
             r#""KeyState":"Enabled","Origin":"EXTERNAL","ExpirationModel":"KEY_MATERIAL_DOES_NOT_EXPIRE","KeyManager""#,
@@ -66,11 +57,7 @@ fn metadata_matches_aws() {
         ),
     ] {
         key.expiration = expiration;
-        assert!(
-            metadata_json(&key).contains(fragment),
-            "{} lacks {fragment}",
-            metadata_json(&key)
-        );
+        assert!(metadata_json(&key).contains(fragment), "{} lacks {fragment}", metadata_json(&key));
     }
     // A multi-Region key that is pending deletion.
     key.expiration = None;
@@ -79,10 +66,7 @@ fn metadata_matches_aws() {
     key.deletion_date = Some(UnixMillis(1_789_817_497_616));
     key.multi_region = Some(MultiRegionConfiguration {
         role: MultiRegionRole::Primary,
-        primary: RelatedKey {
-            arn: arn.to_owned(),
-            region: "us-east-1".parse().unwrap(),
-        },
+        primary: RelatedKey { arn: arn.to_owned(), region: "us-east-1".parse().unwrap() },
         replicas: Vec::new(),
     });
     let json = metadata_json(&key);
@@ -108,24 +92,9 @@ fn metadata_matches_aws() {
             r#""SigningAlgorithms":["ED25519_PH_SHA_512","ED25519_SHA_512"],"#,
             "",
         ),
-        (
-            KeySpec::EccNistP384,
-            KeyUsage::KeyAgreement,
-            r#""KeyAgreementAlgorithms":["ECDH"],"#,
-            "",
-        ),
-        (
-            KeySpec::MlKem768,
-            KeyUsage::EncapsulateDecapsulate,
-            r#""EncapsulationAlgorithms":["ML_KEM"],"#,
-            "",
-        ),
-        (
-            KeySpec::Hmac224,
-            KeyUsage::GenerateVerifyMac,
-            "",
-            r#","MacAlgorithms":["HMAC_SHA_224"]"#,
-        ),
+        (KeySpec::EccNistP384, KeyUsage::KeyAgreement, r#""KeyAgreementAlgorithms":["ECDH"],"#, ""),
+        (KeySpec::MlKem768, KeyUsage::EncapsulateDecapsulate, r#""EncapsulationAlgorithms":["ML_KEM"],"#, ""),
+        (KeySpec::Hmac224, KeyUsage::GenerateVerifyMac, "", r#","MacAlgorithms":["HMAC_SHA_224"]"#),
         // Only an earlier version of Keyrum could create a key with this combination.
         (KeySpec::Rsa2048, KeyUsage::GenerateVerifyMac, "", ""),
     ] {

@@ -33,10 +33,7 @@ fn key_material_in_a_tag_is_not_echoed() {
     ]});
     let message = rejection("CreateKey", &tags);
     assert!(message.contains("2 validation errors"), "{message}");
-    assert!(
-        !message.contains("secret") && message.contains("public"),
-        "{message}"
-    );
+    assert!(!message.contains("secret") && message.contains("public"), "{message}");
 }
 
 /// Catches a message that differs in any character from that of AWS KMS.
@@ -163,31 +160,15 @@ fn messages_match_aws() {
             json!({"NumberOfBytes": 1.5}),
             "SerializationException: NUMBER_VALUE can not be converted to an Integer",
         ),
-        (
-            "DescribeKey",
-            json!({"KeyId": 1}),
-            "SerializationException: NUMBER_VALUE can not be converted to a String",
-        ),
-        (
-            "DescribeKey",
-            json!({"KeyId": true}),
-            "SerializationException: TRUE_VALUE can not be converted to a String",
-        ),
-        (
-            "DescribeKey",
-            json!({"KeyId": "", "GrantTokens": "x"}),
-            "SerializationException: Expected list or null",
-        ),
+        ("DescribeKey", json!({"KeyId": 1}), "SerializationException: NUMBER_VALUE can not be converted to a String"),
+        ("DescribeKey", json!({"KeyId": true}), "SerializationException: TRUE_VALUE can not be converted to a String"),
+        ("DescribeKey", json!({"KeyId": "", "GrantTokens": "x"}), "SerializationException: Expected list or null"),
         (
             "DescribeKey",
             json!({"KeyId": {}}),
             "SerializationException: Start of structure or map found where not expected.",
         ),
-        (
-            "Encrypt",
-            json!({"KeyId": KEY, "Plaintext": "not base64!"}),
-            "SerializationException: Invalid Base64 value",
-        ),
+        ("Encrypt", json!({"KeyId": KEY, "Plaintext": "not base64!"}), "SerializationException: Invalid Base64 value"),
         ("Encrypt", json!([]), "SerializationException: "),
     ] {
         // Raw strings have no escapes, so replace the one that the table spells out.
@@ -221,10 +202,7 @@ fn violations(shape_name: &str, path: &str) -> Vec<(Json, String)> {
         _ => format!("Value '{value}'"),
     };
     let expected = |value: &str, constraint: &str| {
-        format!(
-            "{} at '{path}' failed to satisfy constraint: {constraint}",
-            shown(value)
-        )
+        format!("{} at '{path}' failed to satisfy constraint: {constraint}", shown(value))
     };
     let (min, max) = (shape["min"].as_i64(), shape["max"].as_i64());
     let mut cases = Vec::new();
@@ -251,10 +229,7 @@ fn violations(shape_name: &str, path: &str) -> Vec<(Json, String)> {
         }
         "string" if shape["enum"].is_array() => {
             let constraint = "Member must satisfy enum value set: [";
-            cases.push((
-                json!("no such value"),
-                expected("no such value", constraint),
-            ));
+            cases.push((json!("no such value"), expected("no such value", constraint)));
         }
         "string" => {
             if let Some(max) = max {
@@ -268,8 +243,7 @@ fn violations(shape_name: &str, path: &str) -> Vec<(Json, String)> {
                 cases.push((json!(short), expected(&short, &constraint)));
             }
             if let Some(pattern) = shape["pattern"].as_str() {
-                let constraint =
-                    format!("Member must satisfy regular expression pattern: {pattern}");
+                let constraint = format!("Member must satisfy regular expression pattern: {pattern}");
                 // No pattern matches this character, which errors show as `?`.
                 cases.push((json!("\u{4e2d}"), expected("?", &constraint)));
             }
@@ -295,30 +269,18 @@ fn violations(shape_name: &str, path: &str) -> Vec<(Json, String)> {
             for (name, member) in shape["members"].as_object().unwrap() {
                 let member = member["shape"].as_str().unwrap();
                 let camel = format!("{}{}", name[..1].to_lowercase(), &name[1..]);
-                let member_path = if path.is_empty() {
-                    camel
-                } else {
-                    format!("{path}.{camel}")
-                };
+                let member_path = if path.is_empty() { camel } else { format!("{path}.{camel}") };
                 for (value, expected) in violations(member, &member_path) {
                     let mut body = samples::valid(shape_name);
                     body[name] = value;
                     cases.push((body, expected));
                 }
-                if shape["required"]
-                    .as_array()
-                    .is_some_and(|all| all.contains(&json!(name)))
-                {
+                if shape["required"].as_array().is_some_and(|all| all.contains(&json!(name))) {
                     let mut body = samples::valid(shape_name);
                     body[name] = Json::Null;
-                    let shown = if samples::shape(member)["sensitive"] == true {
-                        "Value"
-                    } else {
-                        "Value null"
-                    };
-                    let expected = format!(
-                        "{shown} at '{member_path}' failed to satisfy constraint: Member must not be null"
-                    );
+                    let shown = if samples::shape(member)["sensitive"] == true { "Value" } else { "Value null" };
+                    let expected =
+                        format!("{shown} at '{member_path}' failed to satisfy constraint: Member must not be null");
                     cases.push((body, expected));
                 }
             }
@@ -336,21 +298,12 @@ fn every_constraint_of_the_model_is_checked() {
     for operation in samples::operations() {
         for (body, expected) in violations(samples::input(operation), "") {
             let message = rejection(operation, &body);
-            assert!(
-                message.starts_with("ValidationException: "),
-                "{operation}: {message}"
-            );
-            assert!(
-                message.contains(&expected),
-                "{operation}: {message} lacks {expected}"
-            );
+            assert!(message.starts_with("ValidationException: "), "{operation}: {message}");
+            assert!(message.contains(&expected), "{operation}: {message} lacks {expected}");
             checked += 1;
         }
     }
-    assert!(
-        checked > 400,
-        "only {checked} invalid requests were generated"
-    );
+    assert!(checked > 400, "only {checked} invalid requests were generated");
 }
 
 /// Catches a value of the wrong JSON type that is accepted, or reported as a constraint violation.
@@ -359,21 +312,14 @@ fn every_wrong_type_is_a_serialization_error() {
     for operation in samples::operations() {
         let full = samples::full_request(operation);
         for (name, value) in full.as_object().unwrap() {
-            for invalid in [
-                json!("!"),
-                json!(7),
-                json!(false),
-                json!([[]]),
-                json!({"a": {}}),
-            ] {
+            for invalid in [json!("!"), json!(7), json!(false), json!([[]]), json!({"a": {}})] {
                 // Skip a replacement that has the member's own type. The sample blob is "YWFhYQ==" and the sample map
                 // has the key "purpose", and every replacement is wrong for those two.
                 let has_right_type = match (&invalid, value) {
                     (Json::String(_), Json::String(text)) => text != "YWFhYQ==",
                     (Json::Object(_), Json::Object(value)) => !value.contains_key("purpose"),
                     (invalid, value) => {
-                        std::mem::discriminant(invalid) == std::mem::discriminant(value)
-                            && !invalid.is_array()
+                        std::mem::discriminant(invalid) == std::mem::discriminant(value) && !invalid.is_array()
                     }
                 };
                 if has_right_type {
@@ -382,14 +328,8 @@ fn every_wrong_type_is_a_serialization_error() {
                 let mut body = full.clone();
                 body[name] = invalid;
                 let message = rejection(operation, &body);
-                assert!(
-                    message.starts_with("SerializationException: "),
-                    "{operation}: {message}"
-                );
-                assert!(
-                    message.len() > "SerializationException: ".len(),
-                    "{operation}: {message}"
-                );
+                assert!(message.starts_with("SerializationException: "), "{operation}: {message}");
+                assert!(message.len() > "SerializationException: ".len(), "{operation}: {message}");
             }
         }
     }
@@ -407,13 +347,7 @@ fn reported_violations_are_bounded() {
 /// Catches a limit in bytes where the API counts characters.
 #[test]
 fn lengths_of_text_are_characters() {
-    assert_accepted(
-        "UpdateKeyDescription",
-        &json!({"KeyId": KEY, "Description": "\u{e9}".repeat(8192)}),
-    );
-    let long = rejection(
-        "UpdateKeyDescription",
-        &json!({"KeyId": KEY, "Description": "\u{e9}".repeat(8193)}),
-    );
+    assert_accepted("UpdateKeyDescription", &json!({"KeyId": KEY, "Description": "\u{e9}".repeat(8192)}));
+    let long = rejection("UpdateKeyDescription", &json!({"KeyId": KEY, "Description": "\u{e9}".repeat(8193)}));
     assert!(long.contains("Member must have length less than or equal to 8192"));
 }

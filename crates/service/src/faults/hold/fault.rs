@@ -37,12 +37,7 @@ pub(crate) struct HoldCapture {
 
 impl HoldCapture {
     pub(crate) fn new(before: Arc<State>, key: Option<HeldKey>, pending_rotations: bool) -> Self {
-        Self {
-            key,
-            pending_rotations,
-            state_at_injection: before,
-            released: Mutex::default(),
-        }
+        Self { key, pending_rotations, state_at_injection: before, released: Mutex::default() }
     }
 
     fn covers(&self, key: KeyRef) -> bool {
@@ -54,18 +49,15 @@ impl HoldCapture {
     /// because it was sent before the fault.
     fn released_through(&self, to: &Region) -> u64 {
         let stepped = lock(&self.released).get(to).copied();
-        stepped
-            .unwrap_or(0)
-            .max(self.state_at_injection.channel(to).sent)
+        stepped.unwrap_or(0).max(self.state_at_injection.channel(to).sent)
     }
 }
 
 /// Returns whether a message creates a replica in the Region `to`, which a roster entry with `initial_settings` shows.
 /// Deciding by message type alone would depend on when the outbox was trimmed.
 fn creates_replica(message: &Message, to: &Region) -> bool {
-    let (Message::Record { record, .. }
-    | Message::FirstRecord { record, .. }
-    | Message::ImportedRecord { record, .. }) = message
+    let (Message::Record { record, .. } | Message::FirstRecord { record, .. } | Message::ImportedRecord { record, .. }) =
+        message
     else {
         return false;
     };
@@ -106,17 +98,13 @@ impl FaultEffects {
     /// Returns a hold that keeps this key's on-demand rotations pending, if there is one.
     pub(crate) fn rotation_hold(&self, key: KeyRef) -> Option<CapturedFault> {
         let mut holds = self.active_holds().into_iter();
-        holds
-            .find_map(|(hold, fault)| (hold.pending_rotations && hold.covers(key)).then_some(fault))
+        holds.find_map(|(hold, fault)| (hold.pending_rotations && hold.covers(key)).then_some(fault))
     }
 
     /// Returns the pending rotations whose hold has ended, each with its new material.
     pub(crate) fn released_rotations(&self, state: &State) -> Vec<(KeyRef, MaterialId)> {
-        let held = state
-            .held_rotations()
-            .filter(|_| state.has(Feature::HeldRotations));
-        held.filter(|(key, _)| self.rotation_hold(*key).is_none())
-            .collect()
+        let held = state.held_rotations().filter(|_| state.has(Feature::HeldRotations));
+        held.filter(|(key, _)| self.rotation_hold(*key).is_none()).collect()
     }
 
     pub(crate) fn fault_changes(&self) -> FaultChanges {
@@ -127,11 +115,7 @@ impl FaultEffects {
     /// Waits until every remaining hold is limited to one key.
     pub(crate) async fn wait_until_hold_cleared(&self) {
         let mut changes = self.fault_changes();
-        while let Some((_, fault)) = self
-            .active_holds()
-            .into_iter()
-            .find(|(hold, _)| hold.key.is_none())
-        {
+        while let Some((_, fault)) = self.active_holds().into_iter().find(|(hold, _)| hold.key.is_none()) {
             fault.count_effect();
             changes.changed().await;
         }
@@ -150,9 +134,7 @@ impl FaultEffects {
             let Some(key) = message.key().filter(|_| !creates_replica(message, to)) else {
                 return false;
             };
-            let hold = holds
-                .iter()
-                .find(|(hold, _)| hold.covers(key) && number > hold.released_through(to));
+            let hold = holds.iter().find(|(hold, _)| hold.covers(key) && number > hold.released_through(to));
             hold.inspect(|(_, fault)| fault.count_effect()).is_some()
         })
     }
@@ -194,12 +176,8 @@ impl FaultEffects {
         let mut holds = self.active_holds().into_iter();
         let (hold, fault) = holds.find(|(hold, _)| hold.covers(key))?;
         let count = |state: &State| state.rotation(key).map_or(0, |row| row.rotations.len());
-        let has_replicas = state
-            .family(key)
-            .is_some_and(|family| family.roster.len() > 1);
+        let has_replicas = state.family(key).is_some_and(|family| family.roster.len() > 1);
         let count_before = count(&hold.state_at_injection);
-        (!has_replicas && count_before < count(state))
-            .then_some(count_before)
-            .inspect(|_| fault.count_effect())
+        (!has_replicas && count_before < count(state)).then_some(count_before).inspect(|_| fault.count_effect())
     }
 }

@@ -17,9 +17,7 @@ pub(super) const SMALL_PART_BYTES: usize = 128;
 const MATERIAL_ID_BYTES: usize = 32;
 
 /// Returns as many of the first waiting messages as fit in one delivery.
-pub(super) fn first_batch<'m>(
-    waiting: impl Iterator<Item = (u64, &'m Arc<Message>)>,
-) -> Vec<(u64, Arc<Message>)> {
+pub(super) fn first_batch<'m>(waiting: impl Iterator<Item = (u64, &'m Arc<Message>)>) -> Vec<(u64, Arc<Message>)> {
     let mut bytes = 0;
     let mut batch = Vec::new();
     for (number, message) in waiting.take(MESSAGES_MAX) {
@@ -37,27 +35,15 @@ pub(super) fn bytes_of(message: &Message) -> usize {
     match message {
         Message::Record { record, materials }
         | Message::Contribution { record, materials }
-        | Message::MoveRequest {
-            record, materials, ..
-        } => bytes_of_record(record) + SMALL_PART_BYTES * materials.len(),
-        Message::ImportedRecord {
-            record, imports, ..
-        } => bytes_of_record(record) + bytes_of_imports(imports),
-        Message::FirstRecord {
-            record,
-            materials,
-            imports,
-            ..
-        } => {
+        | Message::MoveRequest { record, materials, .. } => {
+            bytes_of_record(record) + SMALL_PART_BYTES * materials.len()
+        }
+        Message::ImportedRecord { record, imports, .. } => bytes_of_record(record) + bytes_of_imports(imports),
+        Message::FirstRecord { record, materials, imports, .. } => {
             bytes_of_record(record) + SMALL_PART_BYTES * materials.len() + bytes_of_imports(imports)
         }
-        Message::Confirmation { materials, .. } => {
-            SMALL_PART_BYTES + MATERIAL_ID_BYTES * materials.len()
-        }
-        Message::Identity(update) => update
-            .identity
-            .as_ref()
-            .map_or(SMALL_PART_BYTES, bytes_of_identity),
+        Message::Confirmation { materials, .. } => SMALL_PART_BYTES + MATERIAL_ID_BYTES * materials.len(),
+        Message::Identity(update) => update.identity.as_ref().map_or(SMALL_PART_BYTES, bytes_of_identity),
         Message::Tombstone { .. }
         | Message::Ended { .. }
         | Message::MoveResponse { .. }
@@ -73,10 +59,7 @@ pub(super) fn bytes_of_imports(imports: &SharedImports) -> usize {
 pub(super) fn bytes_of_identity(identity: &Identity) -> usize {
     let policy_bytes = |stored: &StoredPolicy| stored.text().len();
     let policies_bytes = |policies: &BTreeMap<String, StoredPolicy>| -> usize {
-        policies
-            .values()
-            .map(|each| SMALL_PART_BYTES + policy_bytes(each))
-            .sum()
+        policies.values().map(|each| SMALL_PART_BYTES + policy_bytes(each)).sum()
     };
     let tags_bytes = |tags: &BTreeMap<String, String>| -> usize {
         let tags = tags.iter();
@@ -87,10 +70,7 @@ pub(super) fn bytes_of_identity(identity: &Identity) -> usize {
         Identity::Group(group) => policies_bytes(&group.policies),
         Identity::InstanceProfile(profile) => tags_bytes(&profile.tags),
         Identity::Policy(policy) => {
-            let versions = policy
-                .versions
-                .values()
-                .map(|version| policy_bytes(&version.document));
+            let versions = policy.versions.values().map(|version| policy_bytes(&version.document));
             versions.sum::<usize>() + tags_bytes(&policy.tags)
         }
         Identity::User(user) => {
@@ -99,10 +79,7 @@ pub(super) fn bytes_of_identity(identity: &Identity) -> usize {
         }
         Identity::Role(role) => {
             let boundary = role.boundary.as_ref().map_or(0, policy_bytes);
-            policies_bytes(&role.policies)
-                + boundary
-                + policy_bytes(&role.trust)
-                + tags_bytes(&role.tags)
+            policies_bytes(&role.policies) + boundary + policy_bytes(&role.trust) + tags_bytes(&role.tags)
         }
     };
     SMALL_PART_BYTES + SMALL_PART_BYTES * identity.access_keys().len() + policies_and_tags

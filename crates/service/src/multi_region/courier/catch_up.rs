@@ -28,10 +28,7 @@ impl CatchUp {
     /// Returns the identity messages after number `received`, or `None` if there are none.
     pub(super) fn begin(state: &State, to: &Region, received: u64) -> Option<Self> {
         let backlog = state.identity_backlog(to)?;
-        if backlog.last <= received
-            || !state.has(Feature::AtomicIdentities)
-            || planted::is(Bug::IdentitiesReordered)
-        {
+        if backlog.last <= received || !state.has(Feature::AtomicIdentities) || planted::is(Bug::IdentitiesReordered) {
             return None;
         }
         let messages = state
@@ -39,25 +36,14 @@ impl CatchUp {
             .filter(|(_, message)| matches!(***message, Message::Identity(_)))
             .map(|(number, message)| (number, Arc::clone(message)))
             .collect();
-        Some(Self {
-            backlog,
-            received,
-            messages,
-        })
+        Some(Self { backlog, received, messages })
     }
 
     /// Returns the next messages after number `after`, up to the end of the backlog. Those about keys come from the
     /// current outbox, because the material of a deleted key must not be sent.
-    pub(super) fn waiting<'s>(
-        &'s self,
-        state: &'s State,
-        to: &Region,
-        after: u64,
-    ) -> Vec<(u64, &'s Arc<Message>)> {
+    pub(super) fn waiting<'s>(&'s self, state: &'s State, to: &Region, after: u64) -> Vec<(u64, &'s Arc<Message>)> {
         let original = self.messages.range(after + 1..).take(MESSAGES_MAX);
-        let mut waiting: BTreeMap<_, _> = original
-            .map(|(number, message)| (*number, message))
-            .collect();
+        let mut waiting: BTreeMap<_, _> = original.map(|(number, message)| (*number, message)).collect();
         let current = state.outbox_after(to, after).take(MESSAGES_MAX);
         waiting.extend(current.take_while(|(number, _)| *number <= self.backlog.last));
         waiting.into_iter().take(MESSAGES_MAX).collect()

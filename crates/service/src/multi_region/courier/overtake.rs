@@ -29,8 +29,7 @@ impl Replication {
         through: u64,
     ) -> Result<(), DeliveryError> {
         let messages = &delivery.messages;
-        let (accepted, rest) =
-            messages.split_at(messages.partition_point(|(number, _)| *number <= through));
+        let (accepted, rest) = messages.split_at(messages.partition_point(|(number, _)| *number <= through));
         for key in accepted.iter().filter_map(|(_, message)| message.key()) {
             route.postponed_keys.remove(&key);
         }
@@ -46,16 +45,11 @@ impl Replication {
         };
         let (postponed, held) = {
             let state = self.group.state();
-            let postponed = state.deferrable(&route.to, through, |_, message| {
-                message.key().is_some_and(moves)
-            });
-            (
-                postponed,
-                self.faults.held_messages(&state, &route.to, through),
-            )
+            let postponed = state.deferrable(&route.to, through, |_, message| message.key().is_some_and(moves));
+            (postponed, self.faults.held_messages(&state, &route.to, through))
         };
-        let is_deferred = postponed.first() == Some(first_number)
-            && self.defer_if_blocking(&route.to, postponed, &held).await?;
+        let is_deferred =
+            postponed.first() == Some(first_number) && self.defer_if_blocking(&route.to, postponed, &held).await?;
         if !is_deferred {
             sleep(RETRY_INTERVAL).await;
         }
@@ -72,21 +66,14 @@ impl Replication {
     ) -> Result<bool, DeliveryError> {
         let is_blocking = numbers.first().is_some_and(|first| {
             let state = self.group.state();
-            let is_ready = |number| {
-                numbers.binary_search(&number).is_err() && held.binary_search(&number).is_err()
-            };
+            let is_ready = |number| numbers.binary_search(&number).is_err() && held.binary_search(&number).is_err();
             let mut later = state.outbox_after(to, *first);
             state.has(Feature::MessageDeferral) && later.any(|(number, _)| is_ready(number))
         });
         if is_blocking {
             numbers.truncate(MESSAGES_MAX);
             let to = to.clone();
-            let deferred =
-                self.log
-                    .propose_as_region(Command::DeferMessages(command::DeferMessages {
-                        to,
-                        numbers,
-                    }));
+            let deferred = self.log.propose_as_region(Command::DeferMessages(command::DeferMessages { to, numbers }));
             deferred.await.map_err(|error| error.to_string())?;
         }
         Ok(is_blocking)

@@ -8,9 +8,7 @@ use std::sync::{Arc, Weak};
 
 use keyrum_consensus::{Delivery, IdentityProgress, ReadMode, Receipt, Receiver};
 use keyrum_runtime::BoxFuture;
-use keyrum_state::{
-    Channel, Command, FEATURE_LEVEL_SUPPORTED, Feature, Message, Refusal, command, decide,
-};
+use keyrum_state::{Channel, Command, FEATURE_LEVEL_SUPPORTED, Feature, Message, Refusal, command, decide};
 use keyrum_types::{Mechanism, Region, SealedMaterial};
 
 use crate::multi_region::Replication;
@@ -22,11 +20,7 @@ use crate::{Inner, ServiceError};
 pub(crate) struct DeliveryReceiver(pub(crate) Weak<Inner>);
 
 impl Receiver for DeliveryReceiver {
-    fn receive(
-        self: Arc<Self>,
-        from: Region,
-        delivery: Delivery,
-    ) -> BoxFuture<'static, Result<Receipt, String>> {
+    fn receive(self: Arc<Self>, from: Region, delivery: Delivery) -> BoxFuture<'static, Result<Receipt, String>> {
         Box::pin(async move {
             let inner = self.0.upgrade().ok_or("the node has shut down")?;
             let replication = &inner.replication;
@@ -36,10 +30,7 @@ impl Receiver for DeliveryReceiver {
         })
     }
 
-    fn identity_progress(
-        self: Arc<Self>,
-        to: Region,
-    ) -> BoxFuture<'static, Result<IdentityProgress, String>> {
+    fn identity_progress(self: Arc<Self>, to: Region) -> BoxFuture<'static, Result<IdentityProgress, String>> {
         Box::pin(async move {
             let inner = self.0.upgrade().ok_or("the node has shut down")?;
             inner.identities.identity_progress(&to).await
@@ -54,17 +45,9 @@ impl Receiver for DeliveryReceiver {
 impl Replication {
     /// Commits a delivery from another Region to this Region's log. Returns `Committed` with the number of the last
     /// message that this Region has, or `Missing` if there is a gap before the delivery.
-    async fn accept_delivery(
-        self: &Arc<Self>,
-        from: Region,
-        delivery: Delivery,
-    ) -> Result<Receipt, String> {
+    async fn accept_delivery(self: &Arc<Self>, from: Region, delivery: Delivery) -> Result<Receipt, String> {
         let group = &self.group;
-        let Delivery {
-            after,
-            mut messages,
-            backlog,
-        } = delivery;
+        let Delivery { after, mut messages, backlog } = delivery;
         if group.state().is_removed(&from) {
             return Err(Refusal::RegionRemoved { region: from }.to_string());
         }
@@ -109,22 +92,15 @@ impl Replication {
         let sender = from.clone();
         let unwrap = move || replication.unwrap_batch(&sender, &messages);
         let messages = self.world.blocking.run(unwrap).await?;
-        let deliver = command::Deliver {
-            from,
-            after,
-            messages,
-        };
-        let deliver =
-            deliver.with_backlog(backlog.filter(|_| Feature::AtomicIdentities.applies_at(level)));
+        let deliver = command::Deliver { from, after, messages };
+        let deliver = deliver.with_backlog(backlog.filter(|_| Feature::AtomicIdentities.applies_at(level)));
         match self.log.propose_as_region(deliver).await {
             Ok(events) => {
                 // Requests from the other Region count towards this Region's request quotas.
                 self.quotas.charge_remote_requests(&events);
                 Ok(Receipt::Committed(last_number))
             }
-            Err(ServiceError::Refused(Refusal::MessagesMissing { cursor, .. })) => {
-                Ok(Receipt::Missing(cursor))
-            }
+            Err(ServiceError::Refused(Refusal::MessagesMissing { cursor, .. })) => Ok(Receipt::Missing(cursor)),
             Err(error) => Err(error.to_string()),
         }
     }
@@ -136,9 +112,7 @@ impl Replication {
     async fn respond_to_probe(&self, from: &Region, after: u64) -> Result<Receipt, String> {
         let channel = self.latest_channel(from).await?;
         Ok(match after.checked_sub(1) {
-            Some(sender_cursor) if sender_cursor < channel.delivered => {
-                Receipt::Missing(channel.delivered)
-            }
+            Some(sender_cursor) if sender_cursor < channel.delivered => Receipt::Missing(channel.delivered),
             _ => Receipt::Committed(channel.cursor),
         })
     }
@@ -161,20 +135,11 @@ impl Replication {
 
     /// Truncates a delivery before the first message that the `hold_transient` setting delays to prolong a transient
     /// key state. Returns the number of the last message already received.
-    async fn hold_back(
-        &self,
-        from: &Region,
-        after: u64,
-        messages: &mut Vec<(u64, Message)>,
-    ) -> Result<u64, String> {
+    async fn hold_back(&self, from: &Region, after: u64, messages: &mut Vec<(u64, Message)>) -> Result<u64, String> {
         // Read the latest state, because the sender would mistake a stale cursor for a log loss.
         let state = self.group.read(ReadMode::Linearizable).await;
         let state = state.map_err(|error| error.to_string())?;
-        let deliver = Command::Deliver(command::Deliver {
-            from: from.clone(),
-            after,
-            messages: messages.clone(),
-        });
+        let deliver = Command::Deliver(command::Deliver { from: from.clone(), after, messages: messages.clone() });
         // Hold nothing back from a delivery that would be rejected, so that the state machine rejects it.
         let now = self.world.clock.now();
         let events = decide(&state, None, now, &deliver).unwrap_or_default();

@@ -23,11 +23,7 @@ pub(super) trait Reseal {
     ) -> Result<SealedMaterial, String>;
 
     /// Re-encrypts an identity's secret, which is bound to `name`.
-    fn reseal_identity_secret(
-        &mut self,
-        name: &str,
-        sealed: &SealedMaterial,
-    ) -> Result<SealedMaterial, String>;
+    fn reseal_identity_secret(&mut self, name: &str, sealed: &SealedMaterial) -> Result<SealedMaterial, String>;
 }
 
 /// Re-encrypts secrets from this Region's domain key to another Region's public key.
@@ -46,10 +42,7 @@ impl Wrapper<'_> {
             let created = self.recipient_key.wrapper(self.route, entropy);
             self.secret_wrapper = Some(created.map_err(|error| error.to_string())?);
         }
-        Ok(self
-            .secret_wrapper
-            .as_ref()
-            .expect("the wrapper was created above"))
+        Ok(self.secret_wrapper.as_ref().expect("the wrapper was created above"))
     }
 }
 
@@ -67,11 +60,7 @@ impl Reseal for Wrapper<'_> {
         Ok(wrapping.wrap(name, id, &secret, &*secrets.world.entropy))
     }
 
-    fn reseal_identity_secret(
-        &mut self,
-        name: &str,
-        sealed: &SealedMaterial,
-    ) -> Result<SealedMaterial, String> {
+    fn reseal_identity_secret(&mut self, name: &str, sealed: &SealedMaterial) -> Result<SealedMaterial, String> {
         let secrets = self.secrets;
         let secret = secrets.keyring().unseal_identity(name, sealed);
         let secret = secret.map_err(|error| format!("{name}: {error}"))?;
@@ -100,11 +89,7 @@ impl Reseal for Unwrapper<'_> {
         Ok(secrets.keyring().seal(name, id, &secret, entropy))
     }
 
-    fn reseal_identity_secret(
-        &mut self,
-        name: &str,
-        sealed: &SealedMaterial,
-    ) -> Result<SealedMaterial, String> {
+    fn reseal_identity_secret(&mut self, name: &str, sealed: &SealedMaterial) -> Result<SealedMaterial, String> {
         let secret = self.secret_unwrapper.unwrap_identity(name, sealed);
         let secret = secret.map_err(|error| format!("{name}: {error}"))?;
         let entropy = &*self.secrets.world.entropy;
@@ -117,9 +102,7 @@ pub(super) fn resealed(message: &Message, reseal: &mut dyn Reseal) -> Result<Mes
     let mut message = message.clone();
     for (binding, sealed) in message.secrets_mut() {
         *sealed = match binding {
-            SecretBinding::Material(key, material) => {
-                reseal.reseal_material(key, material, sealed)?
-            }
+            SecretBinding::Material(key, material) => reseal.reseal_material(key, material, sealed)?,
             SecretBinding::Identity(name) => reseal.reseal_identity_secret(&name, sealed)?,
         };
     }
@@ -128,11 +111,7 @@ pub(super) fn resealed(message: &Message, reseal: &mut dyn Reseal) -> Result<Mes
 
 impl Replication {
     /// Returns the batch with its secrets wrapped for the Region `to`.
-    pub(crate) fn wrap_batch(
-        &self,
-        to: &Region,
-        batch: &[(u64, Arc<Message>)],
-    ) -> Result<Vec<(u64, Message)>, String> {
+    pub(crate) fn wrap_batch(&self, to: &Region, batch: &[(u64, Arc<Message>)]) -> Result<Vec<(u64, Message)>, String> {
         let from = self.group.region();
         let route = RegionRoute { from, to };
         let pinned = self.couriers.pinned_keys.borrow().get(to).copied();
@@ -142,12 +121,7 @@ impl Replication {
                  not configured with that Region's public key"
             )
         })?;
-        let mut wrapper = Wrapper {
-            secrets: &self.secrets,
-            route,
-            recipient_key: pinned,
-            secret_wrapper: None,
-        };
+        let mut wrapper = Wrapper { secrets: &self.secrets, route, recipient_key: pinned, secret_wrapper: None };
         let mut wrapped = Vec::with_capacity(batch.len());
         for (number, message) in batch {
             wrapped.push((*number, resealed(message, &mut wrapper)?));
@@ -170,10 +144,7 @@ impl Replication {
              between Regions)"
                 .to_owned()
         })?;
-        let mut unwrapper = Unwrapper {
-            secrets: &self.secrets,
-            secret_unwrapper: region_key.unwrapper(route),
-        };
+        let mut unwrapper = Unwrapper { secrets: &self.secrets, secret_unwrapper: region_key.unwrapper(route) };
         let mut unwrapped = Vec::with_capacity(messages.len());
         for (number, message) in messages {
             unwrapped.push((*number, resealed(message, &mut unwrapper)?));

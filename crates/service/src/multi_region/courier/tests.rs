@@ -11,10 +11,7 @@ use super::*;
 
 /// Returns a small message, which reports a deleted key, with this sequence number.
 fn tombstone(number: u64) -> (u64, Arc<Message>) {
-    let key = KeyRef {
-        account: "111122223333".parse().unwrap(),
-        id: keyrum_types::KeyId::multi_region([1; 16]),
-    };
+    let key = KeyRef { account: "111122223333".parse().unwrap(), id: keyrum_types::KeyId::multi_region([1; 16]) };
     let incarnation = Default::default();
     (number, Arc::new(Message::Tombstone { key, incarnation }))
 }
@@ -31,18 +28,10 @@ fn a_large_delivery_delays_the_next_one() {
     assert_eq!(batching.until(start), Some(start + BATCHING_DELAY));
     assert_eq!(batching.until(start + BATCHING_DELAY), None);
     batching.begin(start, MESSAGES_MAX, leaves_backlog);
-    assert_eq!(
-        batching.until(start),
-        None,
-        "a delivery was delayed although more messages are waiting"
-    );
+    assert_eq!(batching.until(start), None, "a delivery was delayed although more messages are waiting");
     batching.begin(start, BATCHING_THRESHOLD, empties_queue);
     batching.begin(start, BATCHING_THRESHOLD - 1, empties_queue);
-    assert_eq!(
-        batching.until(start),
-        None,
-        "a small delivery delayed the next one"
-    );
+    assert_eq!(batching.until(start), None, "a small delivery delayed the next one");
 }
 
 /// Catches a delivery of unbounded size, messages out of order, and a large message that is never sent.
@@ -81,14 +70,7 @@ async fn the_reported_age_is_that_of_the_oldest_message() {
     };
     let record_waiting = |numbers: std::ops::RangeInclusive<u64>| {
         let (oldest, sent) = numbers.into_inner();
-        couriers.record_waiting(
-            &to,
-            oldest,
-            Channel {
-                sent,
-                ..Channel::default()
-            },
-        );
+        couriers.record_waiting(&to, oldest, Channel { sent, ..Channel::default() });
     };
 
     record_waiting(1..=2);
@@ -106,9 +88,7 @@ async fn the_reported_age_is_that_of_the_oldest_message() {
 #[test]
 fn a_catch_up_ends_although_its_messages_keep_being_replaced() {
     let [home, to] = ["us-east-1", "eu-west-1"].map(|name| name.parse::<Region>().unwrap());
-    let apply = |state: &mut State, command: Command| {
-        apply_command(state, None, UnixMillis(0), &command).unwrap()
-    };
+    let apply = |state: &mut State, command: Command| apply_command(state, None, UnixMillis(0), &command).unwrap();
     let count = 2 * MESSAGES_MAX as u64 + 1;
     let change_all = |state: &mut State, round: u32| {
         for number in 0..count {
@@ -119,21 +99,11 @@ fn a_catch_up_ends_although_its_messages_keep_being_replaced() {
                 created: UnixMillis(0),
                 organization: None,
             });
-            apply(
-                state,
-                command::PutIdentity {
-                    identity,
-                    expected: None,
-                }
-                .into(),
-            );
+            apply(state, command::PutIdentity { identity, expected: None }.into());
         }
     };
     let mut state = crate::bulk_load::empty_state(&home);
-    apply(
-        &mut state,
-        command::ShareIdentities { with: to.clone() }.into(),
-    );
+    apply(&mut state, command::ShareIdentities { with: to.clone() }.into());
     let (mut route, mut sent) = (Route::new(to.clone()), Vec::new());
     for round in 0..3 {
         assert!(route.acknowledged.is_none());

@@ -22,11 +22,7 @@ const PROCESSING_MAX: Duration = Duration::from_secs(5);
 const BYTE_MS: u64 = 8;
 
 /// Returns the timeout for a delivery on a connection with this round-trip time, if one has been measured.
-pub(super) fn call_timeout(
-    adaptive: AdaptiveTimeout,
-    delivery: &Delivery,
-    round_trip: Option<Duration>,
-) -> Duration {
+pub(super) fn call_timeout(adaptive: AdaptiveTimeout, delivery: &Delivery, round_trip: Option<Duration>) -> Duration {
     let grown = adaptive.at_least(CALL_TIMEOUT);
     if grown <= PROCESSING_MAX || round_trip >= Some(SLOW_ROUND_TRIP) {
         return grown;

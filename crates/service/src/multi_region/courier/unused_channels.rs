@@ -25,10 +25,7 @@ pub(super) const CHECKS_AT_ONCE: usize = 2;
 impl Replication {
     /// Delivers one batch, or only checks the channel for divergence if it is unused. Returns whether to call this
     /// again immediately.
-    pub(super) async fn deliver_or_check(
-        self: &Arc<Self>,
-        route: &mut Route,
-    ) -> Result<bool, DeliveryError> {
+    pub(super) async fn deliver_or_check(self: &Arc<Self>, route: &mut Route) -> Result<bool, DeliveryError> {
         let permit = self.permit_to_check(route).await;
         // This checks for divergence first, and does nothing else if no message is queued.
         let result = self.deliver_batch(route).await;

@@ -19,13 +19,11 @@ const CONTEXT_PAIRS_MAX: usize = 8;
 /// Source: AWS KMS Developer Guide, "Grant constraints".
 const CONTEXT_CHARS_MAX: usize = 384;
 
-pub(super) const BOTH_GRANTEES_ERROR: ServiceError = ServiceError::GrantParameters {
-    why: "Cannot specify both GranteePrincipal and GranteeServicePrincipal.",
-};
+pub(super) const BOTH_GRANTEES_ERROR: ServiceError =
+    ServiceError::GrantParameters { why: "Cannot specify both GranteePrincipal and GranteeServicePrincipal." };
 
-pub(super) const BOTH_RETIRING_PRINCIPALS_ERROR: ServiceError = ServiceError::GrantParameters {
-    why: "Cannot specify both RetiringPrincipal and RetiringServicePrincipal.",
-};
+pub(super) const BOTH_RETIRING_PRINCIPALS_ERROR: ServiceError =
+    ServiceError::GrantParameters { why: "Cannot specify both RetiringPrincipal and RetiringServicePrincipal." };
 
 pub(super) fn invalid_parameters<T>(why: &'static str) -> Result<T, ServiceError> {
     Err(ServiceError::GrantParameters { why })
@@ -35,29 +33,19 @@ pub(super) fn invalid_parameters<T>(why: &'static str) -> Result<T, ServiceError
 /// precedes the key lookup.
 ///
 /// Deviation: AWS does not publish its error for a constraint that is too long.
-pub(super) fn validate_terms(
-    region: &Region,
-    input: CreateGrantInput,
-) -> Result<GrantTerms, ServiceError> {
+pub(super) fn validate_terms(region: &Region, input: CreateGrantInput) -> Result<GrantTerms, ServiceError> {
     let mut constraints = input.constraints;
     // An empty constraint counts as absent.
-    for context in [
-        &mut constraints.context_equals,
-        &mut constraints.context_subset,
-    ] {
+    for context in [&mut constraints.context_equals, &mut constraints.context_subset] {
         context.take_if(|pairs| pairs.is_empty());
     }
     match (&input.grantee, &input.grantee_service) {
         (Some(_), Some(_)) => return Err(BOTH_GRANTEES_ERROR),
         (None, None) => {
-            return invalid_parameters(
-                "Must include either GranteePrincipal or GranteeServicePrincipal.",
-            );
+            return invalid_parameters("Must include either GranteePrincipal or GranteeServicePrincipal.");
         }
         (None, Some(_)) if constraints.source_arn.is_none() => {
-            return invalid_parameters(
-                "Must include SourceArn constraint when GranteeServicePrincipal is supplied.",
-            );
+            return invalid_parameters("Must include SourceArn constraint when GranteeServicePrincipal is supplied.");
         }
         (None, Some(_)) if input.retiring.is_none() && input.retiring_service.is_none() => {
             return invalid_parameters(
@@ -70,19 +58,9 @@ pub(super) fn validate_terms(
     if input.retiring.is_some() && input.retiring_service.is_some() {
         return Err(BOTH_RETIRING_PRINCIPALS_ERROR);
     }
-    let grantee = principal(
-        region,
-        "GranteePrincipal",
-        input.grantee,
-        input.grantee_service,
-    )?;
+    let grantee = principal(region, "GranteePrincipal", input.grantee, input.grantee_service)?;
     let grantee = grantee.ok_or(ServiceError::Internal)?;
-    let retiring = principal(
-        region,
-        "RetiringPrincipal",
-        input.retiring,
-        input.retiring_service,
-    )?;
+    let retiring = principal(region, "RetiringPrincipal", input.retiring, input.retiring_service)?;
     if constraints.context_equals.is_some() && constraints.context_subset.is_some() {
         return invalid_parameters("More than one constraint supplied");
     }
@@ -104,13 +82,7 @@ pub(super) fn validate_terms(
     if operations.is_empty() {
         return invalid_parameters("Operations must not be empty.");
     }
-    Ok(GrantTerms {
-        name: input.name,
-        grantee,
-        retiring,
-        operations,
-        constraints,
-    })
+    Ok(GrantTerms { name: input.name, grantee, retiring, operations, constraints })
 }
 
 fn is_within_limits(context: &BTreeMap<String, String>) -> bool {
@@ -129,21 +101,14 @@ fn principal(
     let Some(arn) = arn else {
         return Ok(service.map(|name| service_principal(region, &name)));
     };
-    principal_account(&arn, |_| ServiceError::PrincipalIdUnknown {
-        member: arn_parameter_name,
-    })?;
+    principal_account(&arn, |_| ServiceError::PrincipalIdUnknown { member: arn_parameter_name })?;
     Ok(Some(GrantPrincipal::Aws(arn)))
 }
 
 /// Rejects the ARN of a principal that is known not to exist.
-pub(super) fn check_principal_exists(
-    state: &State,
-    principal: &GrantPrincipal,
-) -> Result<(), ServiceError> {
+pub(super) fn check_principal_exists(state: &State, principal: &GrantPrincipal) -> Result<(), ServiceError> {
     match principal {
-        GrantPrincipal::Aws(arn)
-            if !state.principal_exists(arn, keyrum_state::Enforcement::DeclaredAccounts) =>
-        {
+        GrantPrincipal::Aws(arn) if !state.principal_exists(arn, keyrum_state::Enforcement::DeclaredAccounts) => {
             Err(ServiceError::PrincipalUnknown { arn: arn.clone() })
         }
         GrantPrincipal::Aws(_) | GrantPrincipal::Service(_) => Ok(()),
@@ -153,18 +118,8 @@ pub(super) fn check_principal_exists(
 /// Returns the ID of a named grant, or `None` if the grant has no name.
 ///
 /// The same issuer, name and terms always produce the same ID, even after the grant was revoked.
-pub(super) fn named_grant_id(
-    key: KeyRef,
-    issuer: AccountId,
-    terms: &GrantTerms,
-) -> Option<GrantId> {
-    let GrantTerms {
-        name,
-        grantee,
-        retiring,
-        operations,
-        constraints,
-    } = terms;
+pub(super) fn named_grant_id(key: KeyRef, issuer: AccountId, terms: &GrantTerms) -> Option<GrantId> {
+    let GrantTerms { name, grantee, retiring, operations, constraints } = terms;
     let mut parts = vec![issuer.to_string(), name.clone()?];
     for principal in [Some(grantee), retiring.as_ref()] {
         let (kind, name) = match principal {
@@ -175,10 +130,7 @@ pub(super) fn named_grant_id(
         parts.extend([kind.to_owned(), name.to_owned()]);
     }
     // The order of the operations must not affect the ID.
-    let mut operations: Vec<_> = operations
-        .iter()
-        .map(|operation| operation.name())
-        .collect();
+    let mut operations: Vec<_> = operations.iter().map(|operation| operation.name()).collect();
     operations.sort_unstable();
     parts.push(operations.join(","));
     for context in [&constraints.context_equals, &constraints.context_subset] {
@@ -190,10 +142,7 @@ pub(super) fn named_grant_id(
     // This encodes the key together with a grant ID. That ID is not known yet, so zeros take its place.
     let key = encode_grant_ref(key, GrantId([0; 32]));
     let parts = parts.iter().map(String::as_bytes);
-    Some(GrantId(hash_parts(
-        "keyrum grant id 1",
-        [&key[..]].into_iter().chain(parts),
-    )))
+    Some(GrantId(hash_parts("keyrum grant id 1", [&key[..]].into_iter().chain(parts))))
 }
 
 /// Returns the account in a principal's ARN. Text that does not start with `arn:` counts as a unique ID, for which
@@ -207,9 +156,7 @@ pub(super) fn principal_account(
     if !arn.starts_with("arn:") {
         return Err(unique_id_error(arn));
     }
-    check_grant_principal(arn).map_err(|_| ServiceError::PrincipalMalformed {
-        arn: arn.to_owned(),
-    })
+    check_grant_principal(arn).map_err(|_| ServiceError::PrincipalMalformed { arn: arn.to_owned() })
 }
 
 /// Returns a service principal in the regional form that list responses show.

@@ -12,13 +12,9 @@ use std::time::Duration;
 
 use keyrum_crypto::UnsealError;
 use keyrum_runtime::{World, lock};
-use keyrum_state::{
-    CloudHsmBackend, KeyStore, KeyStoreBackend, KeyStoreRef, XksProxyBackend, key_store_secret_name,
-};
+use keyrum_state::{CloudHsmBackend, KeyStore, KeyStoreBackend, KeyStoreRef, XksProxyBackend, key_store_secret_name};
 use keyrum_types::{KeyId, Region, SealedMaterial};
-use keyrum_xks::{
-    CallContext, CallError, Client, Credential, Health, Hsm, MockKeyStore, ProxyError, TrustAnchor,
-};
+use keyrum_xks::{CallContext, CallError, Client, Credential, Health, Hsm, MockKeyStore, ProxyError, TrustAnchor};
 use zeroize::Zeroizing;
 
 use super::failure_log::FailureLog;
@@ -113,9 +109,7 @@ fn client_of_proxy(
         path: proxy.path.clone(),
         ca_certificates: config.ca_certificates.to_vec(),
     };
-    Client::new(world, region, &proxy_config, credential).map_err(|error| CallError::Tls {
-        cause: error.to_string(),
-    })
+    Client::new(world, region, &proxy_config, credential).map_err(|error| CallError::Tls { cause: error.to_string() })
 }
 
 /// The request metadata and the timeout for calls to a backend.
@@ -129,19 +123,11 @@ pub(super) struct BackendCall<'a> {
 
 impl<'a> BackendCall<'a> {
     /// Creates the context for a caller's operation.
-    pub(super) fn for_caller(
-        ctx: &'a RequestContext,
-        operation: &'a str,
-        store: &KeyStore,
-    ) -> Self {
+    pub(super) fn for_caller(ctx: &'a RequestContext, operation: &'a str, store: &KeyStore) -> Self {
         // The backend gets the short name, such as `s3` for `s3.us-east-1.amazonaws.com`.
         let service_names = ctx.caller.conditions.get(keyrum_authz::VIA_SERVICE);
         let via_service = service_names.and_then(|names| names.first()?.split('.').next());
-        Self {
-            principal: Some(&ctx.caller.arn),
-            via_service,
-            ..Self::for_node(ctx.request_id, operation, store)
-        }
+        Self { principal: Some(&ctx.caller.arn), via_service, ..Self::for_node(ctx.request_id, operation, store) }
     }
 
     /// Creates the context for a call that the node makes without a principal.
@@ -194,9 +180,7 @@ impl From<ServiceError> for BackendError {
 impl BackendError {
     /// Converts the error for a cryptographic operation with a key.
     pub(super) fn into_use_error(self, store: &KeyStore) -> ServiceError {
-        self.into_service_error(store, |text, _| ServiceError::KeyStoreBackendFailed {
-            text,
-        })
+        self.into_service_error(store, |text, _| ServiceError::KeyStoreBackendFailed { text })
     }
 
     /// Converts the error to a service error. For a backend's error, `build` receives the API message and the cause.
@@ -256,19 +240,12 @@ impl KeyStoreClients {
             }
             KeyStoreBackend::Cluster(cluster) => self.client_of_cluster(backends, cluster)?,
         };
-        let cached = CachedClient {
-            backend: store.backend.clone(),
-            client: client.clone(),
-        };
+        let cached = CachedClient { backend: store.backend.clone(), client: client.clone() };
         clients.insert(store_ref, cached);
         Ok(client)
     }
 
-    fn client_of_cluster(
-        &self,
-        backends: &KeyStoreBackends,
-        cluster: &CloudHsmBackend,
-    ) -> Result<Client, CallError> {
+    fn client_of_cluster(&self, backends: &KeyStoreBackends, cluster: &CloudHsmBackend) -> Result<Client, CallError> {
         let Some(config) = backends.clusters.get(&cluster.id) else {
             let id = &cluster.id;
             let message = Some(format!(
@@ -295,31 +272,18 @@ impl KeyStoreClients {
             let client = self.backend_client(store)?;
             // Return the first response, unless it is a cluster's request to log in.
             let cluster = match (send(client.clone()).await, &store.backend) {
-                (Err(error), KeyStoreBackend::Cluster(cluster))
-                    if error.is(ProxyError::NotLoggedIn) =>
-                {
-                    cluster
-                }
+                (Err(error), KeyStoreBackend::Cluster(cluster)) if error.is(ProxyError::NotLoggedIn) => cluster,
                 (response, _) => return Ok(response?),
             };
             let password = self.unseal_store_text(store, &cluster.password)?;
-            client
-                .ensure_logged_in(&password, &call_context.metadata(None))
-                .await?;
+            client.ensure_logged_in(&password, &call_context.metadata(None)).await?;
             Ok(send(client).await?)
         };
-        result
-            .await
-            .inspect_err(|failure| self.log_failure(store, call_context, failure))
+        result.await.inspect_err(|failure| self.log_failure(store, call_context, failure))
     }
 
     /// Logs the cause of a failure that the backend is responsible for.
-    pub(super) fn log_failure(
-        &self,
-        store: &KeyStore,
-        call_context: &BackendCall<'_>,
-        failure: &BackendError,
-    ) {
+    pub(super) fn log_failure(&self, store: &KeyStore, call_context: &BackendCall<'_>, failure: &BackendError) {
         if let BackendError::Remote(error) = failure {
             let failures = &self.backend_clients.failures;
             failures.log_call_error(store, &call_context.metadata(None), error);
@@ -333,29 +297,19 @@ impl KeyStoreClients {
         call_context: &BackendCall<'_>,
     ) -> Result<Health, BackendError> {
         let call = call_context.metadata(None);
-        let health = self.call_backend(store, call_context, |client| async move {
-            client.health(&call).await
-        });
+        let health = self.call_backend(store, call_context, |client| async move { client.health(&call).await });
         let health = health.await?;
         if !health.is_available() {
             let cause = "the XKS proxy reports that all of its external key managers are down: every healthStatus \
                 in ekmFleetDetails is UNAVAILABLE";
-            self.backend_clients
-                .failures
-                .log_unusable_response(store, &call, cause);
+            self.backend_clients.failures.log_unusable_response(store, &call, cause);
         }
         Ok(health)
     }
 
-    fn unseal_store_text(
-        &self,
-        store: &KeyStore,
-        sealed: &SealedMaterial,
-    ) -> Result<Zeroizing<String>, ServiceError> {
+    fn unseal_store_text(&self, store: &KeyStore, sealed: &SealedMaterial) -> Result<Zeroizing<String>, ServiceError> {
         let unsealed = self.unseal_store_secret(store.reference(), sealed)?;
-        Ok(Zeroizing::new(
-            String::from_utf8_lossy(&unsealed).into_owned(),
-        ))
+        Ok(Zeroizing::new(String::from_utf8_lossy(&unsealed).into_owned()))
     }
 
     /// Logs in to a cluster, and changes the crypto user's password to `cluster.next_password`, if there is one.
@@ -369,9 +323,7 @@ impl KeyStoreClients {
     ) -> Result<(), BackendError> {
         let client = self.backend_client(store)?;
         let next = cluster.next_password.as_ref();
-        let next = next
-            .map(|next| self.unseal_store_text(store, next))
-            .transpose()?;
+        let next = next.map(|next| self.unseal_store_text(store, next)).transpose()?;
         let call = call_context.metadata(None);
         let password = self.unseal_store_text(store, &cluster.password)?;
         // The password may be outdated. If the HSM's responses are being lost, so would its rejections be, and the retries
@@ -380,9 +332,7 @@ impl KeyStoreClients {
         client.health(&call).await?;
         Ok(match (client.log_in(&password, &call).await, &next) {
             (Ok(()), Some(next)) => client.change_password(&password, next, &call).await,
-            (Err(error), Some(next)) if error.is(ProxyError::IncorrectPassword) => {
-                client.log_in(next, &call).await
-            }
+            (Err(error), Some(next)) if error.is(ProxyError::IncorrectPassword) => client.log_in(next, &call).await,
             (result, _) => result,
         }?)
     }
@@ -392,9 +342,7 @@ impl KeyStoreClients {
 /// matter.
 fn can_reuse_client(cached: &KeyStoreBackend, current: &KeyStoreBackend) -> bool {
     match (cached, current) {
-        (KeyStoreBackend::Cluster(cached), KeyStoreBackend::Cluster(current)) => {
-            cached.id == current.id
-        }
+        (KeyStoreBackend::Cluster(cached), KeyStoreBackend::Cluster(current)) => cached.id == current.id,
         (cached, current) => cached == current,
     }
 }

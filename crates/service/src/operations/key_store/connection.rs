@@ -12,8 +12,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use keyrum_runtime::BoxFuture;
 use keyrum_state::{
-    BACKING_KEYS_MAX, Command, KeyRef, KeyStore, KeyStoreBackend, KeyStoreConnection, KeyStoreRef,
-    command,
+    BACKING_KEYS_MAX, Command, KeyRef, KeyStore, KeyStoreBackend, KeyStoreConnection, KeyStoreRef, command,
 };
 use keyrum_types::{ConnectionError, key_arn};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -84,9 +83,7 @@ impl KeyStoreClients {
             for store in &stores {
                 let store_ref = store.reference();
                 let task = match store.connection {
-                    KeyStoreConnection::Connecting | KeyStoreConnection::Disconnecting
-                        if is_leader =>
-                    {
+                    KeyStoreConnection::Connecting | KeyStoreConnection::Disconnecting if is_leader => {
                         StoreTask::CompleteAttempt(store_ref, store.attempt)
                     }
                     KeyStoreConnection::Connected => match next_checks.get(&store_ref) {
@@ -106,8 +103,7 @@ impl KeyStoreClients {
                     running.push(Box::pin(self.run_store_task(task, store)));
                 }
             }
-            if is_leader && has_orphaned_keys && active_tasks.insert(StoreTask::DestroyOrphanedKeys)
-            {
+            if is_leader && has_orphaned_keys && active_tasks.insert(StoreTask::DestroyOrphanedKeys) {
                 running.push(Box::pin(async {
                     self.destroy_orphaned_keys().await;
                     StoreTask::DestroyOrphanedKeys
@@ -115,10 +111,7 @@ impl KeyStoreClients {
             }
             // Drop the clients and health checks of stores that are no longer in use.
             let is_used = |store: &KeyStore| {
-                matches!(
-                    store.connection,
-                    KeyStoreConnection::Connected | KeyStoreConnection::Connecting
-                )
+                matches!(store.connection, KeyStoreConnection::Connected | KeyStoreConnection::Connecting)
             };
             let used = stores.iter().filter(|store| is_used(store));
             let used: BTreeSet<_> = used.map(|store| store.reference()).collect();
@@ -170,15 +163,9 @@ impl KeyStoreClients {
         let mut failure = None;
         if store.connection == KeyStoreConnection::Connecting {
             for _ in 0..CONNECT_TRIES_MAX {
-                failure = self
-                    .check_backend(store, "ConnectCustomKeyStore")
-                    .await
-                    .err();
+                failure = self.check_backend(store, "ConnectCustomKeyStore").await.err();
                 // These errors may be temporary.
-                let transient = [
-                    ConnectionError::XksProxyTimedOut,
-                    ConnectionError::NetworkErrors,
-                ];
+                let transient = [ConnectionError::XksProxyTimedOut, ConnectionError::NetworkErrors];
                 if failure.is_none_or(|why| !transient.contains(&why)) {
                     break;
                 }
@@ -199,11 +186,7 @@ impl KeyStoreClients {
     }
 
     /// Checks the health of a store's backend. A connecting CloudHSM store first logs in and changes the password.
-    async fn check_backend(
-        &self,
-        store: &KeyStore,
-        operation: &str,
-    ) -> Result<(), ConnectionError> {
+    async fn check_backend(&self, store: &KeyStore, operation: &str) -> Result<(), ConnectionError> {
         let mut request_id = [0; 16];
         self.world.entropy.fill(&mut request_id);
         let call_context = BackendCall::for_node(request_id, operation, store);
@@ -211,9 +194,7 @@ impl KeyStoreClients {
             if let (KeyStoreBackend::Cluster(cluster), KeyStoreConnection::Connecting) =
                 (&store.backend, store.connection)
             {
-                let result = self
-                    .log_in_and_rotate_password(store, cluster, &call_context)
-                    .await;
+                let result = self.log_in_and_rotate_password(store, cluster, &call_context).await;
                 result.inspect_err(|failure| self.log_failure(store, &call_context, failure))?;
             }
             self.store_health(store, &call_context).await
@@ -237,8 +218,7 @@ impl KeyStoreClients {
         let orphaned: Vec<_> = {
             let state = self.group.state();
             let keys = state.backing_keys_to_destroy().take(BACKING_KEYS_MAX);
-            keys.map(|(key, _)| (key, state.key_store_of(key).cloned()))
-                .collect()
+            keys.map(|(key, _)| (key, state.key_store_of(key).cloned())).collect()
         };
         // Each key leaves the queue, with a record of whether it was destroyed.
         let mut ended = Vec::new();
@@ -253,9 +233,7 @@ impl KeyStoreClients {
         }
         if let Err(error) = self
             .log
-            .propose_as_region(Command::FinishBackingKeyCleanup(
-                command::FinishBackingKeyCleanup { ended },
-            ))
+            .propose_as_region(Command::FinishBackingKeyCleanup(command::FinishBackingKeyCleanup { ended }))
             .await
         {
             tracing::debug!(%error, "cannot write the result of deleting keys from CloudHSM clusters to the Raft log");
@@ -270,9 +248,8 @@ impl KeyStoreClients {
         let call_context = BackendCall::for_node(request_id, "DeleteKey", store);
         let arn = &key_arn(self.group.region(), key.account, key.id);
         let call = call_context.metadata(Some(arn));
-        let destroyed = self.call_backend(store, &call_context, |client| async move {
-            client.destroy_key(arn, &call).await
-        });
+        let destroyed =
+            self.call_backend(store, &call_context, |client| async move { client.destroy_key(arn, &call).await });
         destroyed.await.is_ok()
     }
 }

@@ -20,12 +20,7 @@ pub(super) struct FailureLog(Mutex<BTreeMap<String, Instant>>);
 
 impl FailureLog {
     /// Logs a request to a backend that failed.
-    pub(super) fn log_call_error(
-        &self,
-        store: &KeyStore,
-        call: &CallContext<'_>,
-        error: &CallError,
-    ) {
+    pub(super) fn log_call_error(&self, store: &KeyStore, call: &CallContext<'_>, error: &CallError) {
         match (error, &store.backend) {
             // This is the caller's own mistake, and is reported to the caller as such.
             (_, KeyStoreBackend::Cluster(_)) if error.is(ProxyError::InvalidCiphertext) => {}
@@ -37,24 +32,13 @@ impl FailureLog {
     }
 
     /// Logs a well-formed response that makes the operation fail.
-    pub(super) fn log_unusable_response(
-        &self,
-        store: &KeyStore,
-        call: &CallContext<'_>,
-        cause: &str,
-    ) {
+    pub(super) fn log_unusable_response(&self, store: &KeyStore, call: &CallContext<'_>, cause: &str) {
         self.log(store, call, &cause, &cause);
     }
 
     /// Logs a failure as a warning, or at the `info` level if the same `kind` of failure was recently logged for this
     /// store, connection attempt and operation.
-    fn log(
-        &self,
-        store: &KeyStore,
-        call: &CallContext<'_>,
-        kind: &dyn Display,
-        cause: &dyn Display,
-    ) {
+    fn log(&self, store: &KeyStore, call: &CallContext<'_>, kind: &dyn Display, cause: &dyn Display) {
         let (operation, request) = (call.operation, call.request_id);
         let backend = match &store.backend {
             KeyStoreBackend::Proxy(proxy) => &proxy.endpoint,

@@ -10,8 +10,7 @@ use std::sync::Arc;
 
 use keyrum_crypto::{EncryptionContext, OuterLayer, ParsedCiphertext, TwoLayerBlobBuilder};
 use keyrum_state::{
-    BackingKeyLink, Command, Key, KeyRef, KeyStore, KeyStoreBackend, KeyStoreRef, Refusal, State,
-    command,
+    BackingKeyLink, Command, Key, KeyRef, KeyStore, KeyStoreBackend, KeyStoreRef, Refusal, State, command,
 };
 use keyrum_types::{KeyId, KeyStoreId, Origin, key_arn};
 use keyrum_xks::{ExternalCiphertext, KeyCheckError, ProxyError};
@@ -43,17 +42,9 @@ impl<'s> BackendKey<'s> {
     /// Returns `None` if the key is not in a custom key store.
     fn of(state: &'s State, key: &Key, operation: &'static str) -> Option<Self> {
         let key_ref = key.reference();
-        let (link, store) = (
-            state.backing_key_link(key_ref)?,
-            state.key_store_of(key_ref)?,
-        );
+        let (link, store) = (state.backing_key_link(key_ref)?, state.key_store_of(key_ref)?);
         let arn = key_arn(state.region(), key.account, key.id);
-        Some(Self {
-            name: backend_key_name(store, link, &arn),
-            store,
-            arn,
-            operation,
-        })
+        Some(Self { name: backend_key_name(store, link, &arn), store, arn, operation })
     }
 }
 
@@ -70,12 +61,10 @@ impl Service {
         if !key.is_in_store() {
             return Ok(None);
         }
-        ctx.trace
-            .record_key_store(|| KeyMetadata::from_state(key, state).key_store);
+        ctx.trace.record_key_store(|| KeyMetadata::from_state(key, state).key_store);
         let backend_key = BackendKey::of(state, key, operation);
         if let Some(backend_key) = &backend_key {
-            self.quotas()
-                .charge_key_store(backend_key.store.reference())?;
+            self.quotas().charge_key_store(backend_key.store.reference())?;
         }
         Ok(backend_key)
     }
@@ -92,16 +81,10 @@ impl Service {
         let additional_data = &blob.additional_data(context);
         let call_context = BackendCall::for_caller(ctx, backend_key.operation, backend_key.store);
         let call = call_context.metadata(Some(&backend_key.arn));
-        let outer =
-            self.key_stores()
-                .call_backend(backend_key.store, &call_context, |client| async move {
-                    client
-                        .encrypt(&backend_key.name, inner, additional_data, &call)
-                        .await
-                });
-        let outer = outer
-            .await
-            .map_err(|failure| failure.into_use_error(backend_key.store))?;
+        let outer = self.key_stores().call_backend(backend_key.store, &call_context, |client| async move {
+            client.encrypt(&backend_key.name, inner, additional_data, &call).await
+        });
+        let outer = outer.await.map_err(|failure| failure.into_use_error(backend_key.store))?;
         Ok(blob.finish(&OuterLayer {
             metadata: &outer.metadata,
             initialization_vector: &outer.initialization_vector,
@@ -118,9 +101,7 @@ impl Service {
         parsed: &ParsedCiphertext<'_>,
         context: &EncryptionContext,
     ) -> Result<Zeroizing<Vec<u8>>, ServiceError> {
-        let outer = parsed
-            .outer_layer()?
-            .ok_or(ServiceError::InvalidCiphertext)?;
+        let outer = parsed.outer_layer()?.ok_or(ServiceError::InvalidCiphertext)?;
         let external_ciphertext = &ExternalCiphertext {
             ciphertext: outer.ciphertext.to_vec(),
             initialization_vector: outer.initialization_vector.to_vec(),
@@ -130,30 +111,17 @@ impl Service {
         let additional_data = &parsed.additional_data(context);
         let call_context = BackendCall::for_caller(ctx, backend_key.operation, backend_key.store);
         let call = call_context.metadata(Some(&backend_key.arn));
-        let decrypted =
-            self.key_stores()
-                .call_backend(backend_key.store, &call_context, |client| async move {
-                    client
-                        .decrypt(
-                            &backend_key.name,
-                            external_ciphertext,
-                            additional_data,
-                            &call,
-                        )
-                        .await
-                });
-        decrypted
-            .await
-            .map_err(|failure| match (failure, &backend_key.store.backend) {
-                // Only a cluster's rejection counts as an invalid ciphertext. For a proxy, the XKS specification
-                // prescribes KMSInvalidStateException.
-                (BackendError::Remote(error), KeyStoreBackend::Cluster(_))
-                    if error.is(ProxyError::InvalidCiphertext) =>
-                {
-                    ServiceError::InvalidCiphertext
-                }
-                (failure, _) => failure.into_use_error(backend_key.store),
-            })
+        let decrypted = self.key_stores().call_backend(backend_key.store, &call_context, |client| async move {
+            client.decrypt(&backend_key.name, external_ciphertext, additional_data, &call).await
+        });
+        decrypted.await.map_err(|failure| match (failure, &backend_key.store.backend) {
+            // Only a cluster's rejection counts as an invalid ciphertext. For a proxy, the XKS specification
+            // prescribes KMSInvalidStateException.
+            (BackendError::Remote(error), KeyStoreBackend::Cluster(_)) if error.is(ProxyError::InvalidCiphertext) => {
+                ServiceError::InvalidCiphertext
+            }
+            (failure, _) => failure.into_use_error(backend_key.store),
+        })
     }
 
     /// Generates random bytes in a CloudHSM cluster.
@@ -163,9 +131,7 @@ impl Service {
         store_id: &str,
         bytes: u32,
     ) -> Result<Zeroizing<Vec<u8>>, ServiceError> {
-        let id: KeyStoreId = store_id
-            .parse()
-            .map_err(|_| ServiceError::KeyStoreNotFound)?;
+        let id: KeyStoreId = store_id.parse().map_err(|_| ServiceError::KeyStoreNotFound)?;
         let account = ctx.caller.account;
         let state = self.log().read(ctx).await?;
         let store = state.key_store(KeyStoreRef { account, id }).cloned();
@@ -179,12 +145,8 @@ impl Service {
         let call = call_context.metadata(None);
         let random = self
             .key_stores()
-            .call_backend(&store, &call_context, |client| async move {
-                client.random(bytes as usize, &call).await
-            });
-        random
-            .await
-            .map_err(|failure| store_state_error(failure, &store))
+            .call_backend(&store, &call_context, |client| async move { client.random(bytes as usize, &call).await });
+        random.await.map_err(|failure| store_state_error(failure, &store))
     }
 
     /// Creates a KMS key in a custom key store, after making sure that its backend key exists.
@@ -203,10 +165,7 @@ impl Service {
             let mut random = [0; 16];
             self.inner.world.entropy.fill(&mut random);
             let key = custom_id.unwrap_or(KeyId::single_region(random));
-            let key_ref = KeyRef {
-                account: store_ref.account,
-                id: key,
-            };
+            let key_ref = KeyRef { account: store_ref.account, id: key };
             let command = Command::CreateKeyInStore(command::CreateKeyInStore {
                 key,
                 origin,
@@ -223,8 +182,7 @@ impl Service {
             let key_store = self.inner.group.state().key_store(store_ref).cloned();
             let key_store = key_store.ok_or(ServiceError::KeyStoreNotFound)?;
             let arn = key_arn(self.region(), key_ref.account, key);
-            self.prepare_backend_key(ctx, &key_store, &arn, input.xks_key_id.as_deref())
-                .await?;
+            self.prepare_backend_key(ctx, &key_store, &arn, input.xks_key_id.as_deref()).await?;
             match self.log().propose(ctx, command).await {
                 Ok(events) => {
                     let created = KeyMetadata::from_events(&events, self.region());
@@ -234,8 +192,7 @@ impl Service {
                 Err(ServiceError::Refused(Refusal::KeyExists { .. }))
                     if attempts < KEY_ID_ATTEMPTS_MAX && custom_id.is_none() => {}
                 Err(error) => {
-                    self.discard_backend_key(ctx, &key_store, &arn, &error)
-                        .await;
+                    self.discard_backend_key(ctx, &key_store, &arn, &error).await;
                     return Err(error);
                 }
             }
@@ -254,26 +211,19 @@ impl Service {
         match (&store.backend, external_key_id) {
             (KeyStoreBackend::Proxy(_), Some(external_key_id)) => {
                 let call = call_context.metadata(None);
-                let metadata =
-                    self.key_stores()
-                        .call_backend(store, &call_context, |client| async move {
-                            client.key_metadata(external_key_id, &call).await
-                        });
+                let metadata = self.key_stores().call_backend(store, &call_context, |client| async move {
+                    client.key_metadata(external_key_id, &call).await
+                });
                 let metadata = metadata.await.map_err(|failure| {
-                    failure.into_service_error(store, |text, error| {
-                        ServiceError::ExternalKeyFailed {
-                            kind: error.key_check_error(),
-                            text,
-                        }
+                    failure.into_service_error(store, |text, error| ServiceError::ExternalKeyFailed {
+                        kind: error.key_check_error(),
+                        text,
                     })
                 })?;
                 let Some(defect) = metadata.defect() else {
                     return Ok(());
                 };
-                self.key_stores()
-                    .backend_clients
-                    .failures
-                    .log_unusable_response(store, &call, defect);
+                self.key_stores().backend_clients.failures.log_unusable_response(store, &call, defect);
                 Err(ServiceError::ExternalKeyFailed {
                     kind: KeyCheckError::InvalidConfiguration,
                     text: UNSUITABLE_KEY_MESSAGE,
@@ -282,18 +232,13 @@ impl Service {
             (KeyStoreBackend::Cluster(_), None) => {
                 let call = call_context.metadata(Some(arn));
                 // The result is `false` if the cluster has too few HSMs to create a key.
-                let created =
-                    self.key_stores()
-                        .call_backend(store, &call_context, |client| async move {
-                            if client.health(&call).await?.lacks_hsms() {
-                                return Ok(false);
-                            }
-                            client.create_key(arn, &call).await.map(|()| true)
-                        });
-                if created
-                    .await
-                    .map_err(|failure| store_state_error(failure, store))?
-                {
+                let created = self.key_stores().call_backend(store, &call_context, |client| async move {
+                    if client.health(&call).await?.lacks_hsms() {
+                        return Ok(false);
+                    }
+                    client.create_key(arn, &call).await.map(|()| true)
+                });
+                if created.await.map_err(|failure| store_state_error(failure, store))? {
                     Ok(())
                 } else {
                     Err(ServiceError::ClusterTooSmall)
@@ -305,17 +250,8 @@ impl Service {
 
     /// Deletes the new key from a CloudHSM cluster after CreateKey failed, but only if it is certain that the KMS key
     /// was not created.
-    async fn discard_backend_key(
-        &self,
-        ctx: &RequestContext,
-        store: &KeyStore,
-        arn: &str,
-        error: &ServiceError,
-    ) {
-        let is_definite_failure = matches!(
-            error,
-            ServiceError::Refused(_) | ServiceError::DependencyTimeout
-        );
+    async fn discard_backend_key(&self, ctx: &RequestContext, store: &KeyStore, arn: &str, error: &ServiceError) {
+        let is_definite_failure = matches!(error, ServiceError::Refused(_) | ServiceError::DependencyTimeout);
         if !is_definite_failure || !matches!(store.backend, KeyStoreBackend::Cluster(_)) {
             return;
         }
@@ -323,9 +259,7 @@ impl Service {
         let call = call_context.metadata(Some(arn));
         let destroyed = self
             .key_stores()
-            .call_backend(store, &call_context, |client| async move {
-                client.destroy_key(arn, &call).await
-            });
+            .call_backend(store, &call_context, |client| async move { client.destroy_key(arn, &call).await });
         if destroyed.await.is_err() {
             tracing::warn!(%arn, "CreateKey failed, and the unused key that it created in the CloudHSM cluster could not be deleted");
         }
@@ -334,19 +268,16 @@ impl Service {
 
 /// Converts a cluster's error for CreateKey and GenerateRandom, for which the API has no KMSInvalidStateException.
 fn store_state_error(failure: BackendError, store: &KeyStore) -> ServiceError {
-    failure.into_service_error(store, |text, _| ServiceError::ExternalKeyFailed {
-        kind: KeyCheckError::StoreState,
-        text,
-    })
+    failure
+        .into_service_error(store, |text, _| ServiceError::ExternalKeyFailed { kind: KeyCheckError::StoreState, text })
 }
 
 fn check_connected(store: &KeyStore) -> Result<(), ServiceError> {
     match store.connection {
         keyrum_state::KeyStoreConnection::Connected => Ok(()),
-        connection => Err(ServiceError::Refused(Refusal::KeyStoreInState {
-            store: store.id,
-            state: connection.state(),
-        })),
+        connection => {
+            Err(ServiceError::Refused(Refusal::KeyStoreInState { store: store.id, state: connection.state() }))
+        }
     }
 }
 

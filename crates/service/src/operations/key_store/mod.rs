@@ -16,13 +16,11 @@ mod preflight;
 use keyrum_consensus::{Group, ReadMode};
 use keyrum_runtime::World;
 use keyrum_state::{
-    CloudHsmBackend, Command, Event, KeyStore, KeyStoreBackend, KeyStoreChanges, KeyStoreRef,
-    NoConditions, Refusal, VpcService, XksProxyBackend, command, decide, key_store_secret_name,
-    permit_account,
+    CloudHsmBackend, Command, Event, KeyStore, KeyStoreBackend, KeyStoreChanges, KeyStoreRef, NoConditions, Refusal,
+    VpcService, XksProxyBackend, command, decide, key_store_secret_name, permit_account,
 };
 use keyrum_types::{
-    ConnectionError, ConnectionState, KeyStoreId, KeyStoreType, SealedMaterial, UnixMillis,
-    XksProxyConnectivity,
+    ConnectionError, ConnectionState, KeyStoreId, KeyStoreType, SealedMaterial, UnixMillis, XksProxyConnectivity,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -129,12 +127,7 @@ pub struct KeyStoreClients {
 }
 
 impl KeyStoreClients {
-    pub(crate) fn new(
-        group: &Group,
-        world: &World,
-        settings: &Settings,
-        log: &Arc<LogClient>,
-    ) -> Arc<Self> {
+    pub(crate) fn new(group: &Group, world: &World, settings: &Settings, log: &Arc<LogClient>) -> Arc<Self> {
         Arc::new(Self {
             group: group.clone(),
             world: world.clone(),
@@ -160,28 +153,14 @@ impl Service {
         let mut random = [0; 9];
         self.inner.world.entropy.fill(&mut random);
         let id = KeyStoreId::new(random);
-        let store = KeyStoreRef {
-            account: ctx.caller.account,
-            id,
-        };
+        let store = KeyStoreRef { account: ctx.caller.account, id };
         let name = input.name.clone().unwrap_or_default();
         let backend = self.build_backend(store, &input)?;
-        let command = Command::CreateCustomKeyStore(command::CreateCustomKeyStore {
-            store: id,
-            name,
-            backend,
-        });
+        let command = Command::CreateCustomKeyStore(command::CreateCustomKeyStore { store: id, name, backend });
         let creating = async {
             // The previewed events contain the store as it would be created.
-            if let Some(store) = self
-                .preview_command(ctx, &command)
-                .await?
-                .iter()
-                .find_map(store_in_event)
-            {
-                self.key_stores()
-                    .preflight_backend(ctx, "CreateCustomKeyStore", store)
-                    .await?;
+            if let Some(store) = self.preview_command(ctx, &command).await?.iter().find_map(store_in_event) {
+                self.key_stores().preflight_backend(ctx, "CreateCustomKeyStore", store).await?;
             }
             self.log().propose(ctx, command).await
         };
@@ -208,9 +187,7 @@ impl Service {
         id: &str,
         input: KeyStoreInput,
     ) -> Result<(), ServiceError> {
-        let store = self
-            .resolve_store_id(ctx, id, "UpdateCustomKeyStore")
-            .await?;
+        let store = self.resolve_store_id(ctx, id, "UpdateCustomKeyStore").await?;
         let changes_proxy = input.endpoint.is_some()
             || input.path.is_some()
             || input.credential.is_some()
@@ -220,9 +197,7 @@ impl Service {
         let owner = input.vpc_service_owner.clone();
         let owner = owner.unwrap_or_else(|| store.account.to_string());
         let changes = KeyStoreChanges {
-            password: input
-                .password
-                .map(|password| self.seal_secret(store, password.as_bytes())),
+            password: input.password.map(|password| self.seal_secret(store, password.as_bytes())),
             credential: input.credential.map(|credential| {
                 let secret = self.seal_secret(store, &credential.secret);
                 (credential.access_key_id, secret)
@@ -235,34 +210,21 @@ impl Service {
             vpc_service: input.vpc_service.map(|name| VpcService { name, owner }),
         };
         if changes == KeyStoreChanges::default() {
-            return Err(invalid_parameters(
-                "UpdateCustomKeyStore requires at least one property to change.",
-            ));
+            return Err(invalid_parameters("UpdateCustomKeyStore requires at least one property to change."));
         }
-        let command = Command::UpdateCustomKeyStore(command::UpdateCustomKeyStore {
-            store: store.id,
-            changes,
-        });
+        let command = Command::UpdateCustomKeyStore(command::UpdateCustomKeyStore { store: store.id, changes });
         let events = self.preview_command(ctx, &command).await?;
         if let Some(store) = events.iter().find_map(store_in_event)
             && changes_backend
         {
-            self.key_stores()
-                .preflight_backend(ctx, "UpdateCustomKeyStore", store)
-                .await?;
+            self.key_stores().preflight_backend(ctx, "UpdateCustomKeyStore", store).await?;
         }
         self.log().propose(ctx, command).await.map(drop)
     }
 
     /// Starts to connect a custom key store, and returns before it is connected.
-    pub async fn connect_custom_key_store(
-        &self,
-        ctx: &RequestContext,
-        id: &str,
-    ) -> Result<(), ServiceError> {
-        let store = self
-            .resolve_store_id(ctx, id, "ConnectCustomKeyStore")
-            .await?;
+    pub async fn connect_custom_key_store(&self, ctx: &RequestContext, id: &str) -> Result<(), ServiceError> {
+        let store = self.resolve_store_id(ctx, id, "ConnectCustomKeyStore").await?;
         // As in AWS KMS, connecting a CloudHSM store changes the crypto user's password.
         let existing = self.inner.group.state().key_store(store).cloned();
         let next_password = match existing.map(|existing| existing.kind()) {
@@ -272,41 +234,23 @@ impl Service {
             }
             Some(KeyStoreType::External) | None => None,
         };
-        let command = Command::ConnectCustomKeyStore(command::ConnectCustomKeyStore {
-            store: store.id,
-            next_password,
-        });
+        let command = Command::ConnectCustomKeyStore(command::ConnectCustomKeyStore { store: store.id, next_password });
         self.preview_command(ctx, &command).await?;
         self.log().propose(ctx, command).await.map(drop)
     }
 
     /// Starts to disconnect a custom key store. Its keys become Unavailable.
-    pub async fn disconnect_custom_key_store(
-        &self,
-        ctx: &RequestContext,
-        id: &str,
-    ) -> Result<(), ServiceError> {
-        let store = self
-            .resolve_store_id(ctx, id, "DisconnectCustomKeyStore")
-            .await?;
-        let command = Command::DisconnectCustomKeyStore(command::DisconnectCustomKeyStore {
-            store: store.id,
-        });
+    pub async fn disconnect_custom_key_store(&self, ctx: &RequestContext, id: &str) -> Result<(), ServiceError> {
+        let store = self.resolve_store_id(ctx, id, "DisconnectCustomKeyStore").await?;
+        let command = Command::DisconnectCustomKeyStore(command::DisconnectCustomKeyStore { store: store.id });
         self.preview_command(ctx, &command).await?;
         self.log().propose(ctx, command).await.map(drop)
     }
 
     /// Deletes a custom key store that has no keys.
-    pub async fn delete_custom_key_store(
-        &self,
-        ctx: &RequestContext,
-        id: &str,
-    ) -> Result<(), ServiceError> {
-        let store = self
-            .resolve_store_id(ctx, id, "DeleteCustomKeyStore")
-            .await?;
-        let command =
-            Command::DeleteCustomKeyStore(command::DeleteCustomKeyStore { store: store.id });
+    pub async fn delete_custom_key_store(&self, ctx: &RequestContext, id: &str) -> Result<(), ServiceError> {
+        let store = self.resolve_store_id(ctx, id, "DeleteCustomKeyStore").await?;
+        let command = Command::DeleteCustomKeyStore(command::DeleteCustomKeyStore { store: store.id });
         self.preview_command(ctx, &command).await?;
         self.log().propose(ctx, command).await.map(drop)
     }
@@ -322,17 +266,10 @@ impl Service {
         let action = "DescribeCustomKeyStores";
         let _permit = permit_account(&state, &ctx.caller, action, "*", &NoConditions)?;
         let account = ctx.caller.account;
-        let markers = Markers {
-            key: self.secrets().token_key(),
-            operation: action,
-            account,
-            filter: String::new(),
-        };
+        let markers = Markers { key: self.secrets().token_key(), operation: action, account, filter: String::new() };
         let found = match (&input.id, &input.name) {
             (Some(_), Some(_)) => {
-                return Err(invalid_parameters(
-                    "Specify either CustomKeyStoreId or CustomKeyStoreName, not both.",
-                ));
+                return Err(invalid_parameters("Specify either CustomKeyStoreId or CustomKeyStoreName, not both."));
             }
             (None, None) => {
                 let after = match markers.position(&input.page)? {
@@ -356,10 +293,7 @@ impl Service {
             }
         };
         let found = found.ok_or(ServiceError::KeyStoreNotFound)?;
-        Ok(Page {
-            items: vec![KeyStoreEntry::of(found)],
-            next_marker: None,
-        })
+        Ok(Page { items: vec![KeyStoreEntry::of(found)], next_marker: None })
     }
 
     /// Parses a store ID, without checking that the store exists. A malformed ID is reported only to a caller who is
@@ -405,18 +339,12 @@ impl Service {
     pub(crate) fn seal_secret(&self, store: KeyStoreRef, secret: &[u8]) -> SealedMaterial {
         let entropy = &*self.inner.world.entropy;
         let name = key_store_secret_name(store);
-        self.secrets()
-            .keyring()
-            .seal_identity(&name, secret, entropy)
+        self.secrets().keyring().seal_identity(&name, secret, entropy)
     }
 
     /// Builds the backend of a new store. The request must have all parameters of the store's type, and none of the
     /// other type.
-    fn build_backend(
-        &self,
-        store: KeyStoreRef,
-        input: &KeyStoreInput,
-    ) -> Result<KeyStoreBackend, ServiceError> {
+    fn build_backend(&self, store: KeyStoreRef, input: &KeyStoreInput) -> Result<KeyStoreBackend, ServiceError> {
         let has_cluster_parameters =
             input.cluster.is_some() || input.trust_anchor.is_some() || input.password.is_some();
         let has_proxy_parameters = input.connectivity.is_some()
@@ -427,12 +355,9 @@ impl Service {
             || input.vpc_service_owner.is_some();
         match input.kind.unwrap_or(KeyStoreType::Cloudhsm) {
             KeyStoreType::Cloudhsm => {
-                let (Some(id), Some(trust_anchor), Some(password), false) = (
-                    input.cluster.clone(),
-                    input.trust_anchor.clone(),
-                    &input.password,
-                    has_proxy_parameters,
-                ) else {
+                let (Some(id), Some(trust_anchor), Some(password), false) =
+                    (input.cluster.clone(), input.trust_anchor.clone(), &input.password, has_proxy_parameters)
+                else {
                     return Err(invalid_parameters(
                         "A custom key store of type AWS_CLOUDHSM requires CloudHsmClusterId, TrustAnchorCertificate \
                          and KeyStorePassword, and does not accept XksProxy parameters.",
@@ -480,30 +405,21 @@ impl Service {
             return false;
         }
         let unseals_to = |sealed: &SealedMaterial, secret: &[u8]| {
-            let unsealed = self
-                .key_stores()
-                .unseal_store_secret(store.reference(), sealed);
+            let unsealed = self.key_stores().unseal_store_secret(store.reference(), sealed);
             unsealed.is_ok_and(|unsealed| *unsealed == secret)
         };
         match (&store.backend, self.build_backend(store.reference(), input)) {
             (KeyStoreBackend::Cluster(stored), Ok(KeyStoreBackend::Cluster(requested))) => {
                 let password = input.password.as_ref();
                 (&stored.id, &stored.trust_anchor) == (&requested.id, &requested.trust_anchor)
-                    && password.is_some_and(|password_text| {
-                        unseals_to(&stored.password, password_text.as_bytes())
-                    })
+                    && password.is_some_and(|password_text| unseals_to(&stored.password, password_text.as_bytes()))
             }
             (KeyStoreBackend::Proxy(stored), Ok(KeyStoreBackend::Proxy(requested))) => {
                 // Sealing is randomized, so compare the secrets separately, in plaintext.
                 let secret = stored.secret.clone();
-                let has_same_settings = *stored
-                    == XksProxyBackend {
-                        secret,
-                        ..requested
-                    };
+                let has_same_settings = *stored == XksProxyBackend { secret, ..requested };
                 let credential = input.credential.as_ref();
-                has_same_settings
-                    && credential.is_some_and(|given| unseals_to(&stored.secret, &given.secret))
+                has_same_settings && credential.is_some_and(|given| unseals_to(&stored.secret, &given.secret))
             }
             _ => false,
         }

@@ -21,9 +21,7 @@ impl KeyStoreClients {
         store: &KeyStore,
     ) -> Result<(), ServiceError> {
         let result = match &store.backend {
-            KeyStoreBackend::Proxy(proxy)
-                if proxy.connectivity == XksProxyConnectivity::VpcEndpointService =>
-            {
+            KeyStoreBackend::Proxy(proxy) if proxy.connectivity == XksProxyConnectivity::VpcEndpointService => {
                 return self.preflight_vpc_service(proxy);
             }
             KeyStoreBackend::Proxy(_) => self.preflight_proxy(ctx, operation, store).await,
@@ -33,8 +31,7 @@ impl KeyStoreClients {
             }
         };
         // Drop the client, because the store may never be created.
-        self.backend_clients
-            .retain(|other| other != store.reference());
+        self.backend_clients.retain(|other| other != store.reference());
         result
     }
 
@@ -56,11 +53,7 @@ impl KeyStoreClients {
     ) -> Result<(), ServiceError> {
         let health = self.preflight_health(ctx, operation, store).await;
         let result = health.and_then(|health| {
-            if health.is_available() {
-                Ok(())
-            } else {
-                Err(CallError::from(ProxyError::DependencyTimeout).into())
-            }
+            if health.is_available() { Ok(()) } else { Err(CallError::from(ProxyError::DependencyTimeout).into()) }
         });
         result.map_err(|error| error.into_service_error(store, proxy_failed))
     }
@@ -74,9 +67,7 @@ impl KeyStoreClients {
         let config = proxies.get(&host_of(&proxy.endpoint));
         let faults = config.and_then(|config| config.mock.as_ref()?.faults().ok());
         match faults.and_then(|faults| faults.faulty_response) {
-            Some(FaultyResponse::Error(
-                error @ (ProxyError::VpcServiceNotFound | ProxyError::VpcServiceInvalid),
-            )) => {
+            Some(FaultyResponse::Error(error @ (ProxyError::VpcServiceNotFound | ProxyError::VpcServiceInvalid))) => {
                 let error = CallError::from(error);
                 Err(proxy_failed(error.proxy_message(), &error))
             }
@@ -86,11 +77,7 @@ impl KeyStoreClients {
 
     /// Checks that the trust anchor is a certificate, and that it matches the cluster's configured trust anchor, if
     /// any.
-    fn check_trust_anchor(
-        &self,
-        operation: &'static str,
-        cluster: &CloudHsmBackend,
-    ) -> Result<(), ServiceError> {
+    fn check_trust_anchor(&self, operation: &'static str, cluster: &CloudHsmBackend) -> Result<(), ServiceError> {
         let text = &cluster.trust_anchor;
         let given = TrustAnchor::from_pem(text.as_bytes());
         let config = self.backends.clusters.get(&cluster.id);
@@ -126,9 +113,7 @@ impl KeyStoreClients {
             Ok(_) => Ok(()),
             Err(BackendError::Local(error)) => Err(error),
             Err(BackendError::Remote(CallError::Rejected { error, .. })) => match error {
-                ProxyError::ClusterNotFound => Err(ServiceError::ClusterNotFound {
-                    id: cluster.id.clone(),
-                }),
+                ProxyError::ClusterNotFound => Err(ServiceError::ClusterNotFound { id: cluster.id.clone() }),
                 ProxyError::NoHsm => Err(ServiceError::ClusterNotActive),
                 _ => Ok(()),
             },
@@ -143,8 +128,5 @@ fn is_empty_certificate(text: &str) -> bool {
 }
 
 fn proxy_failed(text: &'static str, error: &CallError) -> ServiceError {
-    ServiceError::ProxyFailed {
-        kind: error.store_check_error(),
-        text,
-    }
+    ServiceError::ProxyFailed { kind: error.store_check_error(), text }
 }

@@ -13,21 +13,10 @@ use crate::testing::{OTHER, OWN, TestRegion, root_of};
 /// Returns a ciphertext under the first material of a test key, with an empty encryption context.
 fn blob(region: &TestRegion, key: KeyRef) -> Vec<u8> {
     let secret = TestRegion::secret(key.id);
-    let name = KeyName {
-        account: key.account,
-        key: key.id,
-    };
+    let name = KeyName { account: key.account, key: key.id };
     let context = EncryptionContext::new();
     let material = secret.id(key.id);
-    encrypt(
-        &secret,
-        material,
-        name,
-        &context,
-        b"plain",
-        CiphertextOrigin::Encrypt,
-        &region.entropy,
-    )
+    encrypt(&secret, material, name, &context, b"plain", CiphertextOrigin::Encrypt, &region.entropy)
 }
 
 /// Returns an encryption context whose key and value together have this many bytes.
@@ -65,9 +54,7 @@ impl<'a> Decrypt<'a> {
 
     fn check(&self, region: &TestRegion, account: &str) -> Result<KeyId, ServiceError> {
         let source = self.source();
-        source
-            .check(&region.state, &root_of(account))
-            .map(|found| found.key.id)
+        source.check(&region.state, &root_of(account)).map(|found| found.key.id)
     }
 }
 
@@ -87,18 +74,8 @@ fn a_ciphertext_names_its_key() {
     let one_arn = arn("us-east-1", OWN, one);
     let alias_arn = format!("arn:aws:kms:us-east-1:{OWN}:alias/one");
     let one_id = one.id.to_string();
-    for key_id in [
-        None,
-        Some(&*one_id),
-        Some(&*one_arn),
-        Some("alias/one"),
-        Some(&*alias_arn),
-    ] {
-        assert_eq!(
-            Decrypt::of(key_id, &blob).check(&region, OWN),
-            Ok(one.id),
-            "{key_id:?}"
-        );
+    for key_id in [None, Some(&*one_id), Some(&*one_arn), Some("alias/one"), Some(&*alias_arn)] {
+        assert_eq!(Decrypt::of(key_id, &blob).check(&region, OWN), Ok(one.id), "{key_id:?}");
     }
     let two_id = two.id.to_string();
     for key_id in [&*two_id, "alias/two"] {
@@ -129,20 +106,9 @@ fn a_ciphertext_may_use_pending_material() {
     let context = EncryptionContext::new();
     let entropy = &region.entropy;
     let sealed = region.keyring.seal(name, id, &secret, entropy);
-    let blob = encrypt(
-        &secret,
-        id,
-        name,
-        &context,
-        b"plain",
-        CiphertextOrigin::Encrypt,
-        entropy,
-    );
+    let blob = encrypt(&secret, id, name, &context, b"plain", CiphertextOrigin::Encrypt, entropy);
     let material = MaterialVersion { id, sealed };
-    region.apply(Command::RotateKeyOnDemand(command::RotateKeyOnDemand {
-        key,
-        material,
-    }));
+    region.apply(Command::RotateKeyOnDemand(command::RotateKeyOnDemand { key, material }));
     let caller = root_of(OWN);
     let key_id = key.id.to_string();
     let target = destination(&key_id, &context);
@@ -174,20 +140,14 @@ fn a_ciphertext_names_its_material() {
         let checked = decrypt.source().check(&region.state, &caller).unwrap();
         let target = destination(&id, &context);
         let found = target.look_up(&region.state, &caller).unwrap();
-        (
-            checked.material.id,
-            target.check_use(&region.state, found).unwrap().id,
-        )
+        (checked.material.id, target.check_use(&region.state, found).unwrap().id)
     };
     assert_eq!(materials(&region), (first, first));
     for byte in 2..=3 {
         let id = MaterialId([byte; 32]);
         let sealed = SealedMaterial([byte; 8].into());
         let material = MaterialVersion { id, sealed };
-        region.apply(Command::RotateKeyOnDemand(command::RotateKeyOnDemand {
-            key,
-            material,
-        }));
+        region.apply(Command::RotateKeyOnDemand(command::RotateKeyOnDemand { key, material }));
         assert_eq!(materials(&region), (first, id));
     }
 }
@@ -197,27 +157,16 @@ fn a_ciphertext_names_its_material() {
 fn absent_and_foreign_keys_return_the_same_error() {
     let mut region = TestRegion::new();
     let own = region.key(1);
-    let absent = KeyRef {
-        id: KeyId::single_region([9; 16]),
-        ..own
-    };
+    let absent = KeyRef { id: KeyId::single_region([9; 16]), ..own };
     let foreign_blob = blob(&region, own);
     let absent_blob = blob(&region, absent);
-    for (blob, account) in [
-        (&foreign_blob, OTHER),
-        (&absent_blob, OWN),
-        (&absent_blob, OTHER),
-    ] {
+    for (blob, account) in [(&foreign_blob, OTHER), (&absent_blob, OWN), (&absent_blob, OTHER)] {
         let caller = root_of(account);
         let invisible = invisible_resource(&caller, "Decrypt", DeniedResource::OfCiphertext);
         let result = Decrypt::of(None, blob).check(&region, account);
         assert_eq!(result, Err(invisible.clone()));
         // The error is the same whichever key the request names.
-        for name in [
-            own.id.to_string(),
-            absent.id.to_string(),
-            "alias/x".to_owned(),
-        ] {
+        for name in [own.id.to_string(), absent.id.to_string(), "alias/x".to_owned()] {
             let result = Decrypt::of(Some(&name), blob).check(&region, account);
             assert_eq!(result, Err(invisible.clone()), "{name}");
         }
@@ -236,18 +185,10 @@ fn an_arn_of_another_region_is_the_wrong_key() {
     let key_id = arn("eu-west-1", OWN, multi_region_key);
     let result = Decrypt::of(Some(&key_id), &multi_region_blob).check(&region, OWN);
     assert_eq!(result, Err(ServiceError::IncorrectKey));
-    let other_region = Err(ServiceError::OtherRegion {
-        region: "eu-west-1".to_owned(),
-    });
-    assert_eq!(
-        Decrypt::of(Some(&key_id), &single_blob).check(&region, OWN),
-        other_region
-    );
+    let other_region = Err(ServiceError::OtherRegion { region: "eu-west-1".to_owned() });
+    assert_eq!(Decrypt::of(Some(&key_id), &single_blob).check(&region, OWN), other_region);
     let key_id = arn("eu-west-1", OWN, single);
-    assert_eq!(
-        Decrypt::of(Some(&key_id), &single_blob).check(&region, OWN),
-        other_region
-    );
+    assert_eq!(Decrypt::of(Some(&key_id), &single_blob).check(&region, OWN), other_region);
 }
 
 /// Catches Decrypt errors in a different order than in AWS KMS. Each step adds a problem that an earlier check detects.
@@ -268,16 +209,10 @@ fn decrypt_errors_come_in_aws_order() {
     let not_for_spec = Some(ServiceError::AlgorithmNotForSpec { algorithm, spec });
     assert_eq!(check(&request, &region), not_for_spec);
     request.blob = Some(&other_material);
-    assert_eq!(
-        check(&request, &region),
-        Some(ServiceError::InvalidCiphertext)
-    );
+    assert_eq!(check(&request, &region), Some(ServiceError::InvalidCiphertext));
 
     region.apply(Command::DisableKey(command::DisableKey { key }));
-    let disabled = Refusal::WrongState {
-        key,
-        state: KeyState::Disabled,
-    };
+    let disabled = Refusal::WrongState { key, state: KeyState::Disabled };
     assert_eq!(check(&request, &region), Some(disabled.into()));
 
     let other_key = region.key(2);
@@ -288,10 +223,7 @@ fn decrypt_errors_come_in_aws_order() {
     let too_long = Some(ServiceError::InvalidContext);
     assert_eq!(check(&request, &region), too_long);
     let foreign = request.check(&region, OTHER).err();
-    let no_such = KeyRef {
-        account: OTHER.parse().unwrap(),
-        id: key.id,
-    };
+    let no_such = KeyRef { account: OTHER.parse().unwrap(), id: key.id };
     assert_eq!(foreign, Some(Refusal::NoSuchKey { key: no_such }.into()));
 }
 
@@ -306,33 +238,18 @@ fn ignoring_the_ciphertext_checks_only_authorization() {
     request.blob = None;
     assert_eq!(request.check(&region, OWN), Err(ServiceError::DryRun));
     request.key_id = None;
-    assert_eq!(
-        request.check(&region, OWN),
-        Err(ServiceError::KeyIdRequired)
-    );
+    assert_eq!(request.check(&region, OWN), Err(ServiceError::KeyIdRequired));
     let foreign = arn("us-east-1", OWN, key);
     request.key_id = Some(&foreign);
     let result = request.check(&region, OTHER);
-    assert!(
-        matches!(
-            result,
-            Err(ServiceError::Refused(Refusal::NotAuthorized(_)))
-        ),
-        "{result:?}"
-    );
+    assert!(matches!(result, Err(ServiceError::Refused(Refusal::NotAuthorized(_)))), "{result:?}");
 
     // A request may omit the ciphertext only if it is a dry run and also ignores the ciphertext.
     let (dry_run, ignore_ciphertext) = (true, true);
     assert_eq!(ciphertext_of(&None, dry_run, ignore_ciphertext), Ok(None));
     let without_dry_run = ciphertext_of(&None, !dry_run, ignore_ciphertext);
-    assert_eq!(
-        without_dry_run,
-        Err(ServiceError::IgnoreCiphertextWithoutDryRun)
-    );
-    assert_eq!(
-        ciphertext_of(&None, dry_run, !ignore_ciphertext),
-        Err(ServiceError::CiphertextRequired)
-    );
+    assert_eq!(without_dry_run, Err(ServiceError::IgnoreCiphertextWithoutDryRun));
+    assert_eq!(ciphertext_of(&None, dry_run, !ignore_ciphertext), Err(ServiceError::CiphertextRequired));
 }
 
 /// Catches a stale view that makes the final decision that a ciphertext's key or material does not exist, and a
@@ -341,10 +258,7 @@ fn ignoring_the_ciphertext_checks_only_authorization() {
 fn only_possibly_stale_errors_are_rechecked() {
     let mut region = TestRegion::new();
     let key = region.key(1);
-    let absent = KeyRef {
-        id: KeyId::single_region([9; 16]),
-        ..key
-    };
+    let absent = KeyRef { id: KeyId::single_region([9; 16]), ..key };
     let (good, unknown) = (blob(&region, key), blob(&region, absent));
     let may_be_stale = |key_id: Option<&str>, blob: &[u8]| {
         let request = Decrypt::of(key_id, blob);
@@ -363,10 +277,7 @@ fn only_possibly_stale_errors_are_rechecked() {
 
     // This material version exists only in a later state.
     let secret = TestRegion::secret(absent.id);
-    let name = KeyName {
-        account: key.account,
-        key: key.id,
-    };
+    let name = KeyName { account: key.account, key: key.id };
     let later = encrypt(
         &secret,
         secret.id(absent.id),
@@ -413,34 +324,19 @@ fn encrypt_errors_come_in_aws_order() {
         usage: KeyUsage::GenerateVerifyMac,
         operation: "Encrypt",
     };
-    assert_eq!(
-        check_destination(&region, &destination(&key_id, &empty)),
-        Some(usage)
-    );
+    assert_eq!(check_destination(&region, &destination(&key_id, &empty)), Some(usage));
 
     // An RSA key fails for the algorithm, unless the context or the key state is wrong too.
     let kind = (KeySpec::Rsa2048, KeyUsage::EncryptDecrypt);
     let rsa = region.create_key_with(OWN, KeyId::single_region([2; 16]), kind);
     let key_id = rsa.id.to_string();
-    let not_for_spec = ServiceError::AlgorithmNotForSpec {
-        algorithm: "SYMMETRIC_DEFAULT",
-        spec: KeySpec::Rsa2048,
-    };
-    assert_eq!(
-        check_destination(&region, &destination(&key_id, &empty)),
-        Some(not_for_spec)
-    );
+    let not_for_spec = ServiceError::AlgorithmNotForSpec { algorithm: "SYMMETRIC_DEFAULT", spec: KeySpec::Rsa2048 };
+    assert_eq!(check_destination(&region, &destination(&key_id, &empty)), Some(not_for_spec));
     let with_context = context(9);
     let error = check_destination(&region, &destination(&key_id, &with_context));
     assert_eq!(error, Some(ServiceError::ContextWithAsymmetric));
-    region.apply(Command::ScheduleKeyDeletion(command::ScheduleKeyDeletion {
-        key: rsa,
-        wait: WaitingDays::DEFAULT,
-    }));
-    let pending = Refusal::WrongState {
-        key: rsa,
-        state: KeyState::PendingDeletion,
-    };
+    region.apply(Command::ScheduleKeyDeletion(command::ScheduleKeyDeletion { key: rsa, wait: WaitingDays::DEFAULT }));
+    let pending = Refusal::WrongState { key: rsa, state: KeyState::PendingDeletion };
     let error = check_destination(&region, &destination(&key_id, &empty));
     assert_eq!(error, Some(pending.into()));
 
@@ -465,20 +361,11 @@ fn re_encrypt_looks_both_keys_up_first() {
         let request = Decrypt::of(None, &blob);
         let target = destination(to, &empty);
         let caller = root_of(OWN);
-        check_re_encrypt(&region.state, &caller, &request.source(), &target)
-            .map(|(from, to, _)| (from.key.id, to.id))
+        check_re_encrypt(&region.state, &caller, &request.source(), &target).map(|(from, to, _)| (from.key.id, to.id))
     };
-    let invalid = Err(ServiceError::InvalidKeyId {
-        text: "nosuchkey".to_owned(),
-    });
+    let invalid = Err(ServiceError::InvalidKeyId { text: "nosuchkey".to_owned() });
     assert_eq!(check(&region, "nosuchkey"), invalid);
-    let disabled = |key| {
-        Err(Refusal::WrongState {
-            key,
-            state: KeyState::Disabled,
-        }
-        .into())
-    };
+    let disabled = |key| Err(Refusal::WrongState { key, state: KeyState::Disabled }.into());
     assert_eq!(check(&region, &to.id.to_string()), disabled(from));
     region.apply(Command::EnableKey(command::EnableKey { key: from }));
     assert_eq!(check(&region, &to.id.to_string()), Ok((from.id, to.id)));
@@ -514,10 +401,7 @@ fn asymmetric_ciphertexts_name_no_key() {
         request.algorithm = algorithm;
         request.check(&region, OWN)
     };
-    let (oaep, default) = (
-        EncryptionAlgorithm::RsaesOaepSha256,
-        EncryptionAlgorithm::SymmetricDefault,
-    );
+    let (oaep, default) = (EncryptionAlgorithm::RsaesOaepSha256, EncryptionAlgorithm::SymmetricDefault);
     // Any bytes pass these checks, because only decryption can validate an asymmetric ciphertext.
     assert_eq!(check(rsa, b"anything", oaep), Ok(rsa.id));
     assert_eq!(check(rsa, &symmetric_blob, oaep), Ok(rsa.id));
@@ -527,10 +411,7 @@ fn asymmetric_ciphertexts_name_no_key() {
     let incorrect = Err(ServiceError::IncorrectKey);
     assert_eq!(check(rsa, &symmetric_blob, default), incorrect);
     assert_eq!(check(signing_key, b"anything", oaep), incorrect);
-    let sm2 = ServiceError::AlgorithmNotForSpec {
-        algorithm: "SM2PKE",
-        spec: KeySpec::Rsa2048,
-    };
+    let sm2 = ServiceError::AlgorithmNotForSpec { algorithm: "SM2PKE", spec: KeySpec::Rsa2048 };
     let error = check(rsa, b"anything", EncryptionAlgorithm::Sm2Pke);
     assert_eq!(error, Err(sm2));
 }
@@ -539,14 +420,9 @@ fn asymmetric_ciphertexts_name_no_key() {
 #[test]
 fn message_types_and_lengths_are_checked() {
     use MessageType::{Digest, ExternalMu, PreHash, Raw};
-    let not_for_spec =
-        |spec, message_type| Err(ServiceError::MessageTypeNotForSpec { message_type, spec });
-    let not_for_algorithm = |algorithm, message_type| {
-        Err(ServiceError::MessageTypeNotForAlgorithm {
-            message_type,
-            algorithm,
-        })
-    };
+    let not_for_spec = |spec, message_type| Err(ServiceError::MessageTypeNotForSpec { message_type, spec });
+    let not_for_algorithm =
+        |algorithm, message_type| Err(ServiceError::MessageTypeNotForAlgorithm { message_type, algorithm });
     let bad_digest_length = |algorithm| Err(ServiceError::DigestLength { algorithm });
     let bad_mu_length = |algorithm| Err(ServiceError::MuLength { algorithm });
     let (rsa, pss) = (KeySpec::Rsa2048, SigningAlgorithm::RsassaPssSha384);
@@ -576,10 +452,7 @@ fn message_types_and_lengths_are_checked() {
         (ml_dsa, shake, ExternalMu, 65, bad_mu_length(shake)),
     ] {
         let result = check_message(spec, algorithm, message_type, bytes, "aws");
-        assert_eq!(
-            result, expected,
-            "{spec} {algorithm} {message_type} {bytes}"
-        );
+        assert_eq!(result, expected, "{spec} {algorithm} {message_type} {bytes}");
     }
     let in_china = |message_type| check_message(ed, prehashed, message_type, 64, "aws-cn");
     assert_eq!(in_china(Digest), Ok(()));
@@ -604,9 +477,7 @@ fn errors_of_other_uses_come_in_aws_order() {
     };
     let check = |key_use: &KeyUseRequest<'_>, region: &TestRegion| {
         let result = key_use.check(&region.state, &root_of(OWN));
-        result
-            .map(|(key, _)| key.id)
-            .map_err(|error| error.to_string())
+        result.map(|(key, _)| key.id).map_err(|error| error.to_string())
     };
     assert_eq!(check(&key_use, &region), Ok(key.id));
     region.apply(Command::DisableKey(command::DisableKey { key }));
@@ -629,9 +500,7 @@ fn empty_context_entries_are_accepted_only_for_decryption() {
     let mut region = TestRegion::new();
     let key = region.key(1);
     let secret = TestRegion::secret(key.id);
-    let context = |name: &str, value: &str| -> EncryptionContext {
-        [(name.to_owned(), value.to_owned())].into()
-    };
+    let context = |name: &str, value: &str| -> EncryptionContext { [(name.to_owned(), value.to_owned())].into() };
     for original_context in [context("a", ""), context("", "b")] {
         // Encrypt rejects the context.
         let access = KeyAccessRequest::new("Encrypt", "k");
@@ -648,24 +517,12 @@ fn empty_context_entries_are_accepted_only_for_decryption() {
         // A ciphertext that already has such a context still decrypts, but only with that context.
         let (id, name) = (secret.id(key.id), key_name(found));
         let entropy = &region.entropy;
-        let blob = encrypt(
-            &secret,
-            id,
-            name,
-            &original_context,
-            b"plain",
-            CiphertextOrigin::Encrypt,
-            entropy,
-        );
+        let blob = encrypt(&secret, id, name, &original_context, b"plain", CiphertextOrigin::Encrypt, entropy);
         let parsed = keyrum_crypto::parse_ciphertext(&blob).unwrap();
-        let decrypt =
-            |context| decrypt_symmetric(&parsed, &secret, &context).map(|plain| plain.to_vec());
+        let decrypt = |context| decrypt_symmetric(&parsed, &secret, &context).map(|plain| plain.to_vec());
         assert_eq!(decrypt(original_context.clone()), Ok(b"plain".to_vec()));
         assert_eq!(decrypt(context("c", "")), Err(ServiceError::InvalidContext));
-        assert_eq!(
-            decrypt(context("c", "d")),
-            Err(ServiceError::InvalidCiphertext)
-        );
+        assert_eq!(decrypt(context("c", "d")), Err(ServiceError::InvalidCiphertext));
     }
 
     // If nothing can be decrypted, the invalid context takes precedence over the later checks.

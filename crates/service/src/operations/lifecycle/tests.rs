@@ -13,16 +13,10 @@ fn validate(change: impl FnOnce(&mut CreateKeyInput)) -> Result<NewKeyKind, Serv
 /// Catches defaults that differ from the API's, and a deprecated name that is ignored.
 #[test]
 fn a_new_key_is_symmetric_by_default() {
-    let expected = NewKeyKind {
-        spec: KeySpec::SymmetricDefault,
-        usage: KeyUsage::EncryptDecrypt,
-        origin: Origin::AwsKms,
-    };
+    let expected =
+        NewKeyKind { spec: KeySpec::SymmetricDefault, usage: KeyUsage::EncryptDecrypt, origin: Origin::AwsKms };
     assert_eq!(validate(|_| {}), Ok(expected));
-    assert_eq!(
-        validate(|input| input.deprecated_spec = Some(KeySpec::SymmetricDefault)),
-        Ok(expected)
-    );
+    assert_eq!(validate(|input| input.deprecated_spec = Some(KeySpec::SymmetricDefault)), Ok(expected));
     let everything = |input: &mut CreateKeyInput| {
         input.spec = Some(KeySpec::SymmetricDefault);
         input.usage = Some(KeyUsage::EncryptDecrypt);
@@ -40,11 +34,7 @@ fn parameters_of_a_new_key_must_be_compatible() {
         input.deprecated_spec = Some(KeySpec::SymmetricDefault);
     });
     assert_eq!(twice, Err(ServiceError::SpecGivenTwice));
-    for spec in KeySpec::ALL
-        .iter()
-        .copied()
-        .filter(|spec| *spec != KeySpec::SymmetricDefault)
-    {
+    for spec in KeySpec::ALL.iter().copied().filter(|spec| *spec != KeySpec::SymmetricDefault) {
         let without_usage = validate(|input| input.spec = Some(spec));
         assert_eq!(without_usage, Err(ServiceError::UsageRequired), "{spec}");
     }
@@ -59,10 +49,7 @@ fn parameters_of_a_new_key_must_be_compatible() {
         input.spec = Some(KeySpec::Sm2);
         input.usage = Some(KeyUsage::SignVerify);
     });
-    assert_eq!(
-        sm2,
-        Err(ServiceError::SpecNotInRegion { spec: KeySpec::Sm2 })
-    );
+    assert_eq!(sm2, Err(ServiceError::SpecNotInRegion { spec: KeySpec::Sm2 }));
     // None of the parameters for a custom key store is valid on its own.
     for incompatible in [
         validate(|input| input.custom_key_store_id = Some("cks-1".to_owned())),
@@ -128,10 +115,7 @@ fn every_spec_has_its_usages() {
     }
     let china = [common, sm2, ml_dsa].join(", ");
     assert_eq!(accepted("cn-north-1", None).join(", "), china);
-    assert_eq!(
-        accepted("us-east-1", Some(Origin::External)).join(", "),
-        common
-    );
+    assert_eq!(accepted("us-east-1", Some(Origin::External)).join(", "), common);
     let imported_in_china = [common, sm2].join(", ");
     let accepted = accepted("cn-north-1", Some(Origin::External));
     assert_eq!(accepted.join(", "), imported_in_china);
@@ -148,21 +132,12 @@ fn describe_key_shows_only_the_callers_keys() {
     };
     assert_eq!(describe(OWN, &key.id.to_string()), Ok(key.id));
     assert_eq!(describe(OWN, "alias/a"), Ok(key.id));
-    let missing = keyrum_state::KeyRef {
-        account: OTHER.parse().unwrap(),
-        id: key.id,
-    };
+    let missing = keyrum_state::KeyRef { account: OTHER.parse().unwrap(), id: key.id };
     let not_found = Err(Refusal::NoSuchKey { key: missing }.into());
     assert_eq!(describe(OTHER, &key.id.to_string()), not_found);
     let arn = format!("arn:aws:kms:us-east-1:{OWN}:key/{}", key.id);
     let denied = describe(OTHER, &arn);
-    assert!(
-        matches!(
-            denied,
-            Err(ServiceError::Refused(Refusal::NotAuthorized(_)))
-        ),
-        "{denied:?}"
-    );
+    assert!(matches!(denied, Err(ServiceError::Refused(Refusal::NotAuthorized(_)))), "{denied:?}");
 }
 
 /// Catches ListKeys skipping a key between pages, showing another account's key, or returning the caller's own keys
@@ -172,21 +147,11 @@ fn list_keys_paginates_the_callers_keys() {
     let mut region = TestRegion::new();
     let mut expected: Vec<KeyId> = (1..=7).map(|byte| region.key(byte).id).collect();
     let kind = (KeySpec::SymmetricDefault, KeyUsage::EncryptDecrypt);
-    expected.push(
-        region
-            .create_key_with(OWN, KeyId::multi_region([9; 16]), kind)
-            .id,
-    );
+    expected.push(region.create_key_with(OWN, KeyId::multi_region([9; 16]), kind).id);
     region.create_key_with(OTHER, KeyId::single_region([5; 16]), kind);
     let list = |owners: &[ResourceOwner], marker: Option<String>| {
-        let page = PageRequest {
-            limit: None,
-            marker,
-        };
-        let input = ListKeysInput {
-            owners: owners.to_vec(),
-            page,
-        };
+        let page = PageRequest { limit: None, marker };
+        let input = ListKeysInput { owners: owners.to_vec(), page };
         let markers = Markers {
             key: &region.tokens,
             operation: "ListKeys",

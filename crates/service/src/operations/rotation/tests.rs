@@ -11,19 +11,13 @@ const LARGE_PAGE: usize = 100;
 
 /// Returns placeholder material whose ID repeats `byte`. It is never decrypted.
 fn material(byte: u8) -> MaterialVersion {
-    MaterialVersion {
-        id: MaterialId([byte; 32]),
-        sealed: keyrum_types::SealedMaterial([byte; 8].into()),
-    }
+    MaterialVersion { id: MaterialId([byte; 32]), sealed: keyrum_types::SealedMaterial([byte; 8].into()) }
 }
 
 /// Rotates the key on demand to `material(byte)`.
 fn rotate(region: &mut TestRegion, key: KeyRef, byte: u8) {
     let material = material(byte);
-    region.apply(Command::RotateKeyOnDemand(command::RotateKeyOnDemand {
-        key,
-        material,
-    }));
+    region.apply(Command::RotateKeyOnDemand(command::RotateKeyOnDemand { key, material }));
 }
 
 fn list(
@@ -34,14 +28,8 @@ fn list(
     marker: Option<String>,
 ) -> Result<Page<RotationEntry>, ServiceError> {
     let key = region.state.key(key).unwrap();
-    let input = ListKeyRotationsInput {
-        key_id: key.id.to_string(),
-        include,
-        page: PageRequest {
-            limit: None,
-            marker,
-        },
-    };
+    let input =
+        ListKeyRotationsInput { key_id: key.id.to_string(), include, page: PageRequest { limit: None, marker } };
     let markers = Markers {
         key: &region.tokens,
         operation: "ListKeyRotations",
@@ -59,52 +47,28 @@ fn the_status_reflects_the_setting_and_the_key_state() {
     let key = region.key(1);
     let status = |region: &TestRegion| {
         let state = &region.state;
-        rotation_status(
-            state,
-            state.key(key).unwrap(),
-            state.clock(),
-            Duration::ZERO,
-        )
+        rotation_status(state, state.key(key).unwrap(), state.clock(), Duration::ZERO)
     };
     let reported = status(&region).unwrap();
-    assert_eq!(
-        reported.key_arn,
-        format!("arn:aws:kms:us-east-1:{OWN}:key/{}", key.id)
-    );
-    assert_eq!(
-        (reported.automatic, reported.on_demand_started),
-        (None, None)
-    );
+    assert_eq!(reported.key_arn, format!("arn:aws:kms:us-east-1:{OWN}:key/{}", key.id));
+    assert_eq!((reported.automatic, reported.on_demand_started), (None, None));
     let period = RotationDays::new(90).unwrap();
-    region.apply(Command::EnableKeyRotation(command::EnableKeyRotation {
-        key,
-        period: Some(period),
-    }));
+    region.apply(Command::EnableKeyRotation(command::EnableKeyRotation { key, period: Some(period) }));
     let next = region.state.clock().plus_days(90);
     let on = Some(AutomaticRotation { period, next });
     assert_eq!(status(&region).unwrap().automatic, on);
     region.apply(Command::DisableKey(command::DisableKey { key }));
     assert_eq!(status(&region).unwrap().automatic, on);
     let wait = keyrum_types::WaitingDays::DEFAULT;
-    region.apply(Command::ScheduleKeyDeletion(command::ScheduleKeyDeletion {
-        key,
-        wait,
-    }));
+    region.apply(Command::ScheduleKeyDeletion(command::ScheduleKeyDeletion { key, wait }));
     assert_eq!(status(&region).unwrap().automatic, None);
-    region.apply(Command::CancelKeyDeletion(command::CancelKeyDeletion {
-        key,
-    }));
+    region.apply(Command::CancelKeyDeletion(command::CancelKeyDeletion { key }));
     assert_eq!(status(&region).unwrap().automatic, on);
     region.apply(Command::EnableKey(command::EnableKey { key }));
     rotate(&mut region, key, 2);
     let (reported, rotated_at) = (status(&region).unwrap(), region.state.clock());
-    assert_eq!(
-        (reported.automatic, reported.on_demand_started),
-        (on, Some(rotated_at))
-    );
-    region.apply(Command::DisableKeyRotation(command::DisableKeyRotation {
-        key,
-    }));
+    assert_eq!((reported.automatic, reported.on_demand_started), (on, Some(rotated_at)));
+    region.apply(Command::DisableKeyRotation(command::DisableKeyRotation { key }));
     assert_eq!(status(&region).unwrap().automatic, None);
 }
 
@@ -117,38 +81,21 @@ fn the_list_shows_the_state_of_each_version() {
     let reported = |region: &TestRegion, include| {
         let page = list(region, key, include, LARGE_PAGE, None).unwrap();
         assert_eq!(page.next_marker, None);
-        page.items
-            .into_iter()
-            .map(|entry| (entry.material, entry.state, entry.rotation))
-            .collect::<Vec<_>>()
+        page.items.into_iter().map(|entry| (entry.material, entry.state, entry.rotation)).collect::<Vec<_>>()
     };
     let all = Some(IncludeKeyMaterial::All);
     assert_eq!(reported(&region, None), []);
-    assert_eq!(
-        reported(&region, all),
-        [(first, KeyMaterialState::Current, None)]
-    );
+    assert_eq!(reported(&region, all), [(first, KeyMaterialState::Current, None)]);
     rotate(&mut region, key, 2);
     let at_2 = region.state.clock();
     rotate(&mut region, key, 3);
     let at_3 = region.state.clock();
     let rotations = [
-        (
-            material(2).id,
-            KeyMaterialState::NonCurrent,
-            Some((at_2, RotationKind::OnDemand)),
-        ),
-        (
-            material(3).id,
-            KeyMaterialState::Current,
-            Some((at_3, RotationKind::OnDemand)),
-        ),
+        (material(2).id, KeyMaterialState::NonCurrent, Some((at_2, RotationKind::OnDemand))),
+        (material(3).id, KeyMaterialState::Current, Some((at_3, RotationKind::OnDemand))),
     ];
     assert_eq!(reported(&region, None), rotations);
-    assert_eq!(
-        reported(&region, Some(IncludeKeyMaterial::RotationsOnly)),
-        rotations
-    );
+    assert_eq!(reported(&region, Some(IncludeKeyMaterial::RotationsOnly)), rotations);
     let everything = reported(&region, all);
     assert_eq!(everything[0], (first, KeyMaterialState::NonCurrent, None));
     assert_eq!(everything[1..], rotations);
@@ -164,12 +111,7 @@ fn an_on_demand_rotation_is_reported_for_a_limited_time() {
     let found = region.state.key(key).unwrap();
     // By default, the rotation is reported for two seconds.
     let started = |after_ms| {
-        let status = rotation_status(
-            &region.state,
-            found,
-            rotated_at.plus_ms(after_ms),
-            Duration::ZERO,
-        );
+        let status = rotation_status(&region.state, found, rotated_at.plus_ms(after_ms), Duration::ZERO);
         status.unwrap().on_demand_started
     };
     assert_eq!(started(0), Some(rotated_at));
@@ -184,10 +126,7 @@ fn an_on_demand_rotation_is_reported_for_a_limited_time() {
     // A replica's Region may have a clock that is far behind.
     let mut rotation = Rotation::clone(region.state.rotation(key).unwrap());
     rotation.rotations.last_mut().unwrap().at = rotated_at.plus_ms(2_000);
-    assert_eq!(
-        on_demand_started(&rotation, rotated_at, Duration::ZERO),
-        None
-    );
+    assert_eq!(on_demand_started(&rotation, rotated_at, Duration::ZERO), None);
 }
 
 /// Catches pending material that is omitted, or reported as a completed rotation.
@@ -196,26 +135,13 @@ fn pending_material_comes_last() {
     let mut region = TestRegion::new();
     let key = region.key(1);
     let rotation = Rotation {
-        pending: Some(PendingRotation {
-            material: material(2),
-            started: UnixMillis(5),
-            kind: RotationKind::OnDemand,
-        }),
+        pending: Some(PendingRotation { material: material(2), started: UnixMillis(5), kind: RotationKind::OnDemand }),
         ..Rotation::default()
     };
     let key = region.state.key(key).unwrap();
     let entries = versions(key, Some(&rotation), &region.state);
-    let reported: Vec<_> = entries
-        .iter()
-        .map(|entry| (entry.state, entry.rotation))
-        .collect();
-    assert_eq!(
-        reported,
-        [
-            (KeyMaterialState::Current, None),
-            (KeyMaterialState::PendingRotation, None)
-        ]
-    );
+    let reported: Vec<_> = entries.iter().map(|entry| (entry.state, entry.rotation)).collect();
+    assert_eq!(reported, [(KeyMaterialState::Current, None), (KeyMaterialState::PendingRotation, None)]);
     assert_eq!(entries[1].material, material(2).id);
 }
 
@@ -244,10 +170,7 @@ fn versions_are_listed_in_pages() {
                 // The first page's marker is invalid for another key, and for another filter.
                 let error = Err(ServiceError::InvalidMarker);
                 let marker = page.next_marker.clone();
-                assert_eq!(
-                    list(&region, other, include, page_size, marker.clone()),
-                    error
-                );
+                assert_eq!(list(&region, other, include, page_size, marker.clone()), error);
                 let other_filter = match include {
                     None => Some(IncludeKeyMaterial::All),
                     Some(_) => None,
@@ -292,9 +215,7 @@ fn other_key_types_have_no_rotations() {
         material: Some(material(1)),
     });
     let events = region.apply_as(OTHER, create_in_store).unwrap();
-    let Event::KeyCreated { key } = &events[0] else {
-        panic!("{events:?}")
-    };
+    let Event::KeyCreated { key } = &events[0] else { panic!("{events:?}") };
     let error = ServiceError::Refused(Refusal::OriginNotForOperation {
         key: key.reference(),
         origin: Origin::ExternalKeyStore,
@@ -302,8 +223,5 @@ fn other_key_types_have_no_rotations() {
     let status = rotation_status(&region.state, key, region.state.clock(), Duration::ZERO);
     assert_eq!(status, Err(error.clone()));
     let all = Some(IncludeKeyMaterial::All);
-    assert_eq!(
-        list(&region, key.reference(), all, LARGE_PAGE, None),
-        Err(error)
-    );
+    assert_eq!(list(&region, key.reference(), all, LARGE_PAGE, None), Err(error));
 }

@@ -81,11 +81,7 @@ impl Token {
 impl Service {
     /// Returns the caller behind a token for which [`is_unverified_token`] holds. `client` has the access key and the
     /// connection of the request.
-    pub async fn unverified_session(
-        &self,
-        client: &Caller,
-        token: &str,
-    ) -> Result<Caller, CredentialError> {
+    pub async fn unverified_session(&self, client: &Caller, token: &str) -> Result<Caller, CredentialError> {
         let access_key = &client.details.access_key;
         let Some(encoded) = token.strip_prefix(PREFIX) else {
             return self.identities().undeclared_session(access_key, token);
@@ -98,11 +94,7 @@ impl Service {
         // Like any other session, this one is valid in all Regions of the cluster, whatever their partition.
         let (from, to) = (token.region.partition(), self.region().partition());
         let input = AssumeRoleInput {
-            role_arn: Some(token.role_arn.replacen(
-                &format!("arn:{from}:"),
-                &format!("arn:{to}:"),
-                1,
-            )),
+            role_arn: Some(token.role_arn.replacen(&format!("arn:{from}:"), &format!("arn:{to}:"), 1)),
             issued_in: Some(token.region.clone()),
             session_name: token.session_name.clone(),
             applicant: Applicant::TrustedService(token.source_arn.clone()),
@@ -116,8 +108,6 @@ impl Service {
         // The test may have just created the role again.
         let latest = self.inner.group.read(ReadMode::Linearizable).await;
         let latest = latest.map_err(ServiceError::from)?;
-        token
-            .caller(&request, &latest, client)
-            .ok_or(CredentialError::Unknown)
+        token.caller(&request, &latest, client).ok_or(CredentialError::Unknown)
     }
 }

@@ -28,11 +28,7 @@ pub(super) fn requested(input: &AssumeRoleInput) -> Result<SessionOptions, StsEr
     for (arn, number) in input.policy_arns.iter().zip(1..) {
         check_length(&format!("policyArns.{number}.member.arn"), arn, 20..=2048)?;
     }
-    check_count(
-        "transitiveTagKeys",
-        input.transitive_tag_keys.len(),
-        TAGS_MAX,
-    )?;
+    check_count("transitiveTagKeys", input.transitive_tag_keys.len(), TAGS_MAX)?;
     let transitive_keys = input.transitive_tag_keys.iter().map(|key| {
         let missing = "The specified transitive tag key must be included in the requested tags.";
         let name = find_tag(&tags, key).ok_or(StsError::InvalidParameter(missing))?;
@@ -51,10 +47,7 @@ pub(super) fn requested(input: &AssumeRoleInput) -> Result<SessionOptions, StsEr
 /// Adds the source identity and the transitive tags of the caller's own session, which a request cannot change.
 pub(super) fn inherit(options: &mut SessionOptions, caller: &Caller) -> Result<(), StsError> {
     if let Some(inherited) = caller.source_identity()
-        && *options
-            .source_identity
-            .get_or_insert_with(|| inherited.to_owned())
-            != inherited
+        && *options.source_identity.get_or_insert_with(|| inherited.to_owned()) != inherited
     {
         let message = "The source identity is already set for this assume role session";
         return Err(StsError::Validation(message.to_owned()));
@@ -74,11 +67,7 @@ pub(super) fn inherit(options: &mut SessionOptions, caller: &Caller) -> Result<(
 }
 
 /// Checks that each managed session policy exists, and belongs to AWS or to the role's account.
-pub(super) fn check_policy_arns(
-    state: &State,
-    account: AccountId,
-    options: &SessionOptions,
-) -> Result<(), StsError> {
+pub(super) fn check_policy_arns(state: &State, account: AccountId, options: &SessionOptions) -> Result<(), StsError> {
     let account = account.to_string();
     let is_usable = |arn: &str| {
         let owner = arn.split(':').nth(4).unwrap_or_default();
@@ -102,11 +91,7 @@ fn check_count(member: &str, count: usize, max: usize) -> Result<(), StsError> {
         return Ok(());
     }
     let constraint = format!("have length less than or equal to {max}");
-    Err(constraint_violation(
-        &format!("{count} {member}"),
-        member,
-        &constraint,
-    ))
+    Err(constraint_violation(&format!("{count} {member}"), member, &constraint))
 }
 
 fn checked_policy(policy: Option<&str>) -> Result<Option<&str>, StsError> {
@@ -114,10 +99,7 @@ fn checked_policy(policy: Option<&str>) -> Result<Option<&str>, StsError> {
         return Ok(None);
     };
     check_length("policy", policy, 1..=POLICY_CHARS_MAX)?;
-    if !policy
-        .chars()
-        .all(|c| matches!(c, '\t' | '\n' | '\r' | ' '..='\u{ff}'))
-    {
+    if !policy.chars().all(|c| matches!(c, '\t' | '\n' | '\r' | ' '..='\u{ff}')) {
         let constraint = r"satisfy regular expression pattern: [\u0009\u000A\u000D\u0020-\u00FF]+";
         return Err(constraint_violation(policy, "policy", constraint));
     }
@@ -137,8 +119,7 @@ fn checked_tags(tags: &[(String, String)]) -> Result<Vec<(String, String)>, StsE
         let allowed = |c: char| c.is_alphanumeric() || c.is_whitespace() || "_.:/=+-@".contains(c);
         for (part, text) in [("key", name), ("value", value)] {
             if !text.chars().all(allowed) {
-                let constraint =
-                    "satisfy regular expression pattern: [\\p{L}\\p{Z}\\p{N}_.:/=+\\-@]*";
+                let constraint = "satisfy regular expression pattern: [\\p{L}\\p{Z}\\p{N}_.:/=+\\-@]*";
                 return Err(constraint_violation(text, &member(part), constraint));
             }
         }
@@ -149,8 +130,7 @@ fn checked_tags(tags: &[(String, String)]) -> Result<Vec<(String, String)>, StsE
         }
         if names.contains(&folded) {
             return Err(StsError::Validation(
-                "Duplicate tag keys found. Please note that Tag keys are case insensitive."
-                    .to_owned(),
+                "Duplicate tag keys found. Please note that Tag keys are case insensitive.".to_owned(),
             ));
         }
         names.push(folded);

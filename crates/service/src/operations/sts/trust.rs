@@ -6,15 +6,14 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use keyrum_authz::{
-    AuthorizationRequest, ConditionContext, ConditionValues, IdentitySide, KeyPolicy,
-    NamedPrincipal, PolicyKind, PrincipalKind, Requester, ResourceSide, decide, names_provider,
+    AuthorizationRequest, ConditionContext, ConditionValues, IdentitySide, KeyPolicy, NamedPrincipal, PolicyKind,
+    PrincipalKind, Requester, ResourceSide, decide, names_provider,
 };
 use keyrum_state::{Caller, Feature, Role, SOURCE_ACCOUNT, State, global_condition_values};
 use keyrum_types::{AccountId, IamName, PrincipalError, PrincipalName, UnixMillis};
 
 use super::{
-    AssumeRoleInput, HOUR_SECONDS, ROLE_SECONDS_MAX, RoleRequest, StsError, access_denied,
-    role_chaining_limit_error,
+    AssumeRoleInput, HOUR_SECONDS, ROLE_SECONDS_MAX, RoleRequest, StsError, access_denied, role_chaining_limit_error,
 };
 
 /// Who asks for a session of a role.
@@ -81,26 +80,21 @@ fn find_role<'s>(state: &'s State, caller: &Caller, text: &str) -> Result<&'s Ro
     arns.retain(|arn| arn.contains(":role/"));
     let expanded = state.stacks().expand_role(&wanted, &arns);
     let wanted = expanded.map_err(|error| StsError::Validation(error.to_string()))?;
-    let found = wanted
-        .resolve_role(caller.account, &arns)
-        .map_err(|error| match error {
-            PrincipalError::Invalid(_) => unknown(&[]),
-            PrincipalError::Unknown(_, similar) => unknown(&similar),
-            PrincipalError::Ambiguous(_, arns) => StsError::Validation(format!(
-                "Several accounts have a role {}, so the name is ambiguous. Use its ARN: {}.",
-                wanted.name,
-                arns.join(", ")
-            )),
-        })?;
-    let role = found
-        .account
-        .and_then(|account| state.role(account, &found.name));
+    let found = wanted.resolve_role(caller.account, &arns).map_err(|error| match error {
+        PrincipalError::Invalid(_) => unknown(&[]),
+        PrincipalError::Unknown(_, similar) => unknown(&similar),
+        PrincipalError::Ambiguous(_, arns) => StsError::Validation(format!(
+            "Several accounts have a role {}, so the name is ambiguous. Use its ARN: {}.",
+            wanted.name,
+            arns.join(", ")
+        )),
+    })?;
+    let role = found.account.and_then(|account| state.role(account, &found.name));
     let role = role.ok_or_else(|| unknown(&[]))?;
     // The path and the partition are optional, but a wrong one would fail in AWS.
     let partition = state.region().partition();
     let has_wrong_path = !wanted.path.is_empty() && wanted.path != found.path;
-    let has_wrong_prefix =
-        text.starts_with("arn:") && !text.starts_with(&format!("arn:{partition}:iam:"));
+    let has_wrong_prefix = text.starts_with("arn:") && !text.starts_with(&format!("arn:{partition}:iam:"));
     if has_wrong_path || has_wrong_prefix {
         return Err(unknown(&[role.arn(partition)]));
     }
@@ -108,28 +102,17 @@ fn find_role<'s>(state: &'s State, caller: &Caller, text: &str) -> Result<&'s Ro
 }
 
 /// Completes the request of an [`Applicant::TrustedService`] with the role's ARN and the default duration.
-pub(super) fn complete_request(
-    state: &State,
-    caller: &Caller,
-    input: &mut AssumeRoleInput,
-) -> Result<(), StsError> {
+pub(super) fn complete_request(state: &State, caller: &Caller, input: &mut AssumeRoleInput) -> Result<(), StsError> {
     let role = find_role(state, caller, input.role_arn.as_deref().unwrap_or_default())?;
     // The role's maximum does not limit the sessions of AWS services. Source: IAM API Reference, `MaxSessionDuration`.
-    let seconds = if trusted_services(role).is_empty() {
-        role.session_seconds_max
-    } else {
-        ROLE_SECONDS_MAX
-    };
+    let seconds = if trusted_services(role).is_empty() { role.session_seconds_max } else { ROLE_SECONDS_MAX };
     input.duration_seconds.get_or_insert(seconds.into());
     input.role_arn = Some(role.arn(state.region().partition()));
     Ok(())
 }
 
 fn named_principals(role: &Role) -> impl Iterator<Item = &NamedPrincipal> {
-    role.trust
-        .parsed(PolicyKind::Trust)
-        .into_iter()
-        .flat_map(|policy| policy.named_principals())
+    role.trust.parsed(PolicyKind::Trust).into_iter().flat_map(|policy| policy.named_principals())
 }
 
 fn trusted_services(role: &Role) -> Vec<&str> {
@@ -148,25 +131,18 @@ pub(super) fn authorize(
     role: &Role,
     now: UnixMillis,
 ) -> Result<(), StsError> {
-    let check = TrustCheck {
-        request,
-        state,
-        role,
-    };
+    let check = TrustCheck { request, state, role };
     let kind = match &request.input.applicant {
         Applicant::Caller => check.admit_caller(caller)?,
         Applicant::WebIdentity(claims) => {
             check.admit_web_identity(caller, claims.as_ref().map_err(Clone::clone)?, now)?
         }
-        Applicant::TrustedService(source_arn) => {
-            check.admit_trusted_service(caller, source_arn.as_deref())?
-        }
+        Applicant::TrustedService(source_arn) => check.admit_trusted_service(caller, source_arn.as_deref())?,
     };
     // Check the duration only after authorization, so that an unauthorized caller does not learn the role's maximum.
     if request.seconds > role.session_seconds_max && kind != PrincipalKind::Service {
         return Err(StsError::Validation(
-            "The requested DurationSeconds exceeds the MaxSessionDuration set for this role."
-                .to_owned(),
+            "The requested DurationSeconds exceeds the MaxSessionDuration set for this role.".to_owned(),
         ));
     }
     if kind == PrincipalKind::AssumedRole && request.seconds > HOUR_SECONDS {
@@ -184,38 +160,25 @@ struct TrustCheck<'r> {
 impl TrustCheck<'_> {
     fn admit_caller(&self, caller: &Caller) -> Result<PrincipalKind, StsError> {
         // An undeclared caller only poses as a root user, and may assume a role that IAM created in an undeclared account.
-        if caller.is_root()
-            && (caller.is_declared() || self.state.account_is_declared(self.role.account))
-        {
-            return Err(StsError::AccessDenied(
-                "Roles may not be assumed by root accounts.".to_owned(),
-            ));
+        if caller.is_root() && (caller.is_declared() || self.state.account_is_declared(self.role.account)) {
+            return Err(StsError::AccessDenied("Roles may not be assumed by root accounts.".to_owned()));
         }
         self.admit_resolved(caller)
     }
 
     fn admit_resolved(&self, caller: &Caller) -> Result<PrincipalKind, StsError> {
         let denied = |action| access_denied(caller, action, self.request.role_arn);
-        let resolved = self
-            .state
-            .resolve_caller(caller)
-            .ok_or_else(|| denied("AssumeRole"))?;
+        let resolved = self.state.resolve_caller(caller).ok_or_else(|| denied("AssumeRole"))?;
         let requester = resolved.requester();
         let action = self.denied_action(caller, requester, &resolved.identity_policies());
         action.map_or(Ok(requester.kind), |action| Err(denied(action)))
     }
 
-    fn admit_trusted_service(
-        &self,
-        caller: &Caller,
-        source_arn: Option<&str>,
-    ) -> Result<PrincipalKind, StsError> {
+    fn admit_trusted_service(&self, caller: &Caller, source_arn: Option<&str>) -> Result<PrincipalKind, StsError> {
         let (role_arn, services) = (self.request.role_arn, trusted_services(self.role));
         if services.is_empty() {
-            let root = Caller {
-                details: caller.details.clone(),
-                ..Caller::root(self.state.region(), self.role.account)
-            };
+            let root =
+                Caller { details: caller.details.clone(), ..Caller::root(self.state.region(), self.role.account) };
             return self.admit_resolved(&root).map_err(|_| {
                 StsError::AccessDenied(format!(
                     "The role {role_arn} trusts no AWS service, and does not allow its own account without conditions. \
@@ -223,20 +186,14 @@ impl TrustCheck<'_> {
                 ))
             });
         }
-        let source_account =
-            source_arn.and_then(|arn| arn.split(':').nth(4)?.parse::<AccountId>().ok());
+        let source_account = source_arn.and_then(|arn| arn.split(':').nth(4)?.parse::<AccountId>().ok());
         let source_account = source_account.unwrap_or(self.role.account).to_string();
         let is_admitted = |service: &&str| {
             let mut service = self.outsider(caller, service);
-            service
-                .conditions
-                .insert(SOURCE_ACCOUNT.to_owned(), vec![source_account.clone()]);
-            service
-                .conditions
-                .extend(source_arn.map(|arn| ("aws:sourcearn".to_owned(), vec![arn.to_owned()])));
+            service.conditions.insert(SOURCE_ACCOUNT.to_owned(), vec![source_account.clone()]);
+            service.conditions.extend(source_arn.map(|arn| ("aws:sourcearn".to_owned(), vec![arn.to_owned()])));
             let requester = requester_of(&service, PrincipalKind::Service);
-            self.denied_action(&service, requester, &IdentitySide::default())
-                .is_none()
+            self.denied_action(&service, requester, &IdentitySide::default()).is_none()
         };
         if services.iter().any(is_admitted) {
             return Ok(PrincipalKind::Service);
@@ -260,9 +217,7 @@ impl TrustCheck<'_> {
             return Err(StsError::ExpiredToken { now, expires });
         }
         if now < claims.not_before {
-            return Err(StsError::InvalidToken(
-                "The web identity token is not valid yet. Check its nbf claim.",
-            ));
+            return Err(StsError::InvalidToken("The web identity token is not valid yet. Check its nbf claim."));
         }
         let holder = self.outsider(caller, &claims.provider);
         let requester = requester_of(&holder, PrincipalKind::WebIdentity);
@@ -270,20 +225,9 @@ impl TrustCheck<'_> {
         let is_named = |named: &NamedPrincipal| matches!(named, NamedPrincipal::Federated(name) if names_provider(name, &requester));
         let why = if !named_principals(self.role).any(is_named) {
             format!("does not name the provider {provider} of its own account")
-        } else if let Some(action) =
-            self.denied_action(&holder, requester, &IdentitySide::default())
-        {
-            let claim = |name| {
-                claims
-                    .values
-                    .get(name)
-                    .map_or_else(String::new, |values| values.join(", "))
-            };
-            format!(
-                "does not allow sts:{action} for the subject {} and the audience {}",
-                claim("sub"),
-                claim("aud")
-            )
+        } else if let Some(action) = self.denied_action(&holder, requester, &IdentitySide::default()) {
+            let claim = |name| claims.values.get(name).map_or_else(String::new, |values| values.join(", "));
+            format!("does not allow sts:{action} for the subject {} and the audience {}", claim("sub"), claim("aud"))
         } else {
             return Ok(PrincipalKind::WebIdentity);
         };
@@ -308,37 +252,21 @@ impl TrustCheck<'_> {
         requester: Requester<'_>,
         policies: &IdentitySide<'_>,
     ) -> Option<&'static str> {
-        let RoleRequest {
-            input,
-            role_arn,
-            session,
-            options,
-            ..
-        } = self.request;
+        let RoleRequest { input, role_arn, session, options, .. } = self.request;
         let context = AssumeRoleContext::of(self.state, caller, self.role, input, session);
         // Inherited tags and an inherited source identity need the same permissions as requested ones.
         let needed = [
             Some(input.applicant.action()),
             (!options.tags.is_empty()).then_some("TagSession"),
-            options
-                .source_identity
-                .as_ref()
-                .map(|_| "SetSourceIdentity"),
+            options.source_identity.as_ref().map(|_| "SetSourceIdentity"),
         ];
         let mut needed = needed.into_iter().flatten();
-        needed
-            .find(|action| !is_allowed(requester, policies, self.role, role_arn, action, &context))
+        needed.find(|action| !is_allowed(requester, policies, self.role, role_arn, action, &context))
     }
 }
 
 fn requester_of(outsider: &Caller, kind: PrincipalKind) -> Requester<'_> {
-    Requester {
-        kind,
-        account: outsider.account,
-        arn: &outsider.arn,
-        role_arn: None,
-        unique_id: &outsider.arn,
-    }
+    Requester { kind, account: outsider.account, arn: &outsider.arn, role_arn: None, unique_id: &outsider.arn }
 }
 
 /// Returns whether the role's trust policy and the caller's own policies allow an action.
@@ -362,10 +290,7 @@ fn is_allowed(
     // The role takes the place of a key, and its trust policy that of the key policy.
     let resource = ResourceSide::Key {
         owner: role.account,
-        policy: role
-            .trust
-            .parsed(PolicyKind::Trust)
-            .map_or(KeyPolicy::Unparsable, KeyPolicy::Parsed),
+        policy: role.trust.parsed(PolicyKind::Trust).map_or(KeyPolicy::Unparsable, KeyPolicy::Parsed),
         grant: None,
     };
     decide(&request, caller_policies, &resource).is_ok()
@@ -380,16 +305,9 @@ struct AssumeRoleContext<'r> {
 }
 
 impl<'r> AssumeRoleContext<'r> {
-    fn of(
-        state: &'r State,
-        caller: &'r Caller,
-        role: &Role,
-        input: &AssumeRoleInput,
-        session_name: &str,
-    ) -> Self {
+    fn of(state: &'r State, caller: &'r Caller, role: &Role, input: &AssumeRoleInput, session_name: &str) -> Self {
         let one = |value: &str| ConditionValues::One(Cow::Owned(value.to_owned()));
-        let mut conditions =
-            BTreeMap::from([("sts:rolesessionname".to_owned(), one(session_name))]);
+        let mut conditions = BTreeMap::from([("sts:rolesessionname".to_owned(), one(session_name))]);
         if let Some(region) = &input.issued_in {
             conditions.insert("aws:requestedregion".to_owned(), one(region.as_str()));
         }
@@ -400,10 +318,7 @@ impl<'r> AssumeRoleContext<'r> {
             conditions.insert("sts:sourceidentity".to_owned(), one(name));
         }
         for (name, value) in &input.tags {
-            conditions.insert(
-                format!("aws:requesttag/{}", name.to_ascii_lowercase()),
-                one(value),
-            );
+            conditions.insert(format!("aws:requesttag/{}", name.to_ascii_lowercase()), one(value));
         }
         for (name, value) in &role.tags {
             let name = name.to_ascii_lowercase();
@@ -411,10 +326,7 @@ impl<'r> AssumeRoleContext<'r> {
             conditions.insert(format!("iam:resourcetag/{name}"), one(value));
         }
         let tag_keys = input.tags.iter().map(|(name, _)| name.clone()).collect();
-        for (key, names) in [
-            ("aws:tagkeys", tag_keys),
-            ("sts:transitivetagkeys", input.transitive_tag_keys.clone()),
-        ] {
+        for (key, names) in [("aws:tagkeys", tag_keys), ("sts:transitivetagkeys", input.transitive_tag_keys.clone())] {
             if !Vec::is_empty(&names) {
                 let names = names.into_iter().map(Cow::Owned).collect();
                 conditions.insert(key.to_owned(), ConditionValues::Many(names));
@@ -425,19 +337,12 @@ impl<'r> AssumeRoleContext<'r> {
                 let key = format!("{}:{claim}", claims.provider).to_ascii_lowercase();
                 let values = match &values[..] {
                     [value] => one(value),
-                    values => {
-                        ConditionValues::Many(values.iter().cloned().map(Cow::Owned).collect())
-                    }
+                    values => ConditionValues::Many(values.iter().cloned().map(Cow::Owned).collect()),
                 };
                 conditions.insert(key, values);
             }
         }
-        Self {
-            state,
-            caller,
-            owner: role.account,
-            conditions,
-        }
+        Self { state, caller, owner: role.account, conditions }
     }
 }
 

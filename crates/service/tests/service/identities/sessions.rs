@@ -9,12 +9,7 @@ async fn trust_policies_see_the_request_condition_keys() {
     let fixture = Fixture::new().await;
     let mut applied = fixture.service.group().applied();
     // Wait for feature level 6 (`Feature::CorrectedEvaluation`), whose authorization rules this test relies on.
-    while !fixture
-        .service
-        .group()
-        .state()
-        .has(Feature::CorrectedEvaluation)
-    {
+    while !fixture.service.group().state().has(Feature::CorrectedEvaluation) {
         applied.changed().await.unwrap();
     }
     let allow = |condition: &str| {
@@ -30,20 +25,11 @@ async fn trust_policies_see_the_request_condition_keys() {
         (r#"{"IpAddress":{"aws:SourceIp":"10.0.0.0/8"}}"#, false),
         (r#"{"Bool":{"aws:SecureTransport":"true"}}"#, true),
         (r#"{"StringLike":{"aws:UserAgent":"walker*"}}"#, true),
-        (
-            r#"{"StringEquals":{"aws:RequestedRegion":"us-east-1"}}"#,
-            true,
-        ),
-        (
-            r#"{"DateGreaterThan":{"aws:CurrentTime":"2023-11-14T00:00:00Z"}}"#,
-            true,
-        ),
+        (r#"{"StringEquals":{"aws:RequestedRegion":"us-east-1"}}"#, true),
+        (r#"{"DateGreaterThan":{"aws:CurrentTime":"2023-11-14T00:00:00Z"}}"#, true),
         (r#"{"NumericLessThan":{"aws:EpochTime":"1"}}"#, false),
         (r#"{"Bool":{"aws:ViaAWSService":"false"}}"#, true),
-        (
-            r#"{"StringEquals":{"aws:ResourceAccount":"111122223333"}}"#,
-            true,
-        ),
+        (r#"{"StringEquals":{"aws:ResourceAccount":"111122223333"}}"#, true),
         (r#"{"StringEquals":{"aws:PrincipalTag/team":"a"}}"#, true),
     ] {
         let mut plan = plan();
@@ -99,24 +85,12 @@ async fn a_session_needs_its_token_and_its_role() {
     assert_eq!(caller.details.unique_id, assumed.assumed_role_id);
     assert_eq!(caller.details.session_policies, [policy]);
     let conditions = &caller.conditions;
-    assert_eq!(
-        conditions["aws:principaltag/team"],
-        ["b"],
-        "the session's tag did not override the role's tag"
-    );
-    assert_eq!(
-        conditions["aws:principaltag/tier"],
-        ["1"],
-        "the session did not inherit the role's tag"
-    );
+    assert_eq!(conditions["aws:principaltag/team"], ["b"], "the session's tag did not override the role's tag");
+    assert_eq!(conditions["aws:principaltag/tier"], ["1"], "the session did not inherit the role's tag");
     assert_eq!(conditions["aws:multifactorauthpresent"], ["false"]);
     let state = service.log().latest_identities().await.unwrap();
     assert!(state.resolve_caller(caller).is_some());
-    let identity = service
-        .identities()
-        .get_caller_identity(&context(caller.clone()))
-        .await
-        .unwrap();
+    let identity = service.identities().get_caller_identity(&context(caller.clone())).await.unwrap();
     assert_eq!(identity.user_id, assumed.assumed_role_id);
 
     // The lookup fails without the token, with another access key ID, and with a truncated or empty token.
@@ -132,17 +106,11 @@ async fn a_session_needs_its_token_and_its_role() {
     }
     // A role session cannot call GetSessionToken.
     let chained = context(caller.clone());
-    let rejected = service
-        .get_session_token(&chained, Default::default())
-        .await
-        .err();
+    let rejected = service.get_session_token(&chained, Default::default()).await.err();
     assert!(matches!(rejected, Some(StsError::AccessDenied(_))));
 
     // The session is valid until the last millisecond before its expiry.
-    fixture
-        .clock
-        .0
-        .store(credentials.expires.0 - 1, Ordering::Relaxed);
+    fixture.clock.0.store(credentials.expires.0 - 1, Ordering::Relaxed);
     assert!(fixture.credentials(id, Some(token)).await.is_ok());
     fixture.clock.0.fetch_add(1, Ordering::Relaxed);
     let found = fixture.credentials(id, Some(token)).await.err();
@@ -154,28 +122,12 @@ async fn a_session_needs_its_token_and_its_role() {
     service.identities().delete_identity(&role).await.unwrap();
     let after_deletion = fixture.credentials(id, Some(token)).await.err();
     assert_eq!(after_deletion, Some(CredentialError::Unknown));
-    assert!(
-        service
-            .log()
-            .latest_identities()
-            .await
-            .unwrap()
-            .resolve_caller(caller)
-            .is_none()
-    );
+    assert!(service.log().latest_identities().await.unwrap().resolve_caller(caller).is_none());
     let report = fixture.apply(&plan(), REPLACE).await;
     assert_eq!(report.created, [role]);
     let after_recreation = fixture.credentials(id, Some(token)).await.err();
     assert_eq!(after_recreation, Some(CredentialError::Unknown));
-    assert!(
-        service
-            .log()
-            .latest_identities()
-            .await
-            .unwrap()
-            .resolve_caller(caller)
-            .is_none()
-    );
+    assert!(service.log().latest_identities().await.unwrap().resolve_caller(caller).is_none());
     fixture.shutdown().await;
 }
 
@@ -191,10 +143,7 @@ async fn assume_role_enforces_the_trust_policy_and_validates_its_input() {
     assert!(fixture.assume(&ada, |_| {}).await.is_ok());
     assert!(fixture.assume(&bob, |_| {}).await.is_ok());
     let error_text = |outcome: Result<keyrum_service::AssumeRoleOutput, StsError>| {
-        outcome
-            .err()
-            .expect("AssumeRole should have been rejected")
-            .to_string()
+        outcome.err().expect("AssumeRole should have been rejected").to_string()
     };
     let denied = |user_name: &str, action: &str, role: &str| {
         format!(
@@ -204,28 +153,17 @@ async fn assume_role_enforces_the_trust_policy_and_validates_its_input() {
     };
     // A missing external ID gets the same denial as a role that another account lacks.
     let no_external_id = fixture.assume(&ada, |input| input.external_id = None).await;
-    assert_eq!(
-        error_text(no_external_id),
-        denied("ada", "AssumeRole", ROLE)
-    );
+    assert_eq!(error_text(no_external_id), denied("ada", "AssumeRole", ROLE));
     for (role, remedy) in [
         ("arn:aws:iam::111122223333:role/deploy", Some("GetRole")),
         ("arn:aws:iam::111122223333:role/ops/Deploy", Some("GetRole")),
-        (
-            "arn:aws:iam::111122223333:role/none",
-            Some("keyrum identity apply"),
-        ),
+        ("arn:aws:iam::111122223333:role/none", Some("keyrum identity apply")),
         ("arn:aws:iam::444455556666:role/ops/deploy", None),
     ] {
         let other = fixture.assume(&ada, |input| input.role_arn = Some(role.to_owned()));
         let text = error_text(other.await);
-        let rest = text
-            .strip_prefix(&denied("ada", "AssumeRole", role))
-            .unwrap();
-        assert!(
-            remedy.map_or(rest.is_empty(), |remedy| rest.contains(remedy)),
-            "{text}"
-        );
+        let rest = text.strip_prefix(&denied("ada", "AssumeRole", role)).unwrap();
+        assert!(remedy.map_or(rest.is_empty(), |remedy| rest.contains(remedy)), "{text}");
     }
     // The trust policy lets only ada set session tags.
     let tags = vec![("a".to_owned(), "b".to_owned())];
@@ -250,67 +188,31 @@ async fn assume_role_enforces_the_trust_policy_and_validates_its_input() {
             "Value '899' at 'durationSeconds' failed to satisfy constraint: Member must have value \
              greater than or equal to 900",
         ),
-        (
-            &|input| input.duration_seconds = Some(43_201),
-            "less than or equal to 43200",
-        ),
-        (
-            &|input| input.duration_seconds = Some(7_201),
-            "exceeds the MaxSessionDuration set for this role.",
-        ),
+        (&|input| input.duration_seconds = Some(43_201), "less than or equal to 43200"),
+        (&|input| input.duration_seconds = Some(7_201), "exceeds the MaxSessionDuration set for this role."),
         (
             &|input| input.session_name = Some("x".to_owned()),
             "Value 'x' at 'roleSessionName' failed to satisfy constraint: Member must have length \
              greater than or equal to 2",
         ),
-        (
-            &|input| input.session_name = Some(long_name.clone()),
-            "or equal to 64",
-        ),
-        (
-            &|input| input.session_name = Some("a/b".to_owned()),
-            "[\\w+=,.@-]*",
-        ),
-        (
-            &|input| input.session_name = None,
-            "Value null at 'roleSessionName'",
-        ),
+        (&|input| input.session_name = Some(long_name.clone()), "or equal to 64"),
+        (&|input| input.session_name = Some("a/b".to_owned()), "[\\w+=,.@-]*"),
+        (&|input| input.session_name = None, "Value null at 'roleSessionName'"),
         (&|input| input.role_arn = None, "Value null at 'roleArn'"),
-        (
-            &|input| input.role_arn = Some("arn:aws:iam::1:role/x".to_owned()),
-            "is invalid",
-        ),
+        (&|input| input.role_arn = Some("arn:aws:iam::1:role/x".to_owned()), "is invalid"),
         (&|input| input.policy = Some("{}".to_owned()), "Statement"),
-        (
-            &|input| input.policy = Some(" ".repeat(2049)),
-            "or equal to 2048",
-        ),
-        (
-            &|input| {
-                input.tags = ["A", "a"]
-                    .map(|name| (name.to_owned(), String::new()))
-                    .into()
-            },
-            "Duplicate tag keys",
-        ),
-        (
-            &|input| input.tags = vec![("aws:a".to_owned(), String::new())],
-            "begin with aws:",
-        ),
+        (&|input| input.policy = Some(" ".repeat(2049)), "or equal to 2048"),
+        (&|input| input.tags = ["A", "a"].map(|name| (name.to_owned(), String::new())).into(), "Duplicate tag keys"),
+        (&|input| input.tags = vec![("aws:a".to_owned(), String::new())], "begin with aws:"),
     ] {
         let rejected = error_text(fixture.assume(&ada, change).await);
         assert!(rejected.contains(expected_text), "{rejected}");
     }
 
     // GetSessionToken returns credentials for the same user.
-    let input = keyrum_service::GetSessionTokenInput {
-        duration_seconds: Some(900),
-        token_bytes_min: None,
-    };
+    let input = keyrum_service::GetSessionTokenInput { duration_seconds: Some(900), token_bytes_min: None };
     let user_session = service.get_session_token(&ada, input).await.ok().unwrap();
-    let found = fixture
-        .credentials(&user_session.access_key, Some(&user_session.token))
-        .await;
+    let found = fixture.credentials(&user_session.access_key, Some(&user_session.token)).await;
     let caller = found.ok().unwrap().caller;
     assert_eq!(caller.arn, ada.caller.arn);
     assert_eq!(caller.details.unique_id, ada.caller.details.unique_id);
@@ -318,9 +220,7 @@ async fn assume_role_enforces_the_trust_policy_and_validates_its_input() {
     assert!(fixture.assume(&context(caller), |_| {}).await.is_ok());
     // An account that no plan has declared cannot get a session token.
     let undeclared = Caller::root(service.region(), "444455556666".parse().unwrap());
-    let rejected = service
-        .get_session_token(&context(undeclared), Default::default())
-        .await;
+    let rejected = service.get_session_token(&context(undeclared), Default::default()).await;
     assert!(matches!(rejected.err(), Some(StsError::AccessDenied(_))));
     fixture.shutdown().await;
 }

@@ -46,11 +46,7 @@ impl Load {
         Rc::new(Self {
             seed,
             host,
-            durable: RefCell::new(
-                (0..roster.region_count())
-                    .filter(|region| *region != victim)
-                    .collect(),
-            ),
+            durable: RefCell::new((0..roster.region_count()).filter(|region| *region != victim).collect()),
             roster,
             keys: RefCell::default(),
             ciphertexts: RefCell::default(),
@@ -85,10 +81,7 @@ impl Load {
         input: Value,
     ) -> Option<Value> {
         let node: NodeLocation = *self.roster.nodes_in(region).first()?;
-        match api
-            .call_node(node, operation.name(), &input, ReadMode::Linearizable)
-            .await
-        {
+        match api.call_node(node, operation.name(), &input, ReadMode::Linearizable).await {
             Outcome::Done(response) => Some(response),
             Outcome::Refused { .. } | Outcome::NotDone(_) | Outcome::Unknown(_) => None,
         }
@@ -102,10 +95,7 @@ impl Load {
             while !self.should_stop.get() {
                 // A client that waited for every response would soon only wait for the failed Region.
                 let time_limit = Duration::from_millis(400);
-                if tokio::time::timeout(time_limit, self.change_random_key(&mut api, &mut rng))
-                    .await
-                    .is_err()
-                {
+                if tokio::time::timeout(time_limit, self.change_random_key(&mut api, &mut rng)).await.is_err() {
                     api = self.new_client();
                 }
                 tokio::time::sleep(Duration::from_millis(rng.between(2, 30))).await;
@@ -119,63 +109,33 @@ impl Load {
 
     /// Creates a multi-Region key, or generates a data key under a recent key and then replicates that key, moves its
     /// primary or rotates it. Returns `None` if a request fails.
-    async fn change_random_key(
-        &self,
-        api: &mut RecordingClient,
-        rng: &mut SeededRng,
-    ) -> Option<()> {
+    async fn change_random_key(&self, api: &mut RecordingClient, rng: &mut SeededRng) -> Option<()> {
         let [region, target] = [(); 2].map(|()| rng.index(self.roster.region_count()));
         let recent = rng.index(RECENT_KEYS);
         let key = self.keys.borrow().iter().rev().nth(recent).cloned();
         // Create a key in 4% of the calls, and whenever too few keys exist.
         let Some(key) = key.filter(|_| !rng.percent(4)) else {
-            let created = self
-                .call(
-                    api,
-                    region,
-                    Operation::CreateKey,
-                    json!({ "MultiRegion": true }),
-                )
-                .await?;
-            self.keys
-                .borrow_mut()
-                .push(created["KeyMetadata"]["KeyId"].as_str()?.to_owned());
+            let created = self.call(api, region, Operation::CreateKey, json!({ "MultiRegion": true })).await?;
+            self.keys.borrow_mut().push(created["KeyMetadata"]["KeyId"].as_str()?.to_owned());
             return Some(());
         };
         // Save the ciphertext only if this Region's material is certain to survive.
         let is_durable = self.durable.borrow().contains(&region);
-        let generated = self
-            .call(
-                api,
-                region,
-                Operation::GenerateDataKey,
-                json!({ "KeyId": key, "KeySpec": "AES_256" }),
-            )
-            .await?;
+        let generated =
+            self.call(api, region, Operation::GenerateDataKey, json!({ "KeyId": key, "KeySpec": "AES_256" })).await?;
         if is_durable {
             let name = (key.clone(), generated["KeyMaterialId"].as_str()?.to_owned());
-            self.ciphertexts
-                .borrow_mut()
-                .insert(name, generated["CiphertextBlob"].clone());
+            self.ciphertexts.borrow_mut().insert(name, generated["CiphertextBlob"].clone());
         }
         // Look up the key's primary Region, and send it a random change.
-        let described = self
-            .call(api, region, Operation::DescribeKey, json!({ "KeyId": key }))
-            .await?;
+        let described = self.call(api, region, Operation::DescribeKey, json!({ "KeyId": key })).await?;
         let primary = cluster::region_index(
-            described["KeyMetadata"]["MultiRegionConfiguration"]["PrimaryKey"]["Region"]
-                .as_str()?,
+            described["KeyMetadata"]["MultiRegionConfiguration"]["PrimaryKey"]["Region"].as_str()?,
         )?;
         let target = cluster::region(target);
         let (operation, input) = match rng.below(5) {
-            0 | 1 => (
-                Operation::ReplicateKey,
-                json!({ "KeyId": key, "ReplicaRegion": target }),
-            ),
-            2 | 3 => (
-                Operation::UpdatePrimaryRegion,
-                json!({ "KeyId": key, "PrimaryRegion": target }),
-            ),
+            0 | 1 => (Operation::ReplicateKey, json!({ "KeyId": key, "ReplicaRegion": target })),
+            2 | 3 => (Operation::UpdatePrimaryRegion, json!({ "KeyId": key, "PrimaryRegion": target })),
             _ => (Operation::RotateKeyOnDemand, json!({ "KeyId": key })),
         };
         self.call(api, primary, operation, input).await.map(drop)
@@ -190,26 +150,12 @@ impl Load {
             for region in &regions {
                 let node = self.roster.nodes_in(*region)[0];
                 let described = api
-                    .call_node(
-                        node,
-                        Operation::DescribeKey.name(),
-                        &json!({ "KeyId": key }),
-                        ReadMode::Linearizable,
-                    )
+                    .call_node(node, Operation::DescribeKey.name(), &json!({ "KeyId": key }), ReadMode::Linearizable)
                     .await;
-                if matches!(described, Outcome::Refused { error, .. } if error == "NotFoundException")
-                {
+                if matches!(described, Outcome::Refused { error, .. } if error == "NotFoundException") {
                     continue;
                 }
-                match api
-                    .call_node(
-                        node,
-                        Operation::Decrypt.name(),
-                        &input,
-                        ReadMode::Linearizable,
-                    )
-                    .await
-                {
+                match api.call_node(node, Operation::Decrypt.name(), &input, ReadMode::Linearizable).await {
                     Outcome::Done(_) => total += 1,
                     other => {
                         let region = cluster::region(*region);

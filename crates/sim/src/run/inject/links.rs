@@ -15,27 +15,17 @@ impl Run {
     pub(super) fn change_links(&mut self, fault_number: usize, origin: Origin, links: &[Link]) {
         let mut faulted = Vec::new();
         for link in links {
-            let (near, fault) = (
-                cluster::location_of(&link.node).host(),
-                link_fault(link, origin),
-            );
+            let (near, fault) = (cluster::location_of(&link.node).host(), link_fault(link, origin));
             for far in self.hosts_in_scope(link) {
                 // A hold also catches the segments that are already in flight, which count as its effects.
                 if fault == LinkFault::Hold {
-                    self.effects
-                        .add(fault_number, self.network.tcp.in_flight(&near, &far));
+                    self.effects.add(fault_number, self.network.tcp.in_flight(&near, &far));
                 }
-                faulted.push(FaultedLink {
-                    near: near.clone(),
-                    far,
-                    direction: link.direction,
-                    fault,
-                });
+                faulted.push(FaultedLink { near: near.clone(), far, direction: link.direction, fault });
             }
         }
         if !faulted.is_empty() {
-            self.link_faults
-                .inject(fault_number, faulted, &self.network);
+            self.link_faults.inject(fault_number, faulted, &self.network);
         }
     }
 
@@ -45,9 +35,9 @@ impl Run {
         let is_affected = |other: NodeName| match scope {
             FaultScope::Nodes => other != *node,
             FaultScope::OtherRegions => other.region != node.region,
-            FaultScope::These(parties) => parties.iter().any(|party| {
-                party.region == other.region && party.node.is_none_or(|id| id == other.id)
-            }),
+            FaultScope::These(parties) => {
+                parties.iter().any(|party| party.region == other.region && party.node.is_none_or(|id| id == other.id))
+            }
             FaultScope::Clients => false,
         };
         let nodes = self
@@ -56,32 +46,21 @@ impl Run {
             .into_iter()
             .filter(|other| is_affected(cluster::node_name(*other)))
             .map(NodeLocation::host);
-        let clients = (0..CLIENT_HOSTS).filter(|host| {
-            *scope == FaultScope::Clients && link.client.is_none_or(|only| only == host + 1)
-        });
+        let clients = (0..CLIENT_HOSTS)
+            .filter(|host| *scope == FaultScope::Clients && link.client.is_none_or(|only| only == host + 1));
         nodes.chain(clients.map(client_host)).collect()
     }
 }
 
 /// Returns the change that `effects` make, if they affect only links to other Regions, and those of all of `members`.
-pub(super) fn change_between_regions(
-    effects: &[Effect],
-    members: &[NodeLocation],
-) -> Option<LinkChange> {
+pub(super) fn change_between_regions(effects: &[Effect], members: &[NodeLocation]) -> Option<LinkChange> {
     let links = effects.iter().map(|effect| match effect {
         Effect::Link(link) if link.is_between_regions() => Some(link),
         _ => None,
     });
     let links: Vec<&Link> = links.collect::<Option<_>>()?;
-    let is_affected = |member: &NodeLocation| {
-        links
-            .iter()
-            .any(|link| cluster::location_of(&link.node) == *member)
-    };
-    members
-        .iter()
-        .all(is_affected)
-        .then_some(links.first()?.change)
+    let is_affected = |member: &NodeLocation| links.iter().any(|link| cluster::location_of(&link.node) == *member);
+    members.iter().all(is_affected).then_some(links.first()?.change)
 }
 
 /// Returns how the simulated network makes a change.
@@ -89,9 +68,7 @@ fn link_fault(link: &Link, origin: Origin) -> LinkFault {
     match link.change {
         // As on real nodes, TCP delivers the traffic once the partition ends. Random partitions and one-way ones lose
         // it, so that connections must time out.
-        LinkChange::Cut if link.direction != Direction::Both || origin == Origin::Random => {
-            LinkFault::Drop
-        }
+        LinkChange::Cut if link.direction != Direction::Both || origin == Origin::Random => LinkFault::Drop,
         LinkChange::Cut | LinkChange::Hold => LinkFault::Hold,
         LinkChange::Delay { by_ms, jitter_ms } => LinkFault::Slow { by_ms, jitter_ms },
         LinkChange::Lose(share) => LinkFault::Lose((share * 1e6).round() as u64),

@@ -17,23 +17,13 @@ use crate::run::Run;
 
 impl Run {
     /// Injects a fault into the Regions of `nodes`, with each Region's latest committed state.
-    pub(super) fn inject_into_service(
-        &self,
-        number: usize,
-        nodes: &[NodeName],
-        fault: &Fault,
-    ) -> Result<(), String> {
+    pub(super) fn inject_into_service(&self, number: usize, nodes: &[NodeName], fault: &Fault) -> Result<(), String> {
         for region in BTreeSet::from_iter(nodes.iter().map(|node| index_of(&node.region))) {
             let state = self.monitors[region].state().cloned();
             let state = state.unwrap_or_else(|| State::new(cluster::region(region)));
-            let request = NodeFaultRequest {
-                number: Some(number as u64),
-                fault: fault.clone(),
-                for_ms: None,
-            };
+            let request = NodeFaultRequest { number: Some(number as u64), fault: fault.clone(), for_ms: None };
             let faults = self.machines[0].cluster.service_faults.get(region);
-            let faults =
-                faults.ok_or("only a kind of the component `Api` can affect the service")?;
+            let faults = faults.ok_or("only a kind of the component `Api` can affect the service")?;
             faults
                 .inject_with_capture(request, FaultEffects::capture(fault, Arc::new(state)))
                 .map_err(|error| error.to_string())?;

@@ -21,45 +21,28 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
             bypass_lockout_check: line.words.contains(&"bypass"),
             tags: line.tags(),
             // A key with an explicit origin gets material only if the line has the word `imported`.
-            material: (line.option("origin").is_none() || line.words.contains(&"imported"))
-                .then(|| material(1)),
+            material: (line.option("origin").is_none() || line.words.contains(&"imported")).then(|| material(1)),
         }),
         "EnableKey" => Command::EnableKey(command::EnableKey { key: line.key(0) }),
         "DisableKey" => Command::DisableKey(command::DisableKey { key: line.key(0) }),
         "ScheduleKeyDeletion" => Command::ScheduleKeyDeletion(command::ScheduleKeyDeletion {
             key: line.key(0),
-            wait: line.option("days").map_or(WaitingDays::DEFAULT, |days| {
-                WaitingDays::new(days.parse().unwrap()).unwrap()
-            }),
+            wait: line
+                .option("days")
+                .map_or(WaitingDays::DEFAULT, |days| WaitingDays::new(days.parse().unwrap()).unwrap()),
         }),
-        "CancelKeyDeletion" => {
-            Command::CancelKeyDeletion(command::CancelKeyDeletion { key: line.key(0) })
-        }
+        "CancelKeyDeletion" => Command::CancelKeyDeletion(command::CancelKeyDeletion { key: line.key(0) }),
         "UpdateKeyDescription" => Command::UpdateKeyDescription(command::UpdateKeyDescription {
             key: line.key(0),
             description: line.option("description").unwrap().to_owned(),
         }),
-        "CreateAlias" => Command::CreateAlias(command::CreateAlias {
-            alias: line.alias(0),
-            target: line.key(1),
-        }),
-        "UpdateAlias" => Command::UpdateAlias(command::UpdateAlias {
-            alias: line.alias(0),
-            target: line.key(1),
-        }),
-        "DeleteAlias" => Command::DeleteAlias(command::DeleteAlias {
-            alias: line.alias(0),
-        }),
-        "TagResource" => Command::TagResource(command::TagResource {
-            key: line.key(0),
-            tags: line.tags(),
-        }),
+        "CreateAlias" => Command::CreateAlias(command::CreateAlias { alias: line.alias(0), target: line.key(1) }),
+        "UpdateAlias" => Command::UpdateAlias(command::UpdateAlias { alias: line.alias(0), target: line.key(1) }),
+        "DeleteAlias" => Command::DeleteAlias(command::DeleteAlias { alias: line.alias(0) }),
+        "TagResource" => Command::TagResource(command::TagResource { key: line.key(0), tags: line.tags() }),
         "UntagResource" => Command::UntagResource(command::UntagResource {
             key: line.key(0),
-            tag_keys: line.words[1..]
-                .iter()
-                .map(|&name| name.to_owned())
-                .collect(),
+            tag_keys: line.words[1..].iter().map(|&name| name.to_owned()).collect(),
         }),
         "PutKeyPolicy" => Command::PutKeyPolicy(command::PutKeyPolicy {
             key: line.key(0),
@@ -69,9 +52,7 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
         "Tick" => Command::Tick(command::Tick),
         "AdvanceClock" => {
             let by_seconds: u64 = line.option("by").unwrap().parse().unwrap();
-            Command::AdvanceClock(command::AdvanceClock {
-                by_ms: by_seconds * 1000,
-            })
+            Command::AdvanceClock(command::AdvanceClock { by_ms: by_seconds * 1000 })
         }
         "ConfirmClock" => Command::ConfirmClock(command::ConfirmClock {
             clocks: line
@@ -89,17 +70,11 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
         }),
         "EnableKeyRotation" => Command::EnableKeyRotation(command::EnableKeyRotation {
             key: line.key(0),
-            period: line
-                .option("period")
-                .map(|days| RotationDays::new(days.parse().unwrap()).unwrap()),
+            period: line.option("period").map(|days| RotationDays::new(days.parse().unwrap()).unwrap()),
         }),
-        "DisableKeyRotation" => {
-            Command::DisableKeyRotation(command::DisableKeyRotation { key: line.key(0) })
-        }
+        "DisableKeyRotation" => Command::DisableKeyRotation(command::DisableKeyRotation { key: line.key(0) }),
         "RotateKeyOnDemand" => rotation(line).into(),
-        "StartHeldRotation" => Command::StartHeldRotation(command::StartHeldRotation {
-            rotation: rotation(line),
-        }),
+        "StartHeldRotation" => Command::StartHeldRotation(command::StartHeldRotation { rotation: rotation(line) }),
         // The rotation is listed twice, and must still complete only once.
         "CompleteRotations" => Command::CompleteRotations(command::CompleteRotations {
             rotations: vec![(line.key(0), rotation(line).material.id); 2],
@@ -107,22 +82,12 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
         "RecordStackResources" => {
             let key = line.key(0);
             let arn = keyrum_types::key_arn(state.region(), key.account, key.id);
-            let resource = keyrum_state::StackResource {
-                arn: arn.clone(),
-                ..Default::default()
-            };
-            let changes = vec![(
-                arn,
-                Some(resource).filter(|_| !line.words.contains(&"forget")),
-            )];
+            let resource = keyrum_state::StackResource { arn: arn.clone(), ..Default::default() };
+            let changes = vec![(arn, Some(resource).filter(|_| !line.words.contains(&"forget")))];
             command::RecordStackResources { changes }.into()
         }
         "RotateKeys" => Command::RotateKeys(command::RotateKeys {
-            rotations: line
-                .words
-                .iter()
-                .map(|word| due_rotation(word, state))
-                .collect(),
+            rotations: line.words.iter().map(|word| due_rotation(word, state)).collect(),
         }),
         "ReplicateKey" => Command::ReplicateKey(command::ReplicateKey {
             key: line.key(0),
@@ -132,10 +97,9 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
             bypass_lockout_check: line.words.contains(&"bypass"),
             tags: line.tags(),
         }),
-        "UpdatePrimaryRegion" => Command::UpdatePrimaryRegion(command::UpdatePrimaryRegion {
-            key: line.key(0),
-            to: line.target_region(),
-        }),
+        "UpdatePrimaryRegion" => {
+            Command::UpdatePrimaryRegion(command::UpdatePrimaryRegion { key: line.key(0), to: line.target_region() })
+        }
         "RecordKeyUses" => Command::RecordKeyUses(command::RecordKeyUses {
             uses: line.words.iter().map(|word| key_use(word)).collect(),
         }),
@@ -153,12 +117,10 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
                 description: line.option("description").map(str::to_owned),
             },
         }),
-        "DeleteImportedKeyMaterial" => {
-            Command::DeleteImportedKeyMaterial(command::DeleteImportedKeyMaterial {
-                key: line.key(0),
-                material: line.material_id(),
-            })
-        }
+        "DeleteImportedKeyMaterial" => Command::DeleteImportedKeyMaterial(command::DeleteImportedKeyMaterial {
+            key: line.key(0),
+            material: line.material_id(),
+        }),
         "CreateManagedKey" => Command::CreateManagedKey(command::CreateManagedKey {
             alias: line.alias(0),
             key: line.key(1).id,
@@ -177,14 +139,11 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
             materials: {
                 let numbers = line.option("materials").unwrap_or_default().split(',');
                 let numbers = numbers.filter(|number| !number.is_empty());
-                numbers
-                    .map(|number| material(number.parse().unwrap()))
-                    .collect()
+                numbers.map(|number| material(number.parse().unwrap())).collect()
             },
-            rotation: line.option("next").map(|next| AutomaticRotation {
-                period: RotationDays::DEFAULT,
-                next: parse_seconds(next),
-            }),
+            rotation: line
+                .option("next")
+                .map(|next| AutomaticRotation { period: RotationDays::DEFAULT, next: parse_seconds(next) }),
         }),
         "CreateGrant" => Command::CreateGrant(command::CreateGrant {
             key: line.key(0),
@@ -205,14 +164,8 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
                 },
             },
         }),
-        "RetireGrant" => Command::RetireGrant(command::RetireGrant {
-            key: line.key(0),
-            grant: line.grant(1),
-        }),
-        "RevokeGrant" => Command::RevokeGrant(command::RevokeGrant {
-            key: line.key(0),
-            grant: line.grant(1),
-        }),
+        "RetireGrant" => Command::RetireGrant(command::RetireGrant { key: line.key(0), grant: line.grant(1) }),
+        "RevokeGrant" => Command::RevokeGrant(command::RevokeGrant { key: line.key(0), grant: line.grant(1) }),
         "PutIdentity" => {
             let option = |name: &str| line.option(name).map(str::to_owned);
             Command::PutIdentity(command::PutIdentity {
@@ -224,9 +177,9 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
             name: identities::parse_name(&line.words),
             expected: line.option("expect").map(|text| text.parse().unwrap()),
         }),
-        "ShareIdentities" => Command::ShareIdentities(command::ShareIdentities {
-            with: line.words[0].parse().unwrap(),
-        }),
+        "ShareIdentities" => {
+            Command::ShareIdentities(command::ShareIdentities { with: line.words[0].parse().unwrap() })
+        }
         "ResumeChannel" => Command::ResumeChannel(command::ResumeChannel {
             with: line.words[0].parse().unwrap(),
             received: line.option("heard").unwrap().parse().unwrap(),
@@ -238,18 +191,14 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
                 first: line.option("first").unwrap().parse().unwrap(),
             },
         }),
-        "CancelDrain" => Command::Recover(command::Recover {
-            step: RecoveryStep::CancelDrain,
-        }),
-        "CompleteUpgrade" => Command::Recover(command::Recover {
-            step: RecoveryStep::CompleteUpgrade(line.words[0].parse().unwrap()),
-        }),
-        "CompleteJoin" => Command::Recover(command::Recover {
-            step: RecoveryStep::CompleteJoin,
-        }),
-        "RecordLogLoss" => Command::Recover(command::Recover {
-            step: RecoveryStep::RecordLogLoss([line.target_region()].into()),
-        }),
+        "CancelDrain" => Command::Recover(command::Recover { step: RecoveryStep::CancelDrain }),
+        "CompleteUpgrade" => {
+            Command::Recover(command::Recover { step: RecoveryStep::CompleteUpgrade(line.words[0].parse().unwrap()) })
+        }
+        "CompleteJoin" => Command::Recover(command::Recover { step: RecoveryStep::CompleteJoin }),
+        "RecordLogLoss" => {
+            Command::Recover(command::Recover { step: RecoveryStep::RecordLogLoss([line.target_region()].into()) })
+        }
         // These two merge or stage one deleted identity from another Region.
         "MergeDeletion" | "StageDeletion" => {
             let from = line.option("from").unwrap().parse().unwrap();
@@ -261,11 +210,7 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
             let is_first = line.option("part") == Some("1");
             let step = match line.name {
                 "MergeDeletion" => RecoveryStep::MergeIdentities { from, versions },
-                _ => RecoveryStep::StageIdentities {
-                    from,
-                    versions,
-                    is_first,
-                },
+                _ => RecoveryStep::StageIdentities { from, versions, is_first },
             };
             Command::Recover(command::Recover { step })
         }
@@ -281,11 +226,7 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
         "MoveIdentities" => Command::Recover(command::Recover {
             step: RecoveryStep::MoveIdentities {
                 home: line.target_region(),
-                others: line
-                    .words
-                    .iter()
-                    .map(|word| word.parse().unwrap())
-                    .collect(),
+                others: line.words.iter().map(|word| word.parse().unwrap()).collect(),
                 forget: Vec::new(),
             },
         }),
@@ -302,11 +243,7 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
         }),
         "DeferMessages" => Command::DeferMessages(command::DeferMessages {
             to: line.words[0].parse().unwrap(),
-            numbers: Vec::from_iter(
-                line.words[1..]
-                    .iter()
-                    .map(|word| word.parse::<u64>().unwrap()),
-            ),
+            numbers: Vec::from_iter(line.words[1..].iter().map(|word| word.parse::<u64>().unwrap())),
         }),
         "Delivered" => Command::Delivered(command::Delivered {
             to: line.words[0].parse().unwrap(),
@@ -321,10 +258,7 @@ fn key_use(word: &str) -> KeyUse {
     let (key, rest) = word.split_once('@').unwrap();
     let (at, operation) = rest.split_once('/').unwrap();
     KeyUse {
-        key: KeyRef {
-            account: account(1),
-            id: parse_key_id(key),
-        },
+        key: KeyRef { account: account(1), id: parse_key_id(key) },
         last: LastUse {
             at: parse_seconds(at),
             operation: CryptographicOperation::from_name(operation).unwrap(),
@@ -338,22 +272,12 @@ fn key_use(word: &str) -> KeyUse {
 fn due_rotation(word: &str, state: &State) -> DueRotation {
     let (key, rest) = word.split_once('@').unwrap();
     let (due, number) = rest.split_once("/m").unwrap();
-    let key = KeyRef {
-        account: account(1),
-        id: parse_key_id(key),
-    };
-    let next = |key| {
-        state
-            .rotation(key)?
-            .automatic
-            .map(|automatic| automatic.next)
-    };
+    let key = KeyRef { account: account(1), id: parse_key_id(key) };
+    let next = |key| state.rotation(key)?.automatic.map(|automatic| automatic.next);
     DueRotation {
         key,
         due: match due {
-            "next" => {
-                next(key).expect("the date `next` is used only for a key with automatic rotation")
-            }
+            "next" => next(key).expect("the date `next` is used only for a key with automatic rotation"),
             date => parse_seconds(date),
         },
         material: material(number.parse().unwrap()),

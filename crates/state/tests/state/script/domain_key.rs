@@ -7,8 +7,7 @@
 use std::collections::BTreeMap;
 
 use keyrum_state::{
-    Command, DomainKeyConfirmation, DomainKeyStage, KeyRef, ResealedSecrets, SecretLocation, State,
-    command,
+    Command, DomainKeyConfirmation, DomainKeyStage, KeyRef, ResealedSecrets, SecretLocation, State, command,
 };
 use keyrum_types::{AccountId, Fingerprint, SEALING_FORMAT, SealedMaterial};
 
@@ -26,11 +25,7 @@ pub(crate) fn sealed_under(version: u32, sealed: &SealedMaterial) -> SealedMater
         Some(_) => &sealed.0[HEADER_BYTES..],
         None => &sealed.0,
     };
-    SealedMaterial(
-        [&[SEALING_FORMAT], &version.to_be_bytes()[..], secret]
-            .concat()
-            .into(),
-    )
+    SealedMaterial([&[SEALING_FORMAT], &version.to_be_bytes()[..], secret].concat().into())
 }
 
 /// Seals every secret in a command under this domain key version.
@@ -53,16 +48,13 @@ pub(crate) fn parse_command(
 ) -> Option<Command> {
     let numeric_option = |name: &str| options[name].parse::<u32>().unwrap();
     let member_nodes = || {
-        let nodes = options["members"]
-            .split(',')
-            .filter(|node| !node.is_empty());
+        let nodes = options["members"].split(',').filter(|node| !node.is_empty());
         nodes.map(|node| node.parse().unwrap()).collect()
     };
     // A fingerprint identifies a version's secret, and a test fingerprint is one repeated byte. That byte is 1 for the
     // first version. For other versions it comes from the option `print=`, short for "fingerprint", and defaults to 2.
     let fingerprint_of = |byte: u8| Fingerprint([byte; 8]);
-    let fingerprint =
-        || fingerprint_of(options.get("print").map_or(2, |text| text.parse().unwrap()));
+    let fingerprint = || fingerprint_of(options.get("print").map_or(2, |text| text.parse().unwrap()));
     Some(match name {
         "AnnounceDomainKey" => Command::AnnounceDomainKey(command::AnnounceDomainKey {
             version: numeric_option("version"),
@@ -83,9 +75,9 @@ pub(crate) fn parse_command(
             version: numeric_option("version"),
             members: member_nodes(),
         }),
-        "AbandonDomainKey" => Command::AbandonDomainKey(command::AbandonDomainKey {
-            version: numeric_option("version"),
-        }),
+        "AbandonDomainKey" => {
+            Command::AbandonDomainKey(command::AbandonDomainKey { version: numeric_option("version") })
+        }
         // Reseals the secrets in the named locations: a key such as `K1`, a queued message such as `eu-west-1/3`
         // (message 3 for that Region), or `rest` for every location that is not sealed under the version yet.
         "ResealSecrets" => {
@@ -94,9 +86,7 @@ pub(crate) fn parse_command(
                 ["rest"] => state.locations_not_sealed_under(version, None).collect(),
                 words => (0..words.len())
                     .map(|index| match words[index].split_once('/') {
-                        Some((to, message)) => {
-                            SecretLocation::Outbox(to.parse().unwrap(), message.parse().unwrap())
-                        }
+                        Some((to, message)) => SecretLocation::Outbox(to.parse().unwrap(), message.parse().unwrap()),
                         None => SecretLocation::Key(key_at(index)),
                     })
                     .collect(),
@@ -108,27 +98,21 @@ pub(crate) fn parse_command(
                 secrets
                     .map(|(_, sealed)| {
                         if options.contains_key("stale") {
-                            (
-                                sealed_under(UNUSED_VERSION, &sealed),
-                                sealed_under(version, &sealed),
-                            )
+                            (sealed_under(UNUSED_VERSION, &sealed), sealed_under(version, &sealed))
                         } else {
                             (sealed.clone(), sealed_under(version, &sealed))
                         }
                     })
                     .collect()
             };
-            let resealed = locations.into_iter().map(|location| ResealedSecrets {
-                replacements: replacements_at(&location),
-                location,
-            });
-            Command::ResealSecrets(command::ResealSecrets {
-                resealed: resealed.collect(),
-            })
+            let resealed = locations
+                .into_iter()
+                .map(|location| ResealedSecrets { replacements: replacements_at(&location), location });
+            Command::ResealSecrets(command::ResealSecrets { resealed: resealed.collect() })
         }
-        "WithdrawDomainKey" => Command::WithdrawDomainKey(command::WithdrawDomainKey {
-            version: numeric_option("version"),
-        }),
+        "WithdrawDomainKey" => {
+            Command::WithdrawDomainKey(command::WithdrawDomainKey { version: numeric_option("version") })
+        }
         "DestroyDomainKey" => Command::DestroyDomainKey(command::DestroyDomainKey {
             version: numeric_option("version"),
             members: member_nodes(),
@@ -141,10 +125,7 @@ pub(crate) fn parse_command(
 /// confirmed it, and the number of secrets sealed under it (labeled `sealings=`). A last line reports if all secrets
 /// are sealed under the active version.
 pub(crate) fn show(state: &State) -> Vec<String> {
-    let mut lines = vec![format!(
-        "version {} seals",
-        state.active_domain_key_version()
-    )];
+    let mut lines = vec![format!("version {} seals", state.active_domain_key_version())];
     lines.extend(state.domain_key_versions().map(|(version, info)| {
         let since = match info.stage {
             DomainKeyStage::Retired { since } => format!(" since {since}"),

@@ -12,20 +12,18 @@
 use std::collections::BTreeMap;
 
 use keyrum_state::{
-    AccessKey, AccessKeyOwner, Account, Identity, IdentityName, IdentityRecord, IdentityUpdate,
-    Role, SessionKey, State, StoredPolicy, User,
+    AccessKey, AccessKeyOwner, Account, Identity, IdentityName, IdentityRecord, IdentityUpdate, Role, SessionKey,
+    State, StoredPolicy, User,
 };
 use keyrum_types::{SealedMaterial, UnixMillis};
 
 use crate::script::account;
 
 /// An identity policy that allows every KMS action.
-pub(crate) const POLICY: &str =
-    r#"{"Statement":[{"Effect":"Allow","Action":"kms:*","Resource":"*"}]}"#;
+pub(crate) const POLICY: &str = r#"{"Statement":[{"Effect":"Allow","Action":"kms:*","Resource":"*"}]}"#;
 
 /// A trust policy that lets every principal assume the role.
-pub(crate) const TRUST: &str =
-    r#"{"Statement":[{"Effect":"Allow","Principal":"*","Action":"sts:AssumeRole"}]}"#;
+pub(crate) const TRUST: &str = r#"{"Statement":[{"Effect":"Allow","Principal":"*","Action":"sts:AssumeRole"}]}"#;
 
 /// Parses an identity name such as `user 1:ada`.
 pub(crate) fn parse_name(words: &[&str]) -> IdentityName {
@@ -147,33 +145,25 @@ fn keys_text(keys: &[AccessKey]) -> String {
         let mark = if key.active { "" } else { "-" };
         // A test secret is its key's ID, possibly preceded by the header of a domain key version.
         let secret_matches_id = key.secret.0.ends_with(key.id.as_bytes());
-        assert!(
-            secret_matches_id,
-            "an access key has the secret of another key"
-        );
+        assert!(secret_matches_id, "an access key has the secret of another key");
         format!("{mark}{}@{}", key.id, key.created)
     };
     match keys {
         [] => String::new(),
-        keys => format!(
-            " keys=[{}]",
-            keys.iter().map(key).collect::<Vec<_>>().join(", ")
-        ),
+        keys => format!(" keys=[{}]", keys.iter().map(key).collect::<Vec<_>>().join(", ")),
     }
 }
 
 pub(crate) fn identity_text(identity: &Identity) -> String {
     let mut text = identity.name().to_string();
-    let common_fields_text =
-        |path: &str, id: &str, created: UnixMillis, tags: &BTreeMap<String, String>| {
-            let mut text = format!(" {id} path={path} created={created}");
-            if !tags.is_empty() {
-                text += &format!(" tags={tags:?}");
-            }
-            text
-        };
-    let policies_text = |policies: &BTreeMap<String, StoredPolicy>,
-                         boundary: &Option<StoredPolicy>| {
+    let common_fields_text = |path: &str, id: &str, created: UnixMillis, tags: &BTreeMap<String, String>| {
+        let mut text = format!(" {id} path={path} created={created}");
+        if !tags.is_empty() {
+            text += &format!(" tags={tags:?}");
+        }
+        text
+    };
+    let policies_text = |policies: &BTreeMap<String, StoredPolicy>, boundary: &Option<StoredPolicy>| {
         let names: Vec<_> = policies.keys().map(String::as_str).collect();
         let mut text = String::new();
         if !names.is_empty() {
@@ -224,18 +214,11 @@ pub(crate) fn update_text(update: &IdentityUpdate) -> String {
 pub(crate) fn show(state: &State, words: &[&str]) -> Option<Vec<String>> {
     Some(match words[0] {
         "identities" => {
-            let mut lines: Vec<_> = state
-                .identities()
-                .map(|record| record_text(record))
-                .collect();
+            let mut lines: Vec<_> = state.identities().map(|record| record_text(record)).collect();
             // The last line shows the home Region, where identities are changed, and the Regions that receive its
             // changes.
             if let Some(replication) = state.identity_replication() {
-                let subscribers: Vec<_> = replication
-                    .subscribers
-                    .iter()
-                    .map(|region| region.as_str())
-                    .collect();
+                let subscribers: Vec<_> = replication.subscribers.iter().map(|region| region.as_str()).collect();
                 lines.push(format!(
                     "changed in {}, {} changes, told: [{}]",
                     replication.home,

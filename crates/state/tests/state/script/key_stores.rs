@@ -12,12 +12,10 @@
 use std::collections::BTreeMap;
 
 use keyrum_state::{
-    CloudHsmBackend, Command, Event, Feature, KeyRef, KeyStore, KeyStoreBackend, KeyStoreChanges,
-    KeyStoreRef, State, VpcService, XksProxyBackend, command,
+    CloudHsmBackend, Command, Event, Feature, KeyRef, KeyStore, KeyStoreBackend, KeyStoreChanges, KeyStoreRef, State,
+    VpcService, XksProxyBackend, command,
 };
-use keyrum_types::{
-    AccountId, ConnectionError, KeyStoreId, Origin, SealedMaterial, XksProxyConnectivity,
-};
+use keyrum_types::{AccountId, ConnectionError, KeyStoreId, Origin, SealedMaterial, XksProxyConnectivity};
 
 use crate::script::{account, material};
 
@@ -30,10 +28,7 @@ fn secret(text: &str) -> SealedMaterial {
 }
 
 fn vpc_service(name: &str) -> VpcService {
-    VpcService {
-        name: name.to_owned(),
-        owner: "000000000001".to_owned(),
-    }
+    VpcService { name: name.to_owned(), owner: "000000000001".to_owned() }
 }
 
 fn cluster_backend(id: &str) -> KeyStoreBackend {
@@ -108,9 +103,7 @@ pub(crate) fn parse_command(
                 vpc_service: option("vpc").map(vpc_service),
             },
         }),
-        "DeleteCustomKeyStore" => {
-            Command::DeleteCustomKeyStore(command::DeleteCustomKeyStore { store: store() })
-        }
+        "DeleteCustomKeyStore" => Command::DeleteCustomKeyStore(command::DeleteCustomKeyStore { store: store() }),
         "ConnectCustomKeyStore" => Command::ConnectCustomKeyStore(command::ConnectCustomKeyStore {
             store: store(),
             next_password: option("next").map(secret),
@@ -119,10 +112,7 @@ pub(crate) fn parse_command(
             Command::DisconnectCustomKeyStore(command::DisconnectCustomKeyStore { store: store() })
         }
         "FinishKeyStoreAttempt" => Command::FinishKeyStoreAttempt(command::FinishKeyStoreAttempt {
-            store: KeyStoreRef {
-                account: caller,
-                id: store(),
-            },
+            store: KeyStoreRef { account: caller, id: store() },
             attempt: option("attempt").unwrap().parse().unwrap(),
             failure: option("failure").map(|name| ConnectionError::from_name(name).unwrap()),
         }),
@@ -187,53 +177,32 @@ pub(crate) fn event_text(event: &Event) -> String {
         | Event::KeyStoreUpdated { store }
         | Event::KeyStoreConnectionChanged { store }
         | Event::KeyStoreDeleted { store } => store_text(store),
-        Event::BackingKeyLinked {
-            key,
-            stored,
-            cluster,
-        } => {
+        Event::BackingKeyLinked { key, stored, cluster } => {
             let cluster = cluster.as_ref().map(|id| format!(" of {id}"));
             let cluster = cluster.unwrap_or_default();
             format!("{} is {} in {}{cluster}", key.id, stored.name, stored.store)
         }
         Event::BackingKeyCleanupQueued { key } => key.id.to_string(),
-        Event::BackingKeyCleanupFinished {
-            key,
-            store,
-            cluster,
-            destroyed,
-        } => format!("{} in {store} of {cluster} destroyed={destroyed}", key.id),
+        Event::BackingKeyCleanupFinished { key, store, cluster, destroyed } => {
+            format!("{} in {store} of {cluster} destroyed={destroyed}", key.id)
+        }
         _ => String::new(),
     }
 }
 
 /// Returns the output of `show stores` and `show stored K1`, or `None` for any other query. `show stored` prints the
 /// key's stored state, the state that callers see, and the number of HSM keys that remain to be destroyed.
-pub(crate) fn show(
-    state: &State,
-    words: &[&str],
-    key_at: impl Fn(usize) -> KeyRef,
-) -> Option<Vec<String>> {
+pub(crate) fn show(state: &State, words: &[&str], key_at: impl Fn(usize) -> KeyRef) -> Option<Vec<String>> {
     match words {
-        ["stores"] => Some(
-            state
-                .key_stores_in_region()
-                .map(|store| store_text(store))
-                .collect(),
-        ),
+        ["stores"] => Some(state.key_stores_in_region().map(|store| store_text(store)).collect()),
         ["stored", _] => {
             let found = state.key(key_at(1));
             let key_text = found.map_or("gone".to_owned(), |found| {
                 let effective_state = state.effective_state(found);
-                format!(
-                    "{} is {} and shown {effective_state}",
-                    found.id, found.state
-                )
+                format!("{} is {} and shown {effective_state}", found.id, found.state)
             });
             let undestroyed_count = state.backing_keys_to_destroy().count();
-            Some(vec![format!(
-                "{key_text}, {undestroyed_count} keys of clusters are left over"
-            )])
+            Some(vec![format!("{key_text}, {undestroyed_count} keys of clusters are left over")])
         }
         _ => None,
     }
@@ -275,10 +244,7 @@ pub(crate) fn random_command(kind: u8, key: KeyRef, a: u8, b: u8) -> Command {
         }),
         5 => Command::DisconnectCustomKeyStore(command::DisconnectCustomKeyStore { store }),
         6 | 7 => Command::FinishKeyStoreAttempt(command::FinishKeyStoreAttempt {
-            store: KeyStoreRef {
-                account: owner,
-                id: store,
-            },
+            store: KeyStoreRef { account: owner, id: store },
             attempt: u64::from(b % 6),
             failure: (b % 5 == 4).then_some(ConnectionError::NetworkErrors),
         }),

@@ -5,9 +5,8 @@
 //! primary moves.
 
 use keyrum_state::{
-    CompletedRotation, Event, Family, FamilyRecord, Grant, GrantConstraints, GrantPrincipal,
-    Imports, Key, KeyUse, LastUse, MaterialVersion, Message, Refusal, RosterEntry, Rotation,
-    SharedImports, Stamp, State, Transition,
+    CompletedRotation, Event, Family, FamilyRecord, Grant, GrantConstraints, GrantPrincipal, Imports, Key, KeyUse,
+    LastUse, MaterialVersion, Message, Refusal, RosterEntry, Rotation, SharedImports, Stamp, State, Transition,
 };
 use keyrum_types::{AliasName, GrantId, KeyId, MaterialId, Region};
 
@@ -25,10 +24,7 @@ pub(crate) fn last_use_text(last: LastUse) -> String {
 
 pub(crate) fn key_text(key: &Key) -> String {
     let mut text = format!("{} state={} created={}", key.id, key.state, key.created);
-    text += &format!(
-        " spec={} usage={} origin={}",
-        key.spec, key.usage, key.origin
-    );
+    text += &format!(" spec={} usage={} origin={}", key.spec, key.usage, key.origin);
     if let Some(deletion) = &key.deletion {
         text += &format!(" due={} wait_days={}", deletion.due, deletion.wait_days);
     }
@@ -50,11 +46,7 @@ pub(crate) fn key_text(key: &Key) -> String {
 pub(crate) fn rotation_text(rotation: &Rotation) -> String {
     let mut text = String::new();
     if let Some(automatic) = &rotation.automatic {
-        text += &format!(
-            " every {}d next={}",
-            automatic.period.days(),
-            automatic.next
-        );
+        text += &format!(" every {}d next={}", automatic.period.days(), automatic.next);
     }
     text += &format!(" on_demand={}", rotation.on_demand_count);
     for CompletedRotation { material, at, kind } in &rotation.rotations {
@@ -85,20 +77,8 @@ pub(crate) fn imports_text(key: &Key, imports: Option<&Imports>) -> String {
     let none = Imports::default();
     let imports = imports.unwrap_or(&none);
     let pending_versions = imports.pending.iter();
-    let pending = pending_versions.map(|version| {
-        if version.has_bytes() {
-            (version, "?")
-        } else {
-            (version, "?-")
-        }
-    });
-    let versions = key.materials.iter().map(|version| {
-        if version.has_bytes() {
-            (version, "")
-        } else {
-            (version, "-")
-        }
-    });
+    let pending = pending_versions.map(|version| if version.has_bytes() { (version, "?") } else { (version, "?-") });
+    let versions = key.materials.iter().map(|version| if version.has_bytes() { (version, "") } else { (version, "-") });
     for (version, mark) in versions.chain(pending) {
         text += &format!(" {mark}{}", material_name(&version.id));
         let Some(details) = imports.details.get(&version.id) else {
@@ -120,9 +100,7 @@ fn grant_name(id: &GrantId) -> String {
 }
 
 fn big_endian_number(bytes: &[u8]) -> u64 {
-    bytes
-        .iter()
-        .fold(0, |number, &byte| number << 8 | u64::from(byte))
+    bytes.iter().fold(0, |number, &byte| number << 8 | u64::from(byte))
 }
 
 pub(crate) fn grant_text(grant: &Grant) -> String {
@@ -139,11 +117,7 @@ pub(crate) fn grant_text(grant: &Grant) -> String {
     if let Some(retiring) = &terms.retiring {
         text += &format!(" retiring={}", principal(retiring));
     }
-    let GrantConstraints {
-        context_equals,
-        context_subset,
-        source_arn,
-    } = &terms.constraints;
+    let GrantConstraints { context_equals, context_subset, source_arn } = &terms.constraints;
     for (kind, context) in [("equals", context_equals), ("subset", context_subset)] {
         if let Some(context) = context {
             text += &format!(" {kind}={context:?}");
@@ -161,11 +135,7 @@ pub(crate) fn event_text(event: &Event) -> String {
     match event {
         Event::KeyCreated { key } => format!("{name} {}", key_text(key)),
         Event::KeyEnabled { key } | Event::KeyDisabled { key } => format!("{name} {}", key.id),
-        Event::KeyDeletionScheduled {
-            key,
-            due,
-            wait_days,
-        } => {
+        Event::KeyDeletionScheduled { key, due, wait_days } => {
             format!("{name} {} due={due} wait_days={wait_days}", key.id)
         }
         Event::KeyDeletionCanceled { key, state } => format!("{name} {} state={state}", key.id),
@@ -179,22 +149,10 @@ pub(crate) fn event_text(event: &Event) -> String {
         Event::AliasCreated { alias, target, at } => {
             format!("{name} {alias} -> {} at={at}", target.id)
         }
-        Event::AliasUpdated {
-            alias,
-            previous: previous_target,
-            target,
-            at,
-        } => {
-            format!(
-                "{name} {alias} {} -> {} at={at}",
-                previous_target.id, target.id
-            )
+        Event::AliasUpdated { alias, previous: previous_target, target, at } => {
+            format!("{name} {alias} {} -> {} at={at}", previous_target.id, target.id)
         }
-        Event::AliasDeleted {
-            account,
-            alias,
-            target,
-        } => {
+        Event::AliasDeleted { account, alias, target } => {
             format!("{name} {alias} of {account} was {}", target.id)
         }
         Event::KeyTagged { key, tags } => format!("{name} {} tags={tags:?}", key.id),
@@ -207,73 +165,25 @@ pub(crate) fn event_text(event: &Event) -> String {
             format!("{name} {} every {}d next={next}", key.id, period.days())
         }
         Event::KeyRotationDisabled { key } => format!("{name} {}", key.id),
-        Event::KeyRotated {
-            key,
-            origin,
-            previous,
-            material,
-            at,
-            kind,
-            next,
-        } => {
+        Event::KeyRotated { key, origin, previous, material, at, kind, next } => {
             let (from, to) = (material_name(previous), material_name(&material.id));
             let next = next.map_or(String::new(), |next| format!(" next={next}"));
-            format!(
-                "{name} {} {origin} {from} -> {to} {kind} at={at}{next}",
-                key.id
-            )
+            format!("{name} {} {origin} {from} -> {to} {kind} at={at}{next}", key.id)
         }
-        Event::KeyRotationStarted {
-            key,
-            material,
-            at,
-            kind,
-            next,
-        } => {
+        Event::KeyRotationStarted { key, material, at, kind, next } => {
             let material_number = material.id.0[0];
             let next = next.map(|next| format!(" next={next}")).unwrap_or_default();
-            format!(
-                "{name} {} material={material_number} at={at} {kind}{next}",
-                key.id
-            )
+            format!("{name} {} material={material_number} at={at} {kind}{next}", key.id)
         }
-        Event::KeyReplicated {
-            key, family, sent, ..
-        } => format!(
-            "{name} {} {}{}",
-            key_text(key),
-            family_text(family),
-            sent_text(sent)
-        ),
-        Event::FamilyChanged {
-            key,
-            change,
-            family,
-            state,
-            materials,
-            sent,
-            rotation: _,
-        } => {
-            let materials = if materials.is_empty() {
-                String::new()
-            } else {
-                format!(" materials+{}", materials.len())
-            };
-            format!(
-                "{name} {} {change:?} state={state} {}{materials}{}",
-                key.id,
-                family_text(family),
-                sent_text(sent)
-            )
+        Event::KeyReplicated { key, family, sent, .. } => {
+            format!("{name} {} {}{}", key_text(key), family_text(family), sent_text(sent))
         }
-        Event::KeyMaterialImported {
-            key,
-            material,
-            pending,
-            expires,
-            description,
-            state,
-        } => {
+        Event::FamilyChanged { key, change, family, state, materials, sent, rotation: _ } => {
+            let materials =
+                if materials.is_empty() { String::new() } else { format!(" materials+{}", materials.len()) };
+            format!("{name} {} {change:?} state={state} {}{materials}{}", key.id, family_text(family), sent_text(sent))
+        }
+        Event::KeyMaterialImported { key, material, pending, expires, description, state } => {
             let mut text = format!("{name} {} {}", key.id, material_name(&material.id));
             if *pending {
                 text += " pending";
@@ -286,25 +196,10 @@ pub(crate) fn event_text(event: &Event) -> String {
             }
             text + &format!(" state={state}")
         }
-        Event::KeyMaterialDeleted {
-            key,
-            material,
-            state,
+        Event::KeyMaterialDeleted { key, material, state } | Event::KeyMaterialExpired { key, material, state } => {
+            format!("{name} {} {} state={state}", key.id, material_name(material))
         }
-        | Event::KeyMaterialExpired {
-            key,
-            material,
-            state,
-        } => format!(
-            "{name} {} {} state={state}",
-            key.id,
-            material_name(material)
-        ),
-        Event::ImportsShared {
-            key,
-            imports,
-            awaited,
-        } => {
+        Event::ImportsShared { key, imports, awaited } => {
             let mut text = format!("{name} {}", key.id);
             if let Some(pending) = &imports.pending {
                 let mark = if pending.has_bytes() { "?" } else { "?-" };
@@ -321,10 +216,7 @@ pub(crate) fn event_text(event: &Event) -> String {
             format!("{name} {} of {}", grant_name(grant), key.id)
         }
         Event::IdentityPut { record } => format!("{name} {}", record_text(record)),
-        Event::IdentityDeleted {
-            name: identity,
-            revision,
-        } => format!("{name} {revision}: {identity}"),
+        Event::IdentityDeleted { name: identity, revision } => format!("{name} {revision}: {identity}"),
         Event::IdentitiesShared { with } => format!("{name} with {with}"),
         Event::IdentitiesAwaited { from, through } => {
             format!("{name} from {from} through={through}")
@@ -374,21 +266,12 @@ pub(crate) fn event_text(event: &Event) -> String {
         Event::IdentityMerged { from, update, .. } => {
             format!("{name} from {from} {}", update_text(update))
         }
-        Event::IdentitiesMoved {
-            home, forgotten, ..
-        } => format!("{name} {home} forgotten={}", forgotten.len()),
+        Event::IdentitiesMoved { home, forgotten, .. } => format!("{name} {home} forgotten={}", forgotten.len()),
         Event::MaterialsMerged { key, materials } => {
-            let names: Vec<_> = materials
-                .iter()
-                .map(|material| material_name(&material.id))
-                .collect();
+            let names: Vec<_> = materials.iter().map(|material| material_name(&material.id)).collect();
             format!("{name} {} {}", key.id, names.join(" "))
         }
-        Event::ChannelResumed {
-            with,
-            received,
-            acknowledged,
-        } => {
+        Event::ChannelResumed { with, received, acknowledged } => {
             format!("{name} {with} heard={received} told={acknowledged}")
         }
         Event::KeyUsesRecorded { uses } => {
@@ -399,15 +282,9 @@ pub(crate) fn event_text(event: &Event) -> String {
 }
 
 /// Formats each member as `REGION@INCARNATION`, followed by `waits` if it has not yet confirmed storing any material.
-pub(crate) fn roster_text<'a>(
-    roster: impl Iterator<Item = (&'a Region, &'a RosterEntry)>,
-) -> String {
+pub(crate) fn roster_text<'a>(roster: impl Iterator<Item = (&'a Region, &'a RosterEntry)>) -> String {
     let entry = |(region, entry): (&Region, &RosterEntry)| {
-        let suffix = if entry.confirmed.is_empty() {
-            " waits"
-        } else {
-            ""
-        };
+        let suffix = if entry.confirmed.is_empty() { " waits" } else { "" };
         format!("{region}@{}{suffix}", entry.incarnation.version)
     };
     roster.map(entry).collect::<Vec<_>>().join(", ")
@@ -415,28 +292,18 @@ pub(crate) fn roster_text<'a>(
 
 pub(crate) fn family_text(family: &Family) -> String {
     let (primary_number, version) = (family.stamp.primary_number(), family.stamp.version);
-    let mut text = format!(
-        "family={primary_number}.{version} primary={} [{}]",
-        family.primary,
-        roster_text(family.roster.iter())
-    );
+    let mut text =
+        format!("family={primary_number}.{version} primary={} [{}]", family.primary, roster_text(family.roster.iter()));
     if family.transition != Transition::Settled {
         let transition = match &family.transition {
             // The upper bits of an epoch hold the family's ID, which means nothing to a reader, so print only the
             // primary number.
-            Transition::Requested { to, at } => Transition::Requested {
-                to: to.clone(),
-                at: Stamp {
-                    epoch: at.primary_number(),
-                    ..*at
-                },
-            },
-            Transition::Recovering { since } => Transition::Recovering {
-                since: Stamp {
-                    epoch: since.primary_number(),
-                    ..*since
-                },
-            },
+            Transition::Requested { to, at } => {
+                Transition::Requested { to: to.clone(), at: Stamp { epoch: at.primary_number(), ..*at } }
+            }
+            Transition::Recovering { since } => {
+                Transition::Recovering { since: Stamp { epoch: since.primary_number(), ..*since } }
+            }
             other => other.clone(),
         };
         text += &format!(" transit={transition:?}");
@@ -486,60 +353,29 @@ pub(crate) fn message_text(message: &Message) -> String {
         Message::Contribution { record, materials } => {
             format!("contribution {}", family_record_text(record, materials))
         }
-        Message::Confirmation {
-            key,
-            incarnation,
-            materials,
-        } => format!(
-            "confirmation {} @{} has {} materials",
-            key.id,
-            incarnation.version,
-            materials.len()
-        ),
+        Message::Confirmation { key, incarnation, materials } => {
+            format!("confirmation {} @{} has {} materials", key.id, incarnation.version, materials.len())
+        }
         Message::Tombstone { key, incarnation } => {
             format!("tombstone {} @{}", key.id, incarnation.version)
         }
-        Message::Ended {
-            key,
-            incarnation,
-            at,
-        } => {
+        Message::Ended { key, incarnation, at } => {
             let seconds = at.0 / 1000;
             format!("end {} @{} at {seconds}", key.id, incarnation.version)
         }
-        Message::MoveRequest {
-            record, materials, ..
-        } => format!("request {}", family_record_text(record, materials)),
-        Message::ImportedRecord {
-            record,
-            imports,
-            request,
-        } => {
-            let kind = if request.is_some() {
-                "request"
-            } else {
-                "record"
-            };
+        Message::MoveRequest { record, materials, .. } => format!("request {}", family_record_text(record, materials)),
+        Message::ImportedRecord { record, imports, request } => {
+            let kind = if request.is_some() { "request" } else { "record" };
             let text = format!("{kind} {}", family_record_text(record, &[]));
             text + &shared_imports_text(imports)
         }
-        Message::FirstRecord {
-            record,
-            materials,
-            imports,
-            created,
-        } => {
+        Message::FirstRecord { record, materials, imports, created } => {
             let record = family_record_text(record, materials);
             let created_seconds = created.0 / 1000;
             let imports = shared_imports_text(imports);
             format!("first-record {record}, created={created_seconds}{imports}")
         }
-        Message::ImportReport {
-            key,
-            incarnation,
-            has_material,
-            ..
-        } => {
+        Message::ImportReport { key, incarnation, has_material, .. } => {
             let has = if *has_material { "has" } else { "lacks" };
             format!("report {} @{} {has} it", key.id, incarnation.version)
         }
@@ -561,13 +397,8 @@ pub(crate) fn with_key_names(text: &str) -> String {
     // A single-Region key ID has its first dash after 8 characters, and a multi-Region one after `mrk`.
     for (dash, _) in text.match_indices('-') {
         let id_at = |chars_before_dash| {
-            let start = dash
-                .checked_sub(chars_before_dash)
-                .filter(|start| *start >= copied)?;
-            Some((
-                start,
-                text.get(start..start + ID_CHARS)?.parse::<KeyId>().ok()?,
-            ))
+            let start = dash.checked_sub(chars_before_dash).filter(|start| *start >= copied)?;
+            Some((start, text.get(start..start + ID_CHARS)?.parse::<KeyId>().ok()?))
         };
         let Some((start, id)) = id_at(8).or_else(|| id_at(3)) else {
             continue;

@@ -38,10 +38,7 @@ impl<T> std::fmt::Debug for Backlog<T> {
 
 impl<T> Backlog<T> {
     pub(super) fn new(contents: T) -> Self {
-        Self {
-            contents,
-            steps: VecDeque::new(),
-        }
+        Self { contents, steps: VecDeque::new() }
     }
 
     pub(super) fn is_syncing(&self) -> bool {

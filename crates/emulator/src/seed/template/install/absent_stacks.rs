@@ -21,10 +21,7 @@ fn companion((name, region, _): &(String, Region, AccountId)) -> String {
 
 /// Returns the parts that name the loaded stacks of an account.
 pub(super) fn companions(catalog: &Catalog, account: AccountId) -> BTreeSet<String> {
-    let stacks = catalog
-        .stacks
-        .iter()
-        .filter(|stack| stack.account == account);
+    let stacks = catalog.stacks.iter().filter(|stack| stack.account == account);
     stacks.map(|stack| companion(&stack.root)).collect()
 }
 
@@ -53,18 +50,10 @@ pub(super) fn protect(
             if update {
                 return refuse("belongs to", &companion(root));
             }
-            recorded.insert(StackResource {
-                root: old.root.clone(),
-                parts: old.parts.clone(),
-                ..new.clone()
-            });
+            recorded.insert(StackResource { root: old.root.clone(), parts: old.parts.clone(), ..new.clone() });
         }
-        let lost = old
-            .parts
-            .difference(&new.parts)
-            .filter(|name| !name.starts_with(TAG));
-        let (stacks, policies): (Vec<_>, Vec<_>) =
-            lost.partition(|name| name.starts_with(COMPANION));
+        let lost = old.parts.difference(&new.parts).filter(|name| !name.starts_with(TAG));
+        let (stacks, policies): (Vec<_>, Vec<_>) = lost.partition(|name| name.starts_with(COMPANION));
         if update && let Some((stack, policy)) = stacks.first().zip(policies.first()) {
             return refuse(&format!("may have its {policy} from"), stack);
         }

@@ -20,12 +20,7 @@ pub(super) fn part(kind: &str, name: &str) -> String {
 
 impl Differences {
     /// Sets a property to the template's value.
-    pub(super) fn set<T: PartialEq + Clone>(
-        &mut self,
-        property: &str,
-        current: &mut T,
-        wanted: &T,
-    ) {
+    pub(super) fn set<T: PartialEq + Clone>(&mut self, property: &str, current: &mut T, wanted: &T) {
         if current != wanted {
             self.differs(property);
             current.clone_from(wanted);
@@ -33,8 +28,7 @@ impl Differences {
     }
 
     pub(super) fn differs(&mut self, property: &str) {
-        self.changes
-            .push(format!("the {property} differs from the template"));
+        self.changes.push(format!("the {property} differs from the template"));
     }
 
     /// Returns the template's tags or policies, together with the current ones that no template has set. `parts` names
@@ -52,15 +46,12 @@ impl Differences {
             match (current.get(name), wanted.get(name)) {
                 (current, wanted) if current == wanted => {}
                 (Some(_), Some(_)) => self.differs(&part),
-                (None, _) => self
-                    .changes
-                    .push(format!("the {part} is only in the template")),
-                (Some(_), None) if parts.contains(&part) => self
-                    .changes
-                    .push(format!("the {part} is no longer in the template")),
+                (None, _) => self.changes.push(format!("the {part} is only in the template")),
+                (Some(_), None) if parts.contains(&part) => {
+                    self.changes.push(format!("the {part} is no longer in the template"))
+                }
                 (Some(value), None) => {
-                    self.remarks
-                        .push(format!("the {part} was added outside the template"));
+                    self.remarks.push(format!("the {part} was added outside the template"));
                     merged.insert(name.clone(), value.clone());
                 }
             }
@@ -89,10 +80,7 @@ pub(super) struct Notice {
 
 impl Notice {
     pub(super) fn add(&mut self, label: &str, differences: Differences) {
-        for (section, lines) in [
-            (&mut self.changes, differences.changes),
-            (&mut self.remarks, differences.remarks),
-        ] {
+        for (section, lines) in [(&mut self.changes, differences.changes), (&mut self.remarks, differences.remarks)] {
             if !lines.is_empty() {
                 section.entry(label.to_owned()).or_default().extend(lines);
             }
@@ -110,13 +98,9 @@ impl Notice {
             "warning: these resources differ from the templates, and were left unchanged; to update them, start with \
              --update-stacks"
         };
-        for (heading, section) in [
-            (heading, &self.changes),
-            (
-                "warning: a stack update does not change these differences",
-                &self.remarks,
-            ),
-        ] {
+        for (heading, section) in
+            [(heading, &self.changes), ("warning: a stack update does not change these differences", &self.remarks)]
+        {
             if !section.is_empty() {
                 text += &format!("keyrum: {heading}:\n");
             }

@@ -18,26 +18,16 @@ fn has_keys_as(root: &str, stacks: &[&LoadedStack], regions: &Regions<'_>) -> bo
     stacks.iter().any(|stack| {
         let mut target = stack.target();
         target.name = stack.name.replacen(&stack.root.0, root, 1);
-        let hashes = stack
-            .resources
-            .keys()
-            .map(|id| target.hash(id).to_be_bytes());
+        let hashes = stack.resources.keys().map(|id| target.hash(id).to_be_bytes());
         hashes
             .flat_map(|bytes| [KeyId::single_region(bytes), KeyId::multi_region(bytes)])
-            .any(|id| {
-                regions
-                    .find(&key_arn(&stack.region, stack.account, id))
-                    .is_some()
-            })
+            .any(|id| regions.find(&key_arn(&stack.region, stack.account, id)).is_some())
     })
 }
 
 /// Returns the ARNs of an alias or identity that only `earlier` has, and of one that only `stacks` have, unless they also
 /// share a name. A generated name does not count as shared, because two services may use one logical ID.
-fn contrast<'a>(
-    earlier: &[&'a StackResource],
-    stacks: &[&'a LoadedStack],
-) -> Option<(&'a str, &'a str)> {
+fn contrast<'a>(earlier: &[&'a StackResource], stacks: &[&'a LoadedStack]) -> Option<(&'a str, &'a str)> {
     let mut defined = BTreeMap::new();
     for stack in stacks {
         let target = stack.target();
@@ -49,19 +39,14 @@ fn contrast<'a>(
         }
     }
     let mut only_earlier = None;
-    for resource in earlier
-        .iter()
-        .filter(|resource| resource.key_id().is_none())
-    {
+    for resource in earlier.iter().filter(|resource| resource.key_id().is_none()) {
         match defined.remove(&resource_name(&resource.arn)) {
             Some((_, false)) => return None,
             Some((_, true)) => {}
             None => only_earlier = only_earlier.or(Some(resource.arn.as_str())),
         }
     }
-    let (only_new, _) = defined
-        .into_values()
-        .find(|(resource, _)| !resource.is_state_machine_role)?;
+    let (only_new, _) = defined.into_values().find(|(resource, _)| !resource.is_state_machine_role)?;
     Some((only_earlier?, &only_new.arn))
 }
 
@@ -78,18 +63,9 @@ pub(super) fn check(
     let flag = |name: &str| format!("--seed-file {name}@{region}={path}");
     let root = (name.clone(), region.clone(), account);
     let stacks = Vec::from_iter(catalog.stacks.iter().filter(|stack| stack.root == root));
-    let earlier = Vec::from_iter(
-        earlier
-            .iter()
-            .filter(|resource| resource.root.as_ref() == Some(&root)),
-    );
+    let earlier = Vec::from_iter(earlier.iter().filter(|resource| resource.root.as_ref() == Some(&root)));
     let has_keys = has_keys_as(name, &stacks, regions);
-    if !has_keys
-        && let Some(other) = guess
-            .other_names
-            .iter()
-            .find(|other| has_keys_as(other, &stacks, regions))
-    {
+    if !has_keys && let Some(other) = guess.other_names.iter().find(|other| has_keys_as(other, &stacks, regions)) {
         return Err(format!(
             "the data directory has the stack {other}, which may come from {path} or another file of that name; load the \
              file that owns its keys with --seed-file {other}@{region}=FILE, or for new keys, use {}",
@@ -99,17 +75,10 @@ pub(super) fn check(
     if !has_keys && earlier.is_empty() {
         return Ok(None);
     }
-    let source = guess
-        .earlier_file
-        .as_ref()
-        .map_or("a file that was not recorded".into(), |file| {
-            file.to_string_lossy()
-        });
+    let source =
+        guess.earlier_file.as_ref().map_or("a file that was not recorded".into(), |file| file.to_string_lossy());
     let fact = format!("the data directory has the stack {name} from {source}");
-    let separate = format!(
-        "if it belongs to another service, use {}",
-        flag("OTHER-NAME")
-    );
+    let separate = format!("if it belongs to another service, use {}", flag("OTHER-NAME"));
     if has_keys
         && !guess.is_in_place
         && let Some((old, new)) = contrast(&earlier, &stacks)
@@ -121,12 +90,7 @@ pub(super) fn check(
         ));
     }
     if update {
-        return Err(format!(
-            "{fact}; to update that stack from {path}, use {}, or {separate}",
-            flag(name)
-        ));
+        return Err(format!("{fact}; to update that stack from {path}, use {}, or {separate}", flag(name)));
     }
-    Ok(Some(format!(
-        "keyrum: warning: {fact}, and {path} now takes over its keys; {separate}\n"
-    )))
+    Ok(Some(format!("keyrum: warning: {fact}, and {path} now takes over its keys; {separate}\n")))
 }

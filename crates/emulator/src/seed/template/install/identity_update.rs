@@ -4,9 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keyrum_state::{
-    IamSettings, Identity, ManagedPolicy, POLICY_VERSIONS_MAX, Role, State, StoredPolicy, User,
-};
+use keyrum_state::{IamSettings, Identity, ManagedPolicy, POLICY_VERSIONS_MAX, Role, State, StoredPolicy, User};
 use keyrum_types::UnixMillis;
 
 use super::difference::{Differences, part};
@@ -24,34 +22,19 @@ pub(super) fn arn_if_from_template(identity: &Identity, partition: &str) -> Opti
         Identity::Policy(policy) => (&policy.id, policy.arn(partition)),
         _ => return None,
     };
-    id.bytes()
-        .skip("AROA".len())
-        .all(|byte| byte.is_ascii_hexdigit())
-        .then_some(arn)
+    id.bytes().skip("AROA".len()).all(|byte| byte.is_ascii_hexdigit()).then_some(arn)
 }
 
 /// Returns the names of a role's or user's tags and policies.
 pub(super) fn parts_of(identity: &Identity) -> BTreeSet<String> {
-    let (Identity::Role(Role {
-        tags,
-        policies,
-        iam,
-        ..
-    })
-    | Identity::User(User {
-        tags,
-        policies,
-        iam,
-        ..
-    })) = identity
+    let (Identity::Role(Role { tags, policies, iam, .. }) | Identity::User(User { tags, policies, iam, .. })) =
+        identity
     else {
         return BTreeSet::new();
     };
     let tags = tags.keys().map(|name| part(TAG, name));
     let inline = policies.keys().map(|name| part(INLINE, name));
-    tags.chain(inline)
-        .chain(iam.attached.iter().map(|arn| part(ATTACHED, arn)))
-        .collect()
+    tags.chain(inline).chain(iam.attached.iter().map(|arn| part(ATTACHED, arn))).collect()
 }
 
 /// The unique IDs that `RoleId` gives in the templates, each with the role's actual ID where that is another.
@@ -68,55 +51,23 @@ impl ChangedIds {
     }
 
     pub(super) fn apply(&self, policy: &str) -> String {
-        self.0
-            .iter()
-            .fold(policy.to_owned(), |text, (derived, actual)| {
-                text.replace(derived, actual)
-            })
+        self.0.iter().fold(policy.to_owned(), |text, (derived, actual)| text.replace(derived, actual))
     }
 }
 
 /// Returns a template's identity as it would be created now.
-pub(super) fn prepare(
-    state: &State,
-    identity: &Identity,
-    ids: &ChangedIds,
-    now: UnixMillis,
-) -> Identity {
+pub(super) fn prepare(state: &State, identity: &Identity, ids: &ChangedIds, now: UnixMillis) -> Identity {
     let (deletion, mut identity) = (state.deletion_revision(&identity.name()), identity.clone());
     if let Identity::Role(role) = &mut identity {
         role.trust = StoredPolicy::new(state.bind_policy(&ids.apply(role.trust.text())));
     }
     let (id, created, documents) = match &mut identity {
-        Identity::Role(Role {
-            id,
-            created,
-            policies,
-            ..
-        })
-        | Identity::User(User {
-            id,
-            created,
-            policies,
-            ..
-        }) => (id, created, Vec::from_iter(policies.values_mut())),
-        Identity::Policy(ManagedPolicy {
-            id,
-            created,
-            versions,
-            ..
-        }) => {
-            versions
-                .values_mut()
-                .for_each(|version| version.created = now);
-            (
-                id,
-                created,
-                versions
-                    .values_mut()
-                    .map(|version| &mut version.document)
-                    .collect(),
-            )
+        Identity::Role(Role { id, created, policies, .. }) | Identity::User(User { id, created, policies, .. }) => {
+            (id, created, Vec::from_iter(policies.values_mut()))
+        }
+        Identity::Policy(ManagedPolicy { id, created, versions, .. }) => {
+            versions.values_mut().for_each(|version| version.created = now);
+            (id, created, versions.values_mut().map(|version| &mut version.document).collect())
         }
         _ => return identity,
     };
@@ -143,11 +94,7 @@ pub(super) fn update(
         (Identity::Role(role), Identity::Role(wanted)) => {
             found.set("name", &mut role.name, &wanted.name);
             found.set("path", &mut role.path, &wanted.path);
-            found.set(
-                "maximum session duration",
-                &mut role.session_seconds_max,
-                &wanted.session_seconds_max,
-            );
+            found.set("maximum session duration", &mut role.session_seconds_max, &wanted.session_seconds_max);
             if state.bind_policy(role.trust.text()) != wanted.trust.text() {
                 found.set("trust policy", &mut role.trust, &wanted.trust);
             }
@@ -164,38 +111,20 @@ pub(super) fn update(
             found.set("permissions boundary", &mut user.boundary, &None);
             update_settings(&mut found, &mut user.iam, &wanted.iam, parts);
             for group in state.groups_of(&user.iam) {
-                found.remarks.push(format!(
-                    "the user was added to the group {} outside the template",
-                    group.name
-                ));
+                found.remarks.push(format!("the user was added to the group {} outside the template", group.name));
             }
         }
-        (Identity::Policy(policy), Identity::Policy(wanted)) => {
-            update_policy(&mut found, policy, wanted)
-        }
+        (Identity::Policy(policy), Identity::Policy(wanted)) => update_policy(&mut found, policy, wanted),
         _ => {}
     }
     (updated, found)
 }
 
-fn update_settings(
-    found: &mut Differences,
-    iam: &mut IamSettings,
-    wanted: &IamSettings,
-    parts: &BTreeSet<String>,
-) {
+fn update_settings(found: &mut Differences, iam: &mut IamSettings, wanted: &IamSettings, parts: &BTreeSet<String>) {
     found.set("description", &mut iam.description, &wanted.description);
-    found.set(
-        "permissions boundary",
-        &mut iam.boundary_arn,
-        &wanted.boundary_arn,
-    );
-    let attached =
-        |iam: &IamSettings| BTreeMap::from_iter(iam.attached.iter().map(|arn| (arn.clone(), ())));
-    iam.attached = found
-        .merge(ATTACHED, &attached(iam), &attached(wanted), parts)
-        .into_keys()
-        .collect();
+    found.set("permissions boundary", &mut iam.boundary_arn, &wanted.boundary_arn);
+    let attached = |iam: &IamSettings| BTreeMap::from_iter(iam.attached.iter().map(|arn| (arn.clone(), ())));
+    iam.attached = found.merge(ATTACHED, &attached(iam), &attached(wanted), parts).into_keys().collect();
 }
 
 /// As in CloudFormation, a new document becomes the default version, and displaces the oldest if there are too many.
@@ -204,11 +133,7 @@ fn update_policy(found: &mut Differences, policy: &mut ManagedPolicy, wanted: &M
     found.set("path", &mut policy.path, &wanted.path);
     found.set("description", &mut policy.description, &wanted.description);
     let version = &wanted.versions[&wanted.default_version];
-    if policy
-        .versions
-        .get(&policy.default_version)
-        .is_none_or(|current| current.document != version.document)
-    {
+    if policy.versions.get(&policy.default_version).is_none_or(|current| current.document != version.document) {
         found.differs("policy document");
         policy.last_version += 1;
         policy.default_version = policy.last_version;

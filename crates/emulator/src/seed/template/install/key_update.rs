@@ -41,38 +41,20 @@ impl KeyUpdate {
         let current = &existing.tags;
         let tags = settings.tags.iter().cloned().collect();
         let merged = update.differences.merge(TAG, current, &tags, wanted.parts);
-        let tag_keys = Vec::from_iter(
-            current
-                .keys()
-                .filter(|name| !merged.contains_key(*name))
-                .cloned(),
-        );
+        let tag_keys = Vec::from_iter(current.keys().filter(|name| !merged.contains_key(*name)).cloned());
         if !tag_keys.is_empty() {
             update.push(command::UntagResource { key, tag_keys });
         }
-        let tags = Vec::from_iter(
-            merged
-                .into_iter()
-                .filter(|(name, value)| current.get(name) != Some(value)),
-        );
+        let tags = Vec::from_iter(merged.into_iter().filter(|(name, value)| current.get(name) != Some(value)));
         if !tags.is_empty() {
             update.push(command::TagResource { key, tags });
         }
         // The policy comes last, because it marks a new key as finished.
-        let normalize =
-            |text| normalize_policy(&state.bind_policy(text), state.region().partition());
-        if existing
-            .policy
-            .as_ref()
-            .is_none_or(|stored| normalize(stored.text()) != normalize(&wanted.policy))
-        {
+        let normalize = |text| normalize_policy(&state.bind_policy(text), state.region().partition());
+        if existing.policy.as_ref().is_none_or(|stored| normalize(stored.text()) != normalize(&wanted.policy)) {
             update.differences.differs("key policy");
             // The lockout safety check concerns the principal that deploys the stack, which is unknown.
-            update.push(command::PutKeyPolicy {
-                key,
-                policy: wanted.policy,
-                bypass_lockout_check: true,
-            });
+            update.push(command::PutKeyPolicy { key, policy: wanted.policy, bypass_lockout_check: true });
         }
         update
     }
@@ -80,14 +62,9 @@ impl KeyUpdate {
     /// Compares the key state and the rotation, which can be changed only while the key is enabled.
     fn compare_state(&mut self, state: &State, existing: &Key, wanted: &WantedKey<'_>) {
         let key = existing.reference();
-        let is_doomed = matches!(
-            existing.state,
-            KeyState::PendingDeletion | KeyState::PendingReplicaDeletion
-        );
+        let is_doomed = matches!(existing.state, KeyState::PendingDeletion | KeyState::PendingReplicaDeletion);
         if is_doomed {
-            self.differences
-                .changes
-                .push("the key is pending deletion, although the template has it".to_owned());
+            self.differences.changes.push("the key is pending deletion, although the template has it".to_owned());
             self.push(command::CancelKeyDeletion { key });
         }
         if existing.state == KeyState::PendingImport || existing.current_material().is_none() {
@@ -95,13 +72,11 @@ impl KeyUpdate {
         }
         let mut is_enabled = !is_doomed && existing.state != KeyState::Disabled;
         if is_enabled != wanted.is_enabled && !is_doomed {
-            self.differences
-                .differs(&format!("key state ({})", existing.state));
+            self.differences.differs(&format!("key state ({})", existing.state));
         }
         let current = state.rotation(key).and_then(|rotation| rotation.automatic);
         let period = wanted.seed.rotation.map(|rotation| rotation.period);
-        let sets_rotation =
-            existing.multi_region != Some(MultiRegionRole::Replica) && !wanted.seed.is_assumed;
+        let sets_rotation = existing.multi_region != Some(MultiRegionRole::Replica) && !wanted.seed.is_assumed;
         let rotation_differs = sets_rotation && current.map(|rotation| rotation.period) != period;
         if !is_enabled && (wanted.is_enabled || rotation_differs) {
             self.push(command::EnableKey { key });
@@ -124,18 +99,12 @@ impl KeyUpdate {
         match state.alias(target.account, &alias) {
             Some(existing) if existing.target == target => {}
             Some(existing) => {
-                let change = format!(
-                    "the alias points to key {} instead of {}",
-                    existing.target.id, target.id
-                );
+                let change = format!("the alias points to key {} instead of {}", existing.target.id, target.id);
                 update.differences.changes.push(change);
                 update.push(command::UpdateAlias { alias, target });
             }
             None => {
-                update
-                    .differences
-                    .changes
-                    .push("the alias is only in the template".to_owned());
+                update.differences.changes.push("the alias is only in the template".to_owned());
                 update.push(command::CreateAlias { alias, target });
             }
         }

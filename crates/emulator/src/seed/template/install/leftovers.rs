@@ -20,12 +20,9 @@ pub(super) async fn handle(
 ) {
     let recorded = stacks.clone();
     let leftovers = recorded.iter().filter(|resource| resource.is_leftover);
-    let mut leftovers = Vec::from_iter(
-        leftovers.filter_map(|resource| Some((resource, regions.find(&resource.arn)?))),
-    );
+    let mut leftovers = Vec::from_iter(leftovers.filter_map(|resource| Some((resource, regions.find(&resource.arn)?))));
     // A managed policy can be deleted only after its roles and users.
-    leftovers
-        .sort_by_key(|(_, existing)| matches!(existing, Existing::Identity(Identity::Policy(_))));
+    leftovers.sort_by_key(|(_, existing)| matches!(existing, Existing::Identity(Identity::Policy(_))));
     for (resource, existing) in leftovers {
         let mut found = Differences::default();
         if let Some(reason) = foreign_reason(catalog, resource) {
@@ -37,19 +34,12 @@ pub(super) async fn handle(
             } else {
                 "an update deletes it"
             };
-            let removed = if update && kept.is_none() {
-                remove(regions, existing).await
-            } else {
-                Ok(())
-            };
+            let removed = if update && kept.is_none() { remove(regions, existing).await } else { Ok(()) };
             match &removed {
-                Ok(()) => found.changes.push(format!(
-                    "it is no longer in the template; {}",
-                    kept.unwrap_or(action)
-                )),
-                Err(cause) => found.remarks.push(format!(
-                    "it is no longer in the template, but cannot be removed: {cause}"
-                )),
+                Ok(()) => found.changes.push(format!("it is no longer in the template; {}", kept.unwrap_or(action))),
+                Err(cause) => {
+                    found.remarks.push(format!("it is no longer in the template, but cannot be removed: {cause}"))
+                }
             }
             if update && removed.is_ok() {
                 stacks.remove(&resource.arn);
@@ -69,33 +59,19 @@ fn foreign_reason(catalog: &Catalog, resource: &StackResource) -> Option<String>
     })
 }
 
-fn reason_to_keep(
-    stacks: &Stacks,
-    resource: &StackResource,
-    existing: &Existing<'_>,
-) -> Option<&'static str> {
+fn reason_to_keep(stacks: &Stacks, resource: &StackResource, existing: &Existing<'_>) -> Option<&'static str> {
     match existing {
-        _ if resource.is_retained => {
-            Some("an update keeps it outside the stack, because its DeletionPolicy is Retain")
-        }
+        _ if resource.is_retained => Some("an update keeps it outside the stack, because its DeletionPolicy is Retain"),
         Existing::Key(_, key)
             if matches!(
                 key.state,
-                KeyState::PendingImport
-                    | KeyState::PendingDeletion
-                    | KeyState::PendingReplicaDeletion
+                KeyState::PendingImport | KeyState::PendingDeletion | KeyState::PendingReplicaDeletion
             ) =>
         {
             Some("an update keeps it outside the stack, because it is unusable already")
         }
-        Existing::Alias(region, _, target)
-            if stacks
-                .get(&key_arn(region, target.account, target.id))
-                .is_none() =>
-        {
-            Some(
-                "an update keeps it outside the stack, because it points to a key that no template created",
-            )
+        Existing::Alias(region, _, target) if stacks.get(&key_arn(region, target.account, target.id)).is_none() => {
+            Some("an update keeps it outside the stack, because it points to a key that no template created")
         }
         _ => None,
     }
@@ -103,29 +79,11 @@ fn reason_to_keep(
 
 async fn remove(regions: &Regions<'_>, existing: Existing<'_>) -> Result<(), String> {
     let (region, account, command) = match existing {
-        Existing::Key(region, key) => (
-            region,
-            key.account,
-            command::DisableKey {
-                key: key.reference(),
-            }
-            .into(),
-        ),
-        Existing::Alias(region, alias, target) => (
-            region,
-            target.account,
-            command::DeleteAlias { alias }.into(),
-        ),
+        Existing::Key(region, key) => (region, key.account, command::DisableKey { key: key.reference() }.into()),
+        Existing::Alias(region, alias, target) => (region, target.account, command::DeleteAlias { alias }.into()),
         Existing::Identity(identity) => {
-            return regions
-                .transact(identity, |transaction| {
-                    transaction.delete = Some(identity.name())
-                })
-                .await;
+            return regions.transact(identity, |transaction| transaction.delete = Some(identity.name())).await;
         }
     };
-    regions.nodes[region]
-        .execute_for_seed(account, command)
-        .await
-        .map_err(|error| error.to_string())
+    regions.nodes[region].execute_for_seed(account, command).await.map_err(|error| error.to_string())
 }

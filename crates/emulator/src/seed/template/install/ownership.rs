@@ -14,23 +14,12 @@ use super::regions::{Existing, Regions, resource_name};
 use crate::seed::template::catalog::Catalog;
 
 /// Returns the resources that the templates define.
-pub(super) fn of_templates(
-    catalog: &Catalog,
-    seeds: &[&KeySeed],
-    identities: &[&Identity],
-) -> Stacks {
+pub(super) fn of_templates(catalog: &Catalog, seeds: &[&KeySeed], identities: &[&Identity]) -> Stacks {
     let mut parts: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for seed in seeds {
         for region in seed.regions() {
-            let tags = seed
-                .settings_in(region)
-                .tags
-                .iter()
-                .map(|(name, _)| part(TAG, name));
-            parts.insert(
-                key_arn(region, seed.key.account, seed.key.id),
-                tags.collect(),
-            );
+            let tags = seed.settings_in(region).tags.iter().map(|(name, _)| part(TAG, name));
+            parts.insert(key_arn(region, seed.key.account, seed.key.id), tags.collect());
         }
     }
     for identity in identities {
@@ -40,9 +29,7 @@ pub(super) fn of_templates(
     let mut stacks = Stacks::default();
     for stack in &catalog.stacks {
         for (logical_id, resource) in &stack.resources {
-            let mut parts = parts
-                .remove(&resource_name(&resource.arn))
-                .unwrap_or_default();
+            let mut parts = parts.remove(&resource_name(&resource.arn)).unwrap_or_default();
             if resource.arn.contains(":iam:") {
                 parts.extend(companions(catalog, stack.account));
             }
@@ -61,19 +48,13 @@ pub(super) fn of_templates(
 }
 
 /// Returns the record of one of the templates' identities. A managed policy from `--seed-parameter` has none.
-pub(super) fn of_identity<'s>(
-    stacks: &'s Stacks,
-    identity: &Identity,
-) -> Option<&'s StackResource> {
+pub(super) fn of_identity<'s>(stacks: &'s Stacks, identity: &Identity) -> Option<&'s StackResource> {
     let arn = arn_if_from_template(identity, "")?;
     let (name, last) = (resource_name(&arn), arn.rsplit('/').next()?);
     stacks.iter().find(|resource| {
         // The first test needs no allocation.
-        let end = resource
-            .arn
-            .get(resource.arn.len().saturating_sub(last.len())..);
-        end.is_some_and(|end| end.eq_ignore_ascii_case(last))
-            && resource_name(&resource.arn) == name
+        let end = resource.arn.get(resource.arn.len().saturating_sub(last.len())..);
+        end.is_some_and(|end| end.eq_ignore_ascii_case(last)) && resource_name(&resource.arn) == name
     })
 }
 
@@ -86,11 +67,7 @@ pub(super) fn combine(
     identities: &[&Identity],
 ) -> Stacks {
     let mut combined = wanted.clone();
-    let by_name = BTreeMap::from_iter(
-        identities
-            .iter()
-            .map(|identity| (identity.name().lowercased(), *identity)),
-    );
+    let by_name = BTreeMap::from_iter(identities.iter().map(|identity| (identity.name().lowercased(), *identity)));
     // A resource that returns to a stack has no record of its parts, so all of them count as a template's.
     for new in wanted.iter().filter(|new| earlier.get(&new.arn).is_none()) {
         let parts = match regions.find(&new.arn) {
@@ -98,10 +75,7 @@ pub(super) fn combine(
             Some(Existing::Identity(identity)) => parts_of(identity),
             Some(Existing::Alias(..)) | None => continue,
         };
-        combined.insert(StackResource {
-            parts: &new.parts | &parts,
-            ..new.clone()
-        });
+        combined.insert(StackResource { parts: &new.parts | &parts, ..new.clone() });
     }
     for old in earlier.iter() {
         let (successor, is_defined) = match (wanted.get(&old.arn), regions.find(&old.arn)) {
@@ -115,29 +89,19 @@ pub(super) fn combine(
             // A plain seed file may define the key or alias now. A replica's assumed primary is no definition.
             (None, Some(Existing::Key(region, key))) => {
                 let defines = |seed: &&KeySeed| {
-                    seed.key == key.reference()
-                        && !seed.is_assumed
-                        && seed.regions().any(|own| own == region)
+                    seed.key == key.reference() && !seed.is_assumed && seed.regions().any(|own| own == region)
                 };
                 (None, seeds.iter().any(defines))
             }
             (None, Some(Existing::Alias(region, name, target))) => (
                 None,
-                seeds.iter().any(|seed| {
-                    seed.key.account == target.account && seed.aliases_in(region).contains(&name)
-                }),
+                seeds.iter().any(|seed| seed.key.account == target.account && seed.aliases_in(region).contains(&name)),
             ),
         };
         if let Some(successor) = successor {
-            combined.insert(StackResource {
-                parts: &successor.parts | &old.parts,
-                ..successor.clone()
-            });
+            combined.insert(StackResource { parts: &successor.parts | &old.parts, ..successor.clone() });
         } else if !is_defined {
-            combined.insert(StackResource {
-                is_leftover: true,
-                ..old.clone()
-            });
+            combined.insert(StackResource { is_leftover: true, ..old.clone() });
         }
     }
     combined

@@ -8,11 +8,7 @@ use super::ownership::of_identity;
 use super::regions::{Existing, Regions};
 
 /// Checks the templates' `identities` against those that exist. `recorded` has their present ARNs.
-pub(super) fn check(
-    regions: &Regions<'_>,
-    identities: &[&Identity],
-    recorded: &Stacks,
-) -> Result<(), String> {
+pub(super) fn check(regions: &Regions<'_>, identities: &[&Identity], recorded: &Stacks) -> Result<(), String> {
     for identity in identities {
         if let Identity::Policy(new) = identity
             && let Some(record) = of_identity(recorded, identity)
@@ -29,14 +25,10 @@ pub(super) fn check(
                                     || own.parts.contains(&part(ATTACHED, &record.arn)))
                         })
                     };
-                    iam.policy_arns().any(|arn| *arn == record.arn)
-                        && (old.name != new.name || !follows())
+                    iam.policy_arns().any(|arn| *arn == record.arn) && (old.name != new.name || !follows())
                 })
             };
-            let mut existing = regions
-                .home_state()
-                .identities()
-                .map(|record| &record.identity);
+            let mut existing = regions.home_state().identities().map(|record| &record.identity);
             if let Some(holder) = existing.find(is_stranded) {
                 return Err(format!(
                     "{} cannot get a new ARN while {} uses it, so nothing was updated; detach it first, or give the \

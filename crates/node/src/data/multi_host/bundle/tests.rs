@@ -36,9 +36,7 @@ impl Clock for FixedClock {
 fn topology_text(second_host: &str) -> String {
     let node = |id: u8, host: &str, base: u16| {
         let [api, peer, admin] = [base, base + 1, base + 2];
-        format!(
-            "{{ id = {id}, address = \"{host}\", api = {api}, peer = {peer}, admin = {admin} }}"
-        )
+        format!("{{ id = {id}, address = \"{host}\", api = {api}, peer = {peer}, admin = {admin} }}")
     };
     let region = |name: &str, base: u16| {
         let nodes = [node(1, "10.0.0.1", base), node(2, second_host, base)].join(", ");
@@ -56,10 +54,7 @@ struct Hosts {
 
 impl Hosts {
     fn new(seed: u64) -> Self {
-        Self {
-            dir: tempfile::tempdir().unwrap(),
-            entropy: CountingEntropy(seed.into()),
-        }
+        Self { dir: tempfile::tempdir().unwrap(), entropy: CountingEntropy(seed.into()) }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -144,19 +139,12 @@ fn each_host_gets_only_its_own_nodes() {
         assert_eq!(result.is_ok(), is_own, "{root}, {node}");
         if let Err(error) = result {
             let message = error.to_string();
-            assert!(
-                message.contains("does not belong to this host"),
-                "{message}"
-            );
+            assert!(message.contains("does not belong to this host"), "{message}");
         }
     }
 
     // One host has too little of the cluster to copy it.
-    let copy = two.begin_copy(
-        &hosts.path("copy"),
-        &hosts.entropy,
-        crate::data::CancelFlag::default(),
-    );
+    let copy = two.begin_copy(&hosts.path("copy"), &hosts.entropy, crate::data::CancelFlag::default());
     assert!(matches!(copy, Err(DataError::DataOnOtherHosts { .. })));
 
     // The second host changes its address. When the first host reopens its directory, it does not regain the bundled
@@ -181,23 +169,13 @@ fn invalid_bundles_are_rejected() {
     let message = |result: Result<DataDir, BundleError>| result.unwrap_err().to_string();
     // Unpack a bundle with another bundle's code.
     let other_code = hosts.bundle(&one, &["eu-west-1/2"], "c");
-    assert!(
-        message(hosts.unpack("b", "two", &other_code))
-            .contains("the code that you entered is not the one")
-    );
+    assert!(message(hosts.unpack("b", "two", &other_code)).contains("the code that you entered is not the one"));
     assert!(!hosts.path("two").join("cluster.json").exists());
 
     // Read a bundle two hours after it expired.
-    let late = Bundle::read(
-        &hosts.path("b"),
-        &hosts.path("two"),
-        &FixedClock(3 * HOUR_MS),
-    );
+    let late = Bundle::read(&hosts.path("b"), &hosts.path("two"), &FixedClock(3 * HOUR_MS));
     let late = late.err().unwrap().to_string();
-    assert!(
-        late.contains("expired 2h") && late.contains("bundle us-east-1/2"),
-        "{late}"
-    );
+    assert!(late.contains("expired 2h") && late.contains("bundle us-east-1/2"), "{late}");
 
     // Unpack a bundle in which a field name was changed.
     let bundle_text = std::fs::read_to_string(hosts.path("b")).unwrap();
@@ -218,13 +196,7 @@ fn invalid_bundles_are_rejected() {
     let node: NodeName = "us-east-1/1".parse().unwrap();
     files::touch(&one.store_marker_file(&node)).unwrap();
     let started = one.bundle(&[node], UnixMillis(HOUR_MS), &hosts.entropy);
-    assert!(
-        started
-            .err()
-            .unwrap()
-            .to_string()
-            .contains("has data on this host")
-    );
+    assert!(started.err().unwrap().to_string().contains("has data on this host"));
 
     // Unpack a bundle of another cluster, which gets a different ID from its seed.
     let other = Hosts::new(1_000);
@@ -232,8 +204,5 @@ fn invalid_bundles_are_rejected() {
     other.bundle(&theirs, &["us-east-1/2"], "b");
     std::fs::copy(other.path("b"), hosts.path("e")).unwrap();
     let foreign = message(hosts.unpack("e", "two", &code));
-    assert!(
-        foreign.contains("belongs to a different cluster"),
-        "{foreign}"
-    );
+    assert!(foreign.contains("belongs to a different cluster"), "{foreign}");
 }
