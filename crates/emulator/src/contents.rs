@@ -10,10 +10,10 @@ use keyrum_control::Failure;
 use keyrum_control::admin_client::AdminClient;
 use keyrum_control::provision::Provision;
 use keyrum_node::deployment::{DEPLOYMENT, Deployment};
-use keyrum_node::output;
 use keyrum_operator::identities::IdentitiesFile;
 use keyrum_runtime::{BoxFuture, lock};
 use keyrum_service::Service;
+use keyrum_terminal::output;
 use keyrum_types::Region;
 
 use crate::first_use::FirstUsePolicy;

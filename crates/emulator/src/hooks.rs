@@ -11,8 +11,8 @@ use keyrum_control::host::in_process::InProcessHost;
 use keyrum_control::supervisor::Supervisor;
 use keyrum_endpoint::forward::Upstream;
 use keyrum_endpoint::{HookResponse, Hooks, LocalStackRoute};
-use keyrum_node::output;
 use keyrum_runtime::{BoxFuture, spawn};
+use keyrum_terminal::output;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 

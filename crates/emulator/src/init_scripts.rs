@@ -9,8 +9,8 @@ use std::process::{ExitStatus, Stdio};
 use std::sync::Mutex;
 
 use keyrum_control::discovery::client_environment::{DATA_VARIABLE, ENDPOINT_VARIABLE};
-use keyrum_node::output;
 use keyrum_runtime::lock;
+use keyrum_terminal::output;
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
 use tokio::process::{Child, Command};

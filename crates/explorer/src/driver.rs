@@ -14,8 +14,8 @@ use futures_util::future::try_join_all;
 use keyrum_control::Failure;
 use keyrum_lab::experiment::Status;
 use keyrum_lab::formatting::{count, list};
-use keyrum_node::output;
-use keyrum_node::progress::Progress;
+use keyrum_terminal::output;
+use keyrum_terminal::progress::Progress;
 
 use crate::ExploreOptions;
 use crate::cause::Cause;

@@ -45,8 +45,8 @@ use futures_util::future::{join_all, try_join_all};
 use keyrum_control::Failure;
 use keyrum_control::signals::INTERRUPTED;
 use keyrum_lab::outputs::{check_writable, write_output};
-use keyrum_node::output;
 use keyrum_runtime::World;
+use keyrum_terminal::output;
 use tokio::time::{Instant, sleep};
 
 use cluster::DevCluster;

@@ -3,7 +3,7 @@
 //! A node runs in one of three modes: standalone (`keyrum node`), together with all other nodes in one process
 //! (`keyrum dev`), or as a child process of `keyrum cluster up`.
 
-// `println!` and `eprintln!` panic if the reader has closed the pipe. Use `keyrum_node::output` instead.
+// `println!` and `eprintln!` panic if the reader has closed the pipe. Use `keyrum_terminal::output` instead.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod cli;
@@ -20,8 +20,8 @@ mod watch;
 
 use std::process::ExitCode;
 
-use keyrum_node::output;
 use keyrum_runtime::{Tasks, World, background_threads, serving_threads};
+use keyrum_terminal::output;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use serde_json::json;
 

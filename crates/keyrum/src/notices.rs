@@ -7,7 +7,7 @@ use std::path::Path;
 
 use keyrum_control::controller::Controller;
 use keyrum_control::discovery::run_file::RunFile;
-use keyrum_node::output;
+use keyrum_terminal::output;
 use keyrum_types::{Region, similar_names};
 
 use crate::cli::{CliCommand, Clock, Cluster, ClusterSelector, DomainKey, Fault, Identity, KeyVersions, Lab, Test};

@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use hyper::{Uri, header};
-use keyrum_node::output;
 use keyrum_runtime::{World, enable_spans};
 use keyrum_server::http::client;
+use keyrum_terminal::output;
 use opentelemetry::{KeyValue, global};
 use opentelemetry_http::{Bytes, HttpClient, HttpError, Request, Response};
 use opentelemetry_otlp::{SpanExporter, WithHttpConfig as _};

@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use keyrum_control::signals::Signals;
-use keyrum_node::output;
+use keyrum_terminal::output;
 use keyrum_types::escape_for_terminal;
 use rustix::termios::tcgetwinsize;
 use tokio::time::{Instant, sleep_until};

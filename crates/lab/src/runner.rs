@@ -43,7 +43,7 @@ use keyrum_checkers::LEFT_BEHIND;
 use keyrum_control::Failure;
 use keyrum_control::signals::{INTERRUPTED, Signals};
 use keyrum_node::deployment::Deployment;
-use keyrum_node::output;
+use keyrum_terminal::output;
 use tokio::time::sleep;
 
 use crate::conclusion::SeedTally;

@@ -8,8 +8,6 @@ pub mod deployment;
 pub mod fault_rules;
 pub mod files;
 pub mod key_stores;
-pub mod output;
 pub mod parse_errors;
 pub mod ports;
-pub mod progress;
 pub mod topology;

@@ -20,9 +20,9 @@ use keyrum_control::supervisor::protocol;
 use keyrum_control::supervisor::protocol::Request;
 use keyrum_crypto::ArchiveKey;
 use keyrum_node::data::{BackupFile, CancelFlag, ClusterImage, DataDir, DataError, RestoreLayout, TOPOLOGY};
-use keyrum_node::output;
 use keyrum_node::topology::Topology;
 use keyrum_runtime::World;
+use keyrum_terminal::output;
 use keyrum_types::escape_for_terminal;
 
 use crate::{Failure, unlock};

@@ -37,10 +37,10 @@ use keyrum_control::discovery::RunningCluster;
 use keyrum_control::discovery::leader::OrLeader;
 use keyrum_control::host::ProcessState;
 use keyrum_node::data::DataDir;
-use keyrum_node::output;
 use keyrum_peers::certs::{self, CertRotation, Certificate, Validity};
 use keyrum_peers::{NodeName, TlsStatus};
 use keyrum_runtime::World;
+use keyrum_terminal::output;
 use tokio::time::{Instant, sleep};
 
 use crate::Failure;

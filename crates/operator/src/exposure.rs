@@ -11,8 +11,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use keyrum_node::data::DataDir;
-use keyrum_node::output;
 use keyrum_node::topology::Topology;
+use keyrum_terminal::output;
 
 /// The permission bits for users other than the owner and the group.
 const OTHERS_READ: u32 = 0o004;

@@ -10,13 +10,14 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use keyrum_control::admin_client::{AdminClient, AdminError};
 use keyrum_control::discovery::RunningCluster;
-use keyrum_node::progress::Progress;
+use keyrum_node::parse_errors;
 use keyrum_node::topology::line_of;
-use keyrum_node::{output, parse_errors};
 use keyrum_runtime::World;
 use keyrum_server::IdentitiesForm;
 use keyrum_server::admin::identities::{IdentityAction, IdentityChange, IdentityList};
 use keyrum_service::check_identities;
+use keyrum_terminal::output;
+use keyrum_terminal::progress::Progress;
 use keyrum_types::{Region, text};
 use tokio::time::sleep;
 

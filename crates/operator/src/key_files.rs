@@ -22,9 +22,10 @@ use keyrum_crypto::{
 };
 use keyrum_node::assembly::DOMAIN_KEY_FINGERPRINT;
 use keyrum_node::data::{DataDir, io_at};
-use keyrum_node::{files, output};
+use keyrum_node::files;
 use keyrum_runtime::World;
 use keyrum_store::{RealDisk, Store, StoreConfig};
+use keyrum_terminal::output;
 use keyrum_types::{Region, SealedMaterial};
 
 use crate::Failure;

@@ -27,10 +27,10 @@ use keyrum_control::recovery::backup::responding_nodes;
 use keyrum_control::recovery::reconcile::{ReconcileOutcome, Reconciler, list_keys};
 use keyrum_control::supervisor::protocol::Request;
 use keyrum_node::data::{DataDir, is_locked};
-use keyrum_node::output;
 use keyrum_runtime::World;
 use keyrum_state::Feature;
 use keyrum_state::recovery::{RecoveryStep, RegionView};
+use keyrum_terminal::output;
 use keyrum_types::Region;
 
 use crate::Failure;

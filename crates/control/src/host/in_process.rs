@@ -22,12 +22,12 @@ use keyrum_crypto::Unlock;
 use keyrum_endpoint::{LocalRegions, ServedNode, health};
 use keyrum_node::assembly::{DrainedNode, NodeError, NodeInstruments, RunningNode, Storage};
 use keyrum_node::data::{DataDir, DataError};
-use keyrum_node::output;
 use keyrum_node::topology::Topology;
 use keyrum_peers::NodeName;
 use keyrum_runtime::{BoxFuture, World, lock, spawn};
 use keyrum_server::{NodeMetrics, NodeMetricsSource};
 use keyrum_service::Service;
+use keyrum_terminal::output;
 use keyrum_types::Region;
 use serde_json::{Map, Value};
 

@@ -11,9 +11,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use keyrum_consensus::NodeStatus;
 use keyrum_node::data::{DataDir, DataError};
-use keyrum_node::output;
 use keyrum_peers::{NodeName, OperatorConnector};
 use keyrum_runtime::World;
+use keyrum_terminal::output;
 
 use crate::admin_client::{AdminClient, AdminError};
 use crate::discovery::RunningCluster;

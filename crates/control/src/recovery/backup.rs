@@ -13,11 +13,11 @@ use futures_util::future::{join_all, try_join_all};
 use keyrum_consensus::StateImage;
 use keyrum_crypto::RegionKey;
 use keyrum_node::data::{ClusterImage, DataDir, FileList, KeyProof, Requirements, SecretFiles, SecretFilesRequest};
-use keyrum_node::progress::Progress;
 use keyrum_peers::NodeName;
 use keyrum_runtime::World;
 use keyrum_server::{Chunk, RecoveryRequest};
 use keyrum_service::PinnedState;
+use keyrum_terminal::progress::Progress;
 use keyrum_types::Region;
 
 use crate::Failure;

@@ -10,13 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use keyrum_node::progress::Progress;
 use keyrum_server::RecoveryRequest;
 use keyrum_state::KeyRef;
 use keyrum_state::recovery::{
     FAMILY_STEPS_MAX, FamilyProblem, FamilyStep, KEY_VIEWS_MAX, KeyQuery, KeyView, RecoveryStep, RegionView,
     RepairPlan, RepairPlanner,
 };
+use keyrum_terminal::progress::Progress;
 use keyrum_types::Region;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
@@ -70,7 +70,7 @@ impl Reconciler {
             tracing::info!("{line}");
             return Ok(());
         }
-        keyrum_node::output::print(&format!("{line}\n"))
+        keyrum_terminal::output::print(&format!("{line}\n"))
     }
 
     /// Sends a request to every Region, and fails if any Region fails.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyrum_node::data::{CancelFlag, PendingCopy};
-use keyrum_node::output;
+use keyrum_terminal::output;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 

@@ -8,8 +8,8 @@ use std::sync::Weak;
 use futures_util::future::join_all;
 use keyrum_endpoint::RegionGate;
 use keyrum_node::fault_rules::FaultRules;
-use keyrum_node::output;
 use keyrum_peers::NodeName;
+use keyrum_terminal::output;
 use keyrum_types::Region;
 
 use super::Supervisor;

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use keyrum_node::data::DataSnapshot;
-use keyrum_node::output;
 use keyrum_runtime::lock;
+use keyrum_terminal::output;
 
 use super::Supervisor;
 use super::error::SupervisorError;

@@ -5,9 +5,9 @@
 //! directory's `cluster.json` lists it, which happens before it joins its Raft group.
 
 use keyrum_node::data::NodeRecord;
-use keyrum_node::output;
 use keyrum_peers::NodeName;
 use keyrum_runtime::lock;
+use keyrum_terminal::output;
 use keyrum_types::Region;
 
 use super::Supervisor;

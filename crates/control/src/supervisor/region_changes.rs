@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use keyrum_node::output;
 use keyrum_peers::NodeName;
 use keyrum_runtime::descriptors;
 use keyrum_service::PropagationQuery;
+use keyrum_terminal::output;
 use keyrum_types::Region;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyrum_node::data::CancelFlag;
-use keyrum_node::output;
 use keyrum_peers::NodeName;
 use keyrum_runtime::{BoxFuture, lock};
+use keyrum_terminal::output;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::error::SupervisorError;

@@ -13,10 +13,10 @@ use keyrum_consensus::{Group, Voters};
 use keyrum_node::assembly::{DrainedNode, NodeError, RunningNode};
 use keyrum_node::data::DataDir;
 use keyrum_node::key_stores::MockKeyStores;
-use keyrum_node::output;
 use keyrum_node::topology::Address;
 use keyrum_peers::NodeName;
 use keyrum_runtime::World;
+use keyrum_terminal::output;
 use keyrum_types::Region;
 use tokio::time::timeout;
 

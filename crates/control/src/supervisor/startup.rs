@@ -13,9 +13,9 @@ use keyrum_consensus::Voters;
 use keyrum_consensus::readiness::Cause;
 use keyrum_node::data::DataSnapshot;
 use keyrum_node::key_stores::MockKeyStores;
-use keyrum_node::output;
 use keyrum_peers::NodeName;
 use keyrum_runtime::lock;
+use keyrum_terminal::output;
 use keyrum_types::Region;
 use tokio::time::{Instant, sleep};
 

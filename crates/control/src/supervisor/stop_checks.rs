@@ -11,8 +11,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use keyrum_node::assembly::StartupFiles;
 use keyrum_node::data::DataDir;
-use keyrum_node::output;
 use keyrum_peers::NodeName;
+use keyrum_terminal::output;
 use keyrum_types::Region;
 use tokio::time::timeout;
 

@@ -19,10 +19,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyrum_node::progress::Progress;
 use keyrum_runtime::lock;
 use keyrum_service::{KeySeed, SeedError, Service, ServiceError};
 use keyrum_state::State;
+use keyrum_terminal::progress::Progress;
 use keyrum_types::Region;
 use tokio::time::{Instant, sleep};
 

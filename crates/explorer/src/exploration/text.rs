@@ -4,7 +4,7 @@
 use std::fmt::{self, Write as _};
 
 use keyrum_lab::formatting::count;
-use keyrum_node::output::columns;
+use keyrum_terminal::output::columns;
 
 use super::{Case, Exploration, Fault, Finding};
 

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, Command};
-use keyrum_node::output;
+use keyrum_terminal::output;
 
 use super::{Cli, CliCommand, Dev, parser};
 

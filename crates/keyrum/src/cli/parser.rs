@@ -1,6 +1,6 @@
 //! Completes the command tree that the derived types define, and parses a command line with it.
 //!
-//! Every command gets `--json` here, unless it is listed with a reason. The flag switches `keyrum_node::output`, so a
+//! Every command gets `--json` here, unless it is listed with a reason. The flag switches `keyrum_terminal::output`, so a
 //! command needs no flag of its own.
 
 use std::ffi::OsString;

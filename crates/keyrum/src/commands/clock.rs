@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use keyrum_control::clock::ClockReport;
-use keyrum_node::output;
+use keyrum_terminal::output;
 use serde_json::json;
 
 use crate::commands::log::format_time;

@@ -19,11 +19,11 @@ use keyrum_control::discovery::run_file::RunFile;
 use keyrum_control::membership::{multi_host, multi_host_regions};
 use keyrum_control::supervisor::protocol::Request;
 use keyrum_node::data::NodePlacement;
-use keyrum_node::output;
 use keyrum_node::topology::Topology;
 use keyrum_operator::backup::{self, BackupFormat, RestoreAction};
 use keyrum_operator::recovery::{divergence_marker, force_quorum, reconcile};
 use keyrum_operator::region_removal::{self, Removal};
+use keyrum_terminal::output;
 use serde_json::json;
 use tokio::time::Instant;
 

@@ -7,7 +7,7 @@ use keyrum_control::controller::{ClusterReport, Controller};
 use keyrum_control::discovery::client_environment::ClientEnvironment;
 use keyrum_control::discovery::ephemeral;
 use keyrum_lab::formatting::shell_quote;
-use keyrum_node::output;
+use keyrum_terminal::output;
 use keyrum_types::Region;
 use serde_json::{Map, json};
 

@@ -11,8 +11,8 @@ use keyrum_control::failover::{Place, Report, Request, Source, Status};
 use keyrum_control::signals::Signals;
 use keyrum_emulator::seed::{Position, SeedFile};
 use keyrum_node::deployment::Deployment;
-use keyrum_node::output;
 use keyrum_runtime::Tasks;
+use keyrum_terminal::output;
 use serde_json::json;
 
 use crate::cli::FailoverCheck;

@@ -10,7 +10,7 @@ use keyrum_control::controller::Controller;
 use keyrum_control::faults::{ActiveFault, FaultReport, FaultRequest, FaultSpec};
 use keyrum_control::host::ProcessState;
 use keyrum_control::signals::{INTERRUPTED, Signals};
-use keyrum_node::output;
+use keyrum_terminal::output;
 use serde_json::{Value, json};
 
 use crate::{Failure, cli, selection, watch};

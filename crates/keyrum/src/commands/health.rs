@@ -12,8 +12,8 @@ use keyrum_control::api_client::EndpointUrl;
 use keyrum_control::discovery::RunningCluster;
 use keyrum_control::discovery::run_file::RunFile;
 use keyrum_node::data::DataDir;
-use keyrum_node::output;
 use keyrum_server::paths::{LIVENESS_PATH, READINESS_PATH};
+use keyrum_terminal::output;
 use serde_json::Value;
 
 use crate::cli::environment;

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use keyrum_node::key_stores::mock_hsms;
-use keyrum_node::output;
 use keyrum_runtime::World;
+use keyrum_terminal::output;
 use keyrum_xks::{MockFaults, MockKeyStore};
 
 use crate::{Failure, cli, selection};

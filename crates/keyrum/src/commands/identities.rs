@@ -5,12 +5,12 @@ use std::process::ExitCode;
 
 use keyrum_control::admin_client::AdminClient;
 use keyrum_control::role_session::{RoleSession, SessionRequest};
-use keyrum_node::output;
 use keyrum_operator::identities::{self, IdentitiesError, IdentitiesFile, change_notes};
 use keyrum_server::admin::identities::{
     IdentityAction, IdentityChange, IdentityList, ListedAccessKey, ListedAccount, ListedPrincipal, ListedRole,
     ListedUser,
 };
+use keyrum_terminal::output;
 use keyrum_types::{PrincipalName, text};
 use serde_json::{Value, json};
 

@@ -3,10 +3,10 @@
 use std::process::ExitCode;
 
 use keyrum_control::signals::{INTERRUPTED, Signals};
-use keyrum_node::output;
 use keyrum_operator::certs::{self, RotationOptions};
 use keyrum_operator::domain_key::{self, Operation};
 use keyrum_operator::key_files::{self, BackupSource, LockOptions};
+use keyrum_terminal::output;
 use keyrum_types::Region;
 use serde_json::json;
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use keyrum_control::discovery::RunningCluster;
-use keyrum_node::output;
 use keyrum_server::explain::{Explanation, OneOrMore, Question};
+use keyrum_terminal::output;
 use keyrum_types::{Arn, Region};
 use serde_json::json;
 

@@ -6,7 +6,7 @@ use keyrum_consensus::Role;
 use keyrum_control::controller::Controller;
 use keyrum_control::faults::FaultReport;
 use keyrum_control::status::NodeReport;
-use keyrum_node::output;
+use keyrum_terminal::output;
 use serde_json::json;
 
 use super::cluster::readiness::not_ready_cause;

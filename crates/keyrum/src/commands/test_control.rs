@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use keyrum_control::propagation::StepResponse;
 use keyrum_endpoint::api_faults::{CallFilter, CallList, LoggedCall};
-use keyrum_node::output;
+use keyrum_terminal::output;
 use keyrum_types::escape_for_terminal;
 use serde_json::json;
 

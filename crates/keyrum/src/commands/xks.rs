@@ -7,8 +7,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use keyrum_control::signals::{INTERRUPTED, Signals};
-use keyrum_node::output;
 use keyrum_runtime::World;
+use keyrum_terminal::output;
 use keyrum_xks::{KeyUse, MockFaults, MockKeyStore};
 
 use crate::Failure;

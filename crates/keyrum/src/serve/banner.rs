@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use keyrum_control::discovery::run_file::ClusterAddresses;
 use keyrum_lab::formatting::shell_quote;
 use keyrum_node::data::DataDir;
-use keyrum_node::output;
 use keyrum_operator::exposure::network;
 use keyrum_server::paths::CONSOLE_PATH;
+use keyrum_terminal::output;
 use keyrum_types::escape_for_terminal;
 use sd_notify::NotifyState;
 

@@ -23,12 +23,12 @@ use keyrum_emulator::hooks::READY;
 use keyrum_node::assembly::{attestation_roots, check_data};
 use keyrum_node::data::{DataDir, UnlistedRegions};
 use keyrum_node::key_stores::MockKeyStores;
-use keyrum_node::output;
 use keyrum_node::topology::Topology;
 use keyrum_operator::exposure::network::Exposure;
 use keyrum_operator::unlock;
 use keyrum_runtime::World;
 use keyrum_server::http::Server;
+use keyrum_terminal::output;
 
 use self::plan::Plan;
 use crate::commands::xks::mock_key_stores_error;

@@ -4,10 +4,10 @@ use std::path::Path;
 
 use keyrum_control::discovery::run_file::remove_ready_file;
 use keyrum_node::data::{DataDir, DataError, TOPOLOGY, UnlistedRegions};
-use keyrum_node::output;
 use keyrum_node::topology::{Credentials, Topology};
 use keyrum_operator::{exposure, key_files};
 use keyrum_runtime::World;
+use keyrum_terminal::output;
 
 use crate::{Failure, input_kind};
 

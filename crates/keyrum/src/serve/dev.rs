@@ -38,12 +38,12 @@ use keyrum_node::assembly::{NodeError, api_options, api_tls, attestation_roots, 
 use keyrum_node::data::{DataDir, UnlistedRegions};
 use keyrum_node::deployment::Deployment;
 use keyrum_node::key_stores::MockKeyStores;
-use keyrum_node::output;
 use keyrum_node::topology::{AuditPlan, Topology};
 use keyrum_operator::exposure::network::Exposure;
 use keyrum_operator::unlock;
 use keyrum_runtime::{Tasks, World};
 use keyrum_server::http::Tls;
+use keyrum_terminal::output;
 use tempfile::TempDir;
 use tokio::time::Instant;
 

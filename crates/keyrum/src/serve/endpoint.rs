@@ -13,10 +13,10 @@ use keyrum_control::host::proxy::{ProxyEndpoint, ProxyEndpointError};
 use keyrum_control::membership::gossip;
 use keyrum_control::signals::{INTERRUPTED, Signals};
 use keyrum_node::data::DataDir;
-use keyrum_node::output;
 use keyrum_node::topology::Topology;
 use keyrum_operator::exposure::network::Exposure;
 use keyrum_runtime::World;
+use keyrum_terminal::output;
 use sd_notify::NotifyState;
 
 use crate::serve::listen::ListenError;

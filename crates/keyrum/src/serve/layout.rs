@@ -12,7 +12,7 @@ use keyrum_emulator::local_kms_env;
 use keyrum_endpoint::RequestScope;
 use keyrum_node::data::{DataDir, RegionRecord};
 use keyrum_node::deployment::{Deployment, SeedSource, default_account};
-use keyrum_node::output;
+use keyrum_terminal::output;
 use keyrum_types::{AccountId, NodeId, Region};
 
 use crate::{Failure, cli};

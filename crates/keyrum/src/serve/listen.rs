@@ -8,10 +8,10 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use keyrum_endpoint::forward::UpstreamUrl;
 use keyrum_endpoint::{Endpoint, LocalKmsPort};
-use keyrum_node::output;
 use keyrum_peers::certs;
 use keyrum_runtime::World;
 use keyrum_server::http::{Options, Server, Tls};
+use keyrum_terminal::output;
 
 use crate::Failure;
 

@@ -22,13 +22,13 @@ use keyrum_endpoint::console::ConsoleHandler;
 use keyrum_node::assembly::{NodeError, RunningNode, Storage};
 use keyrum_node::data::{DataDir, NodeRecord};
 use keyrum_node::key_stores::MockKeyStores;
-use keyrum_node::output;
 use keyrum_node::topology::{Address, Topology};
 use keyrum_operator::identities::declare_initial_identities;
 use keyrum_operator::{exposure, unlock};
 use keyrum_peers::NodeName;
 use keyrum_runtime::{Tasks, World};
 use keyrum_server::paths::CONSOLE_PATH;
+use keyrum_terminal::output;
 use keyrum_types::Region;
 use tokio::io::AsyncReadExt;
 

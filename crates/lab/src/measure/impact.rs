@@ -2,7 +2,7 @@
 //!
 //! A call is *served* if KMS executed or rejected it.
 
-use keyrum_node::output::columns;
+use keyrum_terminal::output::columns;
 use serde::{Deserialize, Serialize};
 
 use super::{

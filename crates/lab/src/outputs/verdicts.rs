@@ -2,7 +2,7 @@
 
 use keyrum_checkers::export;
 use keyrum_control::Failure;
-use keyrum_node::output;
+use keyrum_terminal::output;
 use serde_json::json;
 
 use super::{Outputs, write_output};

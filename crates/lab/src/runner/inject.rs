@@ -23,8 +23,8 @@ use keyrum_control::faults::{self, FaultInjector, FaultsByNode, effect_count};
 use keyrum_control::supervisor::protocol::{PowerLoss, Request};
 use keyrum_control::{Failure, clock, propagation};
 use keyrum_endpoint::api_faults::ApiFaults;
-use keyrum_node::output;
 use keyrum_peers::NodeName;
+use keyrum_terminal::output;
 use keyrum_types::Region;
 use serde_json::Value;
 

@@ -114,7 +114,7 @@ impl OutputCapture {
 fn echo(chunk: &[u8], is_stderr: bool) {
     // Ignore errors, because the reader of this process's output may be gone.
     // With `--json`, standard output carries only the verdict.
-    let _ = if is_stderr || keyrum_node::output::is_json() {
+    let _ = if is_stderr || keyrum_terminal::output::is_json() {
         std::io::stderr().lock().write_all(chunk)
     } else {
         let mut out = std::io::stdout().lock();

@@ -9,8 +9,8 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use keyrum_checkers::LEFT_BEHIND;
 use keyrum_control::Failure;
-use keyrum_node::output;
 use keyrum_runtime::World;
+use keyrum_terminal::output;
 use tokio::time::Instant;
 
 use super::active_run::{ActiveRun, ClusterAccess, RunOutcome};

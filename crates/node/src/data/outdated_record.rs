@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
+use keyrum_terminal::output;
 use keyrum_types::{NodeId, Region};
 
 use super::{ClusterRecord, DataError, NodeRecord, directory_entries, has_data, left_file, region_has_data};
-use crate::output;
 
 /// Adds the nodes that joined after the record was written, because their Raft groups may need them for a quorum.
 /// Removes the nodes that have left since then. Fails if there is data of an unlisted Region, because a Region's record

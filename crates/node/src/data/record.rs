@@ -8,12 +8,12 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use keyrum_terminal::output;
 use keyrum_types::{Entropy, NodeId, Region, hex};
 use serde::{Deserialize, Serialize};
 
 use super::{DataDir, DataError, find_node_data, io_at, is_locked};
 use crate::files;
-use crate::output;
 use crate::ports;
 use crate::topology::{Address, Topology, localhost};
 

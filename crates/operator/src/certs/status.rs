@@ -6,9 +6,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use keyrum_consensus::NodeStatus;
 use keyrum_control::host::ProcessState;
-use keyrum_node::output;
 use keyrum_peers::certs::{self, Certificate};
 use keyrum_peers::{NodeName, TlsStatus};
+use keyrum_terminal::output;
 use keyrum_types::UnixMillis;
 use serde::Serialize;
 

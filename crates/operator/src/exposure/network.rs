@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use keyrum_node::output;
 use keyrum_node::topology::Credentials;
+use keyrum_terminal::output;
 
 /// The features that an endpoint offers to any client that can connect to it.
 pub struct Exposure {

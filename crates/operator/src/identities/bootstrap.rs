@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use keyrum_consensus::readiness::Cause;
 use keyrum_control::admin_client::AdminClient;
-use keyrum_node::output;
+use keyrum_terminal::output;
 use tokio::time::{Instant, sleep};
 
 use super::IdentitiesFile;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use keyrum_control::membership::multi_host::format_nodes;
 use keyrum_node::data::DataDir;
-use keyrum_node::output;
+use keyrum_terminal::output;
 use keyrum_types::Region;
 
 /// Returns " on this host" for a multi-host cluster, and otherwise an empty string, for use in messages.

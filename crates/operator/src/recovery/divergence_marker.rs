@@ -8,7 +8,7 @@ use std::path::Path;
 
 use keyrum_consensus::clear_unreliable_marker;
 use keyrum_node::data::DataDir;
-use keyrum_node::output;
+use keyrum_terminal::output;
 
 use crate::Failure;
 use crate::recovery::force_quorum;

@@ -12,10 +12,10 @@ use futures_util::future::join_all;
 use keyrum_consensus::{StoredGroupInfo, check_owner, force_single_member, has_unreliable_marker, read_group_info};
 use keyrum_control::discovery::RunningCluster;
 use keyrum_node::data::DataDir;
-use keyrum_node::output;
 use keyrum_peers::NodeName;
 use keyrum_runtime::World;
 use keyrum_store::{RealDisk, Store, StoreConfig, StoreError};
+use keyrum_terminal::output;
 use keyrum_types::{LogIndex, NodeId};
 
 use crate::Failure;

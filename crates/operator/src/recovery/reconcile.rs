@@ -14,8 +14,8 @@ use keyrum_control::discovery::RunningCluster;
 use keyrum_control::membership::leaders;
 use keyrum_control::recovery::reconcile::{Reconciler, list_keys};
 use keyrum_node::data::DataDir;
-use keyrum_node::output;
 use keyrum_state::Feature;
+use keyrum_terminal::output;
 use keyrum_types::Region;
 use keyrum_types::planted::{self, Bug};
 

@@ -15,11 +15,11 @@ use keyrum_lab::names::default_regions;
 use keyrum_lab::state_checks::Finding;
 use keyrum_lab::workload::{Route, Workload};
 use keyrum_node::deployment::Deployment;
-use keyrum_node::output;
 use keyrum_server::admin::identities::IdentityList;
 use keyrum_service::Service;
 use keyrum_state::FEATURE_LEVEL_SUPPORTED;
 use keyrum_store::CrashMode;
+use keyrum_terminal::output;
 use keyrum_types::{AccountId, LogIndex, MultiRegionRole};
 
 use super::{RUN, Run, membership};

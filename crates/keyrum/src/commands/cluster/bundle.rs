@@ -12,11 +12,12 @@ use keyrum_control::signals::Signals;
 use keyrum_control::status;
 use keyrum_lab::formatting::list;
 use keyrum_node::data::{Bundle, DataDir, TOPOLOGY, io_at};
+use keyrum_node::files;
 use keyrum_node::topology::Topology;
-use keyrum_node::{files, output};
 use keyrum_operator::{exposure, unlock};
 use keyrum_peers::NodeName;
 use keyrum_runtime::World;
+use keyrum_terminal::output;
 use keyrum_types::UnixMillis;
 use serde_json::json;
 

@@ -6,9 +6,9 @@ use keyrum_consensus::{NodeStatus, Role};
 use keyrum_control::controller::Controller;
 use keyrum_control::host::ProcessState;
 use keyrum_control::status::NodeReport;
-use keyrum_node::output;
 use keyrum_peers::NodeName;
 use keyrum_runtime::World;
+use keyrum_terminal::output;
 use tokio::time::Instant;
 
 use super::problems::describe_problems;

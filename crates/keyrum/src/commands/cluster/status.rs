@@ -5,8 +5,8 @@ use std::time::Duration;
 use keyrum_consensus::NodeStatus;
 use keyrum_control::controller::Controller;
 use keyrum_control::status::NodeReport;
-use keyrum_node::output;
 use keyrum_runtime::World;
+use keyrum_terminal::output;
 
 use super::problems::{describe_membership, describe_problems};
 use super::{live_status, readiness};

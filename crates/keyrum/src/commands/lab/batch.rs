@@ -7,8 +7,8 @@ use std::process::Stdio;
 use futures_util::stream::{self, StreamExt};
 use keyrum_control::signals::Signals;
 use keyrum_lab::formatting::shell_quote;
-use keyrum_node::progress::Progress;
 use keyrum_sim::{Verdict, format_fault_numbers};
+use keyrum_terminal::progress::Progress;
 use tokio::process::Command;
 
 use super::sim::first_seed;

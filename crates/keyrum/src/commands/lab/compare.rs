@@ -14,7 +14,7 @@ use keyrum_lab::outputs::{check_writable, write_output};
 use keyrum_lab::report;
 use keyrum_lab::scenario::{Override, Scenario};
 use keyrum_node::deployment::Deployment;
-use keyrum_node::output;
+use keyrum_terminal::output;
 use keyrum_types::Mechanism;
 use serde_json::{Value, json};
 

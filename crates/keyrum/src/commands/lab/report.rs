@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use keyrum_lab::experiment::Experiment;
 use keyrum_lab::report;
-use keyrum_node::output;
+use keyrum_terminal::output;
 use keyrum_types::text;
 use serde_json::json;
 

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use keyrum_control::signals::INTERRUPTED;
 use keyrum_lab::experiment::Status;
-use keyrum_node::output;
 use keyrum_sim::Series;
+use keyrum_terminal::output;
 use tokio::time::Instant;
 
 use super::batch;

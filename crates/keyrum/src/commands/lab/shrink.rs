@@ -6,8 +6,8 @@ use std::process::ExitCode;
 
 use keyrum_control::signals::{INTERRUPTED, Signals};
 use keyrum_lab::experiment::Status;
-use keyrum_node::output;
 use keyrum_sim::Verdict;
+use keyrum_terminal::output;
 
 use super::batch::run_one;
 use super::sim::to_json;

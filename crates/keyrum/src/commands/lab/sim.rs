@@ -8,8 +8,8 @@ use std::process::ExitCode;
 use keyrum_lab::outputs::{self, Outputs};
 use keyrum_lab::scenario::{ExecutionMode, Override, Scenario};
 use keyrum_lab::swarm::Swarm;
-use keyrum_node::output::{self, IgnoreBrokenPipe};
 use keyrum_sim::{DEFAULT_NODES, REGIONS_MAX, SimOptions, Verdict};
+use keyrum_terminal::output::{self, IgnoreBrokenPipe};
 
 use crate::Failure;
 use crate::cli::LabSim;

@@ -10,8 +10,8 @@ use keyrum_lab::outputs::{check_writable, write_output};
 use keyrum_lab::report;
 use keyrum_lab::scenario::{ExecutionMode, Override, Scenario};
 use keyrum_lab::sweep::{Axis, Cell, Sweep};
-use keyrum_node::output;
 use keyrum_sim::Verdict;
+use keyrum_terminal::output;
 use keyrum_types::Mechanism;
 
 use super::{batch, sim};

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use keyrum_control::history::{Cursor, HistoryPage, HistoryQuery};
-use keyrum_node::output;
+use keyrum_terminal::output;
 use keyrum_types::{LogIndex, Region};
 use tokio::time::sleep;
 

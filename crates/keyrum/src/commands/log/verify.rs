@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use keyrum_control::history;
 use keyrum_control::history::verify::{self, Verification};
-use keyrum_node::output;
-use keyrum_node::progress::Progress;
+use keyrum_terminal::output;
+use keyrum_terminal::progress::Progress;
 use serde_json::json;
 
 use crate::cli::LogVerify;

@@ -7,7 +7,7 @@ use std::process::{ExitCode, ExitStatus};
 
 use keyrum_control::discovery::client_environment::ClientEnvironment;
 use keyrum_control::signals::Signals;
-use keyrum_node::output;
+use keyrum_terminal::output;
 use rustix::process::{Pid, Signal, getpgrp, kill_process};
 use rustix::termios::tcgetpgrp;
 use tokio::process::Command;

@@ -3,8 +3,8 @@
 use keyrum_control::Failure;
 use keyrum_control::faults::StoreFault;
 use keyrum_control::supervisor::protocol::{PowerLoss, Request};
-use keyrum_node::output;
 use keyrum_peers::NodeName;
+use keyrum_terminal::output;
 use tokio::time::{Instant, sleep};
 
 use super::{
