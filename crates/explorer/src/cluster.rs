@@ -11,7 +11,7 @@ use keyrum_control::Failure;
 use keyrum_control::api_client::EndpointUrl;
 use keyrum_control::controller::Controller;
 use keyrum_control::discovery::run_file::RunFile;
-use keyrum_lab::runner::processes::last_message;
+use keyrum_runner::processes::last_message;
 use keyrum_runtime::World;
 use keyrum_types::{Region, hex};
 use serde_json::Value;

@@ -4,9 +4,9 @@ use std::io;
 use std::process::{ExitStatus, Stdio};
 
 use keyrum_lab::experiment::OutputLine;
-use keyrum_lab::runner::program;
-use keyrum_lab::runner::program_output::OutputCapture;
 use keyrum_lab::workload::recorder::Recorder;
+use keyrum_runner::program;
+use keyrum_runner::program_output::OutputCapture;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
 

@@ -179,7 +179,7 @@ async fn dispatch(command: CliCommand, tasks: Tasks) -> Result<ExitCode, Failure
         CliCommand::Health(args) => commands::health::run(args).await,
         CliCommand::Lab(cli::Lab::Sim(args)) => commands::lab::run_simulations(&args).await,
         CliCommand::Lab(cli::Lab::Run(args)) => {
-            keyrum_lab::runner::run(&args.into(), commands::lab::deployment::check).await
+            keyrum_runner::run(&args.into(), commands::lab::deployment::check).await
         }
         CliCommand::Lab(cli::Lab::Explore(args)) => commands::lab::explore(*args).await,
         CliCommand::Lab(cli::Lab::Sweep(args)) => commands::lab::sweep::run(&args).await,

@@ -1,7 +1,7 @@
-//! The lab: scenarios, workloads, checkers and reports, and the runner for real processes.
+//! The lab: scenarios, workloads, checkers and reports.
 //!
-//! A [`scenario`] describes a run, and its [`workload`]s are what clients do. The [`runner`] executes it on processes;
-//! `keyrum-sim` simulates it. Both produce an [`experiment`], which [`history_checks`] checks and [`report`] draws.
+//! A [`scenario`] describes a run, and its [`workload`]s are what clients do. `keyrum-runner` executes it on processes,
+//! and `keyrum-sim` simulates it. Both produce an [`experiment`], which [`history_checks`] checks and [`report`] draws.
 //! [`state_checks`] are the invariants on the nodes' own state, one per file.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
@@ -9,13 +9,13 @@
 pub mod checksum;
 pub mod comparison;
 pub mod history_checks;
+pub mod left_behind;
 pub mod measure;
 pub mod mechanisms;
 pub mod names;
 mod node_choice;
 pub mod outputs;
 pub mod report;
-pub mod runner;
 pub mod scenario;
 pub mod script;
 pub mod seeded_rng;

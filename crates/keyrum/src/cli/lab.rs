@@ -9,10 +9,10 @@ use std::time::Duration;
 use clap::builder::{PathBufValueParser, PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use keyrum_lab::outputs::Outputs;
-use keyrum_lab::runner;
 use keyrum_lab::scenario::Override;
 use keyrum_lab::sweep::Axis;
 use keyrum_node::deployment::Deployment;
+use keyrum_runner::RunOptions;
 use keyrum_sim::{NODES_MAX, REGIONS_MAX};
 use keyrum_types::{Mechanism, NodeId};
 
@@ -355,7 +355,7 @@ impl From<&LabOutputs> for Outputs {
     }
 }
 
-impl From<LabRun> for runner::RunOptions {
+impl From<LabRun> for RunOptions {
     fn from(args: LabRun) -> Self {
         Self {
             outputs: Outputs::from(&args.outputs),

@@ -324,7 +324,7 @@ impl FaultKind {
 
     /// Returns whether the kind may add a node. This includes disk corruption, because the lab replaces the affected
     /// node.
-    pub(crate) fn adds_node(self) -> bool {
+    pub fn adds_node(self) -> bool {
         self.descriptor().adds_node
     }
 

@@ -90,7 +90,7 @@ impl FaultPlan {
 
     /// Returns whether the fault also covers real nodes that are down, restart or join, as a fault of `keyrum fault` that
     /// names no node does. In a released script, a kill ends a node's part of a plain `cut`.
-    pub(crate) fn is_rule(&self) -> bool {
+    pub fn is_rule(&self) -> bool {
         let has_option = self.words.iter().any(|word| word.starts_with("--"));
         let is_released = self.kind == FaultKind::Sever && self.origin == Origin::Script && !has_option;
         self.spec.is_some() && !is_released && self.parties().iter().all(|(_, node)| node.is_none())

@@ -51,7 +51,7 @@ pub struct ClusterMap {
     /// Whether the nodes enforce request quotas. Each does so separately, so the endpoint routes to only one of them.
     pub has_quotas: Cell<bool>,
     /// How much longer a key or key store may take to reach a stable state.
-    pub(crate) hold_allowance: Cell<Duration>,
+    pub hold_allowance: Cell<Duration>,
     /// The IDs of the keys that existed before the run.
     pub seeded_keys: RefCell<BTreeSet<String>>,
     nodes: RefCell<BTreeMap<NodeLocation, String>>,

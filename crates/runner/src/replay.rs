@@ -2,11 +2,12 @@
 
 use std::ffi::OsString;
 
-use super::RunOptions;
-use crate::formatting::shell_quote;
+use keyrum_lab::formatting::shell_quote;
+
+use crate::RunOptions;
 
 /// Returns the `keyrum lab run` command that repeats a run with the same scenario, seed and settings.
-pub(super) fn replay_command(args: &RunOptions) -> String {
+pub(crate) fn replay_command(args: &RunOptions) -> String {
     let mut words: Vec<OsString> = ["keyrum", "lab", "run"].map(OsString::from).into();
     words.push(args.file.clone().into());
     words.extend(["--seed".into(), args.seed.to_string().into()]);

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The environment variable that marks the re-executed process. It holds the name of the original network namespace.
-pub(super) const ORIGINAL_NAMESPACE_VARIABLE: &str = "KEYRUM_LAB_OUTSIDE";
+pub(crate) const ORIGINAL_NAMESPACE_VARIABLE: &str = "KEYRUM_LAB_OUTSIDE";
 
 /// The required programs, each with the Debian package that provides it.
 const PROGRAMS: [(&str, &str); 3] = [("unshare", "util-linux"), ("ip", "iproute2"), ("nft", "nftables")];
@@ -25,7 +25,7 @@ const INSTEAD: &str = "nothing was started. Alternatively, run without --packets
 
 /// The reason why packets cannot be dropped on this machine.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum NamespaceError {
+pub(crate) enum NamespaceError {
     #[error("--packets: install {missing}; {INSTEAD}")]
     MissingPrograms { missing: String },
     #[error(
@@ -43,11 +43,11 @@ pub(super) enum NamespaceError {
 }
 
 /// The paths of the required programs.
-pub(super) struct Programs {
-    pub(super) unshare: PathBuf,
-    pub(super) ip: PathBuf,
+pub(crate) struct Programs {
+    pub(crate) unshare: PathBuf,
+    pub(crate) ip: PathBuf,
     /// The nftables command, which installs the rules that drop packets.
-    pub(super) nft: PathBuf,
+    pub(crate) nft: PathBuf,
 }
 
 impl Programs {
@@ -73,7 +73,7 @@ impl Programs {
 ///
 /// The first call re-executes the command under `unshare`, and returns only on failure. In the re-executed process, the
 /// call brings up the loopback interface, creates the nftables table, and returns.
-pub(super) fn enter() -> Result<Programs, keyrum_control::Failure> {
+pub(crate) fn enter() -> Result<Programs, keyrum_control::Failure> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let path: Vec<_> = std::env::split_paths(&path).chain(std::env::split_paths(SBIN_PATH)).collect();
     let programs = Programs::find(&path)?;
@@ -143,7 +143,7 @@ fn try_unshare(unshare: &Path, flags: &[&str], ip: &Path) -> Result<(), String> 
 
 /// Runs a command to completion. If it fails, the error is its standard error output, or its exit status if it printed
 /// nothing.
-pub(super) fn run_command(command: &mut Command) -> Result<(), String> {
+pub(crate) fn run_command(command: &mut Command) -> Result<(), String> {
     let output = command.output().map_err(|error| error.to_string())?;
     if output.status.success() {
         return Ok(());

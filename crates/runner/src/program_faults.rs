@@ -12,14 +12,13 @@ use std::time::Duration;
 
 use keyrum_control::faults::{self, ActiveFault, FaultInjector, FaultReport};
 use keyrum_control::supervisor::protocol::ProcessInfo;
+use keyrum_lab::experiment::FaultWindow;
+use keyrum_lab::scenario::FaultKind;
 use keyrum_peers::NodeName;
-
-use crate::experiment::FaultWindow;
-use crate::scenario::FaultKind;
 
 /// Tracks the faults that the program injected. Clones share their state.
 #[derive(Clone, Default)]
-pub(super) struct ProgramFaults(Rc<RefCell<TrackerState>>);
+pub(crate) struct ProgramFaults(Rc<RefCell<TrackerState>>);
 
 #[derive(Default)]
 struct TrackerState {
@@ -43,7 +42,7 @@ struct TrackerState {
 
 /// The reason why a node's process is not running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum StopKind {
+pub(crate) enum StopKind {
     Killed,
     Paused,
 }
@@ -59,31 +58,31 @@ fn scenario_kind(fault: &ActiveFault) -> String {
 
 impl ProgramFaults {
     /// Registers the number of a fault that the lab is about to inject.
-    pub(super) fn register_lab_fault(&self, number: u64) {
+    pub(crate) fn register_lab_fault(&self, number: u64) {
         self.0.borrow_mut().lab_fault_numbers.insert(number);
     }
 
     /// Unregisters the numbers of faults that the lab has cleared, because the program may reuse them.
-    pub(super) fn unregister_lab_faults(&self, numbers: &[u64]) {
+    pub(crate) fn unregister_lab_faults(&self, numbers: &[u64]) {
         let mut state = self.0.borrow_mut();
         state.lab_fault_numbers.retain(|number| !numbers.contains(number));
     }
 
     /// Registers that the lab is about to kill or pause a node.
-    pub(super) fn register_lab_stop(&self, node: &NodeName, stop: StopKind) {
+    pub(crate) fn register_lab_stop(&self, node: &NodeName, stop: StopKind) {
         let mut state = self.0.borrow_mut();
         *state.lab_stops.entry((node.clone(), stop)).or_default() += 1;
     }
 
     /// Registers that the lab is about to advance a Region's clock.
-    pub(super) fn register_lab_clock_advance(&self, region: &str, by_ms: u64) {
+    pub(crate) fn register_lab_clock_advance(&self, region: &str, by_ms: u64) {
         let mut state = self.0.borrow_mut();
         *state.lab_clock_advances_ms.entry(region.to_owned()).or_default() += by_ms;
     }
 
     /// Polls the cluster, and records the start and end of the program's faults. Returns whether any of them has ended
     /// since the previous poll.
-    pub(super) async fn poll(&self, injector: &FaultInjector, now_us: impl Fn() -> u64) -> bool {
+    pub(crate) async fn poll(&self, injector: &FaultInjector, now_us: impl Fn() -> u64) -> bool {
         let active_before = self.0.borrow().active_windows();
         // The lab may clear and unregister one of its own faults while the list is being fetched.
         let lab_faults_before = self.0.borrow().lab_fault_numbers.clone();
@@ -99,7 +98,7 @@ impl ProgramFaults {
 
     /// Records a clock advance by the program, if a Region's clock offset `ahead_ms` exceeds the advances that are
     /// already known.
-    pub(super) fn observe_clock(&self, region: &str, ahead_ms: u64, now_us: u64) {
+    pub(crate) fn observe_clock(&self, region: &str, ahead_ms: u64, now_us: u64) {
         let state = &mut *self.0.borrow_mut();
         let by_lab = state.lab_clock_advances_ms.get(region).copied().unwrap_or(0);
         let recorded = state.recorded_clock_advances_ms.entry(region.to_owned()).or_default();
@@ -122,7 +121,7 @@ impl ProgramFaults {
     }
 
     /// Returns the records of the program's faults. Faults that are still active end at `now_us`.
-    pub(super) fn take_windows(&self, now_us: u64) -> Vec<FaultWindow> {
+    pub(crate) fn take_windows(&self, now_us: u64) -> Vec<FaultWindow> {
         let mut state = self.0.borrow_mut();
         let mut windows = std::mem::take(&mut state.windows);
         for window in &mut windows {

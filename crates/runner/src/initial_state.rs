@@ -5,7 +5,7 @@ use std::path::Path;
 
 use keyrum_control::Failure;
 
-use super::processes;
+use crate::processes;
 
 /// Returns the IDs of all keys in the cluster.
 pub async fn key_ids(data_dir: &Path) -> Result<BTreeSet<String>, Failure> {

@@ -9,27 +9,27 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use keyrum_checkers::LEFT_BEHIND;
 use keyrum_control::Failure;
+use keyrum_lab::experiment::{Experiment, RegionMembers};
+use keyrum_lab::scenario::{ExecutionMode, Scenario};
+use keyrum_lab::script::ControlRequests;
+use keyrum_lab::script::interpreter::ScriptRun;
+use keyrum_lab::workload::api::RecordingClient;
+use keyrum_lab::workload::recorder::Recorder;
+use keyrum_lab::workload::{ClientHost, ClientProgress, ClientTask, Phase, WorkloadContext};
 use keyrum_runtime::World;
 use keyrum_terminal::output;
 use tokio::time::Instant;
 
-use super::active_run::{ActiveRun, ClusterAccess, RunOutcome};
-use super::fault_schedule::FaultSchedule;
-use super::inject::ScenarioInjector;
-use super::observer::{self, Observations};
-use super::packets::PacketFilter;
-use super::processes::{self, Cluster};
-use super::program::Program;
-use super::program_faults::ProgramFaults;
-use super::replay::replay_command;
-use super::{RunOptions, initial_state, process_mode, region_logs, topology_file};
-use crate::experiment::{Experiment, RegionMembers};
-use crate::scenario::{ExecutionMode, Scenario};
-use crate::script::ControlRequests;
-use crate::script::interpreter::ScriptRun;
-use crate::workload::api::RecordingClient;
-use crate::workload::recorder::Recorder;
-use crate::workload::{ClientHost, ClientProgress, ClientTask, Phase, WorkloadContext};
+use crate::active_run::{ActiveRun, ClusterAccess, RunOutcome};
+use crate::fault_schedule::FaultSchedule;
+use crate::inject::ScenarioInjector;
+use crate::observer::{self, Observations};
+use crate::packets::PacketFilter;
+use crate::processes::{self, Cluster};
+use crate::program::Program;
+use crate::program_faults::ProgramFaults;
+use crate::replay::replay_command;
+use crate::{RunOptions, initial_state, process_mode, region_logs, topology_file};
 
 /// How long the cluster may take to recover after the last fault. A scenario with slow links or elections gets more.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -39,7 +39,7 @@ const DEFAULT_PROGRAM_LIMIT: Duration = Duration::from_secs(60);
 
 /// Starts a cluster, runs the clients and faults on it, and stops it. Returns the record of the run, which the history
 /// checkers have not yet examined.
-pub(super) async fn run_experiment(
+pub(crate) async fn run_experiment(
     scenario: &Scenario,
     dir: &Path,
     power_loss: Option<&Path>,
@@ -103,7 +103,7 @@ impl<'a> Testbed<'a> {
         let hosts = packets.map(PacketFilter::hosts).unwrap_or_default();
         let cluster = Cluster::start(dir, &topology, power_loss, &hosts).await?;
         let deployment = scenario.topology.deployment();
-        crate::names::adopt(&deployment);
+        keyrum_lab::names::adopt(&deployment);
         let seeded_keys = match deployment.seed_files[..] {
             [] => BTreeSet::new(),
             _ => initial_state::key_ids(&cluster.data_dir).await?,

@@ -11,19 +11,19 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use keyrum_consensus::{NodeStatus, ReadMode, Role};
 use keyrum_control::admin_client::AdminClient;
+use keyrum_lab::experiment::{LeaderObservation, MemberObservation, Outcome};
+use keyrum_lab::state_checks::healed;
+use keyrum_lab::state_checks::healed::{MemberStatus, Recovery};
+use keyrum_lab::workload::api::RecordingClient;
+use keyrum_lab::workload::cluster_map::NodeLocation;
+use keyrum_lab::workload::recorder::Recorder;
 use keyrum_peers::NodeName;
 use keyrum_types::NodeId;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use super::processes;
-use super::program_faults::ProgramFaults;
-use crate::experiment::{LeaderObservation, MemberObservation, Outcome};
-use crate::state_checks::healed;
-use crate::state_checks::healed::{MemberStatus, Recovery};
-use crate::workload::api::RecordingClient;
-use crate::workload::cluster_map::NodeLocation;
-use crate::workload::recorder::Recorder;
+use crate::processes;
+use crate::program_faults::ProgramFaults;
 
 /// The pause between two polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -36,7 +36,7 @@ const CLOCK_MARGIN_MS: u64 = 60_000;
 
 /// The observations of the nodes during a run. Clones share their state.
 #[derive(Clone, Default)]
-pub(super) struct Observations(Rc<RefCell<ObservedState>>);
+pub(crate) struct Observations(Rc<RefCell<ObservedState>>);
 
 #[derive(Default)]
 struct ObservedState {
@@ -75,7 +75,7 @@ impl ObservedState {
 impl Observations {
     /// Returns a Region's leader as of the latest poll. If two nodes claim to lead, the one with the higher term is
     /// chosen.
-    pub(super) fn leader(&self, region: &str) -> Option<NodeId> {
+    pub(crate) fn leader(&self, region: &str) -> Option<NodeId> {
         let state = self.0.borrow();
         let in_region = state.nodes.iter().filter(|(name, _)| name.region.as_str() == region);
         let responding = in_region.filter_map(|(name, status)| Some((name, status.as_ref()?)));
@@ -88,7 +88,7 @@ impl Observations {
     /// Returns the reason why the cluster has not converged, or `None` if it has. In a converged cluster, all nodes
     /// respond, follow their Region's leader and have applied its whole log, and no message to another Region is
     /// pending.
-    pub(super) fn convergence_blocker(&self) -> Option<String> {
+    pub(crate) fn convergence_blocker(&self) -> Option<String> {
         let state = self.0.borrow();
         let has_pending_messages = |status: &NodeStatus| status.channels.iter().any(|channel| channel.waiting > 0);
         let regions = state.nodes_by_region();
@@ -105,7 +105,7 @@ impl Observations {
     }
 
     /// Returns a message for each pair of nodes in a Region whose state digests differ at the same log index.
-    pub(super) fn digest_mismatches(&self) -> Vec<String> {
+    pub(crate) fn digest_mismatches(&self) -> Vec<String> {
         let state = self.0.borrow();
         let mut digests: BTreeMap<(&str, u64), (&NodeName, &str)> = BTreeMap::new();
         let mut mismatches = Vec::new();
@@ -125,7 +125,7 @@ impl Observations {
     }
 
     /// Records that a fault was cleared. Recovery is measured from the latest such time.
-    pub(super) fn record_fault_cleared(&self, at_us: u64) {
+    pub(crate) fn record_fault_cleared(&self, at_us: u64) {
         let state = &mut *self.0.borrow_mut();
         state.recovery.clear_fault(at_us, &state.nodes_by_region());
     }
@@ -133,7 +133,7 @@ impl Observations {
     /// Returns the time at which the last fault was cleared, and the time at which all Regions had recovered from it. A
     /// Region has recovered once every node follows the leader, and has applied all entries that any node had when the
     /// fault was cleared. Later writes of clients do not delay this.
-    pub(super) fn recovery_times(&self) -> (u64, Option<u64>) {
+    pub(crate) fn recovery_times(&self) -> (u64, Option<u64>) {
         let recovery = &self.0.borrow().recovery;
         (recovery.cleared_us.unwrap_or(0), recovery.recovered_us)
     }
@@ -156,12 +156,12 @@ impl Observations {
     }
 
     /// Returns a time that no Region's clock has passed, if the nodes have responded to the latest polls.
-    pub(super) fn clock_bound_ms(&self) -> u64 {
+    pub(crate) fn clock_bound_ms(&self) -> u64 {
         self.0.borrow().clock_ms + CLOCK_MARGIN_MS
     }
 
     /// Removes and returns the observations of leaders and multi-Region keys.
-    pub(super) fn take(&self) -> (Vec<LeaderObservation>, Vec<MemberObservation>) {
+    pub(crate) fn take(&self) -> (Vec<LeaderObservation>, Vec<MemberObservation>) {
         let mut state = self.0.borrow_mut();
         let ObservedState { leaders, key_observations, .. } = &mut *state;
         (std::mem::take(leaders), std::mem::take(key_observations))
@@ -169,7 +169,7 @@ impl Observations {
 
     /// Stores a node's status, which is `None` if the node is down. Records an observation if its term or leader
     /// changed.
-    pub(super) fn record_status(&self, name: &NodeName, status: Option<NodeStatus>, at_us: u64) {
+    pub(crate) fn record_status(&self, name: &NodeName, status: Option<NodeStatus>, at_us: u64) {
         let mut state = self.0.borrow_mut();
         let term_and_leader = |status: &Option<NodeStatus>| {
             let status = status.as_ref();
@@ -217,7 +217,7 @@ impl Observations {
 }
 
 /// Returns a node's current status, or `None` if the node does not respond.
-pub(super) async fn node_status(data_dir: &Path, node: &NodeName) -> Option<NodeStatus> {
+pub(crate) async fn node_status(data_dir: &Path, node: &NodeName) -> Option<NodeStatus> {
     let injector = processes::injector(data_dir).ok()?;
     let status = timeout(REQUEST_TIMEOUT, injector.nodes.get(node)?.status()).await;
     status.ok()?.ok()
@@ -225,7 +225,7 @@ pub(super) async fn node_status(data_dir: &Path, node: &NodeName) -> Option<Node
 
 /// Polls the cluster's current nodes until the future is dropped. With `program_faults`, it also detects the faults
 /// that the user's application injects.
-pub(super) async fn observe(
+pub(crate) async fn observe(
     observations: Observations,
     program_faults: Option<ProgramFaults>,
     data_dir: PathBuf,

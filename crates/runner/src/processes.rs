@@ -14,13 +14,12 @@ use keyrum_control::faults::FaultInjector;
 use keyrum_control::host::proxy::routes;
 use keyrum_control::supervisor::protocol::{Reply, Request};
 use keyrum_endpoint::ProxyTarget;
+use keyrum_lab::workload::cluster_map::{ClusterMap, NodeLocation};
 use keyrum_node::data::DataDir;
 use keyrum_server::admin::identities::IdentityList;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
-
-use crate::workload::cluster_map::{ClusterMap, NodeLocation};
 
 /// How long the cluster may take to elect a leader in every Region.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,12 +45,12 @@ pub fn last_message(output: &str) -> String {
 }
 
 /// Returns a fault injector for the current nodes of the cluster that runs on a data directory.
-pub(super) fn injector(data_dir: &Path) -> Result<FaultInjector, Failure> {
+pub(crate) fn injector(data_dir: &Path) -> Result<FaultInjector, Failure> {
     Ok(FaultInjector::new(RunningCluster::supervised(data_dir)?)?)
 }
 
 /// Returns the identities of an experiment's cluster.
-pub(super) async fn identities(data_dir: &Path) -> Result<IdentityList, Failure> {
+pub(crate) async fn identities(data_dir: &Path) -> Result<IdentityList, Failure> {
     let cluster = RunningCluster::supervised(data_dir)?;
     let started = Instant::now();
     while started.elapsed() < START_TIMEOUT {
@@ -65,7 +64,7 @@ pub(super) async fn identities(data_dir: &Path) -> Result<IdentityList, Failure>
 }
 
 /// Sends a request to the supervisor of an experiment's cluster.
-pub(super) async fn request(data_dir: &Path, request: Request) -> Result<Reply, Failure> {
+pub(crate) async fn request(data_dir: &Path, request: Request) -> Result<Reply, Failure> {
     Ok(RunningCluster::supervised(data_dir)?.request(request).await?)
 }
 
@@ -96,17 +95,17 @@ fn trusted_route(data_path: &Path, addr: &str) -> Option<ProxyTarget> {
 }
 
 /// A running cluster. Dropping it kills its supervisor process.
-pub(super) struct Cluster {
+pub(crate) struct Cluster {
     child: Child,
     /// The cluster's data directory.
-    pub(super) data_dir: PathBuf,
+    pub(crate) data_dir: PathBuf,
 }
 
 impl Cluster {
     /// Starts a cluster in `dir` from the text of a topology file, and waits until every Region has a leader. With the
     /// `power_loss` library, the nodes can simulate power loss. If `hosts` lists network namespaces, the nodes run in
     /// them.
-    pub(super) async fn start(
+    pub(crate) async fn start(
         dir: &Path,
         topology: &str,
         power_loss: Option<&Path>,
@@ -155,7 +154,7 @@ impl Cluster {
     }
 
     /// Returns a map of the nodes' API addresses, with the Regions in the given order.
-    pub(super) fn cluster_map(&self, regions: &[String]) -> Rc<ClusterMap> {
+    pub(crate) fn cluster_map(&self, regions: &[String]) -> Rc<ClusterMap> {
         let path = self.data_dir.clone();
         let cluster_map =
             ClusterMap::new(regions.to_vec()).with_trusted_routes(move |addr| trusted_route(&path, &addr));
@@ -164,7 +163,7 @@ impl Cluster {
     }
 
     /// Shuts the cluster down gracefully, and kills it if that takes longer than [`STOP_TIMEOUT`].
-    pub(super) async fn stop(mut self) -> io::Result<()> {
+    pub(crate) async fn stop(mut self) -> io::Result<()> {
         let pid = self.child.id().and_then(|pid| i32::try_from(pid).ok());
         if let Some(pid) = pid.and_then(Pid::from_raw) {
             kill_process(pid, Signal::TERM)?;

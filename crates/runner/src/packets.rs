@@ -20,18 +20,18 @@ use std::process::Stdio;
 
 use keyrum_control::Failure;
 use keyrum_control::discovery::run_file::RunFile;
+use keyrum_lab::scenario::Topology;
 use keyrum_peers::NodeName;
 use keyrum_peers::faults::{Direction, Fault, FaultScope, NodeOrRegion};
 use keyrum_types::{NodeId, Region};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
-use super::hosts::{self, Hosts};
-use super::namespace;
-use crate::scenario::Topology;
+use crate::hosts::{self, Hosts};
+use crate::namespace;
 
 /// The name of the nftables table that holds all rules.
-pub(super) const TABLE: &str = "keyrum";
+pub(crate) const TABLE: &str = "keyrum";
 
 /// The addresses of everything that is not a node: the clients, the cluster's endpoint and the runner. The first
 /// address applies without `--hosts`, and the second with it.
@@ -41,13 +41,13 @@ const NON_NODE_ADDRESSES: [Ipv4Addr; 2] = [Ipv4Addr::LOCALHOST, hosts::RUNNER_AD
 const LOSS_DENOMINATOR: u32 = 1_000_000;
 
 /// Returns the loopback address of a node. `region` is an index from 0. Each Region has its own /24 range.
-pub(super) fn address(region: usize, node: NodeId) -> String {
+pub(crate) fn address(region: usize, node: NodeId) -> String {
     format!("127.0.{}.{node}", region + 1)
 }
 
 /// Returns whether a fault can be implemented by dropping packets. Faults that involve clients cannot, because clients
 /// have no addresses of their own. Delays cannot either, because they need netem.
-pub(super) fn supports(fault: &Fault) -> bool {
+pub(crate) fn supports(fault: &Fault) -> bool {
     matches!(
         fault,
         Fault::Cut { with, .. } | Fault::Lose { with, .. } if *with != FaultScope::Clients
@@ -55,7 +55,7 @@ pub(super) fn supports(fault: &Fault) -> bool {
 }
 
 /// Installs and removes the nftables rules that drop packets in this process's private network namespace.
-pub(super) struct PacketFilter {
+pub(crate) struct PacketFilter {
     nft: PathBuf,
     /// The hosts on which the nodes run with `--hosts`. The rules are then installed on every host.
     hosts: Option<Hosts>,
@@ -64,13 +64,13 @@ pub(super) struct PacketFilter {
 impl PacketFilter {
     /// Enters a private network namespace. Unless this process is already in one, it re-executes itself, and the call
     /// returns only on failure.
-    pub(super) fn open() -> Result<Self, Failure> {
+    pub(crate) fn open() -> Result<Self, Failure> {
         let programs = namespace::enter()?;
         Ok(Self { nft: programs.nft, hosts: None })
     }
 
     /// Enters a private network namespace like [`Self::open`], and creates one host for each node ID.
-    pub(super) fn open_hosts(topology: &Topology) -> Result<Self, Failure> {
+    pub(crate) fn open_hosts(topology: &Topology) -> Result<Self, Failure> {
         let reword = |failure: Failure| failure.to_string().replace("--packets", "--hosts");
         let programs = namespace::enter().map_err(reword)?;
         let hosts = Hosts::create(&programs, topology.regions().len(), topology.nodes())?;
@@ -78,13 +78,13 @@ impl PacketFilter {
     }
 
     /// Returns the paths of the hosts' network namespaces. The list is empty without `--hosts`.
-    pub(super) fn hosts(&self) -> Vec<PathBuf> {
+    pub(crate) fn hosts(&self) -> Vec<PathBuf> {
         self.hosts.as_ref().map(Hosts::namespace_paths).unwrap_or_default()
     }
 
     /// Installs the rules for these faults as one chain. `chain_number` names the chain, and must be unique among the
     /// active faults.
-    pub(super) async fn inject(
+    pub(crate) async fn inject(
         &self,
         chain_number: usize,
         faults: &[(NodeName, Fault)],
@@ -102,7 +102,7 @@ impl PacketFilter {
     }
 
     /// Removes the chain with this number, and returns how many packets it dropped.
-    pub(super) async fn clear(&self, chain_number: usize) -> Result<u64, Failure> {
+    pub(crate) async fn clear(&self, chain_number: usize) -> Result<u64, Failure> {
         let chain = format!("chain ip {TABLE} fault{chain_number}\n");
         let listing = self.nft(&format!("list {chain}")).await?;
         self.nft(&format!("flush {chain}delete {chain}")).await?;
@@ -148,11 +148,11 @@ async fn run_nft(mut nft: Command, script: &str) -> Result<String, Failure> {
 }
 
 /// The IP address of each node of a cluster.
-pub(super) struct NodeAddresses(BTreeMap<NodeName, Ipv4Addr>);
+pub(crate) struct NodeAddresses(BTreeMap<NodeName, Ipv4Addr>);
 
 impl NodeAddresses {
     /// Reads the addresses of the cluster that runs on a data directory.
-    pub(super) fn find(data_dir: &Path) -> Result<Self, Failure> {
+    pub(crate) fn find(data_dir: &Path) -> Result<Self, Failure> {
         let mut addresses = BTreeMap::new();
         for (region, record) in RunFile::find(data_dir)?.regions {
             for node in record.nodes {

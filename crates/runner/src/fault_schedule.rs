@@ -3,39 +3,39 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::scenario::{FaultPlan, Origin};
+use keyrum_lab::scenario::{FaultPlan, Origin};
 
 /// The start or end of a fault, identified by its index in the plan. At equal times, an end sorts before a start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum FaultTransition {
+pub(crate) enum FaultTransition {
     End(usize),
     Begin(usize),
 }
 
 /// The planned faults of a run, and the queue of their pending starts and ends. Times are measured from the start of
 /// the clients.
-pub(super) struct FaultSchedule {
-    pub(super) plan: Vec<FaultPlan>,
-    pub(super) pending: BTreeSet<(Duration, FaultTransition)>,
+pub(crate) struct FaultSchedule {
+    pub(crate) plan: Vec<FaultPlan>,
+    pub(crate) pending: BTreeSet<(Duration, FaultTransition)>,
     /// The time of the first attempt to inject each fault. A fault that cannot be injected is retried for a limited
     /// time.
-    pub(super) first_attempts: BTreeMap<usize, Duration>,
+    pub(crate) first_attempts: BTreeMap<usize, Duration>,
 }
 
 impl FaultSchedule {
-    pub(super) fn new(plan: Vec<FaultPlan>) -> Self {
+    pub(crate) fn new(plan: Vec<FaultPlan>) -> Self {
         let begin = |(plan_index, fault): (usize, &FaultPlan)| (fault.at, FaultTransition::Begin(plan_index));
         let pending = plan.iter().enumerate().map(begin).collect();
         Self { plan, pending, first_attempts: BTreeMap::new() }
     }
 
     /// Returns the time of the next pending start or end.
-    pub(super) fn next_at(&self) -> Option<Duration> {
+    pub(crate) fn next_at(&self) -> Option<Duration> {
         self.pending.first().map(|(at, _)| *at)
     }
 
     /// Returns whether a fault that the scenario lists in a `[[fault]]` table has yet to start or end.
-    pub(super) fn has_pending_listed_fault(&self) -> bool {
+    pub(crate) fn has_pending_listed_fault(&self) -> bool {
         self.pending.iter().any(|(_, FaultTransition::Begin(plan_index) | FaultTransition::End(plan_index))| {
             self.plan[*plan_index].origin == Origin::Listed
         })
@@ -44,7 +44,7 @@ impl FaultSchedule {
     /// Returns whether a due fault must wait for an earlier fault to start or end. `active` holds the plan indexes of
     /// the active faults. Waiting preserves the planned order on a slow machine. A fault whose injection failed and is
     /// being retried delays no other fault.
-    pub(super) fn must_wait(&self, plan_index: usize, active: impl Iterator<Item = usize>) -> bool {
+    pub(crate) fn must_wait(&self, plan_index: usize, active: impl Iterator<Item = usize>) -> bool {
         let at = self.plan[plan_index].at;
         let mut active = active.map(|other| &self.plan[other]).filter(|other| other.origin != Origin::Script);
         let is_earlier_end_pending = active.any(|other| other.lasts.is_some_and(|lasts| other.at + lasts <= at));
@@ -59,7 +59,7 @@ impl FaultSchedule {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::scenario::FaultKind;
+    use keyrum_lab::scenario::FaultKind;
 
     /// Catches an overdue fault that overtakes an earlier fault, because the earlier one was postponed.
     #[test]

@@ -1,11 +1,12 @@
 //! Generates the topology file for a scenario's cluster.
 
-use super::{hosts, packets};
-use crate::scenario::Scenario;
+use keyrum_lab::scenario::Scenario;
+
+use crate::{hosts, packets};
 
 /// Returns the text of the topology file for a scenario. With `--hosts` or `--packets`, each node gets its own IP
 /// address.
-pub(super) fn generate(scenario: &Scenario, on_hosts: bool, drops_packets: bool) -> String {
+pub(crate) fn generate(scenario: &Scenario, on_hosts: bool, drops_packets: bool) -> String {
     let topology = &scenario.topology;
     let mut text = "port = 0\ncredentials = \"any\"\ntest_clock = true\nreads = \"linearizable\"\n".to_owned();
     text += &topology.deployment().to_toml();

@@ -6,20 +6,21 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use keyrum_control::Failure;
+use keyrum_lab::experiment::{CheckResult, Experiment};
+use keyrum_lab::left_behind;
+use keyrum_lab::script::ControlRequests;
+use keyrum_lab::script::interpreter::ScriptRun;
+use keyrum_lab::state_checks::Finding;
+use keyrum_lab::workload::cluster_map::ClusterMap;
+use keyrum_lab::workload::{ClientProgress, Phase, WorkloadContext};
 use keyrum_runtime::World;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::fault_schedule::FaultSchedule;
-use super::inject::ScenarioInjector;
-use super::observer::Observations;
-use super::program::{Program, ProgramResult};
-use super::{POLL_INTERVAL, left_behind};
-use crate::experiment::{CheckResult, Experiment};
-use crate::script::ControlRequests;
-use crate::script::interpreter::ScriptRun;
-use crate::state_checks::Finding;
-use crate::workload::cluster_map::ClusterMap;
-use crate::workload::{ClientProgress, Phase, WorkloadContext};
+use crate::POLL_INTERVAL;
+use crate::fault_schedule::FaultSchedule;
+use crate::inject::ScenarioInjector;
+use crate::observer::Observations;
+use crate::program::{Program, ProgramResult};
 
 /// How long the clients may take to finish their last calls and become idle (*quiesce*). A call takes up to 9 s, and
 /// after another 5 s it is certain whether the call was applied.
@@ -28,46 +29,46 @@ const QUIESCE_TIMEOUT: Duration = Duration::from_secs(30);
 const FINAL_READS_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The state of a run in progress.
-pub(super) struct ActiveRun {
-    pub(super) started_at: Instant,
-    pub(super) duration: Duration,
-    pub(super) recovery_timeout: Duration,
-    pub(super) observations: Observations,
-    pub(super) context: WorkloadContext,
-    pub(super) client_progress: Vec<Rc<ClientProgress>>,
-    pub(super) script: Option<(Rc<ScriptRun>, ControlRequests)>,
-    pub(super) injector: ScenarioInjector,
-    pub(super) program: Option<Program>,
-    pub(super) program_limit: Duration,
-    pub(super) cluster_access: ClusterAccess,
+pub(crate) struct ActiveRun {
+    pub(crate) started_at: Instant,
+    pub(crate) duration: Duration,
+    pub(crate) recovery_timeout: Duration,
+    pub(crate) observations: Observations,
+    pub(crate) context: WorkloadContext,
+    pub(crate) client_progress: Vec<Rc<ClientProgress>>,
+    pub(crate) script: Option<(Rc<ScriptRun>, ControlRequests)>,
+    pub(crate) injector: ScenarioInjector,
+    pub(crate) program: Option<Program>,
+    pub(crate) program_limit: Duration,
+    pub(crate) cluster_access: ClusterAccess,
 }
 
 /// The access to the cluster that is needed to list the keys and grants that clients left behind.
 #[derive(Clone)]
-pub(super) struct ClusterAccess {
+pub(crate) struct ClusterAccess {
     /// Whether the run lists them: for a program, and for a scenario that expects a verdict of `left-behind`.
-    pub(super) is_inspected: bool,
-    pub(super) world: World,
-    pub(super) cluster_map: Rc<ClusterMap>,
-    pub(super) seeded_keys: BTreeSet<String>,
+    pub(crate) is_inspected: bool,
+    pub(crate) world: World,
+    pub(crate) cluster_map: Rc<ClusterMap>,
+    pub(crate) seeded_keys: BTreeSet<String>,
 }
 
 /// The results of a run, apart from the clients' history.
 #[derive(Default)]
-pub(super) struct RunOutcome {
+pub(crate) struct RunOutcome {
     /// When the clients were told to stop.
-    pub(super) load_until_us: u64,
+    pub(crate) load_until_us: u64,
     /// When the cluster had recovered and all clients were idle. `None` if that never happened.
-    pub(super) quiesced_at_us: Option<u64>,
+    pub(crate) quiesced_at_us: Option<u64>,
     /// Why the cluster did not recover or the clients did not finish.
-    pub(super) recovery_error: Option<String>,
+    pub(crate) recovery_error: Option<String>,
     /// How the program exited, if there was one.
-    pub(super) program: Option<ProgramResult>,
+    pub(crate) program: Option<ProgramResult>,
 }
 
 impl ActiveRun {
     /// Drives the run through its phases: the faults, the recovery, and the final reads.
-    pub(super) async fn drive(&mut self, mut schedule: FaultSchedule) -> Result<RunOutcome, Failure> {
+    pub(crate) async fn drive(&mut self, mut schedule: FaultSchedule) -> Result<RunOutcome, Failure> {
         let mut outcome = RunOutcome::default();
         self.run_faults(&mut schedule).await?;
         let recorder = self.context.recorder.clone();
@@ -192,7 +193,7 @@ async fn wait_until_ready(limit: Duration, blocker: impl Fn() -> Option<String>)
 impl RunOutcome {
     /// Returns the results of the checks that need the running cluster: `healed`, `digests`, `program`, and those that
     /// clients performed themselves.
-    pub(super) fn check_results(
+    pub(crate) fn check_results(
         &self,
         observations: &Observations,
         experiment: &Experiment,

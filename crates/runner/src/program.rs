@@ -18,6 +18,11 @@ use keyrum_control::host::proxy::routes;
 use keyrum_control::supervisor::protocol::{ControlSocket, Request};
 use keyrum_endpoint::api_faults::ApiFaults;
 use keyrum_endpoint::{Proxy, ProxyTargets, ProxyTimeouts};
+use keyrum_lab::experiment::{Call, CheckResult, Experiment, FaultWindow, OutputLine};
+use keyrum_lab::history_checks::may_affect_call;
+use keyrum_lab::scenario::Topology;
+use keyrum_lab::state_checks::Finding;
+use keyrum_lab::workload::recorder::Recorder;
 use keyrum_node::data::DataDir;
 use keyrum_runtime::World;
 use keyrum_server::http::{Options, Server};
@@ -28,16 +33,10 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::processes::{self, Cluster};
-use super::program_output::OutputCapture;
-use super::recording_endpoint::RecordingEndpoint;
-use super::{initial_state, namespace};
-use crate::experiment::{Call, CheckResult, Experiment, FaultWindow, OutputLine};
-use crate::state_checks::Finding;
-
-use crate::history_checks::may_affect_call;
-use crate::scenario::Topology;
-use crate::workload::recorder::Recorder;
+use crate::processes::{self, Cluster};
+use crate::program_output::OutputCapture;
+use crate::recording_endpoint::RecordingEndpoint;
+use crate::{initial_state, namespace};
 
 /// How long the program may take to exit after SIGTERM, before it gets SIGKILL.
 const TERMINATION_GRACE: Duration = Duration::from_secs(5);
@@ -49,7 +48,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const ROUTES_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A running program, and the endpoint that it calls.
-pub(super) struct Program {
+pub(crate) struct Program {
     child: Child,
     output: OutputCapture,
     recorder: Recorder,
@@ -60,18 +59,18 @@ pub(super) struct Program {
 }
 
 /// The exit status and the output of a program.
-pub(super) struct ProgramResult {
+pub(crate) struct ProgramResult {
     /// `None` if the program exceeded its time limit and was terminated.
     status: Option<ExitStatus>,
     limit: Duration,
     url: String,
-    pub(super) output: Vec<OutputLine>,
+    pub(crate) output: Vec<OutputLine>,
 }
 
 impl Program {
     /// Starts the recording endpoint and the program. The program's environment directs its AWS clients to that
     /// endpoint, and its `keyrum` commands to the cluster.
-    pub(super) async fn start(
+    pub(crate) async fn start(
         command: &[OsString],
         world: &World,
         cluster: &Cluster,
@@ -137,7 +136,7 @@ impl Program {
 
     /// Completes if the program exits without having made any call, in which case the run can end early. Otherwise it
     /// never completes.
-    pub(super) async fn wait_for_exit_without_calls(&mut self) {
+    pub(crate) async fn wait_for_exit_without_calls(&mut self) {
         while !matches!(self.child.try_wait(), Ok(Some(_))) {
             sleep(POLL_INTERVAL).await;
         }
@@ -147,7 +146,7 @@ impl Program {
     }
 
     /// Waits for the program to exit, and terminates it if that takes longer than `limit`.
-    pub(super) async fn wait_or_terminate(&mut self, limit: Duration) -> io::Result<ProgramResult> {
+    pub(crate) async fn wait_or_terminate(&mut self, limit: Duration) -> io::Result<ProgramResult> {
         let status = match timeout(limit, self.child.wait()).await {
             Ok(exit_status) => Some(exit_status?),
             Err(_) => {
@@ -206,7 +205,7 @@ async fn update_routes(proxy_targets: ProxyTargets, data_path: PathBuf) {
 impl ProgramResult {
     /// Returns the result of the `program` check. The check fails if the program failed, exceeded its time limit or
     /// made no calls. Its verdict is unknown if the run had faults but no call overlapped with one.
-    pub(super) fn check(&self, experiment: &Experiment) -> CheckResult {
+    pub(crate) fn check(&self, experiment: &Experiment) -> CheckResult {
         let mut problems = Vec::new();
         match self.status {
             Some(status) if !status.success() => problems.push(format!("the application failed ({status})")),

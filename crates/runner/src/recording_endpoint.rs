@@ -13,6 +13,9 @@ use hyper::body::Bytes;
 use hyper::http::request::Parts;
 use keyrum_endpoint::api_faults::FAULT_HEADER;
 use keyrum_endpoint::route::kms_target;
+use keyrum_lab::experiment::{DEFAULT_ACCOUNT, Outcome, PROGRAM_CLIENT_PREFIX};
+use keyrum_lab::workload::api::outcome_of;
+use keyrum_lab::workload::recorder::{CallStart, Recorder};
 use keyrum_runtime::{BoxFuture, lock};
 use keyrum_server::decision::CallDecision;
 use keyrum_server::http::{Handler, IncomingRequest};
@@ -20,10 +23,6 @@ use keyrum_server::protocol::query_response::{account_in, member};
 use keyrum_server::sigv4::SignatureClaim;
 use keyrum_types::AccountId;
 use serde_json::Value;
-
-use crate::experiment::{DEFAULT_ACCOUNT, Outcome, PROGRAM_CLIENT_PREFIX};
-use crate::workload::api::outcome_of;
-use crate::workload::recorder::{CallStart, Recorder};
 
 /// An HTTP handler that records KMS calls, and forwards all requests to another handler.
 pub struct RecordingEndpoint {

@@ -23,23 +23,22 @@ use keyrum_control::faults::{self, FaultInjector, FaultsByNode, effect_count};
 use keyrum_control::supervisor::protocol::{PowerLoss, Request};
 use keyrum_control::{Failure, clock, propagation};
 use keyrum_endpoint::api_faults::ApiFaults;
+use keyrum_lab::experiment::FaultWindow;
+use keyrum_lab::scenario::effect::{Effect, StopMode, cut_links};
+use keyrum_lab::scenario::{FaultPlan, Origin};
+use keyrum_lab::script::ControlRequest;
+use keyrum_lab::seeded_rng::SeededRng;
+use keyrum_lab::workload::recorder::Recorder;
 use keyrum_peers::NodeName;
 use keyrum_terminal::output;
 use keyrum_types::Region;
 use serde_json::Value;
 
-use super::fault_schedule::{FaultSchedule, FaultTransition};
-use super::packets::PacketFilter;
-use super::processes;
-use super::program_faults::{ProgramFaults, StopKind};
-
-use super::observer::{self, Observations};
-use crate::experiment::FaultWindow;
-use crate::scenario::effect::{Effect, StopMode, cut_links};
-use crate::scenario::{FaultPlan, Origin};
-use crate::script::ControlRequest;
-use crate::seeded_rng::SeededRng;
-use crate::workload::recorder::Recorder;
+use crate::fault_schedule::{FaultSchedule, FaultTransition};
+use crate::observer::{self, Observations};
+use crate::packets::PacketFilter;
+use crate::processes;
+use crate::program_faults::{ProgramFaults, StopKind};
 
 /// How long a failed injection or membership change is retried. The cause is usually temporary: a Region without a
 /// leader soon elects one, and a node that another fault stopped is restarted.
@@ -96,7 +95,7 @@ struct PowerCut {
 }
 
 /// Injects and clears the faults of one run, and records a [`FaultWindow`] for each.
-pub(super) struct ScenarioInjector {
+pub(crate) struct ScenarioInjector {
     data_dir: PathBuf,
 
     recorder: Recorder,
@@ -120,7 +119,7 @@ pub(super) struct ScenarioInjector {
 }
 
 impl ScenarioInjector {
-    pub(super) fn new(
+    pub(crate) fn new(
         data_dir: PathBuf,
         recorder: Recorder,
         (observations, program_faults): (Observations, ProgramFaults),
@@ -147,17 +146,17 @@ impl ScenarioInjector {
 
     /// Returns the errors that occurred while faults were cleared, if there were any. The cluster cannot recover from
     /// these.
-    pub(super) fn cleanup_errors(&self) -> Option<String> {
+    pub(crate) fn cleanup_errors(&self) -> Option<String> {
         (!self.cleanup_errors.is_empty()).then(|| self.cleanup_errors.join("; "))
     }
 
     /// Returns whether any random fault took effect.
-    pub(super) fn has_random_effect(&self) -> bool {
+    pub(crate) fn has_random_effect(&self) -> bool {
         self.windows.iter().any(|window| !window.scheduled && window.effects > Some(0))
     }
 
     /// Removes and returns the records of all faults so far.
-    pub(super) fn take_windows(&mut self) -> Vec<FaultWindow> {
+    pub(crate) fn take_windows(&mut self) -> Vec<FaultWindow> {
         // A power loss stops its nodes even if they have no unsynced writes, so it is enough that one power loss of the
         // run lost writes. The other power losses are then optional, as random faults always are.
         let has_lost_writes =
@@ -176,7 +175,7 @@ impl ScenarioInjector {
 
     /// Starts or ends the next fault in the schedule. A fault that starts late still lasts for its full duration. A
     /// failed injection is retried for [`RETRY_TIMEOUT`], and then recorded as skipped.
-    pub(super) async fn run_next_transition(
+    pub(crate) async fn run_next_transition(
         &mut self,
         schedule: &mut FaultSchedule,
         now: impl Fn() -> Duration,
@@ -220,7 +219,7 @@ impl ScenarioInjector {
     }
 
     /// Executes a request that the scenario's script sent to the runner.
-    pub(super) async fn execute_script_request(
+    pub(crate) async fn execute_script_request(
         &mut self,
         request: ControlRequest,
         schedule: &mut FaultSchedule,
@@ -264,14 +263,14 @@ impl ScenarioInjector {
 
     /// Clears the faults that the program left active, and restarts or resumes the nodes that it stopped. Returns
     /// whether there were any.
-    pub(super) async fn clear_program_faults(&mut self) -> Result<bool, Failure> {
+    pub(crate) async fn clear_program_faults(&mut self) -> Result<bool, Failure> {
         let healed = faults::heal(&processes::injector(&self.data_dir)?, None).await?;
         self.cleanup_errors.extend(healed.failed);
         Ok(!healed.done.is_empty())
     }
 
     /// Ends all active faults.
-    pub(super) async fn clear_all(&mut self) {
+    pub(crate) async fn clear_all(&mut self) {
         while let Some(plan_index) = self.active.keys().next().copied() {
             self.end_or_report(plan_index).await;
         }

@@ -6,6 +6,7 @@ use keyrum_control::Failure;
 use keyrum_control::faults::{FaultInjector, check_caller};
 use keyrum_control::supervisor::protocol::{Corruption, PowerLoss, Reply, Request};
 use keyrum_endpoint::api_faults::ApiFaultInjection;
+use keyrum_lab::scenario::effect::{Effect, StopMode};
 use keyrum_node::fault_rules::FaultRule;
 use keyrum_peers::NodeName;
 use keyrum_peers::faults::{Fault, NodeOrRegion};
@@ -14,8 +15,7 @@ use keyrum_server::admin::bodies::AdvanceClockRequest;
 use keyrum_types::Region;
 
 use super::{PowerCut, ScenarioInjector, StopKind, Undo, clear_node_faults, new_node_name, processes};
-use crate::runner::packets::{self, NodeAddresses};
-use crate::scenario::effect::{Effect, StopMode};
+use crate::packets::{self, NodeAddresses};
 
 const ONLY_SIMULATED: &str = "real processes do not support this fault; use `keyrum lab sim`";
 

@@ -6,14 +6,13 @@ use std::io::Write;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use keyrum_lab::experiment::OutputLine;
+use keyrum_lab::workload::recorder::Recorder;
 use keyrum_runtime::{lock, spawn};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::Child;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
-
-use crate::experiment::OutputLine;
-use crate::workload::recorder::Recorder;
 
 /// The maximum number of bytes of output to keep. The oldest lines are dropped first.
 const BUFFER_BYTES_MAX: usize = 64 << 10;

@@ -11,14 +11,15 @@
 //!
 //! The seed fixes the fault plan, but not the timing of the processes, so two runs with one seed can differ.
 //!
-//! The public submodules start a program, record its calls and inspect its cluster. `keyrum-explorer` uses them too.
+//! The public modules start a program, record its calls and inspect its cluster. `keyrum-explorer` uses them too.
+
+#![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod active_run;
 mod fault_schedule;
 mod hosts;
 pub mod initial_state;
 mod inject;
-pub mod left_behind;
 mod namespace;
 mod observer;
 mod packets;
@@ -42,15 +43,15 @@ use std::time::Duration;
 use keyrum_checkers::LEFT_BEHIND;
 use keyrum_control::Failure;
 use keyrum_control::signals::{INTERRUPTED, Signals};
+use keyrum_lab::conclusion::SeedTally;
+use keyrum_lab::experiment::Status;
+use keyrum_lab::history_checks;
+use keyrum_lab::outputs::{self, Outputs};
+use keyrum_lab::scenario::{ExecutionMode, Override, Scenario};
 use keyrum_node::deployment::Deployment;
 use keyrum_terminal::output;
 use tokio::time::sleep;
 
-use crate::conclusion::SeedTally;
-use crate::experiment::Status;
-use crate::history_checks;
-use crate::outputs::{self, Outputs};
-use crate::scenario::{ExecutionMode, Override, Scenario};
 use packets::PacketFilter;
 use replay::replay_command;
 use testbed::run_experiment;
@@ -182,7 +183,7 @@ async fn run_seed(
         }
     };
     let nodes = scenario.topology.nodes() * scenario.topology.regions().len() as u64;
-    let node_count = crate::formatting::count(nodes as usize, "node", "nodes");
+    let node_count = keyrum_lab::formatting::count(nodes as usize, "node", "nodes");
     output::print_stderr(&format!("{}: starting {node_count}", scenario.title));
     // The power-loss library identifies files by their canonical paths.
     let root = dir.path().canonicalize()?;

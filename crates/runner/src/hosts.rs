@@ -10,24 +10,24 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use keyrum_control::Failure;
+use keyrum_lab::scenario::{Component, ExecutionMode, FaultKind, Scenario};
 use keyrum_types::NodeId;
 
-use super::namespace::{Programs, run_command};
-use crate::scenario::{Component, ExecutionMode, FaultKind, Scenario};
+use crate::namespace::{Programs, run_command};
 
 /// The bridge's address, which the runner, its clients and the cluster's endpoint use.
-pub(super) const RUNNER_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 254);
+pub(crate) const RUNNER_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 254);
 
 /// The ports of every node, in the syntax of a topology file.
-pub(super) const PORTS: &str = "api = 4601, peer = 4701, admin = 4801";
+pub(crate) const PORTS: &str = "api = 4601, peer = 4701, admin = 4801";
 
 /// Returns the IP address of a node. `region` is an index from 0. Each Region has its own /24 range.
-pub(super) fn address(region: usize, node: NodeId) -> String {
+pub(crate) fn address(region: usize, node: NodeId) -> String {
     format!("10.77.{}.{node}", region + 1)
 }
 
 /// Rejects a scenario whose faults change membership, because each host has a fixed set of nodes.
-pub(super) fn check_scenario(scenario: &Scenario, execution_mode: ExecutionMode) -> Result<(), Failure> {
+pub(crate) fn check_scenario(scenario: &Scenario, execution_mode: ExecutionMode) -> Result<(), Failure> {
     let listed = scenario.faults().map(|fault| fault.kind);
     let random = scenario.random.iter();
     let random = random.flat_map(|random| random.kinds(execution_mode, &scenario.topology));
@@ -60,11 +60,11 @@ impl Drop for Host {
 }
 
 /// All hosts of a cluster. The first host runs node 1 of every Region, the second runs node 2, and so on.
-pub(super) struct Hosts(Vec<Host>);
+pub(crate) struct Hosts(Vec<Host>);
 
 impl Hosts {
     /// Creates the bridge and one host for each node ID. This process must already be in its private network namespace.
-    pub(super) fn create(programs: &Programs, regions: usize, nodes: NodeId) -> Result<Self, Failure> {
+    pub(crate) fn create(programs: &Programs, regions: usize, nodes: NodeId) -> Result<Self, Failure> {
         // The bridge is named `wire`.
         let ip = |line: &str| run(&programs.ip, line);
         ip("link add wire type bridge")?;
@@ -105,7 +105,7 @@ impl Hosts {
     }
 
     /// Returns the paths of the hosts' network namespaces, ordered by node ID.
-    pub(super) fn namespace_paths(&self) -> Vec<PathBuf> {
+    pub(crate) fn namespace_paths(&self) -> Vec<PathBuf> {
         self.0.iter().map(namespace_path).collect()
     }
 }

@@ -4,15 +4,15 @@
 use std::path::Path;
 
 use keyrum_control::admin_client::{AdminClient, AdminError};
+use keyrum_lab::experiment::{LogEvent, LogStep, RegionLog};
 use keyrum_types::LogIndex;
 use serde_json::Value;
 
-use super::processes;
-use crate::experiment::{LogEvent, LogStep, RegionLog};
+use crate::processes;
 
 /// Returns the log of each Region, from the node whose log reaches back furthest. A Region is omitted if none of its
 /// nodes responds. A run with one Region returns no logs.
-pub(super) async fn read(data_dir: &Path) -> Vec<RegionLog> {
+pub(crate) async fn read(data_dir: &Path) -> Vec<RegionLog> {
     let Ok(injector) = processes::injector(data_dir) else {
         return Vec::new();
     };
