@@ -8,10 +8,10 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use keyrum_control::api_client::EndpointUrl;
 use keyrum_control::discovery::leader::OrLeader;
-use keyrum_emulator::contents::SeedOptions;
 use keyrum_node::deployment::Deployment;
 use keyrum_node::topology::Address;
 use keyrum_peers::NodeName;
+use keyrum_provision::contents::SeedOptions;
 use keyrum_types::Region;
 
 use super::headings::{OUTPUT, SELECTION};

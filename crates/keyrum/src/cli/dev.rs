@@ -8,10 +8,10 @@ use std::time::Duration;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Arg, Args};
 use keyrum_consensus::ReadMode;
-use keyrum_emulator::contents::SeedOptions;
 use keyrum_endpoint::forward::UpstreamUrl;
 use keyrum_node::deployment::Deployment;
 use keyrum_node::topology::DEFAULT_PORT;
+use keyrum_provision::contents::SeedOptions;
 use keyrum_server::http::WebOrigin;
 use keyrum_types::Region;
 

@@ -19,7 +19,6 @@ use keyrum_control::host::proxy::{ProxyEndpoint, ProxyEndpointError};
 use keyrum_control::signals::{INTERRUPTED, Signals};
 use keyrum_control::supervisor::protocol::ControlSocket;
 use keyrum_control::supervisor::{Listeners, Supervisor, SupervisorSettings};
-use keyrum_emulator::hooks::READY;
 use keyrum_node::assembly::{attestation_roots, check_data};
 use keyrum_node::data::{DataDir, UnlistedRegions};
 use keyrum_node::key_stores::MockKeyStores;
@@ -31,6 +30,7 @@ use keyrum_server::http::Server;
 use keyrum_terminal::output;
 
 use self::plan::Plan;
+use super::dev::hooks::READY;
 use crate::commands::xks::mock_key_stores_error;
 use crate::serve::data_dir::claim_data_dir;
 use crate::serve::{banner, console};

@@ -6,6 +6,11 @@
 //! its Region runs. The *local-kms port* imitates the emulator of that name.
 
 mod command;
+mod first_use;
+pub(super) mod hooks;
+mod init_scripts;
+pub(super) mod local_kms_env;
+mod localstack;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -27,10 +32,6 @@ use keyrum_control::signals::{INTERRUPTED, Signals};
 use keyrum_control::supervisor::protocol::ControlSocket;
 use keyrum_control::supervisor::{Listeners, Supervisor, SupervisorSettings};
 use keyrum_crypto::Unlock;
-use keyrum_emulator::contents::{InitialContents, SummaryOutput};
-use keyrum_emulator::first_use::{FirstUseGate, FirstUsePolicy};
-use keyrum_emulator::hooks::{DevHooks, READY};
-use keyrum_emulator::init_scripts::InitScripts;
 use keyrum_endpoint::api_faults::ApiFaults;
 use keyrum_endpoint::forward::{Upstream, localstack_enforces_iam};
 use keyrum_endpoint::{Endpoint, LocalKmsPort, RequestScope};
@@ -41,12 +42,17 @@ use keyrum_node::key_stores::MockKeyStores;
 use keyrum_node::topology::{AuditPlan, Topology};
 use keyrum_operator::exposure::network::Exposure;
 use keyrum_operator::unlock;
+use keyrum_provision::contents::{InitialContents, SummaryOutput};
+use keyrum_provision::first_use::FirstUsePolicy;
 use keyrum_runtime::{Tasks, World};
 use keyrum_server::http::Tls;
 use keyrum_terminal::output;
 use tempfile::TempDir;
 use tokio::time::Instant;
 
+use self::first_use::FirstUseGate;
+use self::hooks::{DevHooks, READY};
+use self::init_scripts::InitScripts;
 use crate::commands::xks::mock_key_stores_error;
 use crate::serve::data_dir::{claim_data_dir, warn_if_guarded};
 use crate::serve::layout::Layout;

@@ -6,15 +6,15 @@
 
 use std::path::PathBuf;
 
-use keyrum_emulator::contents::{InitialContents, SeedOptions};
-use keyrum_emulator::first_use::FirstUsePolicy;
-use keyrum_emulator::local_kms_env;
 use keyrum_endpoint::RequestScope;
 use keyrum_node::data::{DataDir, RegionRecord};
 use keyrum_node::deployment::{Deployment, SeedSource, default_account};
+use keyrum_provision::contents::{InitialContents, SeedOptions};
+use keyrum_provision::first_use::FirstUsePolicy;
 use keyrum_terminal::output;
 use keyrum_types::{AccountId, NodeId, Region};
 
+use super::dev::local_kms_env;
 use crate::{Failure, cli};
 
 /// The Regions that a new cluster starts with.

@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use keyrum_emulator::contents::{InitialContents, SeedOptions, SummaryOutput};
 use keyrum_lab::names::{REGIONS, default_regions, require_one_partition};
 use keyrum_lab::scenario::{ExecutionMode, Scenario};
 use keyrum_node::assembly::attestation_roots;
 use keyrum_node::deployment::Deployment;
+use keyrum_provision::contents::{InitialContents, SeedOptions, SummaryOutput};
 use keyrum_sim::{REGIONS_MAX, SimOptions};
 
 use crate::Failure;

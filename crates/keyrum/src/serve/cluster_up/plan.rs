@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use keyrum_emulator::contents::InitialContents;
 use keyrum_node::data::{DataDir, TOPOLOGY};
 use keyrum_node::topology::{Topology, TopologyError};
+use keyrum_provision::contents::InitialContents;
 use keyrum_types::Region;
 
 use crate::serve::layout::{Layout, LayoutFlags, add_missing};

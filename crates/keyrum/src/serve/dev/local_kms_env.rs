@@ -12,9 +12,8 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use keyrum_endpoint::RequestScope;
+use keyrum_provision::seed;
 use keyrum_types::{AccountId, Region};
-
-use crate::seed;
 
 // The defaults of local-kms.
 const DEFAULT_REGION: &str = "eu-west-2";
@@ -27,27 +26,27 @@ const NATIVE_DEFAULT_ACCOUNT: &str = "000000000000";
 
 /// The settings of `keyrum dev` that the variables can fill in.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Settings {
+pub(crate) struct Settings {
     /// The Regions from `--regions`, or an empty list if any AWS Region may start.
-    pub regions: Vec<Region>,
+    pub(crate) regions: Vec<Region>,
     /// The first Region of a new cluster.
-    pub default_region: Option<Region>,
+    pub(crate) default_region: Option<Region>,
     /// The account of callers whose credentials belong to no declared user or role.
-    pub account: Option<AccountId>,
+    pub(crate) account: Option<AccountId>,
     /// The seed file.
-    pub seed: Option<PathBuf>,
+    pub(crate) seed: Option<PathBuf>,
     /// The Region of the seed file's keys, if it is not the first Region.
-    pub seed_region: Option<Region>,
+    pub(crate) seed_region: Option<Region>,
     /// The account of the seed file's keys, if it is not that of undeclared callers.
-    pub seed_account: Option<AccountId>,
+    pub(crate) seed_account: Option<AccountId>,
     /// The Region and account that the local-kms port serves.
-    pub port_scope: Option<RequestScope>,
+    pub(crate) port_scope: Option<RequestScope>,
     /// Messages about variables that were ignored.
-    pub warnings: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
 /// A function that returns the value of an environment variable.
-pub type Environment<'e> = &'e dyn Fn(&str) -> Option<String>;
+pub(crate) type Environment<'e> = &'e dyn Fn(&str) -> Option<String>;
 
 struct Variables<'e> {
     environment: Environment<'e>,
@@ -82,7 +81,7 @@ impl Variables<'_> {
 
 impl Settings {
     /// Fills in the settings from the environment variables. `has_port` is whether there is a local-kms port.
-    pub fn with_variables(mut self, has_port: bool, environment: Environment<'_>) -> Self {
+    pub(crate) fn with_variables(mut self, has_port: bool, environment: Environment<'_>) -> Self {
         let variables = Variables { environment, has_short_names: has_port };
         let seed_path_variable = variables.get("SEED_PATH");
         // Without a port, the variables apply only together with a seed file in the format of local-kms.

@@ -16,11 +16,11 @@ use keyrum_terminal::output;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::init_scripts::InitScripts;
-use crate::localstack;
+use super::init_scripts::InitScripts;
+use super::localstack;
 
 /// The line that LocalStack prints after its init scripts have finished. Programs that start LocalStack wait for it.
-pub const READY: &str = "Ready.\n";
+pub(crate) const READY: &str = "Ready.\n";
 
 /// How long the init scripts wait for the upstream, which usually starts at the same time as Keyrum.
 const UPSTREAM_WAIT: Duration = Duration::from_secs(30);
@@ -28,30 +28,30 @@ const UPSTREAM_WAIT: Duration = Duration::from_secs(30);
 const UPSTREAM_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Implements the endpoint's health and LocalStack routes for `keyrum dev`.
-pub struct DevHooks {
+pub(crate) struct DevHooks {
     /// The cluster's supervisor.
-    pub supervisor: Arc<Supervisor>,
+    pub(crate) supervisor: Arc<Supervisor>,
     /// The host that runs the cluster's nodes.
-    pub host: Arc<InProcessHost>,
+    pub(crate) host: Arc<InProcessHost>,
     /// The init scripts, whose progress is reported.
-    pub scripts: InitScripts,
+    pub(crate) scripts: InitScripts,
     /// The endpoint's URL and the first Region, for the init scripts. Set when they first run.
-    pub scripts_target: OnceLock<(String, String)>,
+    pub(crate) scripts_target: OnceLock<(String, String)>,
     /// The emulator of the other AWS services, if there is one.
-    pub upstream: Option<Arc<Upstream>>,
+    pub(crate) upstream: Option<Arc<Upstream>>,
     /// Whether a restart erases the data.
-    pub is_disposable: bool,
+    pub(crate) is_disposable: bool,
     /// Whether the init scripts ran on data from an earlier start, in which their resources may already exist.
-    pub had_data: AtomicBool,
+    pub(crate) had_data: AtomicBool,
     /// Whether a command (`keyrum dev -- COMMAND`) owns standard output, so that `Ready.` must not be printed.
-    pub runs_command: bool,
+    pub(crate) runs_command: bool,
     /// When the process started.
-    pub started: Instant,
+    pub(crate) started: Instant,
 }
 
 impl DevHooks {
     /// Runs the init scripts, once the upstream responds.
-    pub async fn run_scripts(&self, endpoint: &str, region: &str) {
+    pub(crate) async fn run_scripts(&self, endpoint: &str, region: &str) {
         self.scripts_target.get_or_init(|| (endpoint.to_owned(), region.to_owned()));
         if let Some(upstream) = self.upstream.as_deref().filter(|_| !self.scripts.is_empty()) {
             wait_for_upstream(upstream).await;

@@ -208,7 +208,7 @@ fn is_present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Err
 }
 
 /// Returns whether a file is a seed file in the format of local-kms.
-pub(crate) fn is_local_kms(file: &Path) -> bool {
+pub fn is_local_kms(file: &Path) -> bool {
     // Only regular files are inspected, because a pipe can be read only once.
     let bytes = file.is_file().then(|| std::fs::read(file).ok()).flatten();
     let fields = bytes.and_then(|bytes| parse_yaml::<TopLevelFields>(&text::decode(&bytes).ok()?).ok());

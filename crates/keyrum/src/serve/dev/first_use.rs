@@ -4,16 +4,9 @@
 //! `keyrum cluster add-region`. Regions start one at a time, each in its own task. Concurrent requests therefore create
 //! only one Raft group, and a client that disconnects does not interrupt the start.
 //!
-//! Only the AWS Regions that `keyrum-types` lists, and the Region of the port that imitates the local-kms emulator, can
-//! start in this way, so a mistyped name does not create a Raft group. Trade-off: a new AWS Region needs `--regions`
-//! until that list is updated.
-//!
-//! A *domain key* is the root key that encrypts a Region's secrets, and is *locked* if its file is encrypted. No Region
-//! starts while a domain key of the cluster is locked, because the new Region would store its secrets under an unlocked
-//! domain key.
+//! [`FirstUsePolicy`] decides which Regions may start.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -21,9 +14,9 @@ use std::time::Duration;
 use keyrum_control::host::in_process::InProcessHost;
 use keyrum_control::supervisor::Supervisor;
 use keyrum_control::supervisor::protocol::{Request, RequestHandler as _};
-use keyrum_crypto::{DomainKeyFile, KeyFileProtection};
 use keyrum_endpoint::{LocalRegions, RegionGate};
-use keyrum_node::data::{CancelFlag, DataDir};
+use keyrum_node::data::CancelFlag;
+use keyrum_provision::first_use::FirstUsePolicy;
 use keyrum_runtime::{BoxFuture, lock, spawn};
 use keyrum_terminal::output;
 use keyrum_types::{Region, escape_for_terminal};
@@ -40,61 +33,8 @@ const REPORTS_MAX: usize = 64;
 /// The maximum number of characters of a rejected Region name that are logged.
 const LOGGED_NAME_CHARS_MAX: usize = 40;
 
-/// The rules for which Regions may start on first use.
-#[derive(Debug, Clone)]
-pub struct FirstUsePolicy {
-    /// Whether Regions may start on first use at all. False if `--regions` lists all Regions.
-    pub is_enabled: bool,
-    /// A Region from the user's settings that may start even if AWS does not have it.
-    pub configured_region: Option<Region>,
-    /// The data directory, unless it is temporary.
-    pub data: Option<PathBuf>,
-    /// The number of nodes in a new Region.
-    pub nodes: u64,
-}
-
-impl FirstUsePolicy {
-    /// Returns the named Region if it may start, or the reason why it may not.
-    pub fn admit(&self, name: &str) -> Result<Region, &'static str> {
-        if !self.is_enabled {
-            return Err("is not listed in --regions (KEYRUM_REGIONS); add it there, or omit that setting so that \
-                        every AWS Region starts on first use");
-        }
-        let configured = self.configured_region.clone().filter(|region_setting| region_setting.as_str() == name);
-        let region = configured
-            .or_else(|| Region::from_aws_name(name))
-            .ok_or("is not an AWS Region; correct the name, or list it in --regions (KEYRUM_REGIONS)")?;
-        if self.has_locked_keys() {
-            return Err(
-                "does not start on first use, because this cluster's domain keys are locked; add it with `keyrum cluster add-region`, and lock its key with `keyrum domain-key lock`",
-            );
-        }
-        Ok(region)
-    }
-
-    /// Returns all Regions that [`admit`](Self::admit) accepts, including those that are already running.
-    pub fn admitted(&self) -> BTreeSet<Region> {
-        if !self.is_enabled || self.has_locked_keys() {
-            return BTreeSet::new();
-        }
-        let configured = self.configured_region.clone();
-        Region::all_of_aws().chain(configured).collect()
-    }
-
-    /// Returns whether a domain key of the cluster is locked. A new Region would hold secrets under an unlocked one.
-    fn has_locked_keys(&self) -> bool {
-        let data_dir = self.data.as_deref().and_then(|data| DataDir::read(data).ok());
-        data_dir.is_some_and(|data_dir| {
-            let mut files = data_dir.record().regions.iter().map(|region| data_dir.domain_key_file(&region.name));
-            files.any(|file| {
-                DomainKeyFile::protection(&file).is_ok_and(|protection| protection != KeyFileProtection::Unprotected)
-            })
-        })
-    }
-}
-
 /// The gate in front of the endpoint of `keyrum dev`, which holds each request until its Region is running.
-pub struct FirstUseGate {
+pub(crate) struct FirstUseGate {
     supervisor: Arc<Supervisor>,
     routes: LocalRegions,
     policy: FirstUsePolicy,
@@ -111,7 +51,7 @@ pub struct FirstUseGate {
 
 impl FirstUseGate {
     /// Creates the gate. It holds all requests until [`open`](Self::open).
-    pub fn new(supervisor: Arc<Supervisor>, host: &InProcessHost, policy: FirstUsePolicy) -> Arc<Self> {
+    pub(crate) fn new(supervisor: Arc<Supervisor>, host: &InProcessHost, policy: FirstUsePolicy) -> Arc<Self> {
         let gate = Arc::new(Self {
             supervisor,
             routes: host.routes(),
@@ -127,12 +67,12 @@ impl FirstUseGate {
     }
 
     /// Returns the rules for which Regions may start.
-    pub fn policy(&self) -> &FirstUsePolicy {
+    pub(crate) fn policy(&self) -> &FirstUsePolicy {
         &self.policy
     }
 
     /// Lets requests pass, because the cluster has started.
-    pub fn open(&self) {
+    pub(crate) fn open(&self) {
         if !self.has_started.send_replace(true) {
             self.starts_in_progress.fetch_sub(1, Ordering::SeqCst);
         }

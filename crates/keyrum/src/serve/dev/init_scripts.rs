@@ -23,7 +23,7 @@ const COMMAND_NOT_FOUND: i32 = 127;
 
 /// The init scripts, each with its current state.
 #[derive(Debug, Default)]
-pub struct InitScripts {
+pub(crate) struct InitScripts {
     scripts: Mutex<Vec<(PathBuf, ScriptState)>>,
 }
 
@@ -51,7 +51,7 @@ impl Drop for ProcessGroupGuard {
 
 impl InitScripts {
     /// Finds the scripts in these directories.
-    pub fn find(dirs: &[PathBuf]) -> Result<Self, String> {
+    pub(crate) fn find(dirs: &[PathBuf]) -> Result<Self, String> {
         let mut paths = Vec::new();
         for dir in dirs {
             collect_scripts(dir, 0, &mut paths).map_err(|error| {
@@ -63,7 +63,7 @@ impl InitScripts {
     }
 
     /// Runs all scripts, with environment variables that point AWS clients and `keyrum` commands at this cluster.
-    pub async fn run(&self, endpoint: &str, region: &str, data: &Path) {
+    pub(crate) async fn run(&self, endpoint: &str, region: &str, data: &Path) {
         let scripts: Vec<_> = self.with_scripts(|scripts| scripts.iter().map(|(path, _)| path.clone()).collect());
         let mut failures = Vec::new();
         for (index, script) in scripts.iter().enumerate() {
@@ -100,7 +100,7 @@ impl InitScripts {
     }
 
     /// Returns whether there are no scripts.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.with_scripts(|scripts| scripts.is_empty())
     }
 
@@ -113,7 +113,7 @@ impl InitScripts {
     }
 
     /// Returns whether all scripts have finished, and each script's name and state in LocalStack's JSON format.
-    pub fn progress(&self) -> (bool, Value) {
+    pub(crate) fn progress(&self) -> (bool, Value) {
         self.with_scripts(|scripts| {
             let is_finished =
                 |script_state: ScriptState| matches!(script_state, ScriptState::Successful | ScriptState::Error);

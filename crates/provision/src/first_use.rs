@@ -1,0 +1,69 @@
+//! Decides which Regions may start on *first use*, which is when a request, a fault or a seed file first names them.
+//!
+//! Only the AWS Regions that `keyrum-types` lists, and the Region of the port that imitates the local-kms emulator, can
+//! start in this way, so a mistyped name does not create a Raft group. Trade-off: a new AWS Region needs `--regions`
+//! until that list is updated.
+//!
+//! A *domain key* is the root key that encrypts a Region's secrets, and is *locked* if its file is encrypted. No Region
+//! starts while a domain key of the cluster is locked, because the new Region would store its secrets under an unlocked
+//! domain key.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use keyrum_crypto::{DomainKeyFile, KeyFileProtection};
+use keyrum_node::data::DataDir;
+use keyrum_types::Region;
+
+/// The rules for which Regions may start on first use.
+#[derive(Debug, Clone)]
+pub struct FirstUsePolicy {
+    /// Whether Regions may start on first use at all. False if `--regions` lists all Regions.
+    pub is_enabled: bool,
+    /// A Region from the user's settings that may start even if AWS does not have it.
+    pub configured_region: Option<Region>,
+    /// The data directory, unless it is temporary.
+    pub data: Option<PathBuf>,
+    /// The number of nodes in a new Region.
+    pub nodes: u64,
+}
+
+impl FirstUsePolicy {
+    /// Returns the named Region if it may start, or the reason why it may not.
+    pub fn admit(&self, name: &str) -> Result<Region, &'static str> {
+        if !self.is_enabled {
+            return Err("is not listed in --regions (KEYRUM_REGIONS); add it there, or omit that setting so that \
+                        every AWS Region starts on first use");
+        }
+        let configured = self.configured_region.clone().filter(|region_setting| region_setting.as_str() == name);
+        let region = configured
+            .or_else(|| Region::from_aws_name(name))
+            .ok_or("is not an AWS Region; correct the name, or list it in --regions (KEYRUM_REGIONS)")?;
+        if self.has_locked_keys() {
+            return Err(
+                "does not start on first use, because this cluster's domain keys are locked; add it with `keyrum cluster add-region`, and lock its key with `keyrum domain-key lock`",
+            );
+        }
+        Ok(region)
+    }
+
+    /// Returns all Regions that [`admit`](Self::admit) accepts, including those that are already running.
+    pub fn admitted(&self) -> BTreeSet<Region> {
+        if !self.is_enabled || self.has_locked_keys() {
+            return BTreeSet::new();
+        }
+        let configured = self.configured_region.clone();
+        Region::all_of_aws().chain(configured).collect()
+    }
+
+    /// Returns whether a domain key of the cluster is locked. A new Region would hold secrets under an unlocked one.
+    fn has_locked_keys(&self) -> bool {
+        let data_dir = self.data.as_deref().and_then(|data| DataDir::read(data).ok());
+        data_dir.is_some_and(|data_dir| {
+            let mut files = data_dir.record().regions.iter().map(|region| data_dir.domain_key_file(&region.name));
+            files.any(|file| {
+                DomainKeyFile::protection(&file).is_ok_and(|protection| protection != KeyFileProtection::Unprotected)
+            })
+        })
+    }
+}
