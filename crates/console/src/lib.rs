@@ -19,7 +19,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use http_body_util::Full;
 use hyper::body::Bytes;
@@ -37,7 +37,6 @@ use keyrum_server::protocol::form::form_pairs;
 use keyrum_server::protocol::model::Model;
 use keyrum_server::{RequestFeed, RequestMetrics, SecretToken};
 use keyrum_types::{Region, hex};
-use regex::Regex;
 use serde_json::{Value, json};
 
 use backend::Backend;
@@ -350,7 +349,7 @@ impl Console {
                 let access_mode = if self.read_only { "look" } else { "act" };
                 INDEX_HTML.replace(TOKEN_PLACEHOLDER, &self.page_token).replace(ACCESS_MODE_PLACEHOLDER, access_mode)
             }
-            name => served_text(name, FILES.iter().find(|(known, _)| *known == name)?.1),
+            name => FILES.iter().find(|(known, _)| *known == name)?.1.to_owned(),
         };
         let content_type = match name.rsplit_once('.') {
             Some((_, "js")) => "text/javascript; charset=utf-8",
@@ -372,44 +371,6 @@ impl Console {
 
 fn query_parameters(parts: &Parts) -> BTreeMap<String, String> {
     form_pairs(parts.uri.query().unwrap_or_default()).collect()
-}
-
-/// Returns a frontend file as the browser receives it.
-fn served_text(name: &str, source: &str) -> String {
-    match name.rsplit_once('.') {
-        Some((_, "js")) => remove_spaces(&minify(source)),
-        _ => minify(source),
-    }
-}
-
-/// Removes the spaces around a script's punctuation. It skips strings, and leaves the rest of a line alone once a
-/// template or a regular expression may have started, because finding their ends would take a parser.
-fn remove_spaces(script: &str) -> String {
-    static TOKENS: LazyLock<Regex> = LazyLock::new(|| {
-        Regex::new(r#"'(?:\\.|[^'\\])*'|[`"/].*| *(?:=>|[,;{}()=?:|&]) *"#)
-            .expect("the pattern is a valid regular expression")
-    });
-    let (mut compact, mut is_in_template) = (String::new(), false);
-    for line in script.split_inclusive('\n') {
-        let mut copied = 0;
-        for token in TOKENS.find_iter(line).take_while(|_| !is_in_template) {
-            compact.extend([&line[copied..token.start()], token.as_str().trim()]);
-            copied = token.end();
-        }
-        compact += &line[copied..];
-        is_in_template ^= line.matches('`').count() % 2 == 1;
-    }
-    compact
-}
-
-/// Removes indentation and comments, including JSDoc type annotations, from a frontend file.
-fn minify(text: &str) -> String {
-    static COMMENTS: LazyLock<Regex> =
-        LazyLock::new(|| Regex::new(r"(?s)/\*\*.*?\*/ ?").expect("the pattern is a valid regular expression"));
-    let text = COMMENTS.replace_all(text, "");
-    let lines = text.lines().map(str::trim);
-    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with("//"));
-    lines.collect::<Vec<_>>().join("\n")
 }
 
 /// Returns the names of all KMS operations, sorted.
@@ -442,28 +403,4 @@ fn text_response(status: u16, message: &str) -> Response<Full<Bytes>> {
 
 fn error_response(status: u16, message: &str) -> HookResponse {
     HookResponse { status, json: json!({ "error": message }).to_string() }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Catches a frontend that outgrows its size budget, and minification that removes more than comments and
-    /// indentation.
-    #[test]
-    fn the_page_is_small() {
-        let files = FILES.iter().map(|(name, text)| served_text(name, text).len());
-        let total_bytes = files.sum::<usize>() + INDEX_HTML.len();
-        assert!(total_bytes < 230_000, "the minified frontend has {total_bytes} bytes, which exceeds its budget");
-        let text = "/** @param {string} a */\nconst f = (/** @type {any} */ a) => {\n  // Why.\n  g('b://c'); };\n";
-        assert_eq!(minify(text), "const f = (a) => {\ng('b://c'); };");
-    }
-
-    /// Catches the removal of a space from a string, a template or a regular expression.
-    #[test]
-    fn literals_keep_their_spaces() {
-        let script = "f(a, 'b\\', c', /d, e/);\ng = `h, i\nj, k`;\nl = m;";
-        let compact = "f(a,'b\\', c',/d, e/);\ng=`h, i\nj, k`;\nl=m;";
-        assert_eq!(remove_spaces(script), compact);
-    }
 }
