@@ -1,6 +1,7 @@
 //! Opaque tokens that Keyrum gives to callers and later receives back, such as pagination markers and grant tokens. A
 //! token is text, is authenticated but not encrypted, and is valid only for the purpose that it was issued for.
 
+use aws_lc_rs::constant_time::verify_slices_are_equal;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::{digest, hmac};
@@ -25,7 +26,8 @@ impl TokenKey {
         let bytes = URL_SAFE_NO_PAD.decode(token).ok()?;
         let (tag, payload) = bytes.split_at_checked(TAG_BYTES)?;
         let expected = self.tag(purpose, payload);
-        crate::ciphertext::constant_time_eq(tag, &expected.as_ref()[..TAG_BYTES]).then(|| payload.to_vec())
+        verify_slices_are_equal(tag, &expected.as_ref()[..TAG_BYTES]).ok()?;
+        Some(payload.to_vec())
     }
 
     fn tag(&self, purpose: &[&[u8]], payload: &[u8]) -> hmac::Tag {

@@ -34,6 +34,7 @@ use std::collections::BTreeMap;
 use aes_gcm::aead::AeadInOut;
 use aes_gcm::aead::consts::U12;
 use aes_gcm::{AesGcm, KeyInit};
+use aws_lc_rs::constant_time::verify_slices_are_equal;
 use keyrum_types::{Entropy, MaterialId};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use zeroize::Zeroizing;
@@ -195,7 +196,7 @@ impl ParsedCiphertext<'_> {
         let salt = &self.blob[SALT_AT..LENGTH_AT];
         let derived = DerivedKey::new(secret, salt);
         if derived.version() != self.blob[VERSION_AT]
-            || !constant_time_eq(derived.commitment(), &self.blob[COMMITMENT_AT..NONCE_AT])
+            || verify_slices_are_equal(derived.commitment(), &self.blob[COMMITMENT_AT..NONCE_AT]).is_err()
         {
             return Err(InvalidCiphertext);
         }
@@ -301,12 +302,6 @@ pub(crate) fn aes_256_gcm(key: &[u8]) -> LessSafeKey {
 /// Converts 12 bytes to a GCM nonce.
 pub(crate) fn gcm_nonce(bytes: &[u8]) -> Nonce {
     Nonce::try_assume_unique_for_key(bytes).expect("an AES-GCM nonce has 12 bytes")
-}
-
-/// Compares two byte strings in a time that does not depend on where they differ.
-pub(crate) fn constant_time_eq(left: &[u8], right: &[u8]) -> bool {
-    let difference = left.iter().zip(right).fold(0, |bits, (l, r)| bits | (l ^ r));
-    left.len() == right.len() && std::hint::black_box(difference) == 0
 }
 
 pub(crate) fn checksum(header: &[u8]) -> [u8; 4] {

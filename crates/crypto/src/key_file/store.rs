@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use aws_lc_rs::constant_time::verify_slices_are_equal;
 use keyrum_types::Entropy;
 use zeroize::Zeroizing;
 
 use super::repair::KeysNotPersisted;
-use crate::ciphertext::constant_time_eq;
 use crate::keyring::{DomainKeyring, DomainSecret, Fingerprint};
 
 /// Why a domain key version could not be read or stored. Nothing was changed, and the message contains no secrets.
@@ -119,7 +119,7 @@ impl DomainKeyStore for MemoryDomainKeyStore {
 }
 
 pub(super) fn secrets_equal(one: &DomainSecret, other: &DomainSecret) -> bool {
-    constant_time_eq(one.expose(), other.expose())
+    verify_slices_are_equal(one.expose(), other.expose()).is_ok()
 }
 
 pub(super) fn copy_secret(secret: &DomainSecret) -> DomainSecret {
