@@ -23,7 +23,7 @@ REGIONS ?= 3
 # The scenario file that `make lab-night` runs.
 SCENARIO ?= cluster-config/experiments/all-faults.toml
 
-.PHONY: run dist test test-all test-long test-forward model-drift verify verify-model fix bench lab lab-night bugs pages reference browser tools
+.PHONY: run dist test test-all test-long test-forward model-drift verify verify-model fix bench lab lab-night pages reference browser tools
 .PHONY: long-lane-processes long-lane-packages long-lane-simulations
 .PHONY: long-parity long-faults long-procedures long-clients long-releases long-simulations long-packages
 
@@ -137,11 +137,6 @@ lab: tools
 lab-night: tools
 	$(CARGO) build --release --package keyrum
 	python3 xtask/night.py $(TARGET)/release/keyrum $(SEED) $(SEEDS) $(SCENARIO)
-
-# Builds earlier versions of the code and reproduces their bugs, which takes a few minutes per bug.
-# See docs/development/bugs.md.
-bugs: tools
-	python3 xtask/bugs.py
 
 # Runs the examples on every page of the manual, which takes several minutes. Needs the AWS CLI, boto3 and openssl.
 pages: tools
