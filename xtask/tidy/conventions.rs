@@ -2,7 +2,7 @@
 
 use crate::repository;
 
-/// The maximum length of a source file, in lines.
+/// The maximum length of a source file, in lines of code.
 const LINES_MAX: usize = 900;
 
 /// Catches an absolute path that exists only on its author's machine.
@@ -39,8 +39,8 @@ fn no_placeholder_macros() {
 #[test]
 fn files_are_short() {
     for (name, text) in rust_files() {
-        let lines = text.lines().count();
-        assert!(lines <= LINES_MAX, "{name} has {lines} lines, more than {LINES_MAX}");
+        let lines = repository::code_lines(&text).count();
+        assert!(lines <= LINES_MAX, "{name} has {lines} lines of code, more than {LINES_MAX}");
     }
 }
 

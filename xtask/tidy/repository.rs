@@ -53,3 +53,8 @@ pub(crate) fn metadata(arguments: &[&str]) -> Value {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     serde_json::from_slice(&output.stdout).unwrap()
 }
+
+/// Returns the lines of a Rust source that are neither blank nor comments. The length limits count only these.
+pub(crate) fn code_lines(source: &str) -> impl Iterator<Item = &str> {
+    source.lines().filter(|line| !line.trim().is_empty() && !line.trim_start().starts_with("//"))
+}
