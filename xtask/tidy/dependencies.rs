@@ -41,7 +41,6 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("cluster", &[]),
     // The library that tests preload into a node's process. It handles only files, and knows nothing of Keyrum.
     ("powerloss", &[]),
-    // Replaces a dependency of openraft.
     // Shared by the unit tests of `server` and `endpoint`, so it must stay below both.
     ("http-fixtures", &["sigv4"]),
     // Detects the tools and privileges that tests need.
@@ -177,6 +176,28 @@ fn crates_depend_downwards_only() {
         let allowed = allowed_dependencies(&name);
         for dependency in workspace_crates(&dependencies) {
             assert!(allowed.contains(dependency), "{name} must not depend on {dependency}");
+        }
+    }
+}
+
+/// Returns the crates in the table that follows a heading of ARCHITECTURE.md.
+fn crates_of_group(heading: &str) -> BTreeSet<String> {
+    let page = std::fs::read_to_string(repository::root().join("ARCHITECTURE.md")).unwrap();
+    let rows = page.lines().skip_while(|line| *line != heading).skip(1).take_while(|line| !line.starts_with('#'));
+    rows.filter_map(|row| row.split('`').nth(1)).map(str::to_owned).collect()
+}
+
+/// Catches a crate of the KMS that depends on one that runs a cluster or on a testing tool, even if [`LAYERS`] has been
+/// changed to allow it.
+#[test]
+fn the_kms_depends_on_no_other_group() {
+    let kms = crates_of_group("### The KMS");
+    assert!(kms.contains("types") && kms.contains("server"), "ARCHITECTURE.md has no table of the KMS's crates");
+
+    let manifests = manifests();
+    for name in &kms {
+        for dependency in workspace_crates(&manifests[name]) {
+            assert!(kms.contains(dependency), "{name} is part of the KMS, so it must not depend on {dependency}");
         }
     }
 }
