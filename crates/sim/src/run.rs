@@ -1,12 +1,17 @@
 //! The main loop of a simulation, from the start of the nodes to the verdict.
 //!
-//! `Run` holds all state of a run. It advances simulated time in steps, and checks the nodes' invariants after each
-//! step. The submodules add the methods for setup, fault injection and each group of checks.
+//! `keyrum lab sim` and the tests call [`run`] or [`record`]. Both create a `Run`, which holds all state of one run. It
+//! advances simulated time in *steps* of 2 ms, and checks the nodes' invariants after each step. The submodules add the
+//! methods for setup, fault injection and each group of checks.
 //!
-//! A run has three phases: clients send requests while faults are injected; all faults are cleared and the cluster must
-//! *heal*, which means recover fully; the clients do their final reads. A *finding* reports a violated check. The
-//! `Experiment` is the recorded history that the checkers and the HTML report read, and the `Verdict` is the run's
-//! result. [`Family`](keyrum_state::Family) defines the terms for a multi-Region key.
+//! A run has three phases:
+//!
+//! 1. In the *fault phase*, clients send requests while the faults of the *plan* are injected and cleared.
+//! 2. All faults are cleared, and the cluster must *heal*, which means recover fully.
+//! 3. In the *final reads*, the clients read back their data. The checks of the final state follow.
+//!
+//! A *finding* reports a violated check. The `Experiment` is the recorded history that the checkers and the HTML report
+//! read, and the `Verdict` is the run's result. A *family* is a multi-Region primary key together with its replicas.
 
 mod clocks;
 mod disaster;
@@ -15,11 +20,10 @@ mod domain_key;
 mod final_checks;
 mod health;
 mod inject;
+mod liveness;
 mod membership;
 mod multi_region;
 mod node_observer;
-
-mod liveness;
 mod recording;
 mod script;
 mod seeding;
@@ -46,7 +50,7 @@ use keyrum_lab::state_checks::one_history::NodeHistory;
 use keyrum_lab::state_checks::{Finding, healed, no_self_stop};
 use keyrum_lab::workload::cluster_map::ClusterMap;
 use keyrum_lab::workload::{ClientProgress, Phase, Workload};
-use keyrum_types::{LogIndex, NodeId, planted};
+use keyrum_types::{NodeId, planted};
 
 use crate::clock_and_entropy::SimTime;
 use crate::cluster::{NodeLocation, Roster};
@@ -104,12 +108,15 @@ pub(crate) const RUN: &str = "run";
 ///
 /// Only the first run of a process is deterministic. Panics unless this build [can run simulations](crate::CAN_RUN).
 pub fn run(options: SimOptions) -> Verdict {
-    run_and_check(options, false).0
+    let records_messages = false;
+    let (verdict, _) = run_and_check(options, records_messages);
+    verdict
 }
 
 /// Like [`run`], and also returns the experiment, with the messages in flight for the report's replay.
 pub fn record(options: SimOptions) -> (Verdict, Experiment) {
-    run_and_check(options, true)
+    let records_messages = true;
+    run_and_check(options, records_messages)
 }
 
 /// Runs a simulation and its checkers. `records_messages` enables the recording of network messages for the report.
@@ -117,19 +124,22 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
     if !CAN_RUN {
         panic!("the simulation is deterministic only when built with `--cfg tokio_unstable`");
     }
+
     resolve_options(&mut options);
     let scenario = options.scenario.as_ref().map(|(_, scenario)| scenario);
     let time = SimTime::default();
     let trace = Trace::new(time.clone(), options.trace.take());
     let mut verdict = initial_verdict(&options);
-    // The planted bug stays enabled for as long as the guard `_planted` lives.
+
+    // The planted bug stays enabled for as long as the guard lives.
     let switches = options.planted_bug.map(PlantedBug::switches).unwrap_or_default();
-    let _planted = planted::plant(&switches);
-    if _planted.is_none() && !switches.is_empty() {
+    let planted_bug_guard = planted::plant(&switches);
+    if planted_bug_guard.is_none() && !switches.is_empty() {
         let message = "planted bugs are available only in debug builds; build without --release";
         verdict.findings.push(Finding::new(RUN, message));
         return (verdict, Experiment::default());
     }
+
     let deployment = seeding::deployment_of(&options);
     keyrum_lab::names::adopt(&deployment);
     let setup = RunSetup {
@@ -151,6 +161,7 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
         measures: options.measure,
         inspections: &options.inspections,
     };
+
     let mut experiment = simulate_catching_panics(&mut verdict, &setup);
     check_history(&mut experiment, std::mem::take(&mut verdict.findings), scenario);
     verdict.simulated_ms = time.ms();
@@ -160,6 +171,8 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
         verdict.measurements = Some(Measurements::of(&experiment));
         verdict.impacts = impacts(&experiment);
     }
+
+    // Label the experiment for its report.
     let seed = options.seed;
     experiment.title = match scenario {
         Some(scenario) => format!("{}, seed {seed}, simulated", scenario.title),
@@ -187,6 +200,7 @@ fn resolve_options(options: &mut SimOptions) {
     let nodes = topology.map_or(options.nodes, |topology| topology.nodes());
     options.regions = regions.clamp(1, REGIONS_MAX);
     options.nodes = nodes.clamp(1, NODES_MAX);
+
     options.without.extend(scenario.into_iter().flat_map(Scenario::without));
     options.workloads.extend(match scenario {
         Some(scenario) => scenario.built_in_workloads(ExecutionMode::Simulation),
@@ -196,6 +210,7 @@ fn resolve_options(options: &mut SimOptions) {
     if scenario.is_none() && options.seed % 4 == 2 {
         options.workloads.push(Workload::key_stores());
     }
+
     if !options.minutes.is_finite() {
         options.minutes = MINUTES_MIN;
     } else if scenario.is_none() {
@@ -240,9 +255,8 @@ fn initial_verdict(options: &SimOptions) -> Verdict {
 /// Simulates, with the nodes' log output going to the trace. A panic becomes a finding of the verdict.
 fn simulate_catching_panics(verdict: &mut Verdict, setup: &RunSetup<'_>) -> Experiment {
     let subscriber = TraceSubscriber(setup.trace.log_buffer());
-    let result =
-        tracing::subscriber::with_default(subscriber, || catch_unwind(AssertUnwindSafe(|| simulate(verdict, setup))));
-    result.unwrap_or_else(|panic| {
+    let simulate_or_unwind = || catch_unwind(AssertUnwindSafe(|| simulate(verdict, setup)));
+    tracing::subscriber::with_default(subscriber, simulate_or_unwind).unwrap_or_else(|panic| {
         let text = panic_message(panic);
         verdict.findings.push(Finding::new(RUN, format_args!("the code panicked: {text}")));
         Experiment::default()
@@ -254,27 +268,31 @@ fn check_history(experiment: &mut Experiment, findings: Vec<Finding>, scenario: 
     let results = &mut experiment.check_results;
     results.push(CheckResult::from_findings(INVARIANTS, findings));
     results.extend(scenario.and_then(Scenario::check_faults_are_reachable));
-    let mut expected = scenario.map(Scenario::expected).unwrap_or_default();
+
     // Drop the expectation that a live check passes. Those checks ran during the simulation, and the `INVARIANTS`
     // result already covers them.
-    expected
-        .retain(|name, holds| *holds != CheckVerdict::True || !history_checks::LIVE_CHECKS.contains(&name.as_str()));
+    let mut expected = scenario.map(Scenario::expected).unwrap_or_default();
+    expected.retain(|name, outcome| {
+        let is_covered = *outcome == CheckVerdict::True && history_checks::LIVE_CHECKS.contains(&name.as_str());
+        !is_covered
+    });
     history_checks::run_checkers(experiment, expected);
 }
 
 /// Finishes the trace, and stores the run's conclusion in the verdict and the experiment.
 fn conclude(verdict: &mut Verdict, experiment: &mut Experiment, trace: &Trace) {
-    // An error in writing the trace is one more finding, so the conclusion is computed again afterwards.
     for finding in experiment.conclusion().reasons {
         trace.line("verdict", finding);
     }
     match trace.finish() {
-        Ok(written) => verdict.trace = written,
+        Ok(lines_and_checksum) => verdict.trace = lines_and_checksum,
         Err(error) => {
             let finding = Finding::new(RUN, format_args!("cannot write the trace: {error}"));
             experiment.check_results.push(CheckResult::from_findings("trace", vec![finding]));
         }
     }
+
+    // An error in writing the trace is one more finding, so compute the conclusion again.
     let conclusion = experiment.conclusion();
     experiment.status = Some(conclusion.status);
     verdict.status = conclusion.status;
@@ -284,8 +302,9 @@ fn conclude(verdict: &mut Verdict, experiment: &mut Experiment, trace: &Trace) {
 
 /// Returns the text of a panic's payload.
 fn panic_message(panic: Box<dyn Any + Send>) -> String {
-    let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("no message").to_owned()
+    let formatted = panic.downcast_ref::<String>().map(String::as_str);
+    let literal = panic.downcast_ref::<&str>().copied();
+    formatted.or(literal).unwrap_or("no message").to_owned()
 }
 
 /// Formats a fault as a line of the plan.
@@ -298,16 +317,22 @@ fn simulate(verdict: &mut Verdict, setup: &RunSetup<'_>) -> Experiment {
     let mut run = Run::new(setup);
     verdict.plan = run.plan.iter().map(describe).collect();
     verdict.randomized.extend(run.machines[0].cluster.tuning.randomized.clone());
+
     let result = run.install_deployment(setup.provision).and_then(|()| run.run_phases());
     if let Err(finding) = result {
         run.add_violation(finding);
     }
     let mut experiment = run.take_experiment();
-    if let Some(disaster) = verdict.disaster.filter(|_| run.findings.is_empty()) {
+
+    // A disaster loses acknowledged writes, so it is not part of the experiment.
+    if let Some(disaster) = verdict.disaster
+        && run.findings.is_empty()
+    {
         run.health = None;
-        let survived = run.run_disaster(disaster, setup.seed);
-        run.findings.extend(survived.err());
+        let recovered = run.run_disaster(disaster, setup.seed);
+        run.findings.extend(recovered.err());
     }
+
     run.complete_verdict(verdict, &mut experiment);
     experiment
 }
@@ -323,17 +348,38 @@ pub(crate) enum FaultAction {
 ///
 /// A fault is identified by its number, which is its index in `plan`. A Region is identified by its index too.
 pub(crate) struct Run {
+    // The simulated world.
+    pub(crate) seed: u64,
+    /// The scenario, or `None` for the standard faults and workloads.
+    pub(crate) scenario: Option<Scenario>,
     pub(crate) hosts: Hosts,
     pub(crate) time: SimTime,
     pub(crate) trace: Trace,
     pub(crate) network: Arc<SharedNetwork>,
     pub(crate) machines: Vec<Rc<Machine>>,
-    pub(crate) seed: u64,
+    /// The current nodes of all Regions.
+    pub(crate) roster: Roster,
+    /// The number of nodes with which each Region began.
+    pub(crate) initial_nodes: NodeId,
     pub(crate) operator: Operator,
+    pub(crate) switched_off: Arc<SwitchedOff>,
+    /// The keys and identities that were installed before the run began.
+    seeded: seeding::Seeded,
+
+    // The clients.
+    /// The progress of the workloads' clients.
+    pub(crate) clients: Vec<Rc<ClientProgress>>,
     pub(crate) script: Option<ActiveScript>,
+    /// The phase of the run, which tells the clients what to do.
+    pub(crate) phase: Rc<Cell<Phase>>,
+    /// The API addresses of the members to which workloads send requests.
+    pub(crate) cluster_map: Rc<ClusterMap>,
+    /// A shared copy of `machines`, through which clients find the leader.
+    pub(crate) shared_machines: Rc<RefCell<Vec<Rc<Machine>>>>,
     /// The factor by which the pauses of the multi-Region clients are lengthened.
     pub(crate) multi_region_pause_factor: u64,
-    pub(crate) phase: Rc<Cell<Phase>>,
+
+    // The faults, and the things that they break.
     pub(crate) plan: Vec<FaultPlan>,
     /// The faults that have been injected, by number, including those that have been cleared since.
     pub(crate) injected: BTreeMap<usize, InjectedFault>,
@@ -341,55 +387,47 @@ pub(crate) struct Run {
     pub(crate) schedule: BTreeSet<(u64, usize, FaultAction)>,
     /// The event-triggered faults whose time has come and that wait for their event.
     pub(crate) armed: Vec<usize>,
+    /// When the fault phase ends. It is `u64::MAX` while a script runs.
     pub(crate) faults_until_ms: u64,
-    /// Extra time to heal for a cluster with long timeouts or slow links.
-    pub(crate) settling_allowance_ms: u64,
-    /// The API addresses of the members to which workloads send requests.
-    pub(crate) cluster_map: Rc<ClusterMap>,
-    pub(crate) initial_nodes: NodeId,
-    /// The scenario, or `None` for the standard faults and workloads.
-    pub(crate) scenario: Option<Scenario>,
     pub(crate) link_faults: LinkFaultTable,
     pub(crate) effects: EffectCounts,
-    /// The current nodes of all Regions.
-    pub(crate) roster: Roster,
-    /// A shared copy of `machines`, through which clients find the leader.
-    pub(crate) shared_machines: Rc<RefCell<Vec<Rc<Machine>>>>,
-    /// Each Region's pending membership changes.
-    pub(crate) membership_changes: Vec<ChangeQueue>,
-    /// For each Region, the event histories of its removed nodes.
-    pub(crate) archived_histories: Vec<Vec<NodeHistory>>,
-    /// The nodes whose disk was corrupted, wiped or restored from an old copy.
-    pub(crate) damaged_disks: BTreeMap<NodeLocation, DiskDamage>,
-    /// The mock backends of custom key stores, if the run uses any.
-    pub(crate) key_stores: Option<MockKeyStores>,
-    pub(crate) certificates: Option<Rc<Certificates>>,
-    pub(crate) rng: SeededRng,
-    pub(crate) switched_off: Arc<SwitchedOff>,
-    /// Records the nodes' changes, if a space-time diagram needs them.
-    node_observer: Option<NodeObserver>,
-    pub(crate) planted_bug: Option<PlantedBug>,
-    /// The earliest time at which the planted `ClaimedDelivery` bug may strike again.
-    pub(crate) next_planted_bug_ms: u64,
     /// The machines that are down, each with the number of the fault that caused it.
     pub(crate) down: BTreeMap<NodeLocation, usize>,
     /// The machines whose disk is failing, each with the number of the fault. Their nodes may stop themselves.
     pub(crate) failing_disks: BTreeMap<NodeLocation, usize>,
+    /// The nodes whose disk was corrupted, wiped or restored from an old copy.
+    pub(crate) damaged_disks: BTreeMap<NodeLocation, DiskDamage>,
+    /// The mock backends of custom key stores, if the run uses any.
+    pub(crate) key_stores: Option<MockKeyStores>,
+    /// The TLS certificates, if the run has a fault that makes them expire.
+    pub(crate) certificates: Option<Rc<Certificates>>,
+    /// Each Region's pending membership changes.
+    pub(crate) membership_changes: Vec<ChangeQueue>,
+    /// The operations that were in progress when a partition between Regions began, each with the partition's fault
+    /// number.
+    pub(crate) interrupted: Vec<(usize, PendingOperation)>,
+    /// Decides which unsynced writes a crash loses, and which bit a corruption flips.
+    pub(crate) rng: SeededRng,
+    pub(crate) planted_bug: Option<PlantedBug>,
+    /// The earliest time at which the planted `ClaimedDelivery` bug may strike again.
+    pub(crate) next_planted_bug_ms: u64,
+
+    // The checks and their results.
     /// Each Region's checkers and latest state.
     pub(crate) monitors: Vec<RegionMonitor>,
     /// `None` during a disaster, whose faults are not in the plan, and whose recovery may lose changes.
     health: Option<HealthChecks>,
-    /// The operations that were in progress when a partition between Regions began, each with the partition's fault
-    /// number.
-    pub(crate) interrupted: Vec<(usize, PendingOperation)>,
-    seeded: seeding::Seeded,
+    /// Extra time to heal for a cluster with long timeouts or slow links.
+    pub(crate) settling_allowance_ms: u64,
+    /// For each Region, the event histories of its removed nodes.
+    pub(crate) archived_histories: Vec<Vec<NodeHistory>>,
+    /// Records the nodes' changes, if a space-time diagram needs them.
+    node_observer: Option<NodeObserver>,
+    /// Measures how long the Regions take to recover from the last fault.
+    pub(crate) recovery: Recovery,
+    pub(crate) recording: Recording,
     pub(crate) metrics: RunMetrics,
     pub(crate) findings: Vec<Finding>,
-    pub(crate) recovery: Recovery,
-
-    pub(crate) recording: Recording,
-    /// The progress of the workloads' clients.
-    pub(crate) clients: Vec<Rc<ClientProgress>>,
 }
 
 impl Run {
@@ -400,6 +438,7 @@ impl Run {
                 self.schedule.insert((at_ms, number, action));
                 break;
             }
+
             let fault = self.plan[number].clone();
             match (action, fault.when) {
                 // Ignore the error, because the fault's record has the reason for skipping it.
@@ -424,20 +463,34 @@ impl Run {
     /// Runs the fault phase, the healing phase and the final checks. Stops at the first finding that makes the rest
     /// pointless.
     fn run_phases(&mut self) -> Result<(), Finding> {
-        // Fault phase: it lasts until the script ends, or without a script until `faults_until_ms`.
+        self.run_fault_phase()?;
+        if !self.findings.is_empty() {
+            return Ok(());
+        }
+
+        self.end_fault_phase();
+        self.wait_until_healed()?;
+        self.run_final_reads()?;
+        self.check_final_state();
+        Ok(())
+    }
+
+    /// Injects and clears faults until the script ends, or without a script until `faults_until_ms`.
+    fn run_fault_phase(&mut self) -> Result<(), Finding> {
         while !self.is_script_over().unwrap_or(self.time.ms() >= self.faults_until_ms) {
             self.run_due_fault_actions();
             self.serve_script();
             match self.step() {
-                // Without a mechanism, the script continues, to show what a violated invariant means for clients.
+                // If a mechanism is off, the script continues, to show what a violated invariant means for clients.
                 Err(finding) if self.script.is_some() && !self.switched_off.is_empty() => self.add_violation(finding),
                 result => result?,
             }
         }
-        if !self.findings.is_empty() {
-            return Ok(());
-        }
-        // Clear the active faults, and cancel those that have not begun.
+        Ok(())
+    }
+
+    /// Clears the active faults, cancels those that have not begun, and makes the clients stop sending requests.
+    fn end_fault_phase(&mut self) {
         self.faults_until_ms = self.faults_until_ms.min(self.time.ms());
         self.schedule.clear();
         let active: Vec<usize> = self.active_faults().map(|(number, _)| number).collect();
@@ -445,9 +498,13 @@ impl Run {
             self.clear_fault(number);
         }
         self.armed.clear();
+
         self.trace.line("run", "every fault is lifted");
         self.phase.set(Phase::Quiesce);
-        // Healing phase: wait until the cluster has recovered, and fail with the last finding if it does not.
+    }
+
+    /// Advances time until the cluster has healed. At the deadline, returns the reason why it has not.
+    fn wait_until_healed(&mut self) -> Result<(), Finding> {
         let mut health = Ok(());
         let deadline = self.time.ms() + HEAL_MS_MAX + self.settling_allowance_ms;
         while self.time.ms() < deadline {
@@ -459,19 +516,22 @@ impl Run {
                 }
             }
         }
-        health?;
-        // Final phase: wait until the clients have read back their data.
+        health
+    }
+
+    /// Makes the clients read back their data, and advances time until all of them have finished.
+    fn run_final_reads(&mut self) -> Result<(), Finding> {
         self.recording.final_reads_from_us = Some(self.recording.recorder.now_us());
         self.trace.line("run", "the group has healed");
         self.phase.set(Phase::FinalReads);
+
         let deadline = self.time.ms() + FINAL_READS_MS_MAX + self.settling_allowance_ms * FINAL_READS_ALLOWANCES;
-        while !self.clients.iter().all(|worker| worker.is_finished.get()) {
+        while !self.clients.iter().all(|client| client.is_finished.get()) {
             if self.time.ms() > deadline {
                 return Err(Finding::new("healed", "the clients did not finish their final checks in time"));
             }
             self.step()?;
         }
-        self.check_final_state();
         Ok(())
     }
 
@@ -485,6 +545,7 @@ impl Run {
                 format_args!("{} segments, {} bytes, checksum {sum:016x}", counts.segments, counts.bytes),
             );
         }
+
         self.hosts.step(|| self.network.tcp.deliver());
         for machine in &self.machines {
             machine.has_run.set(machine.tasks.take_has_run());
@@ -499,19 +560,22 @@ impl Run {
         self.advance();
         self.skew_clocks();
         self.observe_nodes();
+
+        // Every check runs even if an earlier one has failed, because `and` evaluates its argument.
         let mut checked = self.check_nodes();
         self.record_policy_enforcement_start();
         checked = checked.and(self.check_damaged_nodes());
         checked = checked.and(self.poll_raft_events());
-        let mut monitors = self.monitors.iter_mut();
-        if let Some(finding) = monitors.find_map(|region| region.clock_regression.take()) {
+        if let Some(finding) = self.monitors.iter_mut().find_map(|monitor| monitor.clock_regression.take()) {
             checked = checked.and(Err(finding));
         }
-        // The checks must also see a fault that is shorter than their interval.
+
+        // The liveness checks must also see a fault that is shorter than their interval.
         let has_new_fault = self.active_faults().any(|(_, injected)| injected.since_ms + STEP_MS >= self.time.ms());
         if has_new_fault || self.time.ms().is_multiple_of(CHECK_EVERY_MS) {
             checked = checked.and(self.check_liveness());
         }
+
         self.poll_membership_changes();
         if self.time.ms().is_multiple_of(RECOVERY_EVERY_MS)
             && self.recovery.is_pending()
@@ -544,8 +608,11 @@ impl Run {
             let mut process = machine.process.borrow_mut();
             let recorder = &self.network.message_recorder;
             recorder.record_role(self.time.ms(), location, &process);
+
             let has_exited = process.exit.is_some();
-            if let Some(running) = process.running.as_mut().filter(|_| machine.has_run.get()) {
+            if machine.has_run.get()
+                && let Some(running) = &mut process.running
+            {
                 // An error means that the node has stopped, which is reported elsewhere.
                 if running.leader.has_changed().unwrap_or(false) {
                     let leader = *running.leader.borrow_and_update();
@@ -554,6 +621,7 @@ impl Run {
                     self.recording.record_leader(location, term, leader);
                     leader_changed = true;
                 }
+
                 // Two cases are exempt from the vote check. A vote that a failing disk did not persist was never sent.
                 // A node on a replaced disk shows that disk's vote until it detects the loss.
                 let has_replaced_disk = self.damaged_disks.get(&location).is_some_and(DiskDamage::is_disk_replaced);
@@ -561,6 +629,7 @@ impl Run {
                     let checked = monitor.ballots.observe(location.node, running.group.ballot());
                     result = result.and(checked.map_err(|finding| in_region(location.region, finding)));
                 }
+
                 // All nodes of a Region must have the same state digest at the same log index.
                 if running.applied.has_changed().unwrap_or(false) {
                     let index = *running.applied.borrow_and_update();
@@ -572,6 +641,7 @@ impl Run {
                     result = result.and(checked.map_err(|finding| in_region(location.region, finding)));
                     has_advanced |= monitor.advance(index, state);
                 }
+
                 // If the disk fails while an entry's history is written, the entry is applied without a notification.
                 // It is committed, and its messages may have been sent, so the Region's latest state must include it.
                 if has_exited {
@@ -581,6 +651,7 @@ impl Run {
             }
             result = result.and(self.check_exit(location, process.exit.as_ref()));
         }
+
         if leader_changed {
             (0..self.monitors.len()).for_each(|region| self.track_leader(region));
         }
@@ -610,10 +681,13 @@ impl Run {
         let exited: Vec<_> = self
             .failing_disks
             .iter()
-            .filter(|(node, _)| self.machine(**node).process.borrow().exit.is_some())
-            .filter(|(node, _)| !self.machine(**node).awaits_disk_space())
+            .filter(|(node, _)| {
+                let machine = self.machine(**node);
+                machine.process.borrow().exit.is_some() && !machine.awaits_disk_space()
+            })
             .map(|(node, fault)| (*node, *fault))
             .collect();
+
         for (node, fault) in exited {
             let exit = self.machine(node).process.borrow().exit.clone();
             self.trace.line("fault", format_args!("#{fault} brought node {node} down: {exit:?}"));
@@ -624,16 +698,17 @@ impl Run {
     /// Traces and counts a leader change once a majority of a Region's nodes follows a new leader.
     fn track_leader(&mut self, region: usize) {
         let mut follower_counts: BTreeMap<NodeId, usize> = BTreeMap::new();
-        let machines = self.machines.iter();
-        for machine in machines.filter(|machine| machine.location.region == region) {
+        for machine in self.machines.iter().filter(|machine| machine.location.region == region) {
             let process = machine.process.borrow();
             if let Some(leader) = process.running.as_ref().and_then(|running| *running.leader.borrow()) {
                 *follower_counts.entry(leader).or_default() += 1;
             }
         }
-        let majority = follower_counts.into_iter().find(|(_, count)| *count > self.roster.nodes_in(region).len() / 2);
+
+        let majority = self.roster.nodes_in(region).len() / 2 + 1;
+        let elected = follower_counts.into_iter().find(|(_, followers)| *followers >= majority);
         let last_leader = &mut self.monitors[region].leader;
-        if let Some((node, _)) = majority
+        if let Some((node, _)) = elected
             && *last_leader != Some(node)
         {
             self.metrics.leader_changes += u64::from(last_leader.is_some());
@@ -645,15 +720,17 @@ impl Run {
 
     /// Checks that the clients are idle, every Raft group has healed, and all background work has finished.
     fn check_healed(&self) -> Result<(), Finding> {
-        if !self.clients.iter().all(|worker| worker.is_idle.get()) {
+        if !self.clients.iter().all(|client| client.is_idle.get()) {
             return Err(Finding::new("healed", "a workload call did not complete"));
         }
+
         self.check_membership_settled()?;
         for (region, members) in self.members_by_region().iter().enumerate() {
             healed::check(members)
                 .and_then(|()| self.check_ready_and_uniform(region))
                 .map_err(|finding| in_region(region, finding))?;
         }
+
         self.check_domain_keys_settled()?;
         if self.has_families() { self.check_families_converged() } else { Ok(()) }
     }
@@ -667,7 +744,8 @@ fn member_status(machine: &Machine) -> MemberStatus {
         (None, None) => Err("the node has not started".to_owned()),
         (None, Some(_)) => Ok(()),
     };
-    let (leader, log): (_, (Option<LogIndex>, Option<LogIndex>)) = match &process.running {
+
+    let (leader, log) = match &process.running {
         None => (None, (None, None)),
         Some(node) => {
             let status = node.group.status();

@@ -1,5 +1,15 @@
 //! Injects and clears the faults of the plan and of the script.
 //!
+//! The main loop, the script and the triggers call `inject_fault` and `clear_fault`. `keyrum-lab` translates a fault
+//! into `Effect`s, which this module executes and later undoes. For example, a `crash` of the leader for 2 s is
+//! resolved to the node that leads at that moment, and becomes an `Effect::Stop` of that node. The node goes down, an
+//! entry in the run's schedule clears the fault 2 s later, and the node starts again.
+//!
+//! A fault's *number* is its index in the run's plan. `Run::effects` counts how often each fault *took effect*, for
+//! example by stopping a node, because a fault that never did has tested nothing.
+//!
+//! Some faults need a closer description:
+//!
 //! - A scheduled two-way partition holds traffic, like one between real processes. A random or one-way partition drops
 //!   it.
 //! - When a node's process is killed, its machine stays on and refuses connections.
@@ -40,7 +50,11 @@ use crate::node::{AdminAction, Machine};
 use crate::plant::PlantedBug;
 use crate::{CLIENT_HOSTS, client_host, cluster};
 
-const ONLY_REAL: &str = "the simulator does not support this fault; use `keyrum lab run`";
+/// The error for a fault that only a run on real processes can inject.
+const UNSUPPORTED: &str = "the simulator does not support this fault; use `keyrum lab run`";
+
+/// The fault number under which `cut_power` briefly silences a machine. No fault of a plan has this number.
+const POWER_CUT_FAULT: usize = usize::MAX;
 
 /// How a fault brings a node down.
 #[derive(Clone, Copy)]
@@ -60,7 +74,9 @@ pub(crate) struct InjectedFault {
     pub(crate) fault: FaultPlan,
     /// The index of the fault's Region.
     pub(crate) region: usize,
+    /// When the fault was injected.
     pub(crate) since_ms: u64,
+    /// Whether the fault has not been cleared yet.
     pub(crate) is_active: bool,
     pub(crate) effects: Vec<Effect>,
     /// The change, if all that the fault does is to change the links between its whole Region and other Regions.
@@ -99,6 +115,7 @@ pub(crate) fn find_leader(machines: &[Rc<Machine>], region: usize) -> Option<Nod
 }
 
 impl Run {
+    /// Returns a node's machine. Panics if the node has been removed.
     pub(crate) fn machine(&self, location: NodeLocation) -> &Rc<Machine> {
         self.machines.iter().find(|machine| machine.location == location).expect("every node location has a machine")
     }
@@ -140,12 +157,15 @@ impl Run {
             self.trace.line("fault", format_args!("#{fault_number} is skipped: {reason}"));
             self.recording.record_skipped_fault(fault_number, fault.window(from_us), reason);
         })?;
-        let (fault, region) = (injected.fault.clone(), injected.region);
+
+        let fault = injected.fault.clone();
+        let region = injected.region;
         self.trace.line("fault", format_args!("#{fault_number} {fault}"));
         let nodes: Vec<_> = self.roster.all().into_iter().map(cluster::node_name).collect();
         let window = FaultWindow { cut_links: cut_links(&injected.effects, &nodes), ..fault.window(from_us) };
         self.recording.record_fault_start(fault_number, window);
         *self.metrics.faults.entry(fault.kind.name().into()).or_default() += 1;
+
         // A fault of an instantaneous kind is cleared after 1 ms. Any other fault without a duration lasts until the
         // script heals it.
         let lasts_ms = fault.lasts.map(millis).or((!fault.kind.has_duration()).then_some(1));
@@ -156,6 +176,7 @@ impl Run {
 
         self.injected.insert(fault_number, injected);
         self.apply_effects(fault_number)?;
+
         // The statistics count the operations that a partition between Regions delays.
         if self.injected[&fault_number].separates_regions() {
             let other_region = fault.to.as_deref().and_then(cluster::region_index);
@@ -167,6 +188,7 @@ impl Run {
     /// Resolves targets such as "leader" to nodes, and translates the fault. It changes nothing yet.
     fn resolve_fault(&self, fault: &FaultPlan) -> Result<InjectedFault, String> {
         let region = cluster::region_index(fault.region().as_str()).unwrap_or_default();
+        // In a Region without a leader, "leader" means the first node.
         let leader_of = |region: &Region| {
             let index = index_of(region);
             Some(self.leader_of(index).unwrap_or(self.roster.nodes_in(index)[0]).node)
@@ -176,6 +198,7 @@ impl Run {
         if let Some((spec, known)) = fault.spec_mut().zip(self.seeded.identities.as_ref()) {
             spec.resolve_names(known)?;
         }
+
         let effects = fault.effects(&nodes, self.seed)?;
         Ok(InjectedFault {
             between_regions: links::change_between_regions(&effects, &self.roster.nodes_in(region)),
@@ -196,14 +219,16 @@ impl Run {
 
     /// Executes the effects of the fault with this number.
     fn apply_effects(&mut self, number: usize) -> Result<(), String> {
-        let (cause, mut links) = (Some(number), Vec::new());
+        let cause = Some(number);
+        // The changes to links are collected, and made together at the end.
+        let mut links = Vec::new();
         for effect in self.injected[&number].effects.clone() {
             match effect {
                 Effect::Link(link) => links.push(link),
                 Effect::HalfOpen(node) => {
-                    let (node, now_ms) = (location_of(&node), self.time.ms());
+                    let node = location_of(&node);
                     for other in self.roster.peers_of(node) {
-                        self.network.make_half_open(number, &node.host(), &other.host(), now_ms);
+                        self.network.make_half_open(number, &node.host(), &other.host(), self.time.ms());
                     }
                 }
                 Effect::Stop(nodes, how) => {
@@ -217,7 +242,7 @@ impl Run {
                     self.flip_bit(location_of(&node), number);
                 }
                 Effect::Corrupt(_, Corruption::Tear, _) | Effect::Corrupt(_, _, Some(_)) => {
-                    return Err(ONLY_REAL.to_owned());
+                    return Err(UNSUPPORTED.to_owned());
                 }
                 Effect::RestoreDisk(node) => {
                     let copy = self.machine(location_of(&node)).disk.borrow().copy();
@@ -257,6 +282,7 @@ impl Run {
                 Effect::ExpireCertificates(_) => {}
             }
         }
+
         self.change_links(number, self.injected[&number].fault.origin, &links);
         Ok(())
     }
@@ -264,7 +290,7 @@ impl Run {
     /// Stops a node, at once or during a later sync.
     fn stop(&mut self, node: NodeLocation, number: usize, how: StopMode) -> Result<(), String> {
         self.injected_mut(number).crash = match how {
-            StopMode::Pause => return Err(ONLY_REAL.to_owned()),
+            StopMode::Pause => return Err(UNSUPPORTED.to_owned()),
             StopMode::Kill => Crash::Process,
             StopMode::PowerLoss { is_torn, after_syncs: None } => Crash::Power { is_torn },
             StopMode::PowerLoss { is_torn, after_syncs: Some(after) } => {
@@ -273,17 +299,20 @@ impl Run {
                 return Ok(());
             }
         };
-        self.effects.add(number, u64::from(!self.down.contains_key(&node)));
+
+        let was_up = !self.down.contains_key(&node);
+        self.effects.add(number, u64::from(was_up));
         self.crash(node, number);
         Ok(())
     }
 
+    /// Makes a node's disk fail or slow down.
     fn change_disk(&mut self, node: NodeLocation, number: usize, change: DiskChange) -> Result<(), String> {
         let crash = Crash::DiskError;
         match change {
             DiskChange::SyncFails(after) => self.fail_disk(node, number, crash, |disk| disk.fail_sync_after(after)),
             DiskChange::Full(0) => self.fail_disk(node, number, crash, |disk| disk.set_full(true)),
-            DiskChange::Full(1..) | DiskChange::ReadFails(_) => return Err(ONLY_REAL.to_owned()),
+            DiskChange::Full(1..) | DiskChange::ReadFails(_) => return Err(UNSUPPORTED.to_owned()),
             DiskChange::Slow(ms) => self.slow_down_disk(node, number, ms),
         }
         Ok(())
@@ -294,20 +323,23 @@ impl Run {
         if !self.machine(node).is_running() {
             return;
         }
+
         self.injected_mut(number).crash = crash;
         self.failing_disks.insert(node, number);
+
         let disk = self.machine(node).disk.borrow();
         // Reset the count of failed operations, so that it covers only this fault.
         disk.take_failures();
         fail(&disk);
     }
 
-    /// Opens the store of a running node, as a second process on its data directory would.
+    /// Opens the store of a running node, as a second process on its data directory would. The store must be locked.
     fn start_second_process(&mut self, node: NodeLocation, fault_number: usize) {
         let machine = self.machine(node);
         if !machine.is_running() {
             return;
         }
+
         let opened = Store::open(machine.disk.borrow().shared(), Path::new(&node.host()), StoreConfig::default());
         self.effects.add(fault_number, 1);
         if !matches!(opened, Err(StoreError::Locked { .. })) {
@@ -323,10 +355,12 @@ impl Run {
         };
         injected.is_active = false;
         let effects = injected.effects.clone();
+
         self.trace.line("fault", format_args!("#{fault_number} is over"));
         self.recovery.clear_fault(self.time.ms() * 1_000, &self.members_by_region());
         self.count_delayed_operations(fault_number);
         self.recording.record_fault_end(fault_number);
+
         for effect in &effects {
             let count = self.undo(fault_number, effect);
             self.effects.add(fault_number, count);
@@ -336,8 +370,10 @@ impl Run {
 
     /// Ends one effect of a fault. Returns how often it acted, if that becomes known only now, and otherwise 0.
     fn undo(&mut self, number: usize, effect: &Effect) -> u64 {
+        // A node may have been removed since the fault began.
         let members = self.roster.all();
-        let member = |node| Some(location_of(node)).filter(|node| members.contains(node));
+        let if_still_member = |node| Some(location_of(node)).filter(|node| members.contains(node));
+
         match effect {
             Effect::Link(_) => {
                 self.link_faults.clear(number, &self.network);
@@ -351,15 +387,19 @@ impl Run {
             Effect::KeyStore(..) => self.key_stores.as_ref().map_or(0, |stores| stores.clear(number)),
             Effect::ExpireCertificates(region) => {
                 let nodes = self.roster.nodes_in(index_of(region));
-                self.certificates.as_ref().map_or(0, |all| all.renew(&nodes, self.injected[&number].since_ms))
+                let since_ms = self.injected[&number].since_ms;
+                self.certificates.as_ref().map_or(0, |certificates| certificates.renew(&nodes, since_ms))
             }
             Effect::RestoreDisk(node) => {
-                if let Some((node, copy)) = member(node).zip(self.injected_mut(number).disk_copy.take()) {
+                let copy = self.injected_mut(number).disk_copy.take();
+                if let (Some(node), Some(copy)) = (if_still_member(node), copy) {
                     self.swap_disk(node, number, copy, "is older than the node");
                 }
                 0
             }
-            Effect::Disk(node, DiskChange::Slow(_)) => member(node).map_or(0, |node| self.end_slow_disk(node, number)),
+            Effect::Disk(node, DiskChange::Slow(_)) => {
+                if_still_member(node).map_or(0, |node| self.end_slow_disk(node, number))
+            }
             Effect::Clock(node, ClockChange::Offset(_) | ClockChange::Jump(_)) => self.correct_clock(location_of(node)),
             Effect::Clock(node, ClockChange::Drift(_)) => {
                 let node = location_of(node);
@@ -390,8 +430,12 @@ impl Run {
         let nodes_of_fault = |nodes: &BTreeMap<NodeLocation, usize>| -> Vec<NodeLocation> {
             nodes.iter().filter(|(_, fault)| **fault == fault_number).map(|(node, _)| *node).collect()
         };
+
         // Clearing a disk fault always crashes the node, even if it has not noticed the failure.
-        nodes_of_fault(&self.failing_disks).into_iter().for_each(|node| self.crash(node, fault_number));
+        for node in nodes_of_fault(&self.failing_disks) {
+            self.crash(node, fault_number);
+        }
+
         for node in nodes_of_fault(&self.down) {
             self.down.remove(&node);
             self.trace.line(&node.host(), "starts again");
@@ -410,6 +454,7 @@ impl Run {
         let disk_fault = self.failing_disks.remove(&node);
         let host = node.host();
         let crash = self.injected[&fault_number].crash;
+
         // Decide what happens to the writes that have not been synced.
         let crash_mode = match crash {
             Crash::Process => CrashMode::KeepAll,
@@ -417,13 +462,15 @@ impl Run {
             Crash::PowerAtSync { is_torn: true } => CrashMode::Torn(self.rng.number()),
             Crash::Power { is_torn: true } | Crash::DiskError => CrashMode::Seeded(self.rng.number()),
         };
+
         self.down.insert(node, fault_number);
         self.metrics.crashes += 1;
         self.trace.line(&host, format_args!("crashes, unsynced writes: {crash_mode:?}"));
         let machine = self.machine(node).clone();
         {
             let mut process = machine.process.borrow_mut();
-            (process.running, process.exit) = (None, None);
+            process.running = None;
+            process.exit = None;
         }
         self.recording.record_node_down(node);
 
@@ -432,8 +479,12 @@ impl Run {
         let damage = machine.disk.borrow().crash(crash_mode);
         self.metrics.writes_lost += damage.lost;
         self.metrics.writes_torn += damage.torn;
-        // If the disk was failing, count the effects of that disk fault.
-        if let Some(disk_fault) = disk_fault.filter(|_| failures > 0) {
+
+        // If the disk was failing, count the effects of that disk fault. A power loss during a sync counts the writes
+        // that it lost or tore, unless another fault crashed the node first.
+        if let Some(disk_fault) = disk_fault
+            && failures > 0
+        {
             let effects = match self.injected[&disk_fault].crash {
                 Crash::PowerAtSync { .. } if disk_fault != fault_number => 0,
                 Crash::PowerAtSync { is_torn: false } => damage.lost,
@@ -442,31 +493,36 @@ impl Run {
             };
             self.effects.add(disk_fault, effects);
         }
+
         // This planted bug wipes the disk of node 1 of the first Region.
         if self.planted_bug == Some(PlantedBug::ForgetfulNode) && (node.region, node.node) == (0, 1) {
             machine.replace_disk(SimDisk::new());
         }
+
         if matches!(crash, Crash::Process | Crash::DiskError) {
             // The machine stays on, so it closes the node's connections and refuses new ones.
             machine.is_killed.set(true);
-            return self.hosts.restart(&host);
+            self.hosts.restart(&host);
+        } else {
+            self.cut_power(&host);
         }
-        self.cut_power(&host);
     }
 
     /// Stops a machine without closing its connections.
     fn cut_power(&mut self, host: &str) {
-        // A machine without power sends nothing when its sockets are dropped. A temporary fault, with a number that no
-        // real fault has, drops the segments that would close its connections.
-        let hosts = self.roster.all().into_iter().map(NodeLocation::host).chain((0..CLIENT_HOSTS).map(client_host));
-        let silence = hosts.filter(|other| other != host).map(|other| FaultedLink {
+        // A machine without power sends nothing when its sockets are dropped. A temporary fault drops the segments that
+        // would close its connections.
+        let node_hosts = self.roster.all().into_iter().map(NodeLocation::host);
+        let client_hosts = (0..CLIENT_HOSTS).map(client_host);
+        let silence = node_hosts.chain(client_hosts).filter(|other| other != host).map(|other| FaultedLink {
             near: host.to_owned(),
             far: other,
             direction: Direction::Out,
             fault: LinkFault::Drop,
         });
-        self.link_faults.inject(usize::MAX, silence.collect(), &self.network);
+
+        self.link_faults.inject(POWER_CUT_FAULT, silence.collect(), &self.network);
         self.hosts.kill(host);
-        self.link_faults.clear(usize::MAX, &self.network);
+        self.link_faults.clear(POWER_CUT_FAULT, &self.network);
     }
 }

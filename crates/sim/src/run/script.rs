@@ -1,7 +1,12 @@
 //! Executes the requests of a scenario's script between two simulation steps: injecting and clearing faults, waiting
 //! for events, waiting for the nodes to catch up (*settling*) and inspecting nodes.
 //!
-//! The script runs as a client task. It sends each request as a `ControlRequest`, and waits for the reply.
+//! The script runs as a client task, which cannot reach the `Run`. It therefore sends each such line as a
+//! `ControlRequest`, and waits for the reply. The main loop calls `serve_script` before each step of the fault phase.
+//!
+//! For example, the line `fault cut $old` arrives as `ControlRequest::Inject`. The fault is appended to the run's plan
+//! and injected, and the reply is its *number*, which is its index in the plan. A line that must wait, such as one that
+//! adds a node, leaves its reply channel in `ActiveScript` or with an operator's task until it is done.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -23,21 +28,29 @@ use super::inject::InjectedFault;
 use super::{Run, panic_message};
 use crate::cluster;
 use crate::harness::{Inspection, NodeView, Nodes};
-use crate::node::AdminAction;
+use crate::node::{AdminAction, Machine};
 use crate::operator::admin;
 
 /// A script that is running.
 pub(crate) struct ActiveScript {
     pub(crate) run: Rc<ScriptRun>,
     pub(crate) requests: ControlRequests,
+    /// The functions that the script's `inspect` lines call, by name.
     pub(crate) inspections: BTreeMap<String, Inspection>,
-    /// The lines that wait for an event, each with the index of the Region in which it must happen, or `None` for any
-    /// Region.
-    pub(crate) awaiting: Vec<(Event, Option<usize>, ControlReply)>,
+    /// The lines that wait for an event.
+    pub(crate) awaiting: Vec<AwaitedEvent>,
     /// The lines that wait for a fault, such as a membership change, to take effect, each with the fault's number.
     pub(crate) completing: Vec<(usize, ControlReply)>,
     /// The `fault heal` lines that wait until all nodes have dropped the token of [`AdminAction::FinishRotations`].
     pub(crate) healing: Vec<(Weak<()>, ControlReply)>,
+}
+
+/// A line of the script that waits for an event.
+pub(crate) struct AwaitedEvent {
+    pub(crate) event: Event,
+    /// The index of the Region in which the event must happen, or `None` for any Region.
+    pub(crate) region: Option<usize>,
+    pub(crate) reply: ControlReply,
 }
 
 /// Returns whether a fault is acknowledged only once it has taken effect, as a membership change is.
@@ -62,9 +75,12 @@ impl Run {
         let should_clear =
             |number: &usize| self.plan[*number].origin == Origin::Script && only.is_none_or(|only| only == *number);
         let to_clear: Vec<usize> = (0..self.plan.len()).filter(should_clear).collect();
+
         self.armed.retain(|number| !to_clear.contains(number));
         let releases_rotations = self.keeps_rotations_pending(&to_clear);
-        to_clear.into_iter().for_each(|number| self.clear_fault(number));
+        for number in to_clear {
+            self.clear_fault(number);
+        }
         releases_rotations
     }
 
@@ -73,12 +89,15 @@ impl Run {
         let Some(mut script) = self.script.take() else {
             return;
         };
+
         for (number, reply) in script.completing.extract_if(.., |(number, _)| self.effects.count(*number) > 0) {
             let _ = reply.send(Ok(number.into()));
         }
         for (_, reply) in script.healing.extract_if(.., |(token, _)| token.strong_count() == 0) {
             let _ = reply.send(Ok(Value::Null));
         }
+
+        // A request whose reply comes later takes the reply channel with it, and continues the loop.
         while let Ok((request, reply)) = script.requests.try_recv() {
             let result = match request {
                 ControlRequest::Inject(fault) => match self.inject_script_fault(*fault) {
@@ -104,25 +123,30 @@ impl Run {
                     continue;
                 }
                 ControlRequest::AwaitEvent(event, region) => {
-                    script.awaiting.push((event, region, reply));
+                    script.awaiting.push(AwaitedEvent { event, region, reply });
                     continue;
                 }
                 ControlRequest::ReadRaft(node, member) => {
-                    let mut views = self.node_views().0.into_iter();
-                    let view =
-                        views.find(|view| view.status.region == node.region.as_str() && view.status.node == node.id);
-                    member.value(view.as_ref().map(|view| &view.status))
+                    let Nodes(views) = self.node_views();
+                    let mut statuses = views.iter().map(|view| &view.status);
+                    member
+                        .value(statuses.find(|status| status.region == node.region.as_str() && status.node == node.id))
                 }
                 ControlRequest::Inspect(name) => match script.inspections.get(&name) {
-                    Some(inspect) => catch_unwind(AssertUnwindSafe(|| inspect(&self.node_views())))
-                        .map(|()| Value::Null)
-                        .map_err(panic_message),
+                    Some(inspection) => self.run_inspection(inspection),
                     None => Err(format!("the test supplies no function for `inspect {name}`")),
                 },
             };
             let _ = reply.send(result);
         }
+
         self.script = Some(script);
+    }
+
+    /// Calls a test's function with the running nodes. A failed assertion in it becomes the error of the script's line.
+    fn run_inspection(&self, inspection: &Inspection) -> Result<Value, String> {
+        catch_unwind(AssertUnwindSafe(|| inspection(&self.node_views()))).map_err(panic_message)?;
+        Ok(Value::Null)
     }
 
     /// Returns whether one of these faults is an active `hold --pending-rotations`.
@@ -134,6 +158,7 @@ impl Run {
     }
 
     /// Makes every node complete the released rotations, as a real node does before it confirms `keyrum fault heal`.
+    /// Returns a token, of which each node holds a clone until it has finished.
     fn finish_rotations(&self) -> Weak<()> {
         let token = Arc::new(());
         for node in self.roster.all() {
@@ -157,45 +182,54 @@ impl Run {
     /// Runs `keyrum clock advance` on the operator's machine, through each Region's leader.
     fn advance_clocks(&mut self, moves: Vec<(Region, u64)>, reply: ControlReply) {
         let to_move = |(region, by_ms): (Region, u64)| {
-            let index = cluster::region_index(region.as_str());
-            let leader = index.and_then(|index| self.leader_of(index));
-            let admin = leader.map(|leader| admin(&self.operator.world, leader));
-            let admin = admin.ok_or_else(|| "the Region has no leader".to_owned());
+            let leader = cluster::region_index(region.as_str()).and_then(|index| self.leader_of(index));
+            let admin = leader
+                .map(|leader| admin(&self.operator.world, leader))
+                .ok_or_else(|| "the Region has no leader".to_owned());
             ClockMove { region, admin, by_ms }
         };
         let moves = moves.into_iter().map(to_move).collect();
+
         drop(self.operator.start(&mut self.hosts, async move {
             // Nobody waits for simulated time, so only the number of steps is limited.
             let report = advance_in_steps(moves, Duration::MAX).await;
-            reply.send(report.error().or(report.warning).map_or(Ok(Value::Null), Err))
+            let problem = report.error().or(report.warning);
+            reply.send(problem.map_or(Ok(Value::Null), Err))
         }));
     }
 
     /// Runs `keyrum settle` on the operator's machine. Without active faults, every node must catch up.
     fn settle(&mut self, reply: ControlReply) {
-        let (world, all) = (&self.operator.world, self.roster.all());
-        let admins: BTreeMap<_, _> = all.iter().map(|node| (cluster::node_name(*node), admin(world, *node))).collect();
+        let nodes = self.roster.all();
+        let admins: BTreeMap<_, _> =
+            nodes.iter().map(|node| (cluster::node_name(*node), admin(&self.operator.world, *node))).collect();
         let running =
-            all.iter().filter(|node| self.machine(**node).is_running()).map(|node| cluster::node_name(*node)).collect();
-        let faults = self.active_faults().flat_map(|(number, injected)| {
-            node_faults(&injected.effects).into_iter().map(move |(node, part)| (node, number as u64, part))
-        });
-        let faults = faults.collect();
-        let is_healthy = self.active_faults().next().is_none();
+            nodes.into_iter().filter(|node| self.machine(*node).is_running()).map(cluster::node_name).collect();
+
+        // Settling needs the active faults in the form in which real nodes would report them.
+        let mut faults = Vec::new();
+        for (number, injected) in self.active_faults() {
+            for (node, fault) in node_faults(&injected.effects) {
+                faults.push((node, number as u64, fault));
+            }
+        }
+        let must_all_catch_up = self.active_faults().next().is_none();
+
         drop(self.operator.start(&mut self.hosts, async move {
-            let settled = settle_nodes(&admins, running, faults).await.map_err(|error| error.to_string());
-            reply.send(settled.and_then(
-                |settled| match admins.keys().find(|node| is_healthy && !settled.contains(node)) {
-                    Some(node) => Err(format!("{node} has not caught up")),
-                    None => Ok(Value::Null),
+            let result = match settle_nodes(&admins, running, faults).await {
+                Err(error) => Err(error.to_string()),
+                Ok(settled) => match admins.keys().find(|node| !settled.contains(node)) {
+                    Some(node) if must_all_catch_up => Err(format!("{node} has not caught up")),
+                    _ => Ok(Value::Null),
                 },
-            ))
+            };
+            reply.send(result)
         }));
     }
 
     /// Returns the status and state of every running node, for an inspection.
     fn node_views(&self) -> Nodes {
-        let view = |machine: &Rc<crate::node::Machine>| {
+        let view = |machine: &Rc<Machine>| {
             let process = machine.process.borrow();
             let group = &process.running.as_ref()?.group;
             Some(NodeView {

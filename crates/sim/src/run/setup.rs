@@ -1,4 +1,8 @@
-//! Creates the machines, the clients and the fault plan of a run.
+//! Creates the machines, the clients and the fault plan of a run. `run.rs` fills in a `RunSetup` from the run's
+//! options, and passes it to `Run::new`.
+//!
+//! The *plan* is the list of the run's faults, and a fault's *number* is its index there. Shrinking and `--faults`
+//! *select* some of the numbers, and only those faults are injected.
 //!
 //! The complete plan is derived from the seed before the run starts, and omitting one fault does not change the others.
 //! The times of a scenario's faults count from the start of the nodes and clients, or from the start of the script.
@@ -72,7 +76,7 @@ const MULTI_REGION_PAUSE_FACTOR_MAX: u32 = 3;
 /// When a script begins, unless the Regions are not ready by then. The times of its scenario's faults count from here.
 const SCRIPT_BEGINS: Duration = Duration::from_secs(3);
 
-/// The inputs from which a `Run` is created.
+/// The inputs from which a `Run` is created. [`SimOptions`](crate::SimOptions) documents most of them.
 #[derive(Clone, Copy)]
 pub(crate) struct RunSetup<'r> {
     pub(crate) seed: u64,
@@ -93,6 +97,7 @@ pub(crate) struct RunSetup<'r> {
     pub(crate) workloads: &'r [Workload],
     /// Whether network messages are recorded for the report's animation.
     pub(crate) records_messages: bool,
+    /// Whether the run measures, and so uses the settings of real nodes.
     pub(crate) measures: bool,
     pub(crate) inspections: &'r BTreeMap<String, Inspection>,
 }
@@ -101,26 +106,28 @@ impl Run {
     /// Creates a run at simulated time zero: first the network and the fault plan, then the nodes' machines, then the
     /// clients and the script.
     pub(crate) fn new(setup: &RunSetup<'_>) -> Self {
-        let (regions, scenario) = (setup.regions, setup.scenario);
+        let regions = setup.regions;
+        let scenario = setup.scenario;
         let mut rng = SeededRng::new(setup.seed, "run");
         let mut cluster = setup.cluster_context(&mut rng);
         let (plan, faults_until_ms) = setup.plan_faults();
         cluster.certificates = setup.configure_tls(&cluster, &plan);
         let (mut hosts, machines) = setup.start_machines(&cluster, &plan);
         let clients = setup.start_clients(&cluster, &machines, &mut hosts);
+
         let schedule = setup
             .selected_faults(&plan)
             .map(|(number, fault)| (millis(fault.at), number, FaultAction::Inject))
             .collect();
         let election_allowance_ms = scenario.map_or(0, |scenario| millis(scenario.topology.election_allowance()));
+        let settling_allowance = scenario.map_or(setup.deployment.hold_allowance(), Scenario::settling_allowance);
+
         Self {
             hosts,
             seed: setup.seed,
             script: clients.script,
             operator: Operator::new(setup.world(&cluster.network, operator::HOST)),
-            settling_allowance_ms: millis(
-                scenario.map_or(setup.deployment.hold_allowance(), Scenario::settling_allowance),
-            ),
+            settling_allowance_ms: millis(settling_allowance),
             cluster_map: clients.cluster_map,
             time: cluster.time,
             trace: cluster.trace,
@@ -181,15 +188,17 @@ impl RunSetup<'_> {
     /// Creates the network and the mock key stores, and chooses the nodes' settings. The context has no certificates
     /// yet, because they depend on the fault plan.
     fn cluster_context(&self, rng: &mut SeededRng) -> ClusterContext {
-        let (seed, scenario) = (self.seed, self.scenario);
+        let Self { seed, scenario, .. } = *self;
         let effects = EffectCounts::default();
         let network = Arc::new(SharedNetwork::new(seed, self.time.clone(), effects.clone()));
         // No seed controls the padding of wrapped key material.
         if self.workloads.iter().any(|workload| workload.kind == WorkloadKind::Imports) {
             keyrum_runtime::lock(&network.unseeded_hosts).extend((0..CLIENT_HOSTS).map(client_host));
         }
+
         let key_stores = self.has_key_stores().then(|| MockKeyStores::new(&self.world(&network, "outside")));
         let script_begins = scenario.and_then(Scenario::script).map(|_| SCRIPT_BEGINS);
+
         ClusterContext {
             seed,
             switched_off: SwitchedOff::new(self.without.clone(), script_begins, self.time.clone()),
@@ -205,13 +214,17 @@ impl RunSetup<'_> {
             effects,
             key_stores,
             certificates: None,
-            service_faults: (0..self.regions)
-                .filter(|_| scenario.is_some_and(Scenario::has_service_faults))
-                .map(|region| {
-                    Faults::new(&cluster::region(region), Arc::new(SeededEntropy::new(seed, "service faults")))
-                })
-                .collect(),
+            service_faults: self.service_faults(),
         }
+    }
+
+    /// Returns an empty table of service faults for each Region, or no tables if the scenario has no such faults.
+    fn service_faults(&self) -> Vec<Arc<Faults>> {
+        if !self.scenario.is_some_and(Scenario::has_service_faults) {
+            return Vec::new();
+        }
+        let entropy = || Arc::new(SeededEntropy::new(self.seed, "service faults"));
+        (0..self.regions).map(|region| Faults::new(&cluster::region(region), entropy())).collect()
     }
 
     /// Returns the clock, entropy and network of a host that runs no node.
@@ -225,6 +238,7 @@ impl RunSetup<'_> {
         )
     }
 
+    /// Returns whether a workload or the script uses custom key stores.
     fn has_key_stores(&self) -> bool {
         let script = self.scenario.and_then(Scenario::script);
         self.workloads.iter().any(|workload| workload.kind == WorkloadKind::KeyStores)
@@ -241,17 +255,17 @@ impl RunSetup<'_> {
 
     /// Returns the faults of the plan that the run injects, with their numbers.
     fn selected_faults<'p>(&self, plan: &'p [FaultPlan]) -> impl Iterator<Item = (usize, &'p FaultPlan)> {
-        let faults = plan.iter().enumerate();
-        faults.filter(move |(number, _)| self.is_selected(*number))
+        plan.iter().enumerate().filter(move |(number, _)| self.is_selected(*number))
     }
 
     /// Returns the fault plan, and the time in milliseconds at which the fault phase ends.
     fn plan_faults(&self) -> (Vec<FaultPlan>, u64) {
-        let (seed, scenario) = (self.seed, self.scenario);
+        let Self { seed, scenario, .. } = *self;
         let script = scenario.and_then(Scenario::script);
         let duration = Duration::try_from_secs_f64(self.minutes * 60.0).unwrap_or(Duration::MAX);
         // Limit the duration to about a year, so that sums of times cannot overflow.
         let duration_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).min(1 << 35);
+
         // Without a scenario, faults begin only at `RANDOM_FROM_MS`, so the fault phase ends that much later. A
         // scenario's times count from the start of the clients.
         let mut faults_until_ms = duration_ms + scenario.map_or(RANDOM_FROM_MS, |_| 0);
@@ -259,6 +273,7 @@ impl RunSetup<'_> {
             Some(scenario) => scenario.plan(seed, ExecutionMode::Simulation, Duration::from_millis(duration_ms)),
             None => standard_plan(seed, self.region_names(), self.nodes, faults_until_ms, self.has_key_stores()),
         };
+
         // With a script, the faults' times count from its start. Without one, the fault phase lasts until the last
         // random fault has ended.
         for (number, fault) in plan.iter_mut().enumerate() {
@@ -268,6 +283,7 @@ impl RunSetup<'_> {
                 faults_until_ms = faults_until_ms.max(millis(fault.at + fault.lasts.unwrap_or_default()));
             }
         }
+
         // With a script, the fault phase has no time limit, because it ends with the script.
         if script.is_some() {
             faults_until_ms = u64::MAX;
@@ -285,7 +301,6 @@ impl RunSetup<'_> {
     /// Enables TLS between the nodes only if a selected fault makes certificates expire, and returns the certificates.
     /// Otherwise enables the recording of messages if it was requested, because encrypted messages cannot be recorded.
     fn configure_tls(&self, cluster: &ClusterContext, plan: &[FaultPlan]) -> Option<Rc<Certificates>> {
-        let network = &cluster.network;
         let mut expiries = BTreeSet::new();
         for (_, fault) in self.selected_faults(plan) {
             for effect in self.planned_effects(fault, &cluster.roster) {
@@ -295,6 +310,8 @@ impl RunSetup<'_> {
             }
         }
         let certificates = Certificates::expiring(expiries, &cluster.roster);
+
+        let network = &cluster.network;
         network.uses_tls.store(certificates.is_some(), Ordering::Relaxed);
         if self.records_messages && certificates.is_none() {
             let topics = self.space_time.map(|mechanism| mechanisms::profile(mechanism).topics);
@@ -305,14 +322,17 @@ impl RunSetup<'_> {
 
     /// Creates and starts the nodes' machines.
     fn start_machines(&self, cluster: &ClusterContext, plan: &[FaultPlan]) -> (Hosts, Vec<Rc<Machine>>) {
-        let (seed, script) = (self.seed, self.scenario.and_then(Scenario::script));
+        let seed = self.seed;
         self.trace.line("run", format_args!("seed {seed}, snapshots every {}", cluster.tuning.snapshot_every));
+
         // Each machine needs its own monotonic clock only if a fault changes the rate of one.
+        let script = self.scenario.and_then(Scenario::script);
         let has_clock_rates = plan
             .iter()
             .chain(script.iter().flat_map(|script| script.faults()))
             .flat_map(|fault| self.planned_effects(fault, &cluster.roster))
             .any(|effect| matches!(effect, Effect::Clock(_, ClockChange::Rate(_))));
+
         let mut hosts = Hosts::new(seed, has_clock_rates);
         let mut machines = Vec::new();
         for location in cluster.roster.all() {
@@ -329,9 +349,11 @@ impl RunSetup<'_> {
 
     /// Returns the clients' map of the cluster.
     fn cluster_map(&self, cluster: &ClusterContext) -> Rc<ClusterMap> {
-        let cluster_map = Rc::new(ClusterMap::new(self.region_names()).with_trusted_routes(|addr| {
+        // With the proxy token, a client can ask a node for the names by which API faults select requests.
+        let trusted_route = |addr| {
             Some(ProxyTarget { addr, token: Some(ProxyToken::from_admin_token(cluster::CLUSTER)), mutual_tls: None })
-        }));
+        };
+        let cluster_map = Rc::new(ClusterMap::new(self.region_names()).with_trusted_routes(trusted_route));
         cluster_map.adopt(self.deployment);
         cluster_map.set(cluster::api_addresses(cluster.roster.all()));
         cluster_map
@@ -342,6 +364,8 @@ impl RunSetup<'_> {
         let pause_factor = cluster.tuning.pause_factor;
         self.trace.line("run", format_args!("clients pause {pause_factor} times as long as usual"));
         let multi_region_pause_factor = pause_factor.min(MULTI_REGION_PAUSE_FACTOR_MAX);
+
+        // Create the state that the clients share with the run.
         let phase = Rc::new(Cell::new(Phase::Load));
         let recording = Recording::new(recorder(self));
         let cluster_map = self.cluster_map(cluster);
@@ -359,6 +383,8 @@ impl RunSetup<'_> {
                 Rc::new(move |region| find_leader(&shared_machines.borrow(), region).map(|location| location.node))
             },
         };
+
+        // Create the clients' tasks, grouped by the index of their machine.
         let mut progress = Vec::new();
         let mut tasks_by_host = BTreeMap::<usize, Vec<ClientTask>>::new();
         for (number, workload) in (1..).zip(self.workloads) {
@@ -374,8 +400,10 @@ impl RunSetup<'_> {
             tasks_by_host.entry(0).or_default().push(task);
             progress.push(client);
         }
+
         // The script runs on the first client machine.
         let script = self.start_script(&workload_context, &recording, tasks_by_host.entry(0).or_default());
+
         for host in 0..CLIENT_HOSTS {
             let client_tasks = tasks_by_host.remove(&host).unwrap_or_default();
             hosts.add_client(&client_host(host), async move {
@@ -386,7 +414,7 @@ impl RunSetup<'_> {
     }
 
     /// Adds the task of the scenario's script, if it has one, to `tasks`. The script begins once all Regions enforce
-    /// key policies.
+    /// key policies, and not before `SCRIPT_BEGINS`.
     fn start_script(
         &self,
         context: &WorkloadContext,
@@ -394,14 +422,17 @@ impl RunSetup<'_> {
         tasks: &mut Vec<ClientTask>,
     ) -> Option<ActiveScript> {
         let (run, requests) = ScriptRun::new(self.scenario?, context)?;
-        let (script, ready_us) = (run.clone(), recording.policies_from_us.clone());
+
+        let script = run.clone();
+        let policies_from_us = recording.policies_from_us.clone();
         tasks.push(Box::pin(async move {
             sleep(SCRIPT_BEGINS).await;
-            while ready_us.get().is_none() {
+            while policies_from_us.get().is_none() {
                 sleep(Duration::from_millis(STEP_MS)).await;
             }
             script.execute().await;
         }));
+
         Some(ActiveScript {
             run,
             requests,
@@ -420,7 +451,8 @@ fn paced(workload: &Workload, pause_factor: u32, multi_region_pause_factor: u32)
         WorkloadKind::Families => multi_region_pause_factor,
         _ => 1,
     };
-    let pause = (workload.pause.0 * pause_factor, workload.pause.1 * pause_factor);
+    let (shortest, longest) = workload.pause;
+    let pause = (shortest * pause_factor, longest * pause_factor);
     Workload { pause, ..workload.clone() }
 }
 

@@ -1,7 +1,11 @@
-//! Event-triggered faults. A fault is armed at its time, and begins at the end of the step in which its event happens,
-//! before any message sent in that step arrives.
+//! Faults that wait for an event, their *trigger*, instead of beginning at a fixed time.
 //!
-//! The run polls the nodes for events after each step, so production code needs no callbacks.
+//! For example, a `crash` with `at = "1s"` and `when = "vote-won"` is *armed* after one second. It *fires* when a node
+//! next wins an election, and crashes that node. A fault begins at the end of the step in which its event happens,
+//! before any message sent in that step arrives. A script's line can wait for the same events.
+//!
+//! The main loop polls the nodes for Raft events after each step, and `multi_region.rs` reports the events of
+//! multi-Region keys, so production code needs no callbacks. A fault's *number* is its index in the run's plan.
 
 use std::fmt;
 
@@ -12,6 +16,7 @@ use keyrum_lab::state_checks::Finding;
 use keyrum_types::NodeId;
 
 use super::Run;
+use super::script::AwaitedEvent;
 use crate::cluster;
 use crate::cluster::NodeLocation;
 
@@ -25,6 +30,11 @@ pub(crate) struct Occurrence {
 }
 
 impl Occurrence {
+    /// Returns whether this is the event for which a line of the script waits.
+    fn resumes(&self, awaited: &AwaitedEvent) -> bool {
+        self.event == awaited.event && awaited.region.is_none_or(|region| region == self.region)
+    }
+
     /// Returns whether this occurrence triggers `fault`. An event in the Region `fault.to` does not, because the fault
     /// would partition that Region from itself.
     fn triggers(&self, fault: &FaultPlan) -> bool {
@@ -69,6 +79,7 @@ impl Run {
                 occurred.push(occurrence);
             }
         }
+
         let checked = occurred.iter().try_for_each(|occurrence| match *occurrence {
             Occurrence { event: Event::VoteWon, region, node: Some(node) } => {
                 self.check_leases(NodeLocation { region, node })
@@ -85,15 +96,12 @@ impl Run {
     /// fault that could not end within the fault phase is discarded.
     pub(crate) fn fire(&mut self, occurred: &[Occurrence]) {
         if let Some(script) = &mut self.script {
-            let has_occurred = |event, region: Option<usize>| {
-                occurred
-                    .iter()
-                    .any(|candidate| candidate.event == event && region.is_none_or(|region| region == candidate.region))
-            };
-            for (.., reply) in script.awaiting.extract_if(.., |(event, region, _)| has_occurred(*event, *region)) {
-                let _ = reply.send(Ok(serde_json::Value::Null));
+            let has_occurred = |awaited: &AwaitedEvent| occurred.iter().any(|occurrence| occurrence.resumes(awaited));
+            for awaited in script.awaiting.extract_if(.., |awaited| has_occurred(awaited)) {
+                let _ = awaited.reply.send(Ok(serde_json::Value::Null));
             }
         }
+
         for number in std::mem::take(&mut self.armed) {
             let planned = &self.plan[number];
             let until_ms = self.time.ms() + planned.lasts.map_or(1, millis);
@@ -105,12 +113,14 @@ impl Run {
                 self.armed.push(number);
                 continue;
             };
+
             // Aim the fault at the event's Region and, unless the fault names a node, at the event's node.
             let mut fault = planned.clone();
             fault.region = Some(cluster::region(cause.region).to_string());
             if fault.has_node() {
                 fault.node = fault.node.or(cause.node.map(NodeChoice::Number));
             }
+
             self.trace.line("fault", format_args!("#{number} is triggered by {cause}"));
             // A fault that was armed again counts only once.
             if !self.recording.has_fault(number) {
@@ -143,6 +153,7 @@ impl Run {
                 findings.push(Finding::new(NOT_EXERCISED, message));
             }
         }
+
         if expects_random && !random_fired {
             findings.push(Finding::new(NOT_EXERCISED, "no random trigger fired"));
         }
