@@ -1,4 +1,10 @@
 //! The simulated clocks and the seeded entropy, which replace the operating system's time and random numbers.
+//!
+//! The main loop advances `SimTime`, the one true time of a run. Each machine's software receives a `SimClock` and a
+//! `SeededEntropy` in its `World`. The clock shows the true time unless a fault skews it. These are wall clocks: timers
+//! and timeouts use Tokio's monotonic clock, which `hosts.rs` advances.
+//!
+//! Each user of entropy has a stream of its own, so one node's draws never change the numbers that another node gets.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};

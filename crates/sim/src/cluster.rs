@@ -1,6 +1,12 @@
-//! The Regions and nodes of the simulated cluster, and their host names and addresses.
+//! The Regions and nodes of the simulated cluster, and their host names and addresses. The whole simulator uses this
+//! module to convert between the ways of naming a node.
 //!
-//! The simulator identifies a Region by its index among the deployment's Regions.
+//! The simulator identifies a Region by its index among the deployment's Regions. If `eu-west-1` has the index 1, its
+//! node 2 has these names:
+//!
+//! - The *location* `NodeLocation { region: 1, node: 2 }`, inside the simulator.
+//! - The *host* `eu-west-1-2`, on the network and in the trace. In the first Region, it would be `node-2`.
+//! - The `NodeName` `eu-west-1/2`, in production code and in reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -12,15 +18,18 @@ use keyrum_types::{NodeId, Region};
 use crate::{API_PORT, PEER_PORT};
 
 pub(crate) use keyrum_lab::names::{account, region, region_index};
-
 pub(crate) use keyrum_lab::workload::cluster_map::NodeLocation;
+
+/// The ID of the simulated cluster. It also serves as the admin token.
+pub(crate) const CLUSTER: &str = "lab";
 
 /// Returns the address at which peers of every Region reach a node.
 pub(crate) fn peer_addr(location: NodeLocation) -> String {
     format!("{}:{PEER_PORT}", location.host())
 }
 
-/// The set of current nodes of each Region. Clones share the sets, and so see membership changes.
+/// The set of current nodes of each Region, which is unrelated to the roster of a multi-Region key. Clones share the
+/// sets, and so see membership changes.
 #[derive(Clone)]
 pub(crate) struct Roster(Arc<Mutex<Vec<BTreeSet<NodeId>>>>);
 
@@ -40,21 +49,17 @@ impl Roster {
 
     /// Returns the nodes of one Region.
     pub(crate) fn nodes_in(&self, region: usize) -> Vec<NodeLocation> {
-        let nodes = self.lock();
-        let in_region = nodes[region].iter();
-        in_region.map(|&node| NodeLocation { region, node }).collect()
+        self.lock()[region].iter().map(|&node| NodeLocation { region, node }).collect()
     }
 
     /// Returns the nodes of all Regions.
     pub(crate) fn all(&self) -> Vec<NodeLocation> {
-        let regions = 0..self.region_count();
-        regions.flat_map(|region| self.nodes_in(region)).collect()
+        (0..self.region_count()).flat_map(|region| self.nodes_in(region)).collect()
     }
 
     /// Returns the other nodes of a node's Region.
     pub(crate) fn peers_of(&self, location: NodeLocation) -> impl Iterator<Item = NodeLocation> + use<> {
-        let in_region = self.nodes_in(location.region).into_iter();
-        in_region.filter(move |other| *other != location)
+        self.nodes_in(location.region).into_iter().filter(move |other| *other != location)
     }
 
     /// Returns the node with the next higher ID in the same Region, wrapping around to the lowest.
@@ -74,8 +79,7 @@ impl Roster {
 
     /// Returns the peer addresses of a Region's nodes.
     pub(crate) fn peer_addresses(&self, region: usize) -> BTreeMap<NodeId, String> {
-        let nodes = self.nodes_in(region).into_iter();
-        nodes.map(|location| (location.node, peer_addr(location))).collect()
+        self.nodes_in(region).into_iter().map(|location| (location.node, peer_addr(location))).collect()
     }
 }
 
@@ -117,9 +121,6 @@ pub(crate) fn display_name(host: &str) -> String {
         None => host.to_owned(),
     }
 }
-
-/// The ID of the simulated cluster.
-pub(crate) const CLUSTER: &str = "lab";
 
 #[cfg(test)]
 mod tests {

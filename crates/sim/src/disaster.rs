@@ -1,4 +1,4 @@
-//! The disasters with which a run can end.
+//! The disasters with which a run can end. `keyrum lab sim --disaster` names one, and `run/disaster.rs` carries it out.
 
 use std::fmt;
 use std::str::FromStr;
@@ -29,7 +29,9 @@ impl FromStr for Disaster {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let mut all = [Self::LogLoss, Self::RegionLoss].into_iter();
-        all.find(|disaster| disaster.to_string() == text).ok_or("expected log-loss or region-loss")
+        [Self::LogLoss, Self::RegionLoss]
+            .into_iter()
+            .find(|disaster| disaster.to_string() == text)
+            .ok_or("expected log-loss or region-loss")
     }
 }

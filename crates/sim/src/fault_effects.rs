@@ -1,4 +1,5 @@
-//! Counts how often each fault of a run took effect.
+//! Counts how often each fault of a run took effect. For example, a partition has one effect for each segment that it
+//! drops or holds. The network, the nodes and fault injection add to the counts, and the end of the run reads them.
 //!
 //! A run is inconclusive if a scheduled fault never took effect, because the run then proves nothing about that fault.
 
@@ -14,13 +15,11 @@ pub(crate) struct EffectCounts(Arc<Mutex<BTreeMap<usize, u64>>>);
 impl EffectCounts {
     /// Adds to the count of a fault.
     pub(crate) fn add(&self, fault: usize, times: u64) {
-        let mut counts = lock(&self.0);
-        *counts.entry(fault).or_default() += times;
+        *lock(&self.0).entry(fault).or_default() += times;
     }
 
     /// Returns how often a fault has taken effect so far.
     pub(crate) fn count(&self, fault: usize) -> u64 {
-        let counts = lock(&self.0);
-        counts.get(&fault).copied().unwrap_or(0)
+        lock(&self.0).get(&fault).copied().unwrap_or(0)
     }
 }

@@ -1,4 +1,13 @@
 //! Runs a scripted scenario from a Rust test, which can also inspect the nodes.
+//!
+//! A *scenario* is the TOML text that describes a run, and its *script* lists requests, faults and expectations, one on
+//! each line. If the script has the line `inspect elected`, this test calls its function when that line runs:
+//!
+//! ```text
+//! SimOptions::scenario(seed, text)
+//!     .inspect("elected", |nodes| assert!(nodes.leader("us-east-1").status.term > 0))
+//!     .pass();
+//! ```
 
 use std::path::Path;
 use std::rc::Rc;
@@ -31,7 +40,7 @@ impl Nodes {
         self.0.iter().filter(move |node| node.status.region == region)
     }
 
-    /// Returns a Region's leader. Panics if it has none.
+    /// Returns a Region's leader. If two nodes claim to lead, the later term wins. Panics if it has no leader.
     pub fn leader<'n>(&'n self, region: &'n str) -> &'n NodeView {
         let leaders = self.in_region(region).filter(|node| node.status.role == Role::Leader);
         leaders.max_by_key(|node| (node.status.term, node.status.node)).expect("the Region has a leader")
@@ -41,8 +50,8 @@ impl Nodes {
 impl SimOptions {
     /// Returns the options that run a scenario with this text. Panics if the scenario is invalid.
     pub fn scenario(seed: u64, text: &str) -> Self {
-        let scenario = Scenario::parse(Path::new("scenario"), text, ExecutionMode::Simulation);
-        let scenario = scenario.unwrap_or_else(|error| panic!("{error}"));
+        let scenario = Scenario::parse(Path::new("scenario"), text, ExecutionMode::Simulation)
+            .unwrap_or_else(|error| panic!("{error}"));
         Self { minutes: scenario.minutes(), scenario: Some(("scenario".to_owned(), scenario)), ..Self::new(seed) }
     }
 

@@ -1,5 +1,8 @@
 //! Runs the software of the simulated machines, one time step after another.
 //!
+//! A *host* is the machine of a node, of some clients or of the operator. The run adds each host with a function that
+//! creates its main task, and calls `Hosts::step` to let 2 ms pass. Fault injection calls `kill` and `restart`.
+//!
 //! All machines share one Tokio runtime with a paused clock, so a step costs nothing for a machine that is idle. Only
 //! if clocks must run at different rates does each machine get a runtime of its own. A crash drops the tasks of the
 //! machine's `TaskGroup`.
@@ -30,12 +33,15 @@ type MainTask = LocalBoxFuture<'static, ()>;
 pub(crate) struct Hosts {
     hosts: BTreeMap<String, Host>,
     runtimes: Vec<PausedRuntime>,
+    /// Whether each machine has a runtime of its own.
     has_own_clocks: bool,
+    /// Seeds the scheduler of each runtime.
     rng: SeededRng,
 }
 
 /// A runtime whose monotonic clock moves only in steps.
 struct PausedRuntime {
+    /// Holds the machines' main tasks, which are not `Send`.
     local: LocalSet,
     runtime: Runtime,
     /// How far the clock moves in the next step.
@@ -44,12 +50,15 @@ struct PausedRuntime {
     idle: Arc<Notify>,
 }
 
-/// One simulated machine. `runtime` is an index into `Hosts::runtimes`.
+/// One simulated machine.
 struct Host {
+    /// An index into `Hosts::runtimes`.
     runtime: usize,
+    /// The tasks that the machine's software has spawned.
     tasks: TaskGroup,
     /// Creates the machine's main task at each start, or returns `None` if the machine has nothing more to run.
     software: Box<dyn FnMut() -> Option<MainTask>>,
+    /// The main task of the current start, or `None` once it has been killed.
     main: Rc<RefCell<Option<MainTask>>>,
 }
 
@@ -89,9 +98,11 @@ impl Hosts {
         self.kill(name);
         let host = self.hosts.get_mut(name).expect("`kill` has found the host");
         host.main = Rc::new(RefCell::new((host.software)()));
+
         // The spawned task polls the main task through a shared cell, so that `kill` can drop the main task
         // immediately.
-        let (main, tasks) = (host.main.clone(), host.tasks.clone());
+        let main = host.main.clone();
+        let tasks = host.tasks.clone();
         let local = &self.runtimes[host.runtime].local;
         local.spawn_local(std::future::poll_fn(move |cx| match &mut *main.borrow_mut() {
             Some(main) => tasks.enter(|| main.as_mut().poll(cx)),
@@ -121,6 +132,9 @@ impl Hosts {
                 if let Some(deliver) = deliver.take() {
                     deliver();
                 }
+
+                // The sleep ends once the tasks have run out of work and the paused clock has moved by `ms`. If the
+                // clock must stand still in this step, only wait until they have run out of work.
                 match paused.next_step_ms.replace(STEP_MS) {
                     0 => paused.idle.notified().await,
                     ms => tokio::time::sleep(Duration::from_millis(ms)).await,
@@ -145,24 +159,22 @@ impl Drop for Hosts {
 /// down.
 #[cfg_attr(not(tokio_unstable), expect(unused_variables, unused_mut))]
 fn paused_runtime(seed: u64, signals_idle: bool) -> PausedRuntime {
-    let (mut local, mut builder) = (LocalSet::new(), Builder::new_current_thread());
+    let mut local = LocalSet::new();
+    let mut builder = Builder::new_current_thread();
     #[cfg(tokio_unstable)]
     {
         use tokio::runtime::{RngSeed, UnhandledPanic::ShutdownRuntime};
         builder.rng_seed(RngSeed::from_bytes(&seed.to_le_bytes())).unhandled_panic(ShutdownRuntime);
         local.unhandled_panic(ShutdownRuntime);
     }
+
     let idle = Arc::new(Notify::new());
     if signals_idle {
         // A paused clock jumps to the next timer when its runtime parks, unless a task is woken first.
         let idle = idle.clone();
         builder.on_thread_park(move || idle.notify_waiters());
     }
-    let runtime = builder.enable_time().start_paused(true).build();
-    PausedRuntime {
-        local,
-        runtime: runtime.expect("a runtime without I/O needs no resources"),
-        next_step_ms: Cell::new(STEP_MS),
-        idle,
-    }
+
+    let runtime = builder.enable_time().start_paused(true).build().expect("a runtime without I/O needs no resources");
+    PausedRuntime { local, runtime, next_step_ms: Cell::new(STEP_MS), idle }
 }

@@ -1,4 +1,5 @@
-//! The backends of a simulated cluster's custom key stores: a mock external key store (XKS) proxy and a mock HSM.
+//! The backends of a simulated cluster's custom key stores: a mock external key store (XKS) proxy and a mock HSM. The
+//! run's setup creates them, every node's settings point to them, and fault injection breaks them.
 //!
 //! The mocks exist only in runs whose clients use custom key stores. They run in the simulator's process, without TLS,
 //! and draw their random numbers from the seed. Clock faults do not affect the mocks, so the proxy rejects the requests
@@ -22,9 +23,12 @@ impl MockKeyStores {
     /// Creates both mocks in memory, and gives the proxy its default credential and keys. `world` supplies their clock
     /// and random numbers.
     pub(crate) fn new(world: &World) -> Self {
-        let [proxy, hsm] = [(); 2].map(|()| MockKeyStore::in_memory(world));
-        let initialized = proxy.use_default_credential().and_then(|()| proxy.create_default_keys());
-        initialized.expect("an in-memory mock has no file writes that could fail");
+        let proxy = MockKeyStore::in_memory(world);
+        let hsm = MockKeyStore::in_memory(world);
+        proxy
+            .use_default_credential()
+            .and_then(|()| proxy.create_default_keys())
+            .expect("an in-memory mock has no file writes that could fail");
         Self { proxy, hsm }
     }
 
@@ -38,13 +42,14 @@ impl MockKeyStores {
         }
     }
 
-    /// Injects a fault into each mock to which it applies. `fault_number` is the fault's index in the run's fault plan,
-    /// and identifies the fault to `clear`.
+    /// Injects a fault into each mock to which it applies, or into `only` that one. `fault_number` is the fault's index
+    /// in the run's fault plan, and identifies the fault to `clear`.
     pub(crate) fn inject(&self, fault_number: usize, fault: &KeyStoreFault, only: Option<MockStore>) {
         for (mock, store) in [(&self.proxy, MockStore::Proxy), (&self.hsm, MockStore::Hsm)] {
-            if fault.applies_to(store == MockStore::Hsm) && only.is_none_or(|only| only == store) {
-                let injected = mock.inject_fault(fault_number as u64, fault, None);
-                injected.expect("an in-memory mock has no file writes that could fail");
+            let is_hsm = store == MockStore::Hsm;
+            if fault.applies_to(is_hsm) && only.is_none_or(|only| only == store) {
+                mock.inject_fault(fault_number as u64, fault, None)
+                    .expect("an in-memory mock has no file writes that could fail");
             }
         }
     }
@@ -52,8 +57,8 @@ impl MockKeyStores {
     /// Clears a fault, and returns the number of requests that it affected.
     pub(crate) fn clear(&self, fault_number: usize) -> u64 {
         let clear = |mock: &MockKeyStore| {
-            let cleared = mock.clear_faults(Some(fault_number as u64));
-            cleared.expect("an in-memory mock has no file operations that could fail")
+            mock.clear_faults(Some(fault_number as u64))
+                .expect("an in-memory mock has no file operations that could fail")
         };
         let cleared = [&self.proxy, &self.hsm].map(clear);
         cleared.iter().flatten().map(|fault| fault.affected_requests).sum()

@@ -19,27 +19,25 @@
 //!
 //! The scenarios, fault plans, clients and scripts come from `keyrum-lab`. A Rust test runs a script with
 //! [`SimOptions::scenario`], and can [inspect](SimOptions::inspect) the nodes between the script's lines.
+//!
+//! `keyrum lab sim` fills in [`SimOptions`], calls [`run()`] and prints the [`Verdict`]. To read the code, start with
+//! the main loop in `run.rs`.
 
+mod clock_and_entropy;
+mod cluster;
 mod disaster;
 mod fault_effects;
-
 mod harness;
 mod hosts;
-
-mod cluster;
+mod key_stores;
 mod network;
 mod node;
 mod operator;
 pub mod plant;
-
 pub mod run;
-
-mod clock_and_entropy;
 mod series;
-mod switchboard;
-
-mod key_stores;
 pub mod shorten;
+mod switchboard;
 mod trace;
 mod tuning;
 mod verdict;
@@ -49,6 +47,7 @@ use std::io::Write;
 use std::sync::Arc;
 
 use keyrum_control::provision::Provision;
+use keyrum_lab::scenario::Scenario;
 use keyrum_lab::swarm::Swarm;
 use keyrum_lab::workload::Workload;
 use keyrum_node::deployment::Deployment;
@@ -63,8 +62,6 @@ pub use series::{FaultTable, Series};
 pub use shorten::shorten;
 pub use verdict::{Verdict, format_fault_numbers};
 
-use keyrum_lab::scenario::Scenario;
-
 pub use keyrum_lab::scenario::{NODES_MAX, REGIONS_MAX};
 
 /// Whether this build can run simulations. Tokio seeds its scheduler only if everything was compiled with
@@ -74,11 +71,15 @@ pub const CAN_RUN: bool = cfg!(tokio_unstable);
 /// The default number of initial nodes in each Region.
 pub const DEFAULT_NODES: NodeId = 3;
 
+/// The simulated time of one step. Messages arrive at the beginning of a step.
+const STEP_MS: u64 = 2;
+
 /// The number of simulated machines on which clients run.
 pub(crate) const CLIENT_HOSTS: usize = 3;
 
 /// The port of a node's KMS API.
 const API_PORT: u16 = 4599;
+
 /// The port on which a node accepts connections from its peers.
 const PEER_PORT: u16 = 4600;
 
@@ -160,6 +161,3 @@ impl SimOptions {
         }
     }
 }
-
-/// The simulated time of one step. Messages arrive at the beginning of a step.
-const STEP_MS: u64 = 2;

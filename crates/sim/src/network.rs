@@ -1,8 +1,14 @@
-//! Implements the production `Network` trait on top of the simulated TCP.
+//! Implements the production `Network` trait on top of the simulated TCP. Every node, client and operator listens and
+//! connects through a `SimNetwork` of its own, and all of those use the run's one `SharedNetwork`.
 //!
-//! The streams of this module apply the active link faults, count how often each fault takes effect, and keep a
-//! checksum of all traffic for the trace. The receiver enforces bandwidth limits, with the same code as
-//! `keyrum fault bandwidth`.
+//! The bytes of one write pass through these stages:
+//!
+//! 1. The sender's `SimStream` counts them, and adds them to the traffic checksum of the trace.
+//! 2. `tcp` carries them to the receiver after the link's latency, unless a partition drops or holds them.
+//! 3. At the receiver, `inbound` applies packet loss, duplication and reordering.
+//! 4. The receiver's `SimStream` enforces bandwidth limits, with the same code as `keyrum fault bandwidth`.
+//!
+//! `link_faults` configures the stages from the active faults. The streams count how often each fault takes effect.
 //!
 //! A *link* is the path between two hosts, and a *segment* is the data of one write. A fault is identified by its
 //! *number*, which is its index in the run's fault plan.
@@ -47,6 +53,7 @@ pub(crate) struct SharedNetwork {
     counts: Mutex<TrafficCounts>,
     link_effects: Mutex<LinkEffects>,
     limits: Mutex<Limits>,
+    /// Decides which data is lost, duplicated or reordered.
     rng: Mutex<SeededRng>,
     effects: EffectCounts,
     pub(crate) message_recorder: MessageRecorder,
@@ -54,9 +61,19 @@ pub(crate) struct SharedNetwork {
     pub(crate) uses_tls: AtomicBool,
     /// The hosts whose traffic has bytes that no seed controls. The checksum covers only the times of their segments.
     pub(crate) unseeded_hosts: Mutex<Vec<String>>,
-    /// The half-open faults, by pair of hosts: the time at which the fault began, and its number. Connections opened
-    /// before that time carry no more data.
-    half_open: Mutex<BTreeMap<(String, String), (u64, usize)>>,
+    /// The latest half-open fault of each pair of hosts, by `host_pair`.
+    half_open: Mutex<BTreeMap<(String, String), HalfOpenFault>>,
+}
+
+/// A fault after which the connections that were open between two hosts carry no more data. New connections work.
+struct HalfOpenFault {
+    number: usize,
+    since_ms: u64,
+}
+
+/// Returns the names of two hosts in an order that does not depend on the order of the arguments.
+fn host_pair(a: &str, b: &str) -> (String, String) {
+    (a.min(b).to_owned(), a.max(b).to_owned())
 }
 
 /// The active effects and their fault numbers, by sender and then by receiver.
@@ -69,6 +86,7 @@ type Limits = BTreeMap<(String, String, usize), Arc<LinkLimit>>;
 #[derive(Debug, Default, Clone)]
 pub(crate) struct TrafficCounts {
     pub(crate) segments: u64,
+    /// The number of bytes that the checksum covers.
     pub(crate) bytes: u64,
     /// The number of segments and connection attempts that a partition dropped.
     pub(crate) lost: u64,
@@ -98,6 +116,15 @@ pub(crate) enum LinkEffect {
     Limited(Rate),
 }
 
+/// The effect of one active fault on the traffic from one host to another.
+pub(crate) struct ActiveLinkEffect {
+    pub(crate) from: String,
+    pub(crate) to: String,
+    /// The fault's number.
+    pub(crate) fault: usize,
+    pub(crate) effect: LinkEffect,
+}
+
 impl SharedNetwork {
     pub(crate) fn new(seed: u64, time: SimTime, effects: EffectCounts) -> Self {
         Self {
@@ -118,13 +145,12 @@ impl SharedNetwork {
         lock(&self.counts).clone()
     }
 
-    /// Replaces all active effects. Each item is a sender, a receiver, a fault number and an effect. A bandwidth limit
-    /// that stays active keeps its state.
-    pub(crate) fn set_link_effects(&self, all: Vec<(String, String, usize, LinkEffect)>) {
+    /// Replaces all active effects. A bandwidth limit that stays active keeps its state.
+    pub(crate) fn set_link_effects(&self, all: Vec<ActiveLinkEffect>) {
         let mut links = LinkEffects::new();
         let mut limits = lock(&self.limits);
         let mut previous = std::mem::take(&mut *limits);
-        for (from, to, fault, effect) in all {
+        for ActiveLinkEffect { from, to, fault, effect } in all {
             if let LinkEffect::Limited(rate) = effect {
                 let key = (from.clone(), to.clone(), fault);
                 let limit = previous.remove(&key).unwrap_or_else(|| LinkLimit::new(rate));
@@ -138,8 +164,7 @@ impl SharedNetwork {
 
     /// Makes the existing connections between two hosts half-open: they silently drop all further data.
     pub(crate) fn make_half_open(&self, fault: usize, a: &str, b: &str, now_ms: u64) {
-        let pair = (a.min(b).to_owned(), a.max(b).to_owned());
-        lock(&self.half_open).insert(pair, (now_ms, fault));
+        lock(&self.half_open).insert(host_pair(a, b), HalfOpenFault { number: fault, since_ms: now_ms });
     }
 
     /// Returns the fault that has made a connection half-open, if any.
@@ -148,49 +173,52 @@ impl SharedNetwork {
         if half_open.is_empty() {
             return None;
         }
-        let pair = (a.min(b).to_owned(), a.max(b).to_owned());
-        let (at_ms, fault) = half_open.get(&pair)?;
-        (opened_ms < *at_ms).then_some(*fault)
+        let fault = half_open.get(&host_pair(a, b))?;
+        (opened_ms < fault.since_ms).then_some(fault.number)
     }
 
     /// Adds a segment to the counters and the checksum, and counts an effect for the faults that drop, hold or slow it.
     fn record_segment(&self, ms: u64, from: &str, to: &str, bytes: &[u8]) {
         let mut counts = lock(&self.counts);
         counts.segments += 1;
-        let checksum = &mut counts.checksum;
-        checksum.add(&ms.to_le_bytes());
-        checksum.add(from.as_bytes());
-        checksum.add(to.as_bytes());
-        let is_encrypted =
-            self.uses_tls.load(Ordering::Relaxed) && cluster::region_of(from).and(cluster::region_of(to)).is_some();
-        if !is_encrypted && !lock(&self.unseeded_hosts).iter().any(|host| host == from || host == to) {
-            checksum.add(bytes);
+        counts.checksum.add(&ms.to_le_bytes());
+        counts.checksum.add(from.as_bytes());
+        counts.checksum.add(to.as_bytes());
+        if self.has_seeded_bytes(from, to) {
+            counts.checksum.add(bytes);
             counts.bytes += bytes.len() as u64;
         }
+
         let links = lock(&self.link_effects);
         let Some(link_effects) = links.get(from).and_then(|by_receiver| by_receiver.get(to)) else {
             return;
         };
-        let has = |effect| link_effects.iter().any(|(_, active)| *active == effect);
+
         // Only the most severe effect counts: dropping, then holding, then slowing.
-        let most_severe = match (has(LinkEffect::Dropped), has(LinkEffect::Held)) {
-            (true, _) => {
-                counts.lost += 1;
-                let regions = (cluster::region_of(from), cluster::region_of(to));
-                if let (Some(from), Some(to)) = regions {
-                    counts.lost_between_regions += u64::from(from != to);
-                }
-                LinkEffect::Dropped
+        let has = |effect| link_effects.iter().any(|(_, active)| *active == effect);
+        let most_severe = if has(LinkEffect::Dropped) {
+            counts.lost += 1;
+            if let (Some(from_region), Some(to_region)) = (cluster::region_of(from), cluster::region_of(to)) {
+                counts.lost_between_regions += u64::from(from_region != to_region);
             }
-            (false, true) => {
-                counts.held += 1;
-                LinkEffect::Held
-            }
-            (false, false) => LinkEffect::Slow,
+            LinkEffect::Dropped
+        } else if has(LinkEffect::Held) {
+            counts.held += 1;
+            LinkEffect::Held
+        } else {
+            LinkEffect::Slow
         };
         for (fault, _) in link_effects.iter().filter(|(_, active)| *active == most_severe) {
             self.effects.add(*fault, 1);
         }
+    }
+
+    /// Returns whether the seed determines the bytes that two hosts exchange. It does not determine those of TLS.
+    fn has_seeded_bytes(&self, from: &str, to: &str) -> bool {
+        let is_node = |host| cluster::region_of(host).is_some();
+        let is_encrypted = self.uses_tls.load(Ordering::Relaxed) && is_node(from) && is_node(to);
+        let has_unseeded_host = lock(&self.unseeded_hosts).iter().any(|host| host == from || host == to);
+        !is_encrypted && !has_unseeded_host
     }
 
     /// Returns the loss, duplication and reordering faults on one direction of a link.
@@ -237,17 +265,17 @@ pub(crate) struct SimNetwork {
 impl SimNetwork {
     /// Wraps a new TCP stream. `port` is the server's port, which shows whether the connection is between nodes.
     fn wrap_stream(&self, stream: Stream, port: u16) -> BoxStream {
+        let carries_plain_frames = port == PEER_PORT && !self.shared.uses_tls.load(Ordering::Relaxed);
         Box::new(SimStream {
             local_addr: stream.local_addr,
             peer_addr: stream.peer_addr,
             peer: stream.peer.clone(),
             stream,
-            inbound: Inbound::new(port == PEER_PORT && !self.shared.uses_tls.load(Ordering::Relaxed)),
+            inbound: Inbound::new(carries_plain_frames),
             sleep: None,
             throttled: Vec::new(),
             throttle: Throttle::default(),
             host: self.host.clone(),
-
             network: self.shared.clone(),
             opened_ms: self.time.ms(),
             time: self.time.clone(),
@@ -258,7 +286,8 @@ impl SimNetwork {
 impl Network for SimNetwork {
     fn listen<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
-            let listener = self.shared.tcp.listen(&self.host, host_and_port(addr)?.1)?;
+            let (_, port) = host_and_port(addr)?;
+            let listener = self.shared.tcp.listen(&self.host, port)?;
             let network = Self { host: self.host.clone(), shared: self.shared.clone(), time: self.time.clone() };
             Ok(Box::new(SimListener { listener, network }) as Box<dyn Listener>)
         })
@@ -275,11 +304,14 @@ impl Network for SimNetwork {
     }
 }
 
+/// Splits an address such as `node-1:4600`.
 fn host_and_port(addr: &str) -> io::Result<(&str, u16)> {
-    let parts = addr.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
-    parts.ok_or_else(|| io::ErrorKind::InvalidInput.into())
+    let (host, port) = addr.rsplit_once(':').ok_or(io::ErrorKind::InvalidInput)?;
+    let port = port.parse().map_err(|_| io::ErrorKind::InvalidInput)?;
+    Ok((host, port))
 }
 
+/// A listening socket whose connections are `SimStream`s.
 struct SimListener {
     listener: ListenSocket,
     network: SimNetwork,
@@ -311,6 +343,7 @@ struct SimStream {
     throttle: Throttle,
     /// The timer that wakes the reader when delayed data is due.
     sleep: Option<Pin<Box<Sleep>>>,
+    /// The names of this end's host and of the other end's.
     host: Arc<str>,
     peer: Arc<str>,
     network: Arc<SharedNetwork>,
@@ -319,6 +352,7 @@ struct SimStream {
 }
 
 impl SimStream {
+    /// Reports to the message recorder that this many bytes have been read.
     fn record_read(&self, bytes: usize) {
         let direction = (self.peer_addr, self.local_addr);
         self.network.message_recorder.record_read(self.time.ms(), direction, bytes);
@@ -338,9 +372,11 @@ impl AsyncRead for SimStream {
         if this.half_open_fault().is_some() {
             return Poll::Pending;
         }
+
         let faults = this.network.inbound_faults(&this.peer, &this.host);
         let is_undisturbed = faults == InboundFaults::default() && this.inbound.is_empty();
         let (limiting_faults, limits) = this.network.limits(&this.peer, &this.host);
+
         // Without faults or buffered data, read directly. Traffic between nodes always goes through `inbound`, which
         // must follow the frame boundaries in case a fault begins later.
         if is_undisturbed && limits.is_empty() && this.throttled.is_empty() && !this.inbound.between_nodes {
@@ -349,6 +385,7 @@ impl AsyncRead for SimStream {
             this.record_read(buf.filled().len() - before);
             return polled;
         }
+
         loop {
             // Return as many of the throttled bytes as the bandwidth limits allow.
             if !this.throttled.is_empty() {
@@ -362,6 +399,7 @@ impl AsyncRead for SimStream {
                 }
                 return Poll::Ready(Ok(()));
             }
+
             // Take the bytes that are due from `inbound`. Under a bandwidth limit, they must pass the throttle first.
             let due_at = match this.inbound.read_due(buf.remaining(), Instant::now()) {
                 Ok(bytes) if !limits.is_empty() && !bytes.is_empty() => {
@@ -375,6 +413,7 @@ impl AsyncRead for SimStream {
                 Err(None) if this.inbound.ended => return Poll::Ready(Ok(())),
                 Err(due_at) => due_at,
             };
+
             // Nothing is due, so read from the connection into `inbound`, even while a retransmission is pending.
             if !this.inbound.ended {
                 let mut space = [MaybeUninit::uninit(); SEGMENT_BYTES];
@@ -394,6 +433,7 @@ impl AsyncRead for SimStream {
                     Poll::Pending => {}
                 }
             }
+
             // Nothing has arrived either. If data is delayed, set a timer for the time at which it is due.
             let Some(until) = due_at else {
                 return Poll::Pending;
@@ -414,9 +454,10 @@ impl AsyncWrite for SimStream {
             self.network.effects.add(fault, 1);
         } else if !bytes.is_empty() {
             self.stream.send(bytes)?;
-            let (ms, recorder) = (self.time.ms(), &self.network.message_recorder);
-            self.network.record_segment(ms, &self.host, &self.peer, bytes);
-            recorder.record_write(ms, [&self.host, &self.peer], (self.local_addr, self.peer_addr), bytes);
+            let now_ms = self.time.ms();
+            let direction = (self.local_addr, self.peer_addr);
+            self.network.record_segment(now_ms, &self.host, &self.peer, bytes);
+            self.network.message_recorder.record_write(now_ms, [&self.host, &self.peer], direction, bytes);
         }
         Poll::Ready(Ok(bytes.len()))
     }

@@ -1,5 +1,9 @@
 //! A simulated machine that runs one node: its disk, its clocks and the node's process.
 //!
+//! A `Machine` survives crashes, and each *boot* starts a new process on it. `Machine::run_node` is that process. While
+//! it is up, the run observes and controls the node through the `NodeHandle` in `Machine::process`. A crash drops the
+//! process and its handle, and the next boot finds only what is on the disk.
+//!
 //! Each boot builds the node with `RunningNode::assemble` from `keyrum-node`, the function that also builds a real
 //! node. A simulated node therefore runs the same startup checks as a real one. It writes its audit records to memory.
 //!
@@ -51,6 +55,7 @@ pub(crate) struct Machine {
     /// process does only one run.
     pub(crate) disk_latency: &'static SimulatedDiskLatency,
     pub(crate) clock: SimClock,
+    /// The tasks of the node's process.
     pub(crate) tasks: TaskGroup,
     /// Whether any of the machine's tasks ran in the last step. If not, the node is unchanged.
     pub(crate) has_run: Cell<bool>,
@@ -122,8 +127,11 @@ pub(crate) enum ExitReason {
 pub(crate) struct NodeHandle {
     pub(crate) group: Group,
     pub(crate) service: Service,
+    /// Detects the Raft events that can trigger a fault.
     pub(crate) events: RaftEvents,
+    /// The index of the last log entry that the node has applied.
     pub(crate) applied: watch::Receiver<LogIndex>,
+    /// The leader that the node follows.
     pub(crate) leader: watch::Receiver<Option<NodeId>>,
     /// Sends actions to the node, each with the number of the fault that it belongs to, if any.
     pub(crate) actions: mpsc::UnboundedSender<(Option<usize>, AdminAction)>,
@@ -212,9 +220,12 @@ impl Machine {
         let boot = {
             let mut process = self.process.borrow_mut();
             process.boots += 1;
-            (process.running, process.exit) = (None, None);
+            process.running = None;
+            process.exit = None;
             process.boots
         };
+
+        // `started` owns the node, and lives until this function returns.
         let started = self.start(boot).await;
         let exit = match &started {
             Err(reason) => ExitReason::Refused(reason.clone()),
@@ -222,6 +233,7 @@ impl Machine {
                 let service = node.service.clone();
                 let group = service.group().clone();
                 self.cluster.trace.line(&self.location.host(), format_args!("is up, boot {boot}"));
+
                 let (actions, action_receiver) = mpsc::unbounded_channel();
                 // Report the initial value as a change too, because the stored vote may already name a leader.
                 let mut leader = group.leader();
@@ -234,6 +246,7 @@ impl Machine {
                     group: group.clone(),
                     service: service.clone(),
                 });
+
                 let reason = tokio::select! {
                     reason = group.stopped() => reason,
                     () = self.perform_actions(&service, action_receiver) => group.stopped().await,
@@ -241,6 +254,7 @@ impl Machine {
                 ExitReason::Stopped(reason.to_string())
             }
         };
+
         self.cluster.trace.line(&self.location.host(), format_args!("{exit:?}"));
         self.process.borrow_mut().exit = Some(exit);
         if self.awaits_disk_space() {
@@ -261,20 +275,22 @@ impl Machine {
         service: &Service,
         mut actions: mpsc::UnboundedReceiver<(Option<usize>, AdminAction)>,
     ) {
-        let effects = &self.cluster.effects;
         while let Some((fault, action)) = actions.recv().await {
-            let count_effect = move |effects: &EffectCounts| {
+            let group = service.group().clone();
+            let effects = self.cluster.effects.clone();
+            let count_effect = move || {
                 if let Some(fault) = fault {
                     effects.add(fault, 1);
                 }
             };
-            let (group, task_effects) = (service.group().clone(), effects.clone());
+
+            // An arm that continues the loop writes no result to the trace.
             let result = match action {
                 // Snapshots can take long, so they run in their own tasks.
                 AdminAction::Snapshot => {
                     keyrum_runtime::spawn(async move {
                         if group.snapshot().await.is_ok() {
-                            count_effect(&task_effects);
+                            count_effect();
                         }
                     });
                     continue;
@@ -282,7 +298,7 @@ impl Machine {
                 AdminAction::ForgetPast => {
                     keyrum_runtime::spawn(async move {
                         if group.snapshot_and_purge_log().await.is_ok() {
-                            count_effect(&task_effects);
+                            count_effect();
                         }
                     });
                     continue;
@@ -304,8 +320,9 @@ impl Machine {
                     proposed.map(|result| format!("{:?}", result.outcome)).map_err(|error| error.to_string())
                 }
             };
+
             if result.is_ok() {
-                count_effect(effects);
+                count_effect();
             }
             self.cluster.trace.line(&self.location.host(), format_args!("an order: {result:?}"));
         }
@@ -313,19 +330,21 @@ impl Machine {
 
     /// Assembles the node for the boot with this number. Returns the error's text if a startup check fails.
     async fn start(&self, boot: u64) -> Result<RunningNode, String> {
-        let started = RunningNode::assemble(self.blueprint(boot)?).await;
-        started.map_err(|error| error.to_string())
+        RunningNode::assemble(self.blueprint(boot)?).await.map_err(|error| error.to_string())
     }
 
     /// Returns the keyring in the machine's domain key file, which reflects the versions that earlier boots added or
     /// destroyed.
     fn stored_keyring(&self) -> DomainKeyring {
         let stored = |version| self.domain_keys.get(version).ok().flatten();
-        let keyring = first_domain_key(self.cluster.seed, self.location.region);
+
         // A keyring cannot be empty, so it starts with the first version. If the file no longer has that version, it is
         // removed once a later version has been added.
-        let later_versions = FIRST_DOMAIN_KEY_VERSION + 1..DOMAIN_KEY_VERSIONS_MAX;
-        for (version, secret) in later_versions.filter_map(|version| Some((version, stored(version)?))) {
+        let keyring = first_domain_key(self.cluster.seed, self.location.region);
+        for version in FIRST_DOMAIN_KEY_VERSION + 1..DOMAIN_KEY_VERSIONS_MAX {
+            let Some(secret) = stored(version) else {
+                continue;
+            };
             keyring.add(version, secret.into());
             if stored(FIRST_DOMAIN_KEY_VERSION).is_none() && keyring.activate(version) {
                 keyring.remove(FIRST_DOMAIN_KEY_VERSION);

@@ -1,13 +1,15 @@
 //! The planted bugs: deliberate defects that a test enables to prove that the lab detects them.
-//! `docs/development/planted-bugs.md` lists them.
+//! `docs/development/planted-bugs.md` lists them. `tests/sim/planted.rs` passes one to a run as
+//! `SimOptions::planted_bug`. For example, with `lying-disks` a power loss takes acknowledged writes with it, so that
+//! run must fail, while the same run without the bug must pass.
 //!
 //! The defects in production code are compiled into every build in which `keyrum-types` has debug assertions, so the
 //! simulator's tests reuse the crates that were built for the other tests. A Cargo feature would compile every crate
 //! twice, and `cargo test --workspace` would also enable it in the `keyrum` binary that the other tests run.
 //!
-//! In a debug build, each defect has a thread-local switch that is off by default. `xtask/tidy/planted_bugs.rs` verifies
-//! that only the simulator sets these switches. In a release build, the condition that guards each defect is the
-//! constant `false`, which a compile-time assertion enforces.
+//! In a debug build, each defect has a thread-local switch that is off by default. `xtask/tidy/planted_bugs.rs`
+//! verifies that only the simulator sets these switches. In a release build, the condition that guards each defect is
+//! the constant `false`, which a compile-time assertion enforces.
 //!
 //! Trade-off: the simulations that look for planted bugs run slower, lightly optimized code (`opt-level = 1`). We would
 //! reconsider this design if finding a bug took thousands of seeds.
@@ -64,20 +66,18 @@ impl PlantedBug {
     /// Returns all planted bugs that the lab must detect. `DamagedSnapshots` is omitted: it is only the fault that
     /// exposes `DigestSkipped`, and correct code tolerates it.
     pub fn all() -> impl Iterator<Item = Self> {
-        let all = NAMES.iter().map(|(_, planted)| *planted);
-        all.filter(|planted| *planted != in_code(Bug::DamagedSnapshots))
+        NAMES.iter().map(|(_, bug)| *bug).filter(|bug| *bug != in_code(Bug::DamagedSnapshots))
     }
 
     /// Returns the bug's name on the command line.
     pub fn name(self) -> &'static str {
-        let entry = NAMES.iter().find(|(_, planted)| *planted == self);
-        entry.expect("every bug has a name").0
+        let (name, _) = NAMES.iter().find(|(_, bug)| *bug == self).expect("every bug has a name");
+        name
     }
 
     /// Returns the bug with this [`name`](Self::name).
     pub fn from_name(name: &str) -> Option<Self> {
-        let entry = NAMES.iter().find(|(known, _)| *known == name)?;
-        Some(entry.1)
+        NAMES.iter().find(|(known, _)| *known == name).map(|(_, bug)| *bug)
     }
 
     /// Returns the number of Regions that a run needs to trigger the bug.

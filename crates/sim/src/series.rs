@@ -1,6 +1,8 @@
 //! Aggregates the verdicts of many runs, one for each seed.
+//!
+//! `keyrum lab sim --seeds` adds each run's verdict to a [`Series`] as it arrives, and prints the series at the end. A
+//! *verdict* is the result of one run, and a *finding* is a reason why it did not pass.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -32,8 +34,7 @@ impl Series {
     pub fn add_verdict(&mut self, verdict: &Verdict) -> Option<String> {
         self.regions = self.regions.max(verdict.regions);
         self.simulated_ms += verdict.simulated_ms;
-        let healed = verdict.healed_after_ms.unwrap_or(0);
-        self.longest_healing_ms = self.longest_healing_ms.max(healed);
+        self.longest_healing_ms = self.longest_healing_ms.max(verdict.healed_after_ms.unwrap_or(0));
         self.metrics = sum(&self.metrics, &verdict.figures);
         for (operation, unchecked) in &verdict.unchecked {
             let total = self.unchecked.entry(operation.clone()).or_default();
@@ -41,13 +42,13 @@ impl Series {
             total.parts.extend(unchecked.parts.iter().cloned());
         }
         self.tally.add(verdict.seed, Some(verdict.status));
-        let (first, more) = verdict.findings.split_first()?;
-        let more = match more.len() {
+
+        let (first, others) = verdict.findings.split_first()?;
+        let more = match others.len() {
             0 => String::new(),
-            more => format!(" (and {more} more)"),
+            count => format!(" (and {count} more)"),
         };
-        let (seed, status, replay) = (verdict.seed, verdict.status, verdict.replay_command());
-        Some(format!("seed {seed} {status}: {first}{more}; replay: {replay}"))
+        Some(format!("seed {} {}: {first}{more}; replay: {}", verdict.seed, verdict.status, verdict.replay_command()))
     }
 
     /// Adds a run that ended without a verdict.
@@ -91,9 +92,21 @@ impl Series {
 /// The fault counts by kind of fault. `Display` formats them for a terminal.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FaultTable {
-    /// For each kind: the affected component, the kind's name, the number of faults injected, the number that took
-    /// effect, and their total number of effects.
-    rows: Vec<(&'static str, String, u64, u64, u64)>,
+    rows: Vec<FaultRow>,
+}
+
+/// The counts of one kind of fault. Rows sort by component, and then by kind.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct FaultRow {
+    /// The affected component.
+    component: &'static str,
+    kind: String,
+    /// The number of faults that were injected.
+    began: u64,
+    /// The number of faults that had at least one effect.
+    took_effect: u64,
+    /// The total number of their effects.
+    effects: u64,
 }
 
 /// The column headers.
@@ -101,14 +114,17 @@ const COLUMNS: [&str; 5] = ["component", "fault", "began", "took effect", "effec
 
 impl FaultTable {
     fn from_metrics(metrics: &RunMetrics) -> Self {
-        let row = |(kind, began): (&Cow<'static, str>, &u64)| {
-            let count_in = |counts: &BTreeMap<_, u64>| counts.get(kind).copied().unwrap_or(0);
-            let (took_effect, effects) = (count_in(&metrics.took_effect), count_in(&metrics.effects));
+        let mut rows = Vec::new();
+        for (kind, began) in &metrics.faults {
             let known = FaultKind::ALL.into_iter().find(|known| known.name() == kind);
-            let component = known.map_or("", |kind| kind.component().name());
-            (component, kind.to_string(), *began, took_effect, effects)
-        };
-        let mut rows: Vec<_> = metrics.faults.iter().map(row).collect();
+            rows.push(FaultRow {
+                component: known.map_or("", |known| known.component().name()),
+                kind: kind.to_string(),
+                began: *began,
+                took_effect: metrics.took_effect.get(kind).copied().unwrap_or(0),
+                effects: metrics.effects.get(kind).copied().unwrap_or(0),
+            });
+        }
         rows.sort();
         Self { rows }
     }
@@ -117,7 +133,7 @@ impl FaultTable {
     pub fn markdown(&self) -> String {
         let mut text = format!("| {} |\n", COLUMNS.join(" | "));
         text += "|---|---|---:|---:|---:|\n";
-        for (component, kind, began, took_effect, effects) in &self.rows {
+        for FaultRow { component, kind, began, took_effect, effects } in &self.rows {
             text += &format!("| {component} | {kind} | {began} | {took_effect} | {effects} |\n");
         }
         text
@@ -128,7 +144,7 @@ impl fmt::Display for FaultTable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [component, fault, began, took_effect, effects] = COLUMNS;
         writeln!(f, "  {component:<12}{fault:<18}{began:>8}{took_effect:>13}{effects:>10}")?;
-        for (component, kind, began, took_effect, effects) in &self.rows {
+        for FaultRow { component, kind, began, took_effect, effects } in &self.rows {
             writeln!(f, "  {component:<12}{kind:<18}{began:>8}{took_effect:>13}{effects:>10}")?;
         }
         Ok(())
@@ -137,28 +153,30 @@ impl fmt::Display for FaultTable {
 
 /// Returns the sum of two sets of metrics, field by field. It goes through JSON, so that it need not list the fields.
 fn sum(one: &RunMetrics, other: &RunMetrics) -> RunMetrics {
-    let value = |metrics| serde_json::to_value(metrics).expect("metrics serialize to JSON");
-    let mut all = value(one);
-    add(&mut all, &value(other));
-    serde_json::from_value(all).expect("summed metrics keep their JSON shape")
+    let to_json = |metrics| serde_json::to_value(metrics).expect("metrics serialize to JSON");
+    let mut total = to_json(one);
+    add_numbers(&mut total, &to_json(other));
+    serde_json::from_value(total).expect("summed metrics keep their JSON shape")
 }
 
-/// Adds the numbers in `more` to those in `to`, recursing into objects.
-fn add(to: &mut Value, more: &Value) {
-    match (to, more) {
-        (Value::Object(to), Value::Object(more)) => {
+/// Adds the numbers in `more` to those in `total`, recursing into objects.
+fn add_numbers(total: &mut Value, more: &Value) {
+    match (total, more) {
+        (Value::Object(total), Value::Object(more)) => {
             for (name, more) in more {
-                add(to.entry(name.as_str()).or_insert(Value::from(0)), more);
+                add_numbers(total.entry(name.as_str()).or_insert(Value::from(0)), more);
             }
         }
-        (to, more) => *to = (to.as_u64().unwrap_or(0) + more.as_u64().unwrap_or(0)).into(),
+        (total, more) => *total = (total.as_u64().unwrap_or(0) + more.as_u64().unwrap_or(0)).into(),
     }
 }
 
 impl fmt::Display for Series {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", self.tally)?;
-        let (minutes, wall) = (self.simulated_ms as f64 / 60_000.0, self.wall_time.as_secs_f64());
+
+        let minutes = self.simulated_ms as f64 / 60_000.0;
+        let wall = self.wall_time.as_secs_f64();
         writeln!(
             f,
             "  time: {minutes:.1} simulated minutes in {wall:.1} s ({:.1} simulated minutes per \
@@ -166,6 +184,7 @@ impl fmt::Display for Series {
             minutes / (wall / 60.0),
             self.longest_healing_ms,
         )?;
+
         write_metrics(&self.metrics, self.regions, f)?;
         write_unchecked(&self.unchecked, f)?;
         let digests = self.metrics.digests_compared;
@@ -221,14 +240,17 @@ mod tests {
         assert_eq!(series.exit_code(), 3, "a series without runs must be inconclusive");
         assert_eq!(series.add_verdict(&verdict(4, &[])), None);
         assert_eq!(series.exit_code(), 0);
+
         let line = series.add_verdict(&verdict(5, &["a", "b"])).unwrap();
         assert_eq!(
             line,
             "seed 5 FAILED: a: wrong (and 1 more); replay: keyrum lab sim --seed 5 --region-count 1 \
              --minutes 0.5"
         );
+
         series.add_aborted(6);
         assert_eq!((series.runs(), series.exit_code()), (3, 1));
+
         let text = series.to_string();
         for part in [
             "3 seeds: 1 passed, 1 FAILED (5), 1 ended without a verdict (6)",
@@ -247,12 +269,14 @@ mod tests {
         let mut series = Series::default();
         series.add_verdict(&verdict(4, &[]));
         series.add_verdict(&verdict(5, &[]));
+
         let table = series.fault_table();
         assert_eq!(
             table.markdown(),
             "| component | fault | began | took effect | effects |\n|---|---|---:|---:|---:|\n\
              | consensus | isolate | 9 | 5 | 200 |\n"
         );
+
         let text = table.to_string();
         let last: Vec<_> = text.lines().last().unwrap().split_whitespace().collect();
         assert_eq!(last, ["consensus", "isolate", "9", "5", "200"]);

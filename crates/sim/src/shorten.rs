@@ -1,4 +1,8 @@
-//! Shrinks a failing run to a small subset of its faults, by delta debugging.
+//! Shrinks a failing run to a small subset of its faults, by delta debugging. `keyrum lab sim --shorten` calls it.
+//!
+//! For example, a run has the faults 0 to 3, and fails whenever it has fault 3. The search first tries no faults at
+//! all, which passes. It then omits the first half, and `{2, 3}` still fails. It omits the first half of that, and
+//! `{3}` still fails. Without fault 3 the run passes, so the search ends.
 //!
 //! This relies on the plan being derived from the seed before the run starts, so that omitting one fault does not
 //! change the others.
@@ -30,43 +34,41 @@ pub async fn shorten<F: Future<Output = Option<Verdict>>>(
     run: impl Fn(BTreeSet<usize>) -> F,
     mut on_smaller: impl FnMut(&Verdict, usize),
 ) {
-    let Some(first) = failed.findings.first().filter(|_| failed.status == Status::Failed) else {
+    if failed.status != Status::Failed {
+        return;
+    }
+    let Some(original) = failed.findings.first() else {
         return;
     };
-    // A script must also stop at the same line. Its findings begin with `line N:`.
-    let script_line = |finding: &Finding| {
-        finding.message.split(':').next().filter(|_| finding.check == script::CHECK).map(str::to_owned)
-    };
-    let fails_the_same_way = |verdict: &Verdict| {
-        verdict.status == Status::Failed
-            && verdict
-                .findings
-                .iter()
-                .any(|finding| finding.check == first.check && script_line(finding) == script_line(first))
-    };
+
     let mut remaining: Vec<usize> = match &failed.faults {
         Some(faults) => faults.iter().copied().collect(),
         None => (0..failed.plan.len()).collect(),
     };
-    let (mut chunk_count, mut runs) = (1, 0);
+    let mut chunk_count = 1;
+    let mut runs = 0;
     while !remaining.is_empty() {
+        // Each candidate omits one chunk.
         let chunk_size = remaining.len().div_ceil(chunk_count);
         let without = |chunk: &[usize]| -> BTreeSet<usize> {
-            let others = remaining.iter().filter(|number| !chunk.contains(number));
-            others.copied().collect()
+            remaining.iter().copied().filter(|number| !chunk.contains(number)).collect()
         };
         let candidates: Vec<BTreeSet<usize>> = remaining.chunks(chunk_size).map(without).collect();
+
+        // Find the first candidate that still fails.
         let mut shorter = None;
         for batch in candidates.chunks(parallelism.max(1)) {
             let verdicts = join_all(batch.iter().cloned().map(&run)).await;
             runs += batch.len();
-            let verdicts = verdicts.into_iter().zip(batch);
-            let mut verdicts = verdicts.filter_map(|(verdict, faults)| Some((verdict?, faults)));
-            shorter = verdicts.find(|(verdict, _)| fails_the_same_way(verdict));
+            shorter = verdicts.into_iter().zip(batch).find_map(|(verdict, faults)| match verdict {
+                Some(verdict) if fails_like(&verdict, original) => Some((verdict, faults)),
+                _ => None,
+            });
             if shorter.is_some() {
                 break;
             }
         }
+
         // After a success, continue from the smaller set with one chunk fewer. Otherwise halve the chunk size, until
         // chunks are single faults.
         match shorter {
@@ -79,6 +81,17 @@ pub async fn shorten<F: Future<Output = Option<Verdict>>>(
             None => chunk_count = (chunk_count * 2).min(remaining.len()),
         }
     }
+}
+
+/// Returns whether a run failed the check that reported `original`. A script must also have stopped at the same line.
+fn fails_like(verdict: &Verdict, original: &Finding) -> bool {
+    let is_alike = |finding: &Finding| finding.check == original.check && script_line(finding) == script_line(original);
+    verdict.status == Status::Failed && verdict.findings.iter().any(is_alike)
+}
+
+/// Returns the `line N` with which a script's finding begins, or `None` for any other finding.
+fn script_line(finding: &Finding) -> Option<&str> {
+    if finding.check == script::CHECK { finding.message.split(':').next() } else { None }
 }
 
 #[cfg(test)]
@@ -136,6 +149,7 @@ mod tests {
                 };
                 ready(Some(verdict(Some(faults), check)))
             };
+
             let mut last = None;
             let failed = verdict(None, Some("lost"));
             let parallelism = 2;

@@ -1,9 +1,14 @@
 //! Switches safety mechanisms off on simulated nodes, and counts their *skips*: the occasions on which they would have
 //! acted.
 //!
+//! For example, `keyrum lab sim --without pre-vote` shows what the pre-vote protects against. The run's setup creates
+//! one `SwitchedOff`, and each node receives `Switches` that lead to it. Production code asks them whether a mechanism
+//! is off, and reports each skip. A run is inconclusive if a mechanism that is off has no skips. The switches also
+//! carry the scenario's limits on the size of batches.
+//!
 //! A run with a script keeps its mechanisms until the script begins, so that it starts from the same cluster as the run
-//! with them. The state machine's mechanisms are off from the start, because nodes apply an entry at different times and
-//! must decide it alike.
+//! with them. The state machine's mechanisms are off from the start, because nodes apply an entry at different times
+//! and must decide it alike.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -21,6 +26,7 @@ use crate::cluster::NodeLocation;
 /// The mechanisms that are off in a run, and their skips.
 pub(crate) struct SwitchedOff {
     mechanisms: BTreeSet<Mechanism>,
+    /// When the mechanisms outside the state machine go off. It is 0 without a script.
     script_begins_ms: u64,
     time: SimTime,
     skips: Mutex<Skips>,
@@ -44,6 +50,7 @@ impl SwitchedOff {
         })
     }
 
+    /// Returns whether every mechanism is on.
     pub(crate) fn is_empty(&self) -> bool {
         self.mechanisms.is_empty()
     }
@@ -62,11 +69,13 @@ impl SwitchedOff {
         lock(&self.skips).counts.clone()
     }
 
+    /// Returns which nodes have skipped which mechanisms since the last call.
     pub(crate) fn take_recent_skips(&self) -> BTreeSet<(NodeLocation, Mechanism)> {
         std::mem::take(&mut lock(&self.skips).recent)
     }
 }
 
+/// One node's view of the run's switches.
 struct NodeSwitchboard {
     run: Arc<SwitchedOff>,
     node: NodeLocation,
@@ -75,8 +84,8 @@ struct NodeSwitchboard {
 
 impl Switchboard for NodeSwitchboard {
     fn is_off(&self, mechanism: Mechanism) -> bool {
-        let run = &self.run;
-        run.mechanisms.contains(&mechanism) && (is_in_state_machine(mechanism) || run.time.ms() >= run.script_begins_ms)
+        let has_script_begun = self.run.time.ms() >= self.run.script_begins_ms;
+        self.run.mechanisms.contains(&mechanism) && (is_in_state_machine(mechanism) || has_script_begun)
     }
 
     fn batch_max(&self, batch: Batch) -> Option<usize> {
@@ -99,6 +108,7 @@ impl fmt::Debug for NodeSwitchboard {
     }
 }
 
+/// Returns whether a mechanism takes part in applying a log entry.
 fn is_in_state_machine(mechanism: Mechanism) -> bool {
     use Mechanism::*;
     match mechanism {

@@ -2,6 +2,16 @@
 //!
 //! Two runs with the same seed write the same bytes. The trace contains the simulator's actions and observations, the
 //! nodes' log messages at level info and above, and, every simulated second, a checksum of all network traffic.
+//!
+//! A line has the simulated time in seconds, a source and a message:
+//!
+//! ```text
+//!     5.120 node-2    crashes, unsynced writes: KeepAll
+//! ```
+//!
+//! The simulator writes its own lines with `Trace::line`. The nodes log through `tracing`, whose subscriber must be
+//! thread-safe and so cannot hold the `Trace`. `TraceSubscriber` therefore collects their messages in a `LogBuffer`,
+//! and they are written with the source `says`, before the next line or at the end of the step.
 
 use std::cell::RefCell;
 use std::fmt::{self, Write as _};
@@ -19,11 +29,13 @@ use crate::clock_and_entropy::SimTime;
 
 /// Writes the trace. Clones share the trace.
 #[derive(Clone)]
-pub(crate) struct Trace(Rc<RefCell<Inner>>);
+pub(crate) struct Trace(Rc<RefCell<TraceWriter>>);
 
-struct Inner {
+struct TraceWriter {
     time: SimTime,
-    writer: Option<Box<dyn Write>>,
+    /// The destination of the lines. Without one, they are only counted and added to the checksum.
+    output: Option<Box<dyn Write>>,
+    /// The first error of `output`, after which nothing more is written to it.
     write_error: Option<std::io::Error>,
     checksum: Checksum,
     lines: u64,
@@ -35,9 +47,15 @@ struct Inner {
 pub(crate) struct LogBuffer(Arc<Mutex<Vec<String>>>);
 
 impl Trace {
-    pub(crate) fn new(time: SimTime, writer: Option<Box<dyn Write>>) -> Self {
-        let (checksum, messages) = (Checksum::default(), LogBuffer::default());
-        Self(Rc::new(RefCell::new(Inner { time, writer, write_error: None, checksum, lines: 0, messages })))
+    pub(crate) fn new(time: SimTime, output: Option<Box<dyn Write>>) -> Self {
+        Self(Rc::new(RefCell::new(TraceWriter {
+            time,
+            output,
+            write_error: None,
+            checksum: Checksum::default(),
+            lines: 0,
+            messages: LogBuffer::default(),
+        })))
     }
 
     /// Returns the buffer that collects the log messages of the code under test.
@@ -47,9 +65,9 @@ impl Trace {
 
     /// Writes one line with the current time, the source and a message.
     pub(crate) fn line(&self, source: &str, message: impl fmt::Display) {
-        let mut inner = self.0.borrow_mut();
-        inner.write_buffered_logs();
-        inner.write(source, &message);
+        let mut writer = self.0.borrow_mut();
+        writer.write_buffered_logs();
+        writer.write(source, &message);
     }
 
     /// Writes the buffered log messages, with the current time.
@@ -59,19 +77,20 @@ impl Trace {
 
     /// Writes the buffered log messages. Returns the number of lines in the trace and their checksum.
     pub(crate) fn finish(&self) -> std::io::Result<(u64, u64)> {
-        let mut inner = self.0.borrow_mut();
-        inner.write_buffered_logs();
-        if let Some(writer) = &mut inner.writer {
-            writer.flush()?;
+        let mut writer = self.0.borrow_mut();
+        writer.write_buffered_logs();
+        if let Some(output) = &mut writer.output {
+            output.flush()?;
         }
-        match inner.write_error.take() {
+
+        match writer.write_error.take() {
             Some(error) => Err(error),
-            None => Ok((inner.lines, inner.checksum.value())),
+            None => Ok((writer.lines, writer.checksum.value())),
         }
     }
 }
 
-impl Inner {
+impl TraceWriter {
     fn write_buffered_logs(&mut self) {
         let waiting = std::mem::take(&mut *lock(&self.messages.0));
         for message in waiting {
@@ -84,9 +103,10 @@ impl Inner {
         let line = format!("{:>5}.{:03} {source:<9} {message}\n", ms / 1000, ms % 1000);
         self.checksum.add(line.as_bytes());
         self.lines += 1;
-        if let Some(writer) = &mut self.writer
+
+        if let Some(output) = &mut self.output
             && self.write_error.is_none()
-            && let Err(error) = writer.write_all(line.as_bytes())
+            && let Err(error) = output.write_all(line.as_bytes())
         {
             self.write_error = Some(error);
         }
@@ -97,6 +117,7 @@ impl Inner {
 pub(crate) struct TraceSubscriber(pub(crate) LogBuffer);
 
 impl TraceSubscriber {
+    /// Returns whether this is a log message of Keyrum's own crates, at level info or above. Spans are ignored.
     fn accepts(metadata: &Metadata<'_>) -> bool {
         metadata.is_event() && *metadata.level() <= Level::INFO && metadata.target().starts_with("keyrum")
     }
@@ -122,7 +143,8 @@ impl Subscriber for TraceSubscriber {
     fn event(&self, event: &Event<'_>) {
         let mut text = event.metadata().level().to_string();
         event.record(&mut FieldFormatter(&mut text));
-        lock(&self.0.0).push(text);
+        let LogBuffer(messages) = &self.0;
+        lock(messages).push(text);
     }
 
     fn enter(&self, _: &span::Id) {}

@@ -1,7 +1,9 @@
-//! Chooses the settings that a run's scenario leaves open.
+//! Chooses the settings that a run's scenario leaves open. The run's setup calls `Tuning::choose` once, and all nodes
+//! and clients use the result.
 //!
-//! A search varies them by seed, because some bugs show only with frequent snapshots or under light traffic. A run that
-//! measures uses the settings of real nodes instead, so that its results predict theirs.
+//! A search for bugs varies the settings by seed, because some bugs show only with frequent snapshots or under light
+//! traffic. For example, one seed takes a snapshot every 20 log entries, and another every 2,000. A run that *measures*
+//! (`--measure`) uses the settings of real nodes instead, so that its results predict theirs.
 
 use std::collections::BTreeMap;
 
@@ -11,16 +13,18 @@ use keyrum_lab::workload::{Workload, WorkloadKind};
 use keyrum_node::topology::DEFAULT_SNAPSHOT_ENTRIES;
 use keyrum_store::StoreConfig;
 
-/// The default size of a node's cache of log entries. It is small, so that a follower's catch-up reads the leader's disk
-/// even in a short run.
+/// The default size of a node's cache of log entries. It is small, so that a follower's catch-up reads the leader's
+/// disk even in a short run.
 const LOG_CACHE_BYTES: usize = 16 << 10;
 
 /// The settings of a run's nodes and clients.
 #[derive(Clone)]
 pub(crate) struct Tuning {
+    /// The number of log entries between two snapshots.
     pub(crate) snapshot_every: u64,
     /// The factor by which the clients of `sessions` and `families` lengthen their pauses.
     pub(crate) pause_factor: u32,
+    /// The scenario's settings for the nodes' batches, caches and disks.
     pub(crate) limits: NodeLimits,
     /// The settings that the seed chose, by name.
     pub(crate) randomized: BTreeMap<String, String>,
@@ -28,13 +32,17 @@ pub(crate) struct Tuning {
 }
 
 impl Tuning {
+    /// Returns the scenario's settings, completed by the seed's choices or, if the run `measures`, by the defaults.
     pub(crate) fn choose(
         rng: &mut SeededRng,
         scenario: Option<&Scenario>,
         workloads: &[Workload],
         measures: bool,
     ) -> Self {
-        let (snapshot_every, pause_factor) = (rng.pick(&[20, 50, 150, 500, 2_000]), rng.pick(&[1, 1, 3, 8]));
+        // Both are drawn even if they are not used, so the later draws from `rng` do not depend on the settings.
+        let snapshot_every = rng.pick(&[20, 50, 150, 500, 2_000]);
+        let pause_factor = rng.pick(&[1, 1, 3, 8]);
+
         let configured = scenario.and_then(|scenario| scenario.topology.snapshot_every());
         let mut tuning = Self {
             snapshot_every: configured.unwrap_or(DEFAULT_SNAPSHOT_ENTRIES),
@@ -43,10 +51,12 @@ impl Tuning {
             randomized: BTreeMap::new(),
             measures,
         };
+
         if !measures && configured.is_none() {
             tuning.snapshot_every = snapshot_every;
             tuning.randomized.insert("snapshot_every".to_owned(), snapshot_every.to_string());
         }
+
         let sets_pause = scenario.into_iter().flat_map(Scenario::workload_tables).any(|table| table.pause.is_some());
         let is_paced = |workload: &Workload| matches!(workload.kind, WorkloadKind::Sessions | WorkloadKind::Families);
         if !measures && !sets_pause && workloads.iter().any(is_paced) {
@@ -56,11 +66,11 @@ impl Tuning {
         tuning
     }
 
-    /// Returns the settings of a node's store.
+    /// Returns the settings of a node's store. A scenario can lower the limits of a real node, but not raise them.
     pub(crate) fn store_config(&self) -> StoreConfig {
         let real = StoreConfig::default();
-        let cache_bytes = if self.measures { real.recent_bytes_max } else { LOG_CACHE_BYTES };
-        let cache_bytes = self.limits.log_cache_bytes.map_or(cache_bytes, usize::from);
+        let default_cache_bytes = if self.measures { real.recent_bytes_max } else { LOG_CACHE_BYTES };
+        let cache_bytes = self.limits.log_cache_bytes.map_or(default_cache_bytes, usize::from);
         let segment_bytes = self.limits.segment_bytes.map_or(u64::MAX, |bytes| bytes.get() as u64);
         StoreConfig {
             recent_bytes_max: cache_bytes.min(real.recent_bytes_max),

@@ -1,11 +1,15 @@
 //! The result of one run, and its text report.
+//!
+//! `run.rs` fills in a [`Verdict`]. `keyrum lab sim` prints it, or passes it as JSON to the process that combines many
+//! runs. A *finding* is a reason why the run did not pass. A run is *inconclusive* if no check failed, but it did not
+//! test what it should have, for example because a fault never took effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use keyrum_lab::conclusion::Conclusion;
 use keyrum_lab::experiment::{Status, Unchecked, describe_unchecked};
-use keyrum_lab::formatting::shell_quote;
+use keyrum_lab::formatting::{count, list, shell_quote};
 use keyrum_lab::measure::{FaultImpact, Measurements, impact_table};
 use keyrum_lab::mechanisms::describe_skips;
 use keyrum_lab::state_checks::Finding;
@@ -89,18 +93,16 @@ impl Verdict {
 
     /// Returns the command line that replays this run.
     pub fn replay_command(&self) -> String {
-        let (seed, minutes) = (self.seed, self.minutes);
+        let Self { seed, minutes, regions, .. } = self;
         let mut command = match &self.scenario {
             Some(file) => {
                 let file = shell_quote(file);
                 format!("keyrum lab sim --seed {seed} --scenario {file} --minutes {minutes}")
             }
             None if self.swarm => format!("keyrum lab sim --seed {seed}"),
-            None => {
-                let regions = self.regions;
-                format!("keyrum lab sim --seed {seed} --region-count {regions} --minutes {minutes}")
-            }
+            None => format!("keyrum lab sim --seed {seed} --region-count {regions} --minutes {minutes}"),
         };
+
         if self.scenario.is_none() && !self.swarm && self.nodes != DEFAULT_NODES {
             command += &format!(" --nodes {}", self.nodes);
         }
@@ -124,6 +126,20 @@ impl Verdict {
         }
         command
     }
+
+    /// Writes the faults of the plan that were selected, unless the run had all of them.
+    fn write_selected_faults(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Some(selected) = &self.faults else {
+            return Ok(());
+        };
+        writeln!(f, "  the plan has {}; {} selected", count(self.plan.len(), "fault", "faults"), selected.len())?;
+        for (number, planned) in self.plan.iter().enumerate() {
+            if selected.contains(&number) {
+                writeln!(f, "    #{number} {planned}")?;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Formats fault numbers as the value of the `--faults` option.
@@ -137,25 +153,19 @@ pub fn format_fault_numbers(faults: &BTreeSet<usize>) -> String {
 
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (status, reasons) = (self.status, self.findings.clone());
-        self.timeline.iter().try_for_each(|row| writeln!(f, "{row}"))?;
-        writeln!(f, "seed {}: {status}", self.seed)?;
-        f.write_str(&Conclusion { status, reasons }.format_reasons())?;
+        // The result.
+        for row in &self.timeline {
+            writeln!(f, "{row}")?;
+        }
+        writeln!(f, "seed {}: {}", self.seed, self.status)?;
+        f.write_str(&Conclusion { status: self.status, reasons: self.findings.clone() }.format_reasons())?;
+
+        // The settings and faults that the run had.
         let settings = self.randomized.iter().map(|(name, value)| format!("; {name}: {value}"));
         writeln!(f, "  randomized: timing{}", String::from_iter(settings))?;
-        if let Some(faults) = &self.faults {
-            writeln!(
-                f,
-                "  the plan has {}; {} selected",
-                keyrum_lab::formatting::count(self.plan.len(), "fault", "faults"),
-                faults.len()
-            )?;
-            for (number, planned) in self.plan.iter().enumerate() {
-                if faults.contains(&number) {
-                    writeln!(f, "    #{number} {planned}")?;
-                }
-            }
-        }
+        self.write_selected_faults(f)?;
+
+        // What happened in the run.
         if self.timeline.is_empty() {
             write_metrics(&self.figures, self.regions, f)?;
         } else {
@@ -166,6 +176,7 @@ impl fmt::Display for Verdict {
             writeln!(f, "  without {mechanism}: {}", describe_skips(*skips))?;
         }
         write_unchecked(&self.unchecked, f)?;
+
         let healed = match self.healed_after_ms {
             Some(ms) => format!("recovered after {ms} ms"),
             None => "not recovered".to_owned(),
@@ -182,7 +193,11 @@ impl fmt::Display for Verdict {
             self.simulated_ms / 1000,
             self.simulated_ms % 1000,
         )?;
-        if let Some(disaster) = self.disaster.filter(|_| self.passed()) {
+
+        // The lines that only some runs have.
+        if let Some(disaster) = self.disaster
+            && self.passed()
+        {
             writeln!(f, "  disaster: recovered from a {disaster}")?;
         }
         if let Some(measurements) = &self.measurements {
@@ -238,20 +253,18 @@ pub(crate) fn write_unchecked(unchecked: &BTreeMap<String, Unchecked>, f: &mut f
     describe_unchecked(unchecked).map_or(Ok(()), |text| writeln!(f, "  not fully checked: {text}"))
 }
 
+/// Writes how many faults of each kind began, and how many triggers fired.
 fn write_fault_metrics(metrics: &RunMetrics, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    let ineffective_suffix = |kind: &str, count: &u64| {
-        let effective = metrics.took_effect.get(kind).copied().unwrap_or(0);
-        match *count - effective.min(*count) {
-            0 => String::new(),
-            ineffective => format!(" ({ineffective} without effect)"),
-        }
-    };
-    let faults: Vec<_> = metrics
-        .faults
-        .iter()
-        .map(|(kind, count)| format!("{count} {kind}{}", ineffective_suffix(kind, count)))
-        .collect();
-    writeln!(f, "  faults: {}", keyrum_lab::formatting::list(faults))?;
+    let mut faults = Vec::new();
+    for (kind, began) in &metrics.faults {
+        let took_effect = metrics.took_effect.get(kind).copied().unwrap_or(0);
+        faults.push(match began.saturating_sub(took_effect) {
+            0 => format!("{began} {kind}"),
+            ineffective => format!("{began} {kind} ({ineffective} without effect)"),
+        });
+    }
+    writeln!(f, "  faults: {}", list(faults))?;
+
     if !metrics.triggers_armed.is_empty() {
         let triggers = metrics.triggers_armed.iter().map(|(event, armed)| {
             let fired = metrics.triggers_fired.get(event).unwrap_or(&0);

@@ -1,5 +1,10 @@
 //! Records the messages that a space-time diagram draws as arrows: the clients' requests, the RPCs of some topics, and
-//! the responses to both.
+//! the responses to both. `message_recorder.rs` passes on every write and read.
+//!
+//! A *space-time diagram* has a line for each node, along which time passes, and an *arrow* for each message between
+//! them. A *topic* is the purpose of an RPC, and each diagram shows only the topics that concern its safety mechanism.
+//! For example, a vote request from node 1 to node 2 becomes one arrow, and is remembered as *open*. The frame that
+//! later travels back on that connection with the same RPC number becomes the arrow of its response.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
@@ -20,7 +25,9 @@ const RESPONSE: u8 = 0;
 
 /// One complete request or response between nodes.
 pub(super) struct Frame {
+    /// The RPC's number, which its response repeats.
     pub(super) number: u64,
+    /// An `RpcKind` for a request. Any other byte marks a response.
     pub(super) kind: u8,
     pub(super) body: Vec<u8>,
 }
@@ -55,12 +62,12 @@ impl ArrowRecorder {
                     && self.topics.contains(&topic)
                 {
                     self.open_rpcs.insert(((to, from), *number), topic);
-                    self.add(Arrow { topic: Some(topic), label, ..request(at_ms, hosts) });
+                    self.add(Arrow { topic: Some(topic), label, ..plain_arrow(at_ms, hosts) });
                 }
             } else if let Some(topic) = self.open_rpcs.remove(&((from, to), *number)) {
-                let label = (*kind == RESPONSE).then(|| describe_response(topic, body));
-                let label = label.flatten().unwrap_or_else(|| "refused".to_owned());
-                self.add(Arrow { topic: Some(topic), label, is_response: true, ..request(at_ms, hosts) });
+                let description = if *kind == RESPONSE { describe_response(topic, body) } else { None };
+                let label = description.unwrap_or_else(|| "refused".to_owned());
+                self.add(Arrow { topic: Some(topic), label, is_response: true, ..plain_arrow(at_ms, hosts) });
             }
         }
         first..self.arrows.len()
@@ -77,13 +84,14 @@ impl ArrowRecorder {
         let first = self.arrows.len();
         if to.port() == API_PORT && bytes.starts_with(b"POST ") {
             self.open_calls.insert((to, from));
-            self.add(request(at_ms, hosts));
+            self.add(plain_arrow(at_ms, hosts));
         } else if self.open_calls.remove(&(from, to)) {
-            self.add(Arrow { is_response: true, ..request(at_ms, hosts) });
+            self.add(Arrow { is_response: true, ..plain_arrow(at_ms, hosts) });
         }
         first..self.arrows.len()
     }
 
+    /// Records that the receiver has read the messages of these arrows.
     pub(super) fn record_arrival(&mut self, at_ms: u64, numbers: Range<usize>) {
         for arrow in &mut self.arrows[numbers] {
             arrow.arrived_ms = Some(at_ms);
@@ -101,8 +109,9 @@ impl ArrowRecorder {
     }
 }
 
-/// Returns a request between two hosts, without a description.
-fn request(sent_ms: u64, hosts: [&str; 2]) -> Arrow {
-    let [from, to] = hosts.map(|host| cluster::region_of(host).map(|_| cluster::display_name(host)));
+/// Returns the arrow of a request from the first host to the second, without a label. An end that is not a node has no
+/// name.
+fn plain_arrow(sent_ms: u64, hosts: [&str; 2]) -> Arrow {
+    let [from, to] = hosts.map(|host| cluster::region_of(host).is_some().then(|| cluster::display_name(host)));
     Arrow { sent_ms, arrived_ms: None, from, to, topic: None, is_response: false, label: String::new() }
 }

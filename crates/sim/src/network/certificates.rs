@@ -1,7 +1,12 @@
 //! TLS certificates that expire while nodes run.
 //!
+//! Injecting the fault does nothing, because the run's setup has issued certificates that end at its planned time. For
+//! example, if a Region's certificates are to expire after 10 s and again after 40 s, the first ones last until 10 s.
+//! Clearing the first fault renews them until 40 s, and clearing the second one renews them for the default period.
+//!
 //! Only a run with such a fault uses TLS between its nodes, because the seed cannot control the random numbers of TLS.
-//! The trace omits what depends on them. A signature's length varies too, which can change a run with a bandwidth limit.
+//! The trace omits what depends on them. A signature's length varies too, which can change a run with a bandwidth
+//! limit.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -29,6 +34,7 @@ impl Certificates {
         if expiries.is_empty() {
             return None;
         }
+
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
         let certificates = Self { dir, expiries };
         for location in roster.all() {
@@ -46,8 +52,9 @@ impl Certificates {
 
     /// Replaces a node's certificate with one that lasts until its Region's first expiry at or after `from_ms`, if any.
     fn issue(&self, location: NodeLocation, from_ms: u64) {
-        let mut later = self.expiries.range((location.region, from_ms)..=(location.region, u64::MAX));
-        let validity = later.next().map(|(_, at_ms)| Validity { from: 0, until: (EPOCH_MS + at_ms) / 1000 });
+        let mut later_expiries = self.expiries.range((location.region, from_ms)..=(location.region, u64::MAX));
+        let validity = later_expiries.next().map(|(_, at_ms)| Validity { from: 0, until: (EPOCH_MS + at_ms) / 1000 });
+
         let region = cluster::region(location.region);
         CertRotation::begin(self.dir.path(), CLUSTER)
             .and_then(|rotation| rotation.renew(&region, location.node, validity))

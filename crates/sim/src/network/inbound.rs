@@ -1,4 +1,9 @@
-//! The receiving end of a connection, which applies packet loss, duplication and reordering.
+//! The receiving end of a connection, which applies packet loss, duplication and reordering. A stream of `network.rs`
+//! passes the bytes that TCP delivers to `Inbound::receive`, and takes its reader's bytes from `Inbound::read_due`.
+//!
+//! A *segment* is the data of one write, and a *frame* is one RPC or response between nodes. For example, frames 1 and
+//! 2 arrive together, and a reordering fault picks frame 1. The reader then gets frame 2 at once, and frame 1 between 5
+//! and 60 ms later.
 //!
 //! A lost segment arrives after the delay of a TCP retransmission. TCP itself neither duplicates nor reorders data, so
 //! those two faults apply to whole RPCs and responses between nodes. That happens in practice when an RPC is retried on
@@ -34,12 +39,14 @@ const RETRANSMISSION_TIMEOUT: Duration = Duration::from_millis(200);
 /// The maximum number of consecutive times that one segment is lost.
 const CONSECUTIVE_LOSSES_MAX: u32 = 6;
 
-/// The faults that apply to incoming data. Each is a pair of the fault's number and its probability in percent.
+/// The faults that apply to incoming data. Each is a pair of the fault's number and its probability.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct InboundFaults {
-    /// This probability is in millionths.
+    /// Loses segments. The probability is in millionths.
     pub(crate) lose: Option<(usize, u64)>,
+    /// Duplicates frames. The probability is in percent.
     pub(crate) duplicate: Option<(usize, u64)>,
+    /// Delays frames, so that later ones overtake them. The probability is in percent.
     pub(crate) reorder: Option<(usize, u64)>,
 }
 
@@ -52,6 +59,7 @@ pub(crate) struct Inbound {
     has_handshake: bool,
     /// The received bytes of an incomplete frame.
     partial: Vec<u8>,
+    /// The bytes that the reader gets next.
     ready: VecDeque<u8>,
     /// Delayed frames, with their delivery times. Frames with equal times keep their order.
     delayed: Vec<(Instant, Vec<u8>)>,
@@ -96,10 +104,13 @@ impl Inbound {
                 self.stalled_until = self.stalled_until.max(Some(now + delay));
             }
         }
+
         if !self.between_nodes {
             self.ready.extend(bytes);
             return effects;
         }
+
+        // Queue the frames that are now complete, and keep the rest.
         self.partial.extend_from_slice(bytes);
         let mut complete_bytes = 0;
         while let Some(frame) = first_frame(&self.partial[complete_bytes..]) {
@@ -111,7 +122,8 @@ impl Inbound {
         effects
     }
 
-    /// Queues the complete frame at `range` of `partial`, and may duplicate or delay it.
+    /// Queues the complete frame at `range` of `partial`, and may duplicate or delay it. Adds the numbers of the faults
+    /// that do so to `effects`.
     fn queue_frame(
         &mut self,
         range: std::ops::Range<usize>,
@@ -121,13 +133,18 @@ impl Inbound {
         effects: &mut Vec<usize>,
     ) {
         let frame = &self.partial[range];
-        let is_handshake = !std::mem::replace(&mut self.has_handshake, true);
-        // The handshake and snapshot frames are delivered unchanged.
-        let kind = frame.get(KIND_OFFSET).copied().filter(|_| !is_handshake);
-        let Some(kind) = kind.filter(|kind| !SNAPSHOT.contains(kind)) else {
-            self.ready.extend(frame);
-            return;
+        let is_handshake = !self.has_handshake;
+        self.has_handshake = true;
+
+        let kind = match frame.get(KIND_OFFSET) {
+            Some(kind) if !is_handshake && !SNAPSHOT.contains(kind) => *kind,
+            // The handshake and snapshot frames are delivered unchanged.
+            _ => {
+                self.ready.extend(frame);
+                return;
+            }
         };
+
         if let Some((fault, percent)) = faults.duplicate
             && rng.percent(percent)
         {
@@ -137,6 +154,7 @@ impl Inbound {
             let duplicate_at = now + Duration::from_millis(rng.between(1, delay_ms_max));
             self.delayed.push((duplicate_at, frame.to_vec()));
         }
+
         match faults.reorder {
             Some((fault, percent)) if kind != APPEND && rng.percent(percent) => {
                 effects.push(fault);
@@ -166,13 +184,14 @@ impl Inbound {
             }
             self.stalled_until = None;
         }
-        if self.delayed.iter().any(|(when, _)| *when <= now) {
-            let delayed = std::mem::take(&mut self.delayed).into_iter();
-            let (mut due, delayed): (Vec<_>, Vec<_>) = delayed.partition(|(when, _)| *when <= now);
-            self.delayed = delayed;
-            due.sort_by_key(|(when, _)| *when);
-            due.into_iter().for_each(|(_, frame)| self.ready.extend(frame));
+
+        // Release the delayed frames whose time has come, earliest first.
+        let mut due: Vec<_> = self.delayed.extract_if(.., |(when, _)| *when <= now).collect();
+        due.sort_by_key(|(when, _)| *when);
+        for (_, frame) in due {
+            self.ready.extend(frame);
         }
+
         if self.ready.is_empty() {
             return Err(self.delayed.iter().map(|(when, _)| *when).min());
         }
@@ -205,7 +224,8 @@ mod tests {
 
     /// Returns the RPC numbers of the frames in `bytes`.
     fn numbers(bytes: &[u8]) -> Vec<u64> {
-        let (mut rest, mut numbers) = (bytes, Vec::new());
+        let mut rest = bytes;
+        let mut numbers = Vec::new();
         while let Some(frame) = first_frame(rest) {
             numbers.push(u64::from_be_bytes(frame[LENGTH_BYTES..KIND_OFFSET].try_into().unwrap()));
             rest = &rest[frame.len()..];
@@ -232,7 +252,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn rpcs_are_duplicated_and_reordered_but_snapshots_are_not() {
         let mut rng = SeededRng::new(1, "test");
-        let (mut inbound, now) = (connection(), Instant::now());
+        let mut inbound = connection();
+        let now = Instant::now();
         // `ordinary_kind` has no special treatment, and `snapshot_kind` is in `SNAPSHOT`.
         let (ordinary_kind, snapshot_kind) = (8, 6);
 
@@ -242,6 +263,7 @@ mod tests {
             inbound.receive(part, InboundFaults::default(), now, &mut rng);
         }
         assert_eq!(inbound.read_due(usize::MAX, now), Ok(calls.clone()));
+
         // With half of the frames reordered, every frame still arrives exactly once.
         let reorder = InboundFaults { reorder: Some((REORDER_FAULT, 50)), ..InboundFaults::default() };
         let effects = inbound.receive(&calls, reorder, now, &mut rng);
@@ -253,6 +275,7 @@ mod tests {
         assert!(!arrived.is_sorted());
         arrived.sort_unstable();
         assert_eq!(arrived, Vec::from_iter(1..=40));
+
         // AppendEntries and snapshot frames stay in order, and only AppendEntries frames are duplicated.
         let both =
             InboundFaults { duplicate: Some((DUPLICATE_FAULT, 100)), reorder: Some((REORDER_FAULT, 100)), lose: None };
@@ -264,6 +287,7 @@ mod tests {
             let duplicates = inbound.read_due(usize::MAX, later);
             assert_eq!(duplicates.is_ok(), is_duplicated, "{kind}");
         }
+
         // Delayed frames arrive before the end of the stream.
         inbound.receive(&frame(9, 2), both, now, &mut rng);
         inbound.end();
@@ -274,9 +298,11 @@ mod tests {
     /// Catches a lost segment that arrives without delay, or never.
     #[tokio::test(start_paused = true)]
     async fn a_lost_segment_is_retransmitted() {
-        let (mut inbound, now) = (Inbound::default(), Instant::now());
+        let mut inbound = Inbound::default();
+        let now = Instant::now();
         let lose = InboundFaults { lose: Some((LOSS_FAULT, 1_000_000)), ..InboundFaults::default() };
         let mut rng = SeededRng::new(1, "test");
+
         assert_eq!(inbound.receive(b"GET /", lose, now, &mut rng), [LOSS_FAULT]);
         let Err(Some(until)) = inbound.read_due(99, now) else { panic!("the lost segment arrived without delay") };
         // The segment is lost six times, and the timeout doubles each time: 1 + 2 + ... + 32 = 63.

@@ -1,11 +1,16 @@
-//! Computes the state of every network link from the active faults, which can overlap.
+//! Computes the state of every network link from the active faults, which can overlap. A *link* is the path between two
+//! hosts. Fault injection keeps the table up to date, and the liveness checks read it to learn who can reach whom.
+//!
+//! For example, one fault delays the link between two nodes by 50 ms, and a second one drops its traffic. The link then
+//! carries nothing. Once the second fault is cleared, the link is slow again, and not healthy. That is why every change
+//! recomputes all links from the faults that remain.
 
 use std::collections::BTreeMap;
 
 use keyrum_lab::scenario::{Direction, Rate};
 
 use crate::network::tcp::Route;
-use crate::network::{LinkEffect, SharedNetwork};
+use crate::network::{ActiveLinkEffect, LinkEffect, SharedNetwork};
 
 /// The effect of a fault on the link between two hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,6 +36,33 @@ impl LinkFault {
     pub(crate) fn blocks_traffic(self) -> bool {
         matches!(self, Self::Drop | Self::Hold)
     }
+
+    /// Returns the fault as the network's streams see it.
+    fn effect(self) -> LinkEffect {
+        match self {
+            Self::Drop => LinkEffect::Dropped,
+            Self::Hold => LinkEffect::Held,
+            Self::Slow { .. } => LinkEffect::Slow,
+            Self::Limit(rate) => LinkEffect::Limited(rate),
+            Self::Lose(per_million) => LinkEffect::Lost(per_million),
+            Self::Duplicate(percent) => LinkEffect::Duplicated(percent),
+            Self::Reorder(percent) => LinkEffect::Reordered(percent),
+        }
+    }
+
+    /// Adds the fault to the state of one direction of a link. Of several delays, the longest applies.
+    fn add_to(self, route: &mut Route) {
+        match self {
+            Self::Drop => route.is_cut = true,
+            Self::Hold => route.is_held = true,
+            Self::Slow { by_ms, jitter_ms } => {
+                route.latency_ms = route.latency_ms.max(Some(by_ms));
+                route.jitter_ms = route.jitter_ms.max(jitter_ms);
+            }
+            // The receiving stream applies these.
+            Self::Lose(_) | Self::Duplicate(_) | Self::Reorder(_) | Self::Limit(_) => {}
+        }
+    }
 }
 
 /// A fault on the link between two hosts.
@@ -40,6 +72,24 @@ pub(crate) struct FaultedLink {
     /// The affected traffic, as seen from `near`.
     pub(crate) direction: Direction,
     pub(crate) fault: LinkFault,
+}
+
+impl FaultedLink {
+    /// Returns whether this is the link between two hosts, given in any order.
+    fn connects(&self, a: &str, b: &str) -> bool {
+        (self.near == a && self.far == b) || (self.near == b && self.far == a)
+    }
+
+    /// Returns the sender and the receiver of each affected direction.
+    fn affected_directions(&self) -> Vec<(&String, &String)> {
+        let outbound = (&self.near, &self.far);
+        let inbound = (&self.far, &self.near);
+        match self.direction {
+            Direction::Out => vec![outbound],
+            Direction::In => vec![inbound],
+            Direction::Both => vec![outbound, inbound],
+        }
+    }
 }
 
 /// The active link faults, by fault number, and the link states that result from them.
@@ -66,40 +116,23 @@ impl LinkFaultTable {
 
     /// Returns the active faults between two hosts, in either direction.
     pub(crate) fn between<'l>(&'l self, a: &'l str, b: &'l str) -> impl Iterator<Item = LinkFault> + 'l {
-        let link_faults = self.faults.values().flatten();
-        let matching =
-            link_faults.filter(move |link| (link.near == a && link.far == b) || (link.near == b && link.far == a));
-        matching.map(|link| link.fault)
+        self.faults.values().flatten().filter(move |link| link.connects(a, b)).map(|link| link.fault)
     }
 
     /// Recomputes every link's state from the active faults, and applies the changes to the network.
     fn update_network(&mut self, network: &SharedNetwork) {
-        let (mut routes, mut effects) = (BTreeMap::<_, Route>::new(), Vec::new());
-        for (fault, link_faults) in &self.faults {
-            for link in link_faults {
-                let effect = match link.fault {
-                    LinkFault::Drop => LinkEffect::Dropped,
-                    LinkFault::Hold => LinkEffect::Held,
-                    LinkFault::Slow { .. } => LinkEffect::Slow,
-                    LinkFault::Limit(rate) => LinkEffect::Limited(rate),
-                    LinkFault::Lose(per_million) => LinkEffect::Lost(per_million),
-                    LinkFault::Duplicate(percent) => LinkEffect::Duplicated(percent),
-                    LinkFault::Reorder(percent) => LinkEffect::Reordered(percent),
-                };
-                let outbound = (link.direction != Direction::In).then_some((&link.near, &link.far));
-                let inbound = (link.direction != Direction::Out).then_some((&link.far, &link.near));
-                for (from, to) in [outbound, inbound].into_iter().flatten() {
-                    effects.push((from.clone(), to.clone(), *fault, effect));
-                    let route = routes.entry((from.clone(), to.clone())).or_default();
-                    route.is_cut |= effect == LinkEffect::Dropped;
-                    route.is_held |= effect == LinkEffect::Held;
-                    if let LinkFault::Slow { by_ms, jitter_ms } = link.fault {
-                        route.latency_ms = route.latency_ms.max(Some(by_ms));
-                        route.jitter_ms = route.jitter_ms.max(jitter_ms);
-                    }
+        let mut routes = BTreeMap::<_, Route>::new();
+        let mut effects = Vec::new();
+        for (&fault, links) in &self.faults {
+            for link in links {
+                let effect = link.fault.effect();
+                for (from, to) in link.affected_directions() {
+                    effects.push(ActiveLinkEffect { from: from.clone(), to: to.clone(), fault, effect });
+                    link.fault.add_to(routes.entry((from.clone(), to.clone())).or_default());
                 }
             }
         }
+
         // Update only the links whose state has changed. A link that no longer has a fault gets the default state.
         for pair @ (from, to) in self.routes.keys().chain(routes.keys()) {
             if self.routes.get(pair) != routes.get(pair) {

@@ -1,10 +1,18 @@
 //! Records each node's Raft role over time, and when each network message was sent and read. The HTML report animates
-//! the run from this data.
+//! the run from this data. The streams of `network.rs` report their writes and reads, and the main loop reports the
+//! roles.
+//!
+//! A *message* is one write to a connection. It has arrived once the receiver has read its last byte. For example, a
+//! node writes 20 bytes at 12 ms and 23 more at 14 ms. Its peer reads 25 bytes at 16 ms, and the rest at 40 ms. The
+//! first message then took 4 ms, and the second 26 ms.
+//!
+//! A *frame* is one RPC or response between nodes, whose kind determines the message's category in the report. An
+//! *arrow* is a message in a space-time diagram, which `arrow_recorder.rs` records.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use keyrum_consensus as consensus;
 use keyrum_lab::animation::{Animation, MessageKind, Messages, Role};
@@ -34,11 +42,11 @@ pub(super) type Direction = (SocketAddr, SocketAddr);
 #[derive(Default)]
 pub(crate) struct MessageRecorder(Mutex<Option<RecordedTraffic>>);
 
-/// The recording so far. Each item of `roles` is a time in milliseconds, an index into `hosts` and that node's new
-/// role.
+/// The recording so far.
 #[derive(Default)]
 struct RecordedTraffic {
     hosts: Vec<String>,
+    /// The changes of role: a time in milliseconds, an index into `hosts` and that node's new role.
     roles: Vec<(u64, usize, Role)>,
     /// The number of messages sent so far. Messages are numbered from 0.
     sent: usize,
@@ -64,8 +72,16 @@ struct InFlight {
     frames: FrameParser,
     sent_bytes: u64,
     read_bytes: u64,
-    /// For each unread message, the stream offset at which it ends, its number, and the numbers of its arrows.
-    unread: VecDeque<(u64, usize, Range<usize>)>,
+    /// The messages that have not been read completely, oldest first.
+    unread: VecDeque<UnreadMessage>,
+}
+
+struct UnreadMessage {
+    /// The stream offset at which the message ends.
+    end: u64,
+    number: usize,
+    /// The numbers of the message's arrows.
+    arrows: Range<usize>,
 }
 
 impl MessageRecorder {
@@ -80,8 +96,7 @@ impl MessageRecorder {
 
     /// Calls `update` if recording is enabled.
     fn if_enabled(&self, update: impl FnOnce(&mut RecordedTraffic)) {
-        let mut traffic: MutexGuard<'_, _> = lock(&self.0);
-        if let Some(traffic) = &mut *traffic {
+        if let Some(traffic) = &mut *lock(&self.0) {
             update(traffic);
         }
     }
@@ -98,22 +113,26 @@ impl MessageRecorder {
     pub(crate) fn record_write(&self, at_ms: u64, [from, to]: [&str; 2], direction: Direction, bytes: &[u8]) {
         self.if_enabled(|traffic| {
             let in_flight = traffic.connections.entry(direction).or_default();
-            let between_nodes = cluster::region_of(from).is_some() && cluster::region_of(to).is_some();
+            let is_from_node = cluster::region_of(from).is_some();
+            let is_to_node = cluster::region_of(to).is_some();
+            let between_nodes = is_from_node && is_to_node;
             let kind = if between_nodes {
                 in_flight.frames.classify(bytes)
-            } else if cluster::region_of(to).is_some() {
+            } else if is_to_node {
                 MessageKind::ClientRequest
             } else {
                 MessageKind::Response
             };
-            in_flight.sent_bytes += bytes.len() as u64;
+
             let frames = std::mem::take(&mut in_flight.frames.complete);
             let arrows = match &mut traffic.arrows {
                 None => 0..0,
                 Some(arrows) if between_nodes => arrows.record_frames(at_ms, [from, to], direction, &frames),
                 Some(arrows) => arrows.record_http(at_ms, [from, to], direction, bytes),
             };
-            in_flight.unread.push_back((in_flight.sent_bytes, traffic.sent, arrows));
+
+            in_flight.sent_bytes += bytes.len() as u64;
+            in_flight.unread.push_back(UnreadMessage { end: in_flight.sent_bytes, number: traffic.sent, arrows });
             traffic.add_message(at_ms, from, to, kind);
         });
     }
@@ -125,8 +144,9 @@ impl MessageRecorder {
             let Some(in_flight) = traffic.connections.get_mut(&direction) else {
                 return;
             };
+
             in_flight.read_bytes += bytes as u64;
-            while let Some((end, number, arrows)) = in_flight.unread.front()
+            while let Some(UnreadMessage { end, number, arrows }) = in_flight.unread.front()
                 && *end <= in_flight.read_bytes
             {
                 if number.is_multiple_of(traffic.sample_every) {
@@ -146,8 +166,8 @@ impl MessageRecorder {
         self.if_enabled(|traffic| {
             let host = traffic.host_index(&location.host());
             let role = role(location, process);
-            let previous = traffic.roles.iter().rev().find(|(_, other, _)| *other == host);
-            if previous.is_none_or(|(.., previous)| *previous != role) {
+            let last_change = traffic.roles.iter().rfind(|(_, changed_host, _)| *changed_host == host);
+            if last_change.is_none_or(|(_, _, last_role)| *last_role != role) {
                 traffic.roles.push((at_ms, host, role));
             }
         });
@@ -159,17 +179,19 @@ impl MessageRecorder {
         let Some(traffic) = lock(&self.0).take() else {
             return Default::default();
         };
+
         let mut messages = Messages::default();
-        let mut previous = 0;
+        let mut previous_ms = 0;
         for message in &traffic.samples {
-            messages.since_previous_ms.push(message.at_ms - previous);
-            previous = message.at_ms;
-            let took = message.took_ms.and_then(|ms| i64::try_from(ms).ok());
-            messages.in_flight_ms.push(took.unwrap_or(-1));
+            messages.since_previous_ms.push(message.at_ms - previous_ms);
+            previous_ms = message.at_ms;
+            let took_ms = message.took_ms.and_then(|ms| i64::try_from(ms).ok());
+            messages.in_flight_ms.push(took_ms.unwrap_or(-1));
             messages.from.push(message.from);
             messages.to.push(message.to);
             messages.kinds.push(message.kind);
         }
+
         let animation = Animation {
             hosts: traffic.hosts.iter().map(|host| cluster::display_name(host)).collect(),
             roles: traffic.roles,
@@ -183,8 +205,7 @@ impl MessageRecorder {
 impl RecordedTraffic {
     /// Returns the index of a host, and adds the host if it is new.
     fn host_index(&mut self, name: &str) -> usize {
-        let known = self.hosts.iter().position(|host| host == name);
-        known.unwrap_or_else(|| {
+        self.hosts.iter().position(|host| host == name).unwrap_or_else(|| {
             self.hosts.push(name.to_owned());
             self.hosts.len() - 1
         })
@@ -195,13 +216,15 @@ impl RecordedTraffic {
     fn add_message(&mut self, at_ms: u64, from: &str, to: &str, kind: MessageKind) {
         let number = self.sent;
         self.sent += 1;
+
         if self.samples.len() == MESSAGES_MAX {
-            let mut nth = 0..;
-            self.samples.retain(|_| nth.next().is_some_and(|nth| nth % 2 == 0));
+            self.samples = std::mem::take(&mut self.samples).into_iter().step_by(2).collect();
             self.sample_every *= 2;
         }
+
         if number.is_multiple_of(self.sample_every) {
-            let (from, to) = (self.host_index(from), self.host_index(to));
+            let from = self.host_index(from);
+            let to = self.host_index(to);
             self.samples.push(RecordedMessage { at_ms, took_ms: None, from, to, kind });
         }
     }
@@ -209,7 +232,7 @@ impl RecordedTraffic {
 
 /// Returns the role that the report shows for a node.
 fn role(location: NodeLocation, process: &NodeProcess) -> Role {
-    let Some(running) = process.running.as_ref().filter(|_| process.exit.is_none()) else {
+    let (Some(running), None) = (&process.running, &process.exit) else {
         return Role::Down;
     };
     match *running.leader.borrow() {
@@ -223,10 +246,13 @@ fn role(location: NodeLocation, process: &NodeProcess) -> Role {
 /// Follows the frame boundaries of a connection between nodes, in order to classify each write.
 #[derive(Default)]
 struct FrameParser {
+    /// Whether the header of the first frame, the handshake, has been written.
     has_handshake: bool,
+    /// The part of the next frame's header that has been written.
     header: Vec<u8>,
     /// The number of bytes of the current frame that have not been written yet.
     remaining_bytes: usize,
+    /// The category of the previous write.
     last_kind: Option<MessageKind>,
     /// The frame whose body is being written.
     current: Option<Frame>,
@@ -236,46 +262,58 @@ struct FrameParser {
 
 impl FrameParser {
     /// Returns the kind of the first RPC or response whose header is completed by these bytes. If there is none,
-    /// returns the kind of the previous write. The handshake counts as `Question`, the category of all other requests.
+    /// returns the kind of the previous write. The handshake counts as `OtherRequest`.
     fn classify(&mut self, mut bytes: &[u8]) -> MessageKind {
         let mut first_kind = None;
         while !bytes.is_empty() {
-            // Take the rest of the current frame, and then collect the next frame's header.
-            let skipped = self.remaining_bytes.min(bytes.len());
+            // Take the rest of the current frame.
+            let (body, rest) = bytes.split_at(self.remaining_bytes.min(bytes.len()));
             if let Some(frame) = &mut self.current {
-                frame.body.extend_from_slice(&bytes[..skipped]);
+                frame.body.extend_from_slice(body);
             }
-            (self.remaining_bytes, bytes) = (self.remaining_bytes - skipped, &bytes[skipped..]);
+            self.remaining_bytes -= body.len();
             self.finish_frame();
+
+            // Collect the next frame's header.
             let header_bytes = if self.has_handshake { HEADER_BYTES } else { LENGTH_BYTES };
-            let more = (header_bytes - self.header.len()).min(bytes.len());
-            self.header.extend_from_slice(&bytes[..more]);
-            bytes = &bytes[more..];
+            let missing_bytes = header_bytes - self.header.len();
+            let (header, rest) = rest.split_at(missing_bytes.min(rest.len()));
+            self.header.extend_from_slice(header);
             if self.header.len() == header_bytes {
-                // The header begins with the big-endian length, and ends with the kind.
-                let length = self.header[..LENGTH_BYTES].iter();
-                let length = length.fold(0, |all, byte| all << 8 | usize::from(*byte));
-                self.remaining_bytes = (LENGTH_BYTES + length).saturating_sub(header_bytes);
-                if self.has_handshake {
-                    let kind = self.header[header_bytes - 1];
-                    first_kind.get_or_insert(classify_kind(kind));
-                    let number = self.header[LENGTH_BYTES..header_bytes - 1].try_into();
-                    let number = u64::from_be_bytes(number.expect("the number has 8 bytes"));
-                    self.current = Some(Frame { number, kind, body: Vec::new() });
-                    self.finish_frame();
-                }
-                self.has_handshake = true;
-                self.header.clear();
+                let kind = self.begin_frame();
+                first_kind = first_kind.or(kind);
             }
+            bytes = rest;
         }
+
         self.last_kind = first_kind.or(self.last_kind);
         self.last_kind.unwrap_or(MessageKind::OtherRequest)
     }
 
+    /// Consumes the complete `header`, and returns its frame's category, or `None` for the handshake.
+    fn begin_frame(&mut self) -> Option<MessageKind> {
+        // The big-endian length counts the bytes that follow it, including the rest of the header.
+        let header = std::mem::take(&mut self.header);
+        let (length, rest) = header.split_at(LENGTH_BYTES);
+        let length = u32::from_be_bytes(length.try_into().expect("the length has 4 bytes"));
+        self.remaining_bytes = (length as usize).saturating_sub(rest.len());
+        if !self.has_handshake {
+            self.has_handshake = true;
+            return None;
+        }
+
+        let (&kind, number) = rest.split_last().expect("the header ends with the kind");
+        let number = u64::from_be_bytes(number.try_into().expect("the number has 8 bytes"));
+        self.current = Some(Frame { number, kind, body: Vec::new() });
+        self.finish_frame();
+        Some(classify_kind(kind))
+    }
+
     /// Moves the current frame to `complete` if all of it has been written.
     fn finish_frame(&mut self) {
-        let is_complete = self.remaining_bytes == 0;
-        self.complete.extend(self.current.take_if(|_| is_complete));
+        if self.remaining_bytes == 0 {
+            self.complete.extend(self.current.take());
+        }
     }
 }
 
@@ -312,10 +350,12 @@ mod tests {
         let send = |at_ms, bytes: &[u8]| {
             recorder.record_write(at_ms, ["node-1", "eu-west-1-2"], (sender, receiver), bytes);
         };
+
         // Nothing is recorded before `enable`.
         send(1, b"not noted");
         assert!(recorder.take().0.is_empty());
         recorder.enable(None);
+
         // Send four messages: the handshake, a vote in two writes, and two frames in one write.
         let (append_kind, vote_kind, deliver_kind) = (1, 2, 13);
         let handshake = [0, 0, 0, 2, 7, 7];
@@ -324,14 +364,17 @@ mod tests {
         send(12, &vote[..20]);
         send(14, &vote[20..]);
         send(20, &[frame(append_kind, 0), frame(deliver_kind, 1)].concat());
+
         // The first two messages are read at 16 ms, and the third at 40 ms. The read in the opposite direction has no
         // effect.
         recorder.record_read(16, (sender, receiver), handshake.len() + 25);
         recorder.record_read(18, (receiver, sender), 500);
         recorder.record_read(40, (sender, receiver), vote.len() - 25);
+
         // A new connection reuses the ports, so the last message is never read.
         recorder.record_connect((receiver, sender));
         recorder.record_read(50, (sender, receiver), 500);
+
         let Animation { hosts, messages, sampling_interval: each, .. } = recorder.take().0;
         assert_eq!(hosts, ["us-east-1/1", "eu-west-1/2"]);
         assert_eq!((each, &messages.since_previous_ms[..]), (1, &[10, 2, 2, 6][..]));
@@ -345,13 +388,13 @@ mod tests {
     fn a_long_run_is_sampled_evenly() {
         let recorder = MessageRecorder::default();
         recorder.enable(None);
-        let direction = ["10.0.0.1:9", "10.0.0.2:80"].map(|addr| addr.parse().unwrap());
-        let direction = (direction[0], direction[1]);
+        let direction = ("10.0.0.1:9".parse().unwrap(), "10.0.0.2:80".parse().unwrap());
         let count = 2 * MESSAGES_MAX as u64 + 10;
         for at_ms in 0..count {
             recorder.record_write(at_ms, ["client-1", "node-1"], direction, &[0]);
             recorder.record_read(at_ms + at_ms % 100, direction, 1);
         }
+
         let Animation { sampling_interval: each, messages, .. } = recorder.take().0;
         // The limit was reached twice, so the sampling interval has doubled twice.
         assert_eq!(each, 4);

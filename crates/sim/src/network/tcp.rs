@@ -1,8 +1,13 @@
-//! TCP between simulated machines: connections, and the links that carry their segments.
+//! TCP between simulated machines: connections, and the links that carry their segments. The streams of `network.rs`
+//! send and read through it, and the main loop calls `Tcp::deliver` at the beginning of every step.
 //!
-//! Each write is one segment with its own latency, and the receiver restores their order. A segment that a partition
-//! drops is never retransmitted, so its connection stalls until one end closes it. A connection attempt that is dropped
-//! fails as refused. Buffers have no limit.
+//! Each write is one *segment* with its own latency, and the receiver restores their order. For example, a client
+//! writes `a` and then `b`, and the seed gives them latencies of 7 ms and 1 ms. `b` arrives first and waits in the
+//! server's socket, so the server reads nothing until `a` has arrived too.
+//!
+//! A *route* is one direction of the link between two hosts. A segment that a partition drops is never retransmitted,
+//! so its connection stalls until one end closes it. A connection attempt that is dropped fails as refused. Buffers
+//! have no limit.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind};
@@ -22,6 +27,7 @@ use crate::clock_and_entropy::SimTime;
 const EXTRA_MILLISECOND_PERCENT: u64 = 57;
 pub(crate) const LATENCY_MS_MAX: u64 = 10;
 
+/// The ports of the connecting ends.
 const EPHEMERAL_PORTS: std::ops::Range<u64> = 10_000..65_536;
 
 /// The indexes of a sending and a receiving host.
@@ -44,33 +50,43 @@ pub(crate) struct Route {
 #[derive(Clone)]
 pub(crate) struct Tcp(Arc<Mutex<Network>>);
 
+/// The state behind a `Tcp`.
 struct Network {
     time: SimTime,
     rng: SeededRng,
+    /// The names of the hosts. Everywhere else, a host is its index in this list.
     hosts: Vec<Arc<str>>,
     /// The routes that are not healthy.
     routes: BTreeMap<Direction, Route>,
     /// The segments in flight, by time of arrival and order of sending.
     in_flight: BTreeMap<(u64, u64), (Direction, Segment)>,
+    /// The segments that wait until their route is no longer held.
     held: Vec<(Direction, Segment)>,
     segments_sent: u64,
     /// The listening sockets, by host index and port.
     listeners: BTreeMap<(usize, u16), mpsc::UnboundedSender<Attempt>>,
-    /// The open sockets, by ID. The two ends of a connection have IDs that differ in the lowest bit, so `id ^ 1` is the
-    /// other end.
+    /// The open sockets, by ID. See `other_end`.
     sockets: BTreeMap<u64, Socket>,
+    /// The number of connections that have been accepted.
     connections: u64,
+}
+
+/// Returns the ID of the socket at the other end of a connection. Connection `n` has the sockets `2n` and `2n + 1`.
+fn other_end(socket_id: u64) -> u64 {
+    socket_id ^ 1
 }
 
 /// A connection attempt: the connecting host, and the channel on which it receives its end of the connection.
 type Attempt = (usize, oneshot::Sender<Stream>);
 
-/// A packet on a link. `Connect` carries the destination port, and `Reset` the ID of the socket to reset.
+/// A packet on a link. `socket_id` identifies the receiving socket.
 enum Segment {
-    Connect(u16, oneshot::Sender<Stream>),
-    /// The receiving socket, the sequence number and the bytes. No bytes mean the end of the stream.
-    Data(u64, u64, Vec<u8>),
-    Reset(u64),
+    /// Requests a connection to a port. `reply` receives the connecting end.
+    Connect { port: u16, reply: oneshot::Sender<Stream> },
+    /// Carries one write. The writes of a stream are numbered from 0, and one without bytes ends the stream.
+    Data { socket_id: u64, sequence: u64, bytes: Vec<u8> },
+    /// Aborts a connection.
+    Reset { socket_id: u64 },
 }
 
 /// The receiving state of one end of a connection.
@@ -79,6 +95,7 @@ struct Socket {
     /// The segments that have arrived, by sequence number.
     received: VecDeque<(u64, Vec<u8>)>,
     is_reset: bool,
+    /// Wakes the task that waits for data.
     reader: Option<Waker>,
 }
 
@@ -98,17 +115,26 @@ impl Network {
             return;
         }
         if route.is_held {
-            return self.held.push((direction, segment));
+            self.held.push((direction, segment));
+            return;
         }
-        let random_latency =
-            || (1..LATENCY_MS_MAX).find(|_| !self.rng.percent(EXTRA_MILLISECOND_PERCENT)).unwrap_or(LATENCY_MS_MAX);
-        let mut latency_ms = route.latency_ms.unwrap_or_else(random_latency);
+
+        let mut latency_ms = route.latency_ms.unwrap_or_else(|| self.draw_healthy_latency_ms());
         if route.jitter_ms > 0 {
             latency_ms += self.rng.between(0, route.jitter_ms);
         }
         self.schedule(latency_ms, (direction, segment));
     }
 
+    fn draw_healthy_latency_ms(&mut self) -> u64 {
+        let mut latency_ms = 1;
+        while latency_ms < LATENCY_MS_MAX && self.rng.percent(EXTRA_MILLISECOND_PERCENT) {
+            latency_ms += 1;
+        }
+        latency_ms
+    }
+
+    /// Puts a segment in flight, to arrive after `latency_ms`.
     fn schedule(&mut self, latency_ms: u64, segment: (Direction, Segment)) {
         self.segments_sent += 1;
         self.in_flight.insert((self.time.ms() + latency_ms, self.segments_sent), segment);
@@ -117,30 +143,32 @@ impl Network {
     /// Handles a segment that has arrived, and wakes the socket's reader. Data for a closed socket causes a reset.
     fn receive(&mut self, (from, to): Direction, segment: Segment) {
         let socket = match segment {
-            Segment::Connect(port, reply) => {
+            Segment::Connect { port, reply } => {
                 // Dropping the reply refuses the connection. TCP's handshake needs the way back too.
                 let can_reply = self.routes.get(&(to, from)).is_none_or(|back| !back.is_cut);
-                if let Some(listener) = self.listeners.get(&(to, port)).filter(|_| can_reply) {
+                if can_reply && let Some(listener) = self.listeners.get(&(to, port)) {
                     drop(listener.send((from, reply)));
                 }
                 return;
             }
-            Segment::Data(id, sequence, bytes) => {
-                let Some(socket) = self.sockets.get_mut(&id).filter(|socket| !socket.is_reset) else {
-                    return self.send((to, from), Segment::Reset(id ^ 1));
+            Segment::Data { socket_id, sequence, bytes } => {
+                let Some(socket) = self.sockets.get_mut(&socket_id).filter(|socket| !socket.is_reset) else {
+                    self.send((to, from), Segment::Reset { socket_id: other_end(socket_id) });
+                    return;
                 };
                 let position = socket.received.partition_point(|(other, _)| *other < sequence);
                 socket.received.insert(position, (sequence, bytes));
                 socket
             }
-            Segment::Reset(id) => {
-                let Some(socket) = self.sockets.get_mut(&id) else {
+            Segment::Reset { socket_id } => {
+                let Some(socket) = self.sockets.get_mut(&socket_id) else {
                     return;
                 };
                 socket.is_reset = true;
                 socket
             }
         };
+
         if let Some(reader) = socket.reader.take() {
             reader.wake();
         }
@@ -167,8 +195,12 @@ impl Tcp {
     pub(crate) fn deliver(&self) {
         let mut network = lock(&self.0);
         let now_ms = network.time.ms();
-        while let Some(first) = network.in_flight.first_entry().filter(|first| first.key().0 <= now_ms) {
-            let (direction, segment) = first.remove();
+        while let Some(next) = network.in_flight.first_entry() {
+            let (arrival_ms, _) = *next.key();
+            if arrival_ms > now_ms {
+                break;
+            }
+            let (direction, segment) = next.remove();
             network.receive(direction, segment);
         }
     }
@@ -201,11 +233,13 @@ impl Tcp {
     /// Returns how many segments are in flight or held between two hosts.
     pub(crate) fn in_flight(&self, one: &str, other: &str) -> u64 {
         let mut network = lock(&self.0);
-        let (one, other) = (network.host_index(one), network.host_index(other));
-        let all = network.in_flight.values().chain(&network.held);
-        all.filter(|(direction, _)| [(one, other), (other, one)].contains(direction)).count() as u64
+        let one = network.host_index(one);
+        let other = network.host_index(other);
+        let undelivered = network.in_flight.values().chain(&network.held);
+        undelivered.filter(|(direction, _)| [(one, other), (other, one)].contains(direction)).count() as u64
     }
 
+    /// Opens a port of a host. Fails if a socket still listens on it.
     pub(crate) fn listen(&self, host: &str, port: u16) -> io::Result<ListenSocket> {
         let mut network = lock(&self.0);
         let (sender, attempts) = mpsc::unbounded_channel();
@@ -217,12 +251,13 @@ impl Tcp {
         Ok(ListenSocket { tcp: self.clone(), host, port, attempts })
     }
 
+    /// Sends a connection attempt, and waits until it is accepted or refused.
     pub(crate) async fn connect(&self, from: &str, to: &str, port: u16) -> io::Result<Stream> {
         let (reply, accepted) = oneshot::channel();
         {
             let mut network = lock(&self.0);
             let direction = (network.host_index(from), network.host_index(to));
-            network.send(direction, Segment::Connect(port, reply));
+            network.send(direction, Segment::Connect { port, reply });
         }
         accepted.await.map_err(|_| ErrorKind::ConnectionRefused.into())
     }
@@ -251,14 +286,17 @@ impl ListenSocket {
     pub(crate) async fn accept(&mut self) -> io::Result<Stream> {
         loop {
             let (client, reply) = self.attempts.recv().await.ok_or(ErrorKind::NotConnected)?;
+            // The client may have given up in the meantime.
             if reply.is_closed() {
                 continue;
             }
+
             let mut network = lock(&self.tcp.0);
             network.connections += 1;
             let connection_number = network.connections;
-            let ports = EPHEMERAL_PORTS;
-            let client_port = (ports.start + connection_number % (ports.end - ports.start)) as u16;
+            let port_count = EPHEMERAL_PORTS.end - EPHEMERAL_PORTS.start;
+            let client_port = (EPHEMERAL_PORTS.start + connection_number % port_count) as u16;
+
             // Side 0 is the client, and side 1 is the server.
             let ends = [(client, client_port), (self.host, self.port)];
             let [client_end, server_end] = [0, 1].map(|side| {
@@ -278,6 +316,7 @@ impl ListenSocket {
                     is_shut_down: false,
                 }
             });
+
             drop(network);
             drop(reply.send(client_end));
             return Ok(server_end);
@@ -288,7 +327,9 @@ impl ListenSocket {
 /// One end of a connection.
 pub(crate) struct Stream {
     tcp: Tcp,
+    /// The ID of this end's socket.
     id: u64,
+    /// The direction in which this end sends.
     direction: Direction,
     pub(crate) local_addr: SocketAddr,
     pub(crate) peer_addr: SocketAddr,
@@ -296,6 +337,7 @@ pub(crate) struct Stream {
     pub(crate) peer: Arc<str>,
     segments_read: u64,
     segments_written: u64,
+    /// Whether this end has sent the end of its stream.
     is_shut_down: bool,
 }
 
@@ -329,10 +371,16 @@ impl Stream {
         if self.is_shut_down || network.sockets[&self.id].is_reset {
             return Err(ErrorKind::BrokenPipe.into());
         }
-        network.send(self.direction, Segment::Data(self.id ^ 1, self.segments_written, bytes.to_vec()));
+
+        network.send(self.direction, self.next_segment(bytes));
         self.segments_written += 1;
         self.is_shut_down = bytes.is_empty();
         Ok(())
+    }
+
+    /// Returns the segment for this end's next write.
+    fn next_segment(&self, bytes: &[u8]) -> Segment {
+        Segment::Data { socket_id: other_end(self.id), sequence: self.segments_written, bytes: bytes.to_vec() }
     }
 }
 
@@ -342,11 +390,12 @@ impl Drop for Stream {
         let Some(socket) = network.sockets.remove(&self.id).filter(|socket| !socket.is_reset) else {
             return;
         };
+
         // Closing with unread data resets the connection (RFC 9293, section 3.6.1).
         if socket.received.iter().any(|(_, bytes)| !bytes.is_empty()) {
-            network.send(self.direction, Segment::Reset(self.id ^ 1));
+            network.send(self.direction, Segment::Reset { socket_id: other_end(self.id) });
         } else if !self.is_shut_down {
-            network.send(self.direction, Segment::Data(self.id ^ 1, self.segments_written, Vec::new()));
+            network.send(self.direction, self.next_segment(&[]));
         }
     }
 }
@@ -364,6 +413,7 @@ mod tests {
         tcp.deliver();
     }
 
+    /// Connects host `a` to port 1 of host `b`, and returns the client's and the server's end.
     fn connect(tcp: &Tcp, port: &mut ListenSocket) -> (Stream, Stream) {
         let mut connecting = Box::pin(tcp.connect("a", "b", 1));
         assert!((&mut connecting).now_or_never().is_none());
@@ -393,6 +443,7 @@ mod tests {
         let (mut client, mut server) = connect(&tcp, &mut tcp.listen("b", 1).unwrap());
         let bytes = Vec::from_iter(0..90);
         let mut send = |part: &[u8]| part.chunks(3).for_each(|chunk| client.send(chunk).unwrap());
+
         // A hold stops all 30 segments: those in flight, and those sent later.
         send(&bytes[..45]);
         tcp.set_route("a", "b", Route { is_held: true, ..Route::default() });
@@ -423,6 +474,7 @@ mod tests {
         drop((server, listener));
         pass_time(&tcp);
         assert_eq!(read(&mut client), (vec![], Poll::Ready(Ok(()))));
+
         // The first write succeeds. After one round trip, the reset has arrived and writes fail.
         client.send(b"late").unwrap();
         (0..2).for_each(|_| pass_time(&tcp));

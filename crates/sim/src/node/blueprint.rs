@@ -1,5 +1,9 @@
 //! Builds the `Blueprint` of a simulated node: the configuration, and the simulated disk, network, clock and entropy,
-//! from which `keyrum-node` assembles the node.
+//! from which `keyrum-node` assembles the node. `Machine::run_node` needs a new one for each *boot*, which is one start
+//! of the node's process.
+//!
+//! The `World` is the node's access to time, randomness and the network. The *roster* lists the current nodes of every
+//! Region, and takes the place of the files from which a real node learns its peers' addresses.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -58,11 +62,12 @@ impl Machine {
         let host = self.location.host();
         let region = cluster::region(self.location.region);
         let world = self.world(boot);
-        let config = self.group_config();
+        let group = self.group_config();
         let links = self.links(&world)?;
         let remote_regions = self.remote_region_config();
         let scheduler = ProcessDiskScheduler::new(self.disk_latency);
         let disk = self.disk.borrow().scheduled_by(scheduler);
+
         let listen_on = |port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
         Ok(Blueprint {
             name: NodeName { region, id: self.location.node },
@@ -77,7 +82,7 @@ impl Machine {
             is_only_node: self.cluster.roster.nodes_in(self.location.region).len() == 1,
             keyring: self.stored_keyring(),
             key_file: "domain-key".into(),
-            group: config,
+            group,
             links,
             propagation_delay: self.cluster.deployment.propagation_delay.unwrap_or_default(),
             remote_regions,
@@ -96,8 +101,10 @@ impl Machine {
         })
     }
 
+    /// Returns the settings of the KMS service, most of which come from the run's deployment.
     fn service_settings(&self) -> Result<Settings, String> {
-        let (deployment, key_stores) = (&self.cluster.deployment, self.cluster.key_stores.as_ref());
+        let deployment = &self.cluster.deployment;
+        let key_stores = self.cluster.key_stores.as_ref();
         let roots = attestation_roots(deployment.attestation_root.as_deref()).map_err(|error| error.to_string())?;
         let quotas = |factor| Arc::new(RequestQuotas::new(&cluster::region(self.location.region), factor));
         Ok(Settings {
@@ -127,7 +134,7 @@ impl Machine {
 
     /// Returns the clock, entropy, network, disk latency and switches for one start of the node's process.
     fn world(&self, boot: u64) -> World {
-        let (seed, host) = (self.cluster.seed, self.location.host());
+        let host = self.location.host();
         let network = SimNetwork {
             host: host.as_str().into(),
             shared: self.cluster.network.clone(),
@@ -135,15 +142,18 @@ impl Machine {
         };
         World::simulated(
             Arc::new(self.clock.clone()),
-            Arc::new(SeededEntropy::new(seed, &format!("{host} boot {boot}"))),
+            Arc::new(SeededEntropy::new(self.cluster.seed, &format!("{host} boot {boot}"))),
             Arc::new(network),
             Blocking::Slowed(self.disk_latency),
             self.cluster.switched_off.switches(self.location, self.cluster.tuning.limits),
         )
     }
 
+    /// Returns the Raft settings. An initial member always starts with the initial peers, and a later one with the
+    /// current peers.
     fn group_config(&self) -> GroupConfig {
-        let (roster, own_region) = (&self.cluster.roster, self.location.region);
+        let roster = &self.cluster.roster;
+        let own_region = self.location.region;
         GroupConfig {
             cluster_id: CLUSTER.to_owned(),
             region: cluster::region(own_region),
@@ -169,15 +179,16 @@ impl Machine {
             None => Links::simulated(CLUSTER, &region, self.location.node),
             Some(certificates) => certificates.links(self.location, world.clock.clone())?,
         };
-        let scenario = self.cluster.scenario.as_deref();
-        let latencies = scenario.map(|scenario| scenario.distances(&region));
+        let latencies = self.cluster.scenario.as_deref().map(|scenario| scenario.distances(&region));
         Ok(links.with_simulated_latency(latencies.unwrap_or_default(), world.entropy.clone()))
     }
 
     /// Returns the keys and the address lookup with which the node communicates with other Regions.
     fn remote_region_config(&self) -> RemoteRegionConfig {
-        let (seed, own_region) = (self.cluster.seed, self.location.region);
+        let seed = self.cluster.seed;
+        let own_region = self.location.region;
         let roster = self.cluster.roster.clone();
+
         // A Region key is the key pair for which other Regions wrap key material. The seed determines it, so every node
         // can derive every Region's public key.
         let region_key = |region_index| RegionKey::generate(&secret_entropy(seed, "region key", region_index));
@@ -185,6 +196,7 @@ impl Machine {
         let pinned: BTreeMap<_, _> = (0..roster.region_count())
             .map(|region_index| (cluster::region(region_index), region_key(region_index).public()))
             .collect();
+
         let lookup_pinned = pinned.clone();
         RemoteRegionConfig {
             region_key: region_key(own_region),
@@ -210,6 +222,5 @@ fn remote_addresses(roster: &Roster, own_region: usize) -> RegionAddresses {
 
 /// Returns the peer addresses of a Region's initial members.
 fn initial_peers(region: usize, nodes: NodeId) -> BTreeMap<NodeId, String> {
-    let members = (1..=nodes).map(|node| NodeLocation { region, node });
-    members.map(|location| (location.node, cluster::peer_addr(location))).collect()
+    (1..=nodes).map(|node| (node, cluster::peer_addr(NodeLocation { region, node }))).collect()
 }

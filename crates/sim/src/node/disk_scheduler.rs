@@ -1,4 +1,8 @@
 //! Runs the writer of a node's store as a task of the node's process, and times the disk's operations.
+//!
+//! The *writer* appends to the log and syncs it. On a real node it is a thread, which a seed could not control. The
+//! blueprint of a simulated node therefore gives its disk this `DiskScheduler`, and the store hands over the writer as
+//! a function that does one step of work. As a task, the writer follows simulated time, and dies in a crash.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +16,7 @@ use tokio::time::{Instant, timeout};
 #[derive(Debug)]
 pub(super) struct ProcessDiskScheduler {
     latency: &'static SimulatedDiskLatency,
+    /// Wakes the writer when there is something to write.
     has_request: Arc<Notify>,
 }
 
@@ -23,11 +28,15 @@ impl ProcessDiskScheduler {
 
 impl DiskScheduler for ProcessDiskScheduler {
     fn spawn_writer(&self, mut step: WriterStep) {
-        let (blocking, has_request) = (Blocking::Slowed(self.latency), self.has_request.clone());
+        let blocking = Blocking::Slowed(self.latency);
+        let has_request = self.has_request.clone();
         spawn(async move {
             loop {
+                // The closure must own `step`, so it returns it for the next round.
                 let wait;
                 (wait, step) = blocking.run(move || (step(Instant::now().into_std()), step)).await;
+
+                // Sleep for as long as the step allows, or until there is a request.
                 match wait {
                     Some(Duration::ZERO) => {}
                     Some(wait) => timeout(wait, has_request.notified()).await.unwrap_or_default(),

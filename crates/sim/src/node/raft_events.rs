@@ -1,4 +1,7 @@
-//! Detects the Raft events that can trigger a fault.
+//! Detects the Raft events that can trigger a fault. `run/triggers.rs` polls each running node after a step.
+//!
+//! Production code reports no events, so they are inferred from two consecutive polls. For example, a node that leads
+//! now, and did not lead at the previous poll, has won a vote. A *ballot* is a node's vote: a term and a candidate.
 
 use keyrum_consensus::{Ballot, Group};
 use keyrum_lab::scenario::Event;
@@ -10,11 +13,18 @@ use keyrum_types::NodeId;
 pub(crate) struct RaftEvents {
     /// Whether the node has restarted and was not polled since.
     is_restart: bool,
+    /// `None` before the first poll.
     ballot: Option<Ballot>,
     is_leader: bool,
+    /// The number of snapshots that the node has begun to receive.
     snapshots: u64,
-    /// Voters and learners, while the node leads a membership change.
-    members: Option<(Vec<NodeId>, Vec<NodeId>)>,
+    /// The members, while the node leads a membership change.
+    members: Option<Members>,
+}
+
+struct Members {
+    voters: Vec<NodeId>,
+    learners: Vec<NodeId>,
 }
 
 impl RaftEvents {
@@ -33,13 +43,15 @@ impl RaftEvents {
             ballot: Some(ballot),
             is_leader,
             snapshots: group.snapshots_begun(),
-            members: status.map(|status| (status.voters, status.learners)),
+            members: status.map(|status| Members { voters: status.voters, learners: status.learners }),
         };
+
         let mut events = Vec::new();
         if self.is_restart {
             events.push(Event::NodeRestarted);
         }
-        if self.ballot.is_some_and(|old| old < ballot) && ballot.candidate != group.node() {
+        let has_new_ballot = self.ballot.is_some_and(|old| old < ballot);
+        if has_new_ballot && ballot.candidate != group.node() {
             events.push(Event::VoteCast);
         }
         if now.is_leader && !self.is_leader {
@@ -48,13 +60,14 @@ impl RaftEvents {
         if now.snapshots > self.snapshots {
             events.push(Event::SnapshotInstall);
         }
-        if let (Some((old_voters, old_learners)), Some((voters, learners))) = (&self.members, &now.members) {
-            if voters != old_voters {
+        if let (Some(old), Some(new)) = (&self.members, &now.members) {
+            if new.voters != old.voters {
                 events.push(Event::MembershipChange);
-            } else if learners.len() > old_learners.len() {
+            } else if new.learners.len() > old.learners.len() {
                 events.push(Event::LearnerAdded);
             }
         }
+
         *self = now;
         events
     }

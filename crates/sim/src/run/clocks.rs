@@ -1,4 +1,11 @@
-//! Applies the clock faults, which need an update in every simulation step while they are active.
+//! Applies the clock faults, which need an update in every simulation step while they are active. The main loop calls
+//! `skew_clocks` after each step, and clearing a fault calls `correct_clock`.
+//!
+//! A machine has two clocks. Offsets, jumps and drift change its *wall clock*, which dates keys and signatures. A rate
+//! changes its *monotonic clock*, which drives timeouts and leases. For example, at a rate of 1.25 the monotonic clock
+//! moves by 2 ms and 3 ms in turn, while every step takes 2 ms.
+
+use std::rc::Rc;
 
 use keyrum_lab::formatting::millis;
 use keyrum_lab::scenario::effect::{ClockChange, Effect};
@@ -6,11 +13,14 @@ use keyrum_lab::seeded_rng::SeededRng;
 
 use super::{Run, STEP_MS};
 use crate::cluster::{NodeLocation, location_of};
-use crate::node::AdminAction;
+use crate::node::{AdminAction, Machine};
 
 /// How long before the end of an `away` fault the Regions' clocks are advanced. That fault partitions one Region from
 /// the others while days pass.
 const AWAY_ADVANCE_LEAD_MS: u64 = 500;
+
+/// How often a jumping clock gets a new offset.
+const JUMP_EVERY_MS: u64 = 200;
 
 /// Returns when the clocks are advanced, relative to the start of an `away` fault. The time is a whole number of steps,
 /// and at least one.
@@ -48,16 +58,18 @@ impl Run {
         duration_ms: u64,
     ) {
         let set_offset = |node: NodeLocation, ms: i64| {
-            let machines = self.machines.iter().filter(|machine| machine.location == node);
-            machines.for_each(|machine| machine.clock.set_offset_ms(ms));
+            if let Some(machine) = self.find_machine(node) {
+                machine.clock.set_offset_ms(ms);
+            }
         };
         match change {
             ClockChange::Offset(by_ms) => set_offset(node, by_ms),
-            ClockChange::Jump(_) if elapsed_ms % 200 != STEP_MS => {}
             ClockChange::Jump(by_ms) => {
-                // Every 200 ms, the clock jumps either ahead of or behind the true time.
-                let is_ahead = SeededRng::new(self.seed ^ elapsed_ms, "clock jumps").percent(50);
-                set_offset(node, if is_ahead { by_ms } else { -by_ms });
+                // In the first step of each period, the clock jumps either ahead of or behind the true time.
+                if elapsed_ms % JUMP_EVERY_MS == STEP_MS {
+                    let is_ahead = SeededRng::new(self.seed ^ elapsed_ms, "clock jumps").percent(50);
+                    set_offset(node, if is_ahead { by_ms } else { -by_ms });
+                }
             }
             ClockChange::Drift(by_ms) => {
                 // The offset grows linearly to `by_ms` over the fault's duration. The next node drifts in the
@@ -67,10 +79,10 @@ impl Run {
                 set_offset(self.roster.next_after(node), -drift_ms);
             }
             ClockChange::Rate(speed) => {
+                // Rounding the total, and not each step, keeps the errors from adding up.
                 let on_node_ms = |ms: u64| (ms as f64 * speed) as u64;
                 let step_ms = on_node_ms(elapsed_ms + STEP_MS) - on_node_ms(elapsed_ms);
-                let mut machines = self.machines.iter();
-                if step_ms != STEP_MS && machines.any(|machine| machine.location == node && machine.is_running()) {
+                if step_ms != STEP_MS && self.find_machine(node).is_some_and(|machine| machine.is_running()) {
                     self.hosts.set_next_step_ms(&node.host(), step_ms);
                     self.effects.add(fault_number, 1);
                 }
@@ -81,10 +93,15 @@ impl Run {
     /// Corrects a node's wall clock, and returns how often the node read it while it was wrong. The next step restores
     /// the offsets of other faults.
     pub(super) fn correct_clock(&self, node: NodeLocation) -> u64 {
-        let machine = self.machines.iter().find(|machine| machine.location == node);
-        machine.map_or(0, |machine| {
-            machine.clock.set_offset_ms(0);
-            machine.clock.take_skewed_reads()
-        })
+        let Some(machine) = self.find_machine(node) else {
+            return 0;
+        };
+        machine.clock.set_offset_ms(0);
+        machine.clock.take_skewed_reads()
+    }
+
+    /// Returns a node's machine, or `None` if the node has been removed since its fault began.
+    fn find_machine(&self, node: NodeLocation) -> Option<&Rc<Machine>> {
+        self.machines.iter().find(|machine| machine.location == node)
     }
 }

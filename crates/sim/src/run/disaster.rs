@@ -1,5 +1,11 @@
 //! The last phase of a run with a disaster: a Region loses data under load, and an operator follows the recovery guide.
 //!
+//! The main loop calls `run_disaster` if the run has passed so far. The *victim* is the Region that the disaster
+//! strikes, and the *remaining* Regions are those that exist afterwards. For example, in a `log-loss` one node of the
+//! victim is switched off, the others keep acknowledging writes, and then those others are destroyed. The survivor
+//! becomes the Region's only member, without those writes. The operator must *reconcile* it with the other Regions,
+//! which may have received some of them. In a `region-loss`, the victim does not remain, and the operator removes it.
+//!
 //! A disaster loses acknowledged writes, so it happens only after the run's other checks. Its own checks are the
 //! guide's promises: the members (the primary and the replicas) of every multi-Region key agree, surviving key material
 //! is kept, and ciphertexts still decrypt.
@@ -9,7 +15,6 @@ mod load;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::path::Path;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,6 +45,7 @@ const STAGE_LIMIT_MS: u64 = 180_000;
 /// How long the members of a key may take to agree once the operator has finished.
 const SETTLE_LIMIT_MS: u64 = 10_000;
 
+/// Returns a finding of the `disaster` check.
 fn failure(message: impl std::fmt::Display) -> Finding {
     Finding::new(CHECK, message)
 }
@@ -63,6 +69,7 @@ impl Run {
     pub(crate) fn run_disaster(&mut self, disaster: Disaster, seed: u64) -> Result<(), Finding> {
         let mut rng = SeededRng::new(seed, CHECK);
         let victim = rng.index(self.roster.region_count());
+
         // Start the clients, and let the disaster strike one or two seconds later.
         let host = ClientHost::new(self.operator.world.clone(), self.cluster_map.clone());
         let load = Load::new(seed, self.roster.clone(), victim, host);
@@ -96,8 +103,9 @@ impl Run {
         self.trace.line("operator", format_args!("the first attempt ended on its own: {has_finished}"));
         load.stop();
         self.wait_for(STAGE_LIMIT_MS, |_| {
-            load.has_stopped().then_some(()).ok_or_else(|| failure("a request did not complete"))
+            if load.has_stopped() { Ok(()) } else { Err(failure("a request did not complete")) }
         })?;
+
         let recovered = self.run_as_operator(self.recovery(disaster, victim, &remaining))?;
         recovered.map_err(|cause| failure(format_args!("the recovery failed: {cause}")))?;
         self.trace_keys("after the recovery", &self.leader_states(&remaining).unwrap_or_default());
@@ -122,11 +130,12 @@ impl Run {
             Ok(states)
         })?;
         let recovered_materials = materials(&states);
+
         // A key whose deletion waiting period ends during the recovery is deleted with its material, which is not a
         // loss.
         let exists = |key: &KeyId| recovered_materials.iter().any(|(id, _)| id == key);
-        if let Some((key, material)) = surviving_materials.difference(&recovered_materials).find(|(key, _)| exists(key))
-        {
+        let mut missing = surviving_materials.difference(&recovered_materials);
+        if let Some((key, material)) = missing.find(|(key, _)| exists(key)) {
             return Err(failure(format_args!("the recovery discarded material {material} of key {key}")));
         }
         Ok(())
@@ -134,15 +143,22 @@ impl Run {
 
     /// Lets one node of a Region fall behind, destroys the others, and restarts that node as the Region's only member.
     fn lose_log(&mut self, region: usize, rng: &mut SeededRng) -> Result<(), Finding> {
-        let (nodes, leader) = (self.roster.nodes_in(region), self.leader_of(region));
-        // Prefer a node with an undamaged disk, and among those a follower.
-        let best = nodes
-            .iter()
-            .max_by_key(|location| (!self.damaged_disks.contains_key(location), Some(**location) != leader));
-        let survivor = *best.expect("a Region has nodes");
+        // Prefer a survivor with an undamaged disk, and among those a follower.
+        let nodes = self.roster.nodes_in(region);
+        let leader = self.leader_of(region);
+        let preference = |location: &NodeLocation| {
+            let is_undamaged = !self.damaged_disks.contains_key(location);
+            let is_follower = Some(*location) != leader;
+            (is_undamaged, is_follower)
+        };
+        let survivor = nodes.iter().copied().max_by_key(preference).expect("a Region has nodes");
+
         self.power_off(survivor);
         self.advance_by(rng.between(50, 2_500));
-        nodes.into_iter().filter(|location| *location != survivor).for_each(|location| self.destroy(location));
+        for location in nodes.into_iter().filter(|location| *location != survivor) {
+            self.destroy(location);
+        }
+
         // Rewrite the survivor's stored membership while it is down, and then start it.
         let host = survivor.host();
         let disk = self.machine(survivor).disk.borrow().shared();
@@ -176,22 +192,25 @@ impl Run {
 
     /// Returns the state of each Region's leader.
     fn leader_states(&self, regions: &[usize]) -> Result<Vec<Arc<State>>, Finding> {
-        let state = |region: &usize| {
-            let leader = self.leader_of(*region);
-            let state = leader.and_then(|leader| {
-                let process = self.machine(leader).process.borrow();
-                Some(process.running.as_ref()?.group.state())
-            });
-            state.ok_or_else(|| failure(format_args!("{} has no leader", cluster::region(*region))))
+        let leader_state_or_finding = |region: &usize| {
+            self.leader_state(*region)
+                .ok_or_else(|| failure(format_args!("{} has no leader", cluster::region(*region))))
         };
-        regions.iter().map(state).collect()
+        regions.iter().map(leader_state_or_finding).collect()
+    }
+
+    fn leader_state(&self, region: usize) -> Option<Arc<State>> {
+        let leader = self.leader_of(region)?;
+        let process = self.machine(leader).process.borrow();
+        process.running.as_ref().map(|running| running.group.state())
     }
 
     /// Writes every member of every multi-Region key to the trace.
     fn trace_keys(&self, when: &str, states: &[Arc<State>]) {
         for (id, members) in families::members(states.iter().map(|state| &**state), account()) {
             for (state, key) in members {
-                let (region, family) = (state.region(), state.family(key.reference()));
+                let region = state.region();
+                let family = state.family(key.reference());
                 let versions: Vec<_> = key.materials.iter().map(|material| material.id.to_string()).collect();
                 self.trace.line(
                     "run",
@@ -217,13 +236,19 @@ impl Run {
         };
         let remaining_regions = Vec::from_iter(remaining.iter().copied().map(cluster::region));
         let victim = cluster::region(victim);
+
         async move {
-            // `reconcile` returns the failures that did not stop it. Any such failure fails the recovery.
-            if disaster == Disaster::LogLoss {
-                return reconcile::reconcile(reconciler, &victim, &remaining_regions).await?.pop().map_or(Ok(()), Err);
+            match disaster {
+                Disaster::LogLoss => {
+                    // `reconcile` returns the failures that did not stop it. Any such failure fails the recovery.
+                    let mut failures = reconcile::reconcile(reconciler, &victim, &remaining_regions).await?;
+                    failures.pop().map_or(Ok(()), Err)
+                }
+                Disaster::RegionLoss => {
+                    reconciler.removed.insert(victim.clone());
+                    region_removal::remove(reconciler, &[victim].into(), &remaining_regions[0]).await
+                }
             }
-            reconciler.removed.insert(victim.clone());
-            region_removal::remove(reconciler, &[victim].into(), &remaining_regions[0]).await
         }
     }
 
@@ -248,6 +273,8 @@ impl Run {
 
     /// Advances simulated time by `ms`, without the checks that normally follow each step.
     fn advance_by(&mut self, ms: u64) {
-        (0..ms / STEP_MS).for_each(|_| self.advance());
+        for _ in 0..ms / STEP_MS {
+            self.advance();
+        }
     }
 }

@@ -1,9 +1,11 @@
 //! Faults that change a node's stored data: a bit flips while the node is down, an old copy of the disk is restored, or
-//! the disk is wiped.
+//! the disk is wiped. Fault injection calls `flip_bit` or `swap_disk`, and the main loop calls `check_damaged_nodes`
+//! after each step.
 //!
 //! The node must then fail to start, or stop as soon as it detects the damage, with an error that names the damage. The
 //! simulator then replaces it, as an operator would. A node may also keep running if the damage is harmless, and its
-//! responses are checked as usual.
+//! responses are checked as usual. For example, a node whose disk was wiped must exit with an error that contains
+//! `no data`. A new node is then added to its Region, and the damaged one is removed.
 //!
 //! To protect acknowledged writes, these faults affect one node of a Region at a time, and only Regions with at least
 //! three nodes. Disks are restored or wiped only if a scenario requires it, because that can lose data in combination
@@ -17,9 +19,7 @@ use keyrum_store::SimDisk;
 
 use super::membership::ChangeKind;
 use super::{RUN, Run};
-
 use crate::cluster::NodeLocation;
-use crate::network::link_faults::LinkFault;
 use crate::node::ExitReason;
 
 /// The damage to one node's disk.
@@ -57,15 +57,20 @@ impl DiskDamage {
 }
 
 impl Run {
-    /// Flips one bit in the stored data of a node that is down. A random fault must have stopped the node itself.
+    /// Flips one bit in the stored data of a node that is down. A random fault does so only if it was the fault that
+    /// brought the node down.
     pub(crate) fn flip_bit(&mut self, location: NodeLocation, fault: usize) {
         let is_random = self.plan[fault].origin == Origin::Random;
-        if !self.may_damage_disk(location) || is_random && self.down.get(&location) != Some(&fault) {
+        let has_stopped_node = self.down.get(&location) == Some(&fault);
+        if !self.may_damage_disk(location) || (is_random && !has_stopped_node) {
             return;
         }
-        let (host, random) = (location.host(), self.rng.number());
+
+        let host = location.host();
+        let random = self.rng.number();
         let flipped = self.machine(location).disk.borrow().flip_bit(Path::new(&host), random);
         let Some(flipped) = flipped else { return };
+
         self.trace.line(&host, format_args!("a bit flips in what it stored: {flipped}"));
         let is_disk_replaced = false;
         self.record_damage(location, fault, flipped, is_disk_replaced);
@@ -73,8 +78,8 @@ impl Run {
 
     /// Returns whether a node's disk can be damaged without the risk of losing acknowledged writes.
     fn may_damage_disk(&self, location: NodeLocation) -> bool {
-        let mut damaged = self.damaged_disks.keys();
-        self.roster.nodes_in(location.region).len() >= 3 && !damaged.any(|other| other.region == location.region)
+        let region_has_damage = self.damaged_disks.keys().any(|other| other.region == location.region);
+        self.roster.nodes_in(location.region).len() >= 3 && !region_has_damage
     }
 
     /// Records the damage to a node's disk, so that `check_damaged_nodes` checks the node's reaction.
@@ -96,6 +101,7 @@ impl Run {
         if !self.may_damage_disk(location) || self.down.contains_key(&location) {
             return;
         }
+
         self.crash(location, fault);
         self.trace.line(&location.host(), format_args!("gets a disk that {expected_error}"));
         let machine = self.machine(location);
@@ -109,14 +115,13 @@ impl Run {
     /// that would expose the loss. Its vote can then elect a node that lacks acknowledged writes, which no Raft
     /// implementation prevents.
     pub(crate) fn record_undetectable_loss(&mut self, location: NodeLocation) {
-        let is_reachable = |leader: NodeLocation| {
-            !self.link_faults.between(&leader.host(), &location.host()).any(LinkFault::blocks_traffic)
-        };
+        let is_reachable = |leader: NodeLocation| !self.is_partitioned(leader, location);
         let has_lost_data = self.damaged_disks.get(&location).is_some_and(DiskDamage::is_disk_replaced);
         if has_lost_data && !self.leader_of(location.region).is_some_and(is_reachable) {
             self.recording.regions_beyond_fault_model.insert(crate::cluster::region(location.region).to_string());
             self.recording.beyond_fault_model = Some(format!(
-                "node {location} restarted with lost data while it could not reach a leader, so its vote may have undone acknowledged writes; Raft does not tolerate this combination of faults"
+                "node {location} restarted with lost data while it could not reach a leader, so its vote may have \
+                 undone acknowledged writes; Raft does not tolerate this combination of faults"
             ));
         }
     }
@@ -125,19 +130,21 @@ impl Run {
     /// of that node.
     pub(crate) fn check_damaged_nodes(&mut self) -> Result<(), Finding> {
         let mut to_replace = Vec::new();
-        for (location, damage) in &mut self.damaged_disks {
-            let location = *location;
-            let machine = self.machines.iter().find(|machine| machine.location == location);
-            let Some(machine) = machine else { continue };
+        for (&location, damage) in &mut self.damaged_disks {
+            let Some(machine) = self.machines.iter().find(|machine| machine.location == location) else {
+                continue;
+            };
             let process = machine.process.borrow();
             if process.boots == damage.boots_before || damage.is_being_replaced {
                 continue;
             }
+
             // The fault takes effect when the node first starts, or fails to start, on the damaged disk.
             if !damage.has_restarted && (process.running.is_some() || process.exit.is_some()) {
                 damage.has_restarted = true;
                 self.effects.add(damage.fault, 1);
             }
+
             if let Some(ExitReason::Refused(reason) | ExitReason::Stopped(reason)) = &process.exit {
                 // A node whose disk is also failing may have exited for that reason instead.
                 if self.failing_disks.contains_key(&location) {
@@ -154,6 +161,7 @@ impl Run {
                 to_replace.push(location);
             }
         }
+
         for location in to_replace {
             let Some(damage) = self.damaged_disks.get_mut(&location) else {
                 continue;

@@ -1,4 +1,5 @@
-//! Checks at the end of a run that every rotation and destruction of a domain key has completed on every node.
+//! Checks at the end of a run that every rotation and destruction of a domain key has completed on every node. The main
+//! loop does not consider the cluster healed until `check_domain_keys_settled` passes.
 //!
 //! The domain key is the versioned root key under which a Region's secrets are encrypted (*sealed*). A new version is
 //! `Announced` until all nodes have stored it, and an old version is `Withdrawn` until no node's log or snapshots need
@@ -23,9 +24,8 @@ impl Run {
             let Some(running) = &process.running else {
                 continue;
             };
-            let (region, state) = (machine.location.region, running.group.state());
-            let checked = check_node(machine, &state);
-            checked.map_err(|message| in_region(region, Finding::new(CHECK, message)))?;
+            check_node(machine, &running.group.state())
+                .map_err(|message| in_region(machine.location.region, Finding::new(CHECK, message)))?;
         }
         Ok(())
     }
@@ -45,17 +45,16 @@ impl Run {
     }
 }
 
-/// Compares one node's domain key file with the versions in its state.
+/// Compares one node's domain key file with the versions in its state, and checks that only the active one is in use.
 fn check_node(machine: &Machine, state: &State) -> Result<(), String> {
-    let active_version = state.active_domain_key_version();
     let node = machine.location.node;
     for (version, record) in state.domain_key_versions() {
-        let stored = machine.domain_keys.get(version);
-        let stored = stored.map_err(|error| error.to_string())?;
-        let stored = stored.map(|secret| secret.fingerprint());
+        let secret = machine.domain_keys.get(version).map_err(|error| error.to_string())?;
+        let stored = secret.map(|secret| secret.fingerprint());
         match record.stage {
             DomainKeyStage::Announced | DomainKeyStage::Withdrawn => {
-                let (stage, confirmed) = (record.stage.name(), list(&record.confirmed));
+                let stage = record.stage.name();
+                let confirmed = list(&record.confirmed);
                 return Err(format!(
                     "domain key version {version} is still {stage}; nodes that have confirmed it: \
                      {confirmed}"
@@ -70,13 +69,15 @@ fn check_node(machine: &Machine, state: &State) -> Result<(), String> {
             DomainKeyStage::Active | DomainKeyStage::Retired { .. } | DomainKeyStage::Destroyed => {}
         }
     }
-    let mut old = state.domain_key_versions().map(|(version, _)| version);
-    let old = old.find(|version| *version != active_version && state.count_sealed_under(*version) > 0);
-    match old {
-        Some(version) => Err(format!(
-            "secrets are still encrypted under domain key version {version}, but the active \
-             version is {active_version}"
-        )),
-        None => Ok(()),
+
+    let active_version = state.active_domain_key_version();
+    for (version, _) in state.domain_key_versions() {
+        if version != active_version && state.count_sealed_under(version) > 0 {
+            return Err(format!(
+                "secrets are still encrypted under domain key version {version}, but the active \
+                 version is {active_version}"
+            ));
+        }
     }
+    Ok(())
 }

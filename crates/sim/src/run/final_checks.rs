@@ -1,8 +1,12 @@
 //! The checks at the end of a run, on the final states, the event histories and the audit records. Also completes the
-//! verdict.
+//! verdict. The main loop calls `check_final_state` after the clients' final reads, and `complete_verdict` last of all.
 //!
 //! A node's *event history* holds the events of the log entries that it has applied. A *finding* is a violated check,
 //! and fails the run. A *gap* is something that the run should have tested but did not, and makes the run inconclusive.
+//!
+//! No single node need have a Region's whole history. For example, a node that was removed has the entries 1 to 80, and
+//! one that joined later may have only 60 to 200. Their histories must agree where they overlap, and are *merged* into
+//! one. The checks that need every entry read that merged history.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -11,7 +15,6 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
 
 use keyrum_consensus::HistoryEntry;
-
 use keyrum_lab::experiment::{Call, Experiment, is_write};
 use keyrum_lab::formatting::count;
 use keyrum_lab::history_checks::untested_settings;
@@ -27,6 +30,7 @@ use crate::cluster::{NodeLocation, account};
 use crate::node::NodeHandle;
 use crate::{Verdict, cluster};
 
+/// An event history, by log index.
 type History = BTreeMap<LogIndex, HistoryEntry>;
 
 impl Run {
@@ -34,7 +38,8 @@ impl Run {
     /// or message was applied twice, are skipped if part of a history was lost.
     pub(crate) fn check_final_state(&mut self) {
         // First check each Region on its own.
-        let (mut histories, mut are_all_complete) = (Vec::new(), true);
+        let mut histories = Vec::new();
+        let mut are_all_complete = true;
         for region in 0..self.monitors.len() {
             let (merged, is_complete) = self.merged_history(region);
             let trace_source = match region {
@@ -45,6 +50,7 @@ impl Run {
             let Some(state) = self.state_of(region) else {
                 continue;
             };
+
             if is_complete {
                 let findings = self.recording.recorder.with_calls(|calls| {
                     never_twice::check(
@@ -58,6 +64,7 @@ impl Run {
                 self.metrics.histories_cut += 1;
                 self.trace.line(&trace_source, "a part of the history went with the nodes that had it");
             }
+
             self.count_domain_keys(&state);
             if self.has_families() {
                 count_multi_region_events(&merged, self.seeded.first_own_index(region), &mut self.metrics);
@@ -67,18 +74,13 @@ impl Run {
             histories.push((state, merged));
         }
         self.check_audit_trails();
+
         // Then check the multi-Region keys, which needs the histories of all Regions.
-        if self.has_families() {
-            let region_histories = || {
-                let region_histories = histories.iter();
-                region_histories.map(|(state, history)| (state.region().clone(), history.values()))
-            };
+        if self.has_families() && are_all_complete {
+            let by_region = || histories.iter().map(|(state, history)| (state.region().clone(), history.values()));
             let final_states: Vec<&State> = histories.iter().map(|(state, _)| &**state).collect();
-            if are_all_complete {
-                let findings = channels::check_exactly_once(region_histories().collect(), &final_states);
-                self.findings.extend(findings);
-                self.findings.extend(deletion_waits::check(region_histories().collect()));
-            }
+            self.findings.extend(channels::check_exactly_once(by_region().collect(), &final_states));
+            self.findings.extend(deletion_waits::check(by_region().collect()));
         }
     }
 
@@ -87,8 +89,8 @@ impl Run {
     fn check_audit_trails(&mut self) {
         let mut total = 0;
         for machine in &self.machines {
-            let (host, ids) = (machine.location.host(), machine.audit.borrow().event_ids());
-            self.trace.line(&host, format_args!("{} audit records", ids.len()));
+            let ids = machine.audit.borrow().event_ids();
+            self.trace.line(&machine.location.host(), format_args!("{} audit records", ids.len()));
             total += ids.len();
             let repeated = ids.len() - BTreeSet::from_iter(&ids).len();
             if repeated > 0 {
@@ -96,6 +98,7 @@ impl Run {
                 self.findings.push(Finding::new("audit", message));
             }
         }
+
         let has_writes =
             |calls: &[Call]| calls.iter().any(|call| call.outcome.response().is_some() && is_write(&call.operation));
         // A short script can end before a restarted node has written its records again.
@@ -114,14 +117,15 @@ impl Run {
     /// Compares the digests and histories of a Region's nodes. Returns the merged history and whether it is complete.
     /// It is incomplete if all nodes that held some part of it have been replaced.
     fn merged_history(&mut self, region: usize) -> (History, bool) {
-        let (mut histories, mut findings) = (self.archived_histories[region].clone(), Vec::new());
-        let machines = self.machines.iter();
-        for machine in machines.filter(|machine| machine.location.region == region) {
+        let mut histories = self.archived_histories[region].clone();
+        let mut findings = Vec::new();
+        for machine in self.machines.iter().filter(|machine| machine.location.region == region) {
             let node = machine.location.node;
             let process = machine.process.borrow();
             let Some(running) = &process.running else {
                 continue;
             };
+
             // Both the maintained digest and one computed from scratch must match those of the other nodes.
             let state = running.group.state();
             let index = *running.applied.borrow();
@@ -129,6 +133,7 @@ impl Run {
                 let digests = &mut self.monitors[region].digests;
                 findings.extend(digests.observe(node, index, digest).err());
             }
+
             let damage = self.damaged_disks.get(&machine.location);
             match read_history(node, running) {
                 Ok(node_history) => histories.push(node_history),
@@ -140,6 +145,7 @@ impl Run {
                 }
             }
         }
+
         let (merged, differences) = one_history::merge(&histories);
         findings.extend(differences);
         self.add_findings(region, findings);
@@ -149,21 +155,19 @@ impl Run {
     /// Saves the event history of a node that is about to be removed.
     pub(crate) fn archive_history(&mut self, location: NodeLocation) {
         let machine = self.machine(location);
+
         // This read is outside simulated time, so it must not wait for a slow disk.
         let slow_ms = machine.disk_latency.ms.swap(0, Ordering::Relaxed);
-        let process = machine.process.borrow();
-        let running = process.running.as_ref();
-        let node_history = running.and_then(|running| read_history(location.node, running).ok());
-        drop(process);
+        let node_history =
+            machine.process.borrow().running.as_ref().and_then(|running| read_history(location.node, running).ok());
         machine.disk_latency.ms.store(slow_ms, Ordering::Relaxed);
+
         self.archived_histories[location.region].extend(node_history);
     }
 
     /// Returns the state of any running node of a Region.
     fn state_of(&self, region: usize) -> Option<Arc<State>> {
-        let machines = self.machines.iter();
-        let mut here = machines.filter(|machine| machine.location.region == region);
-        here.find_map(|machine| {
+        self.machines.iter().filter(|machine| machine.location.region == region).find_map(|machine| {
             let process = machine.process.borrow();
             process.running.as_ref().map(|running| running.group.state())
         })
@@ -178,8 +182,8 @@ impl Run {
             }
             return findings;
         };
-        let had_no_effect = |number: &usize| self.effects.count(*number) == 0;
-        // Every fault that the scenario schedules must begin, and at least one random fault must take effect.
+
+        // Every fault that the scenario schedules must begin.
         let is_scheduled = |number: &usize| self.plan[*number].origin != Origin::Random;
         let (scheduled, random_faults): (Vec<usize>, Vec<usize>) = (0..self.plan.len()).partition(is_scheduled);
         let describe_missed =
@@ -190,10 +194,14 @@ impl Run {
             .filter(|number| !self.recording.has_fault(*number) && !self.is_unfired(*number))
             .map(describe_missed)
             .collect();
-        let no_random_fault_took_effect =
-            (scenario.random.is_some() || !random_faults.is_empty()) && random_faults.iter().all(had_no_effect);
+
+        // If the run has random faults, at least one of them must take effect.
+        let had_no_effect = |number: &usize| self.effects.count(*number) == 0;
+        let has_random_faults = scenario.random.is_some() || !random_faults.is_empty();
+        let no_random_fault_took_effect = has_random_faults && random_faults.iter().all(had_no_effect);
         let has_random_triggers =
             scenario.random.as_ref().is_some_and(|random| !random.events(&scenario.topology).is_empty());
+
         let mut findings = self.unfired_triggers(has_random_triggers);
         findings.extend(exercised::check_faults(&missed_faults, no_random_fault_took_effect));
         if self.script.is_none() {
@@ -204,29 +212,48 @@ impl Run {
 
     /// Moves the run's findings and metrics into the verdict, and adds the run's gaps to the experiment.
     pub(crate) fn complete_verdict(mut self, verdict: &mut Verdict, experiment: &mut Experiment) {
-        self.metrics.count_calls(&experiment.calls);
-        for worker in &self.clients {
-            self.metrics.acknowledged += worker.identity_writes.get();
-            self.findings.append(&mut worker.findings.borrow_mut());
+        self.complete_metrics(&experiment.calls);
+        for client in &self.clients {
+            self.findings.append(&mut client.findings.borrow_mut());
         }
+        self.add_gaps(verdict, experiment);
+
+        verdict.without.clone_from(&experiment.without);
+        verdict.findings = self.findings;
+        verdict.figures = self.metrics;
+        verdict.healed_after_ms = experiment.healed_at_us.map(|at_us| (at_us - experiment.faults_until_us) / 1_000);
+    }
+
+    /// Adds the counts of the clients, the network, the checkers and the faults to the metrics.
+    fn complete_metrics(&mut self, calls: &[Call]) {
+        self.metrics.count_calls(calls);
+        for client in &self.clients {
+            self.metrics.acknowledged += client.identity_writes.get();
+        }
+
         let counts = self.network.counts();
         self.metrics.segments = counts.segments;
         self.metrics.lost = counts.lost;
         self.metrics.held = counts.held;
         self.metrics.lost_between = counts.lost_between_regions;
-        let compared = self.monitors.iter().map(|monitor| monitor.digests.compared());
-        self.metrics.digests_compared = compared.sum();
+        self.metrics.digests_compared = self.monitors.iter().map(|monitor| monitor.digests.compared()).sum();
+
         for (number, injected) in &self.injected {
             let (kind, effects) = (injected.fault.kind.name(), self.effects.count(*number));
             let metrics = &mut self.metrics;
             *metrics.took_effect.entry(kind.into()).or_default() += u64::from(effects > 0);
             *metrics.effects.entry(kind.into()).or_default() += effects;
         }
+    }
+
+    /// Adds everything that the run failed to test to the experiment's gaps.
+    fn add_gaps(&mut self, verdict: &Verdict, experiment: &mut Experiment) {
         // If the scenario's timing cannot keep a stable leader, a failure to heal is only a gap.
         if let Some(instability) = self.instability() {
             let unhealed = self.findings.extract_if(.., |finding| finding.check == "healed");
             experiment.gaps.extend(unhealed.map(|finding| format!("{instability}: {}", finding.message)));
         }
+
         // A run that failed for another reason may have ended before its faults were injected.
         let script_has_failed = self.script.as_ref().is_some_and(|script| script.run.has_failed());
         if self.findings.is_empty() && verdict.faults.is_none() && !script_has_failed {
@@ -234,15 +261,12 @@ impl Run {
             experiment.gaps.extend(untested.unwrap_or_default());
             experiment.gaps.extend(self.not_exercised(verdict.nodes).into_iter().map(|gap| gap.message));
         }
+
         experiment.gaps.extend(unplanned_faults(verdict));
         let unexercised = experiment.without.iter().filter(|(_, skips)| **skips == 0);
         experiment.gaps.extend(unexercised.map(|(mechanism, _)| {
             format!("the mechanism {mechanism} was switched off, but never had an occasion to act")
         }));
-        verdict.without.clone_from(&experiment.without);
-        verdict.findings = self.findings;
-        verdict.figures = self.metrics;
-        verdict.healed_after_ms = experiment.healed_at_us.map(|at_us| (at_us - experiment.faults_until_us) / 1_000);
     }
 }
 
@@ -260,8 +284,8 @@ fn unplanned_faults(verdict: &Verdict) -> Option<String> {
 fn read_history(node: NodeId, running: &NodeHandle) -> Result<NodeHistory, String> {
     // Read the index first, so that the history is certain to include every entry up to it.
     let last_index = *running.applied.borrow();
-    let read = now_or_never(running.group.history(0, usize::MAX));
-    let entries = read.ok_or("the history read did not complete immediately")?;
+    let entries =
+        now_or_never(running.group.history(0, usize::MAX)).ok_or("the history read did not complete immediately")?;
     Ok(NodeHistory {
         node,
         first_index: running.group.history_begins(),

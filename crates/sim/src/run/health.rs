@@ -1,5 +1,19 @@
-//! Compares the nodes' behavior with their true situation, which only the simulator knows. This module runs the checks
-//! `elections`, `ready`, `leases`, `delivery` and `identity-order`.
+//! Compares the nodes' behavior with their true situation, which only the simulator knows.
+//!
+//! For example, a node reports whether it is ready, and the simulator knows whether a partition separates it from all
+//! of its peers. A node that keeps reporting that it is ready while it is alone causes a *finding*, which fails the
+//! run.
+//!
+//! This module gathers the inputs of these checks, whose rules are mostly in `keyrum_lab::state_checks`:
+//!
+//! - `elections`: a leader keeps its term while it has a healthy quorum.
+//! - `ready`: a node reports its readiness truthfully.
+//! - `delivery`: messages keep arriving between two healthy Regions.
+//! - `leases`: no node is elected while an earlier leader still holds its lease.
+//! - `identity-order`: a Region applies the changes to accounts, users and roles in order.
+//!
+//! `check_liveness` runs the first three periodically. `leases` runs at each election, and `identity-order` whenever
+//! the state of one of several Regions has advanced.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,6 +44,7 @@ const CLOCK_RATE_RATIO_MIN: f64 = 6.0 / 7.0;
 pub(super) struct HealthChecks {
     elections: BTreeMap<usize, ElectionCheck>,
     readiness: BTreeMap<NodeLocation, ReadinessCheck>,
+    /// By sending and receiving Region.
     deliveries: BTreeMap<(usize, usize), DeliveryCheck>,
     identities: IdentityOrderCheck,
 }
@@ -55,10 +70,13 @@ impl Run {
         checked
     }
 
+    /// Runs the checks `elections` and `ready`.
     fn check_members(&self, checks: &mut HealthChecks, region: usize, statuses: &Statuses) -> Result<(), Finding> {
-        let (now_ms, size) = (self.time.ms(), self.roster.nodes_in(region).len());
-        let scenario = self.scenario.as_ref();
-        let allowance_ms = scenario.map_or(0, |scenario| millis(scenario.topology.election_allowance()));
+        let now_ms = self.time.ms();
+        let size = self.roster.nodes_in(region).len();
+        let allowance_ms = self.scenario.as_ref().map_or(0, |scenario| millis(scenario.topology.election_allowance()));
+
+        // Report which leader each node follows, and which nodes have no reason to leave it.
         let elections = checks.elections.entry(region).or_default();
         let follows =
             |status: &NodeStatus| Some((status.node, Ballot { term: status.term, candidate: status.leader? }));
@@ -70,9 +88,10 @@ impl Run {
         };
         elections.observe(now_ms, allowance_ms, &observation)?;
         let quorum = elections.stable_quorum(now_ms, readiness::LIMIT_MS + allowance_ms, size).unwrap_or_default();
-        checks
-            .readiness
-            .retain(|node, _| node.region != region || statuses.contains_key(node) && !self.has_clock_rate(*node));
+
+        // The `ready` check starts over for a node of this Region that is down, or whose clock runs at a wrong rate.
+        let must_start_over = |node: &NodeLocation| !statuses.contains_key(node) || self.has_clock_rate(*node);
+        checks.readiness.retain(|node, _| node.region != region || !must_start_over(node));
         for (&node, status) in statuses {
             let mut peers = statuses.keys().filter(|peer| **peer != node);
             let situation = Situation {
@@ -86,18 +105,18 @@ impl Run {
         Ok(())
     }
 
-    /// Returns the nodes that have no fault, and none on their link to the leader.
+    /// Returns the nodes that have no fault, and none on their link to the leader. Returns no node if the whole Region
+    /// has a reason to lose its leader.
     fn healthy_around(&self, leader: NodeLocation, statuses: &Statuses) -> BTreeSet<NodeId> {
-        let breaks_connections = self.active_faults().any(|(_, injected)| {
-            injected.region == leader.region
-                && injected
-                    .effects
-                    .iter()
-                    .any(|effect| matches!(effect, Effect::HalfOpen(_) | Effect::ExpireCertificates(_)))
-        });
-        if breaks_connections || self.is_changing_membership(leader.region) || self.instability().is_some() {
+        let has_broken_connections = self
+            .active_faults()
+            .filter(|(_, injected)| injected.region == leader.region)
+            .flat_map(|(_, injected)| &injected.effects)
+            .any(|effect| matches!(effect, Effect::HalfOpen(_) | Effect::ExpireCertificates(_)));
+        if has_broken_connections || self.is_changing_membership(leader.region) || self.instability().is_some() {
             return BTreeSet::new();
         }
+
         let is_healthy = |node: &NodeLocation| {
             self.has_working_disk(*node)
                 && self.disk_latency_ms(*node) == 0
@@ -109,13 +128,15 @@ impl Run {
 
     /// Returns whether a fault changes the rate of a node's monotonic clock.
     pub(super) fn has_clock_rate(&self, node: NodeLocation) -> bool {
-        let mut effects = self.active_faults().flat_map(|(_, injected)| &injected.effects);
-        effects.any(|effect| matches!(effect, Effect::Clock(name, ClockChange::Rate(_)) if location_of(name) == node))
+        self.active_faults()
+            .flat_map(|(_, injected)| &injected.effects)
+            .any(|effect| matches!(effect, Effect::Clock(name, ClockChange::Rate(_)) if location_of(name) == node))
     }
 
+    /// Runs the `delivery` check on the messages that the Region `from` sends to each other Region.
     fn check_deliveries(&self, checks: &mut HealthChecks, from: usize) -> Result<(), Finding> {
         for to in (0..self.monitors.len()).filter(|to| *to != from) {
-            if let Some((sender, receiver)) = self.monitors[from].state().zip(self.monitors[to].state()) {
+            if let (Some(sender), Some(receiver)) = (self.monitors[from].state(), self.monitors[to].state()) {
                 let check = checks.deliveries.entry((from, to)).or_default();
                 check.observe(self.time.ms(), sender, receiver, self.link_state(from, to))?;
             }
@@ -123,19 +144,21 @@ impl Run {
         Ok(())
     }
 
+    /// Returns the latency between two Regions, and whether anything else may keep their messages from arriving.
     fn link_state(&self, from: usize, to: usize) -> LinkState {
+        // The link between the Regions' first nodes stands for all links between them.
         let [near, far] = [from, to].map(|region| self.roster.nodes_in(region)[0].host());
         let latencies = self.link_faults.between(&near, &far).map(|fault| match fault {
             LinkFault::Slow { by_ms, jitter_ms } => by_ms + jitter_ms,
             _ => 0,
         });
+
+        let has_only_delays = self
+            .active_faults()
+            .all(|(_, injected)| matches!(injected.between_regions, Some(LinkChange::Delay { .. })));
         LinkState {
             latency_ms: latencies.max().unwrap_or(0),
-            is_disrupted: self
-                .active_faults()
-                .any(|(_, injected)| !matches!(injected.between_regions, Some(LinkChange::Delay { .. })))
-                || self.check_membership_settled().is_err()
-                || self.instability().is_some(),
+            is_disrupted: !has_only_delays || self.check_membership_settled().is_err() || self.instability().is_some(),
             allowance_ms: self.settling_allowance_ms,
         }
     }
@@ -155,11 +178,13 @@ impl Run {
         if !self.must_leases_hold() {
             return Ok(());
         }
+
         let statuses = self.statuses(winner.region);
         let term = statuses.get(&winner).map_or(0, |status| status.term);
         let Some(old) = statuses.values().find(|status| status.holds_lease && status.term < term) else {
             return Ok(());
         };
+
         let message = format!(
             "node {} was elected for term {term} while node {} still held its lease of term {}, so lease reads can miss \
              acknowledged writes",
@@ -168,20 +193,28 @@ impl Run {
         Err(in_region(winner.region, Finding::new("leases", message)))
     }
 
-    /// Returns whether the run stays within the assumptions of leases, and does not set out to show a stale read itself.
+    /// Returns whether the run stays within the assumptions of leases, and does not set out to show a stale read
+    /// itself.
     fn must_leases_hold(&self) -> bool {
         let speeds = || self.plan.iter().filter_map(|fault| fault.speed);
+        let rate_ratio = speeds().fold(1.0, f64::min) / speeds().fold(1.0, f64::max);
+        let is_in_disaster = self.health.is_none();
+        let assumptions_hold = rate_ratio > CLOCK_RATE_RATIO_MIN && !is_in_disaster && self.damaged_disks.is_empty();
+
         let expected = self.scenario.as_ref().map(Scenario::expected).unwrap_or_default();
-        speeds().fold(1.0, f64::min) / speeds().fold(1.0, f64::max) > CLOCK_RATE_RATIO_MIN
-            && self.health.is_some()
-            && self.damaged_disks.is_empty()
-            && self.script.is_none()
-            && !expected.values().any(|verdict| *verdict == CheckVerdict::False)
+        let expects_a_failure = expected.values().any(|verdict| *verdict == CheckVerdict::False);
+        let may_show_stale_read = self.script.is_some() || expects_a_failure;
+
+        assumptions_hold && !may_show_stale_read
     }
 
     /// Checks that every node of a healed Region is ready, and has no joint configuration.
     pub(super) fn check_ready_and_uniform(&self, region: usize) -> Result<(), Finding> {
-        for status in self.statuses(region).values().filter(|_| self.health.is_some()) {
+        if self.health.is_none() {
+            return Ok(());
+        }
+
+        for status in self.statuses(region).values() {
             let problem = match (status.voter_sets().unfinished_change(), &status.not_ready) {
                 (Some((before, after)), _) => {
                     format!("still has a joint configuration of {{{}}} and {{{}}}", list(before), list(after))

@@ -1,4 +1,10 @@
-//! Checks that each Region makes progress while faults are active: it commits entries and compacts its logs.
+//! Checks that each Region makes progress while faults are active: it commits entries and compacts its logs. The main
+//! loop calls `check_liveness` periodically, and whenever a fault has begun.
+//!
+//! Progress is required only where the faults allow it. For example, if a partition isolates one of three nodes, the
+//! other two are a *connected quorum*, and must get a leader that commits entries. If one of those two also has a
+//! failing disk, nothing is required. This module derives from the active faults which nodes can reach each other. The
+//! checks in `keyrum_lab::state_checks` keep the time, and report a *finding* if progress takes too long.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -8,7 +14,7 @@ use keyrum_lab::formatting::millis;
 use keyrum_lab::state_checks::Finding;
 use keyrum_lab::state_checks::log_size::{FollowerState, LogStatus};
 use keyrum_lab::state_checks::served::NodeProgress;
-use keyrum_types::NodeId;
+use keyrum_types::{LogIndex, NodeId};
 
 use super::health::Statuses;
 use super::{Run, in_region};
@@ -22,26 +28,23 @@ const HUNG_LEADER_MS_MAX: u64 = 15_000;
 impl Run {
     /// Runs two checks: `log-size`, that every node keeps compacting its log, and `served`, that a connected quorum
     /// gets a leader that commits entries. The `served` check skips a Region during a membership change, which changes
-    /// its quorums.
+    /// its quorums. Also runs the checks of `health.rs`.
     pub(crate) fn check_liveness(&mut self) -> Result<(), Finding> {
-        let (now_ms, is_stable) = (self.time.ms(), self.instability().is_none());
+        let now_ms = self.time.ms();
+        let is_stable = self.instability().is_none();
         for region in 0..self.monitors.len() {
             let statuses = self.statuses(region);
-            let mut logs = self.log_statuses(region, &statuses);
-            // A node whose timeouts run fast may keep deposing its leader, and a slow one may purge its log late.
-            let has_drift = statuses.keys().any(|node| self.has_clock_rate(*node));
-            if has_drift {
-                logs.clear();
-            }
-            let progress = if is_stable && !has_drift && !self.is_changing_membership(region) {
-                self.node_progress(region, &statuses)
-            } else {
-                BTreeMap::new()
-            };
+
+            // An empty input exempts the Region from a check. A node whose timeouts run fast may keep deposing its
+            // leader, and a slow one may purge its log late.
+            let has_clock_rate = statuses.keys().any(|node| self.has_clock_rate(*node));
+            let logs = if has_clock_rate { BTreeMap::new() } else { self.log_statuses(&statuses) };
+            let must_serve = is_stable && !has_clock_rate && !self.is_changing_membership(region);
+            let progress = if must_serve { self.progress_by_node(region, &statuses) } else { BTreeMap::new() };
+
             let monitor = &mut self.monitors[region];
-            let checked = monitor.served.observe(now_ms, &progress);
-            let checked = checked.and_then(|()| monitor.log_size.observe(now_ms, &logs));
-            checked.map_err(|finding| in_region(region, finding))?;
+            monitor.served.observe(now_ms, &progress).map_err(|finding| in_region(region, finding))?;
+            monitor.log_size.observe(now_ms, &logs).map_err(|finding| in_region(region, finding))?;
             self.check_health(region, &statuses)?;
         }
         Ok(())
@@ -52,48 +55,50 @@ impl Run {
         self.scenario.as_ref()?.topology.unstable_leader_reason()
     }
 
+    /// Returns the Raft status of each running node of a Region.
     pub(super) fn statuses(&self, region: usize) -> Statuses {
-        let status = |location: NodeLocation| {
+        let mut statuses = Statuses::new();
+        for location in self.roster.nodes_in(region) {
             let process = self.machine(location).process.borrow();
-            let running = process.running.as_ref().filter(|_| process.exit.is_none())?;
-            // Leases and readiness depend on the node's own clock.
-            let status = self.hosts.with_clock_of(&location.host(), || running.group.status());
-            Some((location, status))
-        };
-        let members = self.roster.nodes_in(region).into_iter();
-        members.filter_map(status).collect()
+            if let (Some(running), None) = (&process.running, &process.exit) {
+                // Leases and readiness depend on the node's own clock.
+                let status = self.hosts.with_clock_of(&location.host(), || running.group.status());
+                statuses.insert(location, status);
+            }
+        }
+        statuses
     }
 
-    /// Returns the input of the `served` check: each node's progress, and which peers it can reach.
-    fn node_progress(&self, region: usize, statuses: &Statuses) -> BTreeMap<NodeId, NodeProgress> {
-        let progress = |member: NodeLocation| {
-            let Some(status) = statuses.get(&member) else {
-                return NodeProgress::default();
-            };
-            let is_hung = self
-                .health
-                .as_ref()
-                .is_some_and(|checks| checks.hung_for_ms(member, self.time.ms()) > HUNG_LEADER_MS_MAX);
-            let mut progress = NodeProgress {
-                is_leader: status.role == Role::Leader && !is_hung,
-                last_log: status.last_log,
-                committed: status.committed,
-                ..NodeProgress::default()
-            };
-            for &other in statuses.keys() {
-                // `may_reach` has the peers that an RPC might reach, and `reaches` those that it reliably does.
-                if !self.is_partitioned(member, other) {
-                    progress.may_reach.insert(other.node);
-                }
-                if let Some(delay_ms) = self.tolerable_delay_ms(member, other) {
-                    progress.reaches.insert(other.node);
-                    progress.delay_ms = progress.delay_ms.max(delay_ms);
-                }
-            }
-            progress
+    /// Returns the input of the `served` check for each member of a Region.
+    fn progress_by_node(&self, region: usize, statuses: &Statuses) -> BTreeMap<NodeId, NodeProgress> {
+        self.roster.nodes_in(region).into_iter().map(|member| (member.node, self.progress(member, statuses))).collect()
+    }
+
+    /// Returns a node's progress, and which peers it can reach. A node that is down reaches none.
+    fn progress(&self, member: NodeLocation, statuses: &Statuses) -> NodeProgress {
+        let Some(status) = statuses.get(&member) else {
+            return NodeProgress::default();
         };
-        let members = self.roster.nodes_in(region).into_iter();
-        members.map(|member| (member.node, progress(member))).collect()
+
+        let hung_for_ms = self.health.as_ref().map_or(0, |checks| checks.hung_for_ms(member, self.time.ms()));
+        let mut progress = NodeProgress {
+            is_leader: status.role == Role::Leader && hung_for_ms <= HUNG_LEADER_MS_MAX,
+            last_log: status.last_log,
+            committed: status.committed,
+            ..NodeProgress::default()
+        };
+
+        // `may_reach` has the peers that an RPC might reach, and `reaches` those that it reliably does.
+        for &other in statuses.keys() {
+            if !self.is_partitioned(member, other) {
+                progress.may_reach.insert(other.node);
+            }
+            if let Some(delay_ms) = self.tolerable_delay_ms(member, other) {
+                progress.reaches.insert(other.node);
+                progress.delay_ms = progress.delay_ms.max(delay_ms);
+            }
+        }
+        progress
     }
 
     /// Returns how much faults delay an RPC between two nodes that waits for a disk. Returns `None` if Raft cannot
@@ -102,6 +107,8 @@ impl Run {
         if !self.has_working_disk(one) || !self.has_working_disk(other) {
             return None;
         }
+
+        // Any link fault other than a delay makes the RPC unreliable.
         let mut latency_ms = 0;
         for fault in self.link_faults.between(&one.host(), &other.host()) {
             let LinkFault::Slow { by_ms, jitter_ms } = fault else {
@@ -110,51 +117,73 @@ impl Run {
             latency_ms = latency_ms.max(by_ms + jitter_ms);
         }
         let delay_ms = 2 * latency_ms + self.disk_latency_ms(one).max(self.disk_latency_ms(other));
-        let topology = self.scenario.as_ref().map(|scenario| &scenario.topology);
-        let round_trip_ms = topology.map_or(0, |topology| topology.node_round_trip_ms);
+
+        // Add the time that the RPC takes without faults.
+        let round_trip_ms = self.scenario.as_ref().map_or(0, |scenario| scenario.topology.node_round_trip_ms);
         let timeout = self.machine(one).cluster.timing.election_timeout();
         let total_ms = delay_ms + u64::from(round_trip_ms) + 2 * LATENCY_MS_MAX;
         (total_ms <= millis(timeout) * 9 / 10).then_some(delay_ms)
     }
 
     /// Returns the input of the `log-size` check for each running node with a working disk.
-    fn log_statuses(&self, region: usize, statuses: &Statuses) -> BTreeMap<NodeId, LogStatus> {
-        let retained_entries = self.monitors[region].log_size.kept_entries();
-        let log = |(&member, status): (&NodeLocation, &NodeStatus)| {
-            let applied = status.applied.unwrap_or(0);
-            let follower_state = |other: NodeLocation| {
-                let Some(peer) = statuses.get(&other).filter(|_| !self.is_partitioned(member, other)) else {
-                    return FollowerState::Unreachable;
-                };
-                let has_link_fault = self.link_faults.between(&member.host(), &other.host()).count() > 0;
-                let lags = peer.applied.unwrap_or(0) + retained_entries < applied;
-                if lags || has_link_fault || self.disk_latency_ms(other) > 0 {
-                    FollowerState::CatchingUp
-                } else {
-                    FollowerState::CaughtUp
-                }
-            };
-            // Only a leader reports on its followers, with the state of the one that is worst off.
-            let followers = self.roster.peers_of(member);
-            let followers = followers.filter(|_| status.role == Role::Leader);
-            let log = LogStatus {
-                applied,
-                purged: status.purged.unwrap_or(0),
-                keys: status.keys,
-                disk_ms: self.disk_latency_ms(member),
-                followers: followers.map(follower_state).max().unwrap_or_default(),
-            };
-            (member.node, log)
+    fn log_statuses(&self, statuses: &Statuses) -> BTreeMap<NodeId, LogStatus> {
+        statuses
+            .iter()
+            .filter(|(member, _)| self.has_working_disk(**member))
+            .map(|(member, status)| (member.node, self.log_status(*member, status, statuses)))
+            .collect()
+    }
+
+    fn log_status(&self, member: NodeLocation, status: &NodeStatus, statuses: &Statuses) -> LogStatus {
+        let applied = status.applied.unwrap_or(0);
+
+        // Only a leader reports on its followers, with the state of the one that is worst off.
+        let worst_follower = if status.role == Role::Leader {
+            self.roster.peers_of(member).map(|follower| self.follower_state(member, applied, follower, statuses)).max()
+        } else {
+            None
         };
-        let working = |(location, _): &(&NodeLocation, _)| self.has_working_disk(**location);
-        statuses.iter().filter(working).map(log).collect()
+
+        LogStatus {
+            applied,
+            purged: status.purged.unwrap_or(0),
+            keys: status.keys,
+            disk_ms: self.disk_latency_ms(member),
+            followers: worst_follower.unwrap_or_default(),
+        }
     }
 
+    /// Returns how well a follower keeps up with a leader that has applied its log up to `leader_applied`.
+    fn follower_state(
+        &self,
+        leader: NodeLocation,
+        leader_applied: LogIndex,
+        follower: NodeLocation,
+        statuses: &Statuses,
+    ) -> FollowerState {
+        let Some(status) = statuses.get(&follower) else {
+            return FollowerState::Unreachable;
+        };
+        if self.is_partitioned(leader, follower) {
+            return FollowerState::Unreachable;
+        }
+
+        let kept_entries = self.monitors[leader.region].log_size.kept_entries();
+        let lags = status.applied.unwrap_or(0) + kept_entries < leader_applied;
+        let has_link_fault = self.link_faults.between(&leader.host(), &follower.host()).count() > 0;
+        if lags || has_link_fault || self.disk_latency_ms(follower) > 0 {
+            FollowerState::CatchingUp
+        } else {
+            FollowerState::CaughtUp
+        }
+    }
+
+    /// Returns whether a fault blocks the traffic between two nodes, in at least one direction.
     pub(super) fn is_partitioned(&self, one: NodeLocation, other: NodeLocation) -> bool {
-        let (one, other) = (one.host(), other.host());
-        self.link_faults.between(&one, &other).any(LinkFault::blocks_traffic)
+        self.link_faults.between(&one.host(), &other.host()).any(LinkFault::blocks_traffic)
     }
 
+    /// Returns whether a node's disk is neither failing nor damaged. It may be slow.
     pub(super) fn has_working_disk(&self, location: NodeLocation) -> bool {
         !self.failing_disks.contains_key(&location) && !self.damaged_disks.contains_key(&location)
     }

@@ -1,5 +1,13 @@
 //! Adds and removes nodes with the procedures of `keyrum cluster add` and `remove`. Each Region has one change in
 //! progress at a time, which is retried until it succeeds.
+//!
+//! A fault, or the replacement of a damaged node, queues a change with `request_membership_change`. The main loop then
+//! drives it with `poll_membership_changes`. For example, adding a node to a Region with the nodes 1 to 3 takes these
+//! steps:
+//!
+//! 1. The machine of node 4 is created, and the change waits until the node runs.
+//! 2. An *attempt* runs the procedure on the operator's machine. If it fails, another one starts 500 ms later.
+//! 3. Once an attempt has succeeded, the clients learn the new node's address.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -25,6 +33,7 @@ const POLL_EVERY_MS: u64 = 20;
 
 /// The time limit of one attempt at a change.
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(10);
+
 /// The delay before a failed attempt is retried.
 const RETRY_AFTER_MS: u64 = 500;
 
@@ -44,9 +53,9 @@ pub(crate) struct PendingChange {
     kind: ChangeKind,
     /// The new node, once it is chosen.
     new_node: Option<NodeLocation>,
-
+    /// The channel for the result of the attempt that is in progress, if there is one.
     attempt: Option<oneshot::Receiver<Result<(), String>>>,
-
+    /// The earliest time for the next attempt.
     retry_at_ms: u64,
 }
 
@@ -61,15 +70,8 @@ pub(crate) struct ChangeQueue {
 impl Run {
     /// Queues a membership change.
     pub(crate) fn request_membership_change(&mut self, region: usize, fault: Option<usize>, kind: ChangeKind) {
-        self.membership_changes[region].pending.push_back(PendingChange {
-            fault,
-            kind,
-            new_node: None,
-
-            attempt: None,
-
-            retry_at_ms: 0,
-        });
+        let change = PendingChange { fault, kind, new_node: None, attempt: None, retry_at_ms: 0 };
+        self.membership_changes[region].pending.push_back(change);
     }
 
     /// Checks that no membership change is pending.
@@ -91,11 +93,13 @@ impl Run {
         if !self.time.ms().is_multiple_of(POLL_EVERY_MS) {
             return;
         }
+
         for region in 0..self.membership_changes.len() {
             let Some(mut change) = self.membership_changes[region].pending.pop_front() else {
                 continue;
             };
-            if !self.poll_change(region, &mut change) {
+            let is_finished = self.poll_change(region, &mut change);
+            if !is_finished {
                 self.membership_changes[region].pending.push_front(change);
             }
         }
@@ -109,27 +113,20 @@ impl Run {
             let result = match attempt.try_recv() {
                 Ok(result) => result,
                 Err(TryRecvError::Empty) => return false,
-                Err(_) => Err("no response".to_owned()),
+                Err(TryRecvError::Closed) => Err("no response".to_owned()),
             };
             change.attempt = None;
             self.trace.line("operator", format_args!("{:?} {:?}: {result:?}", change.kind, change.new_node));
-            match (result, change.kind) {
-                (Err(_), _) => change.retry_at_ms = now_ms + RETRY_AFTER_MS,
-                (Ok(()), ChangeKind::Added) => {
-                    self.count_change_effect(change.fault);
-                    self.update_client_addresses();
-                    return true;
-                }
-                (Ok(()), ChangeKind::Removed(location)) => {
-                    self.count_change_effect(change.fault);
-                    self.retire(location);
-                    return true;
-                }
+            if result.is_ok() {
+                self.complete_change(change);
+                return true;
             }
+            change.retry_at_ms = now_ms + RETRY_AFTER_MS;
         }
         if now_ms < change.retry_at_ms {
             return false;
         }
+
         // Find the node that the next attempt adds or removes.
         let node = match change.kind {
             ChangeKind::Added => {
@@ -153,13 +150,19 @@ impl Run {
                 location
             }
         };
+
         change.attempt = Some(self.start_attempt(node, change.kind));
         false
     }
 
-    fn count_change_effect(&self, fault: Option<usize>) {
-        if let Some(fault) = fault {
+    /// Updates the run after the Raft group has accepted a change.
+    fn complete_change(&mut self, change: &PendingChange) {
+        if let Some(fault) = change.fault {
             self.effects.add(fault, 1);
+        }
+        match change.kind {
+            ChangeKind::Added => self.update_client_addresses(),
+            ChangeKind::Removed(location) => self.retire(location),
         }
     }
 
@@ -180,6 +183,7 @@ impl Run {
                 }
             }
         };
+
         self.operator.start(&mut self.hosts, async move {
             let result = timeout(ATTEMPT_LIMIT, attempt).await.map_err(|_| "no response")?;
             result.map_err(|error| error.to_string())
@@ -189,11 +193,11 @@ impl Run {
     /// Creates and starts a machine for a new node, which is not yet a member of the Raft group.
     fn create_node(&mut self, region: usize) -> NodeLocation {
         let members = self.roster.nodes_in(region);
-        let highest = members.last().map_or(0, |location| location.node);
-        let changes = &mut self.membership_changes[region];
-        changes.highest_node_id = changes.highest_node_id.max(highest) + 1;
-        let node = changes.highest_node_id;
-        let location = NodeLocation { region, node };
+        let highest_member = members.last().map_or(0, |location| location.node);
+        let queue = &mut self.membership_changes[region];
+        queue.highest_node_id = queue.highest_node_id.max(highest_member) + 1;
+        let location = NodeLocation { region, node: queue.highest_node_id };
+
         let machine = self.machine(members[0]).new_peer(location);
         self.trace.line(&location.host(), "is set up");
         self.roster.add(location);
@@ -206,13 +210,16 @@ impl Run {
     /// Permanently shuts down a node that has been removed from its Raft group.
     fn retire(&mut self, location: NodeLocation) {
         self.trace.line(&location.host(), "is switched off for good");
+
         self.transfer_domain_keys(location);
         self.archive_history(location);
+
         self.reset_process(location);
         self.recording.record_node_down(location);
         self.damaged_disks.remove(&location);
         self.down.remove(&location);
         self.hosts.kill(&location.host());
+
         self.roster.remove(location);
         self.machines.retain(|machine| machine.location != location);
         *self.shared_machines.borrow_mut() = self.machines.clone();
@@ -232,13 +239,15 @@ impl Run {
             return;
         };
         let to = &self.machine(other).domain_keys;
+
         let newest = |keys: &MemoryDomainKeyStore| {
-            let mut versions = (FIRST_DOMAIN_KEY_VERSION..DOMAIN_KEY_VERSIONS_MAX).rev();
-            versions.find(|version| matches!(keys.get(*version), Ok(Some(_))))
+            (FIRST_DOMAIN_KEY_VERSION..DOMAIN_KEY_VERSIONS_MAX)
+                .rfind(|version| matches!(keys.get(*version), Ok(Some(_))))
         };
         let (Some(newest_at_peer), Some(newest_at_departing)) = (newest(to), newest(from)) else {
             return;
         };
+
         for version in newest_at_peer + 1..=newest_at_departing {
             if let Ok(Some(secret)) = from.get(version) {
                 // This cannot conflict, because the receiving node does not have this version.
@@ -253,13 +262,15 @@ impl Run {
         self.failing_disks.remove(&location);
         let machine = self.machine(location);
         let mut process = machine.process.borrow_mut();
-        (process.running, process.exit) = (None, None);
+        process.running = None;
+        process.exit = None;
     }
 }
 
 /// Registers a machine with the simulation, and starts it.
 pub(crate) fn start_machine(hosts: &mut Hosts, machine: &Rc<Machine>) {
     let machine = machine.clone();
+    // `hosts` calls the closure again at each restart.
     hosts.add(&machine.location.host(), machine.tasks.clone(), move || {
         let machine = machine.clone();
         Some(Box::pin(async move {

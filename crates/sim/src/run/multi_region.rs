@@ -1,7 +1,10 @@
 //! Checks multi-Region keys across all Regions, and detects the operations between Regions that can trigger a fault.
 //!
-//! [`Family`](keyrum_state::Family) defines the terms for a multi-Region key. The simulator checks families in three
-//! ways:
+//! A *family* is a multi-Region primary key together with its replicas, and each of these keys is a *member*. A *move*
+//! makes another member the primary. [`Family`](keyrum_state::Family) explains both. The main loop passes every state
+//! that a node applies to its Region's `RegionMonitor`, and calls `check_families` whenever one of them has advanced.
+//!
+//! The simulator checks families in three ways:
 //!
 //! 1. While faults are active, it checks a consistent cut: the latest state that any node of each Region has applied at
 //!    one instant. A family must have at most one primary, and each usable member must have all key material that the
@@ -28,7 +31,6 @@ use keyrum_types::{LogIndex, MaterialId, NodeId, Region};
 
 use super::Run;
 use super::triggers::Occurrence;
-
 use crate::cluster;
 use crate::cluster::account;
 use crate::node::AdminAction;
@@ -39,10 +41,15 @@ const PLANT_EVERY_MS: u64 = 200;
 
 /// The live checkers of one Region, and its latest known leader and state.
 pub(crate) struct RegionMonitor {
+    /// Checks that all nodes have the same state at the same log index.
     pub(crate) digests: DigestCheck,
+    /// Checks that no node's vote goes back.
     pub(crate) ballots: BallotCheck,
+    /// Checks that a connected quorum gets a leader that commits entries.
     pub(crate) served: ServedCheck,
+    /// Checks that the nodes keep compacting their logs.
     pub(crate) log_size: LogSizeCheck,
+    /// The last leader that a majority followed.
     pub(crate) leader: Option<NodeId>,
     /// The latest state that any node has applied, with its log index. It is committed, whatever happens to that node
     /// later.
@@ -69,23 +76,26 @@ impl RegionMonitor {
 
     /// Records a node's applied state. Returns whether it is newer than every state seen before.
     pub(crate) fn advance(&mut self, index: LogIndex, state: Arc<State>) -> bool {
-        let is_newer = self.latest.as_ref().is_none_or(|(latest_index, _)| index > *latest_index);
-        if is_newer {
-            let (now, before) = (state.clock(), self.state().map(State::clock));
-            if let Some(before) = before.filter(|before| now < *before) {
-                let message = format!(
-                    "the Region's clock went backward at log index {index}: from {} ms to {} ms",
-                    before.0, now.0
-                );
-                self.clock_regression = Some(Finding::new(CLOCK, message).in_region(state.region()));
-            }
-            if let Some((_, before)) = self.latest.replace((index, state)) {
-                self.last_checked.get_or_insert(before);
-            }
+        if self.latest.as_ref().is_some_and(|(latest_index, _)| index <= *latest_index) {
+            return false;
         }
-        is_newer
+
+        let now = state.clock();
+        if let Some(before) = self.state().map(State::clock)
+            && now < before
+        {
+            let message =
+                format!("the Region's clock went backward at log index {index}: from {} ms to {} ms", before.0, now.0);
+            self.clock_regression = Some(Finding::new(CLOCK, message).in_region(state.region()));
+        }
+
+        if let Some((_, before)) = self.latest.replace((index, state)) {
+            self.last_checked.get_or_insert(before);
+        }
+        true
     }
 
+    /// Returns the latest state that any node of the Region has applied.
     pub(crate) fn state(&self) -> Option<&State> {
         self.latest.as_ref().map(|(_, state)| &**state)
     }
@@ -107,7 +117,9 @@ pub(crate) struct PendingOperation {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum OperationKind {
+    /// A move, with the stage that it has reached in the Region in which it began.
     PrimaryMove(Transition),
+    /// A rotation to this material.
     Rotation(MaterialId),
 }
 
@@ -137,6 +149,7 @@ impl Run {
             .and_then(|()| families::check_cut(&members));
         self.metrics.cuts += 1;
         self.record_family_members();
+
         let script_awaits_event = self.script.as_ref().is_some_and(|script| !script.awaiting.is_empty());
         if !self.armed.is_empty() || script_awaits_event {
             self.fire(&self.family_events());
@@ -155,11 +168,13 @@ impl Run {
                 continue;
             };
             add(Event::PrimaryMoves, to);
-            let target = self.monitors[to].state().and_then(|state| state.family(key));
-            let reserved = target.is_some_and(|family| matches!(family.transition, Transition::Reserved { .. }));
+
+            let target_family = self.monitors[to].state().and_then(|state| state.family(key));
+            let is_reserved =
+                target_family.is_some_and(|family| matches!(family.transition, Transition::Reserved { .. }));
             // A move has four steps: the primary requests it, the target reserves the role, the primary steps down, and
             // the target steps up, which ends its reservation.
-            match (transition, reserved) {
+            match (transition, is_reserved) {
                 (Transition::SteppedDown, true) => add(Event::PrimarySteppedDown, from),
                 (Transition::SteppedDown, false) => add(Event::PrimarySteppedUp, to),
                 (_, true) => add(Event::PrimaryReserved, to),
@@ -174,36 +189,11 @@ impl Run {
         let mut operations = Vec::new();
         for (id, members) in self.family_members() {
             for (state, key) in members {
-                let key_ref = key.reference();
-                let Some(family) = state.family(key_ref) else {
-                    continue;
-                };
-                let own_region = state.region();
-                let mut add = |to: &Region, kind: OperationKind| {
-                    let indexes = cluster::region_index(own_region.as_str()).zip(cluster::region_index(to.as_str()));
-                    operations.extend(indexes.map(|(from, to)| PendingOperation {
-                        from,
-                        to,
-                        key: KeyRef { id, ..key_ref },
-                        kind,
-                    }));
-                };
-                // A move waits for the Region that is to become the primary.
-                match &family.transition {
-                    Transition::Requested { to, .. } => add(to, OperationKind::PrimaryMove(family.transition.clone())),
-                    Transition::SteppedDown => {
-                        add(&family.primary, OperationKind::PrimaryMove(family.transition.clone()));
-                    }
-                    Transition::Settled | Transition::Reserved { .. } | Transition::Recovering { .. } => {}
-                }
-                // A rotation waits for each replica that has not confirmed the new material.
-                let pending = state.rotation(key_ref).and_then(|row| row.pending.as_ref());
-                if let Some(pending) = pending.filter(|_| family.primary == *own_region) {
-                    let id = pending.material.id;
-                    for (region, entry) in family.roster.iter() {
-                        if region != own_region && !entry.confirmed.contains(&id) {
-                            add(region, OperationKind::Rotation(id));
-                        }
+                for (other_region, kind) in awaited_regions(state, key.reference()) {
+                    let from = cluster::region_index(state.region().as_str());
+                    let to = cluster::region_index(other_region.as_str());
+                    if let (Some(from), Some(to)) = (from, to) {
+                        operations.push(PendingOperation { from, to, key: KeyRef { id, ..key.reference() }, kind });
                     }
                 }
             }
@@ -226,18 +216,23 @@ impl Run {
     /// Rearms a partition that was triggered by such an operation but came too late to delay it.
     pub(crate) fn count_delayed_operations(&mut self, fault: usize) {
         let pending = self.pending_operations();
-        let (by_this_fault, by_other_faults): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.interrupted).into_iter().partition(|(number, _)| *number == fault);
-        self.interrupted = by_other_faults;
-        let unfinished = by_this_fault.iter().filter(|(_, operation)| pending.contains(operation));
-        let (moves, rotations): (Vec<_>, Vec<_>) =
-            unfinished.partition(|(_, operation)| matches!(operation.kind, OperationKind::PrimaryMove(_)));
-        self.metrics.moves_held += moves.len() as u64;
-        self.metrics.rotations_held += rotations.len() as u64;
+        let mut moves = 0;
+        let mut rotations = 0;
+        for (_, operation) in self.interrupted.extract_if(.., |(number, _)| *number == fault) {
+            if pending.contains(&operation) {
+                match operation.kind {
+                    OperationKind::PrimaryMove(_) => moves += 1,
+                    OperationKind::Rotation(_) => rotations += 1,
+                }
+            }
+        }
+        self.metrics.moves_held += moves;
+        self.metrics.rotations_held += rotations;
+
         let planned = &self.plan[fault];
         let delayed_nothing = match planned.when {
-            Some(Event::PrimaryMoves) => moves.is_empty(),
-            Some(Event::FamilyRotates) => rotations.is_empty(),
+            Some(Event::PrimaryMoves) => moves == 0,
+            Some(Event::FamilyRotates) => rotations == 0,
             _ => false,
         };
         if delayed_nothing && self.injected[&fault].separates_regions() && planned.origin != Origin::Script {
@@ -256,6 +251,7 @@ impl Run {
         if self.time.ms() < self.next_planted_bug_ms {
             return;
         }
+
         let proposal = match self.planted_bug {
             Some(PlantedBug::ClaimedDelivery) => self.claimed_delivery(),
             Some(PlantedBug::LyingDisks | PlantedBug::ForgetfulNode | PlantedBug::InCode(_)) | None => None,
@@ -272,11 +268,44 @@ impl Run {
         let has_pending = |state: &State, to: &Region| state.outbox(to).next().is_some();
         for state in self.consistent_cut() {
             if let Some(to) = state.peer_regions().find(|to| has_pending(state, to)) {
-                let (to, last_sent) = (to.clone(), state.channel(to).sent);
                 let sender_index = cluster::region_index(state.region().as_str())?;
-                return Some((sender_index, Command::Delivered(command::Delivered { to, through: last_sent })));
+                let delivered = command::Delivered { to: to.clone(), through: state.channel(to).sent };
+                return Some((sender_index, Command::Delivered(delivered)));
             }
         }
         None
     }
+}
+
+/// Returns the Regions for which one member's unfinished move and rotation wait. `state` is that of the member's
+/// Region.
+fn awaited_regions(state: &State, key: KeyRef) -> Vec<(Region, OperationKind)> {
+    let mut awaited = Vec::new();
+    let Some(family) = state.family(key) else {
+        return awaited;
+    };
+
+    // A move waits for the Region that is to become the primary.
+    let next_primary = match &family.transition {
+        Transition::Requested { to, .. } => Some(to),
+        Transition::SteppedDown => Some(&family.primary),
+        Transition::Settled | Transition::Reserved { .. } | Transition::Recovering { .. } => None,
+    };
+    if let Some(region) = next_primary {
+        awaited.push((region.clone(), OperationKind::PrimaryMove(family.transition.clone())));
+    }
+
+    // A rotation waits for each replica that has not confirmed the new material.
+    let own_region = state.region();
+    if family.primary == *own_region
+        && let Some(pending) = state.rotation(key).and_then(|rotation| rotation.pending.as_ref())
+    {
+        let material = pending.material.id;
+        for (region, entry) in family.roster.iter() {
+            if region != own_region && !entry.confirmed.contains(&material) {
+                awaited.push((region.clone(), OperationKind::Rotation(material)));
+            }
+        }
+    }
+    awaited
 }

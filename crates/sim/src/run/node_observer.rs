@@ -1,5 +1,11 @@
 //! Records how the nodes change, for a space-time diagram: their Raft state, their keys, and the skips of the
-//! mechanisms that are switched off.
+//! mechanisms that are switched off. The main loop calls `observe_nodes` after each step.
+//!
+//! A *space-time diagram* has a line for each node, along which time passes, and shows what goes wrong without a safety
+//! mechanism. A *skip* is an occasion on which that mechanism would have acted.
+//!
+//! A key is described by *facts*, which are short texts, and only new facts are recorded. For example, if a key's facts
+//! change from `Enabled` and `policy 1` to `Disabled` and `policy 1`, the node's line gets the label `key A: Disabled`.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +22,7 @@ use crate::cluster::{self, NodeLocation};
 /// The names of the keys whose changes are recorded, which are the first keys of the run.
 const KEY_NAMES: [&str; 6] = ["A", "B", "C", "D", "E", "F"];
 
+/// The Raft state of a node that is not running.
 const DOWN: RaftState = RaftState { role: Role::Down, term: 0, vote: 0, has_leader: false, has_lease: false };
 
 /// Compares each node with what it was after the previous step.
@@ -23,14 +30,16 @@ const DOWN: RaftState = RaftState { role: Role::Down, term: 0, vote: 0, has_lead
 pub(super) struct NodeObserver {
     recorded: SpaceTime,
     nodes: BTreeMap<NodeLocation, Observed>,
-    /// The keys and the key policies, in the order in which they appeared.
+    /// The keys and the key policies, in the order in which they appeared. Their positions give them short names.
     keys: Vec<KeyId>,
     policies: Vec<StoredPolicy>,
 }
 
+/// One node, as it was after the previous step.
 #[derive(Default)]
 struct Observed {
     raft: Option<RaftState>,
+    /// The log index of the state that `facts` describes.
     applied: LogIndex,
     facts: BTreeMap<KeyId, Vec<String>>,
 }
@@ -41,28 +50,32 @@ impl Run {
         let Some(observer) = &mut self.node_observer else {
             return;
         };
+
         // Messages carry the time at which their step began.
         let at_ms = self.time.ms() - crate::STEP_MS;
         for (node, mechanism) in self.switched_off.take_recent_skips() {
             observer.add(at_ms, node, Change::Skip(mechanism));
         }
+
         for machine in &self.machines {
-            let (node, process) = (machine.location, machine.process.borrow());
-            match process.running.as_ref().filter(|_| process.exit.is_none()) {
-                Some(running) => {
-                    self.hosts.with_clock_of(&node.host(), || observer.observe(at_ms, node, &running.group))
-                }
-                None => observer.observe_raft(at_ms, node, DOWN, 0),
+            let node = machine.location;
+            let process = machine.process.borrow();
+            if let (Some(running), None) = (&process.running, &process.exit) {
+                self.hosts.with_clock_of(&node.host(), || observer.observe(at_ms, node, &running.group));
+            } else {
+                observer.observe_raft(at_ms, node, DOWN, 0);
             }
         }
     }
 }
 
 impl NodeObserver {
+    /// Records when a check failed.
     pub(super) fn record_violation(&mut self, at_ms: u64, finding: &Finding) {
         self.recorded.violations.push((at_ms, finding.clone()));
     }
 
+    /// Returns the diagram's data, with the messages between the nodes as its `arrows`.
     pub(super) fn finish(self, arrows: Vec<Arrow>) -> SpaceTime {
         SpaceTime { arrows, ..self.recorded }
     }
@@ -72,8 +85,10 @@ impl NodeObserver {
         self.recorded.events.push(NodeEvent { at_ms, node, change });
     }
 
+    /// Records the changes of a running node.
     fn observe(&mut self, at_ms: u64, node: NodeLocation, group: &Group) {
-        let (status, ballot) = (group.status(), group.ballot());
+        let status = group.status();
+        let ballot = group.ballot();
         let raft = RaftState {
             role: match status.role {
                 consensus::Role::Leader => Role::Leader,
@@ -87,19 +102,24 @@ impl NodeObserver {
             has_lease: status.holds_lease,
         };
         self.observe_raft(at_ms, node, raft, status.last_log.unwrap_or(0));
-        let applied = &mut self.nodes.entry(node).or_default().applied;
-        if std::mem::replace(applied, status.digest_index) != status.digest_index {
+
+        let observed = self.nodes.entry(node).or_default();
+        if observed.applied != status.digest_index {
+            observed.applied = status.digest_index;
             self.observe_keys(at_ms, node, &group.state());
         }
     }
 
+    /// Records a node's Raft state, if it has changed.
     fn observe_raft(&mut self, at_ms: u64, node: NodeLocation, raft: RaftState, last_log: LogIndex) {
         let observed = self.nodes.entry(node).or_default();
         if raft.role == Role::Down {
             // A restarted node rebuilds its keys from its disk.
-            (observed.applied, observed.facts) = Default::default();
+            observed.applied = 0;
+            observed.facts.clear();
         }
-        if observed.raft.replace(raft) != Some(raft) {
+        if observed.raft != Some(raft) {
+            observed.raft = Some(raft);
             self.add(at_ms, node, Change::Raft(raft, last_log));
         }
     }
@@ -107,9 +127,10 @@ impl NodeObserver {
     /// Records the facts about the first keys that were not true on this node before.
     fn observe_keys(&mut self, at_ms: u64, node: NodeLocation, state: &State) {
         for key in state.keys(cluster::account(), None).take(KEY_NAMES.len()) {
-            let Some(name) = KEY_NAMES.get(position(&mut self.keys, &key.id)) else {
+            let Some(name) = KEY_NAMES.get(index_or_append(&mut self.keys, &key.id)) else {
                 continue;
             };
+
             let facts = self.facts(state, key);
             let known = self.nodes.entry(node).or_default().facts.entry(key.id).or_default();
             let new: Vec<&str> = facts.iter().filter(|fact| !known.contains(fact)).map(String::as_str).collect();
@@ -121,6 +142,7 @@ impl NodeObserver {
         }
     }
 
+    /// Returns the facts about a key: its state, its multi-Region role, its rotation and its policy.
     fn facts(&mut self, state: &State, key: &Key) -> Vec<String> {
         let mut facts = vec![key.state.name().to_owned()];
         match (key.multi_region, state.family(key.reference())) {
@@ -128,22 +150,29 @@ impl NodeObserver {
             (Some(MultiRegionRole::Replica), Some(family)) => facts.push(format!("replica of {}", family.primary)),
             (Some(MultiRegionRole::Replica), None) | (None, _) => {}
         }
+
         let versions = key.materials.len();
-        facts.extend((versions > 1).then(|| format!("uses material {versions}")));
-        if let Some(rotation) = state.rotation(key.reference()) {
-            facts.extend(rotation.pending.as_ref().map(|_| format!("holds material {}", versions + 1)));
-            let period = rotation.automatic.map(|automatic| automatic.period.days());
-            facts.extend(period.map(|days| format!("rotates every {days} days")));
+        if versions > 1 {
+            facts.push(format!("uses material {versions}"));
         }
+        if let Some(rotation) = state.rotation(key.reference()) {
+            if rotation.pending.is_some() {
+                facts.push(format!("holds material {}", versions + 1));
+            }
+            if let Some(automatic) = rotation.automatic {
+                facts.push(format!("rotates every {} days", automatic.period.days()));
+            }
+        }
+
         if let Some(policy) = &key.policy {
-            facts.push(format!("policy {}", position(&mut self.policies, policy) + 1));
+            facts.push(format!("policy {}", index_or_append(&mut self.policies, policy) + 1));
         }
         facts
     }
 }
 
 /// Returns the index of an item, and appends the item if it is new.
-fn position<T: PartialEq + Clone>(items: &mut Vec<T>, item: &T) -> usize {
+fn index_or_append<T: PartialEq + Clone>(items: &mut Vec<T>, item: &T) -> usize {
     items.iter().position(|known| known == item).unwrap_or_else(|| {
         items.push(item.clone());
         items.len() - 1

@@ -1,5 +1,11 @@
 //! Records the requests, faults, leaders and multi-Region key states of a run, and turns them into the `Experiment`
 //! that the checkers and the report read.
+//!
+//! The clients record their requests through the shared `Recorder`. The main loop and fault injection add their
+//! observations as they happen, and the end of the run calls `take_experiment`.
+//!
+//! A fault's *number* is its index in the run's plan, and its *window* is the record of when it began and ended. A
+//! *member* of a multi-Region key is its primary or one of its replicas.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,16 +18,17 @@ use keyrum_types::{KeyState, MultiRegionRole, NodeId};
 
 use super::Run;
 use super::multi_region::RegionMonitor;
-
 use crate::cluster;
 use crate::cluster::NodeLocation;
 
-/// The observations of a run so far. `beyond_fault_model` holds the reason if the faults have exceeded what Raft
-/// tolerates.
+/// The observations of a run so far.
 #[derive(Default)]
 pub(crate) struct Recording {
+    /// Records the clients' requests, and supplies the time of every observation.
     pub(crate) recorder: Recorder,
+    /// The reason, if the faults have exceeded what Raft tolerates.
     pub(crate) beyond_fault_model: Option<String>,
+    /// The names of the Regions in which that has happened.
     pub(crate) regions_beyond_fault_model: BTreeSet<String>,
     /// When all Regions began to enforce key policies. A script waits for this before it starts.
     pub(crate) policies_from_us: Rc<Cell<Option<u64>>>,
@@ -32,9 +39,14 @@ pub(crate) struct Recording {
     fault_indexes: BTreeMap<usize, usize>,
     leaders: Vec<LeaderObservation>,
     members: Vec<MemberObservation>,
-    /// The last observed key state of each member (primary or replica) of a multi-Region key, and whether it was the
-    /// primary, by key ID and Region index.
-    last_member_states: BTreeMap<(String, usize), (KeyState, bool)>,
+    /// The last observed state of each member of a multi-Region key, by key ID and Region index.
+    last_member_states: BTreeMap<(String, usize), MemberState>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct MemberState {
+    key_state: KeyState,
+    is_primary: bool,
 }
 
 impl Recording {
@@ -57,8 +69,7 @@ impl Recording {
     pub(crate) fn record_node_down(&mut self, location: NodeLocation) {
         let region = cluster::region(location.region);
         let is_this_node = |seen: &&LeaderObservation| seen.node == location.node && seen.region == region.as_str();
-        let term = self.leaders.iter().rev().find(is_this_node).map(|seen| seen.term);
-        if let Some(term) = term {
+        if let Some(term) = self.leaders.iter().rfind(is_this_node).map(|seen| seen.term) {
             self.record_leader(location, term, None);
         }
     }
@@ -87,6 +98,28 @@ impl Recording {
         if let Some(index) = self.fault_indexes.get(&number) {
             self.faults[*index].until_us = Some(self.recorder.now_us());
         }
+    }
+
+    /// Records the differences between the `current` members of all multi-Region keys and those of the last call.
+    fn record_members(&mut self, current: BTreeMap<(String, usize), MemberState>) {
+        let last = &self.last_member_states;
+        let changed = current.iter().filter(|(member, state)| last.get(*member) != Some(*state));
+        let deleted = last.keys().filter(|member| !current.contains_key(*member));
+        let changes = changed.map(|(member, state)| (member, Some(*state))).chain(deleted.map(|member| (member, None)));
+
+        // All of these changes happen at the same instant. Each reading advances the recorder's clock by at least a
+        // microsecond, so it is read only once, and only if there is a change.
+        let mut at_us = None;
+        for ((key, region), state) in changes {
+            self.members.push(MemberObservation {
+                at_us: *at_us.get_or_insert_with(|| self.recorder.now_us()),
+                key: key.clone(),
+                region: cluster::region(*region).to_string(),
+                state: state.map(|state| state.key_state.name().into()),
+                primary: state.is_some_and(|state| state.is_primary),
+            });
+        }
+        self.last_member_states = current;
     }
 
     /// Converts the recording of a finished run into an experiment.
@@ -125,36 +158,16 @@ impl Run {
 
     /// Records the members of multi-Region keys that have changed or disappeared since the last call.
     pub(crate) fn record_family_members(&mut self) {
-        let mut seen = BTreeMap::new();
+        let mut current = BTreeMap::new();
         for (id, members) in self.family_members() {
             for (state, key) in members {
                 if let Some(region) = cluster::region_index(state.region().as_str()) {
                     let is_primary = key.multi_region == Some(MultiRegionRole::Primary);
-                    seen.insert((id.to_string(), region), (key.state, is_primary));
+                    current.insert((id.to_string(), region), MemberState { key_state: key.state, is_primary });
                 }
             }
         }
-        let Recording { recorder, members, last_member_states: last, .. } = &mut self.recording;
-        // The changes of one cut happen at the same instant.
-        let mut cut_us = None;
-        let mut record = |(key, region): &(String, usize), now: Option<(KeyState, bool)>| {
-            members.push(MemberObservation {
-                at_us: *cut_us.get_or_insert_with(|| recorder.now_us()),
-                key: key.clone(),
-                region: cluster::region(*region).to_string(),
-                state: now.map(|(state, _)| state.name().into()),
-                primary: now.is_some_and(|(_, primary)| primary),
-            });
-        };
-        for (member, now) in &seen {
-            if last.get(member) != Some(now) {
-                record(member, Some(*now));
-            }
-        }
-        for member in last.keys().filter(|member| !seen.contains_key(member)) {
-            record(member, None);
-        }
-        *last = seen;
+        self.recording.record_members(current);
     }
 
     /// Returns the experiment of a finished run.
@@ -163,16 +176,20 @@ impl Run {
         for (number, index) in &recording.fault_indexes {
             // A random fault that had no effect does not count against the run, because the `exercised` check only
             // requires enough effects in total. Every fault that a scenario lists must take effect.
-            let effects = Some(self.effects.count(*number));
+            let count = self.effects.count(*number);
             let window = &mut recording.faults[*index];
-            window.effects = effects.filter(|count| *count > 0 || window.scheduled);
+            window.effects = (count > 0 || window.scheduled).then_some(count);
         }
         // `complete_verdict` still needs to know which faults began.
         self.recording.fault_indexes.clone_from(&recording.fault_indexes);
         let mut experiment = recording.into_experiment();
-        let messages;
-        (experiment.animation, messages) = self.network.message_recorder.take();
-        experiment.space_time = self.node_observer.take().map(|observer| observer.finish(messages));
+
+        // Add the data of the report's animation and space-time diagram.
+        let (animation, arrows) = self.network.message_recorder.take();
+        experiment.animation = animation;
+        experiment.space_time = self.node_observer.take().map(|observer| observer.finish(arrows));
+
+        // Describe the cluster.
         experiment.seeded_keys = self.cluster_map.seeded_keys.borrow().clone();
         experiment.without = self.switched_off.skip_counts();
         experiment.regions = (0..self.monitors.len())
@@ -183,10 +200,13 @@ impl Run {
             .collect();
         let states = self.monitors.iter().filter_map(RegionMonitor::state);
         experiment.clock_reached_ms = states.map(|state| state.clock().0).max();
+
+        // Add the times at which the phases ended. A run that never reached the final reads has not healed.
         experiment.load_until_us = self.faults_until_ms.min(self.time.ms()) * 1_000;
         experiment.faults_until_us = self.recovery.cleared_us.unwrap_or(0);
         let recovered_us = self.recovery.recovered_us.unwrap_or(experiment.faults_until_us);
         experiment.healed_at_us = experiment.final_reads_from_us.map(|_| recovered_us);
+
         if let Some(script) = &self.script {
             script.run.record(&mut experiment);
         }

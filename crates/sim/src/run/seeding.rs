@@ -1,8 +1,13 @@
-//! Installs a deployment's identities and seed files before a run begins.
+//! Installs a deployment's identities and seed files before a run begins. The main loop calls `install_deployment`
+//! before its first step.
 //!
-//! As under `keyrum cluster up`, the nodes first run on a network of their own, without faults or clients, and with every
-//! mechanism. The run then starts them from the same disks. Its times, faults and measurements therefore do not depend on
-//! how long the installation took. The seed determines both parts.
+//! A *deployment* describes a cluster: its Regions, its settings and its contents. The contents are the *identities*,
+//! which are accounts, users and roles, and the keys that its *seed files* define. Those files have nothing to do with
+//! the run's seed, which is a number.
+//!
+//! As under `keyrum cluster up`, the nodes first run on a network of their own, without faults or clients, and with
+//! every mechanism. The run then starts them from the same disks. Its times, faults and measurements therefore do not
+//! depend on how long the installation took. The seed determines both parts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -85,43 +90,56 @@ impl Run {
         if !self.machines[0].cluster.deployment.has_contents() {
             return Ok(());
         }
+
         let provision = provision.expect("a deployment with seed files or identities needs `SimOptions::provision`");
         let mut installation = Installation::start(self);
         let identities = installation.provision(provision.clone());
         let noted = identities.and_then(|identities| self.note_contents(&installation, identities));
-        for (machine, used) in self.machines.iter().zip(&installation.machines) {
-            used.disk.borrow().crash(CrashMode::KeepAll);
-            installation.hosts.kill(&used.location.host());
-            machine.last_start.replace(used.last_start.take());
-            machine.audit.replace(used.audit.take());
+
+        // Stop the installation's nodes, and hand what they keep outside the shared disk to the run's machines.
+        for (machine, temporary) in self.machines.iter().zip(&installation.machines) {
+            temporary.disk.borrow().crash(CrashMode::KeepAll);
+            installation.hosts.kill(&temporary.location.host());
+            machine.last_start.replace(temporary.last_start.take());
+            machine.audit.replace(temporary.audit.take());
             // The number of the start selects the node's random numbers, which must not repeat.
-            machine.process.borrow_mut().boots = used.process.take().boots;
+            machine.process.borrow_mut().boots = temporary.process.take().boots;
         }
         noted.map_err(|error| Finding::new(RUN, error))
     }
 
     /// Tells the checks and the script which keys and roles exist.
     fn note_contents(&mut self, installation: &Installation, identities: IdentityList) -> Result<(), Failure> {
-        let mut primaries = BTreeMap::new();
-        for (machine, service) in self.machines.iter().zip(installation.services().ok_or("a node has stopped")?) {
-            let (region, state) = (machine.location.region, service.group().state());
+        let services = installation.services().ok_or("a node has stopped")?;
+        let mut primary_regions = BTreeMap::new();
+        for (machine, service) in self.machines.iter().zip(services) {
+            let region = machine.location.region;
+            let state = service.group().state();
             let last_index = self.seeded.last_indexes.entry(region).or_default();
             let applied = *service.group().applied().borrow();
             *last_index = (*last_index).max(applied);
             // The nodes replay the installation when they start, which must not count as changes during the run.
             self.monitors[region].advance(applied, state.clone());
+
             for key in state.all_keys() {
                 self.cluster_map.seeded_keys.borrow_mut().insert(key.id.to_string());
                 self.seeded.other_accounts.insert(key.reference().account);
-                if key.multi_region == Some(MultiRegionRole::Primary)
-                    && *primaries.entry(key.reference()).or_insert(region) != region
-                {
-                    let id = key.id;
-                    return Err(format!("the seed files define {id} as a primary key in two Regions, which the checks cannot tell from a bug; describe one of them under `replicas`").into());
+                if key.multi_region != Some(MultiRegionRole::Primary) {
+                    continue;
+                }
+                let first_region = *primary_regions.entry(key.reference()).or_insert(region);
+                if first_region != region {
+                    let message = format!(
+                        "the seed files define {} as a primary key in two Regions, which the checks cannot tell from \
+                         a bug; describe one of them under `replicas`",
+                        key.id
+                    );
+                    return Err(message.into());
                 }
             }
         }
         self.seeded.other_accounts.remove(&cluster::account());
+
         let count = self.cluster_map.seeded_keys.borrow().len();
         self.trace.line("run", format_args!("the deployment is installed, with {count} keys"));
         if let Some(script) = &self.script {
@@ -143,8 +161,10 @@ struct Installation {
 }
 
 impl Installation {
+    /// Starts a node on each disk of the run's machines. These nodes have their own time and network, and no trace.
     fn start(run: &Run) -> Self {
-        let (time, effects) = (SimTime::default(), EffectCounts::default());
+        let time = SimTime::default();
+        let effects = EffectCounts::default();
         let original = &run.machines[0].cluster;
         let cluster = ClusterContext {
             deployment: Rc::new(Deployment { enforce_iam: original.deployment.enforce_iam, ..Deployment::default() }),
@@ -160,14 +180,18 @@ impl Installation {
             time,
             ..original.clone()
         };
+
         let has_own_clocks = false;
-        let (mut hosts, mut machines) = (Hosts::new(run.seed, has_own_clocks), Vec::new());
+        let mut hosts = Hosts::new(run.seed, has_own_clocks);
+        let mut machines = Vec::new();
         for machine in &run.machines {
             let machine = Machine::new(machine.location, machine.disk.borrow().clone(), cluster.clone());
+            // The installation lies in the run's past, so that no clock goes backward when the run begins.
             machine.clock.set_offset_ms(-i64::from(LEAD_MS));
             membership::start_machine(&mut hosts, &machine);
             machines.push(machine);
         }
+
         let mut world = run.operator.world.clone();
         world.network = Arc::new(SimNetwork {
             host: operator::HOST.into(),
@@ -189,8 +213,9 @@ impl Installation {
     /// Runs the installer, and returns the resulting identities.
     fn provision(&mut self, provision: Arc<dyn Provision>) -> Result<IdentityList, Failure> {
         let services = self.run_until(|| self.services())?;
-        let home = self.cluster.roster.nodes_in(0).into_iter();
-        let home = Vec::from_iter(home.map(|node| operator::admin(&self.operator.world, node)));
+        let home_nodes = self.cluster.roster.nodes_in(0);
+        let home: Vec<_> = home_nodes.into_iter().map(|node| operator::admin(&self.operator.world, node)).collect();
+
         let mut result = self.operator.start(&mut self.hosts, async move {
             provision.install(&home, &services).await?;
             while !wait_for_deliveries(&services).await {}
@@ -199,15 +224,17 @@ impl Installation {
         self.run_until(|| result.try_recv().ok())?
     }
 
-    fn run_until<T>(&self, mut result: impl FnMut() -> Option<T>) -> Result<T, Failure> {
+    /// Advances the installation's time until `poll` returns a value. Fails when the run would have to begin.
+    fn run_until<T>(&self, mut poll: impl FnMut() -> Option<T>) -> Result<T, Failure> {
         let ClusterContext { time, network, .. } = &self.cluster;
         while time.ms() < LEAD_MS.into() {
             self.hosts.step(|| network.tcp.deliver());
             time.set_ms(time.ms() + STEP_MS);
-            if let Some(result) = result() {
+            if let Some(result) = poll() {
                 return Ok(result);
             }
         }
+
         let seconds = LEAD_MS / 1000;
         Err(format!("the deployment was not installed within {seconds} simulated seconds; use smaller seed files")
             .into())

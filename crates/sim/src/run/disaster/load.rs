@@ -1,10 +1,14 @@
 //! Clients that keep replicating and rotating multi-Region keys and moving their primaries during a disaster, in which
 //! one Region loses data. The clients save ciphertexts, which must still decrypt after the recovery.
+//!
+//! `run_disaster` starts the clients with `Load::run`, stops them during the recovery, and then calls `decrypt_all`.
+//!
+//! The disaster may destroy key material that only the affected Region had, so a ciphertext is saved only if it comes
+//! from a *durable* Region. At first, those are the other Regions. A Region that is rebuilt becomes durable too.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -18,8 +22,9 @@ use keyrum_types::Operation;
 use serde_json::{Value, json};
 
 use crate::cluster;
-use crate::cluster::{NodeLocation, Roster};
+use crate::cluster::Roster;
 
+/// The number of concurrent clients.
 const CLIENTS: usize = 6;
 
 /// Clients work on this many of the newest keys, so that each key sees several changes.
@@ -68,6 +73,7 @@ impl Load {
         self.has_stopped.get()
     }
 
+    /// Returns a client whose requests are not recorded, because the checkers do not cover a disaster.
     fn new_client(&self) -> RecordingClient {
         RecordingClient::new(self.host.clone(), Recorder::disabled(), 0)
     }
@@ -80,7 +86,7 @@ impl Load {
         operation: Operation,
         input: Value,
     ) -> Option<Value> {
-        let node: NodeLocation = *self.roster.nodes_in(region).first()?;
+        let node = *self.roster.nodes_in(region).first()?;
         match api.call_node(node, operation.name(), &input, ReadMode::Linearizable).await {
             Outcome::Done(response) => Some(response),
             Outcome::Refused { .. } | Outcome::NotDone(_) | Outcome::Unknown(_) => None,
@@ -101,6 +107,7 @@ impl Load {
                 tokio::time::sleep(Duration::from_millis(rng.between(2, 30))).await;
             }
         };
+
         join_all((0..CLIENTS).map(client)).await;
         // Requests that were abandoned have taken effect by now, or never will.
         tokio::time::sleep(Duration::from_secs(6)).await;
@@ -110,28 +117,34 @@ impl Load {
     /// Creates a multi-Region key, or generates a data key under a recent key and then replicates that key, moves its
     /// primary or rotates it. Returns `None` if a request fails.
     async fn change_random_key(&self, api: &mut RecordingClient, rng: &mut SeededRng) -> Option<()> {
-        let [region, target] = [(); 2].map(|()| rng.index(self.roster.region_count()));
-        let recent = rng.index(RECENT_KEYS);
-        let key = self.keys.borrow().iter().rev().nth(recent).cloned();
+        let region = rng.index(self.roster.region_count());
+        let target = rng.index(self.roster.region_count());
+        let age = rng.index(RECENT_KEYS);
+        let recent_key = self.keys.borrow().iter().rev().nth(age).cloned();
+
         // Create a key in 4% of the calls, and whenever too few keys exist.
-        let Some(key) = key.filter(|_| !rng.percent(4)) else {
-            let created = self.call(api, region, Operation::CreateKey, json!({ "MultiRegion": true })).await?;
-            self.keys.borrow_mut().push(created["KeyMetadata"]["KeyId"].as_str()?.to_owned());
-            return Some(());
+        let key = match recent_key {
+            Some(key) if !rng.percent(4) => key,
+            _ => {
+                let created = self.call(api, region, Operation::CreateKey, json!({ "MultiRegion": true })).await?;
+                self.keys.borrow_mut().push(created["KeyMetadata"]["KeyId"].as_str()?.to_owned());
+                return Some(());
+            }
         };
+
         // Save the ciphertext only if this Region's material is certain to survive.
         let is_durable = self.durable.borrow().contains(&region);
         let generated =
             self.call(api, region, Operation::GenerateDataKey, json!({ "KeyId": key, "KeySpec": "AES_256" })).await?;
         if is_durable {
-            let name = (key.clone(), generated["KeyMaterialId"].as_str()?.to_owned());
-            self.ciphertexts.borrow_mut().insert(name, generated["CiphertextBlob"].clone());
+            let material = generated["KeyMaterialId"].as_str()?.to_owned();
+            self.ciphertexts.borrow_mut().insert((key.clone(), material), generated["CiphertextBlob"].clone());
         }
+
         // Look up the key's primary Region, and send it a random change.
         let described = self.call(api, region, Operation::DescribeKey, json!({ "KeyId": key })).await?;
-        let primary = cluster::region_index(
-            described["KeyMetadata"]["MultiRegionConfiguration"]["PrimaryKey"]["Region"].as_str()?,
-        )?;
+        let primary_name = described["KeyMetadata"]["MultiRegionConfiguration"]["PrimaryKey"]["Region"].as_str()?;
+        let primary = cluster::region_index(primary_name)?;
         let target = cluster::region(target);
         let (operation, input) = match rng.below(5) {
             0 | 1 => (Operation::ReplicateKey, json!({ "KeyId": key, "ReplicaRegion": target })),
@@ -143,7 +156,8 @@ impl Load {
 
     /// Decrypts every ciphertext in every Region that has its key, and returns the number of decryptions.
     pub(super) async fn decrypt_all(self: Rc<Self>, regions: Vec<usize>) -> Result<u64, String> {
-        let (mut api, mut total) = (self.new_client(), 0);
+        let mut api = self.new_client();
+        let mut total = 0;
         for ((key, material), ciphertext) in self.ciphertexts.take() {
             let input = json!({ "KeyId": key, "CiphertextBlob": ciphertext });
             let total_before = total;
@@ -155,6 +169,7 @@ impl Load {
                 if matches!(described, Outcome::Refused { error, .. } if error == "NotFoundException") {
                     continue;
                 }
+
                 match api.call_node(node, Operation::Decrypt.name(), &input, ReadMode::Linearizable).await {
                     Outcome::Done(_) => total += 1,
                     other => {
@@ -169,6 +184,7 @@ impl Load {
                 return Err(format!("key {key} survived, but no Region has it now"));
             }
         }
+
         match total {
             0 => Err("no client produced a ciphertext".to_owned()),
             total => Ok(total),

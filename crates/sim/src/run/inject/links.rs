@@ -1,4 +1,9 @@
-//! Applies a fault's effects to the links of the simulated network.
+//! Applies a fault's effects to the links of the simulated network. `inject.rs` calls it for each fault that it
+//! injects.
+//!
+//! `keyrum-lab` describes a change as a `Link`: one node, and a *scope* that selects the far ends. The network needs
+//! pairs of hosts. For example, a `Link` of `node-1` with the scope `Nodes` in a cluster of three nodes becomes two
+//! `FaultedLink`s, to `node-2` and to `node-3`.
 
 use keyrum_lab::scenario::effect::{Effect, Link, LinkChange};
 use keyrum_lab::scenario::{Direction, Origin};
@@ -15,7 +20,8 @@ impl Run {
     pub(super) fn change_links(&mut self, fault_number: usize, origin: Origin, links: &[Link]) {
         let mut faulted = Vec::new();
         for link in links {
-            let (near, fault) = (cluster::location_of(&link.node).host(), link_fault(link, origin));
+            let near = cluster::location_of(&link.node).host();
+            let fault = link_fault(link, origin);
             for far in self.hosts_in_scope(link) {
                 // A hold also catches the segments that are already in flight, which count as its effects.
                 if fault == LinkFault::Hold {
@@ -24,6 +30,7 @@ impl Run {
                 faulted.push(FaultedLink { near: near.clone(), far, direction: link.direction, fault });
             }
         }
+
         if !faulted.is_empty() {
             self.link_faults.inject(fault_number, faulted, &self.network);
         }
@@ -46,21 +53,27 @@ impl Run {
             .into_iter()
             .filter(|other| is_affected(cluster::node_name(*other)))
             .map(NodeLocation::host);
-        let clients = (0..CLIENT_HOSTS)
-            .filter(|host| *scope == FaultScope::Clients && link.client.is_none_or(|only| only == host + 1));
+
+        // `link.client` counts from 1.
+        let is_selected = |index: &usize| link.client.is_none_or(|only| only == index + 1);
+        let clients = (0..CLIENT_HOSTS).filter(|index| *scope == FaultScope::Clients && is_selected(index));
         nodes.chain(clients.map(client_host)).collect()
     }
 }
 
 /// Returns the change that `effects` make, if they affect only links to other Regions, and those of all of `members`.
 pub(super) fn change_between_regions(effects: &[Effect], members: &[NodeLocation]) -> Option<LinkChange> {
-    let links = effects.iter().map(|effect| match effect {
-        Effect::Link(link) if link.is_between_regions() => Some(link),
-        _ => None,
-    });
-    let links: Vec<&Link> = links.collect::<Option<_>>()?;
+    let mut links = Vec::new();
+    for effect in effects {
+        match effect {
+            Effect::Link(link) if link.is_between_regions() => links.push(link),
+            _ => return None,
+        }
+    }
+
+    let change = links.first()?.change;
     let is_affected = |member: &NodeLocation| links.iter().any(|link| cluster::location_of(&link.node) == *member);
-    members.iter().all(is_affected).then_some(links.first()?.change)
+    members.iter().all(is_affected).then_some(change)
 }
 
 /// Returns how the simulated network makes a change.

@@ -1,14 +1,15 @@
 //! Injects the faults that the KMS service applies itself: `lag`, `hold` and the service's part of an `outage`.
+//! `inject.rs` calls this module for an `Effect::Service`, and identifies the fault by its *number* in the run's plan.
 //!
-//! The nodes of a Region share one table of these faults, which outlives their processes. A fault thus covers nodes that
-//! restart or join, as a fault rule does in a real cluster.
+//! The nodes of a Region share one table of these faults, which outlives their processes. A fault thus covers nodes
+//! that restart or join, as a fault rule does in a real cluster.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use keyrum_control::faults::effect_count;
 use keyrum_peers::NodeName;
-use keyrum_peers::faults::{Fault, NodeFaultRequest};
+use keyrum_peers::faults::{Fault, Faults, NodeFaultRequest};
 use keyrum_service::FaultEffects;
 use keyrum_state::State;
 
@@ -19,11 +20,10 @@ impl Run {
     /// Injects a fault into the Regions of `nodes`, with each Region's latest committed state.
     pub(super) fn inject_into_service(&self, number: usize, nodes: &[NodeName], fault: &Fault) -> Result<(), String> {
         for region in BTreeSet::from_iter(nodes.iter().map(|node| index_of(&node.region))) {
-            let state = self.monitors[region].state().cloned();
-            let state = state.unwrap_or_else(|| State::new(cluster::region(region)));
+            let state = self.monitors[region].state().cloned().unwrap_or_else(|| State::new(cluster::region(region)));
             let request = NodeFaultRequest { number: Some(number as u64), fault: fault.clone(), for_ms: None };
-            let faults = self.machines[0].cluster.service_faults.get(region);
-            let faults = faults.ok_or("only a kind of the component `Api` can affect the service")?;
+            let faults =
+                self.service_faults().get(region).ok_or("only a kind of the component `Api` can affect the service")?;
             faults
                 .inject_with_capture(request, FaultEffects::capture(fault, Arc::new(state)))
                 .map_err(|error| error.to_string())?;
@@ -33,8 +33,15 @@ impl Run {
 
     /// Clears a fault in all Regions, and returns how many requests and messages it affected.
     pub(super) fn clear_in_service(&self, number: usize) -> u64 {
-        let regions = self.machines[0].cluster.service_faults.iter();
-        let cleared = regions.flat_map(|faults| faults.clear(Some(number as u64)));
-        cleared.map(|fault| effect_count(&fault.effects)).sum()
+        self.service_faults()
+            .iter()
+            .flat_map(|faults| faults.clear(Some(number as u64)))
+            .map(|cleared| effect_count(&cleared.effects))
+            .sum()
+    }
+
+    /// Returns the table of each Region. Every machine has the same list.
+    fn service_faults(&self) -> &[Arc<Faults>] {
+        &self.machines[0].cluster.service_faults
     }
 }

@@ -1,5 +1,9 @@
-//! Slows down a node's disk. If such faults overlap, the newest active one sets the latency, and each of them counts the
-//! delayed operations, as on a real node.
+//! Slows down a node's disk. If such faults overlap, the newest active one sets the latency, and each of them counts
+//! the delayed operations, as on a real node. `inject.rs` calls this module when a `slow-disk` fault begins or ends.
+//!
+//! For example, fault 1 adds 50 ms to a disk, and fault 2 then adds 200 ms. The latency is 200 ms until fault 2 ends,
+//! and then 50 ms again. The disk has only one counter of delayed operations, so every change of the latency first
+//! credits the count to the faults that were active.
 
 use std::sync::atomic::Ordering;
 
@@ -8,7 +12,14 @@ use keyrum_lab::scenario::effect::{DiskChange, Effect};
 use crate::cluster::{NodeLocation, location_of};
 use crate::run::Run;
 
+/// An active fault that slows down a disk.
+struct Slowdown {
+    fault_number: usize,
+    latency_ms: u64,
+}
+
 impl Run {
+    /// Begins a fault that adds `ms` to the operations of a node's disk.
     pub(super) fn slow_down_disk(&self, node: NodeLocation, fault_number: usize, ms: u64) {
         self.set_disk_latency(node, ms, &self.other_slowdowns(node, fault_number));
     }
@@ -16,22 +27,23 @@ impl Run {
     /// Ends one fault, and returns the number of delayed operations that it has not yet counted.
     pub(super) fn end_slow_disk(&self, node: NodeLocation, fault_number: usize) -> u64 {
         let others = self.other_slowdowns(node, fault_number);
-        self.set_disk_latency(node, others.last().map_or(0, |(_, ms)| *ms), &others)
+        let remaining_ms = others.last().map_or(0, |newest| newest.latency_ms);
+        self.set_disk_latency(node, remaining_ms, &others)
     }
 
     /// Changes the latency. Counts the operations that the previous one delayed for `others`, and returns their number.
-    fn set_disk_latency(&self, node: NodeLocation, ms: u64, others: &[(usize, u64)]) -> u64 {
+    fn set_disk_latency(&self, node: NodeLocation, ms: u64, others: &[Slowdown]) -> u64 {
         let latency = self.machine(node).disk_latency;
         latency.ms.store(ms, Ordering::Relaxed);
         let waits = latency.waits.swap(0, Ordering::Relaxed);
-        for (number, _) in others {
-            self.effects.add(*number, waits);
+        for other in others {
+            self.effects.add(other.fault_number, waits);
         }
         waits
     }
 
-    /// Returns the number and the latency of each other fault that slows down this disk, oldest first.
-    fn other_slowdowns(&self, node: NodeLocation, fault_number: usize) -> Vec<(usize, u64)> {
+    /// Returns the other faults that slow down this disk, oldest first.
+    fn other_slowdowns(&self, node: NodeLocation, fault_number: usize) -> Vec<Slowdown> {
         let mut others = Vec::new();
         for (number, injected) in self.active_faults() {
             for effect in &injected.effects {
@@ -39,11 +51,11 @@ impl Run {
                     && location_of(name) == node
                     && number != fault_number
                 {
-                    others.push((number, *ms));
+                    others.push(Slowdown { fault_number: number, latency_ms: *ms });
                 }
             }
         }
-        others.sort_by_key(|(number, _)| self.injected[number].since_ms);
+        others.sort_by_key(|other| self.injected[&other.fault_number].since_ms);
         others
     }
 }
