@@ -63,7 +63,7 @@ pub(crate) struct PresenceRequest {
 pub(crate) struct PresenceResponse {
     /// The highest start number that the peer has received for the requesting node's ID.
     start: Option<u64>,
-    /// Whether the peer is admitted, and so may take part in a group.
+    /// Whether the peer is admitted, and so may participate in a group.
     is_admitted: bool,
     /// The voters of the peer's group. Empty if the peer knows of no group.
     voters: BTreeSet<NodeId>,
@@ -109,6 +109,7 @@ impl Inner {
                     return;
                 }
                 warnings.check_clock_skew(self.world.clock.now(), &responses);
+
                 if is_bootstrapping {
                     let is_finished = if is_restored {
                         self.advance_restored_bootstrap(&responses).await
@@ -118,9 +119,11 @@ impl Inner {
                     is_bootstrapping = !is_finished;
                     warnings.check_missing_peers(is_bootstrapping, &responses);
                 }
+
                 sleep(if is_bootstrapping { BOOTSTRAP_POLL_INTERVAL } else { POLL_INTERVAL }).await;
             }
         };
+
         tokio::select! {
             _ = closing.wait_for(|closing| *closing) => {}
             () = polling => {}
@@ -132,9 +135,11 @@ impl Inner {
         let me = self.config.node;
         let is_newcomer = self.bootstrap.is_newcomer();
         let request = PresenceRequest { node: me, start: (!is_newcomer).then_some(start_number) };
+
         let mut others = self.members();
         others.extend(self.config.peers.keys());
         others.remove(&me);
+
         let poll = |node: NodeId| async move {
             let peer = self.directory.request_client(node);
             (node, peer.call_with_slack(RpcKind::Presence, &request, POLL_TIMEOUT).await)
@@ -145,16 +150,17 @@ impl Inner {
     /// Stops this node if another host has started it more recently, and returns whether that is the case.
     fn stop_if_superseded(&self, start_number: u64, responses: &PresenceResponses) -> bool {
         let newest = responses.values().flatten().filter_map(|response| response.start).max();
-        let superseded = newest.is_some_and(|newest| newest > start_number);
-        if superseded {
-            let (region, me) = (&self.config.region, self.config.node);
+        let is_superseded = newest.is_some_and(|newest| newest > start_number);
+        if is_superseded {
+            let region = &self.config.region;
+            let me = self.config.node;
             self.stop(format!(
                 "node {region}/{me} was also started on another host, so the two copies of its data have diverged. A \
                  node must run on only one host. If this host has the newest data, stop the other copy and restart \
                  this one. Otherwise leave this one stopped"
             ));
         }
-        superseded
+        is_superseded
     }
 
     /// Records that this node has seen every other initial member, and that none of them was part of a running group.
@@ -173,6 +179,8 @@ impl Inner {
         let received: Vec<_> = responses.values().flatten().collect();
         let group_has_run = received.iter().any(|response| !response.voters.is_empty());
         let all_responded = received.len() == responses.len();
+
+        // A newcomer is admitted once every peer has reported that the group has not run since the restore.
         if self.bootstrap.is_newcomer() {
             if group_has_run {
                 let me = self.config.node;
@@ -186,6 +194,8 @@ impl Inner {
             }
             return group_has_run;
         }
+
+        // An admitted node holds no election until every node is admitted, or the group has run.
         let all_admitted = all_responded && received.iter().all(|response| response.is_admitted);
         let may_elect = group_has_run || all_admitted;
         if may_elect {
@@ -200,6 +210,7 @@ impl Inner {
         if matches!(self.raft.is_initialized().await, Ok(true)) {
             return true;
         }
+
         let is_newcomer = self.bootstrap.is_newcomer();
         let received: Vec<_> = responses.values().flatten().collect();
         if received.iter().any(|response| !response.voters.is_empty()) {
@@ -207,6 +218,7 @@ impl Inner {
             // that lost its data.
             return !is_newcomer || self.resolve_newcomer().await;
         }
+
         // No group exists yet. The remaining steps need a response from every peer.
         if received.len() < responses.len() {
             return false;
@@ -215,10 +227,13 @@ impl Inner {
             self.admit_for_bootstrap().await;
             return false;
         }
+
+        // Once every member is admitted, the one with the lowest ID initializes the group.
         let has_lowest_id = self.config.peers.keys().next() == Some(&me);
         if !has_lowest_id || !received.iter().all(|response| response.is_admitted) {
             return false;
         }
+
         let member = |(node, addr): (&NodeId, &String)| (*node, Peer { addr: addr.clone() });
         let members: BTreeMap<_, _> = self.config.peers.iter().map(member).collect();
         match self.raft.initialize(members).await {
@@ -248,8 +263,9 @@ impl Warnings {
         if !is_waiting || self.started.elapsed() < MISSING_PEERS_WARNING_DELAY {
             return;
         }
-        let errors = responses.values().filter_map(|response| response.as_ref().err());
-        let missing: Vec<_> = errors.map(CallError::to_string).collect();
+
+        let missing: Vec<_> =
+            responses.values().filter_map(|response| response.as_ref().err()).map(CallError::to_string).collect();
         if !missing.is_empty() && missing != self.last_missing_peers {
             tracing::warn!(
                 "waiting to bootstrap the Region, which requires all of its nodes to be online at the same time: {}. \
@@ -266,6 +282,7 @@ impl Warnings {
         let peer_times: Vec<_> = responses.values().flatten().map(|response| response.now.0).collect();
         let skewed = peer_times.iter().filter(|other| now.0.abs_diff(**other) > threshold_ms);
         let is_skewed = 2 * skewed.count() > peer_times.len();
+
         if is_skewed && !self.is_clock_skewed {
             let mut sorted = peer_times;
             sorted.sort_unstable();

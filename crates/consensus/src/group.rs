@@ -216,7 +216,6 @@ impl Inner {
     pub(crate) fn members(&self) -> BTreeSet<NodeId> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
-        let nodes = metrics.membership_config.membership().nodes();
-        nodes.map(|(node, _)| *node).collect()
+        metrics.membership_config.membership().nodes().map(|(node, _)| *node).collect()
     }
 }

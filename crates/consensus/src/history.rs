@@ -1,7 +1,8 @@
 //! The event history, which records the events of each applied log entry and outlives the Raft log.
 //!
-//! This module defines the history's entries and their stored form, the *row*, which may include the entry's
-//! origin and source identity. A log entry has no row if its command was rejected, was a duplicate or caused no events.
+//! This module defines the history's entries and their stored form, the *row*. A row may include the entry's *origin*,
+//! which is the request that caused it, and the source identity of the caller's session. A log entry has no row if its
+//! command was rejected, was a duplicate or caused no events.
 
 pub(crate) mod audit;
 pub(crate) mod backfill;
@@ -83,10 +84,12 @@ impl HistoryEntry {
             }
             _ => (codec::decode(&row.bytes)?, None),
         };
+
         let origin_node = origin.as_ref().map(|origin| origin.request.node);
         if received_by.is_some() && origin_node != received_by {
             return Ok(None);
         }
+
         let events = keyrum_state::codec::decode_events(&stored.events).map_err(io::Error::other)?;
         let HistoryRow { at, caller, command, .. } = stored;
         Ok(Some(Self { index: row.index, at, caller, command, events, origin }))
@@ -97,13 +100,14 @@ impl HistoryEntry {
 /// origin, because some members may read only the first format.
 pub(crate) fn encode_history_row(context: EntryContext, events: &[Event]) -> Vec<u8> {
     let EntryContext { proposal, at, level } = context;
-    // Only a Region at feature level 13 accepts such a session, so every member can read the row.
-    let source_identity = proposal.caller.as_ref().and_then(Caller::source_identity);
-    let source_identity = source_identity.map(str::to_owned);
+
+    // Only a Region at feature level 13 accepts a session with a source identity, so every member can read the row.
+    let source_identity = proposal.caller.as_ref().and_then(Caller::source_identity).map(str::to_owned);
     let (caller, account, mut details) = match proposal.caller {
         Some(caller) => (Some(caller.arn), Some(caller.account), caller.details),
         None => (None, None, CallerDetails::default()),
     };
+
     let row = HistoryRow {
         at,
         command: proposal.command.name().to_owned(),
@@ -113,6 +117,7 @@ pub(crate) fn encode_history_row(context: EntryContext, events: &[Event]) -> Vec
     if !Feature::CallerDetails.applies_at(level) {
         return codec::encode(&row);
     }
+
     // Session policies describe what the caller may do and not what it did, so the history omits them.
     details.session_policies.clear();
     let origin = HistoryOrigin { request: proposal.request, account, details, source_identity };
@@ -169,6 +174,7 @@ mod tests {
             )
             .into(),
         };
+
         // At the initial feature level, a row has format 1. It has no origin, so it is attributed to no node.
         let old = row(&state);
         assert_eq!(codec::format_of(&old.bytes), Some(1));

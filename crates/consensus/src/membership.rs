@@ -4,8 +4,8 @@
 //! out.
 //!
 //! A change affects one voter, so the quorums before and after it overlap, and it takes one log entry. Leaders of
-//! Keyrum 1.4.0 and earlier write a joint configuration first, and can fail before the second entry. The next leader
-//! finishes such a change.
+//! Keyrum 1.4.0 and earlier first write a *joint configuration*, which holds both the old and the new voters, and can
+//! fail before the second entry. The next leader finishes such a change.
 
 pub(crate) mod voters;
 
@@ -121,6 +121,7 @@ impl Group {
                     format!("node {node} stopped during the membership change, which may still take effect: {reason}");
                 return Err(MembershipError::Refused { reason });
             }
+
             let leader = *leaders.borrow_and_update();
             let attempt = async {
                 let Some(leader) = leader else {
@@ -131,9 +132,11 @@ impl Group {
                     return tokio::time::timeout_at(deadline, local).await.unwrap_or(MembershipResponse::Retry);
                 }
                 let peer = self.inner.directory.request_client(leader);
-                let call = peer.call(RpcKind::ChangeMembership, &change, deadline - Instant::now());
-                call.await.unwrap_or(MembershipResponse::Retry)
+                peer.call(RpcKind::ChangeMembership, &change, deadline - Instant::now())
+                    .await
+                    .unwrap_or(MembershipResponse::Retry)
             };
+
             match until_new_leader(&mut leaders, attempt).await {
                 Some(MembershipResponse::Done) => return Ok(()),
                 Some(MembershipResponse::Failed(error)) => return Err(error),
@@ -159,6 +162,7 @@ impl Group {
         {
             return response;
         }
+
         let outcome = match change {
             MembershipChange::AddLearner { node, addr } => {
                 if self.inner.voters().contains(&node) {
@@ -192,6 +196,7 @@ impl Group {
                 raft.change_membership(change, RETAIN_REMOVED_VOTERS).await
             }
         };
+
         match outcome {
             Ok(_) => MembershipResponse::Done,
             // An earlier change, or this leader's first entry, must commit first.
@@ -226,6 +231,7 @@ pub(crate) async fn finish_changes(inner: Arc<Inner>, mut closing: watch::Receiv
             }
         }
     };
+
     tokio::select! {
         biased;
         _ = closing.wait_for(|closing| *closing) => {}
@@ -244,19 +250,19 @@ impl Inner {
             MembershipResponse::Done if !self.voters().contains(&node) => {}
             response => return Some(response),
         }
+
         let current = self.metrics.borrow_watched().membership_config.clone();
         let nodes = current.membership().nodes().map(|(id, peer)| (*id, peer.clone()));
         let before = self.voters();
         let after = &before | &BTreeSet::from([node]);
         let joint = Membership::new(vec![before, after], BTreeMap::from_iter(nodes)).ok()?;
-        let appended = self.raft.append_membership(joint, EntryPayload::Blank, []);
-        appended.await.is_err().then_some(MembershipResponse::Retry)
+        self.raft.append_membership(joint, EntryPayload::Blank, []).await.is_err().then_some(MembershipResponse::Retry)
     }
 
     /// Waits until a learner has every entry that is now in the leader's log. Returns `Retry` if this node is not the
     /// leader.
     async fn wait_for_catch_up(&self, node: NodeId) -> MembershipResponse {
-        // The metrics may not show a node that was added a moment ago.
+        // The metrics may not show a node that was added a moment ago, so wait until they have the current membership.
         let membership_id = |state: &RaftState<TypeConfig>| *state.membership_state.effective().log_id();
         let Ok(current) = self.raft.with_raft_state(membership_id).await else {
             return MembershipResponse::Retry;
@@ -267,6 +273,7 @@ impl Inner {
                 return MembershipResponse::Retry;
             }
         }
+
         let target = metrics.borrow_watched().last_log_index;
         loop {
             {
@@ -279,6 +286,7 @@ impl Inner {
                     let reason = format!("node {node} is not a member of the Region");
                     return MembershipResponse::Failed(MembershipError::Refused { reason });
                 }
+
                 let Some(replication) = &metrics.replication else {
                     return MembershipResponse::Retry;
                 };

@@ -107,6 +107,7 @@ impl Group {
         let span = Span::begin("propose");
         let mut proposal = Proposal { request: self.inner.next_request(), caller, now, command };
         let mut sent = false;
+
         loop {
             let encoded = encode(&proposal);
             let (index, applied) = self.submit(encoded, deadline, &mut sent, &span).await?;
@@ -130,6 +131,7 @@ impl Group {
         let mut applied = self.applied();
         let reached = applied.wait_for(|applied| *applied >= index);
         tokio::time::timeout_at(deadline_within(APPLY_WAIT), reached).await.ok()?.ok()?;
+
         let denied = lock(&self.inner.shared.denials).take(index)?;
         Some(denied.trace())
     }
@@ -152,34 +154,37 @@ impl Group {
         deadline: Instant,
         accepted_by_operator: bool,
     ) -> Result<UnixMillis, ProposeError> {
-        let pending = self.inner.proposer.confirmed_clock();
-        let Ok(mut last_confirmed) = tokio::time::timeout_at(deadline, pending).await else {
+        let locking = self.inner.proposer.confirmed_clock();
+        let Ok(mut last_confirmed) = tokio::time::timeout_at(deadline, locking).await else {
             return Err(ProposeError::NoQuorum);
         };
         if now <= last_confirmed.plus_ms(keyrum_state::CLOCK_JUMP_MAX_MS) {
             // Another caller confirmed the jump while this one waited for the lock.
             return Ok(now);
         }
+
         // Query the voters' clocks until a majority has responded.
         let (voter_count, clocks, confirmed) = loop {
             let voter_count = self.inner.voters().len();
-            let pending = tokio::time::timeout_at(deadline, self.query_clocks());
-            let clocks = pending.await.unwrap_or_default();
+            let clocks = tokio::time::timeout_at(deadline, self.query_clocks()).await.unwrap_or_default();
             let mut times: Vec<_> = clocks.iter().map(|(_, clock)| *clock).collect();
             times.sort_unstable_by(|a, b| b.cmp(a));
             // The times are in descending order, so this is the latest time that a majority of the voters has reached.
             if let Some(confirmed) = times.get(voter_count / 2) {
                 break (voter_count, clocks, *confirmed);
             }
+
             let retry_at = Instant::now() + RETRY_PAUSE_MAX;
             if retry_at >= deadline {
                 return Err(ProposeError::NoQuorum);
             }
             tokio::time::sleep_until(retry_at).await;
         };
+
         if let Some(held) = self.held_time(confirmed).filter(|_| !accepted_by_operator) {
             return Ok(held);
         }
+
         // Record the confirmation in the log.
         let proposal = Proposal {
             request: self.inner.next_request(),
@@ -197,6 +202,7 @@ impl Group {
             Err(ProposeError::OutcomeUnknown) => return Err(ProposeError::NoQuorum),
             submitted => submitted?,
         };
+
         match applied.outcome {
             Ok(_) => *last_confirmed = confirmed,
             Err(refusal) => {
@@ -226,6 +232,7 @@ impl Group {
         // Any response other than `Behind` means "applied", so this placeholder counts this node as caught up.
         let own_response = DigestResponse::Forgotten;
         let responses = self.query_nodes(members.clone(), RpcKind::Digest, &index, own_response).await;
+
         let has_applied = |response: &DigestResponse| *response != DigestResponse::Behind;
         for (node, _) in responses.iter().filter(|(_, response)| has_applied(response)) {
             members.remove(node);
@@ -261,15 +268,17 @@ impl Group {
         if level >= FEATURE_LEVEL_SUPPORTED {
             return true;
         }
+
         let members = self.inner.members();
-        let count = members.len();
+        let member_count = members.len();
         let responses = self.query_nodes(members, RpcKind::SupportedFeatureLevel, &(), FEATURE_LEVEL_SUPPORTED).await;
-        let common_level = responses.iter().map(|(_, level)| *level).min();
         // A member that does not respond may run an older binary, which would have to stop at the new level.
-        let Some(common_level) = common_level.filter(|common_level| *common_level > level && responses.len() == count)
-        else {
+        let all_responded = responses.len() == member_count;
+        let lowest_supported = responses.iter().map(|(_, supported)| *supported).min();
+        let Some(common_level) = lowest_supported.filter(|lowest| *lowest > level && all_responded) else {
             return false;
         };
+
         let command = Command::RaiseFeatureLevel(command::RaiseFeatureLevel { level: common_level });
         let now = self.inner.world.clock.now();
         match self.propose(None, now, command).await {
@@ -342,9 +351,9 @@ impl Group {
     ) -> ProposeResponse {
         if leader == self.inner.config.node {
             let local = self.inner.propose_as_leader(proposal.clone(), span);
-            let local_response = tokio::time::timeout_at(deadline, local).await;
-            return local_response.unwrap_or(ProposeResponse::Unknown);
+            return tokio::time::timeout_at(deadline, local).await.unwrap_or(ProposeResponse::Unknown);
         }
+
         let peer = self.inner.directory.request_client(leader);
         let limit = deadline - Instant::now();
         self.inner.proposer.record_sent(1);
@@ -353,6 +362,7 @@ impl Group {
             Some(parent) => peer.call(RpcKind::Propose, &(proposal, parent), limit).await,
         };
         self.inner.proposer.record_result(1, &response);
+
         match response {
             Ok(response) => response,
             Err(CallError::NoResponse { .. }) => ProposeResponse::Unknown,
@@ -374,6 +384,7 @@ impl Inner {
         if self.leadership.heartbeats_paused() {
             return ProposeResponse::NotLeader;
         }
+
         let started_at = span_time();
         match self.raft.client_write(proposal).await {
             Ok(response) => {

@@ -154,11 +154,13 @@ impl ReadinessMonitor {
 impl Group {
     /// Returns why this node cannot serve requests now, or `None` if it is ready.
     pub fn not_ready(&self) -> Option<NotReady> {
-        let (inner, monitor) = (&self.inner, &self.inner.readiness);
+        let inner = &self.inner;
+        let monitor = &inner.readiness;
         if let Some(reason) = inner.shutdown.stop_reason() {
             let cause = inner.store.failure().map_or(Cause::Stopped, |_| Cause::Disk);
             return Some(cause.because(reason));
         }
+
         // The contact probe reports a missing quorum or lag. A full disk ranks between these two.
         let contact_failure = monitor.contact.borrow().clone().err();
         let has_quorum = contact_failure.as_ref().is_none_or(|why| why.cause != Cause::Quorum);
@@ -170,6 +172,7 @@ impl Group {
             let reason = "its disk is full; free some space in the data directory's file system";
             return Some(Cause::Disk.because(reason));
         }
+
         let diverged = || Some(Cause::Diverged.because(inner.proposer.suspension()?));
         contact_failure
             .or_else(|| skew::not_ready_reason(monitor.clock_skew_ms()))

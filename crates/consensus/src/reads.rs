@@ -193,6 +193,7 @@ async fn run_rounds(inner: Arc<Inner>, rounds: Arc<ReadRounds>, use_lease: bool)
     let mut readers = Vec::new();
     let mut leaders = inner.leadership.watch_leader();
     loop {
+        // Add the new reads to those of a failed round. The task ends under the lock, so that no read is left behind.
         {
             let mut waiting = lock(&rounds.0);
             readers.append(&mut waiting.readers);
@@ -203,10 +204,10 @@ async fn run_rounds(inner: Arc<Inner>, rounds: Arc<ReadRounds>, use_lease: bool)
                 return;
             }
         }
+
         let leader = *leaders.borrow_and_update();
         let round = async {
-            let round = tokio::time::timeout(ROUND_TIMEOUT, run_round(&inner, leader, use_lease));
-            let index = round.await.ok().flatten();
+            let index = tokio::time::timeout(ROUND_TIMEOUT, run_round(&inner, leader, use_lease)).await.ok().flatten();
             if index.is_none() {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
@@ -226,6 +227,7 @@ async fn run_round(inner: &Arc<Inner>, leader: Option<NodeId>, use_lease: bool) 
     if leader == inner.config.node {
         return inner.read_index_as_leader().await;
     }
+
     let peer = inner.directory.request_client(leader);
     let request = if use_lease { ReadRequest::LeaseIndex } else { ReadRequest::Index };
     match peer.call(RpcKind::ReadIndex, &request, ROUND_TIMEOUT).await {
@@ -245,6 +247,8 @@ impl Inner {
         if use_lease && let Some(index) = self.index_by_lease() {
             return Some(index);
         }
+
+        // Queue this read. If no task is running rounds, this read must start them.
         let rounds = self.reads.rounds(use_lease);
         let (reader, receiver) = oneshot::channel();
         let index = async { tokio::time::timeout_at(deadline, receiver).await.ok()?.ok() };
@@ -256,6 +260,7 @@ impl Inner {
         if !is_first_reader {
             return index.await;
         }
+
         // Other reads share these rounds, so they must run on the threads that serve requests, even if a background
         // task starts them.
         let running = run_rounds(self.clone(), rounds.clone(), use_lease);
@@ -264,8 +269,9 @@ impl Inner {
             tasks.spawn_serving(running);
             return index.await;
         }
-        let mut index = pin!(index);
+
         // The first reader runs the rounds in its own task. If it gets its index first, a spawned task finishes them.
+        let mut index = pin!(index);
         tokio::select! {
             biased;
             () = tasks.run_inline_or_spawn(running) => index.await,
@@ -286,6 +292,7 @@ impl Inner {
         if let Some(state) = self.visible_state(index) {
             return Some(state);
         }
+
         // The state is behind, or is locked while a batch of entries is applied. Wait for that without blocking the
         // thread. Then `view` may block on the lock, because further batches could otherwise starve this read.
         let caught_up = async {
@@ -296,6 +303,7 @@ impl Inner {
                 }
             }
         };
+
         let mut stop = self.shutdown.watch_stop();
         tokio::select! {
             biased;
@@ -313,11 +321,13 @@ impl Inner {
             || self.world.switches().is_off(Mechanism::LeaseMargin) && self.holds_lease_of(timing.vote_hold())
     }
 
+    /// Returns whether this node holds a lease that lasts for `period` after a quorum's last acknowledgment.
     fn holds_lease_of(&self, period: Duration) -> bool {
         let metrics = self.metrics.borrow_watched();
         let Some(acked) = &metrics.last_quorum_acked else {
             return false;
         };
+
         let me = self.config.node;
         let membership = metrics.membership_config.membership();
         metrics.state == ServerState::Leader
@@ -345,6 +355,7 @@ impl Inner {
         if !self.holds_lease() {
             return None;
         }
+
         let index = self.highest_visible_index();
         let holds_lease = self.holds_lease_of(self.config.timing.lease())
             || self.holds_lease() && self.world.switches().skips(Mechanism::LeaseMargin);
@@ -376,6 +387,7 @@ impl Inner {
         if self.leadership.votes().current_vote() != Some((term, me)) {
             return false;
         }
+
         // Query every other voter, except those that already have too many checks in flight.
         let voters = voter_sets.all();
         let (sender, mut confirmations) = mpsc::channel(voters.len().max(1));
@@ -384,7 +396,8 @@ impl Inner {
             let Some(end_check) = self.reads.begin_check(node) else {
                 continue;
             };
-            let (peer, sender) = (self.directory.request_client(node), sender.clone());
+            let peer = self.directory.request_client(node);
+            let sender = sender.clone();
             calls.push(async move {
                 let request = ReadRequest::Follows(term, me);
                 let response: Result<ReadResponse, _> = peer.call(RpcKind::ReadIndex, &request, ROUND_TIMEOUT).await;
@@ -399,10 +412,11 @@ impl Inner {
             });
         }
         drop(sender);
+
         // The RPCs continue after this function returns, so that their timeouts still detect broken connections.
-        let calls = join_all(calls).map(|_| ());
-        let mut calls = self.world.tasks.run_inline_or_spawn(calls);
+        let mut calls = self.world.tasks.run_inline_or_spawn(join_all(calls).map(|_| ()));
         let mut all_calls_done = false;
+
         // Collect confirmations until they form a quorum.
         let mut following = BTreeSet::from([me]);
         while !voter_sets.is_quorum(|node| following.contains(&node)) {
@@ -432,10 +446,12 @@ impl Inner {
         if let Some(index) = self.index_by_quorum_check().await {
             return Some(index);
         }
+
         // openraft's check is a heartbeat, which would keep followers from electing another leader.
         if self.leadership.heartbeats_paused() {
             return None;
         }
+
         // Fall back to openraft's check, which is correct even before the first entry of the term is applied.
         match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
             Ok(linearizer) => {
@@ -470,8 +486,8 @@ impl Inner {
             ReadRequest::VoteHold => return ReadResponse::VoteHold(self.config.timing.vote_hold()),
             ReadRequest::Index => {}
         }
-        let round = tokio::time::timeout(ROUND_TIMEOUT, self.read_index_as_leader()).await;
-        match round {
+
+        match tokio::time::timeout(ROUND_TIMEOUT, self.read_index_as_leader()).await {
             Ok(Some(index)) => ReadResponse::Index(index),
             Ok(None) | Err(_) => ReadResponse::Unavailable,
         }

@@ -54,12 +54,16 @@ impl Group {
     /// Returns the current point of the group that this node leads, or `None` if the node's history is incomplete.
     pub async fn rewind_point(&self) -> Option<RewindPoint> {
         self.ready().await.ok()?;
-        let (view, store) = (self.inner.shared.view(), self.inner.store.clone());
+        let view = self.inner.shared.view();
         let index = view.index;
+
+        // A view is published before its events are stored, so wait for the history.
         self.applied().wait_for(|applied| *applied >= index).await.ok()?;
+        let store = self.inner.store.clone();
         let read = move || store.read_history(0, usize::MAX);
         let mut history = self.inner.world.blocking.run(read).await.ok()?;
         history.retain(|row| row.index <= index);
+
         self.inner.store.is_history_intact().then(|| RewindPoint {
             index,
             state: view.state.clone(),
@@ -94,13 +98,15 @@ impl Group {
 
     /// Rewinds a group for which [`Group::can_rewind`] holds. Returns `None` if that failed.
     pub async fn rewind(nodes: &[Self], point: &RewindPoint) -> Option<()> {
+        // Every node agrees to replace its state right after the next entry.
         let leader = nodes.iter().find(|node| node.node() == point.leader)?;
         let at = leader.inner.store.log_range().last? + 1;
         for node in nodes {
             node.inner.shared.live().rewind =
                 Some(Rewind { at, state: point.state.clone(), encoded: point.encoded.clone() });
         }
-        // Any command would do, because its effect is replaced too.
+
+        // Append that entry. Any command would do, because its effect is replaced too.
         let entry = encode(&Proposal {
             request: leader.inner.next_request(),
             caller: None,
@@ -120,6 +126,7 @@ impl Group {
             Some(())
         };
         timeout(APPLY_TIMEOUT, apply).await.ok()??;
+
         let stored = nodes.iter().map(|node| async move { node.store_rewind(point, at).await.ok_or(()) });
         timeout(STORE_TIMEOUT, try_join_all(stored)).await.ok()?.ok().map(drop)
     }
@@ -129,12 +136,16 @@ impl Group {
         let inner = &self.inner;
         // The earlier state lacks the later confirmations of the clock.
         *inner.proposer.confirmed_clock().await = UnixMillis::default();
-        let (store, history) = (inner.store.clone(), point.history.clone());
+
+        let store = inner.store.clone();
+        let history = point.history.clone();
         let replace = move || store.replace_history(history);
         inner.world.blocking.run(replace).await.ok()?;
+
         // `snapshot` alone would pause between the triggers of two rewinds.
         inner.raft.trigger().snapshot().await.ok()?;
         self.snapshot().await.ok()?;
+
         // openraft purges only the entries of a snapshot that it knows.
         let mut metrics = inner.raft.metrics();
         while metrics.borrow_and_update().snapshot.map(|id| id.index) < Some(at) {

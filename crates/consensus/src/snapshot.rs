@@ -16,7 +16,7 @@ use keyrum_peers::codec;
 use keyrum_runtime::Blocking;
 use keyrum_state::codec::{StateDecoder, encode_state};
 use keyrum_state::{Digest, State};
-use keyrum_store::{SnapshotReader, Store, StoreError};
+use keyrum_store::{SnapshotReader, Store};
 use openraft::storage::RaftSnapshotBuilder;
 use serde::{Deserialize, Serialize};
 
@@ -92,14 +92,18 @@ impl SnapshotBuilder {
     /// Verifies the state's digest, writes the snapshot file and removes older files. `received` means that a peer sent
     /// the state.
     pub(crate) async fn write(&self, received: bool) -> Result<(), io::Error> {
-        let (state, store) = (self.state.clone(), self.store.clone());
-        let (meta, encoded) = (self.meta.clone(), self.encoded.clone());
+        let state = self.state.clone();
+        let store = self.store.clone();
+        let meta = self.meta.clone();
+        let encoded = self.encoded.clone();
         let index = meta.last_log_id.map_or(0, |id| id.index);
+
         let _writer = self.shared.snapshot_writer.lock().await;
         if !received && index < *self.shared.snapshot_index.borrow() {
             // A later snapshot was installed meanwhile, and openraft ignores this one.
             return Ok(());
         }
+
         let write = move || -> Result<(), io::Error> {
             // A cached encoding was verified when it was created.
             let is_cached = encoded.as_ref().is_some_and(|encoded| encoded.get().is_some());
@@ -114,8 +118,8 @@ impl SnapshotBuilder {
                     ),
                 ));
             }
+
             let header = codec::encode(&SnapshotHeader { meta, digest, received });
-            let fail = |error: StoreError| io::Error::other(error);
             let written = match &encoded {
                 None => store.write_snapshot(index, &header, &mut encode_state(&state)),
                 Some(encoded) => {
@@ -123,11 +127,11 @@ impl SnapshotBuilder {
                     store.write_snapshot(index, &header, &mut chunks.iter().cloned())
                 }
             };
-            written.map_err(fail)?;
-            store.remove_old_snapshots(index).map_err(fail)?;
-            Ok(())
+            written.map_err(io::Error::other)?;
+            store.remove_old_snapshots(index).map_err(io::Error::other)
         };
         self.blocking.run(write).await?;
+
         self.shared.snapshot_index.send_replace(index);
         Ok(())
     }

@@ -52,6 +52,7 @@ impl StateMachine {
         if let Some(mut reader) = store.latest_snapshot().map_err(io::Error::other)? {
             let header: SnapshotHeader = codec::decode(reader.meta())?;
             state = read_state(&mut reader)?;
+
             // The digest is recomputed while decoding, so this detects a snapshot that was written from corrupt memory.
             if state.digest() != header.digest {
                 return Err(io::Error::new(
@@ -65,6 +66,7 @@ impl StateMachine {
                     ),
                 ));
             }
+
             last_applied = header.meta.last_log_id;
             membership = header.meta.last_membership;
             if header.received {
@@ -72,16 +74,19 @@ impl StateMachine {
                 store.skip_history(None, reader.index()).map_err(io::Error::other)?;
             }
         }
+
         let shared = SharedState::new(LiveState { state, last_applied, membership, rewind: None }, node);
         let machine = Self { shared: shared.clone(), store, blocking, switches };
         Ok((machine, shared))
     }
 
-    /// Applies a proposal. If it delivers a primary move that is denied here, keeps the check.
+    /// Applies a proposal. If it delivers another Region's request to move a primary key here, and that request is
+    /// denied, keeps the authorization check for the `denied_moves` module.
     fn apply_traced(&self, state: &mut State, proposal: &Proposal, index: LogIndex) -> io::Result<Applied> {
         if !matches!(proposal.command, Command::Deliver(_) | Command::DeliverWithBacklog(_)) {
             return apply_proposal(state, proposal, self.switches);
         }
+
         let mut trace = AuthorizationTrace::default();
         let applied = trace.observe(|| apply_proposal(state, proposal, self.switches))?;
         if let Some(check) = trace.denial {
@@ -95,10 +100,12 @@ impl StateMachine {
         let mut applied_entries = Vec::with_capacity(entries.len());
         let started = span_time();
         let mut has_messages = false;
+
         let mut live = self.shared.lock_for_update();
         let mut denials = lock(&self.shared.denials);
         denials.expire(live.index());
         lock(&self.shared.denied_moves).expire(live.index());
+
         for DecodedEntry { id, payload, responder } in entries {
             let mut context = None;
             let result = match payload {
@@ -121,6 +128,7 @@ impl StateMachine {
                     None
                 }
             };
+
             if let Some(rewind) = live.rewind.as_ref().filter(|rewind| rewind.at == id.index) {
                 live.state = State::clone(&rewind.state);
             }
@@ -133,6 +141,7 @@ impl StateMachine {
                 result: ApplyResult(result, started),
             });
         }
+
         self.shared.update_cached_values(&live);
         if has_messages {
             self.shared.outbox.send_modify(|count| *count += 1);
@@ -176,8 +185,8 @@ impl DecodedEntry {
         let payload = match entry.payload {
             EntryPayload::Blank => Payload::Blank,
             EntryPayload::Normal(proposal) => {
-                let proposal = keyrum_state::codec::decode_proposal(&proposal.0);
-                Payload::Proposal(Box::new(proposal.map_err(io::Error::other)?))
+                let proposal = keyrum_state::codec::decode_proposal(&proposal.0).map_err(io::Error::other)?;
+                Payload::Proposal(Box::new(proposal))
             }
             EntryPayload::Membership(membership) => Payload::Membership(membership),
         };
@@ -245,17 +254,23 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             if batch.is_empty() {
                 return Ok(());
             }
+
             let (index, mut applied_entries) = self.apply_batch(batch)?;
             self.shared.visible_index.send_replace(index);
+
             // Write the history first, so that a client that has its response can find the event. Replayed entries are
             // already stored.
             let last_stored = self.store.history_last();
-            let unstored = applied_entries.iter_mut().filter(|entry| Some(entry.index) > last_stored);
-            let history: Vec<LogRow> = unstored.filter_map(AppliedEntry::take_history_row).collect();
+            let history: Vec<LogRow> = applied_entries
+                .iter_mut()
+                .filter(|entry| Some(entry.index) > last_stored)
+                .filter_map(AppliedEntry::take_history_row)
+                .collect();
             if !history.is_empty() {
                 self.store.put_history(history).map_err(io::Error::other)?;
             }
             self.shared.applied.send_replace(index);
+
             for AppliedEntry { responder, result, .. } in applied_entries {
                 if let Some(responder) = responder {
                     responder.send(result);
@@ -288,6 +303,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 self.blocking.run(move || read_state(&mut reader)).await?
             }
         };
+
+        // Write the snapshot file before the state changes.
         let builder = SnapshotBuilder {
             state,
             encoded: None,
@@ -299,11 +316,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let index = meta.last_log_id.map_or(0, |id| id.index);
         let received = true;
         builder.write(received).await?;
+
         // The entries that the snapshot skips leave a gap in this node's history.
         let store = self.store.clone();
         let applied = self.shared.last_applied().map(|id| id.index);
-        let skipped = self.blocking.run(move || store.skip_history(applied, index)).await;
-        skipped.map_err(io::Error::other)?;
+        self.blocking.run(move || store.skip_history(applied, index)).await.map_err(io::Error::other)?;
+
         // Swap in the new state, and wake the tasks that wait for changes.
         let replaced = {
             let mut live = self.shared.lock_for_update();
@@ -318,6 +336,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.shared.applied.send_replace(index);
         self.shared.outbox.send_modify(|count| *count += 1);
         self.shared.snapshots_installed.send_modify(|count| *count += 1);
+
         // Drop the old state outside the lock, because it may be large and readers would have to wait.
         drop(replaced);
         Ok(())

@@ -36,6 +36,7 @@ async fn follower(timing: Timing) -> Group {
         snapshot_every: 1000,
         timing,
     };
+
     let store = Store::open(SimDisk::new().shared(), Path::new("node"), StoreConfig::default());
     let group = Group::start(config, World::real(), store.unwrap(), links).await.unwrap();
     group.inner.directory.learn_addr(NODE, &group.peer_addr().to_string());
@@ -93,6 +94,7 @@ async fn a_short_election_timeout_respects_the_leaders_lease() {
     let sent = Instant::now();
     append(&group, term, leader).await.unwrap();
     let last_log_id = LogId::new(Vote::new(term, leader).leader_id, 1);
+
     // Request a vote for the next term until the follower grants it.
     loop {
         let request = VoteRequest::<TypeConfig>::new(Vote::new(term + 1, candidate), Some(last_log_id));
@@ -103,5 +105,6 @@ async fn a_short_election_timeout_respects_the_leaders_lease() {
         assert!(sent.elapsed() < TIMEOUT, "the follower never granted its vote");
         sleep(Duration::from_millis(10)).await;
     }
+
     assert!(sent.elapsed() > Timing::default().lease());
 }

@@ -45,6 +45,7 @@ pub(crate) async fn watch(inner: Arc<Inner>, mut closing: watch::Receiver<bool>)
             pause_periods = if still_lacks_quorum { pause_periods.saturating_mul(2) } else { 1 };
         }
     };
+
     tokio::select! {
         _ = closing.wait_for(|closing| *closing) => {}
         () = check_quorum => {}
@@ -55,8 +56,10 @@ pub(crate) async fn watch(inner: Arc<Inner>, mut closing: watch::Receiver<bool>)
 impl Inner {
     /// Waits until this node leads a group that has other members. Returns false once openraft has stopped.
     pub(crate) async fn wait_for_followers(&self) -> bool {
-        let (mut metrics, me) = (self.raft.server_metrics(), self.config.node);
+        let me = self.config.node;
+        let mut metrics = self.raft.server_metrics();
         let mut leaders = self.leadership.watch_leader();
+
         // A follower's metrics change with every message from its leader, so only a leader waits for them.
         while leaders.wait_for(|leader| *leader == Some(me)).await.is_ok() {
             if self.members().iter().any(|node| *node != me) {
@@ -76,8 +79,7 @@ impl Inner {
             if !is_paused && self.raft.trigger().heartbeat().await.is_err() {
                 return;
             }
-            let interval = self.config.timing.heartbeat();
-            self.world.sleep_aligned(interval).await;
+            self.world.sleep_aligned(self.config.timing.heartbeat()).await;
         }
     }
 
@@ -100,11 +102,10 @@ impl Inner {
             (metrics.current_term, metrics.last_quorum_acked)
         };
         let has_recent_quorum_ack = acked.is_some_and(|acked| acked.elapsed() < timing.election_timeout());
+
         // This future sends requests only if it is awaited below.
-        let is_followed = async {
-            let confirmed = timeout(timing.response_timeout(), self.confirm_leadership(term));
-            confirmed.await == Ok(true)
-        };
+        let is_followed = async { timeout(timing.response_timeout(), self.confirm_leadership(term)).await == Ok(true) };
+
         // Check the role again at the end, because this node may have been deposed during the wait.
         self.leads() && !has_recent_quorum_ack && self.voters().len() > 1 && !is_followed.await && self.leads()
     }
@@ -115,6 +116,7 @@ impl Inner {
         tracing::warn!(region = %self.config.region, node = self.config.node,
             "this leader has lost its quorum and is pausing heartbeats so that another node can be elected");
         self.leadership.set_heartbeats_paused(true);
+
         let mut lacks_quorum = true;
         for period in 0..periods {
             // A voter that rejects this node may have voted in a later term, and only a heartbeat makes this node learn
@@ -122,6 +124,7 @@ impl Inner {
             if !lacks_quorum || period > 0 && self.is_rejected_by_a_voter().await {
                 break;
             }
+
             // Long enough for the followers to stop withholding their votes, and for two elections.
             let until = Instant::now() + 3 * self.config.timing.election_timeout();
             while Instant::now() < until {
@@ -132,15 +135,17 @@ impl Inner {
                 sleep(PAUSED_CHECK_INTERVAL).await;
             }
         }
+
         self.leadership.set_heartbeats_paused(false);
         lacks_quorum
     }
 
     /// Returns whether a voter responds without confirming that it follows this node.
     async fn is_rejected_by_a_voter(&self) -> bool {
-        let (term, me) = (self.metrics.borrow_watched().current_term, self.config.node);
-        let others = self.voters().into_iter().filter(|node| *node != me);
-        let rejects = others.map(|node| async move {
+        let term = self.metrics.borrow_watched().current_term;
+        let me = self.config.node;
+
+        let rejects = self.voters().into_iter().filter(|node| *node != me).map(|node| async move {
             let peer = self.directory.request_client(node);
             let request = ReadRequest::Follows(term, me);
             let limit = self.config.timing.response_timeout();

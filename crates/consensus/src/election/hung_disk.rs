@@ -20,6 +20,7 @@ use crate::membership::voters::Voters;
 /// How long a leader's disk may finish no write before the leader transfers its leadership.
 const STALL_MAX: Duration = Duration::from_secs(15);
 
+/// How often a leader checks its disk.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Watches this node's disk until the node closes.
@@ -36,17 +37,21 @@ async fn transfer_when_hung(inner: &Inner) {
     while inner.wait_for_followers().await {
         // Both ends of the interval are checked, because a process that was paused finds its writes overdue too.
         let is_hung = || inner.pending_writes.stalled_for() >= STALL_MAX - INTERVAL;
-        let (was_hung, last_log) = (is_hung(), inner.store.log_range().last);
+        let was_hung = is_hung();
+        let last_log = inner.store.log_range().last;
         inner.world.sleep_aligned(INTERVAL).await;
         if !(was_hung && is_hung()) || planted::is(Bug::HungDiskIgnored) {
             continue;
         }
+
         if others_have_quorum(inner, last_log) {
             tracing::warn!(region = %inner.config.region, node = inner.config.node,
                 "this leader's disk has stopped syncing, so it is transferring its leadership");
             // This node cannot save the vote for its successor, so it never sees the transfer end.
             let _ = timeout(INTERVAL, inner.transfer_leadership()).await;
         }
+
+        // openraft publishes no metrics while it waits for the disk, so the `monitor` task cannot update the leader.
         let metrics = inner.metrics.borrow_watched();
         let leadership = &inner.leadership;
         leadership.set_leader(leadership.votes().leader(&metrics));
@@ -62,6 +67,7 @@ fn others_have_quorum(inner: &Inner, index: Option<LogIndex>) -> bool {
         let silence = metrics.heartbeat.as_ref()?.get(&node)?.as_ref()?.elapsed();
         Some(Some(synced.index) >= index && silence < inner.config.timing.election_timeout())
     };
+
     Voters::of(metrics.membership_config.membership())
         .is_quorum(|node| node != inner.config.node && is_healthy(node) == Some(true))
 }

@@ -18,6 +18,7 @@ pub(crate) async fn until_new_leader<T>(
         }
         std::future::pending().await
     };
+
     tokio::select! {
         biased;
         output = attempt => Some(output),

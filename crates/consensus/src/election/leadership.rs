@@ -1,4 +1,4 @@
-//! What a node knows about its group's leader, and about its own part in elections.
+//! A node's record of its group's leader, and of its own part in elections.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;

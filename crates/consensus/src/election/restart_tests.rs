@@ -24,10 +24,10 @@ async fn start(dir: &Path) -> Group {
         snapshot_every: 1000,
         timing: Default::default(),
     };
+
     let store = Store::open(RealDisk::shared(), dir, StoreConfig::default()).unwrap();
     let links = Links::simulated("restart", &region, 1);
-    let group = Group::start(config, World::real(), store, links).await;
-    group.unwrap()
+    Group::start(config, World::real(), store, links).await.unwrap()
 }
 
 /// Catches a restarted node that votes while a leader's lease may still depend on it, a node that never votes again,

@@ -5,8 +5,8 @@
 //! never vote sooner, because the leader's read lease depends on it. A partitioned or paused leader closes no
 //! connection, so it is replaced on openraft's timer.
 //!
-//! Only liveness depends on this module. Every election begins with a pre-vote, and both openraft and `vote_hold`
-//! reject it while a leader may hold a lease.
+//! Only liveness depends on this module. Every election begins with a pre-vote, and both openraft and the `vote_hold`
+//! module reject it while a leader may hold a lease.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -46,20 +46,23 @@ impl Inner {
         let Some(leader) = leader.filter(|leader| *leader != self.config.node) else {
             return pending().await;
         };
+
         let timing = self.config.timing;
         // The arrival time of the leader's message after which this node last campaigned.
         let mut campaigned_after = None;
         loop {
             let Contact { accepted, closed } = self.leadership.contact().get(leader);
             // When the election timeout will expire, or `None` if it has expired or no message has arrived.
-            let expiry = accepted.map(|accepted| accepted + timing.election_timeout());
-            let expiry = expiry.filter(|expiry| *expiry > Instant::now());
+            let expiry =
+                accepted.map(|accepted| accepted + timing.election_timeout()).filter(|expiry| *expiry > Instant::now());
+
             // Campaign if the leader has been silent for a timeout and its connection closed after its last message,
             // but only once per such message. `None` orders before every time.
             if expiry.is_none() && closed >= accepted && campaigned_after < accepted {
                 campaigned_after = accepted;
                 self.campaign(leader, accepted).await;
             }
+
             sleep_until(expiry.unwrap_or_else(|| Instant::now() + timing.heartbeat())).await;
         }
     }
@@ -69,9 +72,9 @@ impl Inner {
     async fn campaign(&self, leader: NodeId, accepted: Option<Instant>) {
         let mut candidates = self.voters();
         candidates.remove(&leader);
-        let timeout = self.config.timing.election_timeout();
-        let turn_length: Duration = timeout / TURNS_PER_TIMEOUT;
+        let turn_length: Duration = self.config.timing.election_timeout() / TURNS_PER_TIMEOUT;
         let started = Instant::now();
+
         // The remaining voters get the turns in rotation, in the order of their IDs.
         let turns = (1..=TURNS).zip(candidates.iter().cycle());
         for (turn, _) in turns.filter(|(_, node)| **node == self.config.node) {

@@ -60,6 +60,7 @@ impl Timing {
         if !(ELECTION_TIMEOUT_MIN..=ELECTION_TIMEOUT_MAX).contains(&election_timeout) {
             return Err(TimingError::ElectionTimeout);
         }
+
         // 2/7 is the ratio of the defaults: 200 ms to 700 ms.
         let heartbeat = heartbeat.unwrap_or(HEARTBEAT_DEFAULT.min(election_timeout * 2 / 7));
         if heartbeat < HEARTBEAT_MIN {
@@ -68,6 +69,7 @@ impl Timing {
         if heartbeat > election_timeout / 3 {
             return Err(TimingError::HeartbeatTooLong(election_timeout));
         }
+
         Ok(Self { heartbeat, election_timeout })
     }
 
@@ -77,7 +79,7 @@ impl Timing {
     }
 
     /// Returns how long after its leader's last message a node grants no vote. The node starts an election itself after
-    /// 1 to 2 times as long (see the `election` module).
+    /// 1 to 2 times as long (see the `election::timer` module).
     pub fn election_timeout(self) -> Duration {
         self.election_timeout
     }

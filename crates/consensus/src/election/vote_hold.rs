@@ -45,6 +45,7 @@ impl VoteHold {
     fn renew(&self, leader: LeaderId) -> bool {
         let mut contact = lock(&self.0);
         let now = Instant::now();
+
         // A newer leader replaces the record, and gets the maximum hold until it has responded to the query.
         contact.take_if(|contact| contact.leader < leader);
         let contact = contact.get_or_insert(Contact {
@@ -54,6 +55,7 @@ impl VoteHold {
             is_hold_queried: false,
         });
         contact.last_message_at = now;
+
         // Query only the most recent leader, and only once.
         contact.leader == leader && !std::mem::replace(&mut contact.is_hold_queried, true)
     }

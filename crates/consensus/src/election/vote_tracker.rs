@@ -29,6 +29,7 @@ pub(crate) struct VoteTracker(Arc<Mutex<VoteState>>);
 
 #[derive(Debug, Default)]
 struct VoteState {
+    /// The term, and the node that this node votes for or follows.
     vote: Option<(u64, NodeId)>,
     /// Whether the vote is from before a restart, and its candidate had won.
     had_won: bool,
@@ -47,10 +48,12 @@ impl VoteTracker {
     pub(crate) fn leader(&self, metrics: &RaftMetrics<TypeConfig>) -> Option<NodeId> {
         let LeaderId { term, node_id } = metrics.vote.leader_id;
         let state = lock(&self.0);
+
         // openraft publishes no metrics while it saves a later vote, which on a hung disk is forever.
         if state.vote > Some((term, node_id)) {
             return None;
         }
+
         // `read_vote` hides a restarted follower's leader from openraft.
         let is_restored = state.had_won && state.vote == Some((term, node_id)) && node_id != metrics.id;
         metrics.current_leader.or(is_restored.then_some(node_id))
@@ -71,8 +74,10 @@ impl VoteTracker {
             is_saving: true,
             paused_until: None,
         };
+
         let started = Instant::now();
         let saved = save.await;
+
         let mut state = lock(&self.0);
         state.is_saving = false;
         // In openraft, a vote is `committed` once its candidate has won.

@@ -29,11 +29,12 @@ pub fn is_new(store: &Store) -> bool {
     store.log_range().last.is_none_or(|last| last == 0)
 }
 
-/// Connects to the running peers before a new node takes part in Raft, and fails if any of them has another domain key.
+/// Connects to the running peers before a new node participates in Raft, and fails if any has another domain key.
 pub(crate) async fn check_peers(config: &GroupConfig, world: &World, links: &Links) -> Result<(), StartError> {
     let Some(checker) = links.domain_key_checker() else {
         return Ok(());
     };
+
     let handshake = |(&peer, addr): (&NodeId, &String)| {
         let addr = addr.clone();
         let peer = NodeName { region: config.region.clone(), id: peer };
@@ -45,6 +46,7 @@ pub(crate) async fn check_peers(config: &GroupConfig, world: &World, links: &Lin
     };
     let peers = config.peers.iter().filter(|(peer, _)| **peer != config.node);
     join_all(peers.map(handshake)).await;
+
     match checker.mismatch() {
         Some(mismatch) => Err(StartError::DomainKeyMismatch(mismatch)),
         None => Ok(()),
@@ -60,6 +62,7 @@ pub(crate) async fn watch(inner: Arc<Inner>, links: Links, is_new: bool, mut clo
         checker.mark_has_data();
         return;
     }
+
     let mut mismatch = checker.watch_mismatch();
     let mut applied = inner.shared.applied.subscribe();
     let is_conclusive = |mismatch: &Option<DomainKeyMismatch>| mismatch.as_ref().is_some_and(|peer| peer.has_data);

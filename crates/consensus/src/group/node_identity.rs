@@ -51,11 +51,14 @@ const START_NUMBER_SPREAD: u64 = 60_000;
 /// The number exceeds that of every earlier start. A store that was restored from a backup has forgotten some starts,
 /// so the number is also derived from the clock.
 pub(crate) fn register_start(config: &GroupConfig, store: &Store, now: UnixMillis) -> Result<u64, StartError> {
-    let (region, node, cluster) = (&config.region, config.node, &*config.cluster_id);
+    let region = &config.region;
+    let node = config.node;
+    let cluster = &*config.cluster_id;
     check_owner(store, region, node, cluster)?;
     if store.meta(OWNER_KEY)?.is_none() {
         store.put_meta(OWNER_KEY, owner(region, node, cluster).as_bytes())?;
     }
+
     let previous_start = last_start(store)?;
     let start_number = if now.0 > previous_start {
         now.0
@@ -92,6 +95,7 @@ impl RequestIdGenerator {
         if newest_start_number > next.boot {
             (next.boot, next.sequence) = (newest_start_number.saturating_add(1), 0);
         }
+
         let request = *next;
         next.sequence += 1;
         request

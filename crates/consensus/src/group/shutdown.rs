@@ -29,6 +29,7 @@ impl Group {
         if let Err(error) = self.inner.raft.shutdown().await {
             tracing::warn!(%error, "the consensus layer did not shut down cleanly");
         }
+
         let store = self.inner.store.clone();
         self.inner.world.blocking.run(move || store.close()).await;
     }

@@ -62,7 +62,9 @@ struct StartPlan {
     /// On several hosts, the nodes agree on the bootstrap by polling each other. On one host, each decides alone.
     bootstraps_with_peers: bool,
     bootstraps_locally: bool,
+    /// Whether the store holds a vote from an earlier run.
     has_voted: bool,
+    /// Whether the store has no entry from an elected leader.
     is_new: bool,
     /// Whether the node has no data of its own, and must first learn from its peers that it has not lost any.
     is_newcomer: bool,
@@ -83,9 +85,11 @@ impl StartPlan {
         let bootstraps_with_peers = (is_multi_host && config.bootstrap) || is_multi_host_restore;
         let bootstraps_locally = config.bootstrap && !bootstraps_with_peers;
         let has_voted = store.vote()?.is_some();
+
         // A node is *admitted* once its disk records that it may participate in Raft.
         let (start_number, is_admitted) = {
-            let (config, store) = (config.clone(), store.clone());
+            let config = config.clone();
+            let store = store.clone();
             let now = world.clock.now();
             let check = move || {
                 let start_number = node_identity::register_start(&config, &store, now)?;
@@ -98,6 +102,7 @@ impl StartPlan {
             };
             world.blocking.run(check).await?
         };
+
         let is_new = domain_key_check::is_new(store);
         Ok(Self {
             start_number,
@@ -141,13 +146,16 @@ impl Group {
         if plan.is_new {
             domain_key_check::check_peers(&config, &world, &links).await?;
         }
+
         let listen_error = |source| StartError::Listen { addr: config.listen.clone(), source };
         let listener = world.network.listen(&config.listen).await.map_err(listen_error)?;
         let peer_addr = listener.local_addr().map_err(listen_error)?;
+
         let inner = Inner::open(config, world, store, &links, peer_addr, &plan).await?;
         let group = Self { inner: Arc::new(inner) };
         group.inner.start_tasks(listener, links, &plan);
         group.set_remote_regions(&group.inner.config.remote_regions);
+
         if let Err(error) = group.join(&plan).await {
             // Otherwise the node's tasks would keep the peer port open.
             group.shutdown_without_handover().await;
@@ -167,10 +175,13 @@ impl Group {
                 inner.shutdown.watch_closing(),
             ));
         }
+
         if plan.is_newcomer && !plan.bootstraps_with_peers && !inner.resolve_newcomer().await {
-            let (inner, closing) = (inner.clone(), inner.shutdown.watch_closing());
+            let inner = inner.clone();
+            let closing = inner.shutdown.watch_closing();
             spawn(async move { inner.retry_resolve_newcomer(closing).await });
         }
+
         self.bootstrap_and_elect(plan.bootstraps_locally).await
     }
 
@@ -181,10 +192,13 @@ impl Group {
         for node in nodes {
             node.inner.leadership.record_full_restart();
         }
+
         // Only a voter whose log is as recent as the others' can win. Prefer the lowest ID, as a new group does.
-        let statuses = nodes.iter().map(|node| (node.status(), node));
-        let voters = statuses.filter(|(status, _)| status.voters.contains(&status.node));
-        let best = voters.max_by_key(|(status, _)| (status.last_log_leader, status.last_log, Reverse(status.node)));
+        let best = nodes
+            .iter()
+            .map(|node| (node.status(), node))
+            .filter(|(status, _)| status.voters.contains(&status.node))
+            .max_by_key(|(status, _)| (status.last_log_leader, status.last_log, Reverse(status.node)));
         if let Some((status, node)) = best
             && status.voters.len() > 1
             && node.inner.leadership.has_restarted()
@@ -199,17 +213,23 @@ impl Group {
         if bootstraps_locally {
             self.bootstrap_if_lowest_id().await?;
         }
+
         let voters = match self.inner.config.peers.len() {
             // Right after a restart, the metrics may not show the membership yet.
             ..=1 => {
-                let stored = |state: &RaftState<TypeConfig>| state.membership_state.effective().voter_ids().collect();
-                let stored = self.inner.raft.with_raft_state(stored).await;
-                stored.map_err(|error| StartError::Raft(error.to_string()))?
+                let read_voters =
+                    |state: &RaftState<TypeConfig>| state.membership_state.effective().voter_ids().collect();
+                self.inner
+                    .raft
+                    .with_raft_state(read_voters)
+                    .await
+                    .map_err(|error| StartError::Raft(error.to_string()))?
             }
             _ => self.inner.voters(),
         };
+
+        // The only voter does not need to wait for an election timeout.
         if voters == BTreeSet::from([self.node()]) {
-            // The only voter does not need to wait for an election timeout.
             let elected = self.inner.raft.trigger().elect(WITHOUT_PRE_VOTE).await;
             elected.map_err(|error| StartError::Raft(error.to_string()))?;
         }
@@ -224,6 +244,7 @@ impl Group {
         if !has_lowest_id || raft.is_initialized().await.map_err(|error| start_error(&error))? {
             return Ok(());
         }
+
         let member = |(node, addr): (&NodeId, &String)| (*node, Peer { addr: addr.clone() });
         let mut members: BTreeMap<_, _> = config.peers.iter().map(member).collect();
         members.insert(config.node, Peer { addr: self.inner.peer_addr.to_string() });
@@ -242,21 +263,28 @@ impl Inner {
         plan: &StartPlan,
     ) -> Result<Self, StartError> {
         let (machine, shared) = {
-            let (region, node) = (config.region.clone(), config.node);
-            let (store, blocking, switches) = (store.clone(), world.blocking, world.switches());
+            let region = config.region.clone();
+            let node = config.node;
+            let store = store.clone();
+            let blocking = world.blocking;
+            let switches = world.switches();
             let open = move || StateMachine::open(&region, node, store, blocking, switches);
-            let opened = world.blocking.run(open).await;
-            opened.map_err(|error| StartError::Storage(error.to_string()))?
+            world.blocking.run(open).await.map_err(|error| StartError::Storage(error.to_string()))?
         };
+
         let log = LogStorage::new(store.clone(), world.blocking);
-        let (vote_tracker, purges) = (log.vote_tracker(), log.purges());
+        let vote_tracker = log.vote_tracker();
+        let purges = log.purges();
         let pending_writes = log.pending_writes();
         let directory = PeerDirectory::new(&config, links.clone(), world.clone());
+
         // A restarted node must not stand for election yet.
         let enable_elections = !plan.has_voted;
         let restart_hold =
             if plan.has_voted && world.switches().skips(Mechanism::VoteHold) { Duration::ZERO } else { VOTE_HOLD_MAX };
         let raft_config = raft_config(&config, world.switches(), enable_elections).map_err(StartError::Raft)?;
+
+        // Start openraft, whose random election timeouts follow from this seed.
         let mut seed = [0; 8];
         world.entropy.fill(&mut seed);
         let factory = RaftClientFactory {
@@ -264,10 +292,13 @@ impl Inner {
             vote_tracker: vote_tracker.clone(),
             timing: config.timing,
         };
-        let starting = Raft::new(config.node, Arc::new(raft_config), factory, log, machine);
-        let starting = Runtime::scope(u64::from_le_bytes(seed), starting);
-        let raft = world.tasks.in_background(starting).await;
-        let raft = raft.map_err(|error| StartError::Raft(error.to_string()))?;
+        let new_raft = Raft::new(config.node, Arc::new(raft_config), factory, log, machine);
+        let raft = world
+            .tasks
+            .in_background(Runtime::scope(u64::from_le_bytes(seed), new_raft))
+            .await
+            .map_err(|error| StartError::Raft(error.to_string()))?;
+
         Ok(Self {
             metrics: raft.metrics(),
             readiness: readiness::ReadinessMonitor::default(),
@@ -292,17 +323,21 @@ impl Inner {
 
     /// Starts the peer listener and the background tasks.
     fn start_tasks(self: &Arc<Self>, mut listener: Box<dyn Listener>, links: Links, plan: &StartPlan) {
-        let (tasks, closing) = (&self.world.tasks, || self.shutdown.watch_closing());
+        let tasks = &self.world.tasks;
+        let closing = || self.shutdown.watch_closing();
         let handler = Arc::new(NodeHandler::new(Arc::downgrade(self)));
+
+        // Start the tasks that secure and accept the peers' connections.
         if let Some(credentials) = links.credentials() {
-            let (credentials, world) = (credentials.clone(), self.world.clone());
-            spawn(keyrum_peers::watch_credentials(credentials, world, closing()));
+            spawn(keyrum_peers::watch_credentials(credentials.clone(), self.world.clone(), closing()));
         }
         spawn(domain_key_check::watch(self.clone(), links.clone(), plan.is_new, closing()));
-        let (connection_tasks, closed) = (tasks.clone(), closing());
+        let connection_tasks = tasks.clone();
+        let closed = closing();
         spawn(async move {
             accept_peers(&mut *listener, links, handler, connection_tasks, closed).await;
         });
+
         tasks.spawn_background(monitor(self.clone(), closing()));
         tasks.spawn_background(digest_check::compare_forever(self.clone(), closing()));
         tasks.spawn_background(backfill::fill_forever(self.clone(), closing()));
@@ -311,6 +346,7 @@ impl Inner {
         tasks.spawn_background(timer::watch(self.clone(), closing()));
         tasks.spawn_background(membership::finish_changes(self.clone(), closing()));
         tasks.spawn_background(readiness::watch(self.clone(), closing()));
+
         if plan.has_voted && !plan.is_multi_host_restore {
             self.allow_elections_later();
         }
@@ -318,7 +354,8 @@ impl Inner {
 
     /// Starts the task that enables elections on this node once no read lease from its previous run can remain.
     pub(crate) fn allow_elections_later(self: &Arc<Self>) {
-        let (inner, closing) = (self.clone(), self.shutdown.watch_closing());
+        let inner = self.clone();
+        let closing = self.shutdown.watch_closing();
         self.world.tasks.spawn_background(async move { inner.allow_elections_after_hold(closing).await });
     }
 
@@ -329,6 +366,7 @@ impl Inner {
         self.world.entropy.fill(&mut random_bytes);
         let spread_ms = self.config.timing.vote_hold().as_millis() as u64 / 2;
         let jitter = Duration::from_millis(u64::from_le_bytes(random_bytes) % spread_ms);
+
         let closed = closing.wait_for(|closing| *closing);
         if tokio::time::timeout(self.leadership.restart_hold() + jitter, closed).await.is_err() {
             // The hold has passed and the node is not closing, so enable elections.

@@ -64,7 +64,8 @@ pub struct NodeStatus {
     pub purged: Option<LogIndex>,
     /// The members that vote.
     pub voters: Vec<NodeId>,
-    /// The same members as one set, or as two in a joint configuration. [`Self::voter_sets`] also covers older versions.
+    /// The same members as one set, or as two in a joint configuration. [`Self::voter_sets`] also covers older
+    /// versions.
     #[serde(default)]
     pub voter_sets: Option<Voters>,
     /// The members that do not vote.
@@ -244,6 +245,7 @@ impl Group {
         let role = role_of(metrics.state, stopped.is_some());
         let membership = metrics.membership_config.membership();
         let not_ready = self.not_ready();
+
         NodeStatus {
             ready: Some(not_ready.is_none()),
             not_ready,
@@ -262,10 +264,10 @@ impl Group {
             term: metrics.current_term,
             leader: metrics.current_leader,
             last_log: metrics.last_log_index,
-            last_log_leader: {
-                let last = last_log_id(&inner.store).ok().flatten();
-                last.map(|id| (id.leader_id.term, id.leader_id.node_id))
-            },
+            last_log_leader: last_log_id(&inner.store)
+                .ok()
+                .flatten()
+                .map(|id| (id.leader_id.term, id.leader_id.node_id)),
             committed: metrics.local_committed.map(|id| id.index),
             applied: metrics.last_applied.map(|id| id.index),
             digest: view.state.digest().to_string(),
@@ -276,10 +278,12 @@ impl Group {
             voter_sets: Some(Voters::of(membership)),
             learners: membership.non_write_voter_ids().collect(),
             keys: view.state.total_keys(),
-            keys_by_state: {
-                let nonempty = view.state.keys_by_state().filter(|(_, count)| *count > 0);
-                nonempty.map(|(state, count)| (state.name().to_owned(), count)).collect()
-            },
+            keys_by_state: view
+                .state
+                .keys_by_state()
+                .filter(|(_, count)| *count > 0)
+                .map(|(state, count)| (state.name().to_owned(), count))
+                .collect(),
             proposing: inner.proposer.pending(),
             leader_changes: inner.leadership.leader_changes(),
             region_clock: view.state.clock(),

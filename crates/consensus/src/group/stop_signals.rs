@@ -4,7 +4,7 @@ use tokio::sync::watch;
 
 use crate::group::config::StopReason;
 
-/// Tells a node's tasks and requests that it has stopped itself or is shutting down.
+/// Notifies a node's tasks and requests that it has stopped itself or is shutting down.
 #[derive(Default)]
 pub(crate) struct Shutdown {
     stop: watch::Sender<Option<StopReason>>,

@@ -34,7 +34,8 @@ impl Group {
         let first_index = after + 1;
         let mut part = self.inner.history_part(first_index, PEER_PART_BYTES).await.map_err(StopReason)?;
         let mut lost = None;
-        // This node's history has a gap at `first_index`, so query the peers for it.
+
+        // If this node's history has a gap at `first_index`, query the peers for it.
         if part.begins > first_index {
             let fetched = self.inner.history_from_peers(first_index, part.begins - 1, None).await;
             if !fetched.is_final && wait_for_peers {
@@ -44,10 +45,11 @@ impl Group {
             part = fetched.part.unwrap_or(part);
             lost = (part.begins > first_index).then_some((first_index, part.begins));
         }
+
         let mut batch = AuditBatch { entries: Vec::new(), through: part.through.max(after), is_blocked: false, lost };
         for row in part.rows {
-            let entry = HistoryEntry::from_row_if_received_by(&row.into(), Some(self.node()));
-            let entry = entry.map_err(|error| StopReason(error.to_string()))?;
+            let entry = HistoryEntry::from_row_if_received_by(&row.into(), Some(self.node()))
+                .map_err(|error| StopReason(error.to_string()))?;
             batch.entries.extend(entry);
         }
         Ok(batch)
@@ -55,9 +57,8 @@ impl Group {
 
     /// Returns this host's time plus the offset by which the Region's clock was manually advanced.
     pub fn shifted_now(&self) -> UnixMillis {
-        let offset = &self.inner.shared.clock_offset_ms;
-        let offset = offset.load(std::sync::atomic::Ordering::Relaxed);
-        self.inner.world.clock.now().plus_ms(offset)
+        let offset_ms = self.inner.shared.clock_offset_ms.load(std::sync::atomic::Ordering::Relaxed);
+        self.inner.world.clock.now().plus_ms(offset_ms)
     }
 
     /// Returns the index of the last entry in this node's history, or 0 if there is none.

@@ -45,6 +45,7 @@ pub(crate) async fn fill_forever(inner: Arc<Inner>, mut closing: watch::Receiver
             }
         }
     };
+
     tokio::select! {
         biased;
         () = async { drop(closing.wait_for(|closing| *closing).await) } => {}
@@ -57,7 +58,8 @@ async fn fill_gaps(inner: &Inner, lost: &mut Ranges) -> bool {
     // The ranges that a peer which did not respond may have.
     let mut postponed = Ranges::default();
     let mut preferred_peer = None;
-    // Each round fetches and stores one patch from the start of the first remaining gap.
+
+    // Each round fetches and stores one patch: the rows at the start of the first remaining gap.
     while let Some((from, through)) = inner.store.history_missing().without(lost).without(&postponed).first() {
         let mut patch = Patch { range: None, rows: Vec::new() };
         let mut next = from;
@@ -67,6 +69,7 @@ async fn fill_gaps(inner: &Inner, lost: &mut Ranges) -> bool {
                 preferred_peer = Some(node);
                 sleep(response_time * IDLE_FACTOR).await;
             }
+
             // The first index of the gap that any peer has, or the index after the gap if none has any.
             let available_from = fetched.part.as_ref().map_or(through + 1, |part| part.begins);
             if let Some(part) = fetched.part.filter(|_| available_from == next) {
@@ -75,6 +78,7 @@ async fn fill_gaps(inner: &Inner, lost: &mut Ranges) -> bool {
                 next = part.through + 1;
                 continue;
             }
+
             // No peer supplied `next`. The range is lost if all peers responded, and is retried later otherwise.
             if fetched.is_final {
                 report_lost(inner, next, available_from - 1);
@@ -84,6 +88,7 @@ async fn fill_gaps(inner: &Inner, lost: &mut Ranges) -> bool {
             }
             break;
         }
+
         if !patch.store(inner).await {
             return false;
         }
@@ -113,9 +118,11 @@ impl Patch {
 
     /// Writes the rows to the history. Returns false if the disk lacks space or the write fails.
     async fn store(self, inner: &Inner) -> bool {
-        let (Some(range), store) = (self.range, inner.store.clone()) else {
+        let Some(range) = self.range else {
             return true;
         };
+
+        let store = inner.store.clone();
         // The error needs no handling here, because a storage failure stops the node.
         let write = move || store.spare_bytes() >= SPARE_BYTES_MIN && store.fill_history(range, &self.rows).is_ok();
         inner.world.blocking.run(write).await

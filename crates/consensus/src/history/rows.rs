@@ -80,13 +80,18 @@ impl Group {
     /// Returns the fingerprints of the current state, once the history has reached it.
     pub async fn checkpoint(&self) -> Checkpoint {
         let view = self.inner.shared.view();
-        let (index, level) = (view.index, view.state.feature_level());
+        let index = view.index;
+        let level = view.state.feature_level();
         let fingerprints = self.inner.world.blocking.run(move || view.state.replay_digests()).await;
-        let (mut applied, mut stop) = (self.applied(), self.inner.shutdown.watch_stop());
+
+        // A view is published before its events are stored, so wait for the history.
+        let mut applied = self.applied();
+        let mut stop = self.inner.shutdown.watch_stop();
         tokio::select! {
             () = async { drop(applied.wait_for(|applied| *applied >= index).await) } => {}
             () = async { drop(stop.wait_for(Option::is_some).await) } => {}
         }
+
         Checkpoint { index, level, fingerprints }
     }
 }
@@ -97,13 +102,19 @@ impl Inner {
     pub(crate) async fn history_part(&self, from: LogIndex, bytes_max: usize) -> Result<HistoryPart, String> {
         // Read the applied index before the rows, so that all rows through that index are already stored.
         let applied = *self.shared.applied.borrow();
+
         let store = self.store.clone();
         let read = move || {
             let ranges = store.history_ranges();
-            let next_range = ranges.as_slice().iter().find(|(_, last)| from <= *last);
-            let &(begins, end) =
-                next_range.expect("the history's last range is open-ended, so it covers every later index");
-            let (mut rows, mut bytes, mut through) = (Vec::new(), 0, end.min(applied));
+            let &(begins, end) = ranges
+                .as_slice()
+                .iter()
+                .find(|(_, last)| from <= *last)
+                .expect("the history's last range is open-ended, so it covers every later index");
+
+            let mut rows = Vec::new();
+            let mut bytes = 0;
+            let mut through = end.min(applied);
             store.visit_history((from.max(begins), through), &mut |row| {
                 bytes += row.bytes.len();
                 rows.push(PartRow { index: row.index, bytes: row.bytes.to_vec() });
@@ -113,6 +124,7 @@ impl Inner {
                 }
                 !is_full
             })?;
+
             // Rows may have been trimmed meanwhile.
             let begins = begins.max(store.history_begins());
             Ok::<_, StoreError>(HistoryPart { begins, through, rows })
@@ -131,11 +143,13 @@ impl Inner {
         let mut members = Vec::from_iter(self.members());
         // `false` sorts first, so the preferred member moves to the front.
         members.sort_by_key(|node| Some(*node) != preferred);
+
         // A new node learns the members only from its first snapshot, so an empty member list does not make the result
         // final.
         let mut fetched = FetchedHistory { part: None, is_final: !members.is_empty(), source: None };
         for node in members.into_iter().filter(|node| *node != self.config.node) {
-            let (peer, sent_at) = (self.directory.request_client(node), Instant::now());
+            let peer = self.directory.request_client(node);
+            let sent_at = Instant::now();
             let timeouts = &self.directory.history_timeouts;
             let timeout = timeouts.at_least(node, PEER_TIMEOUT);
             let part: Result<HistoryPart, _> = peer.call(RpcKind::History, &from, timeout).await;
@@ -143,10 +157,13 @@ impl Inner {
                 Ok(_) => timeouts.record_success(node, sent_at.elapsed()),
                 Err(error) => timeouts.record_failure(node, error),
             }
+
+            // A peer that does not respond, or has not applied `from` yet, may have the range later.
             let Some(mut part) = part.ok().filter(|part| part.through >= from) else {
                 fetched.is_final = false;
                 continue;
             };
+
             // Clip the part to the requested range.
             part.begins = part.begins.max(from);
             part.through = part.through.min(through);
@@ -154,6 +171,7 @@ impl Inner {
             if part.begins == from {
                 return FetchedHistory { part: Some(part), is_final: true, source: Some((node, sent_at.elapsed())) };
             }
+
             // This peer lacks the start of the range. Keep its part if no other peer's part begins earlier.
             let is_earliest = fetched.part.as_ref().is_none_or(|best| part.begins < best.begins);
             if part.begins <= part.through && is_earliest {

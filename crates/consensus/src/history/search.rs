@@ -96,6 +96,7 @@ impl HistoryFilter {
             let name = text.parse::<PrincipalName>().ok();
             name.zip(entry.caller.as_deref()).is_some_and(|(name, caller)| name.matches(caller))
         };
+
         let times = self.since_ms.unwrap_or(0)..=self.until_ms.unwrap_or(u64::MAX);
         times.contains(&entry.at.0)
             && self.operation.as_ref().is_none_or(|name| *name == entry.command)
@@ -169,11 +170,13 @@ pub(crate) fn search(store: &Store, request: &HistorySearch) -> io::Result<Histo
     let HistorySearch { filter, range, newest_first, limit } = request;
     let rest = (range.0 <= range.1).then_some(*range);
     let mut matches = HistoryMatches { entries: Vec::new(), bytes: 0, rest, indexing: None };
+
     for _ in 0..STORE_QUERIES_MAX {
         let remaining = limit.saturating_sub(matches.entries.len());
         let Some(range) = matches.rest.filter(|_| remaining > 0 && matches.bytes < PAGE_BYTES_MAX) else {
             break;
         };
+
         let query = Search {
             terms: filter.terms(),
             times: (filter.since_ms.unwrap_or(0), filter.until_ms.unwrap_or(u64::MAX)),
@@ -188,6 +191,8 @@ pub(crate) fn search(store: &Store, request: &HistorySearch) -> io::Result<Histo
                 break;
             }
         };
+
+        // The index yields only candidates, so check each row against the filter.
         matches.rest = rest;
         for row in rows {
             // If the page is full, the next one resumes at this row.
@@ -216,7 +221,8 @@ impl Group {
 
     /// Returns which parts of the history this node has.
     pub fn history_status(&self) -> HistoryStatus {
-        let (store, through) = (&self.inner.store, *self.inner.shared.applied.borrow());
+        let store = &self.inner.store;
+        let through = *self.inner.shared.applied.borrow();
         HistoryStatus {
             ranges: store.history_ranges().within(0, through).as_slice().to_vec(),
             through,

@@ -33,10 +33,9 @@ async fn start(node: NodeId) -> Group {
         snapshot_every: 1000,
         timing: Default::default(),
     };
-    let disk = SimDisk::new().shared();
-    let store = Store::open(disk, Path::new("node"), StoreConfig::default()).unwrap();
-    let started = Group::start(config, World::real(), store, links).await;
-    started.unwrap()
+
+    let store = Store::open(SimDisk::new().shared(), Path::new("node"), StoreConfig::default()).unwrap();
+    Group::start(config, World::real(), store, links).await.unwrap()
 }
 
 /// Catches a promotion that rejects a new learner as "not a member" because openraft's metrics do not show it yet.
@@ -53,6 +52,7 @@ async fn a_learner_is_promoted_before_the_metrics_show_it() {
     // Poll the addition once, which only queues it in openraft.
     let mut adding = Box::pin(leader.add_learner(2, learner.peer_addr().to_string()));
     assert_eq!(adding.as_mut().now_or_never(), None);
+
     // Queue a callback behind it, which records the learners and polls the promotion once.
     let group = leader.clone();
     let (sender, receiver) = oneshot::channel();
@@ -72,12 +72,14 @@ async fn a_learner_is_promoted_before_the_metrics_show_it() {
         (vec![2], vec![]),
         "the promotion did not start between the addition and the metrics update"
     );
+
     // The promotion waits instead of failing at once, and both changes then succeed.
     assert_eq!(first_poll, None);
     assert_eq!(timeout(TIMEOUT, adding).await.unwrap(), Ok(()));
     assert_eq!(timeout(TIMEOUT, promoting).await.unwrap(), Ok(()));
     let voters = |state: &RaftState<TypeConfig>| Vec::from_iter(state.membership_state.effective().voter_ids());
     assert_eq!(leader.inner.raft.with_raft_state(voters).await, Ok(vec![1, 2]));
+
     learner.shutdown_without_handover().await;
     leader.shutdown_without_handover().await;
 }
@@ -92,6 +94,7 @@ async fn a_new_leader_finishes_an_interrupted_removal() {
         leader.add_learner(group.node(), addr(group)).await.unwrap();
         leader.promote(group.node()).await.unwrap();
     }
+
     // End the leader's own tasks, so that it writes only the first entry of its removal.
     leader.inner.shutdown.close();
     let nodes = groups.iter().map(|group| (group.node(), Peer { addr: addr(group) }));

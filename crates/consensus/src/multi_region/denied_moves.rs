@@ -1,7 +1,9 @@
-//! Keeps the checks that denied other Regions' primary moves, so that the caller's node can record the statement.
+//! Keeps the authorization checks that denied other Regions' primary moves, so that the caller's node can record which
+//! policy statement denied the request. A *primary move* makes a replica the primary key (UpdatePrimaryRegion).
 //!
 //! The replicated response names only the kind of policy. Each node therefore traces the check while it applies the
-//! request, and describes it to the requesting Region on demand. Of several denials in one delivery, it keeps the last.
+//! request, and describes it to the requesting Region on demand. Of several denials in one *delivery*, which is a batch
+//! of messages from another Region, it keeps the last.
 
 use std::collections::VecDeque;
 
@@ -16,13 +18,14 @@ use crate::state_machine::denials::KEPT_FOR_ENTRIES;
 pub struct MoveId {
     /// The multi-Region key.
     pub key: KeyRef,
-    /// The stamp of the family record that the request carried.
+    /// The stamp (version number) of the family record that the request carried.
     pub at: Stamp,
 }
 
 /// Describes a denied check for the requesting Region. This crate does not interpret the text.
 pub type DescribeDenial = fn(DeniedCheck, &Caller) -> String;
 
+/// The recent denials of primary moves, oldest first, and the function that describes them.
 #[derive(Default)]
 pub(crate) struct DeniedMoves {
     pub(crate) describe: Option<DescribeDenial>,
@@ -43,13 +46,14 @@ impl DeniedMoves {
             Event::MessagesSent { sent } => &sent[..],
             _ => &[],
         });
-        let last = sent.rev().find_map(|(to, message)| match *message {
+        let last_denial = sent.rev().find_map(|(to, message)| match *message {
             Message::MoveResponse { key, at, refusal: Some(Refusal::NotAuthorized(_)) } => {
                 Some((to.clone(), MoveId { key, at }))
             }
             _ => None,
         });
-        self.recent.extend(last.map(|(from, id)| DeniedMove { index, from, id, check }));
+
+        self.recent.extend(last_denial.map(|(from, id)| DeniedMove { index, from, id, check }));
     }
 
     /// Forgets the denials that are too far behind the applied `index`.

@@ -1,4 +1,4 @@
-//! A node's connections to the other Regions, and its handler for their deliveries.
+//! A node's connections to the other Regions, and its handler for their *deliveries*, which are batches of messages.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -42,8 +42,8 @@ impl RemoteRegions {
             known.retain(|node, (addr, _)| addresses.get(node) == Some(addr));
             for (&id, addr) in addresses {
                 known.entry(id).or_insert_with(|| {
-                    let region = region.clone();
-                    let client = directory.courier_client(NodeName { region, id }, addr.clone());
+                    let name = NodeName { region: region.clone(), id };
+                    let client = directory.courier_client(name, addr.clone());
                     (addr.clone(), client)
                 });
             }

@@ -184,7 +184,8 @@ impl Format for SnapshotMeta {
     }
 
     fn from_layout((last, membership_log_id, members, _): Self::Layout) -> Result<Self, CodecError> {
-        let (membership_log_id, members) = (Format::from_layout(membership_log_id)?, Format::from_layout(members)?);
+        let membership_log_id = Format::from_layout(membership_log_id)?;
+        let members = Format::from_layout(members)?;
         Ok(Self {
             last_log_id: Format::from_layout(last)?,
             last_membership: StoredMembership::new(membership_log_id, members),

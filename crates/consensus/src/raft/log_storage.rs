@@ -55,8 +55,7 @@ impl LogStorage {
     /// Returns the entries in `from..to`, as far as they fit in `bytes_max`. Only cached entries are read on the
     /// calling thread, because that thread also sends the heartbeats.
     async fn read_entries(&self, from: u64, to: u64, bytes_max: usize) -> Result<Vec<Entry>, io::Error> {
-        let cached = self.store.read_cached_log(from, to, bytes_max);
-        let rows = match cached.map_err(io::Error::other)? {
+        let rows = match self.store.read_cached_log(from, to, bytes_max).map_err(io::Error::other)? {
             Some(rows) => rows,
             None => self.blocking(move |store| store.read_log(from, to, bytes_max)).await?,
         };
@@ -107,11 +106,12 @@ impl RaftLogReader<TypeConfig> for LogStorage {
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
         let bytes = self.store.vote().map_err(io::Error::other)?;
         let mut vote: Option<Vote> = bytes.map(|bytes| format::decode(&bytes)).transpose()?;
+
         let is_starting = self.vote_tracker.current_vote().is_none();
         if let Some(vote) = vote.as_mut().filter(|_| is_starting) {
             self.vote_tracker.restore(vote);
             // Hide that the candidate won. openraft would otherwise withhold votes for a whole election timeout, up to
-            // 30 s, and even after a restart of all nodes. `group/start` withholds them for as long as a lease can last.
+            // 30 s, even after a restart of all nodes. `group/start` withholds them for as long as a lease can last.
             vote.committed = false;
         }
         Ok(vote)
@@ -169,6 +169,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
             done.io_completed(Ok(()));
             return Ok(());
         };
+
         let pending = self.pending_writes.begin();
         let done = Box::new(move |result: Result<(), StoreError>| {
             drop(pending);
@@ -192,11 +193,12 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
             self.purges.finished().await;
             return self.write(move |store| store.reset_log_to_snapshot(through.index, id)).await;
         }
+
+        // Purge in the background, because openraft sends no heartbeat while it waits for this call.
         let log = self.clone();
         self.purges.enqueue(async move {
-            let purged = log.write(move |store| store.purge_through(through.index, id));
             // The store remembers a disk error, and the node then stops.
-            if let Err(error) = purged.await {
+            if let Err(error) = log.write(move |store| store.purge_through(through.index, id)).await {
                 tracing::debug!(%error, "cannot purge the Raft log");
             }
         });

@@ -16,7 +16,9 @@ pub(crate) async fn monitor(inner: Arc<Inner>, mut closing: watch::Receiver<bool
     let mut known_membership = None;
     let mut snapshot_requested = inner.snapshots.watch_requests();
     let mut compaction = Compaction::default();
+
     loop {
+        // Read the metrics, and record the members' addresses if the membership has changed.
         let (leader, fatal, latest_snapshot) = {
             let metrics = metrics.borrow_watched();
             let membership = &metrics.membership_config;
@@ -26,10 +28,12 @@ pub(crate) async fn monitor(inner: Arc<Inner>, mut closing: watch::Receiver<bool
                     inner.directory.learn_addr(*node, &peer.addr);
                 }
             }
+
             let fatal = metrics.running_state.as_ref().err().map(ToString::to_string);
             (inner.leadership.votes().leader(&metrics), fatal, metrics.snapshot.map(|id| id.index))
         };
         inner.leadership.set_leader(leader);
+
         if let Some(fatal) = fatal {
             if !inner.shutdown.is_closing() {
                 // Prefer the store's own error, because it is written for operators.
@@ -38,7 +42,10 @@ pub(crate) async fn monitor(inner: Arc<Inner>, mut closing: watch::Receiver<bool
             }
             return;
         }
+
         let retry_at = compaction.step(&inner, latest_snapshot).await;
+
+        // Wait for the next change, or until compaction needs another step.
         let retry = async {
             match retry_at {
                 Some(at) => tokio::time::sleep_until(at).await,

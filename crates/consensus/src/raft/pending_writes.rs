@@ -33,8 +33,7 @@ impl PendingWrites {
         let number = queue.next_number;
         queue.next_number += 1;
         queue.began.insert(number, Instant::now());
-        let writes = self.clone();
-        PendingWrite { writes, number }
+        PendingWrite { writes: self.clone(), number }
     }
 
     /// Returns the age of the oldest write, or zero if there is none.

@@ -1,5 +1,5 @@
 //! Probes whether this node is in contact with a leader that has a quorum. A probe takes the steps of a lease read: get
-//! a read index, then wait until it is applied.
+//! a *read index*, the log index that a fresh read must reflect, and then wait until it is applied.
 //!
 //! In a healthy Region a probe costs a follower one call and the leader none. Unlike a client's read, it makes one
 //! attempt and reports the step that failed.
@@ -38,11 +38,13 @@ pub(super) async fn watch(inner: &Inner) {
     let mut failing_since = None;
     let mut backoff = BACKOFF_MIN;
     let mut is_first_success = true;
+
     loop {
         // The store also writes in the background. openraft would notice such a failure only at the next log entry.
         if let Some(failure) = inner.store.failure().filter(|_| !inner.shutdown.is_closing()) {
             return inner.stop(failure.to_string());
         }
+
         let leader = *leaders.borrow_and_update();
         let result = tokio::select! {
             biased;
@@ -52,13 +54,16 @@ pub(super) async fn watch(inner: &Inner) {
                 Err(NotReady::no_leader())
             }
         };
+
+        // Publish the result. A ready node stays ready until its probes have failed for the grace period.
         let pause = match result {
             Ok(()) => {
                 // A node that starts with a wrong clock must not be ready even briefly.
                 if std::mem::take(&mut is_first_success) {
                     skew::measure(inner).await;
                 }
-                (failing_since, backoff) = (None, BACKOFF_MIN);
+                failing_since = None;
+                backoff = BACKOFF_MIN;
                 published.send_modify(|contact| *contact = Ok(()));
                 INTERVAL
             }
@@ -68,11 +73,13 @@ pub(super) async fn watch(inner: &Inner) {
                 if published.borrow().is_err() || since.elapsed() >= grace_period(inner) {
                     published.send_modify(|contact| *contact = Err(why));
                 }
+
                 let pause = backoff;
                 backoff = BACKOFF_MAX.min(backoff * 2);
                 pause
             }
         };
+
         tokio::select! {
             biased;
             _ = leaders.changed() => backoff = BACKOFF_MIN,
@@ -84,8 +91,8 @@ pub(super) async fn watch(inner: &Inner) {
 /// Gets a read index and waits until this node has applied it. The error names the step that failed.
 async fn probe(inner: &Inner, leader: Option<NodeId>) -> Result<(), NotReady> {
     let leader = leader.ok_or_else(NotReady::no_leader)?;
-    let index = read_index(inner, leader).await;
-    let index = index.map_err(|detail| NotReady::no_quorum(&detail))?;
+    let index = read_index(inner, leader).await.map_err(|detail| NotReady::no_quorum(&detail))?;
+
     let mut visible = inner.shared.visible_index.subscribe();
     let caught_up = async {
         let _ = visible.wait_for(|visible| *visible >= index).await;
@@ -103,18 +110,21 @@ async fn probe(inner: &Inner, leader: Option<NodeId>) -> Result<(), NotReady> {
 
 /// Returns a read index, or a description of the missing contact.
 async fn read_index(inner: &Inner, leader: NodeId) -> Result<LogIndex, String> {
-    let (request, limit) = (ReadRequest::LeaseIndex, grace_period(inner) / 2);
+    let request = ReadRequest::LeaseIndex;
+    let limit = grace_period(inner) / 2;
     if leader == inner.config.node {
         return match timeout(limit, inner.handle_read_request(request)).await {
             Ok(ReadResponse::Index(index)) => Ok(index),
             _ => Err("the node was elected leader, but too few followers respond".to_owned()),
         };
     }
+
     // A node whose peer port is blocked can still call out, but would never see the next write.
     let last_message_at = *lock(&inner.readiness.last_leader_message_at);
     if last_message_at.is_none_or(|at| at.elapsed() > inner.config.timing.election_timeout()) {
         return Err(format!("the node receives no heartbeats from its leader, node {leader}"));
     }
+
     let peer = inner.directory.request_client(leader);
     match peer.call(RpcKind::ReadIndex, &request, limit).await {
         Ok(ReadResponse::Index(index)) => Ok(index),

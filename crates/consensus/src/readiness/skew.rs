@@ -27,8 +27,7 @@ pub(super) async fn watch(inner: &Inner) {
 /// Queries every voter's clock and publishes the skew.
 pub(super) async fn measure(inner: &Inner) {
     let voters = inner.voters();
-    let offsets = join_all(voters.iter().map(|node| offset(inner, *node))).await;
-    let offsets = offsets.into_iter().flatten().collect();
+    let offsets = join_all(voters.iter().map(|node| offset(inner, *node))).await.into_iter().flatten().collect();
     let skew = estimate(offsets, voters.len(), inner.readiness.clock_skew_ms());
     inner.readiness.clock_skew_ms.store(skew, Ordering::Relaxed);
 }
@@ -38,9 +37,12 @@ async fn offset(inner: &Inner, node: NodeId) -> Option<i64> {
     if node == inner.config.node {
         return Some(0);
     }
-    let (clock, peer) = (&inner.world.clock, inner.directory.request_client(node));
+
+    let clock = &inner.world.clock;
+    let peer = inner.directory.request_client(node);
     let sent = clock.now();
     let theirs: UnixMillis = peer.call(RpcKind::Clock, &(), TIMEOUT).await.ok()?;
+
     // The peer read its clock between `sent` and now, so compare with the closest time in that interval.
     let ours = theirs.max(sent).min(clock.now());
     i64::try_from(i128::from(ours.0) - i128::from(theirs.0)).ok()
@@ -53,6 +55,7 @@ fn estimate(mut offsets: Vec<i64>, voters: usize, previous: i64) -> i64 {
     if offsets.len() < quorum {
         return previous;
     }
+
     offsets.sort_unstable();
     // Whatever the missing voters' clocks show, the median of all voters is between these two offsets.
     previous.clamp(offsets[offsets.len() - quorum], offsets[quorum - 1])

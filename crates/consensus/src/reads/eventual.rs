@@ -3,7 +3,7 @@
 //! The *propagation delay* is a setting that emulates eventual consistency: a write may stay invisible to these reads
 //! for up to that long. The delay counts from when this node applies the write, and not from when the write commits. A
 //! partitioned node receives no new writes, so its reads can be stale for longer. Without a delay, the node keeps no
-//! old views. The `recent_views` module chooses the view for each read.
+//! old *views*, which are immutable copies of its state. The `recent_views` module chooses the view for each read.
 //!
 //! Two related rules are implemented outside this crate:
 //!
@@ -61,7 +61,9 @@ impl Group {
         if delay.is_zero() {
             return;
         }
-        let (group, mut closing) = (self.clone(), self.inner.shutdown.watch_closing());
+
+        let group = self.clone();
+        let mut closing = self.inner.shutdown.watch_closing();
         spawn(async move {
             let keeping = async {
                 if group.ready().await.is_ok() {
@@ -86,6 +88,7 @@ async fn keep_recent_views(inner: &Inner, delay: Duration) {
         let _live = shared.live();
         shared.recent_views.get_or_init(create)
     };
+
     while applied.changed().await.is_ok() {
         loop {
             sleep(delay).await;

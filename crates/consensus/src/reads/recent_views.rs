@@ -57,6 +57,7 @@ impl RecentViews {
         let now = Instant::now();
         let mut queue = lock(&self.queue);
         queue.drop_older_than(now, self.delay);
+
         let spacing = self.delay / VIEWS_MAX;
         let is_too_recent = |(last, _): &(Instant, Arc<View>)| now < *last + spacing;
         if !queue.superseded.back().is_some_and(is_too_recent) {
@@ -72,6 +73,7 @@ impl RecentViews {
             queue.lag = random_duration(self.delay, &*self.entropy);
             queue.lag_drawn_at = now;
         }
+
         let lag = queue.lag;
         queue.drop_older_than(now, lag);
         queue.superseded.front().map(|(_, view)| view.clone())

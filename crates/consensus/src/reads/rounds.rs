@@ -1,5 +1,6 @@
-//! The state that a node's reads share, above all the queue of reads that share one request for a read index, called a
-//! *round*.
+//! The state that a node's reads share, above all the queue of reads that wait for the next *round*. A round is one
+//! request for a read index, which concurrent reads share. The `reads` module defines the read index and the leadership
+//! check.
 //!
 //! Rounds avoid handoffs between async tasks, because the receiving task may have to wait for a CPU. A round runs in
 //! the task of the first waiting read, and a new task completes it if that read finishes early or is canceled.
@@ -52,6 +53,7 @@ impl Reads {
             return None;
         }
         *in_flight += 1;
+
         let pending_checks = self.pending_checks.clone();
         Some(move || {
             if let Some(in_flight) = lock(&pending_checks).get_mut(&node) {

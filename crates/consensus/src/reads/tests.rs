@@ -66,11 +66,13 @@ async fn a_node_follows_one_leader() {
         let response = inner.handle_read_request(ReadRequest::Follows(term, leader)).await;
         response == ReadResponse::Follows(true)
     };
+
     // The node confirms only its current leader, which is itself, and only in the current term.
     let (me, other_node) = (1, 2);
     assert!(follows(term, me).await);
     assert!(!follows(term, other_node).await);
     assert!(!follows(term - 1, me).await);
+
     // A follower may have applied every entry through the commit index that it was sent, so reads wait for that index.
     let sent_commit_index = inner.shared.view().index + 5;
     inner.directory.sent_commit_index.store(sent_commit_index, Ordering::SeqCst);
@@ -79,6 +81,7 @@ async fn a_node_follows_one_leader() {
         let read = timeout(Duration::from_millis(50), group.read(mode)).await;
         assert!(read.is_err(), "{mode:?}: the read completed before its read index was applied");
     }
+
     // Depose the node with a heartbeat from a later term. Disable elections first, because the only voter would elect
     // itself again.
     inner.raft.runtime_config().elect(false);
@@ -98,18 +101,21 @@ async fn a_node_follows_one_leader() {
 /// Catches a linearizable read that waits until the followers have synced earlier entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_do_not_wait_for_disks() {
-    let (dir, faults) = (tempfile::tempdir().unwrap(), Arc::new(DiskFaults::default()));
+    let dir = tempfile::tempdir().unwrap();
+    let faults = Arc::new(DiskFaults::default());
     #[expect(clippy::disallowed_methods, reason = "only the operating system can choose free ports")]
     let listeners = [(); 3].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
     let addrs = listeners.iter().map(|listener| listener.local_addr().unwrap().to_string());
     let peers: BTreeMap<NodeId, String> = (1..).zip(addrs).collect();
     drop(listeners);
+
     let mut groups = Vec::new();
     for node in peers.keys() {
         let disk = FailingDisk::wrap(RealDisk::shared(), faults.clone());
         let store = Store::open(disk, &dir.path().join(node.to_string()), StoreConfig::default());
         groups.push(start_on(store.unwrap(), *node, &peers, World::real()).await);
     }
+
     for group in &groups {
         group.ready().await.unwrap();
         // Through this read, the leader learns that it has applied an entry of its own term.
@@ -133,6 +139,7 @@ async fn reads_do_not_wait_for_disks() {
     // A read that had waited for the disks would complete together with the write.
     sleep(Duration::from_millis(100)).await;
     assert!(!write.is_finished(), "the read waited for a disk");
+
     // Let the write finish. The leader then records the commit index that it sends.
     faults.clear(1);
     let write_result = timeout(TIMEOUT, write).await.unwrap().unwrap().unwrap();
@@ -178,17 +185,20 @@ async fn a_read_does_not_block_its_thread_while_entries_are_applied() {
             released.recv_timeout(TIMEOUT).is_ok()
         });
         locked.await.unwrap();
+
         let mut read = std::pin::pin!(group.read(mode));
         let early = timeout(Duration::from_millis(50), &mut read).await;
         assert!(early.is_err(), "{mode:?}: the read completed while entries were being applied");
         release.send(()).unwrap();
         let released_in_time = applying.unwrap().join().unwrap();
         assert!(released_in_time, "{mode:?}: the read blocked its thread");
+
         // Wake the read, as the state machine does after each batch.
         let shared = &group.inner.shared;
         shared.visible_index.send_replace(shared.index());
         timeout(TIMEOUT, read).await.unwrap().unwrap();
     }
+
     let shared = &group.inner.shared;
     assert!(group.inner.index_by_quorum_check().await >= Some(shared.view().index));
     group.shutdown().await;

@@ -54,16 +54,19 @@ pub struct StateImage {
 /// Replays a node's whole log, and returns the resulting state and its index. Uncommitted entries are included: if this
 /// is the most recent log of a majority, all of its entries would be committed.
 fn replay(store: &Store, region: &Region) -> Result<(State, LogIndex), StartError> {
-    let (mut state, mut next_index) = (State::new(region.clone()), 0);
+    let mut state = State::new(region.clone());
+    let mut next_index = 0;
     if let Some(mut reader) = store.latest_snapshot()? {
         next_index = reader.index() + 1;
         state = read_state(&mut reader).map_err(storage_error)?;
     }
+
     loop {
         let rows = store.read_log(next_index, u64::MAX, REPLAY_BYTES)?;
         if rows.is_empty() {
             return Ok((state, next_index.saturating_sub(1)));
         }
+
         for row in rows {
             if row.index != next_index {
                 return Err(storage_error(format_args!("the log lacks entry {next_index}")));
@@ -123,8 +126,7 @@ impl StateImage {
     /// Verifies every row without holding the keys in memory, and fails unless the rows are this Region's state with
     /// the recorded digest.
     pub fn outline(&self, region: &Region) -> Result<StateOutline, String> {
-        let outline = StateOutline::decode(self.chunks.iter().map(Vec::as_slice));
-        let outline = outline.map_err(|error| error.to_string())?;
+        let outline = StateOutline::decode(self.chunks.iter().map(Vec::as_slice)).map_err(|error| error.to_string())?;
         self.check(region, &outline.state, outline.digest)?;
         Ok(outline)
     }
@@ -146,6 +148,7 @@ impl StateImage {
         if store.vote()?.is_some() {
             return Ok(());
         }
+
         // No leader wrote this snapshot, so attribute it to the voter with the lowest ID.
         let vote = Vote::new(data_loss::RESTORED_TERM, voters.keys().next().copied().unwrap_or_default());
         // Index 0 would mean a node without data.
@@ -157,6 +160,7 @@ impl StateImage {
             digest: self.summary.digest,
             received: true,
         };
+
         store.write_snapshot(id.index, &codec::encode(&header), &mut self.chunks.into_iter())?;
         store.reset_log_to_snapshot(id.index, format::encode(&id))?;
         // No node has the history before a restore.

@@ -8,7 +8,7 @@
 //! - A node stops if it has applied an entry that is missing from the current leader's log. That entry was committed,
 //!   so the other nodes must have lost data. The node keeps its data, because it may hold the only remaining copy.
 //!   Messages from a deposed leader do not trigger this check.
-//! - A *newcomer*, a node without data, queries its peers before it takes part in Raft. If it is already a voter, it
+//! - A *newcomer*, a node without data, queries its peers before it participates in Raft. If it is already a voter, it
 //!   must have had data before. Otherwise it records that it is *admitted*, and so does a node that bootstraps its
 //!   group. An admitted node skips this check, because it may be restarted before it receives any entry. A node that
 //!   has only the state from a backup counts as a node without data. An initial member that missed the bootstrap is a
@@ -87,11 +87,11 @@ pub fn has_unreliable_marker(store: &Store) -> Result<bool, StartError> {
 /// Removes a divergence marker that an earlier version may have written by mistake, and returns whether there was one.
 /// If the logs really have diverged, the nodes detect that again. Any other marker is kept and returned as the error.
 pub fn clear_unreliable_marker(store: &Store) -> Result<bool, StartError> {
-    let unreliable = has_unreliable_marker(store)?;
-    if unreliable {
+    let is_unreliable = has_unreliable_marker(store)?;
+    if is_unreliable {
         store.remove_meta(DATA_LOSS_KEY)?;
     }
-    check_no_marker(store).map(|()| unreliable)
+    check_no_marker(store).map(|()| is_unreliable)
 }
 
 /// Returns whether the node was admitted on this store, which confirms that it had no earlier data.
@@ -112,8 +112,8 @@ pub(crate) fn mark_restored(store: &Store) -> Result<(), StartError> {
 /// Returns whether the store has a state from a backup and has never seen an election. A host that is set up from the
 /// backup a second time gets the same store, so it is treated like a store without data.
 pub(crate) fn is_unused_restore(store: &Store) -> Result<bool, StartError> {
-    let vote = store.vote()?.map(|bytes| format::decode::<Vote>(&bytes)).transpose();
-    let term = vote.map_err(storage_error)?.map(|vote| vote.leader_id.term);
+    let vote = store.vote()?.map(|bytes| format::decode::<Vote>(&bytes)).transpose().map_err(storage_error)?;
+    let term = vote.map(|vote| vote.leader_id.term);
     Ok(term == Some(RESTORED_TERM) && store.meta(RESTORED_KEY)?.is_some())
 }
 
@@ -129,11 +129,13 @@ fn log_ids_conflict(applied: LogId, id: LogId) -> bool {
 impl Inner {
     /// Stops this node, and marks its store so that later starts fail with the same reason.
     async fn stop_permanently(&self, reason: String) {
-        let (store, text) = (self.store.clone(), reason.clone());
+        let store = self.store.clone();
+        let text = reason.clone();
         let write_marker = move || store.put_meta(DATA_LOSS_KEY, text.as_bytes());
         if let Err(error) = self.world.blocking.run(write_marker).await {
             tracing::error!(%error, "cannot record the reason why this node must not restart");
         }
+
         self.stop(reason);
     }
 
@@ -144,6 +146,7 @@ impl Inner {
         if last >= Some(through) {
             return;
         }
+
         let me = self.config.node;
         let log_extent = last.map_or_else(|| "is empty".to_owned(), |last| format!("ends at {last}"));
         self.stop_permanently(format!(
@@ -169,19 +172,22 @@ impl Inner {
         let Some(conflicting) = ids.into_iter().find(|id| log_ids_conflict(applied, *id)) else {
             return Ok(());
         };
+
         // Only a leader at least as recent as this node's vote must have every entry that this node applied. The vote
         // is read after the applied entry, and from openraft itself, because the stored vote can lag behind.
-        let own_leader = self.raft.with_raft_state(|state| state.vote_ref().leader_id);
-        let own_leader = own_leader.await.map_err(|error| error.to_string())?;
-        let deposed = if planted::is(Bug::TermsCompared) {
+        let own_leader =
+            self.raft.with_raft_state(|state| state.vote_ref().leader_id).await.map_err(|error| error.to_string())?;
+        let is_deposed = if planted::is(Bug::TermsCompared) {
             vote.leader_id.term < own_leader.term
         } else {
             vote.leader_id < own_leader
         };
-        if deposed {
+        if is_deposed {
             return Ok(());
         }
-        let (me, leader) = (self.config.node, vote.leader_id.node_id);
+
+        let me = self.config.node;
+        let leader = vote.leader_id.node_id;
         let reason = format!(
             "node {me} has applied the log through entry {} (term {}), but the log of the leader, node {leader}, has \
              diverged: it has entry {} of term {}. Some node of the Region was started on older data, and \
@@ -218,8 +224,10 @@ impl Inner {
                 Err(CallError::Unreachable { .. } | CallError::NoResponse { .. }) => None,
             }
         };
-        let responses = futures_util::future::join_all(other_nodes.copied().map(query)).await;
-        let responses: Vec<BTreeSet<NodeId>> = responses.into_iter().flatten().collect();
+        let queries = other_nodes.copied().map(query);
+        let responses: Vec<BTreeSet<NodeId>> =
+            futures_util::future::join_all(queries).await.into_iter().flatten().collect();
+
         if responses.iter().any(|voters| voters.contains(&me)) {
             self.stop(format!(
                 "node {me} is a voter in its Region but has no data: the data is lost or is on another host. The node \
@@ -228,11 +236,13 @@ impl Inner {
             ));
             return true;
         }
+
         // If this node was ever made a voter, every majority includes a node that knows it.
-        let voters = responses.iter().map(BTreeSet::len).max().unwrap_or(0);
-        if responses.len() <= voters / 2 {
+        let voter_count = responses.iter().map(BTreeSet::len).max().unwrap_or(0);
+        if responses.len() <= voter_count / 2 {
             return false;
         }
+
         let store = self.store.clone();
         if let Err(error) = self.world.blocking.run(move || mark_admitted(&store)).await {
             tracing::warn!(%error, "cannot record that this node is new, and not a voter that lost its data");

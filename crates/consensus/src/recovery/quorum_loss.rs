@@ -46,14 +46,16 @@ pub(crate) fn storage_error(error: impl std::fmt::Display) -> StartError {
 /// Reads the membership and log position from a stopped node's store. The store must not be in use elsewhere.
 pub fn read_group_info(store: &Store) -> Result<StoredGroupInfo, StartError> {
     data_loss::check_no_marker(store)?;
+
+    // Start with the snapshot's membership, and then follow the changes in the log.
     let mut voters = Voters::default();
     if let Some(reader) = store.latest_snapshot()? {
         let header: SnapshotHeader = codec::decode(reader.meta()).map_err(storage_error)?;
         voters = Voters::of(header.meta.last_membership.membership());
     }
     let mut committed_voters = voters.clone();
-    let committed = store.committed()?.map(|bytes| format::decode::<LogId>(&bytes));
-    let committed = committed.transpose().map_err(storage_error)?;
+    let committed =
+        store.committed()?.map(|bytes| format::decode::<LogId>(&bytes)).transpose().map_err(storage_error)?;
     for row in store.read_log(0, u64::MAX, usize::MAX)? {
         let entry: Entry = format::decode(&row.bytes).map_err(storage_error)?;
         if let EntryPayload::Membership(membership) = entry.payload {
@@ -64,6 +66,7 @@ pub fn read_group_info(store: &Store) -> Result<StoredGroupInfo, StartError> {
             }
         }
     }
+
     let last = last_log_id(store)?;
     Ok(StoredGroupInfo {
         voters,
@@ -75,9 +78,12 @@ pub fn read_group_info(store: &Store) -> Result<StoredGroupInfo, StartError> {
 
 /// Returns the ID of the store's last log entry, even if that entry has been purged.
 pub(crate) fn last_log_id(store: &Store) -> Result<Option<LogId>, StartError> {
-    let ids = [store.purged_id(), store.last_id()].into_iter().flatten();
-    let ids = ids.map(|bytes| format::decode::<LogId>(&bytes).map_err(storage_error));
-    Ok(ids.collect::<Result<Vec<_>, _>>()?.into_iter().max())
+    let ids: Vec<LogId> = [store.purged_id(), store.last_id()]
+        .into_iter()
+        .flatten()
+        .map(|bytes| format::decode(&bytes).map_err(storage_error))
+        .collect::<Result<_, _>>()?;
+    Ok(ids.into_iter().max())
 }
 
 /// Makes a stopped node the only member of its group. `addr` is the node's peer address. `other_regions` are the
@@ -93,11 +99,13 @@ pub fn force_single_member(
     let stored_vote: Option<Vote> =
         store.vote()?.map(|bytes| format::decode(&bytes).map_err(storage_error)).transpose()?;
     let voted_term = stored_vote.map_or(0, |vote| vote.leader_id.term);
-    let vote = Vote::new(last.leader_id.term.max(voted_term) + 1, node);
+
     // Save the vote first, because no log entry may have a later term than the vote.
+    let vote = Vote::new(last.leader_id.term.max(voted_term) + 1, node);
     store.save_vote(format::encode(&vote))?;
-    let log_id = |index: LogIndex| LogId::new(vote.leader_id.to_committed(), index);
+
     // Put these commands in the log, so that the loss is recorded before the node accepts another write.
+    let log_id = |index: LogIndex| LogId::new(vote.leader_id.to_committed(), index);
     let commands = log_loss_commands(other_regions);
     let mut entries = Vec::new();
     for (index, command) in (last.index + 1..).zip(commands) {
@@ -111,14 +119,15 @@ pub fn force_single_member(
         };
         entries.push(Entry::new_normal(log_id(index), EncodedProposal(encode_proposal(&proposal).into())));
     }
+
     // The last entry makes this node the only member.
     let membership_id = log_id(last.index + entries.len() as u64 + 1);
-    let addr = addr.to_owned();
-    let members = BTreeMap::from([(node, Peer { addr })]);
+    let members = BTreeMap::from([(node, Peer { addr: addr.to_owned() })]);
     let membership = Membership::new(vec![BTreeSet::from([node])], members).map_err(storage_error)?;
     entries.push(Entry::new_membership(membership_id, membership));
-    let rows = entries.iter().map(|entry| LogRow { index: entry.log_id.index, bytes: format::encode(entry).into() });
+
     // Append the entries, and wait until they are on disk.
+    let rows = entries.iter().map(|entry| LogRow { index: entry.log_id.index, bytes: format::encode(entry).into() });
     let (sender, receiver) = mpsc::channel();
     let on_written = Box::new(move |result| drop(sender.send(result)));
     store.append(rows.collect(), format::encode(&membership_id), on_written);

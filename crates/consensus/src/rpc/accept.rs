@@ -31,6 +31,7 @@ impl RejectionLog {
     fn log(&self, from: &str, error: &std::io::Error) {
         let host = from.rsplit_once(':').map_or(from, |(host, _)| host);
         let rejection = format!("{host}: {error}");
+
         let mut logged = lock(&self.0);
         logged.retain(|_, at| at.elapsed() < REJECTION_LOG_INTERVAL);
         if logged.contains_key(&rejection) {
@@ -77,39 +78,45 @@ pub(crate) async fn accept_peers(
                 continue;
             }
         };
-        let (links, handler, mut closing) = (links.clone(), handler.clone(), closing.clone());
-        let (tasks, rejections) = (tasks.clone(), rejections.clone());
+
+        let links = links.clone();
+        let handler = handler.clone();
+        let mut closing = closing.clone();
+        let tasks = tasks.clone();
+        let rejections = rejections.clone();
         // A certificate change ends the connection. Subscribe before the handshake, so that no change is missed.
         let credentials_changed = watch_credentials(&links);
         spawn(async move {
             let serve = async {
-                match links.accept(stream).await {
-                    Ok((stream, peer, purpose)) => {
-                        // A courier connection comes from another Region, and gets a handler that only accepts
-                        // deliveries.
-                        let handler = match purpose {
-                            Purpose::Courier => Arc::new(handler.for_courier(peer.region)),
-                            _ => handler,
-                        };
-                        let in_order = matches!(purpose, Purpose::Replication | Purpose::Snapshot);
-                        let serve_rpcs = keyrum_peers::serve(stream, in_order, handler.clone(), credentials_changed);
-                        // Clients wait for forwarded requests, so only those run on the request threads.
-                        match purpose {
-                            Purpose::Requests => serve_rpcs.await,
-                            _ => tasks.in_background(serve_rpcs).await,
-                        }
-                        // The connection has closed, which may mean that the leader has crashed.
-                        if matches!(purpose, Purpose::Heartbeat | Purpose::Replication) {
-                            handler.leader_disconnected(peer.id);
-                        }
-                    }
+                let (stream, peer, purpose) = match links.accept(stream).await {
+                    Ok(connection) => connection,
                     // A disconnect during the handshake is normal and needs no warning.
                     Err(error) if is_disconnect(&error) => {
                         tracing::debug!(%from, %error, "a peer disconnected");
+                        return;
                     }
-                    Err(error) => rejections.log(&from, &error),
+                    Err(error) => return rejections.log(&from, &error),
+                };
+
+                // A courier connection comes from another Region, and gets a handler that only accepts deliveries.
+                let handler = match purpose {
+                    Purpose::Courier => Arc::new(handler.for_courier(peer.region)),
+                    _ => handler,
+                };
+                let in_order = matches!(purpose, Purpose::Replication | Purpose::Snapshot);
+                let serve_rpcs = keyrum_peers::serve(stream, in_order, handler.clone(), credentials_changed);
+                // Clients wait for forwarded requests, so only those run on the request threads.
+                match purpose {
+                    Purpose::Requests => serve_rpcs.await,
+                    _ => tasks.in_background(serve_rpcs).await,
+                }
+
+                // The connection has closed, which may mean that the leader has crashed.
+                if matches!(purpose, Purpose::Heartbeat | Purpose::Replication) {
+                    handler.leader_disconnected(peer.id);
                 }
             };
+
             tokio::select! {
                 _ = closing.wait_for(|closing| *closing) => {}
                 () = serve => {}

@@ -1,4 +1,5 @@
-//! Describes encoded RPCs in a few words, for the lab's space-time diagrams. A description contains no key material.
+//! Describes encoded RPCs in a few words, for the lab's space-time diagrams, which draw each message as an arrow
+//! between two nodes. A description contains no key material.
 
 use keyrum_peers::{RpcKind, codec};
 use keyrum_state::{Message, Refusal};
@@ -18,6 +19,7 @@ pub fn describe_request(kind: RpcKind, body: &[u8]) -> Option<(RpcTopic, String)
         let request: VoteRequest<TypeConfig> = format::decode(body).ok()?;
         Some(request.vote.leader_id.term)
     };
+
     match kind {
         RpcKind::Append => {
             let request: AppendEntriesRequest<TypeConfig> = format::decode(body).ok()?;
@@ -37,7 +39,8 @@ pub fn describe_request(kind: RpcKind, body: &[u8]) -> Option<(RpcTopic, String)
         RpcKind::Propose => {
             let encoded: EncodedProposal = codec::decode(body).ok()?;
             let proposal = keyrum_state::codec::decode_proposal(&encoded.0).ok()?;
-            let (command, request) = (proposal.command.name(), proposal.request.sequence);
+            let command = proposal.command.name();
+            let request = proposal.request.sequence;
             Some((RpcTopic::Proposal, format!("forward {command}, request {request}")))
         }
         RpcKind::Deliver => {
@@ -71,9 +74,7 @@ pub fn describe_response(topic: RpcTopic, body: &[u8]) -> Option<String> {
         RpcTopic::Entries | RpcTopic::Heartbeat => match format::decode::<AppendResponse>(body).ok()? {
             AppendResponse::Success | AppendResponse::PartialSuccess(_) => String::new(),
             AppendResponse::Conflict => "no: log differs".to_owned(),
-            AppendResponse::HigherVote(vote) => {
-                format!("no: in term {}", vote.leader_id.term)
-            }
+            AppendResponse::HigherVote(vote) => format!("no: in term {}", vote.leader_id.term),
         },
         RpcTopic::PreVote | RpcTopic::Vote => {
             let response: VoteResponse<TypeConfig> = format::decode(body).ok()?;

@@ -85,6 +85,7 @@ impl RpcHandler for NodeHandler {
             if let Some(reason) = inner.shutdown.stop_reason() {
                 return Err(reason);
             }
+
             match self.remote_region.clone() {
                 Some(region) => rpc::handle_cross_region_rpc(inner, region, kind, &body).await,
                 None => handle_rpc(inner, session, kind, &body).await,
@@ -137,8 +138,7 @@ async fn handle_rpc(
         RpcKind::History => Ok(codec::encode(&inner.history_part(decode_request(body)?, PEER_PART_BYTES).await?)),
         RpcKind::DomainKey => {
             let version: u32 = decode_request(body)?;
-            let receiver = inner.remote_regions.receiver();
-            let wrapped = receiver.and_then(|receiver| receiver.domain_key(version));
+            let wrapped = inner.remote_regions.receiver().and_then(|receiver| receiver.domain_key(version));
             Ok(codec::encode(&wrapped))
         }
         RpcKind::LogLoss => {
@@ -156,34 +156,41 @@ async fn handle_rpc(
     }
 }
 
+/// Passes a leader's entries or heartbeat to openraft, unless they contradict the entries that this node has applied.
 async fn handle_append(inner: &Arc<Inner>, body: &[u8]) -> Result<Vec<u8>, String> {
     inner.readiness.record_leader_message();
     inner.check_admitted()?;
+
     let request: AppendEntriesRequest<TypeConfig> = decode_raft_request(body)?;
-    let entries = request.entries.iter().map(RaftEntry::log_id);
-    let ids = request.prev_log_id.into_iter().chain(entries);
+    let entry_ids = request.entries.iter().map(RaftEntry::log_id);
+    let ids = request.prev_log_id.into_iter().chain(entry_ids);
     inner.check_log_not_diverged(&request.vote, ids).await?;
+
     // Withhold this node's vote for a while, to protect the leader's read lease.
     inner.hold_vote_for(request.vote.leader_id);
-    let (leader, arrived) = (request.vote.leader_id.node_id, Instant::now());
-    let response = inner.raft.append_entries(request).await;
-    let response = response.map(AppendResponse::from);
+
+    let leader = request.vote.leader_id.node_id;
+    let arrived = Instant::now();
+    let response = inner.raft.append_entries(request).await.map(AppendResponse::from);
     if !matches!(response, Ok(AppendResponse::HigherVote(_))) {
         inner.leadership.contact().record_accepted(leader, arrived);
     }
     encode_raft_response(response)
 }
 
+/// Passes a vote request to openraft. Fails while a leader's lease may depend on this node not voting.
 async fn handle_vote(inner: &Arc<Inner>, body: &[u8]) -> Result<Vec<u8>, String> {
     inner.check_admitted()?;
     let request: VoteRequest<TypeConfig> = decode_raft_request(body)?;
-    // The leader itself requested this election and has given up its lease, so the vote need not be withheld.
-    // That does not hold for a delayed request, if this node follows a later leader by now.
+
+    // In a leadership transfer, the leader requested this election and has given up its lease, so the vote need not be
+    // withheld. That does not hold for a delayed request, if this node follows a later leader by now.
     let followed = inner.leadership.votes().current_vote();
     let transferring = request.leadership_transfer_from.map(|vote| vote.leader_id);
     if transferring.is_some_and(|leader| Some((leader.term, leader.node_id)) >= followed) {
         return encode_raft_response(inner.raft.vote(request).await);
     }
+
     inner.check_may_vote()?;
     let response = inner.raft.vote(request).await;
     // An append may have overtaken this request and renewed the lease.
@@ -191,10 +198,12 @@ async fn handle_vote(inner: &Arc<Inner>, body: &[u8]) -> Result<Vec<u8>, String>
     encode_raft_response(response)
 }
 
+/// Passes a pre-vote request to openraft. Fails while this node must not vote, or an election is in progress.
 async fn handle_pre_vote(inner: &Arc<Inner>, body: &[u8]) -> Result<Vec<u8>, String> {
     inner.check_admitted()?;
     inner.check_may_vote()?;
     inner.leadership.votes().check_no_election()?;
+
     let response = inner.raft.pre_vote(decode_raft_request(body)?).await;
     // Check again, because this request may have been queued behind a vote that started an election.
     inner.leadership.votes().check_no_election()?;
@@ -203,8 +212,8 @@ async fn handle_pre_vote(inner: &Arc<Inner>, body: &[u8]) -> Result<Vec<u8>, Str
 
 async fn begin_snapshot(inner: &Arc<Inner>, session: &Mutex<ConnectionState>, body: &[u8]) -> Result<Vec<u8>, String> {
     inner.check_admitted()?;
-    let incoming = IncomingSnapshot::begin(inner, body).await;
-    session.lock().await.incoming_snapshot = Some(incoming.map_err(|error| error.to_string())?);
+    let incoming = IncomingSnapshot::begin(inner, body).await.map_err(|error| error.to_string())?;
+    session.lock().await.incoming_snapshot = Some(incoming);
     Ok(codec::encode(&()))
 }
 
@@ -225,6 +234,7 @@ async fn handle_propose(inner: &Arc<Inner>, body: &[u8]) -> Result<Vec<u8>, Stri
         let (proposal, traceparent): (EncodedProposal, String) = decode_request(body)?;
         Ok::<_, String>((proposal, Span::from_peer(&traceparent)))
     })?;
+
     let result: ProposeResponse = inner.propose_as_leader(proposal, &span).await;
     Ok(codec::encode(&result))
 }

@@ -58,16 +58,20 @@ impl Pacer {
     ) -> Result<A, CallError> {
         // Connecting must not count as latency.
         peer.ensure_connected().await?;
+
         let base_timeout = timeout + transmit_allowance(bytes);
         let timeout = base_timeout * self.timeout_factor;
         let started = Instant::now();
         let response = peer.call(kind, batch, timeout).await;
         let elapsed = started.elapsed();
+
+        // Double the timeout after it has expired, and reset it once a call fits the base timeout again.
         if elapsed >= timeout {
             self.timeout_factor = self.timeout_factor.saturating_mul(2);
         } else if elapsed < base_timeout {
             self.timeout_factor = 1;
         }
+
         match response {
             Ok(_) => self.adapt(bytes, elapsed),
             Err(_) => self.batch_bytes = BATCH_BYTES_MIN,
@@ -80,9 +84,11 @@ impl Pacer {
         if bytes == 0 {
             return;
         }
+
         // A minimal batch resets the latency estimate. A larger one can only lower the estimate.
         self.latency = if bytes.min(self.batch_bytes) <= BATCH_BYTES_MIN { elapsed } else { self.latency.min(elapsed) };
         let transmit = elapsed - self.latency;
+
         // If the batch was too slow, shrink to the size that fits the target, and at least by half. If it was fast,
         // double.
         let next = if transmit > TRANSMIT_TARGET {
@@ -116,6 +122,7 @@ mod tests {
         // 1 Gbit/s and 1 Mbit/s, in bytes per millisecond.
         let (wide, narrow) = (125_000, 125);
         let narrow_batch_bytes_max = 24 << 10;
+
         assert_eq!(settle(near_ms, wide), BATCH_BYTES_MAX);
         assert!(settle(near_ms, narrow) <= narrow_batch_bytes_max);
         assert_eq!(settle(near_ms, wide), BATCH_BYTES_MAX);

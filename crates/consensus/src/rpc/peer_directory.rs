@@ -35,7 +35,7 @@ impl FollowerAcks {
     }
 }
 
-/// The timeout of one kind of transfer with each node. It outlives a failed transfer, so that the next one waits longer.
+/// The timeout of one kind of transfer with each node. It outlives a failed transfer, so the next one waits longer.
 #[derive(Default)]
 pub(crate) struct TransferTimeouts(Mutex<BTreeMap<NodeId, AdaptiveTimeout>>);
 
@@ -123,16 +123,14 @@ impl PeerDirectory {
     pub(crate) fn dedicated_client(&self, node: NodeId, purpose: Purpose) -> PeerClient {
         let me = self.weak_self.clone();
         let addr = move || me.upgrade().and_then(|directory| directory.addr(node));
-        let region = self.region.clone();
-        let target = NodeName { region, id: node };
+        let target = NodeName { region: self.region.clone(), id: node };
         PeerClient::new(target, addr, purpose, self.links.clone(), self.world.clone())
     }
 
     /// Returns a new client for deliveries to a node of another Region.
     pub(crate) fn courier_client(&self, target: NodeName, addr: String) -> PeerClient {
         let addr = move || Some(addr.clone());
-        let (links, world) = (self.links.clone(), self.world.clone());
-        PeerClient::new(target, addr, Purpose::Courier, links, world)
+        PeerClient::new(target, addr, Purpose::Courier, self.links.clone(), self.world.clone())
     }
 
     /// Returns the shared client for forwarded requests, queries and votes.

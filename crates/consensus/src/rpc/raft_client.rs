@@ -110,7 +110,8 @@ fn decode<A: Format>(response: Result<A::Layout, CallError>) -> Result<A, RPCErr
 
 /// Keeps the entries that fit `bytes_max`, at least one, and returns their size.
 fn truncate_to_bytes(entries: &mut Vec<Entry>, bytes_max: usize) -> usize {
-    let (mut count, mut bytes) = (0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
     for entry in &*entries {
         let size = match &entry.payload {
             EntryPayload::Normal(proposal) => ENTRY_OVERHEAD_BYTES + proposal.0.len(),
@@ -119,8 +120,10 @@ fn truncate_to_bytes(entries: &mut Vec<Entry>, bytes_max: usize) -> usize {
         if count > 0 && bytes + size > bytes_max {
             break;
         }
-        (count, bytes) = (count + 1, bytes + size);
+        count += 1;
+        bytes += size;
     }
+
     entries.truncate(count);
     bytes
 }
@@ -148,6 +151,7 @@ impl RaftClient {
         if request.leadership_transfer_from.is_none() {
             self.directory.vote_hold.check().map_err(unreachable_error)?;
         }
+
         // The winner's first heartbeat must arrive before its voters start an election of their own.
         self.directory.shared_client(self.target, Purpose::Heartbeat).connect_in_background();
         self.election_call(kind, request, timeout).await
@@ -156,11 +160,12 @@ impl RaftClient {
     /// Notifies a follower that it has lost an entry that it had acknowledged. openraft assumes that this cannot
     /// happen, so the returned error reports the follower as unreachable.
     async fn notify_log_loss(&self, me: NodeId, lost_entry: LogId, timeout: Duration) -> RPCError<TypeConfig> {
-        let (node, index) = (self.target, lost_entry.index);
+        let node = self.target;
+        let index = lost_entry.index;
         tracing::error!(node, index, "a node has lost log entries that it had acknowledged");
+
         let notice = (me, index);
-        let notifying = self.peer.call::<_, ()>(RpcKind::LogLoss, &notice, timeout);
-        if let Err(error) = notifying.await {
+        if let Err(error) = self.peer.call::<_, ()>(RpcKind::LogLoss, &notice, timeout).await {
             tracing::warn!(node, %error, "cannot notify the node that it has lost log entries");
         }
         unreachable_error("the node has lost log entries that it had acknowledged").into()
@@ -177,30 +182,35 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         // Record the commit index before the follower can apply it, because later read indexes must cover it.
         if let Some(committed) = rpc.leader_commit {
-            let sent_commit_index = &self.directory.sent_commit_index;
-            sent_commit_index.fetch_max(committed.index, Ordering::SeqCst);
+            self.directory.sent_commit_index.fetch_max(committed.index, Ordering::SeqCst);
         }
+
         // Fit the batch and its timeout to the link. openraft sends the remaining entries next.
         let bytes = truncate_to_bytes(&mut rpc.entries, self.pacer.batch_bytes());
         let mut timeout = option.hard_ttl().max(APPEND_TIMEOUT_MIN);
         if self.purpose == Purpose::Heartbeat {
             timeout = timeout.max(self.timing.response_timeout());
         }
-        let (node, term, prev) = (self.target, rpc.vote.leader_id.term, rpc.prev_log_id);
-        let acknowledged = &self.directory.acknowledged;
+
         // If the follower has acknowledged the previous entry, a conflict proves that it has lost data. Check before
         // sending, because a later acknowledgment could be recorded before this response arrives.
-        let acknowledged_prev = prev.filter(|prev| acknowledged.has(node, term, *prev));
+        let term = rpc.vote.leader_id.term;
+        let prev = rpc.prev_log_id;
+        let acknowledged = &self.directory.acknowledged;
+        let acknowledged_prev = prev.filter(|prev| acknowledged.has(self.target, term, *prev));
+
         let request = rpc.to_layout();
         let call = self.pacer.call(&self.peer, RpcKind::Append, &request, bytes, timeout);
         let response = if self.purpose == Purpose::Heartbeat {
             // openraft sends the next heartbeat only after this one, which must therefore end before the follower's
             // election timeout.
-            let response = tokio::time::timeout(self.timing.response_timeout(), call).await;
-            response.map_err(|elapsed| NetworkError::new(&elapsed))?
+            tokio::time::timeout(self.timing.response_timeout(), call)
+                .await
+                .map_err(|elapsed| NetworkError::new(&elapsed))?
         } else {
             call.await
         };
+
         let matched = match decode(response)? {
             AppendResponse::Success => rpc.entries.last().map(RaftEntry::log_id).or(prev),
             AppendResponse::PartialSuccess(last) => last,
@@ -214,7 +224,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
             }
             AppendResponse::HigherVote(vote) => return Ok(Err(AppendError::HigherVote(vote))),
         };
-        acknowledged.record(node, term, matched);
+        acknowledged.record(self.target, term, matched);
         Ok(Ok(matched))
     }
 
@@ -238,9 +248,11 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         self.vote_tracker.check_no_election().map_err(unreachable_error)?;
         if self.directory.world.switches().skips(Mechanism::PreVote) {
-            let (last_log_id, is_granted) = (None, true);
+            let last_log_id = None;
+            let is_granted = true;
             return Ok(VoteResponse::new(rpc.vote, last_log_id, is_granted));
         }
+
         let timeout = self.timing.response_timeout();
         self.request_vote(RpcKind::PreVote, rpc, timeout).await
     }
@@ -267,10 +279,10 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
             sent = send => sent,
         };
         let response = sent.map_err(unreachable_error)?;
+
         // The follower accepted this leader, so it has the log through the snapshot's last entry.
         if response.vote == vote {
-            let (term, acknowledged) = (vote.leader_id.term, &self.directory.acknowledged);
-            acknowledged.record(self.target, term, last);
+            self.directory.acknowledged.record(self.target, vote.leader_id.term, last);
         }
         Ok(response)
     }

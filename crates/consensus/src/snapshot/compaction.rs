@@ -53,6 +53,7 @@ impl Compaction {
             self.next_trigger = Some(Instant::now() + TRIGGER_INTERVAL);
             let _ = inner.raft.trigger().snapshot().await;
         }
+
         if let Some(snapshot) = latest.filter(|_| latest != self.purged_for_snapshot) {
             self.purged_for_snapshot = latest;
             // Keep the last entries that the snapshot covers, as far as they fit the disk budget.
@@ -64,6 +65,7 @@ impl Compaction {
                 let _ = inner.raft.trigger().purge_log(through).await;
             }
         }
+
         self.next_trigger.filter(|_| is_due)
     }
 }
@@ -79,11 +81,13 @@ impl Inner {
         if self.snapshots.requested() > snapshot {
             return true;
         }
+
         // A restart has to apply these entries again.
         let entries_since_snapshot = self.shared.applied.borrow().saturating_sub(snapshot);
         let keys = self.shared.key_count.load(Ordering::Relaxed);
         let interval = self.config.snapshot_every.max(keys / 4);
         let pressure = self.store.log_pressure(snapshot);
+
         let is_urgent = entries_since_snapshot.saturating_sub(interval) >= POSTPONED_ENTRIES_MAX
             || pressure == LogPressure::Critical;
         let has_many_entries = entries_since_snapshot >= interval;
@@ -98,6 +102,7 @@ impl Group {
         let inner = &self.inner;
         let target = inner.shared.live().index();
         inner.snapshots.request(target);
+
         let mut latest = inner.shared.snapshot_index.subscribe();
         let mut closing = inner.shutdown.watch_closing();
         let reason = tokio::select! {
@@ -124,6 +129,7 @@ impl Group {
                 lagging.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
             )));
         }
+
         self.snapshot().await?;
         let deadline = Instant::now() + PURGE_TIMEOUT;
         while self.inner.store.log_range().purged < Some(target) {

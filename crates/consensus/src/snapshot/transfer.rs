@@ -1,7 +1,8 @@
 //! Sends a snapshot to a follower, and receives one, on a dedicated connection.
 //!
-//! The leader streams the snapshot's chunks from its file, and the follower decodes them as they arrive. Each chunk
-//! travels in pieces that are sized for the link. Older versions reject pieces, and receive whole chunks instead.
+//! A snapshot file consists of *chunks*, each of which encodes a part of the state. The leader streams them from its
+//! file, and the follower decodes them as they arrive. Each chunk travels in *pieces* that are sized for the link.
+//! Older versions reject pieces, and receive whole chunks instead.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -61,10 +62,14 @@ pub(crate) async fn send(
 ) -> Result<SnapshotResponse<TypeConfig>, TransferError> {
     // The next transfer may have another client, which could not continue this one's connection attempt.
     peer.wait_until_connected().await?;
-    let (timeouts, started) = (&directory.snapshot_timeouts, Instant::now());
+
+    let timeouts = &directory.snapshot_timeouts;
+    let started = Instant::now();
     let latency = 4 * peer.round_trip().unwrap_or_default();
     let step_timeout = timeouts.at_least(follower, STEP_TIMEOUT + latency);
     let sent = send_steps(directory, peer, vote, source, step_timeout).await;
+
+    // Adapt the next transfer's timeout. Only the error of a call (`Some`) reveals something about the link.
     match sent.as_ref().map_err(|error| error.downcast_ref()) {
         Ok(_) => timeouts.record_success(follower, started.elapsed()),
         Err(Some(error)) => timeouts.record_failure(follower, error),
@@ -85,6 +90,7 @@ async fn send_steps(
     let blocking = directory.world.blocking;
     let (SnapshotHeader { meta, digest, .. }, mut reader) = source.open(blocking).await?;
     let header = TransferHeader { vote, meta, digest };
+
     // Offer to send pieces. An older version rejects the extra `true`, so begin again without it.
     let in_pieces = match peer.call(RpcKind::SnapshotBegin, &(&header, true), step_timeout).await {
         Ok(()) => true,
@@ -94,25 +100,28 @@ async fn send_steps(
         }
         Err(error) => return Err(error.into()),
     };
+
     // The guard postpones log compaction until the transfer ends.
     let _transfer = directory.snapshot_transfers.register_transfer();
-    let (mut pacer, kind) = (Pacer::new(), RpcKind::SnapshotChunk);
+    let mut pacer = Pacer::new();
     loop {
         let chunk;
         (chunk, reader) = blocking.run(move || (reader.next_chunk(), reader)).await;
         let Some(chunk) = chunk? else { break };
         if !in_pieces {
-            () = pacer.call(peer, kind, &chunk, chunk.len(), long_timeout).await?;
+            () = pacer.call(peer, RpcKind::SnapshotChunk, &chunk, chunk.len(), long_timeout).await?;
             continue;
         }
+
         let mut rest = &chunk[..];
         while !rest.is_empty() {
             let bytes;
             (bytes, rest) = rest.split_at(pacer.batch_bytes().min(rest.len()));
             let piece = Piece { bytes: bytes.into(), ends_chunk: rest.is_empty() };
-            () = pacer.call(peer, kind, &piece, bytes.len(), step_timeout).await?;
+            () = pacer.call(peer, RpcKind::SnapshotChunk, &piece, bytes.len(), step_timeout).await?;
         }
     }
+
     let response = peer.call(RpcKind::SnapshotEnd, &(), long_timeout).await?;
     Ok(Format::from_layout(response)?)
 }
@@ -131,6 +140,7 @@ impl IncomingSnapshot {
         // An older version sends the header alone.
         let (header, in_pieces): (TransferHeader, bool) =
             codec::decode(body).or_else(|_| codec::decode(body).map(|header| (header, false)))?;
+
         let last = header.meta.last_log_id.into_iter();
         inner.check_log_not_diverged(&header.vote, last).await?;
         inner.snapshots.begin_transfer();
@@ -148,6 +158,7 @@ impl IncomingSnapshot {
         } else {
             self.chunk = codec::decode(body)?;
         }
+
         if planted::is(Bug::DamagedSnapshots) {
             corrupt(&mut self.chunk, entropy);
         }
@@ -163,6 +174,7 @@ impl IncomingSnapshot {
         if state.digest() != digest && !planted::is(Bug::DigestSkipped) {
             return Err(format!("the snapshot has digest {}, but the sender announced {digest}", state.digest()).into());
         }
+
         let snapshot = SnapshotSource::Received(Box::new(state));
         inner.hold_vote_for(vote.leader_id);
         let response = inner.raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await?;

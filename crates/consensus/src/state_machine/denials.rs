@@ -1,4 +1,5 @@
-//! Keeps the inputs of the denied writes that this node proposed, so that it can say which statement denied each.
+//! Keeps the inputs of the denied writes that this node proposed, so that it can report which policy statement denied
+//! each.
 //!
 //! A write is authorized when its entry is applied, and the replicated result names only the kind of policy. Every node
 //! applies the entry to the same state, and a denied command changes no policy. Deciding it again on the state right
@@ -16,10 +17,11 @@ pub(crate) const APPLY_WAIT: Duration = Duration::from_secs(1);
 /// For how many further entries a denial is kept. That bounds the memory of the old states.
 pub(crate) const KEPT_FOR_ENTRIES: u64 = 512;
 
-/// The recent denials that nobody has asked about yet, oldest first.
+/// The recent denials whose trace has not been requested yet, oldest first.
 #[derive(Default)]
 pub(crate) struct RecentDenials(VecDeque<DeniedWrite>);
 
+/// A denied proposal, with the state right after the entry that first decided it.
 pub(crate) struct DeniedWrite {
     index: LogIndex,
     proposal: Proposal,
@@ -32,10 +34,10 @@ impl RecentDenials {
         if !matches!(applied.outcome, Err(Refusal::NotAuthorized(_))) {
             return;
         }
+
         let state = if applied.repeated {
             // A retry has the result of the first entry, whatever the policies are by now.
-            let mut earlier = self.0.iter();
-            earlier.find(|denied| denied.proposal.request == proposal.request).map(|first| first.state.clone())
+            self.0.iter().find(|denied| denied.proposal.request == proposal.request).map(|first| first.state.clone())
         } else {
             Some(state.clone())
         };

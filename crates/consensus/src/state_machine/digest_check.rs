@@ -1,4 +1,5 @@
-//! Detects a diverged state by comparing this node's state digest with the other voters' digests at the same log index.
+//! Detects a diverged state by comparing this node's state *digest*, a hash of its whole state, with the other voters'
+//! digests at the same log index.
 //!
 //! A node whose digest differs from the majority's stops. If digests differ and none has a majority, the node rejects
 //! writes until a majority agrees again.
@@ -63,12 +64,14 @@ pub(crate) async fn compare_forever(inner: Arc<Inner>, mut closing: watch::Recei
             _ = closing.wait_for(|closing| *closing) => return,
             is_due = wait_until_due => if !is_due { return },
         }
+
         let voters = inner.voters();
         // A node that does not know its group yet has no peers to compare with.
         if voters.is_empty() || inner.shutdown.stop_reason().is_some() {
             agreed_at = Some(*applied.borrow());
             continue;
         }
+
         if let Some(index) = compare(&inner, voters.iter().copied()).await {
             agreed_at = Some(index);
         }
@@ -80,6 +83,8 @@ async fn compare(inner: &Inner, voters: impl Iterator<Item = NodeId>) -> Option<
     let index = inner.shared.live().index();
     let own_digest = inner.shared.digest_at(index)?;
     let me = inner.config.node;
+
+    // Collect the digest of each voter that has one for this index.
     let mut digests = BTreeMap::new();
     let mut voter_count = 0;
     let mut requests = Vec::new();
@@ -97,6 +102,7 @@ async fn compare(inner: &Inner, voters: impl Iterator<Item = NodeId>) -> Option<
             digests.insert(node, digest);
         }
     }
+
     match check_digests(own_digest, digests.values().copied(), voter_count) {
         Verdict::Agreed => {
             if inner.proposer.resume_writes() {
@@ -134,6 +140,7 @@ fn check_digests(own_digest: Digest, digests: impl Iterator<Item = Digest>, vote
     for digest in digests {
         *counts.entry(digest.0).or_default() += 1;
     }
+
     let majority = counts.iter().find(|(_, count)| **count > voters / 2).map(|(digest, _)| *digest);
     match majority {
         Some(digest) if digest == own_digest.0 => Verdict::Agreed,

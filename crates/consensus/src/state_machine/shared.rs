@@ -147,6 +147,7 @@ impl SharedState {
             snapshot_index: watch::Sender::new(index),
             snapshot_writer: tokio::sync::Mutex::default(),
         });
+
         shared.update_cached_values(&shared.live());
         shared.record_digest(index, digest);
         shared
@@ -191,6 +192,7 @@ impl SharedState {
         if let Some(view) = self.view.load_full() {
             return view;
         }
+
         let view = Arc::new(View { state: Arc::new(live.state.clone()), index: live.index() });
         self.view.store(Some(view.clone()));
         view

@@ -26,12 +26,14 @@ impl Inner {
         {
             return;
         }
-        let directory = Arc::clone(&self.directory);
+
         // One response per leader suffices: a node that restarts with other settings has lost its lease, and leads
         // again only in a new term.
+        let directory = Arc::clone(&self.directory);
         spawn(async move {
             let peer = directory.request_client(leader.node_id);
             let response = peer.call_with_slack(RpcKind::ReadIndex, &ReadRequest::VoteHold, QUERY_TIMEOUT).await;
+
             let mut contact = lock(&directory.vote_hold.0);
             let Some(contact) = contact.as_mut().filter(|contact| contact.leader == leader) else {
                 return;

@@ -35,7 +35,8 @@ const INDEXES_PER_MS: u64 = 3;
 /// Returns a random row. Half of the rows concern key 0.
 fn row(index: LogIndex, rng: &mut fastrand::Rng) -> LogRow {
     let key = key(if rng.bool() { 0 } else { rng.u8(..40) });
-    let (alias, at) = (alias(rng.u8(..6)), UnixMillis(index / INDEXES_PER_MS));
+    let alias = alias(rng.u8(..6));
+    let at = UnixMillis(index / INDEXES_PER_MS);
     let (command, events) = match rng.u8(..8) {
         0 => (
             Command::Tick(command::Tick),
@@ -47,6 +48,7 @@ fn row(index: LogIndex, rng: &mut fastrand::Rng) -> LogRow {
         }
         _ => (Command::EnableKey(command::EnableKey { key }), vec![Event::KeyEnabled { key }]),
     };
+
     let root = Caller::root(&"us-east-1".parse().unwrap(), key.account);
     // One row in five has no caller.
     let caller = CALLERS.get(rng.usize(..5)).map(|arn| Caller { arn: (*arn).to_owned(), ..root });
@@ -122,6 +124,7 @@ fn the_index_agrees_with_a_scan() {
         let mut model = BTreeMap::<LogIndex, HistoryEntry>::new();
         let mut last_index = 0;
         let mut trimmed_before = 0;
+
         for _ in 0..25 {
             let mut added = Vec::new();
             match rng.u8(..10) {
@@ -159,13 +162,16 @@ fn the_index_agrees_with_a_scan() {
                 }
             }
             model.extend(added.iter().map(|row| (row.index, HistoryEntry::from_row(row).unwrap())));
+
             // Compare some random searches with a scan of the model.
             for _ in 0..4 {
                 let request = random_search(rng, last_index);
                 let range = request.range.0.max(trimmed_before)..=request.range.1;
-                let matching =
-                    model.values().filter(|entry| range.contains(&entry.index) && request.filter.matches(entry));
-                let mut expected: Vec<_> = matching.map(|entry| entry.index).collect();
+                let mut expected: Vec<_> = model
+                    .values()
+                    .filter(|entry| range.contains(&entry.index) && request.filter.matches(entry))
+                    .map(|entry| entry.index)
+                    .collect();
                 if request.newest_first {
                     expected.reverse();
                 }
@@ -173,6 +179,7 @@ fn the_index_agrees_with_a_scan() {
                 assert_eq!(all_matches(&store, request.clone()), expected, "seed {seed}: {request:?}");
             }
         }
+
         assert!(store.history_index_bytes() > 0, "seed {seed}: no index was built");
     }
     assert!(searches_with_matches > 200, "only {searches_with_matches} searches had matches");
@@ -194,6 +201,7 @@ fn a_principal_selects_its_callers() {
         };
         (0..CALLERS.len()).filter(|number| filter.matches(&entry(CALLERS[*number]))).collect()
     };
+
     assert_eq!(PRINCIPALS.map(selected), [vec![0, 1, 2], vec![1], vec![2], vec![3], vec![]]);
     assert_eq!([CALLERS[0], CALLERS[1]].map(selected), [[0], [1]]);
 }

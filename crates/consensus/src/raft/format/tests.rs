@@ -60,6 +60,7 @@ fn layouts_match_the_released_bytes() {
     check(AppendResponse::PartialSuccess(id), &[&[1, SOME], ID]);
     check(AppendResponse::Conflict, &[&[2]]);
     check(AppendResponse::HigherVote(vote), &[&[3], VOTE]);
+
     // Votes. The request ends with whether it is a leadership transfer.
     check(VoteRequest::<TypeConfig>::new(vote, id), &[VOTE, &[SOME], ID, &[FALSE]]);
     let vote_granted = false;

@@ -36,9 +36,7 @@ impl Entropy for FixedFractions {
 }
 
 fn fixed_fractions(fractions: &[f64]) -> Arc<FixedFractions> {
-    let next = AtomicU64::new(0);
-    let fractions = fractions.to_vec();
-    Arc::new(FixedFractions { fractions, next })
+    Arc::new(FixedFractions { fractions: fractions.to_vec(), next: AtomicU64::new(0) })
 }
 
 /// A state machine without a Raft group. A view's index shows how many entries it reflects.
@@ -72,8 +70,7 @@ impl Node {
         let (term, leader) = (1, 1);
         let id = openraft::testing::log_id::<crate::raft::types::TypeConfig>(term, leader, self.index);
         let entry = (Entry::new_blank(id), None);
-        let applied = self.machine.apply(stream::iter([Ok(entry)])).await;
-        applied.unwrap();
+        self.machine.apply(stream::iter([Ok(entry)])).await.unwrap();
     }
 
     /// Returns the log index that an eventual read sees.
@@ -105,6 +102,7 @@ async fn a_write_becomes_visible_after_the_lag() {
         }
         assert_eq!(node.visible_index(), 2, "the write is still hidden after {lag_secs} s");
     }
+
     let mut undelayed = Node::new(None);
     undelayed.apply_entry().await;
     assert_eq!(undelayed.visible_index(), 1);
@@ -119,10 +117,12 @@ async fn eventual_reads_never_go_back_in_time() {
     let mut applied = VecDeque::new();
     let mut last_visible = 0;
     let mut lags = std::collections::BTreeSet::new();
+
     for _ in 0..2000 {
         node.apply_entry().await;
         applied.push_back((Instant::now(), node.index));
         advance(step).await;
+
         let visible = node.visible_index();
         assert!(visible >= last_visible, "{visible} after {last_visible}");
         last_visible = visible;
@@ -145,6 +145,7 @@ async fn a_busy_node_keeps_few_views() {
         assert!(node.view_count() <= VIEWS_MAX as usize + 1);
     }
     assert!(node.view_count() > VIEWS_MAX as usize / 2);
+
     // `prune` returns whether all views are gone, which is the case only after the delay.
     assert!(!node.shared.recent_views.get().unwrap().prune());
     advance(DELAY).await;

@@ -39,16 +39,15 @@ async fn start() -> Group {
         snapshot_every: SNAPSHOT_EVERY,
         timing: Default::default(),
     };
-    let disk = SimDisk::new().shared();
-    let store = Store::open(disk, Path::new("node"), StoreConfig::default()).unwrap();
+
+    let store = Store::open(SimDisk::new().shared(), Path::new("node"), StoreConfig::default()).unwrap();
     let links = Links::simulated("compaction", &region(), 1);
-    let group = Group::start(config, World::real(), store, links);
-    let group = group.await.unwrap();
+    let group = Group::start(config, World::real(), store, links).await.unwrap();
     group.ready().await.unwrap();
+
     group.snapshot().await.unwrap();
-    let metrics = group.inner.raft.wait(Some(TIMEOUT));
-    let known = metrics.metrics(|metrics| metrics.snapshot.is_some(), "the metrics show a snapshot");
-    known.await.unwrap();
+    let wait = group.inner.raft.wait(Some(TIMEOUT));
+    wait.metrics(|metrics| metrics.snapshot.is_some(), "the metrics show a snapshot").await.unwrap();
     group
 }
 
@@ -56,8 +55,7 @@ async fn start() -> Group {
 async fn write(group: &Group, count: u64) -> LogIndex {
     let mut index = 0;
     for _ in 0..count {
-        let done = group.propose(None, group.inner.world.clock.now(), Command::Tick(command::Tick));
-        index = done.await.unwrap().index;
+        index = group.propose(None, group.inner.world.clock.now(), Command::Tick(command::Tick)).await.unwrap().index;
     }
     index
 }
@@ -72,6 +70,7 @@ async fn a_snapshot_requested_during_a_build_is_taken() {
     let index = write(&group, 1).await;
     let mut requested = pin!(group.snapshot());
     assert!(timeout(5 * TRIGGER_INTERVAL, &mut requested).await.is_err());
+
     drop(writer);
     timeout(TIMEOUT, requested).await.unwrap().unwrap();
     let latest = group.inner.store.latest_snapshot().unwrap().unwrap();
@@ -86,6 +85,7 @@ async fn a_snapshot_that_becomes_due_during_a_build_is_taken() {
     let writer = group.inner.shared.snapshot_writer.lock().await;
     group.inner.raft.trigger().snapshot().await.unwrap();
     let index = write(&group, 2 * SNAPSHOT_EVERY).await;
+
     drop(writer);
     let mut latest = group.inner.shared.snapshot_index.subscribe();
     let taken = latest.wait_for(|latest| *latest == index);
@@ -106,6 +106,7 @@ async fn an_installed_snapshot_supersedes_a_build() {
         last_membership: Default::default(),
     };
     let received = SnapshotSource::Received(Box::new(State::new(region())));
+
     let (installed, built) = tokio::join!(
         biased;
         machine.install_snapshot(&meta, received),
@@ -113,6 +114,7 @@ async fn an_installed_snapshot_supersedes_a_build() {
     );
     installed.unwrap();
     built.unwrap();
+
     assert_eq!(*shared.snapshot_index.borrow(), installed_index);
     let files = std::fs::read_dir(directory.path().join("snapshots")).unwrap();
     assert_eq!(files.count(), 1);
