@@ -1,9 +1,10 @@
 //! Sends and serves the RPCs between Regions.
 //!
-//! A *courier* is the task on a Region's leader that delivers messages to a remote Region. A node of
-//! another Region may only deliver messages, and query the feature level, why its primary move was denied, and whether
-//! the identities have been sent to it; every other RPC is rejected. This module does not interpret the messages. It
-//! passes them to the [`Receiver`] that the service registers.
+//! A *courier* is the task on a Region's leader that sends *deliveries*, which are batches of messages, to a remote
+//! Region. A node of another Region may only deliver messages, and make three queries: for the feature level, for why
+//! its request to move a primary key was denied, and for whether the *identities* (accounts, users, roles and managed
+//! policies) have been sent to it. Every other RPC is rejected. This module does not interpret the messages. It passes
+//! them to the [`Receiver`] that the service registers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -73,15 +74,16 @@ impl Group {
         let timeout = timeout + transmit_allowance(codec::encode(delivery).len());
         // A delivery without messages only reads.
         let writes = u64::from(!delivery.messages.is_empty());
+
         if let Some(backlog) = delivery.backlog {
             let request = (delivery, Extension::Backlog(backlog));
-            let call = self.call_region(region, node, RpcKind::Deliver, &request, writes, timeout);
-            match call.await {
+            match self.call_region(region, node, RpcKind::Deliver, &request, writes, timeout).await {
                 // The Region has an older node, so it cannot stage identities yet.
                 Err(error) if error.is_undecodable() => {}
                 result => return result,
             }
         }
+
         self.call_region(region, node, RpcKind::Deliver, delivery, writes, timeout).await
     }
 
@@ -98,7 +100,8 @@ impl Group {
 
     /// Queries one node of another Region for that Region's feature level.
     pub async fn feature_level_of(&self, region: &Region, node: NodeId, timeout: Duration) -> Result<u32, Undelivered> {
-        let (request, writes) = ((Delivery::probe(0), Extension::LevelQuery), 0);
+        let request = (Delivery::probe(None), Extension::LevelQuery);
+        let writes = 0;
         self.call_region(region, node, RpcKind::Deliver, &request, writes, timeout).await
     }
 
@@ -116,7 +119,9 @@ impl Group {
         timeout: Duration,
     ) -> Option<String> {
         let query = Extension::DenialQuery(id, Box::new((caller.clone(), caller.details.clone())));
-        let (request, writes) = ((Delivery::probe(0), query), 0);
+        let request = (Delivery::probe(None), query);
+        let writes = 0;
+
         // The node that sent the response has applied the request, but others may not have yet.
         let call = |node| Box::pin(self.call_region(region, node, RpcKind::Deliver, &request, writes, timeout));
         let calls = Vec::from_iter(self.nodes_of(region).into_iter().map(call));
@@ -138,8 +143,12 @@ impl Group {
         timeout: Duration,
     ) -> Result<A, Undelivered> {
         let undelivered = |reason, timed_out_after| Undelivered { timed_out_after, region: region.clone(), reason };
-        let peer = self.inner.remote_regions.client(region, node);
-        let peer = peer.ok_or_else(|| undelivered(format!("the Region has no node {node}"), None))?;
+        let peer = self
+            .inner
+            .remote_regions
+            .client(region, node)
+            .ok_or_else(|| undelivered(format!("the Region has no node {node}"), None))?;
+
         self.inner.proposer.record_sent(writes);
         let response = peer.call_with_slack(kind, request, timeout).await;
         self.inner.proposer.record_result(writes, &response);
@@ -166,11 +175,13 @@ pub(crate) async fn handle_cross_region_rpc(
             requests"
             .to_owned());
     }
-    let receiver = inner.remote_regions.receiver();
-    let receiver = receiver.ok_or("the node is still starting")?;
+
+    let receiver = inner.remote_regions.receiver().ok_or("the node is still starting")?;
     if kind == RpcKind::Identities {
         return Ok(codec::encode(&receiver.identity_progress(from).await?));
     }
+
+    // A delivery's extension either reports the sender's backlog, or turns the request into a query.
     let (mut delivery, extension) = Delivery::decode(body).map_err(|error| error.to_string())?;
     match extension {
         None => {}
@@ -182,14 +193,14 @@ pub(crate) async fn handle_cross_region_rpc(
             return Ok(codec::encode(&describe(check, &Caller { details, ..caller })));
         }
         Some(Extension::LevelQuery) => {
-            let state = Group { inner }.read(ReadMode::Linearizable).await;
-            let state = state.map_err(|error| error.to_string())?;
+            let state = Group { inner }.read(ReadMode::Linearizable).await.map_err(|error| error.to_string())?;
             // A Region that has just been created is about to raise its level.
             let is_new = !state.has(Feature::Authorization);
             let level = if is_new { FEATURE_LEVEL_SUPPORTED } else { state.feature_level() };
             return Ok(codec::encode(&level));
         }
     }
+
     let receipt = receiver.receive(from, delivery).await?;
     Ok(codec::encode(&receipt))
 }
@@ -250,11 +261,9 @@ mod tests {
             snapshot_every: 1000,
             timing: Default::default(),
         };
-        let store = dir.join(region);
-        let store = Store::open(RealDisk::shared(), &store, StoreConfig::default()).unwrap();
-        let links = links(dir, region);
-        let group = Group::start(config, World::real(), store, links).await;
-        group.unwrap()
+
+        let store = Store::open(RealDisk::shared(), &dir.join(region), StoreConfig::default()).unwrap();
+        Group::start(config, World::real(), store, links(dir, region)).await.unwrap()
     }
 
     /// Catches a node of another Region that can use the RPCs for Raft, proposals, reads, clocks or membership. Also
@@ -270,7 +279,7 @@ mod tests {
         let remote = start(dir.path(), REMOTE_REGION, Some((LOCAL_REGION, addr.clone()))).await;
         let region: Region = LOCAL_REGION.parse().unwrap();
 
-        let empty_delivery = Delivery::probe(3);
+        let empty_delivery = Delivery::probe(Some(2));
         // A delivery fails until a receiver is registered, and then arrives with the sender's Region.
         let early = remote.deliver(&region, 1, &empty_delivery, TIMEOUT).await;
         assert!(early.unwrap_err().reason.contains("still starting"));
@@ -282,6 +291,7 @@ mod tests {
         assert_eq!(received, [(REMOTE_REGION.parse().unwrap(), empty_delivery.clone())]);
         let unknown_node = 2;
         assert!(remote.deliver(&region, unknown_node, &empty_delivery, TIMEOUT).await.is_err());
+
         // Once node 3 has replaced node 1 as the remote Region's node, a delivery to node 1 fails.
         let others = BTreeMap::from([(region.clone(), BTreeMap::from([(3, addr.clone())]))]);
         remote.set_remote_regions(&others);
@@ -299,6 +309,7 @@ mod tests {
                 World::real(),
             )
         };
+
         // On a courier's connection, every other kind of RPC is rejected.
         let remote_courier = client(REMOTE_REGION, Purpose::Courier);
         let kinds: Vec<_> = (1..=u8::MAX).filter_map(RpcKind::from_byte).collect();
@@ -310,15 +321,18 @@ mod tests {
             };
             assert!(reason.contains("may only deliver"), "{kind:?}: {reason}");
         }
+
         // A node of another Region also cannot open a connection for any other purpose.
         let other_purpose_response: Result<(), _> =
             client(REMOTE_REGION, Purpose::Requests).call(RpcKind::Clock, &(), TIMEOUT).await;
         assert!(matches!(other_purpose_response, Err(CallError::Unreachable { .. })));
+
         // A node of the same Region cannot deliver.
         let same_region_response: Result<Receipt, _> =
             client(LOCAL_REGION, Purpose::Requests).call(RpcKind::Deliver, &empty_delivery, TIMEOUT).await;
         assert!(matches!(same_region_response, Err(CallError::Failed { .. })));
         assert_eq!(recorder.0.lock().unwrap().len(), 1);
+
         local.shutdown().await;
         remote.shutdown().await;
     }

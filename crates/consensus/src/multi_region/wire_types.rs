@@ -22,8 +22,7 @@ pub struct Delivery {
     /// In a batch: the message number that the batch follows. The receiver has committed all messages of the channel
     /// through this number, or they were superseded.
     ///
-    /// In a probe: the sender's own progress on the opposite channel, as the number of the last message that it has
-    /// committed, plus one. 0 means that the sender does not report its progress.
+    /// In a probe: an encoded cursor, which [`Self::probe`] writes and [`Self::reported_cursor`] reads.
     pub after: u64,
     /// The messages with their numbers, in ascending order. Key material is wrapped for the receiving Region.
     pub messages: Vec<(u64, Message)>,
@@ -45,9 +44,17 @@ pub(crate) enum Extension {
 }
 
 impl Delivery {
-    /// Returns a delivery without messages.
-    pub fn probe(after: u64) -> Self {
+    /// Returns a delivery without messages. If the sender reports its `cursor`, the number of the last message that it
+    /// has committed on the opposite channel, the receiver checks it for lost data.
+    pub fn probe(cursor: Option<u64>) -> Self {
+        // On the wire, 0 means that there is no cursor.
+        let after = cursor.map_or(0, |cursor| cursor + 1);
         Self { after, messages: Vec::new(), backlog: None }
+    }
+
+    /// Returns the cursor that a probe reports.
+    pub fn reported_cursor(&self) -> Option<u64> {
+        self.after.checked_sub(1)
     }
 
     /// Decodes a request with or without an extension.

@@ -70,8 +70,7 @@ impl Replication {
     /// Replays this node's whole log and pins the resulting state. This needs no quorum, and may miss acknowledged
     /// writes.
     pub async fn pin_log(self: &Arc<Self>) -> Result<PinnedState, String> {
-        let replayed = self.group.replay_log().await;
-        let (state, index) = replayed.map_err(|error| error.to_string())?;
+        let (state, index) = self.group.replay_log().await.map_err(|error| error.to_string())?;
         Ok(self.pin(Arc::new(state), index))
     }
 
@@ -86,9 +85,11 @@ impl Replication {
             summary: StateSummary::of(&state, index),
             channels: state.channels(),
         };
+
         let (sender, receiver) = mpsc::channel(1);
         lock(&self.backups.pinned).insert(pinned.handle, Arc::new(receiver.into()));
-        let (replication, handle) = (Arc::downgrade(self), pinned.handle);
+        let replication = Arc::downgrade(self);
+        let handle = pinned.handle;
         world.tasks.spawn_background(async move {
             stream(&state, &sender).await;
             if let Some(replication) = replication.upgrade() {

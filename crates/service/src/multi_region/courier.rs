@@ -183,7 +183,9 @@ impl Route {
 
     /// Forgets the other Region's progress, so that the next delivery checks for divergence and starts from the log.
     fn restart(&mut self) {
-        (self.is_verified, self.acknowledged, self.catch_up) = (false, None, None);
+        self.is_verified = false;
+        self.acknowledged = None;
+        self.catch_up = None;
     }
 
     /// Returns the number of the last message that the other Region is known to have.
@@ -212,6 +214,7 @@ impl Route {
             catch_up.received = through;
             return;
         }
+
         // Keep an earlier trim time, so that a steady flow of messages cannot postpone the trim.
         let trim_at = self.acknowledged.map(|acknowledged| acknowledged.trim_at);
         self.acknowledged = Some(Acknowledged {
@@ -244,6 +247,7 @@ impl Couriers {
         if has_new_messages && queue_times.len() < QUEUE_TIMES_MAX {
             queue_times.push_back((channel.sent, Instant::now()));
         }
+
         while queue_times.len() > 1 && queue_times.front().is_some_and(|(last, _)| *last < oldest) {
             queue_times.pop_front();
         }
@@ -260,7 +264,8 @@ impl Couriers {
 
     fn clear_failure(&self, to: &Region) {
         if let Some(status) = self.statuses().get_mut(to) {
-            (status.last_error, status.divergence) = (None, None);
+            status.last_error = None;
+            status.divergence = None;
         }
     }
 
@@ -273,9 +278,11 @@ impl Replication {
     /// Runs the courier to one Region until the Raft group stops. It delivers messages only while this node leads.
     pub(crate) async fn deliver_forever(self: &Arc<Self>, mut route: Route) {
         let group = &self.group;
-        let (mut outbox, mut leader) = (group.outbox_changed(), group.leader());
+        let mut outbox = group.outbox_changed();
+        let mut leader = group.leader();
         let mut faults = self.faults.fault_changes();
         let mut pause = BACKOFF_MIN;
+
         loop {
             outbox.borrow_and_update();
             leader.borrow_and_update();
@@ -292,6 +299,7 @@ impl Replication {
                             Region");
                         route.restart();
                         self.couriers.record_failure(&route.to, error);
+
                         // New messages do not end the backoff, because they go to the same failing Region.
                         tokio::select! {
                             biased;
@@ -306,6 +314,7 @@ impl Replication {
                 route.restart();
                 self.couriers.clear_status(&route.to);
             }
+
             // Sleep until a trim is due, or until the outbox, the leader or the injected faults change.
             let trim_due = async {
                 match route.acknowledged {
@@ -353,9 +362,11 @@ impl Replication {
                 },
             }
         }
+
         if let Some(until) = route.batching.until(Instant::now()) {
             sleep_until(until).await;
         }
+
         // Select the messages after number `after`, the last one that the other Region has, up to the first one that a
         // `hold` fault holds back. Do not hold a view of the state during network calls.
         let (channel, after, batch, held) = {
@@ -367,27 +378,29 @@ impl Replication {
             batch.truncate(self.world.switches().batch_max(Batch::Delivery, MESSAGES_MAX));
             (channel, after, batch, held)
         };
+
         // Trim the acknowledged messages from the outbox first, if that is due.
         if let Some(acknowledged) = route.acknowledged {
             let has_many_untrimmed = acknowledged.last_number.saturating_sub(channel.delivered) >= TRIM_MESSAGES;
             if has_many_untrimmed || Instant::now() >= acknowledged.trim_at {
                 let through = acknowledged.last_number;
                 let trim = Command::Delivered(command::Delivered { to, through });
-                let trimmed = self.log.propose_as_region(trim).await;
-                trimmed.map_err(|error| error.to_string())?;
+                self.log.propose_as_region(trim).await.map_err(|error| error.to_string())?;
                 route.acknowledged = None;
                 return Ok(true);
             }
         }
+
         let Some((oldest, _)) = batch.first() else {
             // The held messages move together, so that `step` delivers them in their original order.
             return self.defer_if_blocking(&to, held, &[]).await;
         };
+
         self.couriers.record_waiting(&to, *oldest, channel);
         let empties_queue = batch.last().is_some_and(|(last, _)| *last == channel.sent);
-        let batching = &mut route.batching;
         let started = Instant::now();
-        batching.begin(started, batch.len(), empties_queue);
+        route.batching.begin(started, batch.len(), empties_queue);
+
         // Wrap the batch's secrets for the other Region, and send it.
         let replication = self.clone();
         let wrap = move || replication.wrap_batch(&to, &batch);
@@ -396,6 +409,7 @@ impl Replication {
             messages: self.world.blocking.run(wrap).await?,
             backlog: route.catch_up.as_ref().map(|catch_up| catch_up.backlog),
         };
+
         // `through` is the number of the last message that the other Region has committed.
         let through = match self.send_delivery(route, &delivery).await? {
             // The other Region acknowledges messages that were never sent, so check for divergence.
@@ -410,6 +424,7 @@ impl Replication {
                 return Ok(true);
             }
         };
+
         if empties_queue || !held.is_empty() {
             route.batch_timeout.record_success(started.elapsed());
         }
@@ -428,18 +443,20 @@ impl Replication {
         delivery: &Delivery,
     ) -> Result<Receipt, String> {
         let group = &self.group;
-        let mut failure = "the Region has no nodes".to_owned();
         let mut nodes = group.nodes_of(&route.to);
         // Nodes that are seconds slower come last. Among the others, `false` moves the preferred node to the front.
         nodes.sort_by_cached_key(|node| {
             let round_trip = group.round_trip_to(&route.to, *node).unwrap_or_default();
             (round_trip.as_secs(), Some(*node) != route.preferred_node)
         });
+
         let timeout = if delivery.messages.is_empty() { &mut route.probe_timeout } else { &mut route.batch_timeout };
+        let mut failure = "the Region has no nodes".to_owned();
         let mut waited = None;
         for node in nodes {
             let round_trip = group.round_trip_to(&route.to, node);
-            let (started, limit) = (Instant::now(), call_timeout(*timeout, delivery, round_trip));
+            let started = Instant::now();
+            let limit = call_timeout(*timeout, delivery, round_trip);
             match group.deliver(&route.to, node, delivery, limit).await {
                 Ok(_) if planted::is(Bug::FixedDeliveryTimeout) && started.elapsed() >= CALL_TIMEOUT => {
                     failure = "the request timed out".to_owned();
@@ -452,9 +469,13 @@ impl Replication {
                 Err(error) if error.is_undecodable() => {
                     failure = format!("{} runs an older release, which cannot read a queued message", route.to);
                 }
-                Err(error) => (failure, waited) = (error.to_string(), waited.max(error.timed_out_after)),
+                Err(error) => {
+                    failure = error.to_string();
+                    waited = waited.max(error.timed_out_after);
+                }
             }
         }
+
         // No node has succeeded, so the link may be too slow for the timeout.
         if let Some(waited) = waited {
             timeout.record_timeout(waited);
@@ -472,10 +493,11 @@ impl Replication {
     ) -> Result<(), ServiceError> {
         self.log.wait_until_applied(index).await?;
         let sent = self.group.state().channel(region).sent;
+
         let mut route = Route::new(region.clone());
         let mut pause = RECEIPT_POLL_MIN;
         loop {
-            let receipt = self.send_delivery(&mut route, &Delivery::probe(0)).await;
+            let receipt = self.send_delivery(&mut route, &Delivery::probe(None)).await;
             let sent = sent.min(self.faults.deliverable_through(&self.group.state(), region));
             if matches!(receipt, Ok(Receipt::Committed(through)) if through >= sent) {
                 return Ok(());
@@ -493,6 +515,7 @@ impl Replication {
             let Some(courier_status) = statuses.get(&channel.to) else {
                 continue;
             };
+
             let oldest = courier_status.queue_times.front();
             channel.oldest_ms = oldest.map(|(_, since)| {
                 u64::try_from(since.elapsed().as_millis()).expect("a wait in milliseconds fits in a u64")
@@ -500,6 +523,7 @@ impl Replication {
             channel.last_error.clone_from(&courier_status.last_error);
             channel.broken.clone_from(&courier_status.divergence);
         }
+
         status.keys_trouble = self.secrets.domain_key_problem();
         status
     }

@@ -91,6 +91,7 @@ impl Replication {
                 sleep(BACKOFF_MIN).await;
             }
         };
+
         let region = region.clone();
         match timeout_at(limit, probing).await {
             Ok(Ok(())) => Ok(()),
@@ -110,6 +111,7 @@ impl Replication {
         if probes.is_empty() {
             return None;
         }
+
         let (receipt, _) = select_ok(probes).await.ok()?;
         self.compare_sequence_numbers(region, channel, receipt).await.ok()
     }
@@ -120,16 +122,19 @@ impl Replication {
         let region = route.to.clone();
         let (channel, probe) = self.build_probe(&region);
         let receipt = self.send_delivery(route, &probe).await?;
+
         // Read the latest state, because a new leader may not have applied the entry that records a log loss yet.
-        let state = self.group.read(ReadMode::Linearizable).await;
-        let state = state.map_err(|error| error.to_string())?;
-        let (is_loss_recorded, feature_level) = (state.sent_before_loss(&region).is_some(), state.feature_level());
+        let state = self.group.read(ReadMode::Linearizable).await.map_err(|error| error.to_string())?;
+        let is_loss_recorded = state.sent_before_loss(&region).is_some();
+        let feature_level = state.feature_level();
         drop(state);
+
         let comparison = self.compare_sequence_numbers(&region, channel, receipt.clone()).await?;
         // A restart forgets what `step` has released, but a message that has arrived must not be held again.
         if let (Ok(()), Receipt::Committed(received)) = (&comparison, receipt) {
             self.faults.release(&region, received);
         }
+
         let command = match &comparison {
             // This Region lost log entries, but no message that the peer knows of. `ResumeChannel` clears the recorded
             // loss. It only ever raises this Region's numbers to the given ones, so zeros leave them unchanged.
@@ -151,6 +156,7 @@ impl Replication {
         if let Some(command) = command {
             self.log.propose_as_region(command).await.map_err(|error| error.to_string())?;
         }
+
         Ok(comparison?)
     }
 
@@ -158,9 +164,7 @@ impl Replication {
     /// numbers.
     pub(crate) fn build_probe(&self, region: &Region) -> (Channel, Delivery) {
         let channel = self.group.state().channel(region);
-        // In a probe, `after` carries `cursor` plus one, because 0 means "do not compare".
-        let probe = Delivery::probe(channel.cursor + 1);
-        (channel, probe)
+        (channel, Delivery::probe(Some(channel.cursor)))
     }
 
     /// Checks the response to a probe against this Region's sequence numbers. `before_probe` holds the numbers from
@@ -174,19 +178,17 @@ impl Replication {
         receipt: Receipt,
     ) -> Result<Result<(), Divergence>, String> {
         let own = self.group.region();
-        let diverged = |older: &Region, newer: &Region| {
-            let (older, newer) = (older.clone(), newer.clone());
-            Err(Divergence { older, newer })
-        };
+        let diverged = |older: &Region, newer: &Region| Err(Divergence { older: older.clone(), newer: newer.clone() });
+
         if is_peer_behind(before_probe, &receipt) {
             return Ok(diverged(region, own));
         }
         if !is_peer_ahead(channel_before_loss(&self.group.state(), region), &receipt) {
             return Ok(Ok(()));
         }
+
         // This node may merely be behind the rest of its Region.
-        let latest = self.group.read(ReadMode::Linearizable).await;
-        let latest = latest.map_err(|error| error.to_string())?;
+        let latest = self.group.read(ReadMode::Linearizable).await.map_err(|error| error.to_string())?;
         Ok(if is_peer_ahead(channel_before_loss(&latest, region), &receipt) { diverged(own, region) } else { Ok(()) })
     }
 }

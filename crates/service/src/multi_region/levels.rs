@@ -1,9 +1,9 @@
 //! Rejects a write whose messages another Region could not read, because they would block its channel.
 //!
-//! A node queries the other Region's feature level when a write first needs it, and remembers the result. If that Region
-//! is unreachable, its last known level counts. Without one, it is taken to be where this Region was before its upgrade,
-//! until the leader has seen every Region catch up and committed `CompleteUpgrade`. Outside an upgrade, a partition
-//! therefore rejects no write.
+//! A node queries the other Region's feature level when a write first needs it, and remembers the result. If that
+//! Region is unreachable, its last known level counts. Without one, it is taken to be where this Region was before its
+//! upgrade, until the leader has seen every Region catch up and committed `CompleteUpgrade`. Outside an upgrade, a
+//! partition therefore rejects no write.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -52,8 +52,8 @@ impl Replication {
         try_join_all(checks).await.map(drop)
     }
 
-    /// Fails if the Region `to` may be unable to read a message about a key among `events`. These writes have a deadline,
-    /// so this queries that Region only during an upgrade from below the message's level.
+    /// Fails if the Region `to` may be unable to read a message about a key among `events`. These writes have a
+    /// deadline, so this queries that Region only during an upgrade from below the message's level.
     pub(crate) async fn require_readable(&self, to: &Region, events: &[Event]) -> Result<(), ServiceError> {
         let sent = events.iter().flat_map(|event| match event {
             Event::FamilyChanged { sent, .. } | Event::MessagesSent { sent } => &sent[..],
@@ -72,6 +72,7 @@ impl Replication {
         if known().accepted >= needed || known().reported >= Some(needed) {
             return Ok(());
         }
+
         let is_behind = || {
             let level = known().reported.or(self.group.state().upgraded_from());
             level.is_some_and(|level| level < needed)
@@ -85,8 +86,7 @@ impl Replication {
                 return Ok(());
             }
             if start.elapsed() + RETRY_INTERVAL >= REQUIRED_WAIT {
-                let region = region.clone();
-                return Err(ServiceError::RegionBehind { region, needed });
+                return Err(ServiceError::RegionBehind { region: region.clone(), needed });
             }
             sleep(RETRY_INTERVAL).await;
         }
@@ -104,6 +104,7 @@ impl Replication {
                 break;
             }
         }
+
         let level = levels.into_iter().min()?;
         lock(&self.levels).entry(region.clone()).or_default().reported = Some(level);
         Some(level)
@@ -115,10 +116,12 @@ impl Replication {
             Err(error) if error.is_undecodable() => {}
             result => return result.ok(),
         }
+
+        // Send a sample message of each level, starting with the highest, until the node can decode one.
         for sample in Message::level_samples().into_iter().rev() {
             let level = sample.level();
             // The receiver skips the number 0 as a duplicate.
-            let delivery = Delivery { messages: vec![(0, sample)], ..Delivery::probe(0) };
+            let delivery = Delivery { messages: vec![(0, sample)], ..Delivery::probe(None) };
             match self.group.deliver(region, node, &delivery, BACKGROUND_WAIT).await {
                 Err(error) if error.is_undecodable() => {}
                 result => return result.ok().map(|_| level),
@@ -129,12 +132,15 @@ impl Replication {
 
     /// Runs until all other Regions have followed this one's upgrade, which the leader then records.
     pub(super) async fn track_upgrade(&self) {
-        let (group, mut applied) = (&self.group, self.group.applied());
+        let group = &self.group;
+        let mut applied = group.applied();
         // The level is raised at most to that of this binary, so no upgrade can begin after that.
         let _ = applied.wait_for(|_| group.state().feature_level() == FEATURE_LEVEL_SUPPORTED).await;
+
         while group.state().upgraded_from().is_some() {
             if group.is_leader() {
-                let (regions, deadline) = (group.remote_regions(), Instant::now() + BACKGROUND_WAIT);
+                let regions = group.remote_regions();
+                let deadline = Instant::now() + BACKGROUND_WAIT;
                 let queries = regions.iter().map(|region| self.query_level(region, deadline));
                 if join_all(queries).await.into_iter().all(|level| level >= Some(FEATURE_LEVEL_SUPPORTED)) {
                     // If this fails, the next iteration retries it.
@@ -143,6 +149,7 @@ impl Replication {
             }
             sleep(UPGRADE_POLL_INTERVAL).await;
         }
+
         // The lower levels that were reported during the upgrade are outdated.
         lock(&self.levels).retain(|_, known| known.reported >= Some(FEATURE_LEVEL_SUPPORTED));
     }

@@ -42,18 +42,20 @@ impl Replication {
         state.require(Feature::ChannelResumption)?;
         let last_received = state.channel(peer).cursor;
         drop(state);
+
         // Query the number of the last message that the peer has received from this Region.
         let peer_received = match self.probe_sequence_numbers(peer, None).await? {
             Receipt::Committed(number) | Receipt::Missing(number) => number,
         };
+
         // Query the number of the last message that the peer has recorded as delivered to this Region.
         let peer_delivered = match self.probe_sequence_numbers(peer, Some(last_received)).await? {
             Receipt::Missing(number) => number,
             Receipt::Committed(_) => last_received,
         };
-        let peer = peer.clone();
+
         let resume_channel = Command::ResumeChannel(command::ResumeChannel {
-            with: peer,
+            with: peer.clone(),
             received: peer_received,
             acknowledged: peer_delivered,
         });
@@ -79,10 +81,13 @@ impl Replication {
     ) -> Result<Vec<(u64, Message)>, String> {
         // This looks up the Region's public key if the Region is unknown.
         self.is_known_region(to).await;
+
         let state = self.log.latest_identities().await.map_err(|error| error.to_string())?;
         let versions = names.iter().filter_map(|name| state.identity_update(name));
         let messages: Vec<_> = versions.map(|update| (0, Arc::new(Message::Identity(update.into())))).collect();
-        let (replication, to) = (self.clone(), to.clone());
+
+        let replication = self.clone();
+        let to = to.clone();
         self.world.blocking.run(move || replication.wrap_batch(&to, &messages)).await
     }
 
@@ -94,15 +99,18 @@ impl Replication {
         exported: Vec<(u64, Message)>,
         step: impl FnOnce(Region, Vec<IdentityUpdate>) -> RecoveryStep,
     ) -> Result<Vec<IdentityName>, String> {
-        let (replication, sender) = (self.clone(), from.clone());
+        let replication = self.clone();
+        let sender = from.clone();
         let messages = self.world.blocking.run(move || replication.unwrap_batch(&sender, &exported)).await?;
-        let versions = messages.into_iter().filter_map(|(_, message)| match message {
-            Message::Identity(update) => Some(Arc::unwrap_or_clone(update)),
-            _ => None,
-        });
-        let versions = versions.collect();
-        let events = self.recover(step(from, versions)).await;
-        let events = events.map_err(|error| error.to_string())?;
+        let versions = messages
+            .into_iter()
+            .filter_map(|(_, message)| match message {
+                Message::Identity(update) => Some(Arc::unwrap_or_clone(update)),
+                _ => None,
+            })
+            .collect();
+
+        let events = self.recover(step(from, versions)).await.map_err(|error| error.to_string())?;
         let names = events.into_iter().filter_map(|event| match event {
             Event::IdentityMerged { update, .. } | Event::IdentityStaged { update, .. } => Some(update.name.clone()),
             _ => None,
@@ -120,9 +128,10 @@ impl Replication {
         region: &Region,
         last_received: Option<u64>,
     ) -> Result<Receipt, ServiceError> {
-        // In a probe, `after` carries the number plus one, because 0 means "do not compare".
-        let probe = Delivery::probe(last_received.map_or(0, |number| number + 1));
-        let (mut route, started) = (Route::new(region.clone()), Instant::now());
+        let probe = Delivery::probe(last_received);
+        let mut route = Route::new(region.clone());
+        let started = Instant::now();
+
         let mut receipt = self.send_delivery(&mut route, &probe).await;
         while receipt.is_err() && started.elapsed() < PROBE_RETRY_PERIOD {
             sleep(BACKOFF_MIN).await;
@@ -136,9 +145,10 @@ impl Replication {
         let state = self.group.read(ReadMode::Linearizable).await?;
         let keys: Vec<KeyRef> = state.shared_with(to).collect();
         drop(state);
+
         for keys in keys.chunks(RESEND_KEYS_MAX) {
-            let (to, keys) = (to.clone(), keys.to_vec());
-            self.log.propose_as_region(Command::ResendKeys(command::ResendKeys { to, keys })).await?;
+            let resend = command::ResendKeys { to: to.clone(), keys: keys.to_vec() };
+            self.log.propose_as_region(Command::ResendKeys(resend)).await?;
         }
         Ok(keys.len())
     }

@@ -67,10 +67,10 @@ impl Replication {
                 Some(_) | None => return true,
             }
         };
+
         for region in new_regions {
-            if let Err(error) =
-                self.log.propose_as_region(Command::ShareIdentities(command::ShareIdentities { with: region })).await
-            {
+            let share = Command::ShareIdentities(command::ShareIdentities { with: region });
+            if let Err(error) = self.log.propose_as_region(share).await {
                 tracing::debug!(%error, "cannot replicate identities (accounts, users and roles) to another Region");
                 return false;
             }
@@ -80,15 +80,17 @@ impl Replication {
 
     /// Refreshes the other Regions' addresses and discovers new Regions. Returns all known other Regions.
     pub async fn look_up_remote_regions(self: &Arc<Self>) -> Vec<Region> {
-        let (replication, lookup_replication) = (self.clone(), self.clone());
+        let replication = self.clone();
+        let lookup_replication = self.clone();
         let look_up = move || lookup_replication.couriers.lookup.as_ref()?();
         // Hold the lock in a separate task, to avoid a deadlock: `supervise_couriers` calls this too, and while it
         // waits for the lock, it does not poll the couriers, one of which may hold the lock.
-        let discovered = spawn(async move {
+        let lookup_task = spawn(async move {
             let _one_at_a_time = replication.couriers.lookup_lock.lock().await;
             replication.world.blocking.run(look_up).await
         });
-        let discovered = discovered.await.ok().flatten();
+        let discovered = lookup_task.await.ok().flatten();
+
         if let Some(DiscoveredRegions { addresses, pinned_keys: pinned }) = discovered {
             self.group.set_remote_regions(&addresses);
             self.couriers.pinned_keys.send_if_modified(|known| {
@@ -125,9 +127,11 @@ impl Replication {
         let group = &self.group;
         // A newly pinned key signals a new Region.
         let mut pinned_keys = self.couriers.pinned_keys.subscribe();
-        let (mut outbox, mut leader) = (group.outbox_changed(), group.leader());
+        let mut outbox = group.outbox_changed();
+        let mut leader = group.leader();
         let mut regions_with_courier = BTreeSet::new();
         let mut couriers = FuturesUnordered::new();
+
         loop {
             pinned_keys.borrow_and_update();
             for to in group.remote_regions() {
@@ -135,6 +139,7 @@ impl Replication {
                     couriers.push(self.deliver_forever(Route::new(to)));
                 }
             }
+
             outbox.borrow_and_update();
             leader.borrow_and_update();
             let sharing_failed = group.is_leader() && !self.share_identities_with_new_regions().await;
@@ -144,6 +149,7 @@ impl Replication {
                     continue;
                 }
             }
+
             let retry =
                 async { if sharing_failed { sleep(SHARE_RETRY_INTERVAL).await } else { std::future::pending().await } };
             let changed = tokio::select! {
@@ -164,7 +170,6 @@ impl Replication {
     /// before this one.
     fn has_messages_without_courier(&self, regions_with_courier: &BTreeSet<Region>) -> bool {
         let state = self.group.state();
-        let mut regions = state.peer_regions();
-        regions.any(|to| !regions_with_courier.contains(to) && state.outbox(to).next().is_some())
+        state.peer_regions().any(|to| !regions_with_courier.contains(to) && state.outbox(to).next().is_some())
     }
 }

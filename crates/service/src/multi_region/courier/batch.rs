@@ -52,8 +52,7 @@ pub(super) fn bytes_of(message: &Message) -> usize {
 }
 
 pub(super) fn bytes_of_imports(imports: &SharedImports) -> usize {
-    let descriptions = imports.descriptions.values();
-    descriptions.map(|text| SMALL_PART_BYTES + text.len()).sum()
+    imports.descriptions.values().map(|text| SMALL_PART_BYTES + text.len()).sum()
 }
 
 pub(super) fn bytes_of_identity(identity: &Identity) -> usize {
@@ -61,10 +60,9 @@ pub(super) fn bytes_of_identity(identity: &Identity) -> usize {
     let policies_bytes = |policies: &BTreeMap<String, StoredPolicy>| -> usize {
         policies.values().map(|each| SMALL_PART_BYTES + policy_bytes(each)).sum()
     };
-    let tags_bytes = |tags: &BTreeMap<String, String>| -> usize {
-        let tags = tags.iter();
-        tags.map(|(name, value)| name.len() + value.len()).sum()
-    };
+    let tags_bytes =
+        |tags: &BTreeMap<String, String>| -> usize { tags.iter().map(|(name, value)| name.len() + value.len()).sum() };
+
     let policies_and_tags = match identity {
         Identity::Account(_) | Identity::SessionKey(_) => 0,
         Identity::Group(group) => policies_bytes(&group.policies),
@@ -82,6 +80,7 @@ pub(super) fn bytes_of_identity(identity: &Identity) -> usize {
             policies_bytes(&role.policies) + boundary + policy_bytes(&role.trust) + tags_bytes(&role.tags)
         }
     };
+
     SMALL_PART_BYTES + SMALL_PART_BYTES * identity.access_keys().len() + policies_and_tags
 }
 
@@ -89,15 +88,14 @@ pub(super) fn bytes_of_identity(identity: &Identity) -> usize {
 /// initial settings of new replicas.
 pub(super) fn bytes_of_record(record: &FamilyRecord) -> usize {
     let entry_bytes = |entry: &keyrum_state::RosterEntry| {
-        let initial = entry.initial_settings.as_deref();
-        let initial = initial.map_or(0, |initial| {
-            let tags = initial.tags.iter();
-            let tags: usize = tags.map(|(name, value)| name.len() + value.len()).sum();
+        let initial = entry.initial_settings.as_deref().map_or(0, |initial| {
+            let tags: usize = initial.tags.iter().map(|(name, value)| name.len() + value.len()).sum();
             let policy = initial.policy.as_deref().map_or(0, str::len);
             initial.description.len() + policy + tags
         });
         SMALL_PART_BYTES + MATERIAL_ID_BYTES * entry.confirmed.len() + initial
     };
+
     let roster: usize = record.roster.values().map(entry_bytes).sum();
     SMALL_PART_BYTES + roster + MATERIAL_ID_BYTES * record.materials.len()
 }

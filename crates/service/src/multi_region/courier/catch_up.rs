@@ -31,6 +31,7 @@ impl CatchUp {
         if backlog.last <= received || !state.has(Feature::AtomicIdentities) || planted::is(Bug::IdentitiesReordered) {
             return None;
         }
+
         let messages = state
             .outbox_after(to, received)
             .filter(|(_, message)| matches!(***message, Message::Identity(_)))

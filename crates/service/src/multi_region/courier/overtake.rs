@@ -36,6 +36,7 @@ impl Replication {
         let Some((first_number, first)) = rest.first() else {
             return Ok(());
         };
+
         // A key that is postponed for the first time moves alone, behind the keys whose delays end earlier. Afterwards
         // the postponed keys move together, so they do not keep overtaking each other.
         let new_key = first.key().filter(|key| route.postponed_keys.insert(*key));
@@ -48,6 +49,7 @@ impl Replication {
             let postponed = state.deferrable(&route.to, through, |_, message| message.key().is_some_and(moves));
             (postponed, self.faults.held_messages(&state, &route.to, through))
         };
+
         let is_deferred =
             postponed.first() == Some(first_number) && self.defer_if_blocking(&route.to, postponed, &held).await?;
         if !is_deferred {
@@ -70,11 +72,11 @@ impl Replication {
             let mut later = state.outbox_after(to, *first);
             state.has(Feature::MessageDeferral) && later.any(|(number, _)| is_ready(number))
         });
+
         if is_blocking {
             numbers.truncate(MESSAGES_MAX);
-            let to = to.clone();
-            let deferred = self.log.propose_as_region(Command::DeferMessages(command::DeferMessages { to, numbers }));
-            deferred.await.map_err(|error| error.to_string())?;
+            let defer = Command::DeferMessages(command::DeferMessages { to: to.clone(), numbers });
+            self.log.propose_as_region(defer).await.map_err(|error| error.to_string())?;
         }
         Ok(is_blocking)
     }

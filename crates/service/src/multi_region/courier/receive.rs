@@ -47,16 +47,17 @@ impl Replication {
     /// message that this Region has, or `Missing` if there is a gap before the delivery.
     async fn accept_delivery(self: &Arc<Self>, from: Region, delivery: Delivery) -> Result<Receipt, String> {
         let group = &self.group;
-        let Delivery { after, mut messages, backlog } = delivery;
         if group.state().is_removed(&from) {
             return Err(Refusal::RegionRemoved { region: from }.to_string());
         }
-        if !messages.is_empty() && self.backups.are_deliveries_paused() {
+        if delivery.messages.is_empty() {
+            return self.respond_to_probe(&from, delivery.reported_cursor()).await;
+        }
+        if self.backups.are_deliveries_paused() {
             return Err("deliveries are paused for a moment, while a backup begins".to_owned());
         }
-        if messages.is_empty() {
-            return self.respond_to_probe(&from, after).await;
-        }
+        let Delivery { after, mut messages, backlog } = delivery;
+
         // Messages that this node has applied are committed, so they need not be proposed again.
         let mut cursor = group.state().channel(&from).cursor;
         if after > cursor {
@@ -69,15 +70,16 @@ impl Replication {
         if !self.world.switches().is_off(Mechanism::ExactlyOnce) {
             messages.retain(|(number, _)| *number > cursor);
         }
+
         let cursor = if self.faults.hold().duration.is_zero() || messages.is_empty() {
             cursor
         } else {
             self.hold_back(&from, after, &mut messages).await?
         };
-        let Some((last_number, _)) = messages.last() else {
+        let Some(&(last_number, _)) = messages.last() else {
             return Ok(Receipt::Committed(cursor));
         };
-        let last_number = *last_number;
+
         // Nodes with an older binary could not decode a message above the feature level, the version that all nodes
         // support. The sender retries later.
         let level = self.latest_feature_level().await?;
@@ -87,13 +89,14 @@ impl Replication {
                 self.group.region()
             ));
         }
+
         // Re-encrypt the messages' secrets under this Region's domain key, and commit the messages.
         let replication = self.clone();
         let sender = from.clone();
         let unwrap = move || replication.unwrap_batch(&sender, &messages);
         let messages = self.world.blocking.run(unwrap).await?;
-        let deliver = command::Deliver { from, after, messages };
-        let deliver = deliver.with_backlog(backlog.filter(|_| Feature::AtomicIdentities.applies_at(level)));
+        let backlog = backlog.filter(|_| Feature::AtomicIdentities.applies_at(level));
+        let deliver = command::Deliver { from, after, messages }.with_backlog(backlog);
         match self.log.propose_as_region(deliver).await {
             Ok(events) => {
                 // Requests from the other Region count towards this Region's request quotas.
@@ -107,11 +110,10 @@ impl Replication {
 
     /// Responds to an empty delivery, a *probe*. Any response confirms that this Region has a quorum.
     ///
-    /// In a probe, `after` is the sender's own `cursor` plus one, or 0 if the sender wants no comparison. The response
-    /// is `Missing` if the sender has lost messages that it had acknowledged.
-    async fn respond_to_probe(&self, from: &Region, after: u64) -> Result<Receipt, String> {
+    /// The response is `Missing` if `sender_cursor` shows that the sender has lost messages that it had acknowledged.
+    async fn respond_to_probe(&self, from: &Region, sender_cursor: Option<u64>) -> Result<Receipt, String> {
         let channel = self.latest_channel(from).await?;
-        Ok(match after.checked_sub(1) {
+        Ok(match sender_cursor {
             Some(sender_cursor) if sender_cursor < channel.delivered => Receipt::Missing(channel.delivered),
             _ => Receipt::Committed(channel.cursor),
         })
@@ -119,8 +121,7 @@ impl Replication {
 
     /// Returns this Region's message sequence numbers for another Region, from a linearizable read.
     pub(crate) async fn latest_channel(&self, peer: &Region) -> Result<Channel, String> {
-        let state = self.group.read(ReadMode::Linearizable).await;
-        let state = state.map_err(|error| error.to_string())?;
+        let state = self.group.read(ReadMode::Linearizable).await.map_err(|error| error.to_string())?;
         Ok(state.channel(peer))
     }
 
@@ -129,16 +130,16 @@ impl Replication {
         if self.group.state().feature_level() == FEATURE_LEVEL_SUPPORTED {
             return Ok(FEATURE_LEVEL_SUPPORTED);
         }
-        let state = self.group.read(ReadMode::Linearizable).await;
-        Ok(state.map_err(|error| error.to_string())?.feature_level())
+        let state = self.group.read(ReadMode::Linearizable).await.map_err(|error| error.to_string())?;
+        Ok(state.feature_level())
     }
 
     /// Truncates a delivery before the first message that the `hold_transient` setting delays to prolong a transient
     /// key state. Returns the number of the last message already received.
     async fn hold_back(&self, from: &Region, after: u64, messages: &mut Vec<(u64, Message)>) -> Result<u64, String> {
         // Read the latest state, because the sender would mistake a stale cursor for a log loss.
-        let state = self.group.read(ReadMode::Linearizable).await;
-        let state = state.map_err(|error| error.to_string())?;
+        let state = self.group.read(ReadMode::Linearizable).await.map_err(|error| error.to_string())?;
+
         let deliver = Command::Deliver(command::Deliver { from: from.clone(), after, messages: messages.clone() });
         // Hold nothing back from a delivery that would be rejected, so that the state machine rejects it.
         let now = self.world.clock.now();

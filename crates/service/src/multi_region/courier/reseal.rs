@@ -39,8 +39,8 @@ impl Wrapper<'_> {
     fn secret_wrapper(&mut self) -> Result<&SecretWrapper, String> {
         if self.secret_wrapper.is_none() {
             let entropy = &*self.secrets.world.entropy;
-            let created = self.recipient_key.wrapper(self.route, entropy);
-            self.secret_wrapper = Some(created.map_err(|error| error.to_string())?);
+            let created = self.recipient_key.wrapper(self.route, entropy).map_err(|error| error.to_string())?;
+            self.secret_wrapper = Some(created);
         }
         Ok(self.secret_wrapper.as_ref().expect("the wrapper was created above"))
     }
@@ -53,19 +53,19 @@ impl Reseal for Wrapper<'_> {
         id: MaterialId,
         sealed: &SealedMaterial,
     ) -> Result<SealedMaterial, String> {
-        let (secrets, name) = (self.secrets, key_name(key));
-        let secret = secrets.keyring().unseal(name, id, sealed);
-        let secret = secret.map_err(|error| format!("key material of {}: {error}", key.id))?;
-        let wrapping = self.secret_wrapper()?;
-        Ok(wrapping.wrap(name, id, &secret, &*secrets.world.entropy))
+        let secrets = self.secrets;
+        let name = key_name(key);
+        let secret = secrets
+            .keyring()
+            .unseal(name, id, sealed)
+            .map_err(|error| format!("key material of {}: {error}", key.id))?;
+        Ok(self.secret_wrapper()?.wrap(name, id, &secret, &*secrets.world.entropy))
     }
 
     fn reseal_identity_secret(&mut self, name: &str, sealed: &SealedMaterial) -> Result<SealedMaterial, String> {
         let secrets = self.secrets;
-        let secret = secrets.keyring().unseal_identity(name, sealed);
-        let secret = secret.map_err(|error| format!("{name}: {error}"))?;
-        let wrapping = self.secret_wrapper()?;
-        Ok(wrapping.wrap_identity(name, &secret, &*secrets.world.entropy))
+        let secret = secrets.keyring().unseal_identity(name, sealed).map_err(|error| format!("{name}: {error}"))?;
+        Ok(self.secret_wrapper()?.wrap_identity(name, &secret, &*secrets.world.entropy))
     }
 }
 
@@ -82,16 +82,17 @@ impl Reseal for Unwrapper<'_> {
         id: MaterialId,
         sealed: &SealedMaterial,
     ) -> Result<SealedMaterial, String> {
-        let (secrets, name) = (self.secrets, key_name(key));
-        let secret = self.secret_unwrapper.unwrap_material(name, id, sealed);
-        let secret = secret.map_err(|error| format!("key material of {}: {error}", key.id))?;
-        let entropy = &*secrets.world.entropy;
-        Ok(secrets.keyring().seal(name, id, &secret, entropy))
+        let name = key_name(key);
+        let secret = self
+            .secret_unwrapper
+            .unwrap_material(name, id, sealed)
+            .map_err(|error| format!("key material of {}: {error}", key.id))?;
+        let entropy = &*self.secrets.world.entropy;
+        Ok(self.secrets.keyring().seal(name, id, &secret, entropy))
     }
 
     fn reseal_identity_secret(&mut self, name: &str, sealed: &SealedMaterial) -> Result<SealedMaterial, String> {
-        let secret = self.secret_unwrapper.unwrap_identity(name, sealed);
-        let secret = secret.map_err(|error| format!("{name}: {error}"))?;
+        let secret = self.secret_unwrapper.unwrap_identity(name, sealed).map_err(|error| format!("{name}: {error}"))?;
         let entropy = &*self.secrets.world.entropy;
         Ok(self.secrets.keyring().seal_identity(name, &secret, entropy))
     }
@@ -114,14 +115,14 @@ impl Replication {
     pub(crate) fn wrap_batch(&self, to: &Region, batch: &[(u64, Arc<Message>)]) -> Result<Vec<(u64, Message)>, String> {
         let from = self.group.region();
         let route = RegionRoute { from, to };
-        let pinned = self.couriers.pinned_keys.borrow().get(to).copied();
-        let pinned = pinned.ok_or_else(|| {
+        let recipient_key = self.couriers.pinned_keys.borrow().get(to).copied().ok_or_else(|| {
             format!(
                 "cannot encrypt key material for {to}, because this node is \
                  not configured with that Region's public key"
             )
         })?;
-        let mut wrapper = Wrapper { secrets: &self.secrets, route, recipient_key: pinned, secret_wrapper: None };
+
+        let mut wrapper = Wrapper { secrets: &self.secrets, route, recipient_key, secret_wrapper: None };
         let mut wrapped = Vec::with_capacity(batch.len());
         for (number, message) in batch {
             wrapped.push((*number, resealed(message, &mut wrapper)?));
@@ -138,12 +139,12 @@ impl Replication {
     ) -> Result<Vec<(u64, Message)>, String> {
         let to = self.group.region();
         let route = RegionRoute { from, to };
-        let region_key = self.secrets.region_key();
-        let region_key = region_key.ok_or_else(|| {
+        let region_key = self.secrets.region_key().ok_or_else(|| {
             "this node has no Region key (the key pair that protects key material sent \
              between Regions)"
                 .to_owned()
         })?;
+
         let mut unwrapper = Unwrapper { secrets: &self.secrets, secret_unwrapper: region_key.unwrapper(route) };
         let mut unwrapped = Vec::with_capacity(messages.len());
         for (number, message) in messages {

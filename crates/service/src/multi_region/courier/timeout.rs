@@ -40,7 +40,7 @@ mod tests {
     fn only_a_slow_link_has_an_unbounded_timeout() {
         let after_losses = |round_trip_ms| {
             let round_trip = Some(Duration::from_millis(round_trip_ms));
-            let timeout = |adaptive| call_timeout(adaptive, &Delivery::probe(0), round_trip);
+            let timeout = |adaptive| call_timeout(adaptive, &Delivery::probe(None), round_trip);
             let mut adaptive = AdaptiveTimeout::default();
             for _ in 0..3 {
                 adaptive.record_timeout(timeout(adaptive));

@@ -42,6 +42,7 @@ impl Replication {
         if route.is_verified || group.remote_regions().len() <= CONNECTED_REGIONS_MAX {
             return None;
         }
+
         let mut outbox = group.outbox_changed();
         let mut permit = pin!(self.couriers.check_permits.acquire());
         while self.is_unused(&route.to) {
