@@ -233,13 +233,16 @@ impl Scheduler {
     /// Proposes scheduled work when it is due, if this node leads, and evicts unusable material from the cache.
     async fn run_scheduler(&self) {
         let group = &self.group;
-        let (mut applied, mut leader) = (group.applied(), group.leader());
+        let mut applied = group.applied();
+        let mut leader = group.leader();
         let mut faults = self.faults.fault_changes();
         let mut evict_at = Instant::now();
         let mut was_suspended = false;
+
         loop {
             applied.borrow_and_update();
             leader.borrow_and_update();
+
             // Scan the cache if that is due. Otherwise wake up for it later, so that it is also scanned after the last
             // change. `wait_ms` is the time until the next wake-up, and `None` means that only a change wakes the loop.
             let mut wait_ms = if Instant::now() >= evict_at {
@@ -249,6 +252,7 @@ impl Scheduler {
             } else {
                 (self.secrets.materials().len() > 0).then_some(EVICTION_INTERVAL_MS)
             };
+
             let is_suspended = group.is_leader() && group.unconfirmed_clock_jump().is_some();
             if is_suspended && !was_suspended {
                 tracing::warn!(region = %self.group.region(), "the system clock is more than a day ahead of the Region's clock, and \
@@ -256,6 +260,7 @@ impl Scheduler {
                     system clock, or run `keyrum clock accept REGION` if it is right");
             }
             was_suspended = is_suspended;
+
             // Unless it is suspended, the leader proposes the due work and computes when to check again.
             if is_suspended {
                 wait_ms = Some(RETRY_MS);
@@ -265,6 +270,7 @@ impl Scheduler {
                     // iteration retries it.
                     let _ = self.log.propose_as_region(Command::Tick(command::Tick)).await;
                 }
+
                 // Do not hold a view of the state while sleeping, because it would keep deleted data in memory.
                 let due = due_in_ms(&group.state(), self.world.clock.now());
                 let next_poll_ms = match due {
@@ -285,6 +291,7 @@ impl Scheduler {
             if group.is_leader() && self.complete_released_rotations().await.is_err() {
                 wait_ms = Some(RETRY_MS);
             }
+
             // Sleep until an entry is applied, the leader or the faults change, or `wait_ms` has passed.
             sleep(Duration::from_millis(POLL_MS_MIN)).await;
             let later = async {
@@ -326,11 +333,14 @@ impl Scheduler {
             rotations_in_ms: rotations.map(|(_, due)| due.0.saturating_sub(now.0)),
             ..ClockOutlook::default()
         };
+
         for region in state.peer_regions() {
-            let (sent, received) = (self.faults.deliverable_through(&state, region), state.channel(region).cursor);
+            let sent = self.faults.deliverable_through(&state, region);
+            let received = state.channel(region).cursor;
             outlook.sent.insert(region.clone(), sent);
             outlook.received.insert(region.clone(), received);
         }
+
         if let Some(since_ms) = query.rotations_since_ms {
             let counts = |kind, at: UnixMillis| kind == RotationKind::Automatic && at.0 > since_ms;
             for rotation in state.own_rotations() {
@@ -416,6 +426,7 @@ impl Scheduler {
         // Without this lock, two concurrent calls on this node would propose the same work.
         let _guard = self.due_work_lock.lock().await;
         let started = Instant::now();
+
         let (has_deletions, rotations, has_multi_region_keys) = {
             let state = self.group.state();
             let time = state.region_time(self.world.clock.now());
@@ -424,6 +435,7 @@ impl Scheduler {
             let has_multi_region_keys = due.iter().any(|(key, _)| state.family(*key).is_some());
             (has_deletions, due, has_multi_region_keys)
         };
+
         let mut event_count = 0;
         if has_deletions {
             event_count += self.log.propose_as_region(Command::Tick(command::Tick)).await?.len();
@@ -434,6 +446,7 @@ impl Scheduler {
             let command = Command::RotateKeys(command::RotateKeys { rotations });
             event_count += self.log.propose_as_region(command).await?.len();
         }
+
         // The last batch needs no pause, which would slow down every step of a long clock advance.
         let now = self.world.clock.now();
         if has_multi_region_keys && due_in_ms(&self.group.state(), now) == Some(0) {

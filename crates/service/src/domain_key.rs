@@ -106,12 +106,12 @@ impl DomainKeyRotation {
     /// Returns the status of the domain key, from a linearizable read.
     pub async fn domain_key_status(&self) -> Result<DomainKeyStatus, DomainKeyError> {
         let group = &self.group;
-        let state = group.read(ReadMode::Linearizable).await;
-        let state = state.map_err(ServiceError::from)?;
-        let (keyring, members) = (self.secrets.keyring(), group.members());
+        let state = group.read(ReadMode::Linearizable).await.map_err(ServiceError::from)?;
+        let keyring = self.secrets.keyring();
+        let members = group.members();
         let keys = self.secrets.domain_keys().clone();
-        let stored = self.world.blocking.run(move || keys.stored_versions()).await;
-        let stored = stored.unwrap_or_default();
+        let stored = self.world.blocking.run(move || keys.stored_versions()).await.unwrap_or_default();
+
         let mut versions: Vec<_> = state
             .domain_key_versions()
             .map(|(version, record)| DomainKeyVersionStatus {
@@ -131,6 +131,7 @@ impl DomainKeyRotation {
                 in_file: stored.get(&version) == Some(&record.fingerprint),
             })
             .collect();
+
         // The domain key has never been rotated, so the log does not record its only version.
         if versions.is_empty() {
             versions.push(DomainKeyVersionStatus {
@@ -143,6 +144,7 @@ impl DomainKeyRotation {
                 in_file: stored.contains_key(&FIRST_DOMAIN_KEY_VERSION),
             });
         }
+
         Ok(DomainKeyStatus {
             fingerprint: keyring.fingerprint(),
             active_version: state.active_domain_key_version(),
@@ -197,16 +199,19 @@ impl DomainKeyRotation {
     /// Runs `sync_domain_key` after each applied entry or leader change, and retries on a timer while work remains.
     async fn follow_domain_key(&self) {
         let group = &self.group;
-        let (mut applied, mut leader) = (group.applied(), group.leader());
+        let mut applied = group.applied();
+        let mut leader = group.leader();
         let mut last_reason = String::new();
+
         loop {
             applied.borrow_and_update();
             leader.borrow_and_update();
             let result = self.sync_domain_key().await;
             group.report_not_ready(Cause::DomainKey, self.secrets.missing_version());
             let is_synced = result.as_ref().is_ok_and(|is_synced| *is_synced);
-            let reason = result.err().unwrap_or_default();
+
             // Log each problem only once, however long it lasts.
+            let reason = result.err().unwrap_or_default();
             if !reason.is_empty() && reason != last_reason {
                 tracing::warn!(
                     reason,
@@ -214,6 +219,7 @@ impl DomainKeyRotation {
                 );
             }
             last_reason = reason;
+
             sleep(POLL_PAUSE).await;
             let wake_up =
                 async { if is_synced { self.secrets.watch_key_files().await } else { sleep(RETRY_INTERVAL).await } };
@@ -236,6 +242,7 @@ impl DomainKeyRotation {
             // Report the problem immediately, because the following steps may take a while.
             self.secrets.set_domain_key_problem(problem.clone());
         }
+
         let state = self.group.state();
         // The domain key has never been rotated, so the log requires nothing.
         if state.domain_key_versions().next().is_none() {
@@ -246,6 +253,7 @@ impl DomainKeyRotation {
         let active_version = state.active_domain_key_version();
         // Do not hold a view of the state while waiting, because it would keep deleted data in memory.
         drop(state);
+
         // Obtain every version that has not been destroyed.
         for (version, record) in &versions {
             if record.stage != DomainKeyStage::Destroyed
@@ -257,12 +265,15 @@ impl DomainKeyRotation {
             }
         }
         self.secrets.set_domain_key_problem(problem);
-        let node = self.group.node();
+
         self.secrets.keyring().activate(active_version);
+
         // Do this node's part for each version's stage: confirm that it has an announced version, confirm that its log
         // no longer needs a withdrawn one, and delete a destroyed one.
+        let node = self.group.node();
         for (version, record) in &versions {
-            let (version, confirmed) = (*version, record.confirmed.contains(&node));
+            let version = *version;
+            let confirmed = record.confirmed.contains(&node);
             let confirm = |confirmation| {
                 Command::ConfirmDomainKey(command::ConfirmDomainKey {
                     version,
@@ -276,8 +287,7 @@ impl DomainKeyRotation {
                     self.propose_rotation_step(confirm(DomainKeyConfirmation::Held)).await?;
                 }
                 DomainKeyStage::Withdrawn if !confirmed => {
-                    let compacted = self.group.snapshot_and_purge_log().await;
-                    compacted.map_err(|StopReason(reason)| reason)?;
+                    self.group.snapshot_and_purge_log().await.map_err(|StopReason(reason)| reason)?;
                     self.propose_rotation_step(confirm(DomainKeyConfirmation::Unneeded)).await?;
                 }
                 DomainKeyStage::Destroyed => self.secrets.destroy_version(version).await?,
@@ -287,6 +297,7 @@ impl DomainKeyRotation {
                 | DomainKeyStage::Withdrawn => {}
             }
         }
+
         if self.group.is_leader() {
             self.advance_versions_as_leader().await
         } else {
@@ -306,51 +317,50 @@ impl DomainKeyRotation {
     /// Advances the versions that every node has confirmed, and reseals the secrets that are under old versions. Only
     /// the leader calls this. Returns the result of `reseal_remaining`.
     async fn advance_versions_as_leader(&self) -> Result<bool, String> {
-        let group = &self.group;
-        let (state, members) = (group.state(), group.members());
+        let state = self.group.state();
+        let members = self.group.members();
         let versions: Vec<_> = state
             .domain_key_versions()
             .filter(|(_, record)| members.is_subset(&record.confirmed))
             .map(|(version, record)| (version, record.stage))
             .collect();
         drop(state);
+
         for (version, stage) in versions {
             let members = members.clone();
             match stage {
                 DomainKeyStage::Announced => {
-                    self.propose_rotation_step(Command::ActivateDomainKey(command::ActivateDomainKey {
-                        version,
-                        members,
-                    }))
-                    .await?;
+                    let activate = command::ActivateDomainKey { version, members };
+                    self.propose_rotation_step(Command::ActivateDomainKey(activate)).await?;
                 }
                 DomainKeyStage::Withdrawn => {
-                    self.propose_rotation_step(Command::DestroyDomainKey(command::DestroyDomainKey {
-                        version,
-                        members,
-                    }))
-                    .await?;
+                    let destroy = command::DestroyDomainKey { version, members };
+                    self.propose_rotation_step(Command::DestroyDomainKey(destroy)).await?;
                 }
                 DomainKeyStage::Active | DomainKeyStage::Retired { .. } | DomainKeyStage::Destroyed => {}
             }
         }
+
         self.reseal_remaining().await
     }
 
     /// Reseals every secret that is not under the active version. Returns whether this node has nothing left to reseal.
     async fn reseal_remaining(&self) -> Result<bool, String> {
-        let (mut resume_after, mut failed) = (None, BTreeMap::new());
+        let mut resume_after = None;
+        let mut failed = BTreeMap::new();
         loop {
             let state = self.group.state();
             let version = state.active_domain_key_version();
             if !self.secrets.keyring().activate(version) {
                 return Ok(false);
             }
+
             let secrets = self.secrets.clone();
             let skipped: BTreeSet<SecretLocation> = failed.keys().cloned().collect();
             let build_batch = move || secrets.reseal_batch(&state, version, resume_after, &skipped);
             let batch = self.world.blocking.run(build_batch).await;
             failed.extend(batch.failed);
+
             if batch.resealed.is_empty() {
                 if resume_after.take().is_some() {
                     // Scan again from the start, because secrets may have appeared in the part that was already
@@ -366,6 +376,7 @@ impl DomainKeyRotation {
                     )),
                 };
             }
+
             resume_after = batch.last.or(resume_after);
             let reseal = Command::ResealSecrets(command::ResealSecrets { resealed: batch.resealed });
             self.propose_rotation_step(reseal).await?;

@@ -216,6 +216,8 @@ impl Service {
         if !settings.test_clock {
             group.guard_clock();
         }
+
+        // Create each part after the parts that it uses.
         let (region_key, couriers) = match remote_regions {
             Some(config) => (Some(config.region_key), Couriers::new(Some(config.lookup), config.pinned_keys)),
             None => (None, Couriers::new(None, Default::default())),
@@ -231,6 +233,7 @@ impl Service {
         let key_stores = KeyStoreClients::new(&group, &world, &settings, &log);
         let uses = UseRecorder::new(&world, &log);
         let scheduler = Scheduler::new(&group, &world, &settings, &log, &replication, &uses);
+
         let inner = Arc::new(Inner {
             group,
             world,
@@ -247,6 +250,7 @@ impl Service {
             uses,
             scheduler,
         });
+
         let receiver = DeliveryReceiver(Arc::downgrade(&inner));
         inner.group.set_receiver(Arc::new(receiver));
         Self { inner }

@@ -52,8 +52,8 @@ impl LogClient {
         self.read_with_mode(ctx, ctx.mode).await
     }
 
-    /// Returns the state on which a write makes the checks that precede its command. Whatever the read mode is, only the
-    /// `lag` fault makes it stale.
+    /// Returns the state on which a write makes the checks that precede its command. Whatever the read mode is, only
+    /// the `lag` fault makes it stale.
     pub(crate) async fn read_for_write(&self, ctx: &RequestContext) -> Result<Arc<State>, ServiceError> {
         match self.faults.lagging_state(ctx.mode) {
             Some(state) => Ok(state),
@@ -114,12 +114,14 @@ impl LogClient {
         if ctx.dry_run {
             return Err(Box::pin(self.dry_run_on_latest(ctx, &command)).await);
         }
+
         if let Some(feature) = feature_gate::required_by(&command) {
             Box::pin(self.require_feature(feature)).await?;
         }
         if self.enforcement == Enforcement::AllAccounts {
             Box::pin(self.require_feature(Feature::Enforcement)).await?;
         }
+
         let caller = self.caller_for_log(ctx);
         if let Some(stale) = self.faults.stale_state(ctx.mode) {
             Box::pin(self.faults.check_visible(&stale, &caller, &command)).await?;
@@ -127,6 +129,7 @@ impl LogClient {
         if self.world.switches().is_off(Mechanism::LogAuthorization) {
             self.authorize_locally(&caller, &command)?;
         }
+
         let has_audit_details = caller.details.audit.is_some();
         let (index, events) = self.propose_for(Some(caller), command).await?;
         if has_audit_details && !events.is_empty() {
@@ -175,6 +178,7 @@ impl LogClient {
     ) -> Result<(LogIndex, Vec<Event>), ServiceError> {
         let group = &self.group;
         let now = self.world.clock.now();
+
         // During a domain key rotation, a secret that was sealed a moment ago may be rejected. Keep a copy of the
         // command for a retry if it contains secrets and the domain key has ever been rotated.
         let state = group.state();
@@ -189,6 +193,7 @@ impl LogClient {
         let retry = may_need_resealing.then(|| Box::new((caller.clone(), command.clone())));
         // Keep the command's policies, so that an error can point to a position in them.
         let policies = PolicyTexts::of(&command);
+
         let mut applied = group.propose(caller, now, command).await?;
         if let (&Err(Refusal::DomainKeyRetired { active_version, .. }), Some(retry)) = (&applied.outcome, retry) {
             let resealed = Box::pin(async move {
@@ -202,6 +207,7 @@ impl LogClient {
             });
             applied = resealed.await?;
         }
+
         note_entry(&applied);
         match applied.outcome {
             Ok(events) => Ok((applied.index, events)),

@@ -52,7 +52,8 @@ pub struct KeySeed {
     pub settings: RegionalSettings,
     /// The other Regions in which the key has a replica, each with the replica's settings.
     pub replicas: BTreeMap<Region, RegionalSettings>,
-    /// Whether the files describe only replicas of this key. If the key exists, it may then have any spec, usage and origin.
+    /// Whether the files describe only replicas of this key. If the key exists, it may then have any spec, usage and
+    /// origin.
     pub is_assumed: bool,
 }
 
@@ -225,13 +226,15 @@ impl KeySeed {
     /// Returns a warning for each way in which callers have made the key differ from its seed. Seeding does not undo
     /// such changes.
     pub fn drift_warnings(&self, state: &State) -> Vec<String> {
-        let (id, region) = (self.key.id, state.region());
+        let id = self.key.id;
+        let region = state.region();
         let Some(key) = state.key(self.key) else {
             return vec![format!(
                 "key {id} was not created in {region}, because the multi-Region key still exists in another Region and \
                  cannot be replicated to {region} now"
             )];
         };
+
         let mut warnings = Vec::new();
         let has_seeded_material = *region == self.region && !self.materials.is_empty();
         if has_seeded_material && has_unused_material_tag(key) {
@@ -245,6 +248,7 @@ impl KeySeed {
                  not restore it; import the material again to use the key"
             ));
         }
+
         warnings.extend(self.aliases_in(region).iter().filter_map(|alias| {
             let target = state.alias(self.key.account, alias)?.target;
             (target != self.key).then(|| {
@@ -445,6 +449,7 @@ fn describe_difference(key: &Key, seed: &KeySeed) -> Option<String> {
     if existing != given {
         return Some(format!("its origin is {existing} instead of {given}"));
     }
+
     if has_unused_material_tag(key) {
         return None;
     }

@@ -23,7 +23,8 @@ impl Scheduler {
         Ok(())
     }
 
-    /// Completes the held rotations in this node's state that no hold covers, and waits until this node has applied that.
+    /// Completes the held rotations in this node's state that no hold covers, and waits until this node has applied
+    /// that.
     pub(super) async fn complete_released_rotations(&self) -> Result<(), ServiceError> {
         let released = self.faults.released_rotations(&self.group.state());
         for batch in released.chunks(ROTATE_KEYS_MAX) {

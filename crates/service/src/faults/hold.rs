@@ -89,6 +89,7 @@ fn ended_periods(state: &State, events: &[Event]) -> Vec<(u64, TransientPeriod)>
     // events.
     let mut number = 0;
     let mut periods = Vec::new();
+
     for event in events {
         match event {
             Event::MessageApplied { number: message_number, .. } => number = *message_number,
@@ -96,10 +97,10 @@ fn ended_periods(state: &State, events: &[Event]) -> Vec<(u64, TransientPeriod)>
                 families.insert(key.reference(), (key.state, family));
             }
             Event::FamilyChanged { key, change, family, state: new_state, .. } => {
-                let before = families.get(key).copied().or_else(|| {
-                    let known = state.key(*key).zip(state.family(*key));
-                    known.map(|(key, family)| (key.state, &**family))
-                });
+                let before = families
+                    .get(key)
+                    .copied()
+                    .or_else(|| state.key(*key).zip(state.family(*key)).map(|(key, family)| (key.state, &**family)));
                 let period = before.and_then(|before| ended_period(*key, change, before, *new_state));
                 periods.extend(period.map(|period| (number, period)));
                 families.insert(*key, (*new_state, family));

@@ -26,7 +26,8 @@ use crate::{RequestContext, ServiceError};
 const CAPTURE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl FaultEffects {
-    /// Returns the Region's latest state, or this node's own if there is no quorum. A `lag` or `hold` fault captures it.
+    /// Returns the Region's latest state, or this node's own if there is no quorum. A `lag` or `hold` fault captures
+    /// it.
     pub async fn newest_state(&self) -> Arc<State> {
         let group = &self.group;
         let latest = timeout(CAPTURE_TIMEOUT, group.read(ReadMode::Linearizable)).await;
@@ -120,16 +121,15 @@ impl FaultEffects {
                 Err(refusal) => return Err(self.stale_rejection(refusal)),
             }
         }
+
         // In the stale state, a hidden user or role looks like a name that was never seen, which would be accepted.
         let named = principals_of(command);
         if named.is_empty() {
             return Ok(());
         }
         let newest = self.newest_state().await;
-        let is_hidden = |arn: &String| {
-            let id = newest.principal_id(arn);
-            id.is_some_and(|id| !stale.principal_exists(&id, self.enforcement))
-        };
+        let is_hidden =
+            |arn: &String| newest.principal_id(arn).is_some_and(|id| !stale.principal_exists(&id, self.enforcement));
         match (named.into_iter().find(is_hidden), command) {
             (None, _) => Ok(()),
             (Some(arn), Command::CreateGrant(_)) => Err(self.stale_rejection(Refusal::NoSuchPrincipal { arn })),

@@ -69,14 +69,15 @@ impl FaultEffects {
     pub async fn propagation(&self, query: &PropagationQuery) -> Result<Propagation, ServiceError> {
         let group = &self.group;
         let state = group.read(ReadMode::Linearizable).await?;
+
         if let Some((to, last_number)) = &query.release {
             self.release(to, *last_number);
         }
         if query.reveal && self.test_clock {
             group.end_propagation_delay();
-            let settled_at = &self.hold.settled_at_ms;
-            settled_at.fetch_max(state.clock().0, Ordering::Relaxed);
+            self.hold.settled_at_ms.fetch_max(state.clock().0, Ordering::Relaxed);
         }
+
         let channel = |peer: &Region| {
             let committed = query.committed.get(peer).copied().unwrap_or(0);
             (peer.clone(), self.channel_progress(&state, peer, committed))

@@ -129,7 +129,8 @@ impl IdentityManager {
     /// effect. If there is no response and this Region knows of no identities, it asks the other Regions whether any
     /// exist.
     async fn has_received_identities(&self) -> bool {
-        let (group, home) = (&self.group, self.identity_home());
+        let group = &self.group;
+        let home = self.identity_home();
         match self.query_progress(&home).await {
             Some(IdentityProgress::NoneDeclared) => return true,
             Some(IdentityProgress::NotSent) => return false,
@@ -145,6 +146,7 @@ impl IdentityManager {
             }
             None => {}
         }
+
         // A cluster without identities can grow while its home Region is down. Proceed if no other Region reports
         // identities. Unless this is the home Region, at least one of them must respond.
         let mut others = group.remote_regions();

@@ -169,6 +169,7 @@ impl IdentityManager {
         if !matches!(found, Err(CredentialError::Unknown)) {
             return found;
         }
+
         let claimed = ClaimedName::AccessKey {
             id: access_key,
             has_token: token.is_some(),

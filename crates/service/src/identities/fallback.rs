@@ -1,8 +1,8 @@
 //! Applies the rule for falling back to a root user ([`State::fallback`]) to the roles that requests name.
 //!
-//! The rule is only as good as the state that it sees. A request's own view may be stale on purpose, and a Region may have
-//! missed new roles while it was down, in an outage, or through a log loss. A role falls back only once the node has the
-//! newest identities that it can get.
+//! The rule is only as good as the state that it sees. A request's own view may be stale on purpose, and a Region may
+//! have missed new roles while it was down, in an outage, or through a log loss. A role falls back only once the node
+//! has the newest identities that it can get.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -170,16 +170,19 @@ impl IdentityManager {
             if home == *self.group.region() {
                 return;
             }
+
             let query = self.query_progress(&home);
             let progress = match give_up_at {
                 Some(deadline) if Instant::now() >= deadline => return,
                 Some(deadline) => timeout_at(deadline, query).await.unwrap_or(None),
                 None => query.await,
             };
+
             match progress {
                 Some(IdentityProgress::NoneDeclared) => return,
                 Some(IdentityProgress::SentThrough(last)) => {
-                    let (group, mut applied) = (&self.group, self.group.applied());
+                    let group = &self.group;
+                    let mut applied = group.applied();
                     let has_arrived =
                         |_: &_| group.state().identities_applied_through(&home) >= last || self.identity_home() != home;
                     // A home Region that has lost its log may never send that number, so query it again now and then.
@@ -190,6 +193,7 @@ impl IdentityManager {
                 }
                 Some(IdentityProgress::NotSent) | None => {}
             }
+
             sleep(pause).await;
             pause = (pause * 2).min(PAUSE_MAX);
         }

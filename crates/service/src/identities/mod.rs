@@ -239,6 +239,7 @@ impl IdentityManager {
         mut change: impl FnMut(Option<&Identity>) -> Result<Option<Identity>, IdentityError>,
     ) -> Result<bool, IdentityError> {
         self.wait_until_identities_writable().await?;
+
         for _ in 0..ATTEMPTS_MAX {
             let state = self.log.latest_identities().await?;
             let current = state.identity(name);
@@ -247,6 +248,7 @@ impl IdentityManager {
                 return Ok(false);
             };
             drop(state);
+
             self.ensure_session_key().await?;
             let put = Command::PutIdentity(command::PutIdentity { identity, expected });
             match self.propose_change(put).await {
@@ -365,6 +367,7 @@ impl IdentityManager {
                     return Err(IdentityError::CannotHave { name: owner.clone(), what: "policies" });
                 }
             };
+
             match document {
                 Some(text) => _ = policies.insert(policy.to_owned(), StoredPolicy::from(text)),
                 None if policies.remove(policy).is_none() => {

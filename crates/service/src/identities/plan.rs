@@ -179,6 +179,7 @@ impl PlannedIdentity<'_> {
         let description = existing.and_then(|existing| existing.iam_settings()?.description.clone());
         let iam = IamSettings { description, ..IamSettings::default() };
         let boundary = |text: &Option<String>| text.as_deref().map(StoredPolicy::from);
+
         match self {
             PlannedIdentity::Account(plan) => Identity::Account(Account {
                 account: plan.account,
@@ -232,6 +233,7 @@ fn try_plan(state: &State, plan: &[PlannedIdentity<'_>], replace: bool) -> Resul
         if !replace && (existing.is_some() || was_deleted(&state, &name)) {
             continue;
         }
+
         // The trial never reads the secret or the creation time, so placeholders are enough.
         let key = |plan: &AccessKeyPlan| AccessKey {
             id: plan.id.clone(),
@@ -241,6 +243,7 @@ fn try_plan(state: &State, plan: &[PlannedIdentity<'_>], replace: bool) -> Resul
         };
         let mut keys: Vec<_> = planned.access_keys().iter().map(key).collect();
         keys.extend(planned.unplanned_keys(existing));
+
         // The placeholder for the unique ID is padded with zeros, so it cannot collide with a generated ID, which never
         // contains a 0.
         let identity = planned.to_identity(existing, keys, |prefix| format!("{prefix}{number:017}"));
@@ -299,6 +302,8 @@ impl IdentityManager {
         if plan.iter().any(|account| account.organization.is_some()) {
             self.log.wait_for_feature(Feature::Organizations).await;
         }
+
+        // Try the whole plan on a copy of the state first.
         let all = in_creation_order(plan);
         let state = self.log.latest_identities().await?;
         match try_plan(&state, &all, replace).map_err(|rejection| rejection.1) {
@@ -312,6 +317,7 @@ impl IdentityManager {
             Err(refusal) => return Err(IdentityError::PlanRejected(refusal)),
         }
         drop(state);
+
         self.applied_identities.store(0, Ordering::Relaxed);
         let mut report = IdentityReport::default();
         let (accounts, users_and_roles) = all.split_at(plan.len());
@@ -325,6 +331,7 @@ impl IdentityManager {
                 }
             }
         }
+
         // A trust policy may name an identity that comes later in the plan, so bind it only now.
         let mut roles = report.changed();
         roles.retain(|name| matches!(name, IdentityName::Role(..)));
@@ -332,6 +339,7 @@ impl IdentityManager {
             let binding = batch.iter().map(|role| self.bind_trust_policy(role));
             join_all(binding).await.into_iter().collect::<Result<(), _>>()?;
         }
+
         // A new Region waits for its identities before it serves requests. Record that it has them.
         if self.group.state().is_new_region() {
             self.replication.recover(RecoveryStep::CompleteJoin).await?;
@@ -367,6 +375,7 @@ impl IdentityManager {
         let name = planned.name();
         let state = self.log.latest_identities().await?;
         let existing = state.identity(&name).map(|record| &record.identity);
+
         if !replace {
             if was_deleted(&state, &name) {
                 return Ok(ApplyOutcome::Deleted);
@@ -380,8 +389,9 @@ impl IdentityManager {
                 });
             }
         }
-        let absent = existing.is_none();
+        let was_absent = existing.is_none();
         drop(state);
+
         let mut generated = Vec::new();
         let changed = self.change_identity(&name, |existing| {
             // This closure runs again after a conflict, so discard the secrets of an earlier attempt.
@@ -391,6 +401,7 @@ impl IdentityManager {
             {
                 return Ok(None);
             }
+
             let existing_keys = existing.map_or(&[][..], Identity::access_keys);
             let account = name.account().expect("every account, user and role belongs to an account");
             let key = |plan: &AccessKeyPlan| self.planned_key(account, plan, existing_keys, &mut generated);
@@ -398,7 +409,8 @@ impl IdentityManager {
             keys.extend(planned.unplanned_keys(existing));
             Ok(Some(planned.to_identity(existing, keys, |prefix| self.new_unique_id(prefix))))
         });
-        Ok(match (changed.await?, absent) {
+
+        Ok(match (changed.await?, was_absent) {
             (false, _) => ApplyOutcome::Unchanged,
             (true, true) => ApplyOutcome::Created(generated),
             (true, false) => ApplyOutcome::Replaced(generated),
@@ -459,6 +471,7 @@ impl IdentityManager {
                 differing.push(property);
             }
         };
+
         match (planned, existing) {
             (PlannedIdentity::Account(plan), Identity::Account(actual)) => {
                 compare("alias", plan.alias == actual.alias);
@@ -488,12 +501,13 @@ impl IdentityManager {
             }
             _ => unreachable!("an identity was looked up by its kind and name"),
         }
+
         compare("managed_policies", existing.iam_settings().is_none_or(|iam| iam.policy_arns().next().is_none()));
         compare("groups", existing.iam_settings().is_none_or(|iam| iam.groups.is_empty()));
+
         let mut same_keys = true;
         for plan in planned.access_keys() {
-            let account = planned.name().account();
-            let account = account.expect("every account, user and role belongs to an account");
+            let account = planned.name().account().expect("every account, user and role belongs to an account");
             let actual = existing.access_keys().iter().find(|key| key.id == plan.id);
             same_keys &= match actual {
                 Some(actual) => plan.active == actual.active && self.has_planned_secret(account, actual, plan)?,
@@ -501,6 +515,7 @@ impl IdentityManager {
             };
         }
         compare("access_keys", same_keys);
+
         Ok(differing)
     }
 }

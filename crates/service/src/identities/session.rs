@@ -116,6 +116,7 @@ impl Session {
             SessionPrincipal::User { name, id } => ("user", name.as_str(), id.as_str(), ""),
             SessionPrincipal::Role { name, id, session } => ("role", name.as_str(), id.as_str(), session.as_str()),
         };
+
         let head = [kind, &self.access_key, &self.secret, &account, name, id, session];
         let pairs = options.tags.iter().flat_map(|(name, value)| [name, value]);
         let mut fields: Vec<&str> = head
@@ -133,6 +134,8 @@ impl Session {
             let lists = keys.chain([arn_count]).chain(&options.policy_arns);
             fields.extend(lists.map(String::as_str));
         }
+
+        // Write the version, each field after its length, and the padding.
         let length = fields.iter().map(|field| 4 + field.len()).sum::<usize>();
         // Allocate the final size before writing the secret, so that a reallocation leaves no copy behind.
         let mut bytes = Zeroizing::new(Vec::with_capacity(1 + length + options.padding));
@@ -150,6 +153,7 @@ impl Session {
     pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (version, rest) = bytes.split_first()?;
         let mut fields = FieldReader(matches!(*version, VERSION | EXTENDED_VERSION).then_some(rest)?);
+
         let kind = fields.text()?;
         let access_key = fields.text()?.to_owned();
         let secret = Zeroizing::new(fields.text()?.to_owned());
@@ -161,6 +165,7 @@ impl Session {
             "role" => SessionPrincipal::Role { name, id, session },
             _ => return None,
         };
+
         let [issued, expires] = [fields.number()?, fields.number()?].map(UnixMillis);
         let policies = fields.list()?;
         let tags = (0..fields.number()?)
@@ -170,8 +175,10 @@ impl Session {
         if *version == EXTENDED_VERSION {
             let source_identity = fields.text()?;
             options.source_identity = (!source_identity.is_empty()).then(|| source_identity.to_owned());
-            (options.transitive_keys, options.policy_arns) = (fields.list()?, fields.list()?);
+            options.transitive_keys = fields.list()?;
+            options.policy_arns = fields.list()?;
         }
+
         options.padding = fields.0.len();
         fields.0.iter().all(|byte| *byte == 0).then_some(Self {
             access_key,

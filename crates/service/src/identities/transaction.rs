@@ -60,7 +60,10 @@ impl<'a> IamTransaction<'a> {
         resource: &str,
         conditions: &BTreeMap<String, ConditionValues<'static>>,
     ) -> Result<(), Denied> {
-        let (state, caller) = (self.state, self.caller);
+        let state = self.state;
+        let caller = self.caller;
+
+        // Read the caller's identity, groups and managed policies, so that the transaction depends on them.
         let iam = self.get(caller.identity_name()).and_then(Identity::iam_settings);
         for group in iam.into_iter().flat_map(|iam| state.groups_of(iam)) {
             self.get(IdentityName::Group(group.account, group.name.clone()));
@@ -70,6 +73,7 @@ impl<'a> IamTransaction<'a> {
                 self.get(IdentityName::Policy(account, name.to_owned()));
             }
         }
+
         let resolved = state.resolve_caller(caller).ok_or_else(|| Denied {
             principal: caller.arn.clone(),
             action: action.to_owned(),
@@ -88,6 +92,7 @@ impl<'a> IamTransaction<'a> {
             };
             decide(&request, &resolved.identity_policies(), &ResourceSide::None).map(drop)
         };
+
         // The entity is the same in every partition, so signing for another one must not evade a Deny.
         let in_own_partition =
             resource.replacen(state.region().partition(), self.manager.group.region().partition(), 1);
@@ -102,6 +107,7 @@ impl<'a> IamTransaction<'a> {
         {
             return Err(denied);
         }
+
         decide_on(resource)
     }
 
@@ -173,9 +179,12 @@ impl IdentityManager {
     ) -> Result<Result<T, E>, IdentityError> {
         let deadline = Instant::now() + WAIT_MAX;
         self.check_caller(ctx).await?;
-        let (own, region) = (self.group.region(), signed_for.unwrap_or(self.group.region()).iam_region());
+
+        let own_partition = self.group.region().partition();
+        let region = signed_for.unwrap_or(self.group.region()).iam_region();
         let caller =
-            Caller { arn: (ctx.caller.arn).replacen(own.partition(), region.partition(), 1), ..ctx.caller.clone() };
+            Caller { arn: ctx.caller.arn.replacen(own_partition, region.partition(), 1), ..ctx.caller.clone() };
+
         // Only a user's or root user's session lacks a role. It would need MFA to call IAM, and Keyrum has no MFA.
         // Source: AWS STS API Reference, GetSessionToken.
         if caller.is_declared()
@@ -184,6 +193,7 @@ impl IdentityManager {
         {
             return Err(Refusal::CredentialsInvalid.into());
         }
+
         let mut retry_guard = None;
         for _ in 0..ATTEMPTS_MAX {
             let state = self.log.read_with_mode(ctx, ReadMode::Linearizable).await?;
@@ -202,16 +212,16 @@ impl IdentityManager {
             if result.is_err() || changed.is_empty() {
                 return Ok(result);
             }
+
             self.check_home()?;
             self.check_no_outage()?;
             let has_groups = put.as_ref().is_some_and(|put| put.level() >= Feature::Groups.level());
             let feature = if has_groups { Feature::Groups } else { Feature::IamApi };
             self.log.require_feature(feature).await?;
             self.ensure_session_key().await?;
-            match self
-                .propose_change(Command::ChangeIdentities(command::ChangeIdentities { based_on, delete, put }))
-                .await
-            {
+
+            let change = Command::ChangeIdentities(command::ChangeIdentities { based_on, delete, put });
+            match self.propose_change(change).await {
                 Ok(_) => {
                     drop(retry_guard);
                     changed.push(IdentityName::SessionKey(1));
@@ -229,6 +239,7 @@ impl IdentityManager {
                 Err(error) => return Err(error.into()),
             }
         }
+
         let name = IdentityName::Account(ctx.caller.account);
         Err(IdentityError::Contended { name })
     }

@@ -103,15 +103,18 @@ impl Service {
             recipient: recipient.as_ref(),
             usage: KeyUsage::KeyAgreement,
         };
+
         let state = self.log().read_with_grant_tokens(ctx, &input.grant_tokens).await?;
         let (key, material) = key_use.check(&state, &ctx.caller)?;
         let is_supported = key.spec.key_agreement_algorithms().contains(&input.algorithm);
         check_algorithm(is_supported, input.algorithm.name(), key)?;
+
         self.begin_use(ctx, key, material)?;
         let shared_secret = self.use_private_key(key, material, |usable| usable.agree(&input.public_key)).await?;
         if input.dry_run {
             return Err(ServiceError::DryRun);
         }
+
         let shared_secret = self.recipients().secret_output(shared_secret, recipient.as_ref())?;
         self.uses().record_use(ctx, &state, key, key_use.operation);
         Ok(DeriveSharedSecretOutput {
@@ -135,14 +138,17 @@ impl Service {
             recipient: None,
             usage: KeyUsage::EncapsulateDecapsulate,
         };
+
         let state = self.log().read_with_grant_tokens(ctx, &input.grant_tokens).await?;
         let (key, material) = key_use.check(&state, &ctx.caller)?;
         let is_supported = key.spec.encapsulation_algorithms().contains(&input.algorithm);
         check_algorithm(is_supported, input.algorithm.name(), key)?;
+
         self.begin_use(ctx, key, material)?;
         if input.dry_run {
             return Err(ServiceError::DryRun);
         }
+
         let secret = self.use_key(key, material, UsableKey::encapsulate)?;
         self.uses().record_use(ctx, &state, key, key_use.operation);
         Ok(EncapsulateOutput {
@@ -165,19 +171,23 @@ impl Service {
             recipient: None,
             usage: KeyUsage::EncapsulateDecapsulate,
         };
+
         let state = self.log().read_with_grant_tokens(ctx, &input.grant_tokens).await?;
         let (key, material) = key_use.check(&state, &ctx.caller)?;
         let is_supported = key.spec.encapsulation_algorithms().contains(&input.algorithm);
         check_algorithm(is_supported, input.algorithm.name(), key)?;
-        let (spec, bytes) = (key.spec, input.ciphertext.len());
+        let spec = key.spec;
+        let bytes = input.ciphertext.len();
         if let Some(expected) = spec.encapsulation_bytes().filter(|length| *length != bytes) {
             return Err(ServiceError::EncapsulationLength { spec, expected, bytes });
         }
+
         self.begin_use(ctx, key, material)?;
         let shared_secret = self.use_key(key, material, |usable| usable.decapsulate(&input.ciphertext))?;
         if input.dry_run {
             return Err(ServiceError::DryRun);
         }
+
         self.uses().record_use(ctx, &state, key, key_use.operation);
         Ok(DecapsulateOutput {
             key_arn: key_arn(state.region(), key.account, key.id),

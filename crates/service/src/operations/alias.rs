@@ -114,14 +114,17 @@ fn list_aliases(
     mut markers: Markers<'_>,
 ) -> Result<Page<AliasEntry>, ServiceError> {
     let account = caller.account;
-    let key = input.key_id.as_deref();
-    let key = key.map(|key_id| resolve::key_id_or_arn(state.region(), account, key_id, AccountScope::Own));
-    let key = key.transpose()?;
+    let key = input
+        .key_id
+        .as_deref()
+        .map(|key_id| resolve::key_id_or_arn(state.region(), account, key_id, AccountScope::Own))
+        .transpose()?;
     // Aliases belong to the account, so no key policy applies.
     let _permit = permit_account(state, caller, "ListAliases", "*", &NoConditions)?;
     if let Some(key) = key.filter(|key| state.key(*key).is_none()) {
         return Err(Refusal::NoSuchKey { key }.into());
     }
+
     // A marker holds the last alias name of the previous page, and is valid only with the same key filter.
     markers.filter = key.map(|key| key.id.to_string()).unwrap_or_default();
     let after = match markers.position(&input.page)? {
@@ -131,6 +134,7 @@ fn list_aliases(
             Some(resolve::alias_name(&name).map_err(|_| ServiceError::InvalidMarker)?)
         }
     };
+
     let entry = |name: &AliasName, alias: Option<&Alias>| AliasEntry {
         name: name.to_string(),
         arn: alias_arn(state.region(), account, name),

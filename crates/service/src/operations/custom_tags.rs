@@ -38,8 +38,8 @@ pub(crate) fn extract(
     origin: Origin,
     partition: &str,
 ) -> Result<CustomKey, ServiceError> {
-    let id = tags.iter().find(|(name, _)| name == ID);
-    let id = id.map(|(_, text)| parse_key_id(text, multi_region)).transpose()?;
+    let id = tags.iter().find(|(name, _)| name == ID).map(|(_, text)| parse_key_id(text, multi_region)).transpose()?;
+
     let mut material_values = Vec::new();
     tags.retain_mut(|(name, value)| {
         let is_material = name == MATERIAL;
@@ -48,6 +48,7 @@ pub(crate) fn extract(
         }
         !is_material
     });
+
     let material = match &material_values[..] {
         [] => None,
         [text] if matches!(origin, Origin::AwsKms | Origin::External) => Some(parse_material(text, spec, partition)?),

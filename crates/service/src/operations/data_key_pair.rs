@@ -86,6 +86,7 @@ impl Service {
             algorithm,
             context: &input.context,
         };
+
         let kms_key = destination.look_up(&state, &ctx.caller)?;
         let spec = input.spec.key_spec();
         if !input.spec.is_offered_in(state.region().partition()) {
@@ -95,30 +96,32 @@ impl Service {
         // Keys in a custom key store never support this operation. Report that even while the store is disconnected.
         let key_state = state.effective_state(kms_key);
         if kms_key.is_in_store() && matches!(key_state, KeyState::Enabled | KeyState::Unavailable) {
-            let (key, origin) = (kms_key.reference(), kms_key.origin);
-            return Err(Refusal::OriginNotForOperation { key, origin }.into());
+            return Err(Refusal::OriginNotForOperation { key: kms_key.reference(), origin: kms_key.origin }.into());
         }
         let material = destination.check_use(&state, kms_key).map_err(|error| match error {
             ServiceError::AlgorithmNotForSpec { .. } => ServiceError::DataKeyPairFromAsymmetric,
             error => error,
         })?;
+
         ctx.trace.record_key_use(kms_key, material);
         self.quotas().charge_data_key_pair(ctx, input.spec)?;
         if input.dry_run {
             return Err(ServiceError::DryRun);
         }
-        let pair = UsableKey::new(spec, &self.secrets().generate_secret(spec).await?);
-        let pair = pair.map_err(|error| {
+
+        let pair = UsableKey::new(spec, &self.secrets().generate_secret(spec).await?).map_err(|error| {
             tracing::error!(%error, "a newly generated data key pair is unusable");
             ServiceError::Internal
         })?;
         let (Some(private_key), Some(public_key)) = (pair.private_key_der(), pair.public_key_der()) else {
             return Err(ServiceError::Internal);
         };
+
         let ciphertext_origin = CiphertextOrigin::GenerateDataKey;
         let private_key_ciphertext =
             self.encrypt_locally(kms_key, material, &destination, &private_key, ciphertext_origin)?;
         let private_key = self.recipients().secret_output(private_key, recipient.as_ref())?;
+
         self.uses().record_use(ctx, &state, kms_key, operation);
         Ok(GenerateDataKeyPairOutput {
             private_key_ciphertext,

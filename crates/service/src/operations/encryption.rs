@@ -229,19 +229,23 @@ impl Service {
             algorithm: input.algorithm,
             context: &input.context,
         };
+
         let key = destination.look_up(&state, &ctx.caller)?;
         destination.check_parameters(&state, key)?;
         let material = destination.check_use(&state, key)?;
         destination.check_plaintext(key, input.plaintext.len())?;
+
         self.begin_use(ctx, key, material)?;
         let store = self.backend_key(ctx, &state, key, "Encrypt")?;
         if input.dry_run {
             return Err(ServiceError::DryRun);
         }
-        let (plaintext, key_and_material) = (&input.plaintext, (&**key, material));
-        let ciphertext = self
-            .encrypt_checked(ctx, store, key_and_material, &destination, plaintext, CiphertextOrigin::Encrypt)
-            .await?;
+
+        let key_and_material = (&**key, material);
+        let origin = CiphertextOrigin::Encrypt;
+        let ciphertext =
+            self.encrypt_checked(ctx, store, key_and_material, &destination, &input.plaintext, origin).await?;
+
         self.uses().record_use(ctx, &state, key, CryptographicOperation::Encrypt);
         let key_arn = key_arn(state.region(), key.account, key.id);
         Ok(EncryptOutput { ciphertext, key_arn, algorithm: input.algorithm })
@@ -255,6 +259,7 @@ impl Service {
         {
             return Err(ServiceError::KeyIdRequired);
         }
+
         let blob = ciphertext_of(&input.ciphertext, input.dry_run, input.ignore_ciphertext)?;
         let source = DecryptionSource {
             key_id: input.key_id.as_deref(),
@@ -269,6 +274,7 @@ impl Service {
             context: &input.context,
             blob: blob.map(|bytes| self.parse_ciphertext(ctx, bytes)),
         };
+
         let mut state = self.log().read_with_grant_tokens(ctx, &input.grant_tokens).await?;
         let mut checked = source.check(&state, &ctx.caller);
         // The ciphertext may use a key or material that this node has not applied yet, so recheck on the latest state.
@@ -278,12 +284,14 @@ impl Service {
         }
         ctx.trace.record_ciphertext_key(source.implicit_key(&state, &ctx.caller));
         let checked = checked?;
+
         self.begin_use(ctx, checked.key, checked.material)?;
         let store = self.backend_key(ctx, &state, checked.key, "Decrypt")?;
         let plaintext = self.decrypt_checked(ctx, store, &checked, &source).await?;
         if input.dry_run {
             return Err(ServiceError::DryRun);
         }
+
         let plaintext = self.recipients().secret_output(plaintext, recipient.as_ref())?;
         self.uses().record_use(ctx, &state, checked.key, CryptographicOperation::Decrypt);
         let material = reported_material_id(checked.key, checked.material);
@@ -306,9 +314,11 @@ impl Service {
         {
             return Err(ServiceError::SourceKeyIdRequired);
         }
+
         let blob = ciphertext_of(&input.ciphertext, input.dry_run, input.ignore_ciphertext)?;
         let source = input.source(blob.map(|bytes| self.parse_ciphertext(ctx, bytes)));
         let destination = input.destination();
+
         let mut state = self.log().read_with_grant_tokens(ctx, &input.grant_tokens).await?;
         let mut checked = check_re_encrypt(&state, &ctx.caller, &source, &destination);
         // The ciphertext may use a key or material that this node has not applied yet, so recheck on the latest state.
@@ -318,20 +328,24 @@ impl Service {
         }
         ctx.trace.record_ciphertext_key(source.implicit_key(&state, &ctx.caller));
         let (checked_source, destination_key, destination_material) = checked?;
+
         ctx.trace.record_key_use(checked_source.key, checked_source.material);
         ctx.trace.record_key_use(destination_key, destination_material);
         self.quotas().charge_re_encrypt(ctx, checked_source.key, destination_key)?;
         let source_store = self.backend_key(ctx, &state, checked_source.key, "ReEncrypt")?;
         let destination_store = self.backend_key(ctx, &state, destination_key, "ReEncrypt")?;
+
         let plaintext = self.decrypt_checked(ctx, source_store, &checked_source, &source).await?;
         destination.check_plaintext(destination_key, plaintext.len())?;
         if input.dry_run {
             return Err(ServiceError::DryRun);
         }
+
         let origin = CiphertextOrigin::Encrypt;
         let key_and_material = (&**destination_key, destination_material);
         let ciphertext =
             self.encrypt_checked(ctx, destination_store, key_and_material, &destination, &plaintext, origin).await?;
+
         for key in [checked_source.key, destination_key] {
             self.uses().record_use(ctx, &state, key, CryptographicOperation::ReEncrypt);
         }
@@ -389,6 +403,7 @@ impl Service {
             algorithm,
             context: &input.context,
         };
+
         let key = destination.look_up(&state, &ctx.caller)?;
         let bytes = data_key_bytes(input.number_of_bytes, input.spec)?;
         destination.check_parameters(&state, key)?;
@@ -396,15 +411,19 @@ impl Service {
             ServiceError::AlgorithmNotForSpec { .. } => ServiceError::DataKeyFromAsymmetric,
             error => error,
         })?;
+
         self.begin_use(ctx, key, material)?;
         let store = self.backend_key(ctx, &state, key, operation.name())?;
         if input.dry_run {
             return Err(ServiceError::DryRun);
         }
+
         let plaintext = self.random_bytes(bytes);
-        let (origin, key_and_material) = (CiphertextOrigin::GenerateDataKey, (&**key, material));
+        let key_and_material = (&**key, material);
+        let origin = CiphertextOrigin::GenerateDataKey;
         let ciphertext = self.encrypt_checked(ctx, store, key_and_material, &destination, &plaintext, origin).await?;
         let plaintext = self.recipients().secret_output(plaintext, recipient.as_ref())?;
+
         self.uses().record_use(ctx, &state, key, operation);
         let key_arn = key_arn(state.region(), key.account, key.id);
         Ok(GenerateDataKeyOutput {
@@ -480,10 +499,11 @@ impl Service {
                 let Some(store) = store else {
                     return decrypt_symmetric(parsed, secret, source.context);
                 };
-                let decrypted = self.decrypt_in_store(ctx, &store, parsed, source.context);
+
                 // Box this large future, so that requests without a key store do not pay for its size.
-                let inner = Box::pin(decrypted).await?;
-                let inner = parse_ciphertext(&inner)?;
+                let inner_bytes = Box::pin(self.decrypt_in_store(ctx, &store, parsed, source.context)).await?;
+                let inner = parse_ciphertext(&inner_bytes)?;
+
                 // Both layers must name the same key and material.
                 if (inner.name(), inner.material()) == (parsed.name(), parsed.material()) {
                     decrypt_symmetric(&inner, secret, source.context)

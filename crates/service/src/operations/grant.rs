@@ -135,24 +135,27 @@ impl Service {
         ctx: &RequestContext,
         input: CreateGrantInput,
     ) -> Result<CreateGrantOutput, ServiceError> {
-        let (key_id, dry_run) = (input.key_id.clone(), input.dry_run);
+        let key_id = input.key_id.clone();
+        let dry_run = input.dry_run;
         let terms = validate_terms(self.region(), input)?;
         let key = self.resolve_key_id(ctx, &key_id, AccountScope::Any)?;
         let state = self.read_latest().await?;
+
         let named_id = |terms: &_| named_grant_id(key, ctx.caller.account, terms);
         // A grant to a deleted principal of the same name may still have the ID. The unique IDs then give another one.
         let free_id = named_id(&terms).filter(|id| state.grant(key, *id).is_none());
-        let grant = free_id.or_else(|| named_id(&state.bind_grant(&terms)));
-        let grant = grant.unwrap_or_else(|| {
+        let grant = free_id.or_else(|| named_id(&state.bind_grant(&terms))).unwrap_or_else(|| {
             let mut random = [0; 32];
             self.inner.world.entropy.fill(&mut random);
             GrantId(random)
         });
+
         let command = Command::CreateGrant(command::CreateGrant { key, grant, terms: terms.clone() });
         permit_key(&state, &ctx.caller, key, "CreateGrant", &command)?;
         if dry_run {
             return Err(self.dry_run_command(ctx, &state, &command));
         }
+
         for _ in 0..CREATE_ATTEMPTS_MAX {
             let events = self.log().propose(ctx, command.clone()).await?;
             let created = events.into_iter().find_map(|event| match event {
@@ -164,8 +167,7 @@ impl Service {
                 Some(id) => Some(id),
                 None => {
                     let state = self.read_latest().await?;
-                    let existing = state.identical_grant(key, ctx.caller.account, &terms);
-                    existing.map(|grant| grant.id)
+                    state.identical_grant(key, ctx.caller.account, &terms).map(|grant| grant.id)
                 }
             };
             if let Some(id) = id {
@@ -213,6 +215,7 @@ impl Service {
                 return invalid_parameters("Must include either RetiringPrincipal or RetiringServicePrincipal.");
             }
         };
+
         let action = "ListRetirableGrants";
         let state = self.log().read(ctx).await?;
         if owner != account {
@@ -224,6 +227,7 @@ impl Service {
         };
         let _permit = permit_account(&state, &ctx.caller, action, resource, &NoConditions)?;
         check_principal_exists(&state, &principal)?;
+
         let markers = Markers {
             key: self.secrets().token_key(),
             operation: "ListRetirableGrants",
@@ -232,9 +236,12 @@ impl Service {
             // marker from a list in another order, which would skip grants here, is rejected.
             filter: format!("{principal:?} by id"),
         };
-        let after = markers.position(&input.page)?;
-        let after = after.map(|bytes| decode_grant_ref(&bytes).ok_or(ServiceError::InvalidMarker));
-        let grants = state.grants_retirable_by(&principal, after.transpose()?);
+        let after = markers
+            .position(&input.page)?
+            .map(|bytes| decode_grant_ref(&bytes).ok_or(ServiceError::InvalidMarker))
+            .transpose()?;
+
+        let grants = state.grants_retirable_by(&principal, after);
         // All accounts share a service principal, so an account sees only the grants that it issued.
         let visible = grants.filter(|grant| match principal {
             GrantPrincipal::Aws(_) => true,
@@ -262,11 +269,11 @@ impl Service {
                 return Err(ServiceError::GrantParameters { why: "Specify either GrantToken, or KeyId and GrantId." });
             }
         };
+
         let command = Command::RetireGrant(command::RetireGrant { key, grant });
         // With a token, the request reads the latest state.
         let ctx = &ctx.with_token(by_token);
-        let result = self.remove_grant(ctx, command, input.dry_run).await;
-        result.map_err(|error| match error {
+        self.remove_grant(ctx, command, input.dry_run).await.map_err(|error| match error {
             ServiceError::Refused(Refusal::NoSuchGrant { .. } | Refusal::NoSuchKey { .. }) if by_token => {
                 ServiceError::InvalidGrantToken
             }
@@ -328,27 +335,28 @@ fn list_grants(
             Some(grantee)
         }
     };
-    let service = input.grantee_service.as_deref();
-    let service = service.map(|name| service_principal(state.region(), name));
+    let service = input.grantee_service.as_deref().map(|name| service_principal(state.region(), name));
+
     let markers = Markers {
         key: token_key,
         operation: "ListGrants",
         account,
         filter: format!("{}/{}/{id:?}/{grantee:?}/{service:?}", key.account, key.id),
     };
-    let after = markers.position(&input.page)?;
-    let after = after.map(|bytes| bytes.try_into().map(GrantId));
-    let after = after.transpose().map_err(|_| ServiceError::InvalidMarker)?;
+    let after = markers
+        .position(&input.page)?
+        .map(|bytes| bytes.try_into().map(GrantId))
+        .transpose()
+        .map_err(|_| ServiceError::InvalidMarker)?;
+
     // Filtering by ID needs no scan.
     let grants: Box<dyn Iterator<Item = &Arc<Grant>>> = match id {
         Some(id) => Box::new(state.grant(key, id).into_iter()),
         None => Box::new(state.grants_on(key, after)),
     };
-    let grantee_id = input.grantee.as_ref().and_then(|arn| state.principal_id(arn));
-    let grantee_id = grantee_id.map(GrantPrincipal::Aws);
+    let grantee_id = input.grantee.as_ref().and_then(|arn| state.principal_id(arn)).map(GrantPrincipal::Aws);
     let has_requested_grantee = |grant: &&Arc<Grant>| {
-        let mut requested = grantee.iter().chain(&service);
-        requested.all(|principal| *principal == grant.terms.grantee)
+        grantee.iter().chain(&service).all(|principal| *principal == grant.terms.grantee)
             || grantee_id.as_ref() == Some(&grant.terms.grantee)
     };
     let page = markers.page(grants.filter(has_requested_grantee), limit, |grant| grant.id.0.to_vec());

@@ -109,12 +109,13 @@ impl Service {
         if ctx.dry_run {
             return Err(ServiceError::DryRun);
         }
+
         let secret = self.secrets().generate_secret(spec.key_spec()).await?;
         // Read the time only now, because generating an RSA key pair is slow.
         let now = self.inner.world.clock.now();
-        let valid_to = self.inner.group.state().region_time(now);
-        let valid_to = valid_to.plus_days(TOKEN_DAYS);
+        let valid_to = self.inner.group.state().region_time(now).plus_days(TOKEN_DAYS);
         let pair = ImportKeyPair::new(spec, algorithm, valid_to, secret);
+
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
         let entropy = &*self.inner.world.entropy;
         Ok(GetParametersForImportOutput {
@@ -137,6 +138,7 @@ impl Service {
     ) -> Result<ImportedKeyMaterialOutput, ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
         let state = self.log().read_for_write(ctx).await?;
+
         // An error in the expiration is reported below, after the authorization and origin checks, which take
         // precedence.
         let expires = parse_expiration(input.model, input.valid_to);
@@ -146,6 +148,7 @@ impl Service {
             expires: expires.as_ref().ok().copied().flatten(),
             description: input.description,
         };
+
         let target = permit_key(&state, &ctx.caller, key, "ImportKeyMaterial", &terms)?;
         check_external_origin(target.key())?;
         expires?;
@@ -154,12 +157,14 @@ impl Service {
         let spec = target.key().spec;
         // Do not hold a view of the state while waiting.
         drop(state);
+
         let pair = ImportKeyPair::from_token(self.secrets().keyring(), key_name(key), &input.token)
             .ok_or(ServiceError::InvalidImportToken)?;
         if pair.valid_until <= now {
             return Err(ServiceError::ExpiredImportToken);
         }
         let secret = self.unwrap_material(pair, input.wrapped, spec).await?;
+
         let material = self.secrets().seal_material(key, &secret);
         let id = material.id;
         let command = Command::ImportKeyMaterial(command::ImportKeyMaterial { key, material, terms });
@@ -197,6 +202,7 @@ impl Service {
         let command = Command::DeleteImportedKeyMaterial(command::DeleteImportedKeyMaterial { key, material });
         let events = self.log().propose(ctx, command).await?;
         self.secrets().materials().evict_key(key);
+
         // Report the deleted version. If it was already deleted, report the requested one, or else the current one.
         let deleted = events.iter().find_map(|event| match event {
             Event::KeyMaterialDeleted { material, .. } => Some(*material),

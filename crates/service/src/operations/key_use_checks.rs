@@ -331,6 +331,7 @@ impl<'a> DecryptionSource<'a> {
             return Err(ServiceError::InvalidContext);
         }
         state_check?;
+
         let (material, ciphertext) = if self.expects_symmetric(key) {
             let parsed = blob.parsed?;
             check_encryption_algorithm(self.algorithm, key)?;

@@ -138,17 +138,19 @@ impl Service {
     ) -> Result<KeyMetadata, ServiceError> {
         let kind = kind_of_new_key(&input, self.region())?;
         let account = ctx.caller.account;
+
         // In a test cluster, special tags can choose the key's ID and material.
         let mut custom = CustomKey::default();
         if self.inner.custom_tags {
-            let (tags, partition) = (&mut input.tags, self.region().partition());
-            custom = custom_tags::extract(tags, input.multi_region, kind.spec, kind.origin, partition)?;
+            let partition = self.region().partition();
+            custom = custom_tags::extract(&mut input.tags, input.multi_region, kind.spec, kind.origin, partition)?;
         }
+
         // A key in a custom key store also needs a key in the store's backend.
         if matches!(kind.origin, Origin::AwsCloudhsm | Origin::ExternalKeyStore) {
-            let (origin, custom_id) = (kind.origin, custom.id);
-            return Box::pin(self.create_stored_key(ctx, input, origin, custom_id)).await;
+            return Box::pin(self.create_stored_key(ctx, input, kind.origin, custom.id)).await;
         }
+
         let build_command = |key, material| {
             Command::CreateKey(command::CreateKey {
                 key,
@@ -173,11 +175,13 @@ impl Service {
             };
             KeyRef { account, id: key }
         };
+
         if let Err(tag_error) = check_tag_characters(&input.tags) {
             // An authorization error takes precedence over the invalid tag.
             self.reject_early(ctx, &build_command(new_key_ref().id, None)).await?;
             return Err(tag_error);
         }
+
         let secret = match (custom.material, kind.origin) {
             (Some(given), _) => Some(given),
             (None, Origin::External) => None,
@@ -191,13 +195,13 @@ impl Service {
                 Some(self.secrets().generate_secret(kind.spec).await?)
             }
         };
+
         // Propose the key, and retry with another ID if the random one is taken.
         let mut attempts = 0;
         loop {
             let key_ref = new_key_ref();
             let key = key_ref.id;
-            let material = secret.as_ref();
-            let material = material.map(|secret| self.secrets().seal_material(key_ref, secret));
+            let material = secret.as_ref().map(|secret| self.secrets().seal_material(key_ref, secret));
             let command = build_command(key, material);
             attempts += 1;
             match self.log().propose(ctx, command).await {
@@ -208,8 +212,7 @@ impl Service {
                 Err(ServiceError::Refused(Refusal::KeyExists { .. })) if attempts < KEY_ID_ATTEMPTS_MAX => {}
                 Err(error) => return Err(error),
                 Ok(events) => {
-                    let created = KeyMetadata::from_events(&events, self.region());
-                    return created.ok_or_else(|| missing_event("CreateKey"));
+                    return KeyMetadata::from_events(&events, self.region()).ok_or_else(|| missing_event("CreateKey"));
                 }
             }
         }
@@ -299,14 +302,17 @@ impl Service {
                 return Err(ServiceError::WaitingDaysOutOfRange);
             }
         };
+
         // While a jump of the system clock is unconfirmed, the Region's clock stays behind, so the waiting period would
         // count from a date in the past.
         if self.inner.group.unconfirmed_clock_jump().is_some() {
             return Err(ServiceError::ClockJumpUnconfirmed);
         }
-        let events =
-            self.log().propose(ctx, Command::ScheduleKeyDeletion(command::ScheduleKeyDeletion { key, wait })).await?;
+
+        let command = Command::ScheduleKeyDeletion(command::ScheduleKeyDeletion { key, wait });
+        let events = self.log().propose(ctx, command).await?;
         self.secrets().materials().evict_key(key);
+
         let scheduled = events.iter().find_map(|event| match event {
             Event::KeyDeletionScheduled { key, due, wait_days } => Some(ScheduleKeyDeletionOutput {
                 key_arn: key_arn(self.region(), key.account, key.id),
@@ -406,6 +412,7 @@ fn kind_of_new_key(input: &CreateKeyInput, region: &Region) -> Result<NewKeyKind
         None if spec == KeySpec::SymmetricDefault => KeyUsage::EncryptDecrypt,
         None => return Err(ServiceError::UsageRequired),
     };
+
     if !spec.usages().contains(&usage) {
         return Err(ServiceError::UsageNotForSpec { usage, spec });
     }
@@ -413,6 +420,7 @@ fn kind_of_new_key(input: &CreateKeyInput, region: &Region) -> Result<NewKeyKind
         return Err(ServiceError::SpecNotForOrigin { spec, origin });
     }
     check_spec_in_region(spec, region)?;
+
     let in_store = matches!(origin, Origin::AwsCloudhsm | Origin::ExternalKeyStore);
     if in_store != input.custom_key_store_id.is_some()
         || input.xks_key_id.is_some() != (origin == Origin::ExternalKeyStore)

@@ -31,6 +31,7 @@ impl Service {
     ) -> Result<Arc<State>, ServiceError> {
         let account = ctx.caller.account;
         let service = ManagedService::from_alias(alias).ok_or(ServiceError::Internal)?;
+
         let mut attempts = 0;
         loop {
             let mut random = [0; 16];
@@ -43,6 +44,7 @@ impl Service {
                 policy: managed_key_policy(self.region(), account, alias, service),
                 material: self.secrets().new_symmetric_material(KeyRef { account, id: key }),
             });
+
             attempts += 1;
             match self.log().propose(ctx, command).await {
                 Err(ServiceError::Refused(Refusal::KeyExists { .. })) if attempts < KEY_ID_ATTEMPTS_MAX => {}

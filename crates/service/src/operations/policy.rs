@@ -65,6 +65,7 @@ impl Service {
             },
             ..KeyAccessRequest::new("GetKeyPolicy", &input.key_id)
         };
+
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
         let state = self.log().read(ctx).await?;
         let permitted = permit_key(&state, &ctx.caller, key, access.action, &access)?;

@@ -42,6 +42,7 @@ impl Service {
         let state = self.log().read_with_grant_tokens(ctx, &input.grant_tokens).await?;
         let key = find_asymmetric_key(ctx, &state, &input)?;
         let material = current_material(key)?;
+
         // The cache holds only the material of usable keys, so a disabled key bypasses it.
         let usable = match key.state {
             KeyState::Disabled => self.load_material(key, material)?.into(),
@@ -51,6 +52,7 @@ impl Service {
             UsableMaterial::Key(key) => key.public_key_der(),
             UsableMaterial::Secret(_) => None,
         };
+
         Ok(GetPublicKeyOutput {
             key_arn: key_arn(state.region(), key.account, key.id),
             public_key: public_key.ok_or(ServiceError::Internal)?.to_vec(),

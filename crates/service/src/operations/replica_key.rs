@@ -85,6 +85,7 @@ impl Service {
                 tags: input.tags.clone(),
             })
         };
+
         let region: Option<Region> = input.region.parse().ok();
         let own_partition = self.region().partition();
         let is_valid_target = match &region {
@@ -112,6 +113,7 @@ impl Service {
                 Ok(_) => ServiceError::Internal,
             });
         };
+
         // Run all checks first, then commit the replica in this Region, and wait until the target Region has it.
         let preview = self.preview_family_command(ctx, command(to)).await?;
         check_tag_characters(&input.tags)?;
@@ -120,6 +122,7 @@ impl Service {
         }
         self.replication().check_region_reachable(to, deadline).await?;
         self.replication().require_readable(to, &preview).await?;
+
         let proposed = timeout_at(deadline, self.log().propose_with_index(ctx, command(to)));
         let (index, events) = proposed.await.unwrap_or(Err(ServiceError::OutcomeUnknown))?;
         self.wait_for_replica(to, index, deadline).await?;
@@ -158,6 +161,7 @@ impl Service {
             Message::FirstRecord { created, .. } => Some(*created),
             _ => None,
         });
+
         let state = self.inner.group.state();
         let primary = state.key(key).ok_or_else(|| missing_event("ReplicateKey"))?;
         let metadata = KeyMetadata {
@@ -175,9 +179,13 @@ impl Service {
             expiration: KeyMetadata::from_state(primary, &state).expiration,
             ..KeyMetadata::of(primary, to)
         };
-        let settings = (family.roster.get(to)).and_then(|entry| entry.initial_settings.as_ref());
-        let policy = settings.and_then(|settings| settings.policy.as_deref());
-        let policy = policy.map(|text| keyrum_authz::format_policy(&state.unbind_policy(text)));
+
+        let policy = family
+            .roster
+            .get(to)
+            .and_then(|entry| entry.initial_settings.as_ref())
+            .and_then(|settings| settings.policy.as_deref())
+            .map(|text| keyrum_authz::format_policy(&state.unbind_policy(text)));
         Ok(ReplicateKeyOutput {
             key: metadata.with_family(MultiRegionRole::Replica, family),
             policy: policy.unwrap_or_else(|| keyrum_authz::default_policy(to, key.account)),
@@ -195,6 +203,7 @@ impl Service {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
         let own_region = self.region();
         let region: Option<Region> = input.region.parse().ok();
+
         // Errors about the key take precedence over an invalid Region name. To find them, preview a move to this
         // Region.
         let to = region.as_ref().unwrap_or(own_region);
@@ -212,8 +221,10 @@ impl Service {
         if ctx.dry_run {
             return Err(ServiceError::DryRun);
         }
+
         self.replication().check_region_reachable(to, deadline).await?;
         self.replication().require_readable(to, &preview).await?;
+
         let now = self.inner.world.clock.now();
         let caller = self.log().caller_for_log(ctx);
         let has_audit_details = caller.details.audit.is_some();
@@ -222,6 +233,7 @@ impl Service {
         let applied = timeout_at(deadline, proposed).await.map_err(unknown)??;
         note_entry(&applied);
         let events = applied.outcome.map_err(ServiceError::Refused)?;
+
         if events.is_empty() {
             // A concurrent request has already moved the primary there.
             return Ok(());
@@ -232,8 +244,8 @@ impl Service {
         if has_audit_details {
             ctx.trace.record_log_index(applied.index);
         }
-        let result = timeout_at(deadline, self.wait_for_move_result(key, to, applied.index)).await;
-        result.map_err(unknown)?
+
+        timeout_at(deadline, self.wait_for_move_result(key, to, applied.index)).await.map_err(unknown)?
     }
 
     /// Runs the checks that this Region makes as the new primary Region of UpdatePrimaryRegion, without any effect.
@@ -258,34 +270,37 @@ impl Service {
         let mut searched_through = request_index;
         let mut applied = group.applied();
         self.log().wait_until_applied(request_index).await?;
+
         loop {
             let applied_index = *applied.borrow_and_update();
             // Once the move has ended, search the entries that were applied since the last search for its result.
             while !is_moving(&group.state(), key, to) && searched_through < applied_index {
-                let failed = |_| ServiceError::OutcomeUnknown;
                 // A node that caught up from a snapshot does not have the events in between.
                 if group.history_begins() > searched_through + 1 {
                     return Err(ServiceError::OutcomeUnknown);
                 }
-                let entries = group.history(searched_through + 1, HISTORY_BATCH_SIZE).await;
-                let entries = entries.map_err(failed)?;
+
+                let entries = group
+                    .history(searched_through + 1, HISTORY_BATCH_SIZE)
+                    .await
+                    .map_err(|_| ServiceError::OutcomeUnknown)?;
                 let mut events = entries.iter().flat_map(|entry| &entry.events);
                 match events.find_map(|event| move_result(event, key)) {
                     Some(Ok(())) => return Ok(()),
                     Some(Err(refusal)) => {
-                        let region = to.clone();
-                        return Err(ServiceError::RefusedByOtherRegion { region, refusal });
+                        return Err(ServiceError::RefusedByOtherRegion { region: to.clone(), refusal });
                     }
                     None => {}
                 }
+
                 // After a full batch, more entries may follow.
                 searched_through = match entries.last() {
                     Some(last) if entries.len() == HISTORY_BATCH_SIZE => last.index,
                     _ => applied_index,
                 };
             }
-            let changed = applied.changed().await;
-            changed.map_err(|_| ServiceError::OutcomeUnknown)?;
+
+            applied.changed().await.map_err(|_| ServiceError::OutcomeUnknown)?;
         }
     }
 

@@ -3,8 +3,9 @@
 //! The `clock` module runs the automatic rotations when they are due. [`Family`](keyrum_state::Family) defines the
 //! terms for a multi-Region key.
 //!
-//! A rotation takes effect immediately, unless it waits for replicas or is [kept pending](crate::clock::held_rotations).
-//! So that tests can observe one in progress, a completed rotation is still reported as in progress in two cases:
+//! A rotation takes effect immediately, unless it waits for replicas or is
+//! [kept pending](crate::clock::held_rotations). So that tests can observe one in progress, a completed rotation is
+//! still reported as in progress in two cases:
 //!
 //! - It is *recent*: on demand, and younger than two seconds or the `hold_transient` setting. A test can end this early
 //!   with the `settle` control operation.
@@ -168,18 +169,19 @@ impl Service {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Any)?;
         let state = self.log().read(ctx).await?;
         let permit = permit_key(&state, &ctx.caller, key, "GetKeyRotationStatus", &NoConditions)?;
+
         let now = state.region_time(self.inner.world.clock.now());
         let mut status = rotation_status(&state, permit.key(), now, self.faults().hold().duration)?;
         let key = permit.key().reference();
         let Some(rotation) = state.rotation(key).filter(|rotation| rotation.pending.is_none()) else {
             return Ok(status);
         };
+
         // No rotation is really in progress. Report a held one, or else a recent one that is later than the last
         // `settle`.
         let settled_at = UnixMillis(self.faults().hold().settled_at_ms.load(Ordering::Relaxed));
         let held = self.faults().rotations_before_hold(&state, key).and_then(|count_before_hold| {
-            let mut since_hold = rotation.rotations.iter().skip(count_before_hold);
-            since_hold.find(|completed| completed.kind == RotationKind::OnDemand)
+            rotation.rotations.iter().skip(count_before_hold).find(|completed| completed.kind == RotationKind::OnDemand)
         });
         let recent = status.on_demand_started.filter(|at| *at > settled_at);
         status.on_demand_started = held.map(|completed| completed.at).or(recent);
@@ -196,6 +198,7 @@ impl Service {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
         let state = self.log().read(ctx).await?;
         let permit = permit_key(&state, &ctx.caller, key, "ListKeyRotations", &NoConditions)?;
+
         let markers = Markers {
             key: self.secrets().token_key(),
             operation: "ListKeyRotations",
@@ -203,13 +206,14 @@ impl Service {
             filter: format!("{} {:?}", permit.key().id, input.include.unwrap_or_default()),
         };
         let mut page = list_key_rotations(&state, permit.key(), &input, limit, markers)?;
+
         let key = permit.key().reference();
         // A rotation that the `hold` fault reports as in progress is not listed as completed.
         if let (Some(count_before_hold), Some(rotation)) =
             (self.faults().rotations_before_hold(&state, key), state.rotation(key))
         {
-            let held = rotation.rotations.iter().skip(count_before_hold);
-            let held: Vec<MaterialId> = held.map(|completed| completed.material).collect();
+            let held: Vec<MaterialId> =
+                rotation.rotations.iter().skip(count_before_hold).map(|completed| completed.material).collect();
             let is_all = input.include == Some(IncludeKeyMaterial::All);
             page.items.retain(|entry| is_all || !held.contains(&entry.material));
         }
@@ -299,6 +303,7 @@ fn list_key_rotations(
     if !symmetric && input.include.is_some() {
         return Err(ServiceError::IncludeMaterialOfAsymmetric);
     }
+
     // The marker holds a version's index, which is stable because versions are only appended.
     let from = match markers.position(&input.page)? {
         None => 0,
@@ -307,11 +312,11 @@ fn list_key_rotations(
             u32::from_be_bytes(last) as usize + 1
         }
     };
+
     let include = input.include.unwrap_or_default();
     let rotation = state.rotation(key.reference()).map(|row| &**row);
     let versions = if symmetric { versions(key, rotation, state) } else { Vec::new() };
-    let listed = versions.into_iter().enumerate().skip(from);
-    let listed = listed.filter(|(_, version)| match include {
+    let listed = versions.into_iter().enumerate().skip(from).filter(|(_, version)| match include {
         IncludeKeyMaterial::All => true,
         IncludeKeyMaterial::RotationsOnly => version.rotation.is_some(),
     });
@@ -329,16 +334,17 @@ fn versions(key: &Key, rotation: Option<&Rotation>, state: &State) -> Vec<Rotati
     let completed = rotation.map_or(&[][..], |rotation| &rotation.rotations);
     let completed: BTreeMap<MaterialId, &CompletedRotation> =
         completed.iter().map(|completed| (completed.material, completed)).collect();
+
     let imports = state.imports(key.reference());
     let import_entry = |version: &MaterialVersion| {
-        let details = imports.and_then(|imports| imports.details.get(&version.id));
-        let details = details.cloned().unwrap_or_default();
+        let details = imports.and_then(|imports| imports.details.get(&version.id)).cloned().unwrap_or_default();
         // Expired material counts as imported, as in AWS KMS.
         let imported = version.has_bytes() || details.expires.is_some();
         let expiration = Expiration::at(details.expires);
         (key.origin == Origin::External)
             .then(|| ImportEntry { description: details.description, expiration: imported.then_some(expiration) })
     };
+
     let current = key.current_material().map(|material| material.id);
     let entries = key.materials.iter().map(|version| RotationEntry {
         key_arn: arn.clone(),
@@ -347,9 +353,9 @@ fn versions(key: &Key, rotation: Option<&Rotation>, state: &State) -> Vec<Rotati
         rotation: completed.get(&version.id).map(|completed| (completed.at, completed.kind)),
         import: import_entry(version),
     });
+
     // A pending version comes last. It is the target of an unfinished rotation, or imported material that awaits one.
-    let rotating = rotation.and_then(|rotation| rotation.pending.as_ref());
-    let rotating = rotating.map(|pending| &pending.material);
+    let rotating = rotation.and_then(|rotation| rotation.pending.as_ref()).map(|pending| &pending.material);
     let imported = imports.and_then(|imports| imports.pending.as_ref());
     // Deviation: a primary without replicas waits for no other import, so its new material is pending rotation
     // immediately.
@@ -367,6 +373,7 @@ fn versions(key: &Key, rotation: Option<&Rotation>, state: &State) -> Vec<Rotati
         rotation: None,
         import: import_entry(version),
     });
+
     entries.chain(pending).collect()
 }
 

@@ -72,13 +72,14 @@ impl SignInput {
             usage: KeyUsage::SignVerify,
         };
         let (key, material) = key_use.check(state, &ctx.caller)?;
+
         let supported = key.spec.signing_algorithms();
         let algorithm = self.algorithm.filter(|requested| supported.contains(requested));
         let name = self.algorithm.map_or("SYMMETRIC_DEFAULT", SigningAlgorithm::name);
         check_algorithm(algorithm.is_some(), name, key)?;
         let algorithm = algorithm.ok_or(ServiceError::Internal)?;
-        let (bytes, partition) = (self.message.len(), state.region().partition());
-        check_message(key.spec, algorithm, self.message_type, bytes, partition)?;
+
+        check_message(key.spec, algorithm, self.message_type, self.message.len(), state.region().partition())?;
         Ok((key, material, algorithm))
     }
 }

@@ -210,12 +210,12 @@ impl RoleRequest<'_> {
         let Self { role_arn, account, name, .. } = *self;
         let partition = state.region().partition();
         let denied = || access_denied(caller, self.input.applicant.action(), role_arn);
-        let role = state.role(account, name);
-        let Some(role) = role.filter(|role| role.arn(partition) == role_arn) else {
+        let Some(role) = state.role(account, name).filter(|role| role.arn(partition) == role_arn) else {
             // A user or role must not learn which roles another account has.
             if caller.is_declared() && caller.account != account {
                 return Err(denied());
             }
+
             let why = match fallback {
                 Ok(()) => format!(
                     "because the role {name} does not exist. Correct the name, or create the role with CreateRole."
@@ -264,12 +264,14 @@ impl Service {
                     .to_owned(),
             ));
         }
+
         let mut state = self.read_for_session(ctx).await?;
         let fallback = self.identities().role_fallback(ctx, account, name).await?;
         // The role may have arrived while the node waited for the identities that it had missed.
         if fallback == Err(NoFallback::Exists) && !state.role_is_declared(account, name) {
             state = self.log().read(ctx).await?;
         }
+
         // Under `--enforce-iam`, a role that only the other emulator has still gets a session for that emulator's
         // services. Its name does not fall back, so the session gives no access here.
         let is_for_upstream = input.is_known_upstream && fallback == Err(NoFallback::AllAccountsEnforced);
@@ -282,6 +284,7 @@ impl Service {
             }
             return self.assume_undeclared_role(&state, caller, request);
         }
+
         // In all other cases, the role must exist, and the policies must allow the caller to assume it.
         let role = request.find_role(&state, caller, fallback)?;
         trust::authorize(&request, &state, caller, role, self.inner.world.clock.now())?;
@@ -340,8 +343,11 @@ impl Service {
         request: RoleRequest<'_>,
     ) -> Result<AssumeRoleOutput, StsError> {
         let packed_policy_percent = request.check_session_policies(state)?;
-        let (source_identity, token_bytes_min) = (request.options.source_identity.clone(), request.token_bytes_min);
-        let (name, input) = (request.session, request.input);
+        let source_identity = request.options.source_identity.clone();
+        let token_bytes_min = request.token_bytes_min;
+        let name = request.session;
+        let input = request.input;
+
         let session = self.new_role_session(request.principal(role), request);
         let credentials = if input.is_lasting {
             TemporaryCredentials::new(session, token_bytes_min, |session| {
@@ -382,6 +388,7 @@ impl Service {
         if caller.details.access_key.starts_with("ASIA") {
             return Err(StsError::AccessDenied("Cannot call GetSessionToken with session credentials".to_owned()));
         }
+
         let state = self.read_for_session(ctx).await?;
         let denied = || access_denied(caller, "GetSessionToken", "*");
         let resolved = state.resolve_caller(caller).ok_or_else(denied)?;
@@ -397,6 +404,7 @@ impl Service {
             }
             _ => return Err(denied()),
         };
+
         let session = self.new_session(caller.account, principal, seconds, SessionOptions::default());
         self.issue_credentials(&state, session, token_bytes_min)
     }

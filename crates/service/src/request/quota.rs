@@ -126,6 +126,7 @@ impl RequestQuotas {
             .into_iter()
             .find(|(names, _)| names.iter().any(|name| *name == region.as_str()))
             .map_or(SMALL_REGION_RATE, |(_, rate)| rate);
+
         let mut rates = [ASYMMETRIC_RATE; BUCKETS];
         rates[SharedBucket::Symmetric as usize] = symmetric;
         for (index, spec) in DataKeyPairSpec::ALL.iter().enumerate() {
@@ -136,6 +137,7 @@ impl RequestQuotas {
                 rates[FIRST_OPERATION_BUCKET + index] = rate;
             }
         }
+
         // The casts saturate, and the upper bound keeps every rate well below a counter's capacity.
         let scale = |rate: u32| ((f64::from(rate) * factor) as u32).clamp(1, 1 << (COUNT_BITS - 1));
         Self {

@@ -40,17 +40,17 @@ fn parse(region: &Region, caller: AccountId, text: &str) -> Result<KeyIdentifier
         let invalid = || ServiceError::InvalidKeyId { text: text.to_owned() };
         return Ok(KeyIdentifier::Key(parse_key_id(region, caller, text, invalid)?));
     }
+
     let malformed = || ServiceError::MalformedArn { text: text.to_owned() };
-    let arn = Arn::parse(text).filter(|arn| !has_colon(arn));
-    let arn = arn.ok_or_else(malformed)?;
+    let arn = Arn::parse(text).filter(|arn| !has_colon(arn)).ok_or_else(malformed)?;
     if arn.region != region.as_str() {
         return Err(ServiceError::OtherRegion { region: arn.region.to_owned() });
     }
     if arn.partition != region.partition() {
         return Err(malformed());
     }
-    let account = arn.account.parse();
-    let account: AccountId = account.map_err(|_| ServiceError::NoSuchAccount)?;
+    let account: AccountId = arn.account.parse().map_err(|_| ServiceError::NoSuchAccount)?;
+
     match arn.resource {
         Resource::Alias(name) => Ok(KeyIdentifier::Alias(account, name.to_owned())),
         Resource::Key(id) => {

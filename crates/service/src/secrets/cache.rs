@@ -98,16 +98,19 @@ impl MaterialCache {
             entry.used.store(true, Ordering::Relaxed);
             return Ok(entry.material.clone());
         }
+
         let usable = Arc::new(prepare()?);
         let mut shard = shard.write().unwrap_or_else(PoisonError::into_inner);
         // Another request may have cached the same material in the meantime.
         shard.remove(&cache_key);
+
         let bytes = usable.bytes();
         while shard.entries.len() >= self.shard_entries_max
             || (shard.bytes + bytes > self.shard_bytes_max && !shard.entries.is_empty())
         {
             shard.advance_hand();
         }
+
         shard.bytes += bytes;
         shard.entries.insert(cache_key, Entry { material: usable.clone(), used: AtomicBool::new(false) });
         Ok(usable)

@@ -35,11 +35,13 @@ impl Secrets {
         if !self.domain_keys.needs_periodic_check() {
             return std::future::pending().await;
         }
+
         let world = &self.world;
         // A poll reads only the files' metadata (`FileStamps`). The contents are checked if it has changed, if there is
         // a known problem, or once per cycle. Each such check also refreshes the list of files.
         let mut files: Arc<[PathBuf]> = Arc::new([]);
-        let (mut last_stamps, mut is_verified) = (None, false);
+        let mut last_stamps = None;
+        let mut is_verified = false;
         for poll in (1..=POLLS_PER_FULL_CHECK).cycle() {
             world.sleep_aligned(RETRY_INTERVAL).await;
             let polled = files.clone();
@@ -49,10 +51,12 @@ impl Secrets {
             if is_unchanged && is_verified && !is_due {
                 continue;
             }
+
             let problem = self.repair_key_files().await;
             // Two writes in quick succession can have the same stamps, so the files count as verified only once two
             // polls agree.
-            (last_stamps, is_verified) = (stamps, is_unchanged);
+            last_stamps = stamps;
+            is_verified = is_unchanged;
             self.set_domain_key_problem(problem);
             let keys = self.domain_keys.clone();
             files = world.blocking.run(move || keys.files()).await.into();
@@ -75,6 +79,7 @@ impl Secrets {
         if !keys.needs_periodic_check() {
             return None;
         }
+
         let (needed, active_version) = self.needed_versions();
         let secrets = self.clone();
         // Skip the write if this future was dropped. The node may have stopped, and its files may have been removed on
@@ -87,6 +92,7 @@ impl Secrets {
         };
         let repaired = self.world.blocking.run(repair).await;
         drop(alive);
+
         // The result states whether a file had to be rewritten.
         match repaired {
             Ok(false) => None,

@@ -51,23 +51,24 @@ impl Secrets {
             Some(_) => self.keyring.remove(version),
             None => {}
         }
+
         let keys = self.domain_keys.clone();
-        let stored = self.world.blocking.run(move || keys.get(version)).await;
-        let stored = stored.map_err(|error| error.to_string())?;
+        let stored = self.world.blocking.run(move || keys.get(version)).await.map_err(|error| error.to_string())?;
         let secret = match stored.filter(is_expected) {
             Some(secret) => secret.into(),
             None => {
                 let secret = self.fetch_version_from_peers(version, expected).await?;
-                let (keys, stored) = (self.domain_keys.clone(), secret.clone());
+                let keys = self.domain_keys.clone();
+                let fetched = secret.clone();
                 // Overwriting is safe: a different secret with this number was never used, because the log does not
                 // name it.
                 let replace = true;
-                let put = move || keys.put(version, &stored, replace);
-                let put = self.world.blocking.run(put).await;
-                put.map_err(|error| error.to_string())?;
+                let put = move || keys.put(version, &fetched, replace);
+                self.world.blocking.run(put).await.map_err(|error| error.to_string())?;
                 secret
             }
         };
+
         self.keyring.add(version, secret);
         Ok(())
     }
@@ -137,6 +138,7 @@ impl Secrets {
         if !self.keyring.activate(active_version) {
             return false;
         }
+
         let entropy = &*self.world.entropy;
         command.secrets_mut(account).into_iter().all(|(binding, sealed)| {
             match resealed(&self.keyring, &binding, sealed, entropy) {
@@ -158,7 +160,9 @@ impl Secrets {
         skipped: &BTreeSet<SecretLocation>,
     ) -> ResealBatch {
         let mut batch = ResealBatch { resealed: Vec::new(), last: None, failed: BTreeMap::new() };
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
+
         let locations = state.locations_not_sealed_under(version, after);
         for location in locations.filter(|location| !skipped.contains(location)) {
             if count >= RESEAL_BATCH_SECRETS || bytes >= RESEAL_BATCH_BYTES {
@@ -167,6 +171,7 @@ impl Secrets {
             if let SecretLocation::Key(key) = location {
                 batch.last = Some(key);
             }
+
             let secrets = state.secrets_at(&location).into_iter();
             let old = secrets.filter(|(_, sealed)| sealed.domain_key_version() != Some(version));
             let replacements = old.map(|(binding, before)| {

@@ -39,6 +39,7 @@ pub(super) fn validate_terms(region: &Region, input: CreateGrantInput) -> Result
     for context in [&mut constraints.context_equals, &mut constraints.context_subset] {
         context.take_if(|pairs| pairs.is_empty());
     }
+
     match (&input.grantee, &input.grantee_service) {
         (Some(_), Some(_)) => return Err(BOTH_GRANTEES_ERROR),
         (None, None) => {
@@ -58,9 +59,10 @@ pub(super) fn validate_terms(region: &Region, input: CreateGrantInput) -> Result
     if input.retiring.is_some() && input.retiring_service.is_some() {
         return Err(BOTH_RETIRING_PRINCIPALS_ERROR);
     }
-    let grantee = principal(region, "GranteePrincipal", input.grantee, input.grantee_service)?;
-    let grantee = grantee.ok_or(ServiceError::Internal)?;
+    let grantee =
+        principal(region, "GranteePrincipal", input.grantee, input.grantee_service)?.ok_or(ServiceError::Internal)?;
     let retiring = principal(region, "RetiringPrincipal", input.retiring, input.retiring_service)?;
+
     if constraints.context_equals.is_some() && constraints.context_subset.is_some() {
         return invalid_parameters("More than one constraint supplied");
     }
@@ -72,6 +74,7 @@ pub(super) fn validate_terms(region: &Region, input: CreateGrantInput) -> Result
             );
         }
     }
+
     // Remove duplicates, but keep the order.
     let mut operations = Vec::new();
     for operation in input.operations {
@@ -82,6 +85,7 @@ pub(super) fn validate_terms(region: &Region, input: CreateGrantInput) -> Result
     if operations.is_empty() {
         return invalid_parameters("Operations must not be empty.");
     }
+
     Ok(GrantTerms { name: input.name, grantee, retiring, operations, constraints })
 }
 
@@ -129,16 +133,19 @@ pub(super) fn named_grant_id(key: KeyRef, issuer: AccountId, terms: &GrantTerms)
         };
         parts.extend([kind.to_owned(), name.to_owned()]);
     }
+
     // The order of the operations must not affect the ID.
     let mut operations: Vec<_> = operations.iter().map(|operation| operation.name()).collect();
     operations.sort_unstable();
     parts.push(operations.join(","));
+
     for context in [&constraints.context_equals, &constraints.context_subset] {
         let pairs = context.iter().flatten();
         parts.push(pairs.clone().count().to_string());
         parts.extend(pairs.flat_map(|(name, value)| [name.clone(), value.clone()]));
     }
     parts.extend(constraints.source_arn.clone());
+
     // This encodes the key together with a grant ID. That ID is not known yet, so zeros take its place.
     let key = encode_grant_ref(key, GrantId([0; 32]));
     let parts = parts.iter().map(String::as_bytes);

@@ -93,10 +93,12 @@ fn client_of_proxy(
     // The secret came from a request as text, so this conversion loses nothing.
     let secret = Zeroizing::new(String::from_utf8_lossy(&secret).into_owned());
     let credential = Credential::new(proxy.access_key_id.clone(), secret);
+
     if let Some(mock) = backends.simulated.get(&host) {
         let target = (mock, &*proxy.path);
         return Ok(Client::for_mock_proxy(world, region, target, credential));
     }
+
     let Some(config) = backends.proxies.get(&host) else {
         let cause = format!(
             "{host} is not configured: set its address with --xks-host {host}=ADDRESS:PORT, or in the topology file"
@@ -326,8 +328,8 @@ impl KeyStoreClients {
         let next = next.map(|next| self.unseal_store_text(store, next)).transpose()?;
         let call = call_context.metadata(None);
         let password = self.unseal_store_text(store, &cluster.password)?;
-        // The password may be outdated. If the HSM's responses are being lost, so would its rejections be, and the retries
-        // would lock the user out.
+        // The password may be outdated. If the HSM's responses are being lost, so would its rejections be, and the
+        // retries would lock the user out.
         client.log_out();
         client.health(&call).await?;
         Ok(match (client.log_in(&password, &call).await, &next) {

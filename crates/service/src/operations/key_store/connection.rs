@@ -65,10 +65,12 @@ impl KeyStoreClients {
     /// stores. Repeats whenever the state or the leader changes, a task ends, or a health check is due.
     async fn manage_key_stores(&self) {
         let group = &self.group;
-        let (mut applied, mut leader) = (group.applied(), group.leader());
+        let mut applied = group.applied();
+        let mut leader = group.leader();
         let mut running: FuturesUnordered<BoxFuture<'_, StoreTask>> = FuturesUnordered::new();
         let mut active_tasks = BTreeSet::new();
         let mut next_checks: BTreeMap<KeyStoreRef, NextCheck> = BTreeMap::new();
+
         loop {
             applied.borrow_and_update();
             leader.borrow_and_update();
@@ -79,6 +81,7 @@ impl KeyStoreClients {
             };
             let now = Instant::now();
             let is_leader = group.is_leader();
+
             // Start the tasks that are due and not yet running.
             for store in &stores {
                 let store_ref = store.reference();
@@ -97,8 +100,8 @@ impl KeyStoreClients {
                 if active_tasks.insert(task) {
                     let store = store.clone();
                     if matches!(task, StoreTask::CheckHealth(_)) {
-                        let (attempt, due) = (store.attempt, now + HEALTH_CHECK_INTERVAL);
-                        next_checks.insert(store_ref, NextCheck { attempt, due });
+                        let check = NextCheck { attempt: store.attempt, due: now + HEALTH_CHECK_INTERVAL };
+                        next_checks.insert(store_ref, check);
                     }
                     running.push(Box::pin(self.run_store_task(task, store)));
                 }
@@ -109,16 +112,18 @@ impl KeyStoreClients {
                     StoreTask::DestroyOrphanedKeys
                 }));
             }
+
             // Drop the clients and health checks of stores that are no longer in use.
             let is_used = |store: &KeyStore| {
                 matches!(store.connection, KeyStoreConnection::Connected | KeyStoreConnection::Connecting)
             };
-            let used = stores.iter().filter(|store| is_used(store));
-            let used: BTreeSet<_> = used.map(|store| store.reference()).collect();
+            let used: BTreeSet<_> =
+                stores.iter().filter(|store| is_used(store)).map(|store| store.reference()).collect();
             self.backend_clients.retain(|store| used.contains(&store));
             next_checks.retain(|store, _| used.contains(store));
             let next_check = next_checks.values().map(|check| check.due).min();
             drop(stores);
+
             // Wait for the next reason to repeat. This also drives the running tasks.
             sleep(POLL_INTERVAL).await;
             let health_check_due = async {
@@ -171,8 +176,10 @@ impl KeyStoreClients {
                 }
             }
         }
+
         sleep_until(started + self.hold_transient).await;
         self.faults.wait_until_hold_cleared().await;
+
         let command = Command::FinishKeyStoreAttempt(command::FinishKeyStoreAttempt {
             store: store.reference(),
             attempt: store.attempt,
@@ -190,15 +197,18 @@ impl KeyStoreClients {
         let mut request_id = [0; 16];
         self.world.entropy.fill(&mut request_id);
         let call_context = BackendCall::for_node(request_id, operation, store);
+
         let health_check = async {
             if let (KeyStoreBackend::Cluster(cluster), KeyStoreConnection::Connecting) =
                 (&store.backend, store.connection)
             {
-                let result = self.log_in_and_rotate_password(store, cluster, &call_context).await;
-                result.inspect_err(|failure| self.log_failure(store, &call_context, failure))?;
+                self.log_in_and_rotate_password(store, cluster, &call_context)
+                    .await
+                    .inspect_err(|failure| self.log_failure(store, &call_context, failure))?;
             }
             self.store_health(store, &call_context).await
         };
+
         match health_check.await {
             Ok(health) if health.is_available() => Ok(()),
             Ok(_) => Err(match store.backend {
@@ -220,6 +230,7 @@ impl KeyStoreClients {
             let keys = state.backing_keys_to_destroy().take(BACKING_KEYS_MAX);
             keys.map(|(key, _)| (key, state.key_store_of(key).cloned())).collect()
         };
+
         // Each key leaves the queue, with a record of whether it was destroyed.
         let mut ended = Vec::new();
         for (key, store) in orphaned {
@@ -231,11 +242,9 @@ impl KeyStoreClients {
             };
             ended.push((key, destroyed));
         }
-        if let Err(error) = self
-            .log
-            .propose_as_region(Command::FinishBackingKeyCleanup(command::FinishBackingKeyCleanup { ended }))
-            .await
-        {
+
+        let finish = Command::FinishBackingKeyCleanup(command::FinishBackingKeyCleanup { ended });
+        if let Err(error) = self.log.propose_as_region(finish).await {
             tracing::debug!(%error, "cannot write the result of deleting keys from CloudHSM clusters to the Raft log");
             sleep(RETRY_INTERVAL).await;
         }

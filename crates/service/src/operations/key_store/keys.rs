@@ -109,6 +109,7 @@ impl Service {
             metadata: outer.metadata.to_vec(),
         };
         let additional_data = &parsed.additional_data(context);
+
         let call_context = BackendCall::for_caller(ctx, backend_key.operation, backend_key.store);
         let call = call_context.metadata(Some(&backend_key.arn));
         let decrypted = self.key_stores().call_backend(backend_key.store, &call_context, |client| async move {
@@ -159,6 +160,7 @@ impl Service {
     ) -> Result<KeyMetadata, ServiceError> {
         let store_id = input.custom_key_store_id.as_deref().unwrap_or_default();
         let store_ref = self.resolve_store_id(ctx, store_id, "CreateKey").await?;
+
         let mut attempts = 0;
         loop {
             attempts += 1;
@@ -177,16 +179,17 @@ impl Service {
                 store: store_ref.id,
                 external: input.xks_key_id.clone(),
             });
+
             // Check that the command would be accepted before the backend is contacted.
             self.preview_command(ctx, &command).await?;
-            let key_store = self.inner.group.state().key_store(store_ref).cloned();
-            let key_store = key_store.ok_or(ServiceError::KeyStoreNotFound)?;
+            let key_store =
+                self.inner.group.state().key_store(store_ref).cloned().ok_or(ServiceError::KeyStoreNotFound)?;
             let arn = key_arn(self.region(), key_ref.account, key);
             self.prepare_backend_key(ctx, &key_store, &arn, input.xks_key_id.as_deref()).await?;
+
             match self.log().propose(ctx, command).await {
                 Ok(events) => {
-                    let created = KeyMetadata::from_events(&events, self.region());
-                    return created.ok_or_else(|| missing_event("CreateKey"));
+                    return KeyMetadata::from_events(&events, self.region()).ok_or_else(|| missing_event("CreateKey"));
                 }
                 // The random key ID is taken, so try another.
                 Err(ServiceError::Refused(Refusal::KeyExists { .. }))
@@ -220,6 +223,7 @@ impl Service {
                         text,
                     })
                 })?;
+
                 let Some(defect) = metadata.defect() else {
                     return Ok(());
                 };

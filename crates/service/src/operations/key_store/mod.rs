@@ -157,6 +157,7 @@ impl Service {
         let name = input.name.clone().unwrap_or_default();
         let backend = self.build_backend(store, &input)?;
         let command = Command::CreateCustomKeyStore(command::CreateCustomKeyStore { store: id, name, backend });
+
         let creating = async {
             // The previewed events contain the store as it would be created.
             if let Some(store) = self.preview_command(ctx, &command).await?.iter().find_map(store_in_event) {
@@ -164,13 +165,13 @@ impl Service {
             }
             self.log().propose(ctx, command).await
         };
+
         match creating.await {
             Ok(_) => Ok(id),
             // A caller who retries after a lost response receives the same response.
             Err(ServiceError::Refused(Refusal::KeyStoreNameInUse { name })) => {
                 let state = self.inner.group.read(ReadMode::Linearizable).await?;
-                let mut existing = state.key_stores_in_account(store.account, None);
-                let existing = existing.find(|store| store.name == name);
+                let existing = state.key_stores_in_account(store.account, None).find(|store| store.name == name);
                 match existing.filter(|existing| self.matches_request(existing, &input)) {
                     Some(existing) => Ok(existing.id),
                     None => Err(ServiceError::Refused(Refusal::KeyStoreNameInUse { name })),
@@ -194,8 +195,8 @@ impl Service {
             || input.connectivity.is_some()
             || input.vpc_service.is_some();
         let changes_backend = changes_proxy || input.cluster.is_some() || input.password.is_some();
-        let owner = input.vpc_service_owner.clone();
-        let owner = owner.unwrap_or_else(|| store.account.to_string());
+
+        let owner = input.vpc_service_owner.clone().unwrap_or_else(|| store.account.to_string());
         let changes = KeyStoreChanges {
             password: input.password.map(|password| self.seal_secret(store, password.as_bytes())),
             credential: input.credential.map(|credential| {
@@ -212,6 +213,7 @@ impl Service {
         if changes == KeyStoreChanges::default() {
             return Err(invalid_parameters("UpdateCustomKeyStore requires at least one property to change."));
         }
+
         let command = Command::UpdateCustomKeyStore(command::UpdateCustomKeyStore { store: store.id, changes });
         let events = self.preview_command(ctx, &command).await?;
         if let Some(store) = events.iter().find_map(store_in_event)
@@ -265,6 +267,7 @@ impl Service {
         let state = self.log().read(ctx).await?;
         let action = "DescribeCustomKeyStores";
         let _permit = permit_account(&state, &ctx.caller, action, "*", &NoConditions)?;
+
         let account = ctx.caller.account;
         let markers = Markers { key: self.secrets().token_key(), operation: action, account, filter: String::new() };
         let found = match (&input.id, &input.name) {
@@ -283,15 +286,10 @@ impl Service {
                 let page = markers.page(stores, limit, |store| store.id.to_bytes().to_vec());
                 return Ok(page.map(|store| KeyStoreEntry::of(store)));
             }
-            (Some(id), None) => id.parse().ok().and_then(|id| {
-                let store = KeyStoreRef { account, id };
-                state.key_store(store)
-            }),
-            (None, Some(name)) => {
-                let mut stores = state.key_stores_in_account(account, None);
-                stores.find(|store| store.name == *name)
-            }
+            (Some(id), None) => id.parse().ok().and_then(|id| state.key_store(KeyStoreRef { account, id })),
+            (None, Some(name)) => state.key_stores_in_account(account, None).find(|store| store.name == *name),
         };
+
         let found = found.ok_or(ServiceError::KeyStoreNotFound)?;
         Ok(Page { items: vec![KeyStoreEntry::of(found)], next_marker: None })
     }
@@ -353,6 +351,7 @@ impl Service {
             || input.credential.is_some()
             || input.vpc_service.is_some()
             || input.vpc_service_owner.is_some();
+
         match input.kind.unwrap_or(KeyStoreType::Cloudhsm) {
             KeyStoreType::Cloudhsm => {
                 let (Some(id), Some(trust_anchor), Some(password), false) =
@@ -384,16 +383,15 @@ impl Service {
                          accept CloudHSM parameters.",
                     ));
                 };
-                let owner = input.vpc_service_owner.clone();
-                let owner = owner.unwrap_or_else(|| store.account.to_string());
-                let vpc_service = input.vpc_service.clone();
+
+                let owner = input.vpc_service_owner.clone().unwrap_or_else(|| store.account.to_string());
                 Ok(KeyStoreBackend::Proxy(XksProxyBackend {
                     connectivity,
                     endpoint,
                     path,
                     access_key_id: credential.access_key_id.clone(),
                     secret: self.seal_secret(store, &credential.secret),
-                    vpc_service: vpc_service.map(|name| VpcService { name, owner }),
+                    vpc_service: input.vpc_service.clone().map(|name| VpcService { name, owner }),
                 }))
             }
         }
@@ -404,9 +402,9 @@ impl Service {
         if store.connection.state() != ConnectionState::Disconnected {
             return false;
         }
+
         let unseals_to = |sealed: &SealedMaterial, secret: &[u8]| {
-            let unsealed = self.key_stores().unseal_store_secret(store.reference(), sealed);
-            unsealed.is_ok_and(|unsealed| *unsealed == secret)
+            self.key_stores().unseal_store_secret(store.reference(), sealed).is_ok_and(|unsealed| *unsealed == secret)
         };
         match (&store.backend, self.build_backend(store.reference(), input)) {
             (KeyStoreBackend::Cluster(stored), Ok(KeyStoreBackend::Cluster(requested))) => {

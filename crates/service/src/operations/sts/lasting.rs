@@ -1,9 +1,9 @@
 //! Issues *lasting* sessions, which a reset or a restore of a test cluster does not end.
 //!
 //! A reset replaces the session key and the roles' unique IDs, so a lasting token depends on neither. It holds only the
-//! parameters of `KeyrumCreateSession`, and each request finds the role by its ARN and evaluates the trust policy again.
-//! The token needs no protection: only an endpoint that lets anyone call that action accepts it. Without the role, a
-//! request is rejected, and never falls back to the root user.
+//! parameters of `KeyrumCreateSession`, and each request finds the role by its ARN and evaluates the trust policy
+//! again. The token needs no protection: only an endpoint that lets anyone call that action accepts it. Without the
+//! role, a request is rejected, and never falls back to the root user.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -86,11 +86,13 @@ impl Service {
         let Some(encoded) = token.strip_prefix(PREFIX) else {
             return self.identities().undeclared_session(access_key, token);
         };
-        let token = Token::decode(encoded).filter(|token| token.access_key == *access_key);
-        let token = token.ok_or(CredentialError::Unknown)?;
+
+        let token =
+            Token::decode(encoded).filter(|token| token.access_key == *access_key).ok_or(CredentialError::Unknown)?;
         if self.inner.world.clock.now() >= token.expires {
             return Err(CredentialError::Expired);
         }
+
         // Like any other session, this one is valid in all Regions of the cluster, whatever their partition.
         let (from, to) = (token.region.partition(), self.region().partition());
         let input = AssumeRoleInput {
@@ -100,14 +102,13 @@ impl Service {
             applicant: Applicant::TrustedService(token.source_arn.clone()),
             ..AssumeRoleInput::default()
         };
-        let request = self.validate_assume_role(&input).await;
-        let request = request.map_err(|_| CredentialError::Unknown)?;
+        let request = self.validate_assume_role(&input).await.map_err(|_| CredentialError::Unknown)?;
         if let Some(caller) = token.caller(&request, &self.inner.group.state(), client) {
             return Ok(caller);
         }
+
         // The test may have just created the role again.
-        let latest = self.inner.group.read(ReadMode::Linearizable).await;
-        let latest = latest.map_err(ServiceError::from)?;
+        let latest = self.inner.group.read(ReadMode::Linearizable).await.map_err(ServiceError::from)?;
         token.caller(&request, &latest, client).ok_or(CredentialError::Unknown)
     }
 }

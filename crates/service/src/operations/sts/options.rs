@@ -24,16 +24,19 @@ pub(super) fn requested(input: &AssumeRoleInput) -> Result<SessionOptions, StsEr
         check_length("sourceIdentity", name, 2..=256)?;
         check_name_characters("sourceIdentity", name)?;
     }
+
     check_count("policyArns", input.policy_arns.len(), POLICY_ARNS_MAX)?;
     for (arn, number) in input.policy_arns.iter().zip(1..) {
         check_length(&format!("policyArns.{number}.member.arn"), arn, 20..=2048)?;
     }
+
     check_count("transitiveTagKeys", input.transitive_tag_keys.len(), TAGS_MAX)?;
     let transitive_keys = input.transitive_tag_keys.iter().map(|key| {
         let missing = "The specified transitive tag key must be included in the requested tags.";
         let name = find_tag(&tags, key).ok_or(StsError::InvalidParameter(missing))?;
         Ok(name.to_owned())
     });
+
     Ok(SessionOptions {
         policies: policy.map(str::to_owned).into_iter().collect(),
         source_identity: input.source_identity.clone(),
@@ -111,11 +114,13 @@ fn checked_policy(policy: Option<&str>) -> Result<Option<&str>, StsError> {
 /// Validates the number, lengths, characters and uniqueness of session tags, and returns a copy of them.
 fn checked_tags(tags: &[(String, String)]) -> Result<Vec<(String, String)>, StsError> {
     check_count("tags", tags.len(), TAGS_MAX)?;
+
     let mut names: Vec<String> = Vec::new();
     for (at, (name, value)) in tags.iter().enumerate() {
         let member = |part: &str| format!("tags.{}.member.{part}", at + 1);
         check_length(&member("key"), name, 1..=TAG_NAME_CHARS_MAX)?;
         check_length(&member("value"), value, 0..=TAG_VALUE_CHARS_MAX)?;
+
         let allowed = |c: char| c.is_alphanumeric() || c.is_whitespace() || "_.:/=+-@".contains(c);
         for (part, text) in [("key", name), ("value", value)] {
             if !text.chars().all(allowed) {
@@ -123,6 +128,7 @@ fn checked_tags(tags: &[(String, String)]) -> Result<Vec<(String, String)>, StsE
                 return Err(constraint_violation(text, &member(part), constraint));
             }
         }
+
         let folded = name.to_lowercase();
         if folded.starts_with("aws:") {
             let constraint = "not begin with aws:";

@@ -66,6 +66,7 @@ fn find_role<'s>(state: &'s State, caller: &Caller, text: &str) -> Result<&'s Ro
         };
         StsError::Validation(format!("The role {shown} does not exist. {hint}"))
     };
+
     let wanted = match text.parse() {
         Ok(PrincipalName::Role(role)) => role,
         // Only a role can be meant here, so even a number is a name.
@@ -76,10 +77,10 @@ fn find_role<'s>(state: &'s State, caller: &Caller, text: &str) -> Result<&'s Ro
             )));
         }
     };
+
     let mut arns = state.principal_arns();
     arns.retain(|arn| arn.contains(":role/"));
-    let expanded = state.stacks().expand_role(&wanted, &arns);
-    let wanted = expanded.map_err(|error| StsError::Validation(error.to_string()))?;
+    let wanted = state.stacks().expand_role(&wanted, &arns).map_err(|error| StsError::Validation(error.to_string()))?;
     let found = wanted.resolve_role(caller.account, &arns).map_err(|error| match error {
         PrincipalError::Invalid(_) => unknown(&[]),
         PrincipalError::Unknown(_, similar) => unknown(&similar),
@@ -89,8 +90,8 @@ fn find_role<'s>(state: &'s State, caller: &Caller, text: &str) -> Result<&'s Ro
             arns.join(", ")
         )),
     })?;
-    let role = found.account.and_then(|account| state.role(account, &found.name));
-    let role = role.ok_or_else(|| unknown(&[]))?;
+    let role = found.account.and_then(|account| state.role(account, &found.name)).ok_or_else(|| unknown(&[]))?;
+
     // The path and the partition are optional, but a wrong one would fail in AWS.
     let partition = state.region().partition();
     let has_wrong_path = !wanted.path.is_empty() && wanted.path != found.path;
@@ -139,6 +140,7 @@ pub(super) fn authorize(
         }
         Applicant::TrustedService(source_arn) => check.admit_trusted_service(caller, source_arn.as_deref())?,
     };
+
     // Check the duration only after authorization, so that an unauthorized caller does not learn the role's maximum.
     if request.seconds > role.session_seconds_max && kind != PrincipalKind::Service {
         return Err(StsError::Validation(
@@ -159,7 +161,8 @@ struct TrustCheck<'r> {
 
 impl TrustCheck<'_> {
     fn admit_caller(&self, caller: &Caller) -> Result<PrincipalKind, StsError> {
-        // An undeclared caller only poses as a root user, and may assume a role that IAM created in an undeclared account.
+        // An undeclared caller only poses as a root user, and may assume a role that IAM created in an undeclared
+        // account.
         if caller.is_root() && (caller.is_declared() || self.state.account_is_declared(self.role.account)) {
             return Err(StsError::AccessDenied("Roles may not be assumed by root accounts.".to_owned()));
         }
@@ -175,7 +178,8 @@ impl TrustCheck<'_> {
     }
 
     fn admit_trusted_service(&self, caller: &Caller, source_arn: Option<&str>) -> Result<PrincipalKind, StsError> {
-        let (role_arn, services) = (self.request.role_arn, trusted_services(self.role));
+        let role_arn = self.request.role_arn;
+        let services = trusted_services(self.role);
         if services.is_empty() {
             let root =
                 Caller { details: caller.details.clone(), ..Caller::root(self.state.region(), self.role.account) };
@@ -186,8 +190,11 @@ impl TrustCheck<'_> {
                 ))
             });
         }
-        let source_account = source_arn.and_then(|arn| arn.split(':').nth(4)?.parse::<AccountId>().ok());
-        let source_account = source_account.unwrap_or(self.role.account).to_string();
+
+        let source_account = source_arn
+            .and_then(|arn| arn.split(':').nth(4)?.parse::<AccountId>().ok())
+            .unwrap_or(self.role.account)
+            .to_string();
         let is_admitted = |service: &&str| {
             let mut service = self.outsider(caller, service);
             service.conditions.insert(SOURCE_ACCOUNT.to_owned(), vec![source_account.clone()]);
@@ -198,6 +205,7 @@ impl TrustCheck<'_> {
         if services.iter().any(is_admitted) {
             return Ok(PrincipalKind::Service);
         }
+
         Err(StsError::AccessDenied(format!(
             "The trust policy of {role_arn} does not allow sts:AssumeRole to {} for the source ARN {}. Check its \
              Deny statements and conditions. For one on aws:SourceArn, pass the ARN of the function, task or instance as the source ARN.",
@@ -212,16 +220,19 @@ impl TrustCheck<'_> {
         claims: &WebIdentityClaims,
         now: UnixMillis,
     ) -> Result<PrincipalKind, StsError> {
-        let (now, expires) = (now.0 / 1000, claims.expires);
+        let now = now.0 / 1000;
+        let expires = claims.expires;
         if expires <= now {
             return Err(StsError::ExpiredToken { now, expires });
         }
         if now < claims.not_before {
             return Err(StsError::InvalidToken("The web identity token is not valid yet. Check its nbf claim."));
         }
+
         let holder = self.outsider(caller, &claims.provider);
         let requester = requester_of(&holder, PrincipalKind::WebIdentity);
-        let (role_arn, provider) = (self.request.role_arn, &claims.provider);
+        let role_arn = self.request.role_arn;
+        let provider = &claims.provider;
         let is_named = |named: &NamedPrincipal| matches!(named, NamedPrincipal::Federated(name) if names_provider(name, &requester));
         let why = if !named_principals(self.role).any(is_named) {
             format!("does not name the provider {provider} of its own account")
@@ -308,6 +319,7 @@ impl<'r> AssumeRoleContext<'r> {
     fn of(state: &'r State, caller: &'r Caller, role: &Role, input: &AssumeRoleInput, session_name: &str) -> Self {
         let one = |value: &str| ConditionValues::One(Cow::Owned(value.to_owned()));
         let mut conditions = BTreeMap::from([("sts:rolesessionname".to_owned(), one(session_name))]);
+
         if let Some(region) = &input.issued_in {
             conditions.insert("aws:requestedregion".to_owned(), one(region.as_str()));
         }
@@ -317,6 +329,7 @@ impl<'r> AssumeRoleContext<'r> {
         if let Some(name) = &input.source_identity {
             conditions.insert("sts:sourceidentity".to_owned(), one(name));
         }
+
         for (name, value) in &input.tags {
             conditions.insert(format!("aws:requesttag/{}", name.to_ascii_lowercase()), one(value));
         }
@@ -332,6 +345,7 @@ impl<'r> AssumeRoleContext<'r> {
                 conditions.insert(key.to_owned(), ConditionValues::Many(names));
             }
         }
+
         if let Applicant::WebIdentity(Ok(claims)) = &input.applicant {
             for (claim, values) in &claims.values {
                 let key = format!("{}:{claim}", claims.provider).to_ascii_lowercase();
@@ -342,6 +356,7 @@ impl<'r> AssumeRoleContext<'r> {
                 conditions.insert(key, values);
             }
         }
+
         Self { state, caller, owner: role.account, conditions }
     }
 }
