@@ -132,6 +132,7 @@ impl Supervisor {
     pub fn new(world: &World, data_dir: DataDir, host: Arc<dyn NodeHost>, settings: SupervisorSettings) -> Arc<Self> {
         host.update_routes(&data_dir);
         FaultRules::of(data_dir.root()).discard();
+
         Arc::new(Self {
             world: world.clone(),
             host,
@@ -178,16 +179,16 @@ impl Supervisor {
         if let Some(file) = &self.settings.ready_file
             && self.has_ready_file.load(Ordering::SeqCst)
         {
-            let written = addresses.write_ready_file(file, self.settings.provision.stacks());
-            written.inspect_err(|_| self.has_stale_addresses.store(true, Ordering::SeqCst))?;
+            addresses
+                .write_ready_file(file, self.settings.provision.stacks())
+                .inspect_err(|_| self.has_stale_addresses.store(true, Ordering::SeqCst))?;
         }
         Ok(addresses)
     }
 
     /// Updates `run.json`.
     fn write_run_file(&self) -> io::Result<ClusterAddresses> {
-        let listeners = self.listeners.get();
-        let listeners = listeners.ok_or_else(|| io::Error::other(crate::supervisor::protocol::BUSY))?;
+        let listeners = self.listeners.get().ok_or_else(|| io::Error::other(crate::supervisor::protocol::BUSY))?;
         let slots = self.slots();
         let pid = |name: &NodeName| {
             if self.host.is_in_process() {
@@ -199,9 +200,11 @@ impl Supervisor {
         };
         let data_dir = self.data_dir();
         let addresses = ClusterAddresses::from_data_dir(&data_dir, listeners.endpoint.clone(), listeners.scheme, pid);
+
         let socket = listeners.socket.as_deref();
-        let written = addresses.write_run_file(&data_dir.run_file(), socket, self.settings.first_use);
-        written.inspect_err(|_| self.has_stale_addresses.store(true, Ordering::SeqCst))?;
+        addresses
+            .write_run_file(&data_dir.run_file(), socket, self.settings.first_use)
+            .inspect_err(|_| self.has_stale_addresses.store(true, Ordering::SeqCst))?;
         self.has_run_file.store(true, Ordering::SeqCst);
         Ok(addresses)
     }
@@ -221,10 +224,7 @@ impl Supervisor {
         let address = data_dir.admin_address(node);
         match self.settings.operator.clone() {
             None => AdminClient::new(world, address, data_dir.admin_token_file(node)),
-            Some(operator) => {
-                let node = node.clone();
-                AdminClient::with_mutual_tls(world, address, MutualTls { operator, node })
-            }
+            Some(operator) => AdminClient::with_mutual_tls(world, address, MutualTls { operator, node: node.clone() }),
         }
     }
 
@@ -237,6 +237,7 @@ impl Supervisor {
     }
 
     fn slot(&self, node: &NodeName) -> Result<SharedSlot, SupervisorError> {
+        // Release the lock first, because `no_such_node` takes it too.
         let found = self.slots().get(node).cloned();
         found.ok_or_else(|| self.no_such_node(node))
     }
@@ -252,8 +253,7 @@ impl Supervisor {
     }
 
     fn no_such_node(&self, node: &NodeName) -> SupervisorError {
-        let names = self.node_names();
-        let existing: Vec<_> = names.iter().map(NodeName::to_string).collect();
+        let existing: Vec<_> = self.node_names().iter().map(NodeName::to_string).collect();
         SupervisorError::NoSuchNode { node: node.to_string(), existing: existing.join(", ") }
     }
 

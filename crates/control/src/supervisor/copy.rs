@@ -26,6 +26,7 @@ impl Supervisor {
         if self.host.is_in_process() {
             return Err(SupervisorError::CopyInProcess);
         }
+
         // Prevent Regions from being added or removed during the copy.
         let _one_at_a_time = self.region_change_lock.lock().await;
         let (copy, paused_for) = self.copy_while_paused(to, cancelled).await?;
@@ -45,6 +46,7 @@ impl Supervisor {
         // Make the nodes rewrite any missing key files, so that the copy has all keys.
         let all_regions = None;
         self.keys_at_risk(all_regions).await;
+
         let all = self.slots().clone();
         let mut locked = Vec::new();
         for (node, slot) in all {
@@ -52,6 +54,7 @@ impl Supervisor {
             // stopping or resuming the node.
             locked.push((node, slot.lock_owned().await));
         }
+
         let started = Instant::now();
         let mut paused = PausedNodes(Vec::new());
         for (node, mut slot) in locked {
@@ -60,17 +63,16 @@ impl Supervisor {
             // Give the slot to the guard before pausing, so that the node is resumed even if the pause fails.
             paused.0.push(slot);
             if is_running && let Some(last) = paused.0.last_mut() {
-                let pause_result = last.node.pause().await;
-                pause_result.map_err(|error| SupervisorError::PauseFailed { node, error })?;
+                last.node.pause().await.map_err(|error| SupervisorError::PauseFailed { node, error })?;
             }
         }
+
         // Read the cluster's list of nodes only now, because nodes could be added or removed until the slots were
         // locked.
-        let (entropy, cancelled) = (&*self.world.entropy, cancelled.clone());
-        let copy = self.data_dir().begin_copy(to, entropy, cancelled)?;
-        let copy = Arc::new(copy);
+        let copy = Arc::new(self.data_dir().begin_copy(to, &*self.world.entropy, cancelled.clone())?);
         let shared = copy.clone();
         let copied = self.world.blocking.run(move || shared.copy_files()).await;
+
         drop(paused);
         copied.inspect_err(|_| copy.abort())?;
         Ok((copy, started.elapsed()))

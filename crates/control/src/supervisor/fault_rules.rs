@@ -37,13 +37,23 @@ impl Supervisor {
         FaultRules::of(self.data_dir().root())
     }
 
-    /// Exempts a Region from all faults while it is being added. `None` ends the exemption, which gives the Region's
-    /// nodes the faults of the rules.
-    pub(super) async fn set_joining_region(&self, region: Option<&Region>) -> Result<(), SupervisorError> {
+    /// Exempts a Region from all faults while it is being added.
+    pub(super) async fn begin_fault_exemption(&self, region: &Region) -> Result<(), SupervisorError> {
+        self.set_exempt_region(Some(region)).await
+    }
+
+    /// Ends the exemption of the Region that was being added, which gives its nodes the faults of the rules.
+    pub(super) async fn end_fault_exemption(&self) -> Result<(), SupervisorError> {
+        self.set_exempt_region(None).await
+    }
+
+    /// Records which Region is exempt from faults, if any, and makes the running nodes read the rules again.
+    async fn set_exempt_region(&self, region: Option<&Region>) -> Result<(), SupervisorError> {
         // Only a test cluster has faults.
         if self.settings.api_faults.is_none() {
             return Ok(());
         }
+
         self.fault_rules().set_joining_region(region)?;
         let nodes = self.node_names();
         let updates = nodes.iter().map(|node| async move {

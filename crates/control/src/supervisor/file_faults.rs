@@ -36,6 +36,7 @@ impl Supervisor {
             let slot = self.slot(node)?;
             locked.push((node.clone(), slot.lock_owned().await));
         }
+
         // Schedule the cut on every node: for its next sync, unless the request allows more syncs.
         let at_sync = PowerLoss { after_syncs: Some(loss.after_syncs.unwrap_or(0)), ..loss };
         for (_, node_slot) in &mut locked {
@@ -44,6 +45,7 @@ impl Supervisor {
         if loss.after_syncs.is_some() {
             return Ok(Reply::Done("the power loss is scheduled".to_owned()));
         }
+
         let deadline = Instant::now() + SYNC_TIMEOUT;
         while !locked.iter_mut().any(|(_, node_slot)| node_slot.has_lost_power()) && Instant::now() < deadline {
             tokio::time::sleep(POWER_POLL_INTERVAL).await;
@@ -52,8 +54,10 @@ impl Supervisor {
         for (_, node_slot) in &mut locked {
             node_slot.cut_power(loss)?;
         }
+
         // Wait for every node, even if one fails, and add up the changes that they undid.
-        let (mut undone, mut outcome) = (0, Ok(()));
+        let mut undone = 0;
+        let mut outcome = Ok(());
         for (name, mut node_slot) in locked {
             match node_slot.wait_for_power_loss().await {
                 Ok(changes) => undone += changes,
@@ -62,6 +66,7 @@ impl Supervisor {
                 }
             }
         }
+
         self.write_run_file()?;
         outcome.map(|()| Reply::PowerLost { undone })
     }
@@ -80,17 +85,23 @@ impl Supervisor {
         if slot.state.is_up() {
             return Err(SupervisorError::NodeStillUp { node: node.clone(), condition: slot.state.clone() });
         }
+
         let store_dir = self.data_dir().store(node);
-        let (file, entropy) = (file.to_owned(), self.world.entropy.clone());
+        let file = file.to_owned();
+        let entropy = self.world.entropy.clone();
         let kind = match corruption {
             Corruption::Flip => FileCorruption::Flip,
             Corruption::Tear => FileCorruption::Tear,
         };
         let dir = store_dir.clone();
         let work = move || store::corrupt_file(&dir, &file, kind, &*entropy);
-        let outcome = self.world.blocking.run(work).await;
-        let outcome =
-            outcome.map_err(|error: StoreError| SupervisorError::CorruptionFailed { node: node.clone(), error })?;
+        let outcome = self
+            .world
+            .blocking
+            .run(work)
+            .await
+            .map_err(|error: StoreError| SupervisorError::CorruptionFailed { node: node.clone(), error })?;
+
         let path = store_dir.join(&outcome.file);
         let description = match corruption {
             Corruption::Flip => format!("flipped one bit of byte {}", outcome.offset),

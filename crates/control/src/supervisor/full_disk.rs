@@ -46,6 +46,7 @@ impl Supervisor {
     /// unfinished.
     pub(super) async fn resume_after_full_disk(self: &Arc<Self>) -> Result<(), SupervisorError> {
         let _one_at_a_time = self.resume_lock.lock().await;
+
         let unfinished = lock(&self.unfinished_reset).clone();
         if let Some(reset) = unfinished {
             if self.is_disk_full() {
@@ -57,6 +58,8 @@ impl Supervisor {
             };
             self.restart_all(mode).await?;
         }
+
+        // Start the nodes that await free space.
         for slot in self.all_slots() {
             // A locked slot is being changed by another operation.
             let Ok(mut slot) = slot.try_lock() else {
@@ -67,6 +70,7 @@ impl Supervisor {
             };
             let node = slot.name.clone();
             drop(slot);
+
             self.has_stale_addresses.store(true, Ordering::SeqCst);
             let is_up = async {
                 started?;
@@ -77,6 +81,7 @@ impl Supervisor {
                 Err(error) => format!("keyrum: node {node} cannot restart: {error}"),
             });
         }
+
         if self.has_stale_addresses.swap(false, Ordering::SeqCst) {
             // A failure sets the flag again.
             let _ = self.write_address_files();
@@ -95,6 +100,7 @@ impl Supervisor {
                 Some(UnfinishedReset::Restore(handle.to_owned(), snapshot?))
             }
         };
+
         if has_failed && reset.is_some() {
             if !self.is_disk_full() {
                 return None;
@@ -108,6 +114,7 @@ impl Supervisor {
             join_all(nodes.iter().map(|node| self.wait_until_up(node))).await;
             self.host.open().await;
         }
+
         // The data is complete, so each node can start on its own.
         for slot in self.all_slots() {
             slot.lock().await.await_space_if_down();

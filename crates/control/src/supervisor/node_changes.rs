@@ -25,6 +25,7 @@ impl Supervisor {
         if matches!(self.data_dir().region(&node.region), Some(region) if !region.bootstrapped) {
             return Err(SupervisorError::Busy);
         }
+
         let existing = self.data_dir().node(node);
         match existing {
             Some(record) => self.finish_adding(node, record).await?,
@@ -37,9 +38,11 @@ impl Supervisor {
     /// Records a node and starts it, then adds it to the group.
     async fn add_new_node(&self, node: &NodeName) -> Result<(), SupervisorError> {
         self.data_dir().check_unused(node)?;
-        let (new_nodes, existing_nodes) = (1, self.nodes_of(&node.region).len());
+        let new_nodes = 1;
+        let existing_nodes = self.nodes_of(&node.region).len();
         self.check_descriptors(new_nodes, existing_nodes)?;
         self.group_with_quorum(&node.region, None).await?;
+
         let record = self.data_dir().add_node(node, &*self.world.entropy)?;
         lock(&self.unfinished_additions).insert(node.clone());
         if let Err(error) = self.start_added_node(node).await {
@@ -52,6 +55,7 @@ impl Supervisor {
             }
             return Err(error);
         }
+
         let group = self.group_status(&node.region).await;
         let Err(cause) = self.join(node, record, &group).await else {
             return Ok(());
@@ -78,6 +82,7 @@ impl Supervisor {
             checked => checked,
         };
         check_can_join(&self.group_with_quorum(&node.region, None).await?)?;
+
         let finished = async {
             self.start_added_node(node).await?;
             let group = self.group_status(&node.region).await;
@@ -105,6 +110,7 @@ impl Supervisor {
             self.host.update_routes(&self.data_dir());
             return partly_added(node, cause);
         }
+
         // The node may already be a learner or a voter.
         let removed = async {
             let group = self.group_with_quorum(&node.region, Some(node)).await?;
@@ -115,6 +121,7 @@ impl Supervisor {
             // Delete the node's data, because no command would mention that directory again.
             Ok(self.data_dir().remove_data(node)?)
         };
+
         match removed.await {
             Ok(()) => retired.await.err().unwrap_or(cause),
             Err(removal) => {
@@ -182,13 +189,17 @@ impl Supervisor {
     ) -> Result<GroupStatus, SupervisorError> {
         let admins = || self.nodes_of(region).iter().map(|node| self.admin(node)).collect();
         let group = GroupStatus::with_quorum(region, admins, leaving).await;
+
         let missing = self.data_dir().nodes_with_lost_data(region);
         let has_data = |id| missing.iter().all(|node| node.id != id);
         match group {
             // A majority has lost its data, so the usual advice to restart the nodes would not help.
             Err(SupervisorError::NoQuorum { voters, .. }) if !voters.is_quorum(has_data) => {
-                let region = region.clone();
-                Err(SupervisorError::QuorumDataMissing { region, missing: missing.len(), voters: voters.all().len() })
+                Err(SupervisorError::QuorumDataMissing {
+                    region: region.clone(),
+                    missing: missing.len(),
+                    voters: voters.all().len(),
+                })
             }
             group => group,
         }

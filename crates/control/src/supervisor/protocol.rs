@@ -306,6 +306,7 @@ impl ControlSocket {
             let suffix = hex(&std::process::id().to_le_bytes());
             path = std::env::temp_dir().join(format!("keyrum-{cluster_id}-{suffix}.sock"));
         }
+
         match listen(&path) {
             Ok(listener) => Ok(Self { path, listener }),
             Err(error) => {
@@ -333,7 +334,9 @@ impl ControlSocket {
                 tokio::time::sleep(ACCEPT_RETRY).await;
                 continue;
             };
-            let (handler, stopped) = (handler.clone(), stopped.clone());
+
+            let handler = handler.clone();
+            let stopped = stopped.clone();
             // Errors are ignored, because a caller may disconnect early.
             keyrum_runtime::spawn(async move { respond(stream, handler, &stopped).await.ok() });
         }
@@ -365,6 +368,7 @@ async fn respond(stream: UnixStream, handler: Arc<dyn RequestHandler>, stopped: 
         return Ok(());
     };
     let is_stop = matches!(request, Request::Stop);
+
     let abandoned = CancelFlag::default();
     let mut work = handler.handle(request, abandoned.clone());
     let reply = tokio::select! {
@@ -376,6 +380,7 @@ async fn respond(stream: UnixStream, handler: Arc<dyn RequestHandler>, stopped: 
             work.await
         }
     };
+
     let written = write_line(&mut stream, &reply).await;
     if is_stop && matches!(reply, Reply::Done(_)) {
         stopped.notify_one();
@@ -387,8 +392,7 @@ async fn respond(stream: UnixStream, handler: Arc<dyn RequestHandler>, stopped: 
 pub async fn send(path: &Path, request: &Request) -> io::Result<Reply> {
     let mut stream = BufReader::new(UnixStream::connect(path).await?);
     write_line(&mut stream, request).await?;
-    let reply = read_line(&mut stream).await?;
-    reply.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+    read_line(&mut stream).await?.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
 }
 
 /// Sends a request that the user can interrupt. The first interrupt tells the supervisor to abandon the request, and
@@ -400,6 +404,7 @@ pub async fn send_interruptibly(
 ) -> io::Result<Reply> {
     let mut stream = BufReader::new(UnixStream::connect(path).await?);
     write_line(&mut stream, request).await?;
+
     let (reader, writer) = stream.into_inner().into_split();
     let mut reader = BufReader::new(reader);
     let mut pending = pin!(read_line(&mut reader));
@@ -407,6 +412,7 @@ pub async fn send_interruptibly(
         reply = &mut pending => Some(reply),
         () = interrupted() => None,
     };
+
     // Closing the write half signals the interrupt to the supervisor.
     drop(writer);
     let reply = match first {

@@ -31,32 +31,34 @@ const NOTIFY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 impl Supervisor {
     /// Adds a Region with nodes 1 to `nodes`, and returns a message for the user.
     pub(super) async fn add_region(self: &Arc<Self>, name: &str, nodes: u64) -> Result<String, SupervisorError> {
-        let invalid_name = |_| SupervisorError::InvalidRegionName(name.to_owned());
-        let region: Region = name.parse().map_err(invalid_name)?;
+        let region: Region = name.parse().map_err(|_| SupervisorError::InvalidRegionName(name.to_owned()))?;
         let _one_at_a_time = self.region_change_lock.lock().await;
         if !self.is_ready() {
             return Err(SupervisorError::Busy);
         }
-        let ids: Vec<_> = (1..=nodes).collect();
+
         // This request is idempotent: it resumes an interrupted addition, and has nothing left to do after a completed
-        // one. `joined` marks a Region that was added after the cluster was created.
-        let is_recorded = {
-            let data_dir = self.data_dir();
-            let known = data_dir.region(&region);
-            known.is_some_and(|known| known.is_added_later && known.initial_members == ids)
-        };
+        // one.
+        let ids: Vec<_> = (1..=nodes).collect();
+        let is_recorded =
+            self.data_dir().region(&region).is_some_and(|known| known.is_added_later && known.initial_members == ids);
         if !is_recorded {
             let existing_nodes = 0;
             self.check_descriptors(ids.len(), existing_nodes)?;
             self.data_dir().add_region(&region, ids, &*self.world.entropy)?;
         }
-        let joined = self.join_region(&region).await;
-        // Route requests to the Region only once it has the cluster's faults.
-        let has_faults = self.set_joining_region(None).await;
+
+        let join_result = self.join_region(&region).await;
+
+        // Even after a failure, end the Region's exemption from faults. It must have the cluster's faults before it
+        // receives requests.
+        let exemption_result = self.end_fault_exemption().await;
         self.host.update_routes(&self.data_dir());
         self.host.open().await;
-        let unnotified = joined?;
-        has_faults?;
+
+        let unnotified_nodes = join_result?;
+        exemption_result?;
+
         // Report the result, including the nodes that were not notified and whether the Region accepts requests yet.
         let members = match nodes {
             1 => "1 node".to_owned(),
@@ -64,12 +66,12 @@ impl Supervisor {
         };
         let admins = || self.nodes_of(&region).iter().map(|node| self.admin(node)).collect();
         let admission_warning = describe_admission(&region, admins, Duration::ZERO).await;
-        let awareness = if unnotified.is_empty() {
+        let awareness = if unnotified_nodes.is_empty() {
             "every node of the other Regions knows about the new Region".to_owned()
         } else {
             format!(
                 "these nodes of other Regions will learn about the new Region when they are reachable: {}",
-                unnotified.join(", ")
+                unnotified_nodes.join(", ")
             )
         };
         Ok(format!("{region} has joined with {members}; {awareness}{admission_warning}"))
@@ -82,10 +84,12 @@ impl Supervisor {
         if !is_bootstrapped && let Err(cause) = self.bootstrap_region(region).await {
             return Err(self.roll_back_region(region.clone(), cause).await);
         }
+
         // An earlier attempt may have recorded the bootstrap, and failed before it notified the other Regions.
         let unnotified = self.finish_joining(Some(region)).await?;
         self.write_address_files()?;
         self.wait_for_readiness(self.nodes_of(region)).await;
+
         if !is_bootstrapped {
             let provided = timeout(NOTIFY_TIMEOUT, self.provide_deployment(region)).await;
             if let Err(cause) = provided.unwrap_or_else(|elapsed| Err(elapsed.into())) {
@@ -98,8 +102,8 @@ impl Supervisor {
         Ok(unnotified)
     }
 
-    /// Gives a new Region the stacks' logical IDs, if its nodes are in this process. Also exempts the identities that it
-    /// has received from the propagation delay, because they are not new.
+    /// Gives a new Region the stacks' logical IDs, if its nodes are in this process. Also exempts the identities that
+    /// it has received from the propagation delay, because they are not new.
     async fn provide_deployment(&self, region: &Region) -> Result<(), Failure> {
         let services = self.host.local_services();
         let state = services.iter().map(|node| node.group().state()).find(|state| !state.stacks().is_empty());
@@ -107,6 +111,7 @@ impl Supervisor {
             node.scheduler().wait_for_latest_feature_level().await;
             node.record_stacks(state.stacks()).await?;
         }
+
         let query = PropagationQuery { reveal: true, ..PropagationQuery::default() };
         for node in self.nodes_of(region) {
             self.admin(&node).propagation(&query).await?;
@@ -144,9 +149,9 @@ impl Supervisor {
 
     /// Starts a Region's nodes and waits until it has a leader.
     async fn bootstrap_region(&self, region: &Region) -> Result<(), SupervisorError> {
-        self.set_joining_region(Some(region)).await?;
-        let nodes = self.data_dir().nodes().into_iter();
-        let nodes: Vec<_> = nodes.filter(|node| node.region == *region).collect();
+        self.begin_fault_exemption(region).await?;
+
+        let nodes: Vec<_> = self.data_dir().nodes().into_iter().filter(|node| node.region == *region).collect();
         self.data_dir().prepare_nodes(&nodes, &*self.world.entropy)?;
         self.start_nodes(&nodes).await?;
         for node in &nodes {
@@ -156,12 +161,12 @@ impl Supervisor {
                 other => other,
             })?;
         }
+
         let deadline = Instant::now() + START_TIMEOUT;
         while !self.has_leader(region).await {
             self.check_enough_nodes_alive(region).await?;
             if Instant::now() > deadline {
-                let region = region.clone();
-                return Err(SupervisorError::BootstrapTimedOut { region });
+                return Err(SupervisorError::BootstrapTimedOut { region: region.clone() });
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -178,6 +183,7 @@ impl Supervisor {
             self.publish_nodes();
             undone.map_err(SupervisorError::from)
         };
+
         match rollback.await {
             Ok(()) => cause,
             Err(removal) => {
@@ -198,6 +204,7 @@ impl Supervisor {
             let names = data_dir.record().regions.iter().map(|region| &region.name);
             names.filter(|name| data_dir.is_joining(name) || added == Some(name)).cloned().collect()
         };
+
         for region in &new_regions {
             self.align_clock(region).await;
         }
@@ -205,6 +212,7 @@ impl Supervisor {
         if new_regions.is_empty() {
             return Ok(Vec::new());
         }
+
         let nodes = self.node_names();
         let notifications = nodes.iter().map(|node| self.notify_with_timeout(node, &new_regions));
         let failures = join_all(notifications).await;
@@ -212,7 +220,8 @@ impl Supervisor {
         for (node, reason) in nodes.into_iter().zip(failures) {
             if let Some(reason) = reason {
                 unnotified.push(format!("{node} ({reason})"));
-                let (this, new_regions) = (self.clone(), new_regions.clone());
+                let this = self.clone();
+                let new_regions = new_regions.clone();
                 keyrum_runtime::spawn(async move { this.notify_when_reachable(&node, &new_regions).await });
             }
         }
@@ -229,6 +238,7 @@ impl Supervisor {
             }
             Err(error) => Some(error.to_string()),
         };
+
         if let Some(error) = error {
             output::print_stderr(&format!(
                 "keyrum: the clock of {region} may be behind the other Regions' clocks ({error}); run `keyrum clock \
@@ -274,8 +284,7 @@ impl Supervisor {
 
     /// Makes a node reload the list of Regions. Returns whether it now knows all `new` Regions.
     async fn notify_of_regions(&self, node: &NodeName, new: &[Region]) -> bool {
-        let known = self.admin(node).refresh_regions().await;
-        let known = known.unwrap_or_default();
+        let known = self.admin(node).refresh_regions().await.unwrap_or_default();
         let knows = |region: &Region| *region == node.region || known.iter().any(|name| name == region.as_str());
         new.iter().all(knows)
     }

@@ -59,7 +59,8 @@ impl Supervisor {
             for slot in self.all_slots() {
                 let mut slot = slot.lock().await;
                 if let Some(status) = slot.poll_exit() {
-                    let (node, message) = (&slot.name, slot.exit_message());
+                    let node = &slot.name;
+                    let message = slot.exit_message();
                     output::print_stderr(&format!("keyrum: node {node} exited unexpectedly ({status}){message}"));
                 }
             }
@@ -73,6 +74,7 @@ impl Supervisor {
         if changes_cluster {
             self.resume_after_full_disk().await?;
         }
+
         // A reset, snapshot or restore takes this lock exclusively itself. The other exempt requests must work during a
         // reset.
         let _no_reset = match request {
@@ -84,6 +86,7 @@ impl Supervisor {
             | Request::ApiFaults { .. } => None,
             _ => Some(self.reset_lock.try_read().map_err(|_| SupervisorError::Busy)?),
         };
+
         self.check_allowed(&request)?;
         self.dispatch(request, abandoned).await
     }
@@ -197,6 +200,7 @@ impl Supervisor {
             self.check_keys_saved(Some(&node.region), override_hint).await?;
             self.check_can_restart(node).await?;
         }
+
         self.slot(node)?.lock().await.restart().await?;
         self.write_run_file()?;
         self.wait_until_up(node).await?;
@@ -233,18 +237,20 @@ impl Supervisor {
         if let ApiFaultRequest::Clear(number) = fault_request {
             self.fault_rules().clear(number)?;
         }
+
         let Some(socket) = lock(&self.lab_socket).clone() else {
             return Ok(fault_request.execute(self.settings.api_faults.as_ref()));
         };
-        let reply = protocol::send(&socket, &Request::ApiFaults { request: fault_request }).await;
-        reply.map_err(SupervisorError::Forward)
+        protocol::send(&socket, &Request::ApiFaults { request: fault_request }).await.map_err(SupervisorError::Forward)
     }
 
     /// Restarts a killed node, or resumes a paused one, after `for_ms` milliseconds. Does nothing if another operation
     /// has changed the node since `generation`.
     fn undo_later(self: &Arc<Self>, slot: SharedSlot, generation: u64, for_ms: Option<u64>) {
         let Some(for_ms) = for_ms else { return };
-        let (supervisor, slot) = (Arc::downgrade(self), Arc::downgrade(&slot));
+
+        let supervisor = Arc::downgrade(self);
+        let slot = Arc::downgrade(&slot);
         keyrum_runtime::spawn(async move {
             tokio::time::sleep(Duration::from_millis(for_ms)).await;
             let (Some(supervisor), Some(slot)) = (supervisor.upgrade(), slot.upgrade()) else {
@@ -254,6 +260,7 @@ impl Supervisor {
             if slot.generation != generation {
                 return;
             }
+
             let was_paused = slot.state == ProcessState::Paused;
             let undone = if was_paused { slot.resume() } else { slot.restart().await };
             let node = slot.name.clone();
@@ -261,6 +268,7 @@ impl Supervisor {
             if was_paused {
                 supervisor.apply_fault_rules(&node).await;
             }
+
             if let Err(error) = undone.and_then(|()| Ok(supervisor.write_run_file()?)) {
                 output::print_stderr(&format!(
                     "keyrum: cannot restart or resume node {node} after its fault expired: {error}"
@@ -288,6 +296,7 @@ impl Supervisor {
                 ProcessState::Paused => slot.resume(),
                 ProcessState::Killed | ProcessState::Stopped | ProcessState::Exited(_) => slot.restart().await,
             };
+
             let node = slot.name.clone();
             match healed {
                 Ok(()) if previous == ProcessState::Paused => {
@@ -298,6 +307,7 @@ impl Supervisor {
                 Err(error) => report.failed.push(error.to_string()),
             }
         }
+
         if let Err(error) = self.write_run_file() {
             report.failed.push(error.to_string());
         }

@@ -30,8 +30,8 @@ impl RewindCache {
         // A reset ends all sessions, so it must generate a new session key.
         let has_session_key = points.values().any(|point| point.state().newest_session_key().is_some());
         if snapshot.is_some() || !has_session_key {
-            let (points, keys) = (Arc::new(points), data_dir.key_file_contents());
-            lock(&self.0).insert(snapshot.map(str::to_owned), Entry { points, keys });
+            let entry = Entry { points: Arc::new(points), keys: data_dir.key_file_contents() };
+            lock(&self.0).insert(snapshot.map(str::to_owned), entry);
         }
     }
 

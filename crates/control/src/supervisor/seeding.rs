@@ -1,8 +1,8 @@
 //! Loads the seed files of a cluster whose nodes are child processes, before those processes start.
 //!
 //! Seeding calls the services of several Regions directly. The supervisor therefore first runs the nodes in its own
-//! process, on their real data but on a private network. Nodes thus need no route that creates a key with chosen material,
-//! and no client can reach a key that does not have its policy yet.
+//! process, on their real data but on a private network. Nodes thus need no route that creates a key with chosen
+//! material, and no client can reach a key that does not have its policy yet.
 //!
 //! Trade-off: each start and reset of such a cluster opens the stores twice, and takes a second election.
 
@@ -41,16 +41,20 @@ impl Supervisor {
         if !self.seeds_in_private() {
             return Ok(Vec::new());
         }
+
         let root = self.data_dir().root().to_owned();
         let data_dir = DataDir::read(&root)?;
         let (mut topology, unlock) = self.host.startup_config()?;
         // Nobody can observe these delays yet.
-        (topology.hold_transient, topology.propagation_delay) = (Duration::ZERO, Duration::ZERO);
+        topology.hold_transient = Duration::ZERO;
+        topology.propagation_delay = Duration::ZERO;
         if topology.test_clock {
             topology.key_stores.mocks = MockKeyStores::start(&self.world, &root).await?;
         }
+
         let network = PrivateNetwork::new(&self.world, &data_dir);
-        let (mut nodes, mut failures) = (Vec::new(), Vec::new());
+        let mut nodes = Vec::new();
+        let mut failures = Vec::new();
         // The node with the lowest ID bootstraps its Region, so it starts last.
         for name in data_dir.nodes().into_iter().rev() {
             let record = data_dir.node(&name).expect("a listed node has a record");
@@ -60,6 +64,7 @@ impl Supervisor {
                 Err(error) => failures.push((name, error)),
             }
         }
+
         let patience = START_TIMEOUT + topology.timing().election_timeout() * ELECTION_TIMEOUTS_MAX;
         let seeding = async {
             check_quorums(&data_dir, failures)?;
@@ -67,9 +72,12 @@ impl Supervisor {
             self.provision_through(&ready, &network.world_at(Address::LOCALHOST)).await
         };
         let seeded = seeding.await;
+
+        // Stop the nodes even if seeding has failed.
         let drained = join_all(nodes.into_iter().map(RunningNode::drain)).await;
         join_all(drained.into_iter().map(DrainedNode::stop_with_cluster)).await;
         seeded?;
+
         let regions = data_dir.record().regions.iter().map(|region| region.name.clone());
         Ok(regions.filter(|name| data_dir.is_joining(name)).collect())
     }
@@ -78,14 +86,16 @@ impl Supervisor {
     async fn provision_through(&self, nodes: &[&RunningNode], world: &World) -> Result<(), Failure> {
         self.data_dir().record_bootstrapped()?;
         let home_region = self.data_dir().record().regions[0].name.clone();
-        let (mut home, mut services) = (Vec::new(), Vec::new());
+        let mut home_admins = Vec::new();
+        let mut services = Vec::new();
         for node in nodes {
             let admin = self.admin_in(world, &node.name);
             admin.refresh_regions().await?;
-            home.extend((node.name.region == home_region).then_some(admin));
+            home_admins.extend((node.name.region == home_region).then_some(admin));
             services.push(node.service.clone());
         }
-        self.settings.provision.install(&home, &services).await?;
+
+        self.settings.provision.install(&home_admins, &services).await?;
         if !wait_for_deliveries(&services).await {
             output::print_stderr(
                 "keyrum: warning: messages between the Regions are still undelivered, so a Region may lack seeded \
@@ -96,8 +106,8 @@ impl Supervisor {
     }
 }
 
-/// Fails if a Region has no quorum without the nodes that did not start. Other failures recur in the node's own process,
-/// and are reported then.
+/// Fails if a Region has no quorum without the nodes that did not start. Other failures recur in the node's own
+/// process, and are reported then.
 fn check_quorums(data_dir: &DataDir, failures: Vec<(NodeName, NodeError)>) -> Result<(), Failure> {
     for (NodeName { region, .. }, error) in &failures {
         let voters: Voters = data_dir.peers(region).into_keys().collect();
@@ -116,7 +126,8 @@ async fn wait_for_ready_nodes(nodes: &[RunningNode], patience: Duration) -> Resu
     for members in regions {
         let groups = Vec::from_iter(members.iter().map(|node| node.service.group().clone()));
         Group::elect_after_full_restart(&groups).await;
-        let (mut waits, count_before) = (Vec::new(), ready.len());
+
+        let mut waits = Vec::new();
         for node in members {
             waits.push(async move {
                 timeout(patience, node.service.group().ready()).await.ok()?.ok()?;
@@ -124,6 +135,8 @@ async fn wait_for_ready_nodes(nodes: &[RunningNode], patience: Duration) -> Resu
                 Some(node)
             });
         }
+
+        let count_before = ready.len();
         ready.extend(join_all(waits).await.into_iter().flatten());
         if ready.len() == count_before {
             let region = &members[0].name.region;

@@ -65,12 +65,12 @@ impl NodeSlot {
 
     /// Returns the node's last error, formatted to follow its exit status.
     pub(super) fn exit_message(&self) -> String {
-        let error = self.node.last_error();
-        error.map_or_else(String::new, |error| format!(": {error}"))
+        self.node.last_error().map_or_else(String::new, |error| format!(": {error}"))
     }
 
     pub(super) fn reset_counters(&mut self) {
-        (self.kills, self.pauses) = (0, 0);
+        self.kills = 0;
+        self.pauses = 0;
     }
 
     pub(super) fn process_info(&mut self) -> ProcessInfo {
@@ -91,8 +91,7 @@ impl NodeSlot {
         self.stop().await?;
         if let Err(error) = self.node.start().await {
             self.awaits_space = !has_free_space(&self.dir);
-            let node = self.name.clone();
-            return Err(SupervisorError::StartFailed { node, error });
+            return Err(SupervisorError::StartFailed { node: self.name.clone(), error });
         }
         self.state = ProcessState::Running;
         Ok(())

@@ -76,7 +76,8 @@ impl Supervisor {
     /// Clears all faults and restarts every node. With `erase`, the nodes lose all their data.
     pub async fn restart(self: &Arc<Self>, erase: bool) -> Result<(), Failure> {
         if !erase {
-            let (all_regions, hint) = (None, "stop the cluster with Ctrl-C, pressed twice");
+            let all_regions = None;
+            let hint = "stop the cluster with Ctrl-C, pressed twice";
             self.check_keys_saved(all_regions, hint).await?;
         }
         let mode = if erase { RestartMode::Erase } else { RestartMode::Keep };
@@ -93,9 +94,9 @@ impl Supervisor {
     pub(super) async fn restart_all(self: &Arc<Self>, mode: RestartMode<'_>) -> Result<(), SupervisorError> {
         if matches!(mode, RestartMode::Keep | RestartMode::Erase) {
             // A Region that the seeds need may have been removed. Find that out while the data is still there.
-            let checked = self.settings.provision.check(&self.region_names());
-            checked.map_err(SupervisorError::Reset)?;
+            self.settings.provision.check(&self.region_names()).map_err(SupervisorError::Reset)?;
         }
+
         if !self.ready.swap(false, Ordering::SeqCst) {
             return Err(SupervisorError::Busy);
         }
@@ -104,6 +105,7 @@ impl Supervisor {
             let unfinished = self.plan_resumption(mode, outcome.is_err()).await;
             *lock(&self.unfinished_reset) = unfinished;
         }
+
         // Mark the cluster as ready even after a failure, so that the reset can be retried.
         self.ready.store(true, Ordering::SeqCst);
         outcome.map_err(SupervisorError::Reset)
@@ -124,9 +126,11 @@ impl Supervisor {
                 slot.lock().await.reset_counters();
             }
         }
+
         if self.rewind(mode).await? {
             return Ok(());
         }
+
         self.stop_nodes().await;
         let replaced = self.replace_data(mode);
         let nodes = self.data_dir().nodes();
@@ -134,12 +138,14 @@ impl Supervisor {
         if replaced.is_err() && !matches!(mode, RestartMode::Save(_)) {
             return replaced;
         }
+
         let joined = match mode {
             RestartMode::Keep | RestartMode::Erase => self.unless_shutting_down(self.seed_in_private()).await??,
             RestartMode::Save(_) | RestartMode::Restore(..) => Vec::new(),
         };
         self.start_nodes(&nodes).await?;
         self.unless_shutting_down(self.become_ready(mode, &joined)).await??;
+
         if matches!(mode, RestartMode::Erase | RestartMode::Restore(..)) {
             self.clear_calls();
         }
@@ -160,6 +166,7 @@ impl Supervisor {
         if self.host.rewind(&points).await.is_none() {
             return Ok(false);
         }
+
         {
             let data_dir = self.data_dir();
             match snapshot {
@@ -168,6 +175,7 @@ impl Supervisor {
             }
             MockKeyStores::prepare_files(&self.world, data_dir.root())?;
         }
+
         self.host.end_propagation_delay().await;
         self.clear_calls();
         self.host.open().await;
@@ -183,7 +191,8 @@ impl Supervisor {
 
     /// Erases, saves or restores the data while all nodes are stopped.
     fn replace_data(&self, mode: RestartMode<'_>) -> Result<(), Failure> {
-        let (mut data_dir, entropy) = (self.data_dir(), &*self.world.entropy);
+        let mut data_dir = self.data_dir();
+        let entropy = &*self.world.entropy;
         match mode {
             RestartMode::Keep => return Ok(()),
             RestartMode::Save(handle) => {
@@ -225,28 +234,31 @@ impl Supervisor {
     pub(super) async fn start_nodes(&self, nodes: &[NodeName]) -> Result<(), SupervisorError> {
         // The node with the lowest ID bootstraps its Region and requests votes immediately, so it starts last. If its
         // peers were not listening yet, the Region would have to wait for an election timeout.
-        let has_lower_peer = |node: &&NodeName| {
-            let mut peers = nodes.iter().filter(|peer| peer.region == node.region);
-            peers.any(|peer| peer.id < node.id)
-        };
+        let has_lower_peer =
+            |node: &&NodeName| nodes.iter().any(|peer| peer.region == node.region && peer.id < node.id);
         let (peers, bootstrappers): (Vec<_>, Vec<_>) = nodes.iter().partition(has_lower_peer);
+
         for group in [peers, bootstrappers] {
-            let starts = group.into_iter().map(|node| {
-                let mut slots = self.slots();
-                let slot = slots.entry(node.clone()).or_insert_with(|| {
-                    let data_dir = self.data_dir();
-                    let hosted = self.host.clone().create(&data_dir, node);
-                    let slot = NodeSlot::new(node.clone(), hosted, data_dir.node_dir(node));
-                    Arc::new(tokio::sync::Mutex::new(slot))
-                });
-                let slot = slot.clone();
-                async move { slot.lock().await.restart().await }
-            });
-            let starts: Vec<_> = starts.collect();
-            let started = stream::iter(starts).buffer_unordered(CONCURRENT_STARTS_MAX);
-            let started: Vec<_> = started.collect().await;
-            started.into_iter().collect::<Result<(), _>>()?;
+            let starts: Vec<_> = group
+                .into_iter()
+                .map(|node| {
+                    let mut slots = self.slots();
+                    let slot = slots.entry(node.clone()).or_insert_with(|| {
+                        let data_dir = self.data_dir();
+                        let hosted = self.host.clone().create(&data_dir, node);
+                        let slot = NodeSlot::new(node.clone(), hosted, data_dir.node_dir(node));
+                        Arc::new(tokio::sync::Mutex::new(slot))
+                    });
+                    let slot = slot.clone();
+                    async move { slot.lock().await.restart().await }
+                })
+                .collect();
+
+            // Let every start finish before reporting the first failure.
+            let results: Vec<_> = stream::iter(starts).buffer_unordered(CONCURRENT_STARTS_MAX).collect().await;
+            results.into_iter().collect::<Result<(), _>>()?;
         }
+
         self.write_run_file()?;
         Ok(())
     }
@@ -264,6 +276,7 @@ impl Supervisor {
             }
         });
         join_all(drains).await;
+
         let stops = slots.iter().map(|slot| async move {
             if let Err(error) = slot.lock().await.stop().await {
                 output::print_stderr(&format!("keyrum: a node's process could not be stopped: {error}"));
@@ -273,9 +286,7 @@ impl Supervisor {
     }
 
     fn region_names(&self) -> Vec<Region> {
-        let data_dir = self.data_dir();
-        let regions = data_dir.record().regions.iter();
-        regions.map(|region| region.name.clone()).collect()
+        self.data_dir().record().regions.iter().map(|region| region.name.clone()).collect()
     }
 
     /// Waits for a leader in every Region, provisions the cluster if `mode` calls for it, and opens the endpoint.
@@ -285,12 +296,14 @@ impl Supervisor {
         let regions = self.region_names();
         self.wait_for_leaders(&regions).await?;
         self.wait_for_first_starts().await;
+
         // Announce any newly added Region whose addition was interrupted.
         self.finish_joining(None).await?;
         for region in joined {
             self.align_clock(region).await;
         }
         self.host.update_routes(&self.data_dir());
+
         if matches!(mode, RestartMode::Keep | RestartMode::Erase) && !self.seeds_in_private() {
             // Provisioning goes through the nodes of the first Region.
             let nodes = regions.first().map(|region| self.nodes_of(region));
@@ -298,6 +311,7 @@ impl Supervisor {
             let services = self.host.local_services();
             self.settings.provision.install(&admins, &services).await?;
         }
+
         self.host.end_propagation_delay().await;
         let nodes = self.node_names();
         join_all(nodes.iter().map(|node| self.wait_until_ready(node))).await;
@@ -311,11 +325,7 @@ impl Supervisor {
     /// node, and the record of the bootstrap should list that node as started too.
     async fn wait_for_first_starts(&self) {
         let mut nodes = self.node_names();
-        nodes.retain(|node| {
-            let data_dir = self.data_dir();
-            let region = data_dir.region(&node.region);
-            region.is_some_and(|region| !region.bootstrapped)
-        });
+        nodes.retain(|node| self.data_dir().region(&node.region).is_some_and(|region| !region.bootstrapped));
         // A node that fails to start is reported elsewhere, and must not keep the others from serving.
         join_all(nodes.iter().map(|node| self.wait_until_up(node))).await;
     }
@@ -362,6 +372,7 @@ impl Supervisor {
     async fn wait_until_ready(&self, node: &NodeName) {
         let respond_by = Instant::now() + START_TIMEOUT;
         let mut ready_by = None;
+
         while self.is_running(node).await {
             let status = self.admin(node).status().await;
             match status.map(|status| status.not_ready) {
@@ -404,6 +415,7 @@ impl Supervisor {
                 exited.push(node.id);
             }
         }
+
         let voters: Voters = nodes.iter().map(|node| node.id).collect();
         if voters.is_quorum(|id| !exited.contains(&id)) {
             return Ok(());
@@ -426,6 +438,7 @@ impl Supervisor {
                     return Ok(());
                 }
             }
+
             self.check_process(node).await?;
             if Instant::now() > deadline {
                 return Err(self.start_timeout_error(node));

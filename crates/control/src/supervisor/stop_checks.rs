@@ -42,6 +42,7 @@ impl Supervisor {
         let mut is_failing = false;
         loop {
             self.world.sleep_aligned(FILE_CHECK_INTERVAL).await;
+
             let saved = self.data_dir().ensure_record_saved();
             match &saved {
                 Ok(was_rewritten) if *was_rewritten => output::print_stderr(
@@ -54,6 +55,7 @@ impl Supervisor {
                 _ => {}
             }
             is_failing = saved.is_err();
+
             let is_lost = self.has_run_file.load(Ordering::SeqCst) && !self.data_dir().run_file().exists();
             if is_lost && self.write_run_file().is_ok() {
                 output::print_stderr(
@@ -67,7 +69,9 @@ impl Supervisor {
     /// Fails if a running node would be unable to start again, as far as its files show. The caller then leaves it
     /// running.
     pub(super) async fn check_can_restart(&self, node: &NodeName) -> Result<(), SupervisorError> {
-        let (world, host, name) = (self.world.clone(), self.host.clone(), node.clone());
+        let world = self.world.clone();
+        let host = self.host.clone();
+        let name = node.clone();
         let root = self.data_dir().root().to_owned();
         let check = move || -> Result<(), Failure> {
             let (topology, unlock) = host.startup_config()?;
@@ -83,8 +87,12 @@ impl Supervisor {
             StartupFiles::read(&world, &data_dir, &topology, &name, &unlock)?;
             Ok(())
         };
-        let checked = self.world.blocking.run(check).await;
-        checked.map_err(|error| SupervisorError::WouldNotStart { node: node.clone(), error: error.to_string() })
+
+        self.world
+            .blocking
+            .run(check)
+            .await
+            .map_err(|error| SupervisorError::WouldNotStart { node: node.clone(), error: error.to_string() })
     }
 
     /// Waits for an interrupt. If stopping would lose keys, reports that and waits for a second one.
@@ -119,6 +127,7 @@ impl Supervisor {
         if let Some(message) = self.data_dir().unsaved_record_warning() {
             return Some(message);
         }
+
         let nodes = self.node_names();
         let is_selected = |node: &NodeName| region.is_none_or(|region| node.region == *region);
         let check_node = |node: NodeName| async move {
@@ -134,6 +143,7 @@ impl Supervisor {
             let problem = timeout(KEY_FILES_TIMEOUT, ensure_saved).await.ok()??;
             Some(keys_in_memory_message(node.region.as_str(), &problem.reason))
         };
+
         let results = join_all(nodes.into_iter().filter(is_selected).map(check_node)).await;
         results.into_iter().flatten().next()
     }

@@ -27,6 +27,7 @@ impl Supervisor {
         if !self.is_ready() {
             return Err(SupervisorError::Busy);
         }
+
         // Restarting the nodes would clear their faults and revive those that are down.
         let nodes = self.node_names();
         let checks = nodes.iter().map(|node| async move {
@@ -43,16 +44,20 @@ impl Supervisor {
         if let Some((node, _)) = checked.find(|(_, is_healthy)| !is_healthy) {
             return Err(SupervisorError::SnapshotWithFault { node: node.clone() });
         }
+
         let saved_bytes: u64 = lock(&self.snapshots).values().map(|snapshot| snapshot.bytes()).sum();
         if saved_bytes + self.data_dir().snapshot_bytes() > SNAPSHOT_BYTES_MAX {
             return Err(SupervisorError::SnapshotsTooLarge);
         }
+
         // Stopping the nodes would lose any domain key or Region key that exists only in their memory.
-        let (all_regions, hint) = (None, "restore the key file first");
+        let all_regions = None;
+        let hint = "restore the key file first";
         self.check_keys_saved(all_regions, hint).await?;
         for node in &nodes {
             self.check_can_restart(node).await?;
         }
+
         let mut random = [0; 12];
         self.world.entropy.fill(&mut random);
         let handle = hex(&random);
@@ -69,8 +74,7 @@ impl Supervisor {
 
     /// Restores the cluster to a snapshot, and clears all faults.
     pub(super) async fn restore(self: &Arc<Self>, handle: &str) -> Result<(), SupervisorError> {
-        let snapshot = lock(&self.snapshots).get(handle).cloned();
-        let snapshot = snapshot.ok_or(SupervisorError::NoSuchSnapshot)?;
+        let snapshot = lock(&self.snapshots).get(handle).cloned().ok_or(SupervisorError::NoSuchSnapshot)?;
         if !self.data_dir().has_nodes_of(&snapshot) {
             return Err(SupervisorError::SnapshotOfOtherNodes);
         }
