@@ -1,7 +1,15 @@
-//! Asks the authorizer which requests a principal may make in the lost Region, and which of those in each surviving one.
+//! Asks the authorizer which requests a principal may make in the lost Region, and which of those in each other one.
+//!
+//! For example, a role may decrypt in the lost Region with the encryption context `tenant=a` or `tenant=b`, but in the
+//! one surviving Region only with the first. [`Comparison::uses`] then returns two [`Use`]s, whose decisions are
+//! `[Allowed]` and `[Denied]`. `key_check` calls it for each key and principal.
+//!
+//! A *side* is the principal's access to the key in one Region, and its *rules* are the statements and grants that
+//! concern both. A *probe* is a request to try, without its principal, operation and key. A *doubt* is a reason why the
+//! probes may not show everything.
 //!
 //! Two shortcuts keep this fast. Operations that the same rules cover are decided once. Keys whose rules have the same
-//! meaning for a principal share their result.
+//! effect for a principal share their result.
 
 use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
@@ -12,7 +20,7 @@ use keyrum_types::{GrantOperation, Region};
 use crate::derive::{Doubt, Probes, is_variable, probes};
 use crate::probe::{Probe, translate};
 use crate::recorded::Calls;
-use crate::rule::{Layer, Operations, Test};
+use crate::rule::{Condition, Layer, Operations};
 use crate::side::Side;
 use crate::site::Standing;
 use crate::values::{Origin, instance, origin, resource_field};
@@ -30,6 +38,7 @@ pub(crate) enum Decision {
 
 /// A request that the lost Region authorizes.
 pub(crate) struct Use {
+    /// The operations for which the decisions hold.
     pub(crate) operations: Operations,
     pub(crate) probe: Probe,
     /// Whether the decisions hold however the request names the key.
@@ -40,10 +49,12 @@ pub(crate) struct Use {
     pub(crate) decisions: Vec<Decision>,
 }
 
-/// One principal's access to all members of a key.
+/// One principal's access to a key in the lost Region, and in the surviving ones.
 pub(crate) struct Comparison<'s> {
     pub(crate) lost: Side<'s>,
+    /// One side per surviving Region with the key, or several if a standby role can act there too.
     pub(crate) survivors: Vec<Side<'s>>,
+    /// The principal's recorded calls for the lost key.
     pub(crate) calls: Option<&'s Calls>,
 }
 
@@ -51,7 +62,17 @@ pub(crate) struct Comparison<'s> {
 #[derive(Default)]
 pub(crate) struct Cache {
     results: HashMap<Vec<usize>, Rc<[Use]>>,
+    /// The number of results, plus the number of their uses.
     size: usize,
+}
+
+/// A rule without its text and resources, so that it can be compared with a rule of another Region.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct RuleEffect {
+    layer: Layer,
+    is_deny: bool,
+    named: PrincipalMatch,
+    conditions: Vec<Condition>,
 }
 
 impl Comparison<'_> {
@@ -61,17 +82,20 @@ impl Comparison<'_> {
 
     /// Returns the principal's uses of `operations`, which must be the same for all keys of one type.
     pub(crate) fn uses(&self, operations: Operations, cache: &mut Cache) -> Rc<[Use]> {
-        let evaluate = || {
-            Rc::from_iter(
-                self.classes(operations)
-                    .into_iter()
-                    .flat_map(|class| self.evaluate(class).into_iter().chain(self.unevaluated_uses(class))),
-            )
+        let evaluate = || -> Rc<[Use]> {
+            let mut uses = Vec::new();
+            for class in self.classes(operations) {
+                uses.extend(self.evaluate(class));
+                uses.extend(self.unevaluated_uses(class));
+            }
+            uses.into()
         };
-        // The signature of the lost side has its aliases only if its own rules test them.
-        if self.calls.is_some() || self.tests(|origin| origin == Origin::Alias) {
+
+        // A signature lacks the recorded calls, and has the lost key's aliases only if that side's own rules test them.
+        if self.calls.is_some() || self.reads_key_of(|origin| origin == Origin::Alias) {
             return evaluate();
         }
+
         if cache.size > CACHED_USES_MAX {
             *cache = Cache::default();
         }
@@ -85,7 +109,8 @@ impl Comparison<'_> {
         uses.clone()
     }
 
-    fn tests(&self, is_wanted: impl Fn(Origin) -> bool) -> bool {
+    /// Returns whether any side has a rule that reads a condition key of a wanted origin.
+    fn reads_key_of(&self, is_wanted: impl Fn(Origin) -> bool) -> bool {
         let rules = self.sides().flat_map(|side| &side.rules);
         rules.flat_map(|(rule, _)| rule.condition_keys()).any(|key| is_wanted(origin(key)))
     }
@@ -93,9 +118,11 @@ impl Comparison<'_> {
     /// Splits operations into sets that no rule and no recorded call tells apart.
     fn classes(&self, operations: Operations) -> Vec<Operations> {
         let alone = |operation| Operations::from_iter([operation]);
-        if self.calls.is_some() || self.tests(|origin| matches!(origin, Origin::Parameter | Origin::Attestation)) {
+        let depends_on_operation = |origin| matches!(origin, Origin::Parameter | Origin::Attestation);
+        if self.calls.is_some() || self.reads_key_of(depends_on_operation) {
             return operations.iter().map(alone).collect();
         }
+
         let covered = self
             .sides()
             .flat_map(|side| &side.rules)
@@ -111,31 +138,32 @@ impl Comparison<'_> {
         classes
     }
 
+    /// Returns the uses of one class of operations. Its first operation stands for all.
     fn evaluate(&self, operations: Operations) -> Vec<Use> {
-        let (lost, operation) = (&self.lost, operations.first());
+        let lost = &self.lost;
+        let operation = operations.first();
         if !lost.may_allow(operations) {
             return Vec::new();
         }
+
         let Probes { portable, local, mut doubt } = probes(lost, &self.survivors, operation);
         if lost.actor.standing == Standing::Unresolved || lost.actor.unknown_boundary.is_some() {
             doubt = Some(Doubt::Principal);
         }
-        let mut keys =
-            self.sides().flat_map(|side| side.rules_for(operation)).flat_map(|(rule, _)| rule.condition_keys());
-        let is_for_any_name = !keys.any(|key| origin(key) == Origin::Alias);
+        let is_for_any_name =
+            !self.sides().flat_map(|side| side.condition_keys(operation)).any(|key| origin(key) == Origin::Alias);
         let recorded = self.recorded(operation, portable.first());
+
+        // A request is a use if the lost Region allows it from some location.
         let mut uses = Vec::new();
         for (index, probe) in recorded.iter().chain(&portable).enumerate() {
-            let located = Vec::from_iter(local.iter().map(|location| {
-                let mut probe = probe.clone();
-                probe.conditions.extend(location.conditions.clone());
-                probe
-            }));
+            let is_recorded = index < recorded.len();
+            let located = from_each_location(probe, &local);
             let Some(probe) = located.iter().find(|probe| lost.allows(operation, probe)) else {
                 continue;
             };
             let decide = |side| match self.decide(side, operation, &located) {
-                Decision::Allowed if self.assumes_policy(side, operation, probe, index < recorded.len()) => {
+                Decision::Allowed if self.assumes_policy(side, operation, probe, is_recorded) => {
                     Decision::Undecided(Doubt::Principal)
                 }
                 decision => decision,
@@ -143,6 +171,7 @@ impl Comparison<'_> {
             let decisions = self.survivors.iter().map(decide).collect();
             uses.push(Use { operations, probe: probe.clone(), is_for_any_name, doubt: None, decisions });
         }
+
         if !uses.is_empty() && self.calls.is_some_and(|calls| calls.with_session_policy.has(operation)) {
             doubt = Some(Doubt::SessionPolicy);
         }
@@ -152,7 +181,8 @@ impl Comparison<'_> {
 
     /// Returns a use for each AWS managed policy that may allow more requests than the authorizer does.
     fn unevaluated_uses(&self, operations: Operations) -> impl Iterator<Item = Use> {
-        let (lost, operation) = (&self.lost, operations.first());
+        let lost = &self.lost;
+        let operation = operations.first();
         lost.unevaluated(operations)
             .filter(move |_| lost.delegates(operation) && !allows_every_request(lost, operation))
             .map(move |policy| self.missed_use(operations, Doubt::ManagedPolicy(policy.clone())))
@@ -168,6 +198,7 @@ impl Comparison<'_> {
         }))
     }
 
+    /// Returns the use that stands for all requests that the probes may have missed because of a doubt.
     fn missed_use(&self, operations: Operations, doubt: Doubt) -> Use {
         let decide = |side| {
             if doubt != Doubt::SessionPolicy && self.dispels(&doubt, side, operations.first()) {
@@ -182,13 +213,17 @@ impl Comparison<'_> {
 
     /// Decides a request in a surviving Region. `located` has that request from every location.
     fn decide(&self, side: &Side<'_>, operation: GrantOperation, located: &[Probe]) -> Decision {
-        let allowed = located.iter().filter(|probe| side.allows(operation, &side.receive(probe, &self.lost))).count();
+        if self.lacks_identity(side) {
+            return Decision::Denied;
+        }
+
+        let is_allowed = |probe: &&Probe| side.allows(operation, &side.equivalent_probe(probe, &self.lost));
+        let allowed = located.iter().filter(is_allowed).count();
+        if allowed == 0 {
+            let doubt = located.iter().find_map(|probe| self.other_resource(side, operation, probe));
+            return doubt.map_or(Decision::Denied, Decision::Undecided);
+        }
         match location_key(side, operation) {
-            _ if self.lacks_identity(side) => Decision::Denied,
-            _ if allowed == 0 => located
-                .iter()
-                .find_map(|probe| self.other_resource(side, operation, probe))
-                .map_or(Decision::Denied, Decision::Undecided),
             Some(key) if allowed < located.len() => Decision::Undecided(Doubt::Location(key.to_owned())),
             _ => Decision::Allowed,
         }
@@ -196,17 +231,28 @@ impl Comparison<'_> {
 
     /// Returns a doubt if `side` would allow a denied request for a resource of its own, such as another bucket.
     fn other_resource(&self, side: &Side<'_>, operation: GrantOperation, probe: &Probe) -> Option<Doubt> {
-        let (lost, account) = (&self.lost, side.member.key.account.to_string());
-        side.rules_for(operation).find_map(|(rule, _)| {
-            let (mut renamed, mut doubt) = (side.receive(probe, lost), None);
-            for test in &rule.tests {
-                if let (Some(field), Some(value)) = (resource_field(test), test.values.first()) {
+        let lost = &self.lost;
+        let account = side.member.key.account.to_string();
+        for (rule, _) in side.rules_for(operation) {
+            // Make the request name the resources that this rule names.
+            let mut renamed = side.equivalent_probe(probe, lost);
+            let mut doubt = None;
+            for condition in &rule.conditions {
+                if let (Some(field), Some(value)) = (resource_field(condition), condition.values.first()) {
                     renamed.set(&field, &instance(value, side.member.region(), &account));
-                    doubt = Some(Doubt::Resource(test.key.clone()));
+                    doubt = Some(Doubt::Resource(condition.key.clone()));
                 }
             }
-            doubt.filter(|_| side.allows(operation, &renamed) && !lost.allows(operation, &lost.receive(&renamed, side)))
-        })
+
+            // A resource that the lost Region allows too is no standby.
+            if doubt.is_some()
+                && side.allows(operation, &renamed)
+                && !lost.allows(operation, &lost.equivalent_probe(&renamed, side))
+            {
+                return doubt;
+            }
+        }
+        None
     }
 
     /// Returns whether the principal exists in the lost Region, but not on `side`.
@@ -217,61 +263,80 @@ impl Comparison<'_> {
 
     /// Returns whether a real use of an undeclared role is allowed only because such a role may do everything.
     fn assumes_policy(&self, side: &Side<'_>, operation: GrantOperation, probe: &Probe, is_recorded: bool) -> bool {
-        let is_named = |side: &Side<'_>| {
-            let strongest = side.strongest(Layer::Key, operation, &side.receive(probe, &self.lost));
-            strongest.is_some_and(|(_, named)| named > PrincipalMatch::Account)
+        if side.actor.standing != Standing::Undeclared {
+            return false;
+        }
+
+        let key_names_principal = |side: &Side<'_>| {
+            let allow = side.strongest_allow(Layer::Key, operation, &side.equivalent_probe(probe, &self.lost));
+            allow.is_some_and(|(_, named)| named > PrincipalMatch::Account)
         };
-        side.actor.standing == Standing::Undeclared
-            && (is_recorded || self.lost.actor.standing == Standing::Known || is_named(&self.lost))
-            && (side.actor.caller.account != side.member.key.account || !is_named(side))
+        let is_real_use = is_recorded || self.lost.actor.standing == Standing::Known || key_names_principal(&self.lost);
+        is_real_use && (side.is_cross_account() || !key_names_principal(side))
     }
 
-    /// Returns whether a side allows every request that the lost one does, whatever the probes have missed. That is so if
-    /// it allows all requests, or if it has every Allow of the lost side and no further Deny.
+    /// Returns whether a side allows every request that the lost one does, whatever the probes have missed. That is so
+    /// if it allows all requests, or if it has every Allow of the lost side and no further Deny.
     fn dispels(&self, doubt: &Doubt, side: &Side<'_>, operation: GrantOperation) -> bool {
         if allows_every_request(side, operation) {
             return true;
         }
+
+        // A policy that Keyrum lacks may decide differently on this side.
         if let Doubt::ManagedPolicy(policy) = doubt
             && (policy.is_regional || !side.actor.unevaluated.contains(policy))
         {
             return false;
         }
-        let (lost, region) = (&self.lost, side.member.region());
-        let [before, after] = [rules_in(lost, operation, region), rules_in(side, operation, region)];
-        let needs_unknown_policy =
-            side.actor.unknown_boundary.is_some() || side.actor.caller.account != side.member.key.account;
-        !(*doubt == Doubt::Principal && needs_unknown_policy)
-            && (lost.actor.id == side.actor.id || side.actor.is_service())
+        if *doubt == Doubt::Principal && (side.actor.unknown_boundary.is_some() || side.is_cross_account()) {
+            return false;
+        }
+
+        // Equal rules decide equally only if they see equal values.
+        let lost = &self.lost;
+        let is_same_principal = lost.actor.id == side.actor.id || side.actor.is_service();
+        let sees_same_values = is_same_principal
             && location_key(side, operation).is_none()
-            && lost.facts() == side.facts()
-            && before.difference(&after).all(|(_, is_deny, ..)| *is_deny)
-            && after.difference(&before).all(|(_, is_deny, ..)| !is_deny)
+            && lost.tested_properties() == side.tested_properties();
+        if !sees_same_values {
+            return false;
+        }
+
+        let before = effects_in(lost, operation, side.member.region());
+        let after = effects_in(side, operation, side.member.region());
+        let keeps_every_allow = before.difference(&after).all(|rule| rule.is_deny);
+        let adds_no_deny = after.difference(&before).all(|rule| !rule.is_deny);
+        keeps_every_allow && adds_no_deny
     }
 }
 
-fn allows_every_request(side: &Side<'_>, operation: GrantOperation) -> bool {
-    let mut keys = side.rules_for(operation).flat_map(|(rule, _)| rule.condition_keys());
-    !keys.any(|key| is_variable(side, key)) && side.allows(operation, &Probe::default())
+/// Returns one copy of a probe for each location, with that location's conditions.
+fn from_each_location(probe: &Probe, locations: &[Probe]) -> Vec<Probe> {
+    Vec::from_iter(locations.iter().map(|location| {
+        let mut probe = probe.clone();
+        probe.conditions.extend(location.conditions.clone());
+        probe
+    }))
 }
 
+/// Returns whether a side allows the simplest request, and no rule reads a value in which requests can differ.
+fn allows_every_request(side: &Side<'_>, operation: GrantOperation) -> bool {
+    !side.condition_keys(operation).any(|key| is_variable(side, key)) && side.allows(operation, &Probe::default())
+}
+
+/// Returns a condition key of a side's rules whose value depends on where the client runs.
 fn location_key<'a>(side: &'a Side<'_>, operation: GrantOperation) -> Option<&'a str> {
-    let mut keys = side.rules_for(operation).flat_map(|(rule, _)| rule.condition_keys());
-    keys.find(|key| origin(key) == Origin::Location)
+    side.condition_keys(operation).find(|key| origin(key) == Origin::Location)
 }
 
 /// Returns a side's rules as they would be written for `region`.
-fn rules_in(
-    side: &Side<'_>,
-    operation: GrantOperation,
-    region: &Region,
-) -> BTreeSet<(Layer, bool, PrincipalMatch, Vec<Test>)> {
+fn effects_in(side: &Side<'_>, operation: GrantOperation, region: &Region) -> BTreeSet<RuleEffect> {
     let rules = side.rules_for(operation).map(|(rule, named)| {
-        let mut tests = rule.tests.clone();
-        for value in tests.iter_mut().flat_map(|test| &mut test.values) {
+        let mut conditions = rule.conditions.clone();
+        for value in conditions.iter_mut().flat_map(|condition| &mut condition.values) {
             *value = translate(value, side.member.region(), region);
         }
-        (rule.layer, rule.is_deny, named, tests)
+        RuleEffect { layer: rule.layer, is_deny: rule.is_deny, named, conditions }
     });
     rules.collect()
 }

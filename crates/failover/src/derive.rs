@@ -1,8 +1,15 @@
-//! Derives the requests that can tell the sides of a comparison apart.
+//! Derives the requests, or *probes*, that can show a difference in one principal's access to a key and its replicas.
+//! `compare` calls [`probes`], and tries each probe on every *side*, which is that access in one Region.
 //!
-//! Each field that a rule tests gets the values that any side names, a value that none names, and no value. The probes
-//! are all combinations of these. For equality tests and for nested or disjoint patterns, every possible request is
-//! decided like one of the probes. In every other case, the result has a [`Doubt`].
+//! For example, a statement requires the encryption context `tenant=a` in one Region, and `tenant=b` in the other.
+//! There are then four probes: one without a context, and one each with `tenant=a`, `tenant=any-other` and `tenant=b`.
+//!
+//! Each *field* of the request that a statement or grant tests gets the values that any side names, a value that none
+//! names, and no value. The probes are all combinations of these. For equality conditions and for nested or disjoint
+//! patterns, every possible request is decided like one of the probes. In every other case, the result has a [`Doubt`].
+//!
+//! A field is *local* if its value depends on where the client runs, as `aws:SourceVpce` does. All others are
+//! *portable*.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +18,7 @@ use keyrum_types::{GrantOperation, KeySpec};
 
 use crate::managed_policies::UnevaluatedPolicy;
 use crate::probe::{Field, Probe, translate};
-use crate::rule::{Rule, Test};
+use crate::rule::{Condition, Rule};
 use crate::side::Side;
 use crate::values::{
     OTHER, OTHER_ACCOUNT, OTHER_SPELLINGS, Origin, context_field, may_overlap_partly, origin, parameter_values, samples,
@@ -45,20 +52,24 @@ pub(crate) struct Probes {
     pub(crate) portable: Vec<Probe>,
     /// The combinations of the local fields. There is at least one.
     pub(crate) local: Vec<Probe>,
+    /// Why the probes may miss a request that matters.
     pub(crate) doubt: Option<Doubt>,
 }
 
 /// The values of each field. `None` leaves the field out.
 type Choices = BTreeMap<Field, BTreeSet<Option<String>>>;
 
+/// Collects the values of each field, one rule at a time.
 struct Derivation<'a> {
+    /// The side in the lost Region. The probes are requests to it.
     lost: &'a Side<'a>,
     operation: GrantOperation,
     /// The accounts that fill a wildcard in an ARN.
     accounts: Vec<String>,
     choices: Choices,
+    /// The wildcard patterns that the rules compare with each field.
     patterns: BTreeMap<Field, BTreeSet<String>>,
-    /// For each rule, a request that meets its conditions.
+    /// For each rule, a request that meets its conditions. They replace the combinations if there are too many.
     witnesses: BTreeSet<Probe>,
     doubt: Option<Doubt>,
 }
@@ -66,9 +77,12 @@ struct Derivation<'a> {
 /// Returns the probes for one operation.
 pub(crate) fn probes(lost: &Side<'_>, survivors: &[Side<'_>], operation: GrantOperation) -> Probes {
     let sides = || [lost].into_iter().chain(survivors);
-    let tests = sides().flat_map(|side| side.rules_for(operation)).flat_map(|(rule, _)| &rule.tests);
     let mut accounts = vec![lost.member.key.account.to_string(), OTHER_ACCOUNT.to_owned()];
-    accounts.extend(tests.filter(|test| test.key == "aws:sourceaccount").flat_map(|test| test.values.clone()));
+    let conditions = sides().flat_map(|side| side.rules_for(operation)).flat_map(|(rule, _)| &rule.conditions);
+    for condition in conditions.filter(|condition| condition.key == "aws:sourceaccount") {
+        accounts.extend(condition.values.iter().cloned());
+    }
+
     let mut derivation = Derivation {
         lost,
         operation,
@@ -79,7 +93,9 @@ pub(crate) fn probes(lost: &Side<'_>, survivors: &[Side<'_>], operation: GrantOp
         doubt: None,
     };
     for side in sides() {
-        side.rules_for(operation).for_each(|(rule, _)| derivation.add_rule(side, rule));
+        for (rule, _) in side.rules_for(operation) {
+            derivation.add_rule(side, rule);
+        }
     }
     derivation.finish()
 }
@@ -90,6 +106,7 @@ pub(crate) fn is_variable(side: &Side<'_>, key: &str) -> bool {
         Origin::Fixed => key == "aws:userid" && side.actor.kind == PrincipalKind::AssumedRole,
         Origin::PrincipalTag => side.actor.may_tag_sessions,
         Origin::Organization if side.actor.is_service() && key.starts_with("aws:principal") => false,
+        // If Keyrum does not know the organization, it may be any.
         Origin::Organization => side.value_of(&key.replace("paths", "id"), &Probe::default()).is_none(),
         Origin::Context | Origin::ContextKeys => side.member.key.spec == KeySpec::SymmetricDefault,
         _ => true,
@@ -97,65 +114,73 @@ pub(crate) fn is_variable(side: &Side<'_>, key: &str) -> bool {
 }
 
 impl Derivation<'_> {
+    /// Adds the values that a rule's conditions name, and the rule's witness.
     fn add_rule(&mut self, side: &Side<'_>, rule: &Rule) {
         if let Some(key) = rule.variables.iter().find(|key| is_variable(side, key)) {
             self.doubt = Some(Doubt::Values(key.clone()));
         }
+
         let mut witness = Probe::default();
-        for test in rule.tests.iter().filter(|test| is_variable(side, &test.key)) {
-            let Some(field) = self.field_of(test) else {
+        for condition in rule.conditions.iter().filter(|condition| is_variable(side, &condition.key)) {
+            let Some(field) = self.field_of(condition) else {
                 continue;
             };
-            let values = self.values_of(side, test, &field);
-            if let Some(value) = values.first().filter(|_| !test.is("not") && !matches!(field, Field::Local(_))) {
+            let values = self.values_of(side, condition, &field);
+            let helps_witness = !condition.operator_has("not") && !matches!(field, Field::Local(_));
+            if helps_witness && let Some(value) = values.first() {
                 witness.set(&field, value);
             }
-            self.open(field).extend(values.into_iter().map(Some));
+            self.choices_for(field).extend(values.into_iter().map(Some));
         }
         self.witnesses.insert(witness);
     }
 
-    /// Returns the field that takes a test's values. If the values are not free to choose, adds them instead.
-    fn field_of(&mut self, test: &Test) -> Option<Field> {
+    /// Returns the field that takes a condition's values. If a request cannot choose them freely, adds the values that
+    /// are possible instead, and returns `None`.
+    fn field_of(&mut self, condition: &Condition) -> Option<Field> {
         use GrantOperation::{Decrypt, DeriveSharedSecret, GenerateDataKey, GenerateDataKeyPair};
-        let (member, portable) = (self.lost.member, Field::Portable(test.key.clone()));
-        match origin(&test.key) {
+        let member = self.lost.member;
+        let portable = Field::Portable(condition.key.clone());
+
+        match origin(&condition.key) {
             Origin::Via => return Some(Field::Via),
-            Origin::Context => return Some(context_field(test)),
-            Origin::Location => return Some(Field::Local(test.key.clone())),
+            Origin::Context => return Some(context_field(condition)),
+            Origin::Location => return Some(Field::Local(condition.key.clone())),
             Origin::Client | Origin::Organization | Origin::PrincipalTag => return Some(portable),
             Origin::Attestation => {
-                return matches!(self.operation, Decrypt | DeriveSharedSecret | GenerateDataKey | GenerateDataKeyPair)
-                    .then_some(portable);
+                let has_recipient =
+                    matches!(self.operation, Decrypt | DeriveSharedSecret | GenerateDataKey | GenerateDataKeyPair);
+                return has_recipient.then_some(portable);
             }
             kind @ (Origin::SourceArn | Origin::SourceAccount) => {
+                // Only a call by or through a service has a source.
                 if !self.lost.actor.is_service() {
-                    self.open(Field::Via);
+                    self.choices_for(Field::Via);
                 }
-                self.open(Field::SourceArn);
+                self.choices_for(Field::SourceArn);
                 return Some(if kind == Origin::SourceArn { Field::SourceArn } else { portable });
             }
-            Origin::Alias => self.open(Field::Alias).extend(member.aliases.iter().cloned().map(Some)),
+            Origin::Alias => self.choices_for(Field::Alias).extend(member.aliases.iter().cloned().map(Some)),
             Origin::ContextKeys => {
-                let names = self.values_of(self.lost, test, &portable);
+                let names = self.values_of(self.lost, condition, &portable);
                 for name in names.into_iter().chain([OTHER.to_owned()]) {
-                    self.open(Field::Context(name));
+                    self.choices_for(Field::Context(name));
                 }
             }
             Origin::Parameter => {
-                for value in parameter_values(&test.key, self.operation, member.key.spec) {
+                for value in parameter_values(&condition.key, self.operation, member.key.spec) {
                     self.choices.entry(portable.clone()).or_default().insert(Some(value));
                 }
             }
             // Only `aws:userid` gets here. It ends with the session's name.
-            Origin::Fixed if test.values.iter().all(|value| value.ends_with(":*")) => {}
-            Origin::Fixed => self.doubt = Some(Doubt::Values(test.key.clone())),
+            Origin::Fixed if condition.values.iter().all(|value| value.ends_with(":*")) => {}
+            Origin::Fixed => self.doubt = Some(Doubt::Values(condition.key.clone())),
         }
         None
     }
 
-    /// Returns a field's values, which start with no value and a value that no rule names.
-    fn open(&mut self, field: Field) -> &mut BTreeSet<Option<String>> {
+    /// Returns a field's values. A new field starts with no value, and with a value that no rule names.
+    fn choices_for(&mut self, field: Field) -> &mut BTreeSet<Option<String>> {
         let other = match &field {
             Field::Alias => None,
             Field::SourceArn => Some(format!("arn:{}:s3:::{OTHER}", self.lost.member.region().partition())),
@@ -168,37 +193,44 @@ impl Derivation<'_> {
         self.choices.entry(field).or_insert_with(|| [None, other].into())
     }
 
-    /// Returns the values that a request to the lost Region needs in order to exercise a test of `side`.
-    fn values_of(&mut self, side: &Side<'_>, test: &Test, field: &Field) -> Vec<String> {
-        let (region, mut values) = (self.lost.member.region(), Vec::new());
+    /// Returns the values that a request to the lost Region needs in order to exercise a condition of `side`. Records a
+    /// doubt if they do not represent all values.
+    fn values_of(&mut self, side: &Side<'_>, condition: &Condition, field: &Field) -> Vec<String> {
         // Without a value, the authorizer supplies `false` where a request can have it.
-        if matches!(test.key.as_str(), "aws:securetransport" | "aws:viaawsservice") {
-            return values;
+        if matches!(condition.key.as_str(), "aws:securetransport" | "aws:viaawsservice") {
+            return Vec::new();
         }
-        let mut is_exact = !["numeric", "date", "ipaddress"].iter().any(|word| test.is(word));
-        for written in &test.values {
+
+        let region = self.lost.member.region();
+        let mut values = Vec::new();
+        let mut is_exact = !["numeric", "date", "ipaddress"].iter().any(|word| condition.operator_has(word));
+        for written in &condition.values {
             let mut value = substitute(side, written);
             if *field == Field::Via {
+                // A probe has only the `s3` of `s3.us-east-1.amazonaws.com`.
                 value.truncate(value.find('.').unwrap_or(value.len()));
             }
-            let at_home = translate(&value, side.member.region(), region);
-            if test.has_wildcards() && value.contains(['*', '?']) {
+            let in_lost_region = translate(&value, side.member.region(), region);
+
+            if condition.has_wildcards() && value.contains(['*', '?']) {
                 let patterns = self.patterns.entry(field.clone()).or_default();
-                if !patterns.contains(&at_home) {
-                    is_exact &=
-                        !value.contains('?') && !patterns.iter().any(|other| may_overlap_partly(&at_home, other));
-                    patterns.insert(at_home.clone());
+                if !patterns.contains(&in_lost_region) {
+                    let overlaps = patterns.iter().any(|other| may_overlap_partly(&in_lost_region, other));
+                    is_exact &= !value.contains('?') && !overlaps;
+                    patterns.insert(in_lost_region.clone());
                 }
             }
-            values.extend(samples(test, &at_home, region, &self.accounts));
-            if at_home != value {
-                values.extend(samples(test, &value, region, &self.accounts));
+
+            values.extend(samples(condition, &in_lost_region, region, &self.accounts));
+            if in_lost_region != value {
+                values.extend(samples(condition, &value, region, &self.accounts));
             }
         }
+
         if !is_exact {
             self.doubt = Some(match field {
                 Field::Local(key) => Doubt::Location(key.clone()),
-                _ => Doubt::Values(test.key.clone()),
+                _ => Doubt::Values(condition.key.clone()),
             });
         }
         values
@@ -219,8 +251,10 @@ impl Derivation<'_> {
         }
     }
 
+    /// Combines the values into probes. If there are too many combinations, uses the witnesses instead.
     fn finish(mut self) -> Probes {
         self.add_spellings();
+
         let count = self.choices.values().map(BTreeSet::len).fold(1, usize::saturating_mul);
         let (local, portable): (Choices, Choices) =
             self.choices.into_iter().partition(|(field, _)| matches!(field, Field::Local(_)));
@@ -241,24 +275,29 @@ impl Derivation<'_> {
 /// Extends each probe with every combination of `choices`.
 fn combine(mut probes: Vec<Probe>, choices: &Choices) -> Vec<Probe> {
     for (field, values) in choices {
-        let extended = values.iter().flat_map(|value| {
-            probes.iter().cloned().map(move |mut probe| {
-                value.iter().for_each(|value| probe.set(field, value));
-                probe
-            })
-        });
-        probes = extended.collect();
+        let mut extended = Vec::new();
+        for value in values {
+            for mut probe in probes.iter().cloned() {
+                if let Some(value) = value {
+                    probe.set(field, value);
+                }
+                extended.push(probe);
+            }
+        }
+        probes = extended;
     }
     probes
 }
 
-/// Replaces each policy variable with its value for a side, or else with its default.
+/// Replaces each policy variable, `${KEY}` or `${KEY, 'DEFAULT'}`, with its value for a side, or else with its default.
 fn substitute(side: &Side<'_>, text: &str) -> String {
-    let Some((before, (variable, after))) =
-        text.split_once("${").and_then(|(before, rest)| Some((before, rest.split_once('}')?)))
-    else {
+    let Some((before, rest)) = text.split_once("${") else {
         return text.to_owned();
     };
+    let Some((variable, after)) = rest.split_once('}') else {
+        return text.to_owned();
+    };
+
     let (key, default) = variable.split_once(',').unwrap_or((variable, OTHER));
     let value = side.value_of(&key.trim().to_ascii_lowercase(), &Probe::default());
     let value = value.as_deref().unwrap_or(default.trim().trim_matches('\''));

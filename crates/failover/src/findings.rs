@@ -1,4 +1,9 @@
 //! Merges the failures that have the same cause into one finding.
+//!
+//! For example, two roles share a managed policy that names only the primary key's ARN. `key_check` adds a [`Failure`]
+//! for each role, both with the same [`Diagnosis`]. They become one [`Finding`], which lists both roles and one fix.
+//!
+//! `keyrum failover check` also adds findings to a finished [`Report`], for what it could not load from a template.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,6 +14,7 @@ use crate::rule::Operations;
 use crate::text::{actions, capitalize, list};
 use crate::values::OTHER_ACCOUNT;
 
+/// The most example requests in one finding.
 const EXAMPLES_MAX: usize = 3;
 
 /// One cause. Equal diagnoses make one finding.
@@ -23,7 +29,7 @@ pub(crate) struct Diagnosis {
     pub(crate) fix: Fix,
 }
 
-/// A change. Some changes list a value, such as an ARN, for each failure.
+/// The change that removes a cause. Some changes list a value, such as an ARN, for each failure.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fix {
     Text(String),
@@ -41,6 +47,7 @@ pub(crate) struct Failure<'a> {
     pub(crate) example: Option<Example>,
 }
 
+/// Everything that one diagnosis affects.
 #[derive(Default)]
 struct Affected {
     /// The finding's position in the report.
@@ -48,6 +55,7 @@ struct Affected {
     keys: BTreeSet<String>,
     principals: BTreeSet<String>,
     operations: Operations,
+    /// The values that the fix lists.
     values: BTreeSet<String>,
     examples: Vec<Example>,
 }
@@ -60,9 +68,9 @@ impl Findings {
     /// Records a failure with the value that its fix needs, and returns the index of its finding.
     pub(crate) fn add(&mut self, diagnosis: Diagnosis, value: Option<String>, failure: &Failure<'_>) -> usize {
         let affected = self.affected_by(diagnosis);
-        let is_new =
-            affected.keys.insert(failure.key_arn.to_owned()) | affected.principals.insert(failure.principal.clone());
-        if is_new && affected.examples.len() < EXAMPLES_MAX {
+        let is_new_key = affected.keys.insert(failure.key_arn.to_owned());
+        let is_new_principal = affected.principals.insert(failure.principal.clone());
+        if (is_new_key || is_new_principal) && affected.examples.len() < EXAMPLES_MAX {
             affected.examples.extend(failure.example.clone());
         }
         affected.operations |= failure.operations;
@@ -82,6 +90,7 @@ impl Findings {
         self.0.entry(diagnosis).or_insert_with(|| Affected { index, ..Affected::default() })
     }
 
+    /// Returns the findings, in the order of their indexes.
     pub(crate) fn finish(self) -> Vec<Finding> {
         let mut all = Vec::from_iter(self.0);
         all.sort_by_key(|(_, affected)| affected.index);
@@ -89,6 +98,7 @@ impl Findings {
     }
 }
 
+/// Words a diagnosis and what it affects as a finding.
 fn finding(diagnosis: Diagnosis, affected: Affected) -> Finding {
     let (status, verb) = match diagnosis.cause {
         Cause::Condition | Cause::UnknownPolicy | Cause::NotImported | Cause::Unreachable => {
@@ -96,20 +106,19 @@ fn finding(diagnosis: Diagnosis, affected: Affected) -> Finding {
         }
         _ => (Status::Broken, "cannot"),
     };
+
     let operations = Vec::from_iter(affected.operations.iter().map(|operation| operation.to_string()));
     let mut principals = Vec::from_iter(affected.principals);
     principals.sort_by_key(|name| name.ends_with(":root"));
     let actions = actions(&operations);
+
     let problem = diagnosis.problem.unwrap_or_else(|| {
+        let who = list(&principals).replace(&format!("{OTHER_ACCOUNT}:root"), "other accounts");
         let region = diagnosis.region.as_ref().map_or("another Region", Region::as_str);
-        let others = (actions.len() > 1).then(|| format!(" (also {})", actions[1..].join(", ")));
-        format!(
-            "{} {verb} {} in {region}{}",
-            list(&principals).replace(&format!("{OTHER_ACCOUNT}:root"), "other accounts"),
-            actions[0],
-            others.unwrap_or_default()
-        )
+        let others = if actions.len() > 1 { format!(" (also {})", actions[1..].join(", ")) } else { String::new() };
+        format!("{who} {verb} {} in {region}{others}", actions[0])
     });
+
     let values = Vec::from_iter(affected.values).join(", ");
     Finding {
         status,
@@ -131,6 +140,7 @@ fn finding(diagnosis: Diagnosis, affected: Affected) -> Finding {
     }
 }
 
+/// Describes a result that depends on an unreachable Region.
 pub(crate) fn unreachable(region: &Region, problem: String) -> Diagnosis {
     Diagnosis {
         cause: Cause::Unreachable,
@@ -168,6 +178,7 @@ impl Report {
         self.add_gap(reason, fix, source, |key| key.key_id == key_id);
     }
 
+    /// Adds an unchecked finding to each key that `affects` selects, unless the user has accepted that key.
     fn add_gap(&mut self, reason: &str, fix: &str, source: &Source, affects: impl Fn(&KeyResult) -> bool) {
         let diagnosis = Diagnosis {
             cause: Cause::UnknownPolicy,
@@ -177,6 +188,7 @@ impl Report {
             reason: format!("{reason}."),
             fix: Fix::Text(fix.to_owned()),
         };
+
         for outage in &mut self.outages {
             let mut affected = Affected::default();
             for key in outage.keys.iter_mut().filter(|key| !key.is_accepted && affects(key)) {

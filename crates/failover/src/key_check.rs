@@ -1,4 +1,11 @@
-//! Checks each key of a lost Region: finds the uses that no survivor serves, and records their causes.
+//! Checks each key of a lost Region: finds the uses that no other Region serves, and records their causes. `check`
+//! runs one [`OutageCheck`] per lost Region.
+//!
+//! For example, a role may decrypt with a key that has the alias `alias/orders`. That is one *use*, which `compare`
+//! finds, and two *attempts*: one by key ID, and one by alias. The key's replica is a *survivor*. If the replica allows
+//! the role to decrypt but lacks the alias, then only the second attempt fails, and the finding is the missing alias.
+//!
+//! A *member* is the key in one Region, and a *side* is one principal's access to one member.
 //!
 //! A use that fails everywhere is diagnosed only in the Region that serves most uses of its key, so that applying the
 //! fixes makes the check pass.
@@ -29,39 +36,44 @@ use crate::text::{count, list};
 const PRIMARY_NOTE: &str =
     "While a primary key's Region is down, UpdatePrimaryRegion, ReplicateKey and rotation are not possible.";
 
+const OTHER_ACCOUNTS_NOTE: &str =
+    "Other accounts can use some keys. Only those of their users and roles that Keyrum has were checked.";
+
 /// The check of one lost Region.
 pub(crate) struct OutageCheck<'s> {
     pub(crate) lost: &'s Site<'s>,
+    /// The reachable Regions that may take over.
     pub(crate) survivors: Vec<&'s Site<'s>>,
     /// The Regions that would be survivors if they were reachable.
     pub(crate) unreachable: Vec<&'s Region>,
+    /// The only Region that may take over, if the user chose one.
     pub(crate) to: Option<&'s Region>,
     pub(crate) selection: &'s Selection,
     pub(crate) calls: &'s RecordedCalls,
 }
 
 impl OutageCheck<'_> {
+    /// Checks every selected key, and adds the notes that apply to `notes`.
     pub(crate) fn run(&self, notes: &mut BTreeSet<String>) -> Outage {
-        let (mut findings, mut cache, mut keys) = (Findings::default(), Cache::default(), Vec::new());
-        let names = BTreeSet::from_iter(self.lost.state.principal_arns());
+        let mut findings = Findings::default();
+        let mut cache = Cache::default();
+        let mut keys = Vec::new();
+        let declared_names = BTreeSet::from_iter(self.lost.state.principal_arns());
+        // The declared users and roles are the same for all keys, so they are looked up only for the first.
         let mut declared: Option<Vec<Rc<Actor>>> = None;
+
         for key in self.lost.state.all_keys().filter(|key| self.selection.has_key(key)) {
             let check = KeyCheck::new(self, key);
             let select = |name: &String| self.selection.has_principal(name).then(|| self.lost.actor(name, key.account));
-            let declared = declared.get_or_insert_with(|| names.iter().filter_map(select).collect());
-            let others = check.named_principals();
-            let actors = declared.iter().cloned().chain(others.difference(&names).filter_map(select));
+            let declared = declared.get_or_insert_with(|| declared_names.iter().filter_map(select).collect());
+            let named = check.named_principals();
+            let actors = declared.iter().cloned().chain(named.difference(&declared_names).filter_map(select));
+
             let users = check.users(actors, &mut cache);
             keys.push(check.judge(&users, &mut findings));
-            if !check.survivors.is_empty() {
-                notes.extend(check.lost.is_primary().then(|| PRIMARY_NOTE.to_owned()));
-                let is_foreign_root =
-                    |actor: &Actor| actor.kind == PrincipalKind::Root && actor.caller.account != key.account;
-                if users.iter().any(|(comparison, _)| is_foreign_root(&comparison.lost.actor)) {
-                    notes.insert("Other accounts can use some keys. Only those of their users and roles that Keyrum has were checked.".to_owned());
-                }
-            }
+            check.add_notes(&users, notes);
         }
+
         Outage { lost: self.lost.region().clone(), summary: String::new(), keys, findings: findings.finish() }
     }
 }
@@ -69,17 +81,21 @@ impl OutageCheck<'_> {
 /// A member in a surviving Region.
 struct Survivor<'s> {
     member: Member<'s>,
-    /// Why nobody can use it.
+    /// Why nobody can use it, such as its key state.
     obstacle: Option<Diagnosis>,
 }
 
 /// A principal that can use the key, with its uses.
-type User<'s> = (Comparison<'s>, Rc<[Use]>);
+struct KeyUser<'s> {
+    comparison: Comparison<'s>,
+    uses: Rc<[Use]>,
+}
 
 /// A use, with the name by which it refers to the key.
 struct Attempt<'a> {
     comparison: &'a Comparison<'a>,
     usage: &'a Use,
+    /// `None` if the request names the key by its ID.
     alias: Option<&'a String>,
 }
 
@@ -90,13 +106,14 @@ impl<'a> Attempt<'a> {
         decisions.filter(|(side, _)| side.member.region() == survivor.member.region())
     }
 
+    /// Returns the survivor's obstacle, unless the use is GetPublicKey, which works on a disabled key.
     fn obstacle<'s>(&self, survivor: &'s Survivor<'_>) -> Option<&'s Diagnosis> {
-        let is_exempt = || {
-            survivor.member.key.state == KeyState::Disabled && self.usage.operations.has(GrantOperation::GetPublicKey)
-        };
-        survivor.obstacle.as_ref().filter(|_| !is_exempt())
+        let is_exempt =
+            survivor.member.key.state == KeyState::Disabled && self.usage.operations.has(GrantOperation::GetPublicKey);
+        if is_exempt { None } else { survivor.obstacle.as_ref() }
     }
 
+    /// Returns the attempt's alias, if it does not point to the survivor.
     fn missing_alias(&self, survivor: &Survivor<'_>) -> Option<&'a String> {
         self.alias.filter(|alias| !survivor.member.aliases.contains(alias))
     }
@@ -111,6 +128,22 @@ impl<'a> Attempt<'a> {
     }
 }
 
+/// Why an attempt fails, or cannot be decided.
+struct Explanation<'a> {
+    /// The side whose principal the finding names.
+    side: &'a Side<'a>,
+    causes: Causes,
+    /// The request, if it is certain to fail.
+    failing_probe: Option<Probe>,
+}
+
+impl<'a> Explanation<'a> {
+    fn undecided(side: &'a Side<'a>, diagnosis: Diagnosis) -> Self {
+        Self { side, causes: vec![(diagnosis, None)], failing_probe: None }
+    }
+}
+
+/// The check of one key of the lost Region.
 struct KeyCheck<'s> {
     outage: &'s OutageCheck<'s>,
     lost: Member<'s>,
@@ -129,6 +162,7 @@ impl<'s> KeyCheck<'s> {
             Some(Survivor { obstacle: unusable(&lost, &member), member })
         });
         let survivors = survivors.collect();
+
         let family = outage.lost.state.family(key.reference());
         let has_member = |region: &&Region| family.is_some_and(|family| family.roster.contains_key(*region));
         Self { outage, lost, survivors, unreachable: outage.unreachable.iter().copied().find(has_member) }
@@ -142,76 +176,107 @@ impl<'s> KeyCheck<'s> {
         names
     }
 
-    fn users(&self, actors: impl Iterator<Item = Rc<Actor>>, cache: &mut Cache) -> Vec<User<'_>> {
-        let (key, selection) = (self.lost.key, self.outage.selection);
+    /// Returns those of the principals that can use the key before the outage.
+    fn users(&self, actors: impl Iterator<Item = Rc<Actor>>, cache: &mut Cache) -> Vec<KeyUser<'_>> {
+        let key = self.lost.key;
         if check_state(self.lost.site.state, key).is_err() {
             return Vec::new();
         }
-        let operations = Operations::from_iter(grant_operations_for(key.spec, key.usage)) & selection.operations;
-        let sides = actors.map(|actor| Side::new(&self.lost, actor));
-        let users = sides.filter(|lost| lost.may_allow(operations)).map(|lost| {
-            let mut survivors = Vec::new();
-            for Survivor { member, .. } in &self.survivors {
-                let service =
-                    lost.actor.is_service().then(|| translate(&lost.actor.name, self.lost.region(), member.region()));
-                let names = selection.successors(service.as_ref().unwrap_or(&lost.actor.name), member.is_primary());
-                survivors.extend(names.map(|name| Side::new(member, member.site.actor(name, key.account))));
-            }
+
+        let possible = Operations::from_iter(grant_operations_for(key.spec, key.usage));
+        let operations = possible & self.outage.selection.operations;
+        let mut users = Vec::new();
+        for lost in actors.map(|actor| Side::new(&self.lost, actor)).filter(|lost| lost.may_allow(operations)) {
+            let survivors = self.surviving_sides(&lost.actor);
             let calls = self.outage.calls.of(&self.lost.arn, &lost.actor.name);
             let comparison = Comparison { lost, survivors, calls };
             let uses = comparison.uses(operations, cache);
-            (comparison, uses)
-        });
-        users.filter(|(_, uses)| !uses.is_empty()).collect()
+            if !uses.is_empty() {
+                users.push(KeyUser { comparison, uses });
+            }
+        }
+        users
+    }
+
+    /// Returns a side for each survivor and each principal that can make `actor`'s requests there.
+    fn surviving_sides(&self, actor: &Actor) -> Vec<Side<'_>> {
+        let mut sides = Vec::new();
+        for Survivor { member, .. } in &self.survivors {
+            let service = actor.is_service().then(|| translate(&actor.name, self.lost.region(), member.region()));
+            let names = self.outage.selection.successors(service.as_ref().unwrap_or(&actor.name), member.is_primary());
+            sides.extend(names.map(|name| Side::new(member, member.site.actor(name, self.lost.key.account))));
+        }
+        sides
+    }
+
+    /// Adds the limits of a failover that concern this key, if it has a survivor.
+    fn add_notes(&self, users: &[KeyUser<'_>], notes: &mut BTreeSet<String>) {
+        if self.survivors.is_empty() {
+            return;
+        }
+        if self.lost.is_primary() {
+            notes.insert(PRIMARY_NOTE.to_owned());
+        }
+        let is_other_account = |side: &Side<'_>| side.actor.kind == PrincipalKind::Root && side.is_cross_account();
+        if users.iter().any(|user| is_other_account(&user.comparison.lost)) {
+            notes.insert(OTHER_ACCOUNTS_NOTE.to_owned());
+        }
+    }
+
+    /// Returns an attempt for each use, and one for each alias that the use could name instead.
+    fn attempts<'a>(&'a self, users: &'a [KeyUser<'a>]) -> Vec<Attempt<'a>> {
+        let mut attempts = Vec::new();
+        for KeyUser { comparison, uses } in users {
+            for usage in uses.iter() {
+                attempts.push(Attempt { comparison, usage, alias: usage.probe.alias.as_ref() });
+                if usage.is_for_any_name {
+                    let by_alias = |alias| Attempt { comparison, usage, alias: Some(alias) };
+                    attempts.extend(self.lost.aliases.iter().map(by_alias));
+                }
+            }
+        }
+        attempts
     }
 
     /// Returns the attempts that no survivor serves, and how many attempts each survivor fails.
-    fn failures<'a>(&'a self, users: &'a [User<'a>]) -> (Vec<Attempt<'a>>, Vec<usize>) {
-        let (mut failed, mut counts) = (Vec::new(), vec![0; self.survivors.len()]);
-        for (comparison, usage) in
-            users.iter().flat_map(|(comparison, uses)| uses.iter().map(move |usage| (comparison, usage)))
-        {
-            let aliases = self.lost.aliases.iter().filter(|_| usage.is_for_any_name).map(Some);
-            for alias in [usage.probe.alias.as_ref()].into_iter().chain(aliases) {
-                let (attempt, mut survives) = (Attempt { comparison, usage, alias }, false);
-                for (survivor, count) in self.survivors.iter().zip(&mut counts) {
-                    let works = attempt.reaches(survivor) && attempt.is_allowed(survivor);
-                    survives |= works;
-                    *count += usize::from(!works);
-                }
-                if !survives {
-                    failed.push(attempt);
+    fn failures<'a>(&'a self, users: &'a [KeyUser<'a>]) -> (Vec<Attempt<'a>>, Vec<usize>) {
+        let mut failed = Vec::new();
+        let mut failure_counts = vec![0; self.survivors.len()];
+        for attempt in self.attempts(users) {
+            let mut survives = false;
+            for (survivor, failure_count) in self.survivors.iter().zip(&mut failure_counts) {
+                if attempt.reaches(survivor) && attempt.is_allowed(survivor) {
+                    survives = true;
+                } else {
+                    *failure_count += 1;
                 }
             }
+            if !survives {
+                failed.push(attempt);
+            }
         }
-        (failed, counts)
+        (failed, failure_counts)
     }
 
     /// Records the key's findings. If it has any, `Report::conclude` sets its status and summary from them.
-    fn judge(&self, users: &[User<'_>], findings: &mut Findings) -> KeyResult {
-        let (key, selection, state) = (self.lost.key, self.outage.selection, self.lost.site.state);
-        let (failed, counts) = self.failures(users);
-        let ranked = || self.survivors.iter().zip(&counts);
-        let best = ranked()
+    fn judge(&self, users: &[KeyUser<'_>], findings: &mut Findings) -> KeyResult {
+        let key = self.lost.key;
+        let selection = self.outage.selection;
+        let state = self.lost.site.state;
+
+        let (failed, failure_counts) = self.failures(users);
+        let with_counts = || self.survivors.iter().zip(&failure_counts);
+        let best = with_counts()
             .min_by_key(|(survivor, count)| (**count, survivor.obstacle.is_some()))
             .map(|(survivor, _)| survivor);
-        let (mut indexes, mut reported) = (BTreeSet::new(), BTreeSet::new());
-        for attempt in
-            failed.iter().filter(|attempt| !selection.accepts(key, &attempt.comparison.lost.actor.name, attempt.alias))
-        {
-            // A doubt adds nothing if a request of the same principal and operations has failed.
-            let is_first = reported.insert((attempt.comparison.lost.actor.id, attempt.usage.operations.first()));
-            if is_first || attempt.usage.doubt.is_none() {
-                let (side, causes, probe) = self.diagnose(attempt, best);
-                let failure = self.failure(attempt, side, probe);
-                indexes.extend(causes.into_iter().map(|(diagnosis, value)| findings.add(diagnosis, value, &failure)));
-            }
-        }
+
+        let mut indexes = self.add_findings(&failed, best, findings);
         if let Some(diagnosis) = not_imported(&self.lost).filter(|_| !selection.accepts_key(key)) {
             indexes.insert(findings.add_key(diagnosis, &self.lost.arn));
         }
-        let complete = ranked().filter(|(_, count)| **count == 0 && !users.is_empty());
-        let survivors = Vec::from_iter(complete.map(|(survivor, _)| survivor.member.region().clone()));
+
+        let serving_all = with_counts().filter(|(_, count)| **count == 0 && !users.is_empty());
+        let survivors = Vec::from_iter(serving_all.map(|(survivor, _)| survivor.member.region().clone()));
         let (status, summary) = self.verdict(users, &survivors, !failed.is_empty());
         let logical_id = || state.stacks().logical_id(&self.lost.arn).map(str::to_owned);
         KeyResult {
@@ -227,9 +292,36 @@ impl<'s> KeyCheck<'s> {
         }
     }
 
+    /// Records the causes of the failed attempts that the user has not accepted. Returns the indexes of their findings.
+    fn add_findings(
+        &self,
+        failed: &[Attempt<'_>],
+        best: Option<&Survivor<'_>>,
+        findings: &mut Findings,
+    ) -> BTreeSet<usize> {
+        let mut indexes = BTreeSet::new();
+        let mut reported = BTreeSet::new();
+        for attempt in failed {
+            let actor = &attempt.comparison.lost.actor;
+            if self.outage.selection.accepts(self.lost.key, &actor.name, attempt.alias) {
+                continue;
+            }
+
+            // A doubt adds nothing if a request of the same principal and operations has failed.
+            let is_first = reported.insert((actor.id, attempt.usage.operations.first()));
+            if is_first || attempt.usage.doubt.is_none() {
+                let Explanation { side, causes, failing_probe } = self.diagnose(attempt, best);
+                let failure = self.failure(attempt, side, failing_probe);
+                indexes.extend(causes.into_iter().map(|(diagnosis, value)| findings.add(diagnosis, value, &failure)));
+            }
+        }
+        indexes
+    }
+
     /// Returns the status and the summary of a key without findings.
-    fn verdict(&self, users: &[User<'_>], survivors: &[Region], has_failures: bool) -> (Status, String) {
-        let (state, key) = (self.lost.site.state, self.lost.key);
+    fn verdict(&self, users: &[KeyUser<'_>], survivors: &[Region], has_failures: bool) -> (Status, String) {
+        let state = self.lost.site.state;
+        let key = self.lost.key;
         if check_state(state, key).is_err() {
             (Status::Unused, format!("not in use: it is {}", state.effective_state(key)))
         } else if users.is_empty() {
@@ -243,41 +335,50 @@ impl<'s> KeyCheck<'s> {
         }
     }
 
-    /// Returns the side on which an attempt is reported, the causes, and the request if it is certain to fail.
-    fn diagnose<'a>(
-        &self,
-        attempt: &Attempt<'a>,
-        best: Option<&Survivor<'_>>,
-    ) -> (&'a Side<'a>, Causes, Option<Probe>) {
-        let (lost, usage) = (&attempt.comparison.lost, attempt.usage);
-        let operation = usage.operations.first();
+    /// Explains an attempt that no survivor serves. `best` is the survivor that fails the fewest attempts.
+    fn diagnose<'a>(&self, attempt: &Attempt<'a>, best: Option<&Survivor<'_>>) -> Explanation<'a> {
+        let lost = &attempt.comparison.lost;
+        let operation = attempt.usage.operations.first();
+
+        // The attempt may still work in an unreachable Region, or where the decision is unknown.
         if let Some(region) = self.unreachable {
-            return (lost, vec![(unreachable(region, format!("needs {region}")), None)], None);
+            return Explanation::undecided(lost, unreachable(region, format!("needs {region}")));
         }
         let reached = self.survivors.iter().filter(|survivor| attempt.reaches(survivor));
         for (side, decision) in reached.flat_map(|survivor| attempt.decisions(survivor)) {
             if let Decision::Undecided(doubt) = decision {
-                return (side, vec![(undecided(lost, side, operation, doubt), None)], None);
+                return Explanation::undecided(side, undecided(lost, side, operation, doubt));
             }
         }
-        let before = Probe { alias: attempt.alias.cloned(), ..usage.probe.clone() };
-        let Some((best, (side, decision))) = best.and_then(|best| Some((best, attempt.decisions(best).next()?))) else {
-            return (lost, vec![(no_replica(&self.lost, self.outage.to), None)], Some(before));
+
+        let before = Probe { alias: attempt.alias.cloned(), ..attempt.usage.probe.clone() };
+        let first_decision = best.and_then(|best| attempt.decisions(best).next());
+        let (Some(best), Some((side, decision))) = (best, first_decision) else {
+            let causes = vec![(no_replica(&self.lost, self.outage.to), None)];
+            return Explanation { side: lost, causes, failing_probe: Some(before) };
         };
-        let after = side.receive(&before, lost);
-        let alias = attempt.missing_alias(best).map(|alias| wrong_alias(&self.lost, &best.member, alias));
-        let mut causes =
-            Causes::from_iter(attempt.obstacle(best).cloned().into_iter().chain(alias).map(|cause| (cause, None)));
+
+        // List everything that the best survivor lacks, so that one round of fixes is enough.
+        let after = side.equivalent_probe(&before, lost);
+        let mut causes = Causes::new();
+        if let Some(obstacle) = attempt.obstacle(best) {
+            causes.push((obstacle.clone(), None));
+        }
+        if let Some(alias) = attempt.missing_alias(best) {
+            causes.push((wrong_alias(&self.lost, &best.member, alias), None));
+        }
         if attempt.comparison.lacks_identity(side) {
             causes.push((missing_identity(side), None));
         } else if *decision == Decision::Denied && !attempt.is_allowed(best) {
             causes.extend(Denial { lost, side, operation, before: &before, after: &after }.causes());
         }
-        (side, causes, Some(after))
+        Explanation { side, causes, failing_probe: Some(after) }
     }
 
+    /// Describes a failed attempt for its findings. A use that only stands for a doubt has no example.
     fn failure(&self, attempt: &Attempt<'_>, side: &Side<'_>, probe: Option<Probe>) -> Failure<'_> {
-        let (key, operations) = (self.lost.key, attempt.usage.operations);
+        let key = self.lost.key;
+        let operations = attempt.usage.operations;
         Failure {
             key_arn: &self.lost.arn,
             principal: side.actor.label(key.account),
@@ -292,18 +393,20 @@ impl<'s> KeyCheck<'s> {
     }
 }
 
-/// Counts principals by their kind. The owner's root user is mentioned only if it is alone.
-fn describe(users: &[User<'_>]) -> String {
+/// Counts principals by their kind, as in `2 roles and 1 user`. The owner's root user is mentioned only if it is alone.
+fn describe(users: &[KeyUser<'_>]) -> String {
     let noun = |side: &Side<'_>| match side.actor.kind {
-        PrincipalKind::Root if side.actor.caller.account == side.member.key.account => "",
+        PrincipalKind::Root if !side.is_cross_account() => "",
         PrincipalKind::Root => "other account",
         PrincipalKind::AssumedRole => "role",
         PrincipalKind::Service => "service",
         PrincipalKind::User | PrincipalKind::FederatedUser | PrincipalKind::WebIdentity => "user",
     };
     let counts = ["role", "user", "service", "other account"].into_iter().filter_map(|kind| {
-        let number = users.iter().filter(|(comparison, _)| noun(&comparison.lost) == kind).count();
+        let number = users.iter().filter(|user| noun(&user.comparison.lost) == kind).count();
         (number > 0).then(|| count(number, kind))
     });
-    Some(list(counts)).filter(|text| !text.is_empty()).unwrap_or_else(|| "the root user".to_owned())
+
+    let text = list(counts);
+    if text.is_empty() { "the root user".to_owned() } else { text }
 }

@@ -1,8 +1,13 @@
-//! Finds the uses of KMS keys that stop working if a Region is lost.
+//! Finds the uses of KMS keys that stop working if a Region is lost. `keyrum-control` calls [`check`] for
+//! `keyrum failover check`.
 //!
-//! A *use* is a request that succeeds in the lost Region: a principal, an operation, a key ID or alias, and the values of
-//! condition keys. It *survives* if the same request succeeds in one other Region. [`check`] reads a copy of each Region's
-//! state, and does no I/O. For each key and each principal, it takes these steps:
+//! For example, a key in us-east-1 has a replica in eu-west-1, and only a grant on the first lets `role/orders`
+//! decrypt. Grants are not replicated, so the report says that the role cannot decrypt if us-east-1 is lost, and
+//! suggests the missing grant.
+//!
+//! A *use* is a request that succeeds in the lost Region: a principal, an operation, a key ID or alias, and the values
+//! of condition keys. It *survives* if the same request succeeds in one other Region. [`check`] reads a copy of each
+//! Region's state, and does no I/O. For each key and each principal, it takes these steps:
 //!
 //! 1. `side` collects the *rules*, which are the statements and grants that concern both, in each Region with the key.
 //! 2. `derive` builds requests, the *probes*, from the values that those rules name.
@@ -62,22 +67,28 @@ pub struct Cluster {
 /// Checks the loss of each Region that `request` selects.
 pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError> {
     let lost_regions = request.lost_regions(&cluster.regions)?;
-    let ids = rule::Interner::default();
-    let sites = Vec::from_iter(cluster.states.iter().map(|state| Site::new(state, cluster.now, &ids)));
+    let interner = rule::Interner::default();
+    let sites = Vec::from_iter(cluster.states.iter().map(|state| Site::new(state, cluster.now, &interner)));
     let site_of = |region: &Region| sites.iter().find(|site| site.region() == region);
     let selection =
         Selection::resolve(request, &sites, &cluster.calls).map_err(|error| error.mentioning(&cluster.unreachable))?;
-    let (mut outages, mut notes, mut missed) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+
+    let mut outages = Vec::new();
+    let mut notes = BTreeSet::new();
+    // The Regions that the check needed, but could not use.
+    let mut missed = BTreeSet::new();
     for lost in lost_regions {
         let Some(site) = site_of(lost) else {
             missed.insert(lost);
             outages.push(findings::unreadable_outage(lost));
             continue;
         };
+
         let is_target = |region: &&Region| *region != lost && request.to.as_ref().is_none_or(|to| to == *region);
         let is_down = |region: &&Region| cluster.unreachable.iter().any(|down| down.region == **region);
         let (down, up): (Vec<_>, Vec<_>) = cluster.regions.iter().filter(is_target).partition(is_down);
         missed.extend(down.iter().copied());
+
         let outage = OutageCheck {
             lost: site,
             survivors: up.into_iter().filter_map(site_of).collect(),
@@ -88,10 +99,12 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
         };
         outages.push(outage.run(&mut notes));
     }
+
     if missed.is_empty() {
         request.require_results(&outages)?;
     }
     notes.extend(cluster.calls.gap.clone());
+
     let mut report = Report {
         result: Status::Ok,
         regions: cluster.regions.clone(),

@@ -1,8 +1,9 @@
-//! Says which uses of a key an AWS managed policy may allow, if the authorizer does not have its document.
+//! Says which uses of a key an AWS managed policy may allow, if the authorizer does not have its document. `site` looks
+//! up each such policy of a principal, so that `compare` can report the uses that it cannot decide.
 //!
-//! Each line of `managed_policies.txt` has a policy's name and the operations that it covers. It ends with `regional` if
-//! the policy can tell the members of a family apart, for example by a tag. Policies that cover no operation are listed
-//! too, because a name that is missing may allow anything.
+//! Each line of `managed_policies.txt` has a policy's name and the operations that it covers, as in
+//! `AIDevOpsAgentAccessPolicy GetPublicKey`. It ends with `regional` if the policy can tell a key from its replicas,
+//! for example by a tag. Policies that cover no operation are listed too, because a missing name may allow anything.
 //!
 //! Source: the AWS managed policies as moto 5.2.7 lists them, reduced by `xtask/managed_policies.py`.
 
@@ -16,17 +17,19 @@ use crate::rule::Operations;
 pub(crate) struct UnevaluatedPolicy {
     pub(crate) name: String,
     pub(crate) operations: Operations,
-    /// Whether it may allow a request for one member, but not for another.
+    /// Whether it may allow a request for a key, but not for its replica.
     pub(crate) is_regional: bool,
 }
 
 impl UnevaluatedPolicy {
     /// Returns the policy with an ARN, or `None` if it is known to allow no use.
     pub(crate) fn find(arn: &str) -> Option<Self> {
+        // The rest of each line, by policy name.
         static SUMMARIES: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| {
             let lines = include_str!("managed_policies.txt").lines();
             lines.map(|line| line.split_once(' ').unwrap_or((line, ""))).collect()
         });
+
         let name = arn.rsplit('/').next()?;
         let summary = SUMMARIES.get(name);
         let may_have = |word: &str| summary.is_none_or(|words| words.split(' ').any(|other| other == word));

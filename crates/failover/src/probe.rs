@@ -1,4 +1,8 @@
 //! The parts of a request that its sender chooses, and how they change in a failover.
+//!
+//! A [`Probe`] is a request without its principal, operation and key, such as "by `alias/orders`, through S3, with the
+//! encryption context `tenant=a`". `derive` builds probes one [`Field`] at a time, and `recorded` takes them from real
+//! calls. `side` passes them to the authorizer, which reads them as [`RequestConditions`].
 
 use std::collections::BTreeMap;
 
@@ -28,6 +32,7 @@ pub(crate) enum Field {
     Alias,
     Via,
     SourceArn,
+    /// The value of the encryption context's pair with this name.
     Context(String),
     /// A condition key that keeps its value in a failover, such as the signing algorithm.
     Portable(String),
@@ -49,13 +54,14 @@ impl Probe {
 
     /// Returns whether some request has these values. A source account can be chosen only for an ARN without one.
     pub(crate) fn is_possible(&self) -> bool {
-        let account = self.source_arn.as_deref().and_then(|arn| arn.split(':').nth(4));
-        (account == Some("") || !self.conditions.contains_key(SOURCE_ACCOUNT))
-            && self.encryption_context.values().all(|value| !value.is_empty())
+        let account_in_arn = self.source_arn.as_deref().and_then(|arn| arn.split(':').nth(4));
+        let has_valid_source = account_in_arn == Some("") || !self.conditions.contains_key(SOURCE_ACCOUNT);
+        has_valid_source && self.encryption_context.values().all(|value| !value.is_empty())
     }
 
     /// Returns the request after a failover. An AWS service then acts for a resource of the new Region, and writes that
     /// resource's ARN into the encryption context. An application's context stays, because its ciphertexts need it.
+    /// `is_service` says whether the principal itself is an AWS service.
     pub(crate) fn moved(&self, from: &Region, to: &Region, is_service: bool) -> Self {
         let mut moved = self.clone();
         if is_service || self.via_service.is_some() {
@@ -68,10 +74,10 @@ impl Probe {
     }
 }
 
-/// Replaces the Region in an ARN, or in the name of a service.
+/// Replaces the Region in an ARN, or in the name of a service such as `logs.us-east-1.amazonaws.com`.
 pub(crate) fn translate(text: &str, from: &Region, to: &Region) -> String {
-    let mark = if text.starts_with("arn:") { ':' } else { '.' };
-    text.replacen(&format!("{mark}{from}{mark}"), &format!("{mark}{to}{mark}"), 1)
+    let separator = if text.starts_with("arn:") { ':' } else { '.' };
+    text.replacen(&format!("{separator}{from}{separator}"), &format!("{separator}{to}{separator}"), 1)
 }
 
 impl RequestConditions for Probe {

@@ -1,4 +1,8 @@
 //! The distinct cryptographic calls that have succeeded on a cluster.
+//!
+//! `keyrum-control` adds the calls before a check. `compare` repeats each of them in the surviving Regions, as a
+//! [`Probe`]: a request without its principal, operation and key. `key_check` also learns of principals here that no
+//! policy names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +17,7 @@ use crate::rule::Operations;
 pub(crate) struct Calls {
     /// Each request, with the operations that used it.
     pub(crate) requests: BTreeMap<Probe, Operations>,
+    /// The operations that the principal has called from a session with session policies.
     pub(crate) with_session_policy: Operations,
 }
 
@@ -42,17 +47,24 @@ impl RecordedCalls {
         let (Some(operation), Some(key_arn)) = (operation, &decision.key_arn) else {
             return;
         };
+
+        // The key may be an alias ARN, and the service has a name such as `s3.us-east-1.amazonaws.com`.
+        let alias = key.and_then(|key| key.find("alias/").map(|start| &key[start..]));
+        let service = decision.via_service.as_deref().and_then(|name| name.split_once('.'));
         let probe = Probe {
-            alias: key.and_then(|key| Some(key[key.find("alias/")?..].to_owned())),
-            via_service: (decision.via_service.as_deref()).and_then(|name| Some(name.split_once('.')?.0.to_owned())),
+            alias: alias.map(str::to_owned),
+            via_service: service.map(|(service, _)| service.to_owned()),
             source_arn: decision.source_arn.clone(),
             encryption_context: context,
             conditions: BTreeMap::new(),
         };
+
         let caller = decision.undeclared_role.as_ref().unwrap_or(&decision.principal);
-        if decision.undeclared_role.is_some() || !caller.contains('/') {
+        let is_root_or_service = !caller.contains('/');
+        if decision.undeclared_role.is_some() || is_root_or_service {
             self.others.entry(key_arn.clone()).or_default().insert(caller.clone());
         }
+
         let calls = self.by_key.entry(key_arn.clone()).or_default().entry(short_name(caller)).or_default();
         let operations = Operations::from_iter([operation]);
         *calls.requests.entry(probe).or_default() |= operations;
@@ -61,6 +73,7 @@ impl RecordedCalls {
         }
     }
 
+    /// Returns a principal's calls for a key.
     pub(crate) fn of(&self, key_arn: &str, principal: &str) -> Option<&Calls> {
         self.by_key.get(key_arn)?.get(&short_name(principal))
     }

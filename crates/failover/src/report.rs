@@ -1,4 +1,8 @@
 //! The result of a check, which is also the JSON of `--json` and of the control API.
+//!
+//! A [`Report`] has one [`Outage`] per lost Region, with a [`KeyResult`] for each key and a [`Finding`] for each cause.
+//! A *use* is a request that succeeds in the lost Region, and the *surviving* Regions are those that could serve it
+//! instead. `key_check` and `findings` fill in these types, and `text` adds the summaries.
 
 use keyrum_types::Region;
 use serde::{Deserialize, Serialize};
@@ -113,7 +117,7 @@ pub struct Finding {
     pub examples: Vec<Example>,
 }
 
-/// The kind of a finding's cause.
+/// The kind of a finding's cause. A key's findings are listed in this order, and the first one gives it its status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Cause {

@@ -1,4 +1,10 @@
 //! Presents policy statements and grants in one form, the *rule*, with the values that their conditions name.
+//!
+//! For example, a grant of Decrypt with the constraint `EncryptionContextSubset: {"tenant": "a"}` becomes an Allow rule
+//! with one [`Condition`]: `StringEquals` of `kms:EncryptionContext:tenant` and `a`. A statement with that condition
+//! looks alike, so `derive` can choose requests for both in one way. A rule decides nothing: the authorizer does.
+//!
+//! `side` builds the rules of a key, and `site` those of a principal.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
@@ -13,7 +19,7 @@ use serde_json::Value;
 
 use crate::report::Place;
 
-/// A set of policy actions.
+/// A set of policy actions, with one bit for each [`GrantOperation`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Operations(u32);
 
@@ -85,13 +91,16 @@ impl Interner {
 pub(crate) enum Layer {
     /// The key policy and the grants.
     Key,
+    /// The principal's identity policies.
     Identity,
+    /// The principal's permissions boundary.
     Boundary,
 }
 
 /// One condition of a statement, or one constraint of a grant.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Test {
+pub(crate) struct Condition {
+    /// The operator as written, such as `ForAnyValue:StringNotLike`.
     pub(crate) operator: String,
     /// The condition key as written.
     pub(crate) name: String,
@@ -100,22 +109,24 @@ pub(crate) struct Test {
     pub(crate) values: Vec<String>,
 }
 
-impl Test {
+impl Condition {
     fn new(operator: &str, name: &str, values: Vec<String>) -> Self {
         Self { operator: operator.to_owned(), name: name.to_owned(), key: name.to_ascii_lowercase(), values }
     }
 
     /// Returns whether the operator's name contains a lowercase word, such as `not`.
-    pub(crate) fn is(&self, word: &str) -> bool {
+    pub(crate) fn operator_has(&self, word: &str) -> bool {
         let mut windows = self.operator.as_bytes().windows(word.len());
         windows.any(|window| window.eq_ignore_ascii_case(word.as_bytes()))
     }
 
+    /// Returns whether the operator treats `*` and `?` in the values as wildcards.
     pub(crate) fn has_wildcards(&self) -> bool {
-        self.is("like") || self.is("arn")
+        self.operator_has("like") || self.operator_has("arn")
     }
 }
 
+/// The statement or grant that a rule presents.
 pub(crate) enum Body {
     Statement(Box<Statement>),
     Grant(Arc<Grant>),
@@ -127,16 +138,17 @@ pub(crate) struct Rule {
     pub(crate) layer: Layer,
     pub(crate) is_deny: bool,
     pub(crate) operations: Operations,
-    pub(crate) tests: Vec<Test>,
+    pub(crate) conditions: Vec<Condition>,
     /// The entries of `Resource`, or `None` if there is no such element.
     pub(crate) resources: Option<Vec<String>>,
     /// The keys that `resources` names, if each entry ends with an ID. Scanning long lists would take quadratic time.
     key_ids: Option<HashSet<KeyId>>,
     /// The lowercase condition keys that the statement uses as policy variables.
     pub(crate) variables: Vec<String>,
+    /// Whether `Resource` or `NotResource` has a policy variable.
     pub(crate) has_variable_resource: bool,
     /// Equal for rules that have the same effect on the principals and resources that they cover.
-    pub(crate) meaning: usize,
+    pub(crate) effect_id: usize,
     pub(crate) place: Place,
     /// The rule's name in a sentence, such as `statement 2 of the key policy in eu-west-1`.
     pub(crate) title: String,
@@ -149,18 +161,21 @@ impl Rule {
         layer: Layer,
         place: &Place,
         title: &str,
-        ids: &Interner,
+        interner: &Interner,
     ) -> Vec<Rc<Self>> {
         static ACTIONS: LazyLock<Vec<(GrantOperation, String)>> = LazyLock::new(|| {
             let with_action = |operation| (operation, format!("kms:{operation}").to_ascii_lowercase());
             Operations::all().iter().map(with_action).collect()
         });
+
+        // The parsed statements do not show their values, so read those from the JSON.
         let parsed = policy.parsed(match layer {
             Layer::Key => PolicyKind::Key,
             Layer::Identity => PolicyKind::Identity,
             Layer::Boundary => PolicyKind::Boundary,
         });
         let document: Value = serde_json::from_str(policy.text()).unwrap_or_default();
+
         let mut rules = Vec::new();
         for (index, statement) in parsed.iter().flat_map(|policy| policy.statements()).enumerate() {
             let covered = ACTIONS.iter().filter(|(_, action)| statement.covers_action(action));
@@ -168,25 +183,27 @@ impl Rule {
             if operations.is_empty() {
                 continue;
             }
+
             let json = items(&document["Statement"]).get(index).unwrap_or(&Value::Null);
-            let (conditions, is_deny) = (json["Condition"].to_string(), statement.is_deny());
-            let resources = format!("{}{}", json["Resource"], json["NotResource"]);
-            let sid = json["Sid"].as_str().filter(|sid| !sid.is_empty());
-            let sid = sid.map(|sid| format!(" ({sid})")).unwrap_or_default();
+            let is_deny = statement.is_deny();
+            let condition_json = json["Condition"].to_string();
+            let resource_json = format!("{}{}", json["Resource"], json["NotResource"]);
+            let effect = format!("{layer:?} {is_deny} {operations:?} {} {condition_json}", document["Version"]);
+            let sid = match json["Sid"].as_str() {
+                None | Some("") => String::new(),
+                Some(sid) => format!(" ({sid})"),
+            };
             rules.push(Rc::new(Self {
                 body: Body::Statement(Box::new(statement.clone())),
                 layer,
                 is_deny,
                 operations,
-                tests: tests_of(json),
+                conditions: conditions_of(json),
                 resources: json.get("Resource").map(texts),
-                key_ids: items(&json["Resource"])
-                    .iter()
-                    .map(|arn| arn.as_str()?.rsplit_once(":key/")?.1.parse().ok())
-                    .collect(),
-                variables: variables_in(&conditions).chain(variables_in(&resources)).collect(),
-                has_variable_resource: resources.contains("${"),
-                meaning: ids.id(format!("{layer:?} {is_deny} {operations:?} {} {conditions}", document["Version"])),
+                key_ids: items(&json["Resource"]).iter().map(key_id_in).collect(),
+                variables: variables_in(&condition_json).chain(variables_in(&resource_json)).collect(),
+                has_variable_resource: resource_json.contains("${"),
+                effect_id: interner.id(effect),
                 place: Place { statement: Some(index + 1), ..place.clone() },
                 title: format!("statement {}{sid} of {title}", index + 1),
             }));
@@ -194,28 +211,32 @@ impl Rule {
         rules
     }
 
-    pub(crate) fn of_grant(grant: &Arc<Grant>, key_arn: &str, ids: &Interner) -> Option<Rc<Self>> {
+    /// Returns the rule of a grant, or `None` if it allows no cryptographic action.
+    pub(crate) fn of_grant(grant: &Arc<Grant>, key_arn: &str, interner: &Interner) -> Option<Rc<Self>> {
         let constraints = &grant.terms.constraints;
         let operations = Operations::from_iter(grant.terms.operations.iter().copied()) & Operations::all();
-        let equals = |name: &str, value: &String| Test::new("StringEquals", name, vec![value.clone()]);
+
+        // Write the constraints as the conditions that a statement would have.
+        let equals = |name: &str, value: &String| Condition::new("StringEquals", name, vec![value.clone()]);
         let pairs = constraints.context_equals.iter().chain(&constraints.context_subset).flatten();
-        let mut tests =
+        let mut conditions =
             Vec::from_iter(pairs.map(|(name, value)| equals(&format!("kms:EncryptionContext:{name}"), value)));
-        tests.extend(constraints.source_arn.iter().map(|arn| equals("aws:SourceArn", arn)));
-        tests.extend(constraints.context_equals.iter().map(|context| {
-            Test::new("ForAllValues:StringEquals", "kms:EncryptionContextKeys", context.keys().cloned().collect())
+        conditions.extend(constraints.source_arn.iter().map(|arn| equals("aws:SourceArn", arn)));
+        conditions.extend(constraints.context_equals.iter().map(|context| {
+            Condition::new("ForAllValues:StringEquals", "kms:EncryptionContextKeys", context.keys().cloned().collect())
         }));
+
         let rule = Self {
             body: Body::Grant(grant.clone()),
             layer: Layer::Key,
             is_deny: false,
             operations,
-            tests,
+            conditions,
             resources: None,
             key_ids: None,
             variables: Vec::new(),
             has_variable_resource: false,
-            meaning: ids.id(format!("{} {operations:?} {constraints:?}", grant.issuer)),
+            effect_id: interner.id(format!("{} {operations:?} {constraints:?}", grant.issuer)),
             place: Place::of(key_arn),
             title: match &grant.terms.name {
                 Some(name) => format!("the grant {name} ({:.8})", grant.id.to_string()),
@@ -232,6 +253,7 @@ impl Rule {
         }
     }
 
+    /// Returns false if the rule's resources exclude a key, whatever values its policy variables have.
     pub(crate) fn may_cover(&self, id: KeyId, key_arn: &str) -> bool {
         self.key_ids.as_ref().is_none_or(|ids| ids.contains(&id))
             && self.statement().is_none_or(|statement| statement.may_cover_resource(key_arn))
@@ -239,33 +261,44 @@ impl Rule {
 
     /// Returns the lowercase condition keys on which the rule depends.
     pub(crate) fn condition_keys(&self) -> impl Iterator<Item = &str> {
-        self.tests.iter().map(|test| &test.key).chain(&self.variables).map(String::as_str)
+        self.conditions.iter().map(|condition| &condition.key).chain(&self.variables).map(String::as_str)
     }
 }
 
-fn tests_of(statement: &Value) -> Vec<Test> {
+/// Returns the key ID with which an entry of `Resource` ends.
+fn key_id_in(resource: &Value) -> Option<KeyId> {
+    let (_, id) = resource.as_str()?.rsplit_once(":key/")?;
+    id.parse().ok()
+}
+
+/// Returns the conditions in the JSON of a statement, which is null if it could not be read.
+fn conditions_of(statement: &Value) -> Vec<Condition> {
     // The authorizer's parser accepts a few documents that `serde_json` rejects. An unknown key makes them unchecked.
     if statement.is_null() {
-        return vec![Test::new("NumericEquals", "an unreadable condition", Vec::new())];
+        return vec![Condition::new("NumericEquals", "an unreadable condition", Vec::new())];
     }
-    let operators = statement["Condition"].as_object().into_iter().flatten();
-    let tests = operators.flat_map(|(operator, keys)| {
-        let keys = keys.as_object().into_iter().flatten();
-        keys.map(move |(name, values)| Test::new(operator, name, texts(values)))
-    });
-    tests.collect()
+
+    let mut conditions = Vec::new();
+    for (operator, keys) in statement["Condition"].as_object().into_iter().flatten() {
+        for (name, values) in keys.as_object().into_iter().flatten() {
+            conditions.push(Condition::new(operator, name, texts(values)));
+        }
+    }
+    conditions
 }
 
+/// Returns the entries of a policy element, which is either a list or a single value.
 fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 
+/// Returns the entries of a policy element as text, also if they are numbers or Booleans.
 fn texts(value: &Value) -> Vec<String> {
     let text = |item: &Value| item.as_str().map_or_else(|| item.to_string(), str::to_owned);
     items(value).iter().map(text).collect()
 }
 
-/// Returns the lowercase names of the policy variables in a text.
+/// Returns the lowercase names of the policy variables in a text, such as `aws:username` for `${aws:username, 'x'}`.
 pub(crate) fn variables_in(text: &str) -> impl Iterator<Item = String> {
     let names = text.split("${").skip(1).filter_map(|rest| rest.split(['}', ',']).next());
     names.map(|name| name.trim().to_ascii_lowercase())

@@ -1,4 +1,8 @@
 //! What the user asks to check, and the keys and principals that its selectors match.
+//!
+//! A *selector* is a name or a pattern in the [`Request`], such as `alias/orders*` or `role/orders`. `check` resolves
+//! them all into a [`Selection`] against the state of each Region (its *site*), and `key_check` consults the result. A
+//! selector that matches nothing is an error, so that a misspelled name cannot make the check pass.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,11 +68,13 @@ fn invalid(error: impl ToString) -> CheckError {
 }
 
 impl Request {
+    /// Returns the Regions whose loss is checked.
     pub(crate) fn lost_regions<'r>(&self, regions: &'r [Region]) -> Result<Vec<&'r Region>, CheckError> {
         if let Some(unknown) = self.lose.iter().chain(&self.to).find(|region| !regions.contains(region)) {
             let known = Vec::from_iter(regions.iter().map(Region::as_str)).join(", ");
             return Err(invalid(format!("the deployment has no Region {unknown}; choose from {known}")));
         }
+
         let is_lost = |region: &&Region| {
             self.to.as_ref() != Some(*region) && self.lose.as_ref().is_none_or(|lose| lose == *region)
         };
@@ -81,21 +87,21 @@ impl Request {
 
     /// Rejects a check that would pass only because it has looked at nothing.
     pub(crate) fn require_results(&self, outages: &[Outage]) -> Result<(), CheckError> {
-        let mut keys = outages.iter().flat_map(|outage| &outage.keys).peekable();
+        let keys = Vec::from_iter(outages.iter().flat_map(|outage| &outage.keys));
+        let all_unused = keys.iter().all(|key| key.status == Status::Unused);
         let regions = list(outages.iter().map(|outage| &outage.lost));
-        match keys.peek() {
+        let is_narrowed = !self.principals.is_empty() || !self.operations.is_empty();
+        match keys.first() {
             None if self.keys.is_empty() => Err(CheckError::NoKeys(format!(
                 "there are no keys to check in {regions}; create keys first, or name a template that has some with --seed-file"
             ))),
             None => {
                 Err(invalid(format!("none of the selected keys is in {regions}; select other keys or another Region")))
             }
-            Some(_) if self.principals.is_empty() && self.operations.is_empty() => Ok(()),
-            Some(_) => keys.find(|key| key.status != Status::Unused).map(drop).ok_or_else(|| {
-                invalid(format!(
-                    "the selected principals and operations match no use of a key in {regions}; select others"
-                ))
-            }),
+            Some(_) if is_narrowed && all_unused => Err(invalid(format!(
+                "the selected principals and operations match no use of a key in {regions}; select others"
+            ))),
+            Some(_) => Ok(()),
         }
     }
 }
@@ -111,16 +117,17 @@ pub(crate) struct Selection {
     accepted_aliases: BTreeSet<String>,
     accepted_principals: BTreeSet<String>,
     standby: BTreeMap<String, String>,
-    /// Whether the request names the lost Region, and so the direction of `standby`.
+    /// Whether the request names the lost Region, and so the direction in which `standby` applies.
     has_direction: bool,
 }
 
 impl Selection {
+    /// Resolves every selector of a request. Fails if one matches nothing.
     pub(crate) fn resolve(request: &Request, sites: &[Site<'_>], calls: &RecordedCalls) -> Result<Self, CheckError> {
         let known = std::cell::LazyCell::new(|| known_principals(sites, calls));
         let principals = |selector: &str| select_principals(selector, &known, sites);
         let keys = |selector: &str| select_keys(selector, sites);
-        let one = |selector: &str| {
+        let one_principal = |selector: &str| {
             let mut found = principals(selector)?;
             found.retain(|name| !name.contains(":assumed-role/"));
             match &found[..] {
@@ -131,12 +138,14 @@ impl Selection {
                 ))),
             }
         };
+
         let mut standby = BTreeMap::new();
         for (role, other) in &request.standby {
-            if standby.insert(one(role)?, one(other)?).is_some() {
+            if standby.insert(one_principal(role)?, one_principal(other)?).is_some() {
                 return Err(invalid(format!("{role} has two standby roles; check one at a time, with --to")));
             }
         }
+
         let operations = Operations::from_iter(select_all(&request.operations, select_operations)?);
         Ok(Self {
             keys: select_all(&request.keys, keys)?,
@@ -162,6 +171,7 @@ impl Selection {
         self.accepted_keys.contains(&key.reference())
     }
 
+    /// Returns whether the user accepts that a request fails, because of its key, its alias or its principal.
     pub(crate) fn accepts(&self, key: &Key, principal: &str, alias: Option<&String>) -> bool {
         self.accepts_key(key)
             || alias.is_some_and(|alias| self.accepted_aliases.contains(alias))
@@ -171,14 +181,17 @@ impl Selection {
     /// Returns the principals that can make a principal's requests in a surviving Region, the expected one first.
     ///
     /// A standby role replaces its role. If a standby Region is lost instead, the work returns to the original role.
+    /// `has_primary` says whether the surviving Region has the primary key.
     pub(crate) fn successors<'a>(&'a self, name: &'a String, has_primary: bool) -> impl Iterator<Item = &'a String> {
         let standby = self.standby.get(name);
-        let stays = standby.is_none() || has_primary && !self.has_direction;
-        let originals = self.standby.iter().filter(move |(_, standby)| stays && *standby == name);
-        originals.map(|(role, _)| role).chain(stays.then_some(name)).chain(standby)
+        // Without `--lose`, the primary key's Region may be where the role itself works.
+        let stays = standby.is_none() || (has_primary && !self.has_direction);
+        let originals = self.standby.iter().filter(move |(_, standby)| stays && *standby == name).map(|(role, _)| role);
+        originals.chain(stays.then_some(name)).chain(standby)
     }
 }
 
+/// Returns everything that any of the selectors matches.
 fn select_all<T: Ord>(
     selectors: &[String],
     select: impl Fn(&str) -> Result<Vec<T>, CheckError>,
@@ -190,6 +203,7 @@ fn select_all<T: Ord>(
     Ok(all)
 }
 
+/// Returns the operations that match a selector such as `Decrypt`, `kms:Generate*` or `re-encrypt`.
 fn select_operations(selector: &str) -> Result<Vec<keyrum_types::GrantOperation>, CheckError> {
     let pattern = selector.to_ascii_lowercase().replace('-', "");
     let pattern = match pattern.trim_start_matches("kms:") {
@@ -207,10 +221,13 @@ fn select_operations(selector: &str) -> Result<Vec<keyrum_types::GrantOperation>
     Ok(found)
 }
 
+/// Returns the keys whose ID, ARN, alias, alias ARN or logical ID matches a selector in any Region.
 fn select_keys(selector: &str, sites: &[Site<'_>]) -> Result<Vec<KeyRef>, CheckError> {
-    let (mut found, mut all_aliases) = (Vec::new(), BTreeSet::new());
+    let mut found = Vec::new();
+    let mut all_aliases = BTreeSet::new();
     for site in sites {
-        let (state, region) = (site.state, site.region());
+        let state = site.state;
+        let region = site.region();
         let by_logical_id = state.stacks().key(selector, None).map_err(invalid)?.and_then(|resource| resource.key_id());
         for key in state.all_keys() {
             let mut names = vec![key.id.to_string(), key_arn(region, key.account, key.id)];
@@ -223,6 +240,7 @@ fn select_keys(selector: &str, sites: &[Site<'_>]) -> Result<Vec<KeyRef>, CheckE
             }
         }
     }
+
     if found.is_empty() {
         let alias = format!("alias/{}", selector.trim_start_matches("alias/"));
         let hint = match &similar_names(&alias, all_aliases)[..] {
@@ -246,6 +264,7 @@ fn select_aliases(selector: &str, sites: &[Site<'_>]) -> Result<Vec<String>, Che
     Ok(found)
 }
 
+/// Returns the principals that a selector can match: the declared ones, those that a key names, and recorded callers.
 fn known_principals(sites: &[Site<'_>], calls: &RecordedCalls) -> Vec<String> {
     let mut known = BTreeSet::new();
     for site in sites {
@@ -258,11 +277,15 @@ fn known_principals(sites: &[Site<'_>], calls: &RecordedCalls) -> Vec<String> {
     known.into_iter().collect()
 }
 
+/// Returns those of the `known` principals that a selector matches.
 fn select_principals(selector: &str, known: &[String], sites: &[Site<'_>]) -> Result<Vec<String>, CheckError> {
+    // The selector may be a logical ID from a template.
     let mut name = selector.parse::<PrincipalName>().ok();
     if let Some(site) = sites.first() {
         name = name.map(|name| site.state.stacks().expand(name, known)).transpose().map_err(invalid)?;
     }
+
+    // A pattern can match the ARN, or a shorter form such as `111122223333:role/orders`, `role/orders` or `orders`.
     let is_selected = |principal: &&String| {
         let short = principal.parse::<PrincipalName>().map_or_else(|_| (*principal).clone(), |name| name.to_string());
         let forms = [Some(principal.as_str()), Some(&short), short.rsplit(':').next(), short.split('/').nth(1)];
@@ -270,6 +293,7 @@ fn select_principals(selector: &str, known: &[String], sites: &[Site<'_>]) -> Re
             || forms.into_iter().flatten().any(|form| matches_wildcards(selector, form))
     };
     let found = Vec::from_iter(known.iter().filter(is_selected).cloned());
+
     if found.is_empty() {
         let hint = match name.map(|name| name.resolve(known)) {
             Some(Err(PrincipalError::Unknown(_, similar))) if !similar.is_empty() => {

@@ -1,5 +1,20 @@
-//! A key in one Region, which is a *member* of its family, and a principal's access to it, which is one *side* of a
-//! comparison.
+//! Collects the rules that decide whether one principal may use one key in one Region, and evaluates requests there.
+//!
+//! For example, a multi-Region key is in us-east-1 and eu-west-1. In both key policies, statement 1 allows everything
+//! to the account. Only in us-east-1, statement 2 allows Decrypt to `role/orders`, which has no policy of its own. That
+//! role has two sides:
+//!
+//! | Member | [`Side::rules`], and whom each names | [`Side::allows`] Decrypt |
+//! |---|---|---|
+//! | The key in us-east-1 | Statement 1 (the account), statement 2 (the role) | Yes |
+//! | The key in eu-west-1 | Statement 1 (the account) | No: the role would need an identity policy |
+//!
+//! - A [`Member`] is a key in one Region: a primary key, a replica or a single-Region key.
+//! - A [`Side`] is one principal's access to one member. The *lost* side is in the Region whose loss is checked.
+//! - A *rule* is a policy statement or a grant. A *probe* is a request without its principal, operation and key.
+//!
+//! `key_check` builds the members and sides. `derive` reads their rules to choose probes, `compare` tries each probe on
+//! every side, and `diagnose` asks which rules applied.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,33 +31,39 @@ use keyrum_types::{AccountId, GrantOperation, MultiRegionRole, Region, key_arn};
 use crate::managed_policies::UnevaluatedPolicy;
 use crate::probe::Probe;
 use crate::report::Place;
-use crate::rule::{Body, Layer, Operations, Rule, Test};
+use crate::rule::{Body, Condition, Layer, Operations, Rule};
 use crate::site::{Actor, Site, Standing};
 use crate::values::{OTHER_ACCOUNT, instance};
 
 /// A key in one Region.
 pub(crate) struct Member<'s> {
+    /// The member's Region.
     pub(crate) site: &'s Site<'s>,
     pub(crate) key: &'s Key,
     pub(crate) arn: String,
+    /// The names of the aliases that point to the key in this Region.
     pub(crate) aliases: Vec<String>,
     /// The rules of the key policy and the grants, including statements about other resources.
     pub(crate) rules: Vec<Rc<Rule>>,
-    /// Equal for keys of the same Region, account and type.
-    shape: usize,
+    /// Equal for keys of the same Region, account, spec, usage, origin and multi-Region role.
+    kind_id: usize,
 }
 
 impl<'s> Member<'s> {
     pub(crate) fn new(site: &'s Site<'s>, key: &'s Key) -> Self {
-        let (state, region) = (site.state, site.region());
+        let state = site.state;
+        let region = site.region();
         let arn = key_arn(region, key.account, key.id);
+
         let policy = key.policy.clone().unwrap_or_else(|| default_policy(region, key.account).into());
         let title = format!("the key policy in {region}");
-        let mut rules = Rule::of_policy(&policy, Layer::Key, &Place::of(&arn), &title, site.ids);
-        rules.extend(state.grants_on(key.reference(), None).filter_map(|grant| Rule::of_grant(grant, &arn, site.ids)));
-        let aliases = state.aliases_of(key.reference(), None).map(|(name, _)| name.as_str().to_owned());
-        let shape = (region, key.account, key.spec, key.usage, key.origin, key.multi_region);
-        Self { site, key, arn, aliases: aliases.collect(), rules, shape: site.ids.id(format!("{shape:?}")) }
+        let mut rules = Rule::of_policy(&policy, Layer::Key, &Place::of(&arn), &title, site.interner);
+        let grants = state.grants_on(key.reference(), None);
+        rules.extend(grants.filter_map(|grant| Rule::of_grant(grant, &arn, site.interner)));
+
+        let aliases = state.aliases_of(key.reference(), None).map(|(name, _)| name.as_str().to_owned()).collect();
+        let kind = (region, key.account, key.spec, key.usage, key.origin, key.multi_region);
+        Self { site, key, arn, aliases, rules, kind_id: site.interner.id(format!("{kind:?}")) }
     }
 
     pub(crate) fn region(&self) -> &'s Region {
@@ -53,7 +74,7 @@ impl<'s> Member<'s> {
         self.key.multi_region == Some(MultiRegionRole::Primary)
     }
 
-    /// Returns the member's name in a sentence.
+    /// Returns the member's name in a sentence, such as `the replica in eu-west-1`.
     pub(crate) fn title(&self) -> String {
         format!("the {} in {}", self.noun(), self.region())
     }
@@ -74,43 +95,63 @@ impl<'s> Member<'s> {
 
     /// Returns the owner's root user, and the principals that the chosen rules name, also in their conditions.
     pub(crate) fn principals(&self, is_chosen: impl Fn(&Rule) -> bool) -> BTreeSet<String> {
-        let (state, region) = (self.site.state, self.region());
-        let root = |account: AccountId| Caller::root(region, account).arn;
-        let mut names = BTreeSet::from([root(self.key.account)]);
+        let owner = self.key.account;
+        let is_resolved = |name: &String| self.site.actor(name, owner).standing != Standing::Unresolved;
+
+        let mut names = BTreeSet::from([self.root_arn(owner)]);
         for rule in self.rules.iter().filter(|rule| is_chosen(rule)) {
             match &rule.body {
-                Body::Grant(grant) => names.extend(match &grant.terms.grantee {
-                    GrantPrincipal::Aws(arn) if arn.starts_with("arn:") => Some(arn.clone()),
-                    GrantPrincipal::Aws(id) => state.principal_arn(id),
-                    GrantPrincipal::Service(name) => Some(name.replacen(&format!(".{region}."), ".", 1)),
-                }),
+                Body::Grant(grant) => names.extend(self.grantee_name(&grant.terms.grantee)),
                 Body::Statement(statement) => {
-                    names.extend(statement.named_principals().iter().filter_map(|named| match named {
-                        NamedPrincipal::Anyone => OTHER_ACCOUNT.parse().ok().map(root),
-                        NamedPrincipal::Account(account) | NamedPrincipal::Root { account, .. } => Some(root(*account)),
-                        NamedPrincipal::Arn(name) | NamedPrincipal::Service(name) => Some(name.clone()),
-                        NamedPrincipal::UniqueId(id) => state.principal_arn(id),
-                        NamedPrincipal::Federated(_) => None,
-                    }))
+                    names.extend(statement.named_principals().iter().filter_map(|named| self.principal_name(named)));
                 }
             }
-            let values = rule.tests.iter().flat_map(|test| test.values.iter().map(move |value| (test, value)));
-            let tested = values.filter_map(|(test, value)| match test.key.as_str() {
-                "kms:calleraccount" | "aws:principalaccount" => value.parse().ok().map(root),
-                "aws:principalisawsservice" => Some("example.amazonaws.com".to_owned()),
-                "aws:principalarn" | "aws:principalservicename" | "aws:principalservicenameslist" => {
-                    Some(instance(value, region, &self.key.account.to_string()))
-                }
-                _ => None,
-            });
-            names
-                .extend(tested.filter(|name| self.site.actor(name, self.key.account).standing != Standing::Unresolved));
+            for condition in &rule.conditions {
+                let tested = condition.values.iter().filter_map(|value| self.tested_principal(&condition.key, value));
+                names.extend(tested.filter(is_resolved));
+            }
         }
         names
     }
 
-    /// Returns how one of this member's rules names a principal.
-    pub(crate) fn names(&self, rule: &Rule, actor: &Actor) -> PrincipalMatch {
+    fn root_arn(&self, account: AccountId) -> String {
+        Caller::root(self.region(), account).arn
+    }
+
+    /// Returns a grantee's ARN, or its service name without the Region.
+    fn grantee_name(&self, grantee: &GrantPrincipal) -> Option<String> {
+        match grantee {
+            GrantPrincipal::Aws(arn) if arn.starts_with("arn:") => Some(arn.clone()),
+            GrantPrincipal::Aws(id) => self.site.state.principal_arn(id),
+            GrantPrincipal::Service(name) => Some(name.replacen(&format!(".{}.", self.region()), ".", 1)),
+        }
+    }
+
+    /// Returns the ARN or service name for an entry of `Principal`. Another account's root user stands for `*`.
+    fn principal_name(&self, named: &NamedPrincipal) -> Option<String> {
+        match named {
+            NamedPrincipal::Anyone => OTHER_ACCOUNT.parse().ok().map(|account| self.root_arn(account)),
+            NamedPrincipal::Account(account) | NamedPrincipal::Root { account, .. } => Some(self.root_arn(*account)),
+            NamedPrincipal::Arn(name) | NamedPrincipal::Service(name) => Some(name.clone()),
+            NamedPrincipal::UniqueId(id) => self.site.state.principal_arn(id),
+            NamedPrincipal::Federated(_) => None,
+        }
+    }
+
+    /// Returns a principal that exercises one value of a condition, if the lowercase condition key is about the caller.
+    fn tested_principal(&self, condition_key: &str, value: &str) -> Option<String> {
+        match condition_key {
+            "kms:calleraccount" | "aws:principalaccount" => value.parse().ok().map(|account| self.root_arn(account)),
+            "aws:principalisawsservice" => Some("example.amazonaws.com".to_owned()),
+            "aws:principalarn" | "aws:principalservicename" | "aws:principalservicenameslist" => {
+                Some(instance(value, self.region(), &self.key.account.to_string()))
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns how one of this member's rules names a principal: directly, by its role, by its account or not at all.
+    pub(crate) fn principal_match(&self, rule: &Rule, actor: &Actor) -> PrincipalMatch {
         match &rule.body {
             Body::Statement(statement) => statement.names(actor.requester(), actor.has_boundary),
             Body::Grant(grant) => match &grant.terms.grantee {
@@ -129,6 +170,7 @@ impl<'s> Member<'s> {
 /// A principal's access to one member.
 pub(crate) struct Side<'s> {
     pub(crate) member: &'s Member<'s>,
+    /// The principal, as the member's Region knows it.
     pub(crate) actor: Rc<Actor>,
     /// The rules that concern both, each with the way in which it names the principal.
     pub(crate) rules: Vec<(Rc<Rule>, PrincipalMatch)>,
@@ -136,79 +178,97 @@ pub(crate) struct Side<'s> {
 
 impl<'s> Side<'s> {
     pub(crate) fn new(member: &'s Member<'s>, actor: Rc<Actor>) -> Self {
-        let of_key = member.rules.iter().map(|rule| (rule, member.names(rule, &actor)));
-        let rules = of_key.chain(actor.rules.iter().map(|rule| (rule, PrincipalMatch::Direct)));
-        let rules = rules
-            .filter(|(rule, named)| *named != PrincipalMatch::NoMatch && rule.may_cover(member.key.id, &member.arn));
-        let rules = rules.map(|(rule, named)| (rule.clone(), named)).collect();
+        let of_key = member.rules.iter().map(|rule| (rule, member.principal_match(rule, &actor)));
+        let of_principal = actor.rules.iter().map(|rule| (rule, PrincipalMatch::Direct));
+        let rules = of_key
+            .chain(of_principal)
+            .filter(|(rule, named)| *named != PrincipalMatch::NoMatch && rule.may_cover(member.key.id, &member.arn))
+            .map(|(rule, named)| (rule.clone(), named))
+            .collect();
         Self { member, actor, rules }
     }
 
-    /// Returns false if there are too few Allow rules for any request to succeed, as for most principals of most keys.
+    /// Returns false if there are too few Allow rules for any request to succeed, as for most principals and keys.
     pub(crate) fn may_allow(&self, operations: Operations) -> bool {
-        let strongest = |layer| {
-            let allows = self
-                .rules
+        let strongest_match = |layer| {
+            self.rules
                 .iter()
-                .filter(|(rule, _)| !rule.is_deny && rule.layer == layer && !(rule.operations & operations).is_empty());
-            allows.map(|(_, named)| *named).max()
+                .filter(|(rule, _)| !rule.is_deny && rule.layer == layer && !(rule.operations & operations).is_empty())
+                .map(|(_, named)| *named)
+                .max()
         };
-        strongest(Layer::Key).is_some_and(|named| {
-            named > PrincipalMatch::Account
-                || !self.actor.needs_identity_policy()
-                || strongest(Layer::Identity).is_some()
-                || self.unevaluated(operations).next().is_some()
-        })
+        let Some(named_by_key) = strongest_match(Layer::Key) else {
+            return false;
+        };
+
+        // If the key names only the account, the principal's own policies may have to allow the request too.
+        named_by_key > PrincipalMatch::Account
+            || !self.actor.needs_identity_policy()
+            || strongest_match(Layer::Identity).is_some()
+            || self.unevaluated(operations).next().is_some()
     }
 
-    /// Returns the principal's unevaluated policies that may allow one of the operations.
+    /// Returns the principal's AWS managed policies that Keyrum lacks, and that may allow one of the operations.
     pub(crate) fn unevaluated(&self, operations: Operations) -> impl Iterator<Item = &UnevaluatedPolicy> {
-        let policies = self.actor.unevaluated.iter();
-        policies.filter(move |policy| !(policy.operations & operations).is_empty())
+        self.actor.unevaluated.iter().filter(move |policy| !(policy.operations & operations).is_empty())
+    }
+
+    /// Returns whether the principal belongs to another account than the key.
+    pub(crate) fn is_cross_account(&self) -> bool {
+        self.actor.caller.account != self.member.key.account
     }
 
     /// Returns whether the key leaves some request to the principal's identity policies.
     pub(crate) fn delegates(&self, operation: GrantOperation) -> bool {
-        let is_foreign = self.actor.caller.account != self.member.key.account;
         self.rules_for(operation).any(|(rule, named)| {
-            rule.layer == Layer::Key && !rule.is_deny && (is_foreign || named == PrincipalMatch::Account)
+            rule.layer == Layer::Key && !rule.is_deny && (self.is_cross_account() || named == PrincipalMatch::Account)
         })
     }
 
+    /// Returns the rules that cover an operation, each with the way in which it names the principal.
     pub(crate) fn rules_for(&self, operation: GrantOperation) -> impl Iterator<Item = (&Rule, PrincipalMatch)> {
-        let rules = self.rules.iter().map(|(rule, named)| (&**rule, *named));
-        rules.filter(move |(rule, _)| rule.operations.has(operation))
+        self.rules.iter().map(|(rule, named)| (&**rule, *named)).filter(move |(rule, _)| rule.operations.has(operation))
     }
 
-    /// Returns the properties of the member on which the rules depend, and in which members can differ.
-    pub(crate) fn facts(&self) -> BTreeMap<&str, String> {
-        let (member, mut facts) = (self.member, BTreeMap::new());
+    /// Returns the lowercase condition keys on which the rules for an operation depend.
+    pub(crate) fn condition_keys(&self, operation: GrantOperation) -> impl Iterator<Item = &str> {
+        self.rules_for(operation).flat_map(|(rule, _)| rule.condition_keys())
+    }
+
+    /// Returns the member's properties that the rules read and in which members can differ, by condition key.
+    pub(crate) fn tested_properties(&self) -> BTreeMap<&str, String> {
+        let member = self.member;
+        let mut properties = BTreeMap::new();
         for (rule, _) in &self.rules {
-            facts.extend(rule.has_variable_resource.then(|| ("", member.arn.clone())));
-            facts.extend(rule.condition_keys().filter_map(|key| {
+            if rule.has_variable_resource {
+                // The rule reads the ARN, which has no condition key.
+                properties.insert("", member.arn.clone());
+            }
+            for key in rule.condition_keys() {
                 let value = match key {
-                    "kms:resourcealiases" | "kms:requestalias" => member.aliases.join(" "),
-                    "kms:multiregionkeytype" => member.noun().to_owned(),
-                    "aws:requestedregion" => member.region().to_string(),
-                    key => member.tag(key)?.1.clone(),
+                    "kms:resourcealiases" | "kms:requestalias" => Some(member.aliases.join(" ")),
+                    "kms:multiregionkeytype" => Some(member.noun().to_owned()),
+                    "aws:requestedregion" => Some(member.region().to_string()),
+                    _ => member.tag(key).map(|(_, value)| value.clone()),
                 };
-                Some((key, value))
-            }));
+                properties.extend(value.map(|value| (key, value)));
+            }
         }
-        facts
+        properties
     }
 
-    /// Appends numbers that stand for every input of this side's decisions.
+    /// Appends numbers that stand for every input of this side's decisions. `compare` caches its results under them.
     pub(crate) fn write_signature(&self, signature: &mut Vec<usize>) {
-        let facts = self.facts();
-        let facts = if facts.is_empty() { usize::MAX } else { self.member.site.ids.id(format!("{facts:?}")) };
-        signature.extend([self.member.shape, self.actor.id, facts, self.rules.len()]);
-        signature.extend(self.rules.iter().flat_map(|(rule, named)| [rule.meaning, *named as usize]));
+        let properties = self.tested_properties();
+        let properties_id =
+            if properties.is_empty() { usize::MAX } else { self.member.site.interner.id(format!("{properties:?}")) };
+        signature.extend([self.member.kind_id, self.actor.id, properties_id, self.rules.len()]);
+        signature.extend(self.rules.iter().flat_map(|(rule, named)| [rule.effect_id, *named as usize]));
     }
 
-    /// Returns the request that this side receives in place of one to `lost`.
-    pub(crate) fn receive(&self, probe: &Probe, lost: &Side<'_>) -> Probe {
-        probe.moved(lost.member.region(), self.member.region(), self.actor.is_service())
+    /// Returns the request that this side receives in a failover, in place of a request to the side `from`.
+    pub(crate) fn equivalent_probe(&self, probe: &Probe, from: &Side<'_>) -> Probe {
+        probe.moved(from.member.region(), self.member.region(), self.actor.is_service())
     }
 
     /// Returns the caller of a probe, or `None` if the server would reject its claims.
@@ -226,13 +286,16 @@ impl<'s> Side<'s> {
 
     /// Returns whether the server's authorizer allows a request.
     pub(crate) fn allows(&self, operation: GrantOperation, probe: &Probe) -> bool {
-        let (state, key) = (self.member.site.state, self.member.key.reference());
+        let state = self.member.site.state;
+        let key = self.member.key.reference();
         self.caller(probe).is_some_and(|caller| permit_key(state, &caller, key, operation.name(), probe).is_ok())
     }
 
+    /// Calls `inspect` with the request as the authorizer sees it, and with the key's owner.
     fn inspect<T>(&self, probe: &Probe, inspect: impl FnOnce(&AuthorizationRequest<'_>, AccountId) -> T) -> T {
         let caller = self.caller(probe).unwrap_or(Cow::Borrowed(&self.actor.caller));
-        let (state, key) = (self.member.site.state, self.member.key);
+        let state = self.member.site.state;
+        let key = self.member.key;
         // Conditions and resources do not depend on which cryptographic action is requested.
         inspect_key_request(state, &caller, key, "Decrypt", probe, |request| inspect(request, key.account))
     }
@@ -244,19 +307,27 @@ impl<'s> Side<'s> {
 
     /// Returns whether a rule's resources include this member.
     pub(crate) fn is_covered_by(&self, rule: &Rule, probe: &Probe) -> bool {
-        match rule.statement().filter(|_| rule.has_variable_resource) {
-            Some(statement) => self.inspect(probe, |request, owner| statement.covers_resource(request, owner)),
-            None => rule.may_cover(self.member.key.id, &self.member.arn),
+        match rule.statement() {
+            Some(statement) if rule.has_variable_resource => {
+                self.inspect(probe, |request, owner| statement.covers_resource(request, owner))
+            }
+            _ => rule.may_cover(self.member.key.id, &self.member.arn),
         }
     }
 
-    /// Returns the conditions of a rule that a request does not meet. A grant's constraints count as one.
-    pub(crate) fn unmet<'r>(&self, rule: &'r Rule, probe: &Probe) -> Vec<&'r Test> {
+    /// Returns the conditions of a rule that a request does not meet. A grant's constraints are met or unmet together.
+    pub(crate) fn unmet_conditions<'r>(&self, rule: &'r Rule, probe: &Probe) -> Vec<&'r Condition> {
+        if rule.conditions.is_empty() {
+            return Vec::new();
+        }
+
         match &rule.body {
-            _ if rule.tests.is_empty() => Vec::new(),
             Body::Statement(statement) => {
                 let unmet = self.inspect(probe, |request, owner| statement.unmet_conditions(request, owner));
-                rule.tests.iter().filter(|test| unmet.contains(&(&test.operator, &test.key))).collect()
+                rule.conditions
+                    .iter()
+                    .filter(|condition| unmet.contains(&(&condition.operator, &condition.key)))
+                    .collect()
             }
             Body::Grant(grant) => {
                 let stored = &grant.terms.constraints;
@@ -265,25 +336,29 @@ impl<'s> Side<'s> {
                     context_subset: stored.context_subset.as_ref(),
                     source_arn: stored.source_arn.as_deref(),
                 };
-                let (context, source) = (&probe.encryption_context, probe.source_arn.as_deref());
-                let is_met = constraints_met(&constraints, rule.operations.first(), context, source);
-                rule.tests.iter().filter(|_| !is_met).collect()
+                let operation = rule.operations.first();
+                let is_met =
+                    constraints_met(&constraints, operation, &probe.encryption_context, probe.source_arn.as_deref());
+                if is_met { Vec::new() } else { rule.conditions.iter().collect() }
             }
         }
     }
 
+    /// Returns whether a rule covers this member, and a request meets all of its conditions.
     pub(crate) fn applies(&self, rule: &Rule, probe: &Probe) -> bool {
-        self.is_covered_by(rule, probe) && self.unmet(rule, probe).is_empty()
+        self.is_covered_by(rule, probe) && self.unmet_conditions(rule, probe).is_empty()
     }
 
-    /// Returns the first of the Allow rules of a layer that apply to a request and name the principal most directly.
-    pub(crate) fn strongest(
+    /// Returns the Allow rule of a layer that applies to a request and names the principal most directly. The first
+    /// rule wins a tie.
+    pub(crate) fn strongest_allow(
         &self,
         layer: Layer,
         operation: GrantOperation,
         probe: &Probe,
     ) -> Option<(&Rule, PrincipalMatch)> {
-        let allows = self.rules_for(operation).filter(|(rule, _)| rule.layer == layer && !rule.is_deny);
-        allows.filter(|(rule, _)| self.applies(rule, probe)).min_by_key(|(_, named)| std::cmp::Reverse(*named))
+        self.rules_for(operation)
+            .filter(|(rule, _)| rule.layer == layer && !rule.is_deny && self.applies(rule, probe))
+            .min_by_key(|(_, named)| std::cmp::Reverse(*named))
     }
 }

@@ -1,4 +1,9 @@
-//! One Region's state, and its principals with their own rules.
+//! Looks up principals, with their own policies, in one Region's state.
+//!
+//! A [`Site`] is one Region's state, and `check` creates one per Region. An [`Actor`] is a principal as one site knows
+//! it. For example, the actor for `arn:aws:iam::111122223333:role/orders` has a caller that the authorizer accepts as a
+//! session of that role. It also has a *rule* for each statement about cryptographic actions in the role's policies and
+//! permissions boundary. `key_check` and `side` look up actors by name, and a site caches them.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -19,8 +24,10 @@ const SESSION: &str = crate::values::OTHER;
 /// A Region's state, with the principals that have been looked up in it.
 pub(crate) struct Site<'s> {
     pub(crate) state: &'s State,
-    pub(crate) ids: &'s Interner,
+    /// The interner of all sites, so that its numbers can be compared between Regions.
+    pub(crate) interner: &'s Interner,
     now: UnixMillis,
+    /// The cache of [`Self::actor`], by name.
     actors: RefCell<HashMap<String, Rc<Actor>>>,
 }
 
@@ -42,6 +49,7 @@ pub(crate) struct Actor {
     /// The interned `name`.
     pub(crate) id: usize,
     pub(crate) parsed: PrincipalName,
+    /// The caller that the authorizer receives for this principal.
     pub(crate) caller: Caller,
     pub(crate) standing: Standing,
     pub(crate) kind: PrincipalKind,
@@ -49,6 +57,7 @@ pub(crate) struct Actor {
     unique_id: String,
     /// The rules of the identity policies and of the permissions boundary.
     pub(crate) rules: Vec<Rc<Rule>>,
+    /// The attached AWS managed policies whose documents Keyrum lacks, and that may allow a use of a key.
     pub(crate) unevaluated: Vec<UnevaluatedPolicy>,
     pub(crate) has_boundary: bool,
     /// The boundary's ARN, if it is an AWS managed policy whose document Keyrum does not have.
@@ -58,21 +67,23 @@ pub(crate) struct Actor {
 }
 
 impl<'s> Site<'s> {
-    pub(crate) fn new(state: &'s State, now: UnixMillis, ids: &'s Interner) -> Self {
-        Self { state, ids, now, actors: RefCell::default() }
+    pub(crate) fn new(state: &'s State, now: UnixMillis, interner: &'s Interner) -> Self {
+        Self { state, interner, now, actors: RefCell::default() }
     }
 
     pub(crate) fn region(&self) -> &'s Region {
         self.state.region()
     }
 
-    /// Returns the principal with an ARN or a service name. A service acts in `account`.
+    /// Returns the principal with an ARN or a service name. A service acts in `account`, so it is looked up again if
+    /// the account changes.
     pub(crate) fn actor(&self, name: &str, account: AccountId) -> Rc<Actor> {
         if let Some(actor) = self.actors.borrow().get(name)
             && (!actor.is_service() || actor.caller.account == account)
         {
             return actor.clone();
         }
+
         let actor = Rc::new(self.new_actor(name, account));
         self.actors.borrow_mut().insert(name.to_owned(), actor.clone());
         actor
@@ -81,15 +92,19 @@ impl<'s> Site<'s> {
     fn new_actor(&self, name: &str, account: AccountId) -> Actor {
         let parsed = name.parse().unwrap_or_else(|_| PrincipalName::Bare(name.to_owned()));
         let account = PrincipalName::split_account(name).map_or(account, |(account, _)| account);
+
         let by_name = || Caller { arn: name.to_owned(), ..Caller::root(self.region(), account) };
-        let caller = self.caller(name, &parsed, account);
-        let mut caller = caller.filter(|caller| self.state.resolve_caller(caller).is_some()).unwrap_or_else(by_name);
+        let mut caller = self
+            .caller(name, &parsed, account)
+            .filter(|caller| self.state.resolve_caller(caller).is_some())
+            .unwrap_or_else(by_name);
         caller.details.at = Some(self.now);
+
         let resolved = self.state.resolve_caller(&caller);
         let requester = resolved.as_ref().map(|resolved| resolved.requester());
         let mut actor = Actor {
             name: name.to_owned(),
-            id: self.ids.id(name.to_owned()),
+            id: self.interner.id(name.to_owned()),
             parsed,
             standing: match (requester, caller.undeclared_role()) {
                 (None, _) => Standing::Unresolved,
@@ -110,6 +125,7 @@ impl<'s> Site<'s> {
         actor
     }
 
+    /// Returns a caller for a root user, user, role or session. A role acts through an invented session.
     fn caller(&self, arn: &str, name: &PrincipalName, account: AccountId) -> Option<Caller> {
         let callers = HypotheticalCallers { state: self.state, now: self.now };
         let (role, session, role_arn) = match name {
@@ -126,12 +142,17 @@ impl<'s> Site<'s> {
                 (role, session.as_str(), role_arn)
             }
         };
+
         let declared = callers.caller_for_identity(&IdentityName::Role(account, role.name.clone()), session);
         declared.or_else(|| callers.undeclared_caller(account, &role_arn, session))
     }
 
+    /// Adds the rules of a user's or role's policies and boundary. Other principals have none.
     fn add_policies(&self, actor: &mut Actor) {
-        let (state, partition, account) = (self.state, self.region().partition(), actor.caller.account);
+        let state = self.state;
+        let partition = self.region().partition();
+        let account = actor.caller.account;
+
         let identity = state.identity(&actor.caller.identity_name()).map(|record| &record.identity);
         let (owner, inline, boundary, iam) = match identity {
             Some(Identity::User(user)) => (user.arn(partition), &user.policies, &user.boundary, &user.iam),
@@ -143,10 +164,13 @@ impl<'s> Site<'s> {
             }
             _ => return,
         };
+
         for policy in state.policies_of(inline, iam) {
             if state.is_unevaluated_policy(policy.name) {
                 actor.unevaluated.extend(UnevaluatedPolicy::find(policy.name));
             }
+
+            // A managed policy is named by its ARN. An inline policy belongs to a group or to the principal.
             let (place, title) = if policy.name.starts_with("arn:") {
                 (Place::of(policy.name), resource(policy.name))
             } else {
@@ -156,9 +180,10 @@ impl<'s> Site<'s> {
                 (place, format!("the policy {} of {}", policy.name, resource(owner)))
             };
             if let Some(document) = policy.document {
-                actor.rules.extend(Rule::of_policy(document, Layer::Identity, &place, &title, self.ids));
+                actor.rules.extend(Rule::of_policy(document, Layer::Identity, &place, &title, self.interner));
             }
         }
+
         self.add_boundary(actor, &owner, boundary.as_ref(), iam);
     }
 
@@ -169,18 +194,20 @@ impl<'s> Site<'s> {
                 Some(arn) => (Place::of(arn), format!("the permissions boundary {}", resource(arn))),
                 None => (Place::of(owner), format!("the permissions boundary of {}", resource(owner))),
             };
-            actor.rules.extend(Rule::of_policy(document, Layer::Boundary, &place, &title, self.ids));
+            actor.rules.extend(Rule::of_policy(document, Layer::Boundary, &place, &title, self.interner));
             actor.has_boundary = true;
             actor.unknown_boundary = iam.boundary_arn.clone().filter(|arn| state.is_unevaluated_policy(arn));
         }
     }
 }
 
+/// Returns the last part of an ARN, such as `role/orders`.
 fn resource(arn: &str) -> String {
     keyrum_types::resource_of(arn).unwrap_or(arn).to_owned()
 }
 
 impl Actor {
+    /// Returns the principal in the form in which policies and grants match it.
     pub(crate) fn requester(&self) -> Requester<'_> {
         Requester {
             kind: self.kind,

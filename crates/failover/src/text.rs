@@ -1,4 +1,9 @@
-//! Sums up the findings, and formats the report.
+//! Sums up the findings, and formats the report. `check` ends with [`Report::conclude`], and the command calls it again
+//! after it has added findings of its own.
+//!
+//! The text has a summary for each lost Region, such as "If us-east-1 is lost, 1 of 3 keys breaks.", and then a table
+//! with the keys' names on the left and their findings on the right. The other modules use [`list`], [`count`] and
+//! [`actions`] in their sentences.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,14 +22,18 @@ impl Report {
     /// Sets the statuses, the summaries and the text from the findings.
     pub fn conclude(&mut self) {
         self.outages.iter_mut().for_each(Outage::conclude);
+
+        // The worst status is the smallest.
         let statuses = self.outages.iter().flat_map(|outage| &outage.findings).map(|finding| finding.status);
         self.result = statuses.chain(self.unreachable.iter().map(|_| Status::Unchecked)).min().unwrap_or(Status::Ok);
+
         let unreachable = self.unreachable.iter().map(|down| format!("{} is unreachable: {}", down.region, down.error));
         let mut paragraphs = vec![Vec::from_iter(unreachable)];
         for outage in &self.outages {
             paragraphs.extend([vec![outage.summary.clone()], outage.lines()]);
         }
         paragraphs.push(self.notes.clone());
+
         let join = |lines: &Vec<String>| {
             String::from_iter(lines.iter().map(|line| escape_for_terminal(line).replace('\n', " ") + "\n"))
         };
@@ -34,13 +43,20 @@ impl Report {
 
 impl Outage {
     fn conclude(&mut self) {
+        // A key takes the status of its first finding, in the order of their causes.
         for key in &mut self.keys {
             key.findings.sort_by_key(|index| (self.findings[*index].cause, *index));
             if let Some(worst) = key.findings.first().map(|index| &self.findings[*index]) {
-                (key.status, key.summary) = (worst.status, worst.problem.clone());
+                key.status = worst.status;
+                key.summary = worst.problem.clone();
             }
         }
         self.keys.sort_by(|one, other| (one.status, &one.name).cmp(&(other.status, &other.name)));
+        self.summary = self.summarize();
+    }
+
+    /// Returns the sentence that counts the keys by their status.
+    fn summarize(&self) -> String {
         let number = |status| self.keys.iter().filter(|key| key.status == status).count();
         let total = count(self.keys.len(), "key");
         let mut result = match (number(Status::Broken), number(Status::Ok)) {
@@ -52,46 +68,61 @@ impl Outage {
             (1, _) => format!("1 of {total} breaks"),
             (broken, _) => format!("{broken} of {total} break"),
         };
-        let others = [(Status::Unchecked, "unchecked"), (Status::Accepted, "accepted"), (Status::Unused, "not in use")];
-        let others = others.into_iter().filter(|(status, _)| number(*status) > 0);
-        let others = Vec::from_iter(others.map(|(status, word)| format!("{} {word}", number(status))));
+
+        let other_statuses =
+            [(Status::Unchecked, "unchecked"), (Status::Accepted, "accepted"), (Status::Unused, "not in use")];
+        let others: Vec<String> = other_statuses
+            .into_iter()
+            .filter(|(status, _)| number(*status) > 0)
+            .map(|(status, word)| format!("{} {word}", number(status)))
+            .collect();
         if !others.is_empty() {
             result += &format!(" ({})", others.join(", "));
         }
-        self.summary = format!("If {} is lost, {result}.", self.lost);
+        format!("If {} is lost, {result}.", self.lost)
     }
 
     /// Returns each finding under the first key that it affects, and then the other keys.
     fn lines(&self) -> Vec<String> {
         let names = BTreeMap::from_iter(self.keys.iter().map(|key| (&key.arn, key.name.as_str())));
-        let (mut rows, mut shown) = (Vec::new(), BTreeSet::new());
+        let mut rows = Vec::new();
+        let mut shown = BTreeSet::new();
         for key in &self.keys {
-            for finding in key.findings.iter().filter(|index| shown.insert(**index)).map(|index| &self.findings[*index])
-            {
+            for &index in &key.findings {
+                if !shown.insert(index) {
+                    continue;
+                }
+                let finding = &self.findings[index];
                 let mut lines = finding.lines();
                 let mut others =
                     Vec::from_iter(finding.keys.iter().filter(|arn| **arn != key.arn).filter_map(|arn| names.get(arn)));
                 others.sort();
-                lines.extend((!others.is_empty()).then(|| format!("This also affects {}.", list(others))));
+                if !others.is_empty() {
+                    lines.push(format!("This also affects {}.", list(others)));
+                }
+                // Only the first line has the key's name.
                 rows.extend([key.name.as_str()].into_iter().chain(std::iter::repeat("")).zip(lines));
             }
         }
+
         let mut quiet = self.keys.iter().filter(|key| key.findings.is_empty());
         rows.extend(quiet.by_ref().take(QUIET_KEYS_MAX).map(|key| (key.name.as_str(), key.summary.clone())));
         match quiet.count() {
             0 => {}
             more => rows.push(("...", format!("{} without findings, which --json lists", count(more, "more key")))),
         }
+
         let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
         rows.iter().map(|(name, text)| format!("{name:width$}  {text}")).collect()
     }
 }
 
 impl Finding {
+    /// Returns the problem, an example if one helps, the reason and the fix.
     fn lines(&self) -> Vec<String> {
         let prefix = if self.status == Status::Unchecked { "unchecked: " } else { "" };
         let mut lines = vec![format!("{prefix}{}", self.problem)];
-        // The other causes affect every request.
+        // The causes up to `IdentityMissing` affect every request, so an example would add nothing.
         let example = self.examples.first().filter(|_| self.cause > crate::report::Cause::IdentityMissing);
         lines.extend(example.and_then(|example| describe(&example.probe)));
         lines.push(match &self.source {
@@ -103,6 +134,7 @@ impl Finding {
     }
 }
 
+/// Returns the line that shows an example request, or `None` if it has no special part.
 fn describe(probe: &Probe) -> Option<String> {
     let mut parts = Vec::from_iter(probe.alias.iter().map(|alias| format!("by {alias}")));
     parts.extend(probe.via_service.iter().map(|service| format!("through {service}")));
@@ -114,15 +146,16 @@ fn describe(probe: &Probe) -> Option<String> {
     (!parts.is_empty()).then(|| format!("Example: a request {}.", parts.join(", ")))
 }
 
-/// Abbreviates each complete group of actions as a policy would.
+/// Abbreviates each complete group of actions as a policy would: `ReEncrypt*` for ReEncryptFrom and ReEncryptTo.
 pub(crate) fn actions(operations: &[String]) -> Vec<String> {
+    /// The prefix of each group, and the number of its actions.
+    const GROUPS: [(&str, usize); 2] = [("GenerateDataKey", 4), ("ReEncrypt", 2)];
+    let count_with = |prefix: &str| operations.iter().filter(|operation| operation.starts_with(prefix)).count();
+
     let mut actions = Vec::new();
     for operation in operations {
-        let is_complete = |(prefix, size): &(&str, usize)| {
-            operation.starts_with(prefix)
-                && operations.iter().filter(|other| other.starts_with(prefix)).count() == *size
-        };
-        let group = [("GenerateDataKey", 4), ("ReEncrypt", 2)].into_iter().find(is_complete);
+        let group =
+            GROUPS.into_iter().find(|&(prefix, size)| operation.starts_with(prefix) && count_with(prefix) == size);
         let action = group.map_or_else(|| operation.clone(), |(prefix, _)| format!("{prefix}*"));
         if !actions.contains(&action) {
             actions.push(action);
@@ -144,6 +177,7 @@ pub(crate) fn list(names: impl IntoIterator<Item = impl ToString>) -> String {
     }
 }
 
+/// Returns a number with its noun, as in `1 key` or `2 keys`.
 pub(crate) fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

@@ -1,10 +1,14 @@
 //! Says who determines each condition key, and invents values that lie on both sides of a condition.
+//!
+//! For example, the request chooses the encryption context, so the [`origin`] of `kms:encryptioncontext:tenant` is
+//! [`Origin::Context`]. If a `StringLike` condition compares that key with `shop-*`, [`samples`] returns
+//! `shop-any-other`. `derive` builds its requests from such values, and adds [`OTHER`] as a value that does not match.
 
 use keyrum_authz::matches_wildcards;
 use keyrum_types::{DataKeyPairSpec, GrantOperation, KeySpec, MessageType, Region};
 
 use crate::probe::Field;
-use crate::rule::Test;
+use crate::rule::Condition;
 
 /// Stands for any text that no rule names.
 pub(crate) const OTHER: &str = "any-other";
@@ -20,17 +24,25 @@ pub(crate) const OTHER_ACCOUNT: &str = "999999999999";
 pub(crate) enum Origin {
     /// The key, the principal or the clock. The authorizer supplies the value.
     Fixed,
+    /// The alias by which the request names the key.
     Alias,
+    /// The AWS service through which the principal calls.
     Via,
+    /// The resource for which a service calls.
     SourceArn,
+    /// The account of that resource.
     SourceAccount,
+    /// One pair of the encryption context.
     Context,
+    /// The names of all pairs of the encryption context.
     ContextKeys,
     /// A parameter that only some operations have.
     Parameter,
+    /// The attestation document of a recipient, such as an enclave.
     Attestation,
     /// An account's organization, which Keyrum knows only if an identity file declares it.
     Organization,
+    /// A tag of the principal, which a role's session may override.
     PrincipalTag,
     /// The client or its session, which are the same after a failover.
     Client,
@@ -40,6 +52,8 @@ pub(crate) enum Origin {
 
 /// Classifies a lowercase condition key. Source: `tests/authorization/keys.tsv`.
 pub(crate) fn origin(key: &str) -> Origin {
+    const FIXED_PREFIXES: [&str; 4] = ["kms:", "aws:principal", "aws:resource", "aws:requesttag/"];
+
     match key {
         "kms:requestalias" => Origin::Alias,
         "kms:viaservice" | "aws:viaawsservice" | "aws:calledvia" | "aws:calledviafirst" | "aws:calledvialast" => {
@@ -76,28 +90,25 @@ pub(crate) fn origin(key: &str) -> Origin {
         _ if key.starts_with("kms:encryptioncontext:") => Origin::Context,
         _ if key.starts_with("kms:recipientattestation:") => Origin::Attestation,
         _ if key.starts_with("aws:principaltag/") => Origin::PrincipalTag,
-        _ if ["kms:", "aws:principal", "aws:resource", "aws:requesttag/"]
-            .iter()
-            .any(|prefix| key.starts_with(prefix)) =>
-        {
-            Origin::Fixed
-        }
+        _ if FIXED_PREFIXES.iter().any(|prefix| key.starts_with(prefix)) => Origin::Fixed,
         _ => Origin::Location,
     }
 }
 
-/// Returns the field that a test reads, if AWS services name their resource in it, as in `aws:s3:arn` or `SecretARN`.
-pub(crate) fn resource_field(test: &Test) -> Option<Field> {
-    match origin(&test.key) {
+/// Returns the field that a condition reads, if AWS services name their resource in it (`aws:s3:arn`, `SecretARN`).
+pub(crate) fn resource_field(condition: &Condition) -> Option<Field> {
+    match origin(&condition.key) {
         Origin::SourceArn => Some(Field::SourceArn),
-        Origin::Context if test.key.contains(":aws:") || test.key.ends_with("arn") => Some(context_field(test)),
+        Origin::Context if condition.key.contains(":aws:") || condition.key.ends_with("arn") => {
+            Some(context_field(condition))
+        }
         _ => None,
     }
 }
 
-/// Returns the field that a test of [`Origin::Context`] reads.
-pub(crate) fn context_field(test: &Test) -> Field {
-    Field::Context(test.name["kms:EncryptionContext:".len()..].to_owned())
+/// Returns the field that a condition of [`Origin::Context`] reads.
+pub(crate) fn context_field(condition: &Condition) -> Field {
+    Field::Context(condition.name["kms:EncryptionContext:".len()..].to_owned())
 }
 
 /// Returns every value that an operation can give to a key of [`Origin::Parameter`].
@@ -106,6 +117,7 @@ pub(crate) fn parameter_values(key: &str, operation: GrantOperation, spec: KeySp
     fn names(values: &[impl ToString]) -> Vec<String> {
         values.iter().map(ToString::to_string).collect()
     }
+
     match (key, operation) {
         (_, GetPublicKey) => Vec::new(),
         ("kms:encryptionalgorithm", Sign | Verify | DeriveSharedSecret) => Vec::new(),
@@ -134,6 +146,7 @@ pub(crate) fn instance(pattern: &str, region: &Region, account: &str) -> String 
         if pattern.ends_with('*') {
             parts.resize(6, "*");
         }
+        // Use the real partition, Region and account wherever the pattern admits them.
         for (index, value) in [(1, region.partition()), (3, region.as_str()), (4, account)] {
             if let Some(part) = parts.get_mut(index).filter(|part| matches_wildcards(part, value)) {
                 *part = value;
@@ -143,35 +156,40 @@ pub(crate) fn instance(pattern: &str, region: &Region, account: &str) -> String 
     parts.join(":").replace('*', OTHER).replace('?', "0")
 }
 
-/// Returns request values at and around one value of a condition. The first one matches it.
-pub(crate) fn samples(test: &Test, value: &str, region: &Region, accounts: &[String]) -> Vec<String> {
-    if test.is("null") {
+/// Returns request values at and around one value of a condition. The first one matches it. Each of `accounts` fills
+/// the wildcards of an ARN once.
+pub(crate) fn samples(condition: &Condition, value: &str, region: &Region, accounts: &[String]) -> Vec<String> {
+    if condition.operator_has("null") {
         Vec::new()
-    } else if test.is("bool") {
+    } else if condition.operator_has("bool") {
         vec![value.to_ascii_lowercase(), "true".to_owned(), "false".to_owned()]
-    } else if test.is("ipaddress") {
+    } else if condition.operator_has("ipaddress") {
         value.split('/').take(1).map(str::to_owned).collect()
-    } else if let (true, Ok(number)) = (test.is("numeric"), value.parse::<i64>()) {
+    } else if condition.operator_has("numeric")
+        && let Ok(number) = value.parse::<i64>()
+    {
         [0, -1, 1].map(|step| number.saturating_add(step).to_string()).into()
-    } else if test.is("ignorecase") {
+    } else if condition.operator_has("ignorecase") {
         vec![value.to_owned(), value.to_uppercase(), value.to_lowercase()]
-    } else if test.has_wildcards() {
+    } else if condition.has_wildcards() {
         accounts.iter().map(|account| instance(value, region, account)).collect()
     } else {
         vec![value.to_owned()]
     }
 }
 
-/// Returns whether two patterns may share a text that is an [`instance`] of neither.
+/// Returns whether two patterns may share a text that is an [`instance`] of neither, as `a*` and `*z` share `az`.
 pub(crate) fn may_overlap_partly(one: &str, other: &str) -> bool {
+    /// Returns the texts before a pattern's first wildcard and after its last one.
     fn ends(pattern: &str) -> (&str, &str) {
         let mut literals = pattern.split(['*', '?']);
         (literals.next().unwrap_or_default(), literals.next_back().unwrap_or_default())
     }
     let includes = |outer: &str, inner: &str| !outer.contains('?') && matches_wildcards(outer, inner);
-    let ((start, end), (other_start, other_end)) = (ends(one), ends(other));
-    (start.starts_with(other_start) || other_start.starts_with(start))
-        && (end.ends_with(other_end) || other_end.ends_with(end))
-        && !includes(one, other)
-        && !includes(other, one)
+
+    let (start, end) = ends(one);
+    let (other_start, other_end) = ends(other);
+    let starts_agree = start.starts_with(other_start) || other_start.starts_with(start);
+    let ends_agree = end.ends_with(other_end) || other_end.ends_with(end);
+    starts_agree && ends_agree && !includes(one, other) && !includes(other, one)
 }

@@ -1,7 +1,15 @@
-//! Explains a request that the lost Region authorizes, and a surviving one does not.
+//! Explains a request that the lost Region authorizes, and a surviving one does not. `key_check` calls it.
 //!
-//! The authorizer stops at the first reason. This module compares the rules that apply on both sides instead, so that one
-//! run reports every change that the request needs.
+//! For example, a role's policy allows Decrypt only on the primary key's ARN. That statement is a *near miss* for the
+//! replica: it has the right principal and action, but another resource. The reason is then that it "names only the
+//! primary key's ARN", and the fix is to add the replica's ARN to `Resource`.
+//!
+//! The authorizer stops at the first reason. This module compares the rules that apply in both Regions instead, so that
+//! one run reports every change that the request needs.
+//!
+//! - A *member* is the key in one Region, and a *side* is the principal's access to one member.
+//! - A *rule* is a statement or a grant. Its *layer* is the key, the identity policies or the permissions boundary.
+//! - A *model* is a rule that allows the request in the lost Region, and so shows what the surviving one lacks.
 
 use keyrum_authz::{PrincipalMatch, matches_wildcards};
 use keyrum_state::{Grant, GrantPrincipal};
@@ -12,17 +20,18 @@ use super::key::wrong_alias;
 use crate::findings::{Diagnosis, Fix};
 use crate::probe::{Probe, translate};
 use crate::report::{Cause, Place};
-use crate::rule::{Body, Layer, Rule, Test, variables_in};
+use crate::rule::{Body, Condition, Layer, Rule, variables_in};
 use crate::side::Side;
 use crate::text::list;
 use crate::values::OTHER;
 
-/// Diagnoses, each with the value that its fix lists.
+/// Diagnoses, each with the value that its fix lists, such as the ARN to add.
 pub(crate) type Causes = Vec<(Diagnosis, Option<String>)>;
 
 /// A request that only the lost side allows.
 pub(crate) struct Denial<'a> {
     pub(crate) lost: &'a Side<'a>,
+    /// The side in the surviving Region.
     pub(crate) side: &'a Side<'a>,
     pub(crate) operation: GrantOperation,
     /// The request to the lost Region.
@@ -34,37 +43,32 @@ pub(crate) struct Denial<'a> {
 impl Denial<'_> {
     /// Returns at least one cause.
     pub(crate) fn causes(&self) -> Causes {
-        let (side, actor) = (self.side, &self.side.actor);
+        let side = self.side;
+        let model = |layer| self.lost.strongest_allow(layer, self.operation, self.before);
+
         let denies = side.rules_for(self.operation).filter(|(rule, _)| rule.is_deny && side.applies(rule, self.after));
         let mut causes = Causes::from_iter(denies.flat_map(|(rule, _)| self.explicit_deny(rule)));
-        let allow = |layer| side.strongest(layer, self.operation, self.after);
-        let model = |layer| self.lost.strongest(layer, self.operation, self.before);
-        let is_foreign = actor.caller.account != side.member.key.account;
-        // The layers that must add an Allow, if the key names the principal in this way.
-        let lacking = |named: PrincipalMatch| {
-            let needs = [
-                (Layer::Identity, actor.needs_identity_policy() && (is_foreign || named < PrincipalMatch::Role)),
-                (Layer::Boundary, actor.has_boundary && (is_foreign || named < PrincipalMatch::Direct)),
-            ];
-            Vec::from_iter(
-                needs
-                    .into_iter()
-                    .filter(|(layer, is_needed)| *is_needed && allow(*layer).is_none())
-                    .map(|(layer, _)| layer),
-            )
-        };
-        let mut named = allow(Layer::Key).map_or(PrincipalMatch::NoMatch, |(_, named)| named);
-        if let Some((rule, before)) = model(Layer::Key)
-            && (named == PrincipalMatch::NoMatch || lacking(before).len() < lacking(named).len())
+
+        // The key is at fault if it allows nothing, or if it leaves more to the principal's policies than the lost key.
+        let key_allow = side.strongest_allow(Layer::Key, self.operation, self.after);
+        let mut named = key_allow.map_or(PrincipalMatch::NoMatch, |(_, named)| named);
+        if let Some((rule, named_before)) = model(Layer::Key)
+            && (named == PrincipalMatch::NoMatch
+                || self.lacking_layers(named_before).len() < self.lacking_layers(named).len())
         {
-            causes.extend(self.missing_on_key(rule, before));
-            named = before;
+            causes.extend(self.missing_on_key(rule, named_before));
+            named = named_before;
         }
-        for layer in lacking(named) {
+
+        // Assume that the key is fixed, and report what the principal's policies still lack.
+        for layer in self.lacking_layers(named) {
             causes.extend(self.missing_on_principal(layer, model(layer).map(|(rule, _)| rule)));
         }
+
         if causes.is_empty() {
-            let (name, operation, arn) = (&actor.name, self.operation, &side.member.arn);
+            let name = &side.actor.name;
+            let operation = self.operation;
+            let arn = &side.member.arn;
             let fix = Fix::Text(format!("Run `keyrum policy explain {name} {operation} {arn}`."));
             let reason = "The policies and grants do not allow it.".to_owned();
             causes.push((diagnosis(side, Cause::KeyPolicy, Place::of(arn), reason, fix), None));
@@ -72,25 +76,52 @@ impl Denial<'_> {
         causes
     }
 
+    /// Returns the principal's layers that must add an Allow, if the surviving key names the principal in this way.
+    fn lacking_layers(&self, named: PrincipalMatch) -> Vec<Layer> {
+        let side = self.side;
+        let lacks_allow = |layer| side.strongest_allow(layer, self.operation, self.after).is_none();
+        let needs_identity =
+            side.actor.needs_identity_policy() && (side.is_cross_account() || named < PrincipalMatch::Role);
+        let needs_boundary = side.actor.has_boundary && (side.is_cross_account() || named < PrincipalMatch::Direct);
+
+        let mut layers = Vec::new();
+        if needs_identity && lacks_allow(Layer::Identity) {
+            layers.push(Layer::Identity);
+        }
+        if needs_boundary && lacks_allow(Layer::Boundary) {
+            layers.push(Layer::Boundary);
+        }
+        layers
+    }
+
+    /// Returns a diagnosis whose reason is the rule's title, followed by `predicate`.
     fn about(&self, rule: &Rule, predicate: &str, fix: Fix) -> Diagnosis {
         let reason = format!("{} {predicate}.", rule.title);
         diagnosis(self.side, cause_of(rule.layer), rule.place.clone(), reason, fix)
     }
 
+    /// Explains a Deny that applies to the request in the surviving Region.
     fn explicit_deny(&self, rule: &Rule) -> Causes {
-        // These spare the request in the lost Region.
-        let sparing = self.lost.unmet(rule, self.before);
-        if let Some(causes) = sparing.iter().map(|test| self.key_differences(test)).find(|causes| !causes.is_empty()) {
+        // These conditions spare the request in the lost Region. If they read a tag or alias that differs, blame that.
+        let sparing = self.lost.unmet_conditions(rule, self.before);
+        if let Some(causes) =
+            sparing.iter().map(|condition| self.key_differences(condition)).find(|causes| !causes.is_empty())
+        {
             return causes;
         }
-        let predicate = match &rule.tests[..] {
+
+        let predicate = match &rule.conditions[..] {
             [] => "denies it".to_owned(),
-            tests => format!("denies it if {}", list(tests.iter().map(describe))),
+            conditions => format!("denies it if {}", list(conditions.iter().map(describe))),
         };
-        let exemption =
-            sparing.iter().filter(|test| test.is("not")).find_map(|test| Some((test, self.value_to_add(test)?)));
+
+        // A negated condition, or `NotResource`, lists what the Deny exempts.
+        let exemption = sparing
+            .iter()
+            .filter(|condition| condition.operator_has("not"))
+            .find_map(|condition| self.value_to_add(condition).map(|value| (condition, value)));
         let (fix, value) = match exemption {
-            Some((test, value)) => (Fix::AddTo(format!("the values of {}", test.name)), Some(value)),
+            Some((condition, value)) => (Fix::AddTo(format!("the values of {}", condition.name)), Some(value)),
             None if rule.resources.is_none() && !self.lost.is_covered_by(rule, self.before) => {
                 (Fix::AddTo("NotResource".to_owned()), Some(self.side.member.arn.clone()))
             }
@@ -107,27 +138,40 @@ impl Denial<'_> {
 
     /// Explains why the surviving key has nothing like `model`, which allows the request on the lost key.
     fn missing_on_key(&self, model: &Rule, named: PrincipalMatch) -> Causes {
-        let (member, actor) = (self.side.member, &self.side.actor);
         if let Body::Grant(grant) = &model.body {
             return vec![(self.missing_grant(model, grant), None)];
         }
+        match self.closest_statement(model, named) {
+            Some(rule) => self.near_miss(rule),
+            None => vec![(self.missing_statement(model, named), None)],
+        }
+    }
+
+    /// Returns the statement of the surviving key's policy that comes closest to doing the work of `model`.
+    fn closest_statement(&self, model: &Rule, named: PrincipalMatch) -> Option<&Rule> {
+        let member = self.side.member;
+        let is_copy = |rule: &Rule| rule.effect_id == model.effect_id;
         // A statement that the lost key has too is there for another purpose, unless it is the model's copy.
-        let has_other_purpose = |rule: &Rule| {
-            rule.meaning != model.meaning && self.lost.rules.iter().any(|(other, _)| other.meaning == rule.meaning)
-        };
-        let near = member.rules.iter().filter(|rule| {
+        let has_other_purpose =
+            |rule: &Rule| !is_copy(rule) && self.lost.rules.iter().any(|(other, _)| other.effect_id == rule.effect_id);
+
+        let candidates = member.rules.iter().map(|rule| &**rule).filter(|rule| {
             !rule.is_deny
                 && rule.statement().is_some()
                 && rule.operations.has(self.operation)
-                && member.names(rule, actor) >= named
+                && member.principal_match(rule, &self.side.actor) >= named
                 && !has_other_purpose(rule)
         });
-        if let Some(rule) =
-            near.min_by_key(|rule| (rule.meaning != model.meaning, self.side.unmet(rule, self.after).len()))
-        {
-            return self.near_miss(rule);
-        }
-        let (from, to) = (self.lost.member.region(), member.region());
+        candidates.min_by_key(|rule| (!is_copy(rule), self.side.unmet_conditions(rule, self.after).len()))
+    }
+
+    /// Asks for a copy of the statement `model`, with the changes that the surviving Region needs.
+    fn missing_statement(&self, model: &Rule, named: PrincipalMatch) -> Diagnosis {
+        let member = self.side.member;
+        let actor = &self.side.actor;
+        let from = self.lost.member.region();
+        let to = member.region();
+
         let mut changes = Vec::new();
         if actor.id != self.lost.actor.id && named > PrincipalMatch::Account {
             changes.push(format!("the principal {}", actor.name));
@@ -135,33 +179,41 @@ impl Denial<'_> {
         if !self.side.is_covered_by(model, self.after) {
             changes.push("the Resource \"*\"".to_owned());
         }
-        let adapted = self.side.unmet(model, self.after).into_iter();
-        changes.extend(adapted.map(|test| format!("{} changed for {to}", test.name)));
+        for condition in self.side.unmet_conditions(model, self.after) {
+            changes.push(format!("{} changed for {to}", condition.name));
+        }
         let changes = if changes.is_empty() { String::new() } else { format!(", with {}", list(changes)) };
+
         let reason = format!("The key policy in {to} does not allow it, unlike the one in {from}.");
         let fix = Fix::Text(format!("Copy {} to {}{changes}.", model.title, member.title()));
-        vec![(diagnosis(self.side, Cause::KeyPolicy, Place::of(&member.arn), reason, fix), None)]
+        diagnosis(self.side, Cause::KeyPolicy, Place::of(&member.arn), reason, fix)
     }
 
+    /// Asks for a grant like the one of `model`, with the grantee and constraints that the surviving Region needs.
     fn missing_grant(&self, model: &Rule, grant: &Grant) -> Diagnosis {
-        let (member, actor) = (self.side.member, &self.side.actor);
+        let member = self.side.member;
+        let actor = &self.side.actor;
         let terms = self.lost.member.site.state.unbind_grant(&grant.terms);
         let grantee = match &terms.grantee {
             GrantPrincipal::Aws(arn) if actor.id == self.lost.actor.id => arn,
             _ => &actor.name,
         };
+
         let stored = &terms.constraints;
         let mut constraints = String::new();
         for (name, context) in [("Equals", &stored.context_equals), ("Subset", &stored.context_subset)] {
             if let Some(context) = context {
                 let probe = Probe { encryption_context: context.clone(), ..Probe::default() };
-                let context = json!(self.side.receive(&probe, self.lost).encryption_context);
+                let context = json!(self.side.equivalent_probe(&probe, self.lost).encryption_context);
                 constraints += &format!(", with EncryptionContext{name} {context}");
             }
         }
-        constraints.extend(
-            stored.source_arn.as_ref().and(self.after.source_arn.as_ref()).map(|arn| format!(", with SourceArn {arn}")),
-        );
+        if stored.source_arn.is_some()
+            && let Some(arn) = &self.after.source_arn
+        {
+            constraints += &format!(", with SourceArn {arn}");
+        }
+
         let operations = Vec::from_iter(terms.operations.iter().map(|operation| operation.name())).join(", ");
         let reason =
             format!("In {}, {} allows it. No grant on the surviving key does.", self.lost.member.region(), model.title);
@@ -172,7 +224,10 @@ impl Denial<'_> {
 
     /// Explains why no identity policy, or no statement of the boundary, allows the request.
     fn missing_on_principal(&self, layer: Layer, model: Option<&Rule>) -> Causes {
-        let (side, actor) = (self.side, &self.side.actor);
+        let side = self.side;
+        let actor = &side.actor;
+
+        // Prefer the model's own statement, and then one that may cover the key in either Region.
         let allows = || {
             actor
                 .rules
@@ -189,6 +244,7 @@ impl Denial<'_> {
         if let Some(rule) = same.or_else(similar) {
             return self.near_miss(rule);
         }
+
         let kind = if layer == Layer::Boundary { "the permissions boundary" } else { "the identity policies" };
         let policy = format!("{kind} of {}", actor.label(side.member.key.account));
         let reason = format!("No statement in {policy} allows it.");
@@ -202,76 +258,100 @@ impl Denial<'_> {
         if !self.side.is_covered_by(rule, self.after) {
             causes.push(self.wrong_resource(rule));
         }
-        for test in self.side.unmet(rule, self.after) {
-            let holds_before = !self.lost.unmet(rule, self.before).contains(&test);
-            let differences = self.key_differences(test);
+
+        for condition in self.side.unmet_conditions(rule, self.after) {
+            let holds_before = !self.lost.unmet_conditions(rule, self.before).contains(&condition);
+            let differences = self.key_differences(condition);
             if holds_before && !differences.is_empty() {
                 causes.extend(differences);
                 continue;
             }
-            let value = self.value_to_add(test).filter(|_| holds_before && !test.is("not"));
+
+            // Adding a value helps only if the condition is positive, and the request met it before the failover.
+            let value = self.value_to_add(condition).filter(|_| holds_before && !condition.operator_has("not"));
             let fix = match value {
-                Some(_) => Fix::AddTo(format!("the values of {}", test.name)),
+                Some(_) => Fix::AddTo(format!("the values of {}", condition.name)),
                 None => Fix::Text(format!(
                     "Widen that condition. If nobody needs this use, add the condition in {} too.",
                     self.lost.member.region()
                 )),
             };
-            causes.push((self.about(rule, &format!("applies only if {}", describe(test)), fix), value));
+            causes.push((self.about(rule, &format!("applies only if {}", describe(condition)), fix), value));
         }
         causes
     }
 
+    /// Explains an Allow whose `Resource` or `NotResource` leaves out the surviving key.
     fn wrong_resource(&self, rule: &Rule) -> (Diagnosis, Option<String>) {
-        let (lost, member) = (self.lost.member, self.side.member);
+        let lost = self.lost.member;
+        let member = self.side.member;
         let Some(resources) = &rule.resources else {
             let fix = Fix::Text("Narrow NotResource so that it does not match that ARN.".to_owned());
             return (self.about(rule, &format!("excludes the key's ARN in {}", member.region()), fix), None);
         };
+
         let predicate = match &resources[..] {
             [only] if *only == lost.arn => format!("names only the {}'s ARN", lost.noun()),
             _ => format!("does not cover the key's ARN in {}", member.region()),
         };
         // A pattern for the lost Region suggests the same pattern for this one.
-        let mut moved = resources.iter().map(|arn| translate(arn, lost.region(), member.region()));
-        let value = moved.find(|pattern| matches_wildcards(pattern, &member.arn));
-        (self.about(rule, &predicate, Fix::AddTo("Resource".to_owned())), value.or_else(|| Some(member.arn.clone())))
+        let value = resources
+            .iter()
+            .map(|arn| translate(arn, lost.region(), member.region()))
+            .find(|pattern| matches_wildcards(pattern, &member.arn))
+            .unwrap_or_else(|| member.arn.clone());
+        (self.about(rule, &predicate, Fix::AddTo("Resource".to_owned())), Some(value))
     }
 
-    /// Returns the value with which a test would match the request after the failover, as it does before.
-    fn value_to_add(&self, test: &Test) -> Option<String> {
-        let (from, to) = (self.lost.member.region(), self.side.member.region());
-        let value = self.side.value_of(&test.key, self.after).filter(|_| test.is("string") || test.is("arn"))?;
-        let mut moved = test.values.iter().map(|pattern| translate(pattern, from, to));
-        let pattern = moved.find(|pattern| test.has_wildcards() && matches_wildcards(pattern, &value));
+    /// Returns the value with which a condition would match the request after the failover, as it does before.
+    fn value_to_add(&self, condition: &Condition) -> Option<String> {
+        if !condition.operator_has("string") && !condition.operator_has("arn") {
+            return None;
+        }
+        let value = self.side.value_of(&condition.key, self.after)?;
+
+        // Prefer one of the condition's own patterns, rewritten for the surviving Region.
+        let pattern = condition
+            .values
+            .iter()
+            .map(|pattern| translate(pattern, self.lost.member.region(), self.side.member.region()))
+            .find(|pattern| condition.has_wildcards() && matches_wildcards(pattern, &value));
         Some(pattern.unwrap_or_else(|| value.replace(OTHER, "*")))
     }
 
-    /// Returns the tags and aliases that a test reads, and that differ between the two members.
-    fn key_differences(&self, test: &Test) -> Causes {
-        let (lost, member) = (self.lost.member, self.side.member);
-        if test.key == "kms:resourcealiases" {
-            let is_named = |alias: &str| test.values.iter().any(|value| matches_wildcards(value, alias));
+    /// Returns the tags and aliases that a condition reads, and that differ between the two members.
+    fn key_differences(&self, condition: &Condition) -> Causes {
+        let lost = self.lost.member;
+        let member = self.side.member;
+        if condition.key == "kms:resourcealiases" {
+            let is_named = |alias: &str| condition.values.iter().any(|value| matches_wildcards(value, alias));
             let missing = lost.aliases.iter().filter(|alias| is_named(alias) && !member.aliases.contains(alias));
             return missing.map(|alias| (wrong_alias(lost, member, alias), None)).collect();
         }
-        let variables = test.values.iter().flat_map(|value| variables_in(value));
-        let differences = variables.chain([test.key.clone()]).filter_map(|key| {
-            let title = member.title();
-            let (state, fix) = match (lost.tag(&key), member.tag(&key)) {
-                (Some((name, value)), None) => {
-                    (format!("lacks the tag {name}"), format!("Tag it with {name}={value}."))
-                }
-                (Some((_, value)), Some((name, other))) if value != other => {
-                    (format!("has the tag {name}={other}"), format!("Tag it with {name}={value}."))
-                }
-                (None, Some((name, other))) => (format!("has the tag {name}={other}"), "Remove that tag.".to_owned()),
-                _ => return None,
-            };
-            let reason = format!("{title} {state}, which a policy tests.");
-            Some((diagnosis(self.side, Cause::Tag, Place::of(&member.arn), reason, Fix::Text(fix)), None))
-        });
-        differences.collect()
+
+        let variables = condition.values.iter().flat_map(|value| variables_in(value));
+        variables
+            .chain([condition.key.clone()])
+            .filter_map(|key| self.tag_difference(&key))
+            .map(|diagnosis| (diagnosis, None))
+            .collect()
+    }
+
+    /// Describes the tag that a lowercase condition key refers to, if it differs between the two members.
+    fn tag_difference(&self, key: &str) -> Option<Diagnosis> {
+        let member = self.side.member;
+        let (state, fix) = match (self.lost.member.tag(key), member.tag(key)) {
+            (Some((name, value)), None) => (format!("lacks the tag {name}"), format!("Tag it with {name}={value}.")),
+            (Some((_, value)), Some((name, other))) if value != other => {
+                (format!("has the tag {name}={other}"), format!("Tag it with {name}={value}."))
+            }
+            (None, Some((name, other))) => (format!("has the tag {name}={other}"), "Remove that tag.".to_owned()),
+            _ => return None,
+        };
+
+        let title = member.title();
+        let reason = format!("{title} {state}, which a policy tests.");
+        Some(diagnosis(self.side, Cause::Tag, Place::of(&member.arn), reason, Fix::Text(fix)))
     }
 }
 
@@ -282,6 +362,7 @@ pub(crate) fn missing_identity(side: &Side<'_>) -> Diagnosis {
     diagnosis(side, Cause::IdentityMissing, Place::of(&side.actor.name), reason, fix)
 }
 
+/// Returns a diagnosis in the Region of `side`, whose finding lists the affected principals and operations.
 pub(super) fn diagnosis(side: &Side<'_>, cause: Cause, place: Place, reason: String, fix: Fix) -> Diagnosis {
     Diagnosis { cause, region: Some(side.member.region().clone()), place: Some(place), problem: None, reason, fix }
 }
@@ -294,6 +375,6 @@ fn cause_of(layer: Layer) -> Cause {
     }
 }
 
-fn describe(test: &Test) -> String {
-    format!("{} {} {}", test.name, test.operator, test.values.join(" or "))
+fn describe(condition: &Condition) -> String {
+    format!("{} {} {}", condition.name, condition.operator, condition.values.join(" or "))
 }

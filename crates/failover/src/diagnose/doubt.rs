@@ -1,4 +1,9 @@
-//! Explains a use that the check cannot decide.
+//! Explains a use that the check cannot decide, which `key_check` then reports as unchecked.
+//!
+//! For example, a replica's policy allows only one VPC endpoint, and nobody knows from where clients will call after a
+//! failover. That is a [`Doubt::Location`]. Its diagnosis names the statement, and asks the user to confirm the value.
+//!
+//! A *side* is a principal's access to the key in one Region: `lost` in the lost Region, and `side` in a surviving one.
 
 use keyrum_authz::PrincipalMatch;
 use keyrum_types::GrantOperation;
@@ -13,38 +18,37 @@ use crate::side::Side;
 /// Describes a use that `side` neither allows nor denies for certain.
 pub(crate) fn undecided(lost: &Side<'_>, side: &Side<'_>, operation: GrantOperation, doubt: &Doubt) -> Diagnosis {
     let region = side.member.region();
-    let about_key = |key: &str, problem: &str| {
-        let mut rules = side.rules_for(operation).chain(lost.rules_for(operation)).map(|(rule, _)| rule);
-        let Some(rule) = rules.find(|rule| rule.condition_keys().any(|other| other == key)) else {
-            return (Place::of(&side.member.arn), format!("A policy depends on {key}, {problem}."));
-        };
-        let name = rule.tests.iter().find(|test| test.key == key).map_or(key, |test| &test.name);
-        (rule.place.clone(), format!("{} depends on {name}, {problem}.", rule.title))
-    };
+    let about_key = |key: &str, problem: &str| condition_reason(lost, side, operation, key, problem);
     let same_rules = "Use the same conditions in both Regions".to_owned();
-    let ((place, reason), fix) = match doubt {
-        Doubt::Location(key) => (
-            about_key(key, "whose value after a failover is unknown"),
-            format!("Confirm that it admits the clients of {region}"),
-        ),
-        Doubt::Values(key) => (about_key(key, "and not every value that matters can be derived"), same_rules),
+
+    let (place, reason, fix) = match doubt {
+        Doubt::Location(key) => {
+            let (place, reason) = about_key(key, "whose value after a failover is unknown");
+            (place, reason, format!("Confirm that it admits the clients of {region}"))
+        }
+        Doubt::Values(key) => {
+            let (place, reason) = about_key(key, "and not every value that matters can be derived");
+            (place, reason, same_rules)
+        }
         Doubt::Combinations => {
             let reason = "The conditions have too many combinations to try.".to_owned();
-            ((Place::of(&side.member.arn), reason), same_rules)
+            (Place::of(&side.member.arn), reason, same_rules)
         }
-        Doubt::Resource(key) => (
-            about_key(key, "and names another resource than the lost Region's rules"),
-            "Confirm that this resource is the standby".to_owned(),
-        ),
+        Doubt::Resource(key) => {
+            let (place, reason) = about_key(key, "and names another resource than the lost Region's rules");
+            (place, reason, "Confirm that this resource is the standby".to_owned())
+        }
         Doubt::SessionPolicy => {
             let reason = "A recorded call had session policies, which the record omits.".to_owned();
-            ((Place::of(&side.actor.name), reason), format!("Confirm that they cover the key's ARN in {region}"))
+            (Place::of(&side.actor.name), reason, format!("Confirm that they cover the key's ARN in {region}"))
         }
         Doubt::Principal | Doubt::ManagedPolicy(_) => {
             let (reason, fix) = unknown_policy(lost, side, operation, doubt);
-            ((Place::of(&side.actor.name), reason), fix.to_owned())
+            (Place::of(&side.actor.name), reason, fix.to_owned())
         }
     };
+
+    // A change removes the doubt. A confirmation does not, so the user must then accept the principal too.
     let (cause, conjunction) = match doubt {
         Doubt::Location(_) | Doubt::Resource(_) => (Cause::Condition, "and then"),
         Doubt::Values(_) | Doubt::Combinations => (Cause::Condition, "or"),
@@ -55,6 +59,22 @@ pub(crate) fn undecided(lost: &Side<'_>, side: &Side<'_>, operation: GrantOperat
     diagnosis(side, cause, place, reason, fix)
 }
 
+/// Returns the place of the first rule that reads a lowercase condition key, and a reason that ends with `problem`.
+fn condition_reason(
+    lost: &Side<'_>,
+    side: &Side<'_>,
+    operation: GrantOperation,
+    key: &str,
+    problem: &str,
+) -> (Place, String) {
+    let mut rules = side.rules_for(operation).chain(lost.rules_for(operation)).map(|(rule, _)| rule);
+    let Some(rule) = rules.find(|rule| rule.condition_keys().any(|other| other == key)) else {
+        return (Place::of(&side.member.arn), format!("A policy depends on {key}, {problem}."));
+    };
+    let name = rule.conditions.iter().find(|condition| condition.key == key).map_or(key, |condition| &condition.name);
+    (rule.place.clone(), format!("{} depends on {name}, {problem}.", rule.title))
+}
+
 /// Returns the reason and the fix for a principal whose policies Keyrum does not have.
 fn unknown_policy(
     lost: &Side<'_>,
@@ -63,15 +83,18 @@ fn unknown_policy(
     doubt: &Doubt,
 ) -> (String, &'static str) {
     if let Doubt::ManagedPolicy(policy) = doubt {
-        let (name, region) = (&policy.name, lost.member.region());
+        let name = &policy.name;
+        let region = lost.member.region();
         let reason =
             format!("Keyrum does not evaluate the AWS managed policy {name}, which may allow this only in {region}.");
         return (reason, "Replace that policy with a copy");
     }
+
     if let Some(arn) = side.actor.unknown_boundary.as_ref().or(lost.actor.unknown_boundary.as_ref()) {
         let reason = format!("Keyrum does not have the permissions boundary {arn}.");
         return (reason, "Use a copy of that policy");
     }
+
     match (naming_rule(lost, operation), naming_rule(side, operation)) {
         (Some(rule), None) => (
             format!(

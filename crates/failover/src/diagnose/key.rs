@@ -1,4 +1,8 @@
-//! The causes that affect all principals of a key: a missing replica, the key state, the material and the aliases.
+//! Words the causes that affect all principals of a key: a missing replica, the key state, the material and the
+//! aliases. `key_check` and `access` call it.
+//!
+//! A *member* is a key in one Region. `lost` is always the member in the Region whose loss is checked, and `member` its
+//! counterpart in a surviving Region.
 
 use keyrum_service::check_state;
 use keyrum_state::MaterialVersion;
@@ -10,8 +14,12 @@ use crate::side::Member;
 
 /// Describes a key that no surviving Region has. `to` is the only such Region, if the user chose one.
 pub(crate) fn no_replica(lost: &Member<'_>, to: Option<&Region>) -> Diagnosis {
-    let (state, key, region) = (lost.site.state, lost.key, lost.region());
+    let state = lost.site.state;
+    let key = lost.key;
+    let region = lost.region();
     let target = to.map_or("another Region", Region::as_str);
+
+    // The roster lists the Regions of a multi-Region key, even if a replica has not arrived there yet.
     let mut roster = state.family(key.reference()).into_iter().flat_map(|family| family.roster.keys());
     let fix = match roster.find(|other| *other != region && to.is_none_or(|to| to == *other)) {
         Some(other) => {
@@ -23,6 +31,7 @@ pub(crate) fn no_replica(lost: &Member<'_>, to: Option<&Region>) -> Diagnosis {
         }
         None => "A single-Region key cannot be replicated. Replace it with a multi-Region key".to_owned(),
     };
+
     let loss = match key.usage {
         keyrum_types::KeyUsage::EncryptDecrypt => "Its data cannot be decrypted",
         _ => "It cannot be used",
@@ -41,7 +50,8 @@ pub(crate) fn no_replica(lost: &Member<'_>, to: Option<&Region>) -> Diagnosis {
 pub(crate) fn not_imported(lost: &Member<'_>) -> Option<Diagnosis> {
     let key = lost.key;
     let is_replica = key.multi_region.is_some() && !lost.is_primary();
-    (key.state == KeyState::PendingImport && key.materials.is_empty() && !is_replica).then(|| Diagnosis {
+    let awaits_first_import = key.state == KeyState::PendingImport && key.materials.is_empty();
+    (awaits_first_import && !is_replica).then(|| Diagnosis {
         cause: Cause::NotImported,
         region: None,
         place: Some(Place::of(&lost.arn)),
@@ -53,13 +63,17 @@ pub(crate) fn not_imported(lost: &Member<'_>) -> Option<Diagnosis> {
 
 /// Returns the reason why a surviving member cannot replace the lost one for anybody.
 pub(crate) fn unusable(lost: &Member<'_>, member: &Member<'_>) -> Option<Diagnosis> {
-    let (state, key, region) = (member.site.state, member.key, member.region());
+    let state = member.site.state;
+    let key = member.key;
+    let region = member.region();
+
     let is_missing =
         |version: &MaterialVersion| !state.material(key, &version.id).is_some_and(MaterialVersion::has_bytes);
     let lacks_material = lost.key.materials.iter().any(is_missing);
     if check_state(state, key).is_ok() && !lacks_material {
         return None;
     }
+
     let key_state = state.effective_state(key);
     let for_material = match key.origin {
         Origin::External => "Import the same key material with ImportKeyMaterial",
@@ -74,6 +88,7 @@ pub(crate) fn unusable(lost: &Member<'_>, member: &Member<'_>) -> Option<Diagnos
         KeyState::Unavailable => (Cause::KeyState, "Connect its custom key store"),
         KeyState::PendingImport | KeyState::Enabled | KeyState::Updating => (Cause::MissingMaterial, for_material),
     };
+
     let material = lacks_material.then(|| format!(", and lacks key material that {} has", lost.region()));
     Some(Diagnosis {
         cause,
@@ -87,9 +102,12 @@ pub(crate) fn unusable(lost: &Member<'_>, member: &Member<'_>) -> Option<Diagnos
 
 /// Describes an alias of the lost member that the surviving one does not have.
 pub(crate) fn wrong_alias(lost: &Member<'_>, member: &Member<'_>, alias: &str) -> Diagnosis {
-    let (region, account, id) = (member.region(), member.key.account, member.key.id);
+    let region = member.region();
+    let account = member.key.account;
+    let id = member.key.id;
     let place =
         |region: &Region| Some(Place::of(&format!("arn:{}:kms:{region}:{account}:{alias}", region.partition())));
+
     match AliasName::new(alias).ok().and_then(|name| member.site.state.alias(account, &name)) {
         Some(other) => Diagnosis {
             cause: Cause::AliasTarget,
