@@ -1,4 +1,8 @@
-//! Determines why a user's command failed in a run of `keyrum lab explore`, and explains it to the user.
+//! Determines why a user's command failed in a run of `keyrum lab explore`, and explains it to the user. `verdict`
+//! collects the causes of a run, and the `driver` words them.
+//!
+//! For example, the response to CreateAlias is lost, the SDK retries, and the command fails on AlreadyExistsException.
+//! The cause is [`Cause::RetryRejected`], and its advice is that the first attempt had already taken effect.
 //!
 //! Each run is a *case*: one fault injected at one KMS call. Cases with equal causes are reported as one *finding*. An
 //! *orphan* is a key or grant that was created without the command receiving its ID.
@@ -61,46 +65,71 @@ impl Cause {
     /// Returns the cause of a run's failure, or `None` if the run passed. `baseline` counts the keys and grants that
     /// the command leaves behind without faults.
     pub(crate) fn diagnose(run: &CommandRun, call: &PlannedCall, fault: Fault, baseline: Leftovers) -> Option<Self> {
-        let operation = call.matcher.identity.operation;
-        // Orphans count only if there are more of them than without faults.
-        let orphans = run.orphans.iter().filter(|_| run.orphans.len() > baseline.orphans);
+        // Even a command that succeeded can leave keys or grants behind. They count if there are more than usual.
         let leftovers = Leftovers::max_of(&[run]);
+        if leftovers.orphans > baseline.orphans
+            && let Some(orphan) = run.orphans.iter().max_by_key(|orphan| orphan.is_duplicate)
+        {
+            if orphan.is_duplicate {
+                return Some(Self::Duplicate(orphan.operation));
+            }
+            if run.succeeded() {
+                return Some(Self::Orphan(orphan.operation));
+            }
+        }
+        if !run.succeeded() {
+            return Some(Self::of_failure(run, call, fault));
+        }
+
         let has_extra_key = leftovers.keys_created > baseline.keys_created && leftovers.keys_kept > baseline.keys_kept;
-        let orphan = orphans.max_by_key(|orphan| orphan.is_duplicate);
-        // The first later call that repeats the faulted call, with its position.
-        let retry = run.observations.faulted_call.and_then(|faulted| {
-            let mut later = run.observations.calls.iter().enumerate().skip(faulted + 1);
-            later.find(|(_, later)| run.observations.calls[faulted].is_retried_by(later))
-        });
-        let last_error =
-            run.observations.errors.last().map(|(position, error)| (&run.observations.calls[*position].summary, error));
-        let error_in_other_region = last_error
-            .filter(|(summary, _)| summary.region != call.matcher.identity.region && fault != Fault::SlowTransition);
-        // The first matching cause wins. A command that succeeded can still have left keys or grants behind.
-        Some(match (orphan, fault, retry) {
-            (Some(orphan), ..) if orphan.is_duplicate => Self::Duplicate(orphan.operation),
-            (Some(orphan), ..) if run.succeeded() => Self::Orphan(orphan.operation),
-            _ if run.succeeded() && has_extra_key && !fault.is_outage() => Self::ExtraKey(operation),
-            _ if run.succeeded() => return None,
-            _ if run.observations.has_unread_page && fault == Fault::ShortPage => Self::StoppedAtPage(operation),
-            (_, Fault::AliasMoved | Fault::KeyRotated | Fault::PrimaryMoved | Fault::ShortPage, _) => {
-                Self::Change(fault)
-            }
-            _ if let Some((summary, error)) = error_in_other_region => {
-                Self::FailoverRejected(summary.operation, error.clone())
-            }
-            _ if run.status.is_none() && !fault.is_outage() => Self::Hang(operation),
-            _ if fault.is_lasting() => Self::NoFailover(task(operation)),
-            (_, Fault::StaleRead, _) => Self::Stale(call.matcher.identity.depends_on.unwrap_or(operation)),
-            (_, Fault::SlowTransition, _) => Self::Transition(operation),
-            (_, _, None) => Self::NoRetry,
-            (_, _, Some((retry, _))) => match run.observations.errors.iter().find(|(position, _)| *position == retry) {
-                Some((_, error)) => Self::RetryRejected(operation, error.clone()),
-                None => Self::AfterRetry(operation),
-            },
-        })
+        (has_extra_key && !fault.is_outage()).then_some(Self::ExtraKey(call.matcher.identity.operation))
     }
 
+    /// Returns why a command failed or exceeded the timeout. The first cause that fits wins.
+    fn of_failure(run: &CommandRun, call: &PlannedCall, fault: Fault) -> Self {
+        let identity = &call.matcher.identity;
+        let operation = identity.operation;
+        let observations = &run.observations;
+
+        if fault == Fault::ShortPage && observations.has_unread_page {
+            return Self::StoppedAtPage(operation);
+        }
+        if matches!(fault, Fault::AliasMoved | Fault::KeyRotated | Fault::PrimaryMoved | Fault::ShortPage) {
+            return Self::Change(fault);
+        }
+
+        // A last error in another Region shows a failover. A slow transition can cause such an error without one.
+        if let Some((position, error)) = observations.errors.last() {
+            let failed = &observations.calls[*position].summary;
+            if failed.region != identity.region && fault != Fault::SlowTransition {
+                return Self::FailoverRejected(failed.operation, error.clone());
+            }
+        }
+
+        match fault {
+            _ if run.status.is_none() && !fault.is_outage() => Self::Hang(operation),
+            _ if fault.is_lasting() => Self::NoFailover(task(operation)),
+            Fault::StaleRead => Self::Stale(identity.depends_on.unwrap_or(operation)),
+            Fault::SlowTransition => Self::Transition(operation),
+            _ => Self::of_retry(run, operation),
+        }
+    }
+
+    /// Returns why a command failed after a single error, from the first later call that repeats the faulted one.
+    fn of_retry(run: &CommandRun, operation: ApiAction) -> Self {
+        let calls = &run.observations.calls;
+        let retry_of =
+            |faulted: usize| (faulted + 1..calls.len()).find(|&later| calls[faulted].has_target_of(&calls[later]));
+        let Some(retry) = run.observations.faulted_call.and_then(retry_of) else {
+            return Self::NoRetry;
+        };
+        match run.observations.errors.iter().find(|(position, _)| *position == retry) {
+            Some((_, error)) => Self::RetryRejected(operation, error.clone()),
+            None => Self::AfterRetry(operation),
+        }
+    }
+
+    /// Returns the verdict on a run for which [`Self::diagnose`] has returned this cause.
     pub(crate) fn verdict(&self, run: &CommandRun) -> Verdict {
         match self {
             Self::Duplicate(_) | Self::Orphan(_) | Self::ExtraKey(_) => Verdict::Duplicate,
@@ -109,6 +138,7 @@ impl Cause {
         }
     }
 
+    /// Returns the title of the finding.
     pub(crate) fn title(&self) -> String {
         match self {
             Self::Duplicate(operation) => {
@@ -159,53 +189,16 @@ impl Cause {
 
     /// Returns a paragraph that describes the fault, the command's reaction, and how to fix the command.
     pub(crate) fn explanation(&self, run: &CommandRun, call: &PlannedCall, fault: Fault) -> String {
-        let operation = &call.matcher.identity.operation;
-        let fault_description = match fault {
-            Fault::Throttle => format!("{operation} was throttled once."),
-            Fault::ErrorBefore => {
-                format!("{operation} failed once with status 500, and was not executed.")
-            }
-            Fault::ErrorAfter => {
-                format!("{operation} was executed, but its response was status 500.")
-            }
-            Fault::Reset => format!("{operation} was executed, but its connection was reset before the response."),
-            Fault::StaleRead => {
-                let write = call.matcher.identity.depends_on.map_or("", ApiAction::name);
-                format!("{operation} did not see the {write} before it, until the command had waited.")
-            }
-            Fault::SlowTransition => {
-                format!("The transient state after {operation} lasted until the command had met it and waited.")
-            }
-            Fault::ShortPage => format!("The first page of {operation} was empty and truncated."),
-            Fault::AliasMoved => {
-                format!("An operator pointed the alias of {operation} at a new key.")
-            }
-            Fault::KeyRotated => format!("The key was rotated after {operation}."),
-            Fault::PrimaryMoved => {
-                format!("An operator moved the primary Region before {operation}.")
-            }
-            Fault::KeyDisabled => format!("An operator disabled the key before {operation}."),
-            Fault::SessionExpired => {
-                format!("The command's role session expired before {operation}.")
-            }
-            Fault::Burst => {
-                format!("{operation} was throttled for longer than an SDK retries, and then KMS recovered.")
-            }
-            Fault::Slow => format!("The response to {operation} took {} s.", SLOW_DELAY.as_secs()),
-            Fault::Silence => format!("{operation} got no response."),
-            Fault::OutageRefused => {
-                format!("{} reset every connection from {operation} on.", call.matcher.identity.region)
-            }
-            Fault::Outage => format!("{} responded with status 503 from {operation} on.", call.matcher.identity.region),
-        };
-        // The faults declared before `StaleRead` are themselves errors. Such an error is already described above, so it
-        // is not repeated.
+        let fault_description = describe_fault(call, fault);
+
+        // The faults declared before `StaleRead` are themselves errors, which their description already names.
         let is_injected = |position: usize| run.observations.faulted_call == Some(position) && fault < Fault::StaleRead;
-        let last_error = run.observations.errors.last().filter(|(position, _)| !is_injected(*position));
-        let last_error = last_error.map(|(position, error)| {
+        let other_error = run.observations.errors.last().filter(|(position, _)| !is_injected(*position));
+        let last_error = other_error.map(|(position, error)| {
             let summary = &run.observations.calls[*position].summary;
             format!(" The last error was {error}, from {} in {}.", summary.operation, summary.region)
         });
+
         let exit_description = match run.status {
             Some(status) if status.success() => "The command reported success.".to_owned(),
             Some(_) if run.reports_success() => "The test that made the call passed.".to_owned(),
@@ -315,8 +308,51 @@ impl Cause {
     }
 }
 
-/// Returns the task that an operation is part of. A keyring encrypts with GenerateDataKey in one Region and with Encrypt
-/// in the others, and all of these calls fail for one reason.
+/// Returns the sentence that says what a fault did to a call.
+fn describe_fault(call: &PlannedCall, fault: Fault) -> String {
+    let operation = &call.matcher.identity.operation;
+    match fault {
+        Fault::Throttle => format!("{operation} was throttled once."),
+        Fault::ErrorBefore => {
+            format!("{operation} failed once with status 500, and was not executed.")
+        }
+        Fault::ErrorAfter => {
+            format!("{operation} was executed, but its response was status 500.")
+        }
+        Fault::Reset => format!("{operation} was executed, but its connection was reset before the response."),
+        Fault::StaleRead => {
+            let write = call.matcher.identity.depends_on.map_or("", ApiAction::name);
+            format!("{operation} did not see the {write} before it, until the command had waited.")
+        }
+        Fault::SlowTransition => {
+            format!("The transient state after {operation} lasted until the command had met it and waited.")
+        }
+        Fault::ShortPage => format!("The first page of {operation} was empty and truncated."),
+        Fault::AliasMoved => {
+            format!("An operator pointed the alias of {operation} at a new key.")
+        }
+        Fault::KeyRotated => format!("The key was rotated after {operation}."),
+        Fault::PrimaryMoved => {
+            format!("An operator moved the primary Region before {operation}.")
+        }
+        Fault::KeyDisabled => format!("An operator disabled the key before {operation}."),
+        Fault::SessionExpired => {
+            format!("The command's role session expired before {operation}.")
+        }
+        Fault::Burst => {
+            format!("{operation} was throttled for longer than an SDK retries, and then KMS recovered.")
+        }
+        Fault::Slow => format!("The response to {operation} took {} s.", SLOW_DELAY.as_secs()),
+        Fault::Silence => format!("{operation} got no response."),
+        Fault::OutageRefused => {
+            format!("{} reset every connection from {operation} on.", call.matcher.identity.region)
+        }
+        Fault::Outage => format!("{} responded with status 503 from {operation} on.", call.matcher.identity.region),
+    }
+}
+
+/// Returns the task that an operation is part of. A keyring encrypts with GenerateDataKey in one Region and with
+/// Encrypt in the others, and all of these calls fail for one reason.
 fn task(operation: ApiAction) -> &'static str {
     if properties(operation).work == Work::Encrypts {
         return "encryption";

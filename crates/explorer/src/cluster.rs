@@ -1,5 +1,7 @@
-//! The explorer's private cluster: `keyrum dev` in a child process. The child stops when its standard input closes, so
-//! it never outlives this process.
+//! The explorer's private cluster: `keyrum dev` in a child process. `explore` starts one for each parallel job. The
+//! child stops when its standard input closes, so it never outlives this process.
+//!
+//! A started cluster writes a *ready file*, which is JSON with its endpoint, its Regions and their nodes.
 
 use std::ffi::OsString;
 use std::io::{Read as _, Seek as _};
@@ -18,6 +20,7 @@ use serde_json::Value;
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
+/// How often to look for the ready file.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How long the cluster may take to stop.
@@ -37,9 +40,14 @@ impl ClusterAddress {
 
     /// Returns the Regions that are currently running.
     pub(crate) fn regions(&self) -> Result<Vec<Region>, Failure> {
-        let regions = RunFile::find(&self.data_dir)?.regions.into_iter();
-        Ok(regions.map(|(name, _)| name).collect())
+        Ok(RunFile::find(&self.data_dir)?.regions.into_iter().map(|(name, _)| name).collect())
     }
+}
+
+/// Returns the data directory that a ready file implies. A node's directory is `DATA/REGION/node-ID`.
+fn data_dir_in(ready: &Value) -> Option<&Path> {
+    let node_dir = ready["regions"].as_object()?.values().find_map(|region| region["nodes"][0]["data"].as_str())?;
+    Path::new(node_dir).ancestors().nth(2)
 }
 
 /// A running `keyrum dev` process.
@@ -50,7 +58,7 @@ pub(crate) struct DevCluster {
     ready: Value,
     /// Whether `--regions` lists all Regions, so that none starts on first use.
     has_fixed_regions: bool,
-    /// The client packages require this of the cluster if a test names seed files.
+    /// Whether the cluster has loaded seed files. The client packages require that if a test names any.
     has_seed_files: bool,
 }
 
@@ -63,6 +71,7 @@ impl DevCluster {
         // needs no cleanup.
         let ready_file = std::env::temp_dir().join(format!("keyrum-explore-{}.json", hex(&random)));
         let mut output = tempfile::tempfile()?;
+
         let mut command = Command::new(std::env::current_exe()?);
         // Remove inherited settings, so that a replay command describes the cluster completely.
         let settings = std::env::vars_os().map(|(name, _)| name);
@@ -73,6 +82,7 @@ impl DevCluster {
         command.arg(&ready_file).args(arguments);
         command.stdin(Stdio::piped()).stdout(output.try_clone()?).stderr(output.try_clone()?);
         let mut child = command.process_group(0).spawn()?;
+
         while !ready_file.exists() {
             if child.try_wait()?.is_some() {
                 let mut text = String::new();
@@ -82,20 +92,21 @@ impl DevCluster {
             }
             sleep(POLL_INTERVAL).await;
         }
+
         let ready: Value = serde_json::from_slice(&std::fs::read(&ready_file)?)?;
-        let url = ready["endpoint"].as_str().unwrap_or_default().parse();
-        let url = url.map_err(|_| "the explorer cannot record calls over HTTPS; omit --tls-cert and --tls-key")?;
-        // A node's directory is DATA/REGION/node-ID.
-        let mut regions = ready["regions"].as_object().into_iter().flatten();
-        let node = regions.find_map(|(_, region)| region["nodes"][0]["data"].as_str());
-        let data_dir = node.and_then(|node| Path::new(node).ancestors().nth(2));
-        let data_dir = data_dir.ok_or("the cluster's ready file names no node")?.to_owned();
+        let url = ready["endpoint"]
+            .as_str()
+            .unwrap_or_default()
+            .parse()
+            .map_err(|_| "the explorer cannot record calls over HTTPS; omit --tls-cert and --tls-key")?;
+        let data_dir = data_dir_in(&ready).ok_or("the cluster's ready file names no node")?.to_owned();
+        let has_flag = |prefix: &str| arguments.iter().any(|argument| argument.to_string_lossy().starts_with(prefix));
         Ok(Self {
             child,
             address: ClusterAddress { url, data_dir },
             ready,
-            has_seed_files: arguments.iter().any(|argument| argument.to_string_lossy().starts_with("--seed")),
-            has_fixed_regions: arguments.iter().any(|argument| argument.to_string_lossy().starts_with("--regions")),
+            has_seed_files: has_flag("--seed"),
+            has_fixed_regions: has_flag("--regions"),
         })
     }
 
@@ -109,7 +120,6 @@ impl DevCluster {
     pub(crate) fn write_ready_file(&self, endpoint: &str) -> Result<PathBuf, Failure> {
         let region = |name: &Region| format!("\"{name}\":{}", self.ready["regions"][name.as_str()]);
         let regions: Vec<String> = self.address.regions()?.iter().map(region).collect();
-        let path = self.address.data_dir.join("explore.json");
         let stacks = self.ready.get("stacks").map(|stacks| format!(",\"stacks\":{stacks}"));
         let text = format!(
             "{{\"endpoint\":\"{endpoint}\",\"seeded\":{},\"regions\":{{{}}}{}}}\n",
@@ -117,6 +127,8 @@ impl DevCluster {
             regions.join(","),
             stacks.unwrap_or_default()
         );
+
+        let path = self.address.data_dir.join("explore.json");
         std::fs::write(&path, text)?;
         Ok(path)
     }

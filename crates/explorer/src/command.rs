@@ -1,4 +1,7 @@
-//! Runs the user's command once. None of its processes outlives the run, even if the explorer is killed.
+//! Runs the user's command once, for `session`. None of its processes outlives the run, even if the explorer is killed.
+//!
+//! A small shell, the *guard*, leads the command's process group and reads a pipe from the explorer. The pipe closes
+//! when the run or the explorer ends, and the guard then kills the group.
 
 use std::io;
 use std::process::{ExitStatus, Stdio};
@@ -10,8 +13,7 @@ use keyrum_runner::program_output::OutputCapture;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
 
-/// The shell script of the guard process. The guard leads the command's process group, and kills the whole group when
-/// its standard input closes.
+/// The guard's script. It waits until its standard input closes, and then kills its whole process group.
 const GUARD_SCRIPT: &str = "trap '' HUP INT TERM; read _; kill -s KILL 0";
 
 /// A running command. Dropping it kills all of its processes.
@@ -24,9 +26,14 @@ pub(crate) struct GuardedCommand {
 impl GuardedCommand {
     /// Starts a prepared command, and captures its output. If `echo_output` is set, the output is also printed.
     pub(crate) fn start(mut command: Command, recorder: &Recorder, echo_output: bool) -> io::Result<Self> {
-        let mut guard = Command::new("/bin/sh");
-        guard.args(["-c", GUARD_SCRIPT]).process_group(0);
-        let guard = guard.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+        let guard = Command::new("/bin/sh")
+            .args(["-c", GUARD_SCRIPT])
+            .process_group(0)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()?;
+
         let group = guard.id().and_then(|pid| i32::try_from(pid).ok());
         command.process_group(group.unwrap_or(0)).stdin(Stdio::null());
         let mut child = program::spawn(&mut command)?;
@@ -42,6 +49,7 @@ impl GuardedCommand {
     pub(crate) async fn finish(mut self) -> io::Result<Vec<OutputLine>> {
         // Waiting closes the guard's standard input, so the guard kills the process group.
         self.guard.wait().await?;
+
         // The command may have left the process group, as `setsid` and `timeout` do.
         if self.child.try_wait()?.is_none() {
             let pid = self.child.id().and_then(|pid| i32::try_from(pid).ok());

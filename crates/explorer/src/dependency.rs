@@ -1,5 +1,8 @@
 //! Determines which earlier writes a call depends on. A call depends on a write if its result would change when it does
-//! not see that write. The `stale-read` fault applies only to such calls.
+//! not see that write. For example, ListResourceTags depends on an earlier TagResource of the same key in the same
+//! Region, but Encrypt does not.
+//!
+//! `identity` records each call's dependency, and the `stale-read` fault applies only to calls that have one.
 
 use keyrum_server::ApiAction;
 use keyrum_types::Operation::*;
@@ -25,18 +28,22 @@ impl CallSummary {
         let (ApiAction::Kms(operation), ApiAction::Kms(written)) = (self.operation, write.operation) else {
             return false;
         };
+        // A caller with a grant token has already allowed for eventual consistency.
         if self.region != write.region || self.has_grant_token {
             return false;
         }
         let Work::Writes(change) = properties(write.operation).work else {
             return false;
         };
+
+        // These dependencies hold whichever key the call names.
         if change == Change::Alias {
-            return operation == ListAliases || self.alias.is_some() && self.alias == write.alias;
+            return operation == ListAliases || (self.alias.is_some() && self.alias == write.alias);
         }
         if operation == ListKeys {
             return written == CreateKey;
         }
+
         if self.key.is_none() || self.key != write.key {
             return false;
         }
@@ -51,8 +58,9 @@ impl CallSummary {
             ListGrants => change == Change::Grants,
             GetKeyRotationStatus => change == Change::RotationStatus,
             _ if operation.is_cryptographic() => {
+                // A change of permissions counts only if another caller made it.
                 let changes_permissions = matches!(change, Change::Grants | Change::Policy);
-                change == Change::State || changes_permissions && self.access_key != write.access_key
+                change == Change::State || (changes_permissions && self.access_key != write.access_key)
             }
             _ => false,
         }

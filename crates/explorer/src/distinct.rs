@@ -1,7 +1,12 @@
-//! Groups the calls of the runs without faults into *distinct calls*, and gives each of them an ID.
+//! Groups the calls of the runs without faults into *distinct calls*, and gives each of them an ID. `plan` then chooses
+//! the faults for each distinct call.
 //!
-//! Calls with one identity can still differ in their key, their client or a name such as `s3`. These details form a
-//! call's *variant*. An ID has a suffix only if several distinct calls would share it, so other IDs never change.
+//! For example, a command encrypts once with `alias/s3` and once with `alias/ec2`. Both calls have one *identity*,
+//! which ignores words with digits, and so one ID of the form `us-east-1/Encrypt/HASH`. They are two distinct calls
+//! nevertheless, and each gets an ID of the form `us-east-1/Encrypt/HASH-SUFFIX`.
+//!
+//! The details in which calls with one identity can differ, such as their key, their client or a name, form a call's
+//! *variant*. An ID has a suffix only if several distinct calls would share it, so other IDs never change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,42 +48,55 @@ pub(crate) struct DistinctCall<'r> {
     pub(crate) omitted_variants: usize,
 }
 
+/// What decides to which distinct call an observed call belongs.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Description {
+    identity: CallIdentity,
+    variant: Parameters,
+}
+
 /// Returns the distinct calls in the order of the first run, followed by those that only the second run made.
 pub(crate) fn distinct_calls<'r>(
     runs: [&'r [ObservedCall]; 2],
     stable_values: &Arc<StableValues>,
     repeats: usize,
 ) -> Vec<DistinctCall<'r>> {
-    let describe = |call| (stable_values.identify(call), stable_values.variant(call));
+    let describe = |call| Description { identity: stable_values.identify(call), variant: stable_values.variant(call) };
     let described = runs.map(|run| run.iter().map(describe).collect::<Vec<_>>());
-    // The variants that both runs made, in the order of the first run.
-    let mut in_second: BTreeSet<_> = described[1].iter().collect();
-    let mut variants: BTreeMap<&CallIdentity, Vec<&Parameters>> = BTreeMap::new();
-    for call in described[0].iter().filter(|call| in_second.remove(call)) {
-        variants.entry(&call.0).or_default().push(&call.1);
-    }
+    let variants = common_variants(&described[0], &described[1]);
     let variants_max = VARIANTS_MAX.max(repeats);
-    let (mut calls, mut seen) = (Vec::new(), BTreeSet::new());
+
+    let mut calls = Vec::new();
+    let mut seen = BTreeSet::new();
     for (run, described) in runs.into_iter().zip(&described) {
-        for (identity, variant) in described {
+        for Description { identity, variant } in described {
+            // A variant counts only if its identity has several. It must then occur in both runs, and rank high enough.
             let siblings = variants.get(identity).map_or(&[][..], Vec::as_slice);
             let variant = (siblings.len() > 1).then_some(variant);
-            let rank = variant.map_or(Some(0), |own| siblings.iter().position(|v| *v == own));
+            let rank = match variant {
+                Some(own) => siblings.iter().position(|sibling| *sibling == own),
+                None => Some(0),
+            };
             if rank.is_none_or(|rank| rank >= variants_max) || !seen.insert((identity, variant)) {
                 continue;
             }
-            let is_occurrence = |position: &usize| {
-                let other = &described[*position];
-                other.0 == *identity && variant.is_none_or(|own| other.1 == *own)
-            };
+
             // Only the details that differ go into the ID, so that it survives an upgrade of the SDK.
-            let details = variant.into_iter().flatten();
-            let details = details.filter(|detail| !siblings.iter().all(|v| v.contains(*detail)));
-            let details: Parameters = details.cloned().collect();
+            let details: Parameters = variant
+                .into_iter()
+                .flatten()
+                .filter(|detail| !siblings.iter().all(|sibling| sibling.contains(*detail)))
+                .cloned()
+                .collect();
             let mut id = identity.id();
             if variant.is_some() {
                 id = format!("{id}-{}", short_hash("", &details, 3));
             }
+
+            let is_occurrence = |position: &usize| {
+                let other = &described[*position];
+                other.identity == *identity && variant.is_none_or(|own| other.variant == *own)
+            };
             calls.push(DistinctCall {
                 id,
                 detail: identity.detail(&details),
@@ -96,14 +114,34 @@ pub(crate) fn distinct_calls<'r>(
             });
         }
     }
-    // Different identities can have the same short hash.
+
+    separate_equal_ids(&mut calls);
+    calls
+}
+
+/// Returns each identity's variants that both runs made, in the order of the first run.
+fn common_variants<'d>(
+    first: &'d [Description],
+    second: &'d [Description],
+) -> BTreeMap<&'d CallIdentity, Vec<&'d Parameters>> {
+    let mut unmatched: BTreeSet<&Description> = second.iter().collect();
+    let mut variants: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for call in first {
+        if unmatched.remove(&call) {
+            variants.entry(&call.identity).or_default().push(&call.variant);
+        }
+    }
+    variants
+}
+
+/// Appends a longer hash to each ID that several calls have, because different identities can have one short hash.
+fn separate_equal_ids(calls: &mut [DistinctCall<'_>]) {
     let ids: Vec<String> = calls.iter().map(|call| call.id.clone()).collect();
-    for call in &mut calls {
+    for call in calls {
         if ids.iter().filter(|id| **id == call.id).count() > 1 {
             call.id = format!("{}-{}", call.id, call.matcher.identity.hash(6));
         }
     }
-    calls
 }
 
 #[cfg(test)]
@@ -130,7 +168,9 @@ mod tests {
         let key = |name: &str| json!({ "KeyId": name });
         let context = |name: &str| json!({ "EncryptionContext": { "for": name } });
         for pair in [["alias/s3", "alias/ec2"].map(key), ["mrk-1", "mrk-2"].map(key), ["s3", "ec2"].map(context)] {
-            let (released, split) = (ids(&pair[..1]).remove(0), ids(&pair));
+            let released = ids(&pair[..1]).remove(0);
+            let split = ids(&pair);
+
             let pattern: CallPattern = released.parse().unwrap();
             assert!(!released.rsplit('/').next().unwrap().contains('-'));
             assert!(split.len() == 2 && split[0] != split[1], "{split:?}");

@@ -1,6 +1,9 @@
-//! Drives an exploration (`keyrum lab explore`). It runs the user's command twice without faults (the *baseline*), then
-//! once for each *case*, which is one fault injected at one KMS call. It then does the same for the calls that appeared
-//! only under a fault. Each job has its own session, and takes the next case from a shared queue.
+//! Drives an exploration (`keyrum lab explore`). `explore` in the crate's root creates the [`Explorer`].
+//!
+//! It runs the user's command twice without faults (the *baseline*), then once for each *case*, which is one fault
+//! injected at one KMS call. It then does the same for the calls that appeared only under a fault, such as a Decrypt in
+//! a second Region during an outage of the first. The case that leads to such a call is its *parent*. Each parallel
+//! *job* has its own session, and takes the next case from a shared queue.
 //!
 //! The results form a *matrix* of calls and faults. Failed cases with the same cause form one *finding*, unless the
 //! user has listed them in the `--accept` file.
@@ -33,7 +36,14 @@ use crate::verdict::VerdictRules;
 /// The number of output lines shown for a failed run.
 const LINES_SHOWN: usize = 6;
 
-/// An exploration in progress. Its result is valid at every `await`, so the exploration can be cancelled at any time.
+/// A case that the command survived, and that may have led it to new calls.
+struct Parent {
+    case: PlannedCase,
+    /// The calls of the case's run.
+    calls: Vec<ObservedCall>,
+}
+
+/// An exploration in progress. Its result is valid at every `await`, so the exploration can be canceled at any time.
 pub(crate) struct Explorer<'o> {
     options: &'o ExploreOptions,
     accepted: Vec<AcceptRule>,
@@ -53,6 +63,7 @@ impl<'o> Explorer<'o> {
         let Some([first, second]) = self.run_baselines(sessions).await? else {
             return Ok(());
         };
+
         let options = self.options;
         let mut planner = Planner::new([&first.observations.calls, &second.observations.calls], options);
         let calls = planner.baseline_calls();
@@ -67,6 +78,8 @@ impl<'o> Explorer<'o> {
             selectors::report(&mut self.result, options, &self.accepted, &planner.candidates);
             return Ok(());
         }
+
+        // Explore the calls of the baseline.
         let runner = CaseRunner {
             rules: VerdictRules {
                 options,
@@ -87,14 +100,18 @@ impl<'o> Explorer<'o> {
             count(calls.len(), "distinct call", "distinct calls"),
         ));
         let mut parents = self.run_cases(sessions, &runner, &calls).await?;
+
+        // Explore the calls that appeared only under a fault. Each belongs to the first parent that led to it.
         // An outage is the best parent, because it leaves the command no way back to the first call.
         // The cases that a check or a requirement can add come last, so that they take no call from another parent.
-        parents.sort_by_key(|(PlannedCase { call, fault }, _)| {
-            let is_optional = *fault == Fault::OutageRefused || call.id.contains('.');
+        parents.sort_by_key(|parent| {
+            let PlannedCase { call, fault } = &parent.case;
+            let is_repetition = call.id.contains('.');
+            let is_optional = *fault == Fault::OutageRefused || is_repetition;
             (is_optional, !fault.is_outage(), *fault, call.id.clone())
         });
-        let calls = parents.iter().flat_map(|(case, run)| planner.calls_after(case, run));
-        let calls: Vec<_> = calls.collect();
+        let calls: Vec<_> =
+            parents.iter().flat_map(|parent| planner.calls_after(&parent.case, &parent.calls)).collect();
         if !calls.is_empty() {
             let calls = count(calls.len(), "call", "calls");
             output::print_stderr(&format!("keyrum: exploring {calls} that the command made only under a fault"));
@@ -104,14 +121,13 @@ impl<'o> Explorer<'o> {
         Ok(())
     }
 
-    /// Adds calls to the matrix, and runs their cases. Returns the cases that the command survived and that can lead to
-    /// further calls, with the calls of their runs.
+    /// Adds calls to the matrix, and runs their cases. Returns the cases that can lead to further calls.
     async fn run_cases(
         &mut self,
         sessions: &mut [ExploreSession],
         runner: &CaseRunner<'_>,
         calls: &[Arc<PlannedCall>],
-    ) -> Result<Vec<(PlannedCase, Vec<ObservedCall>)>, Failure> {
+    ) -> Result<Vec<Parent>, Failure> {
         let rows = (self.result.calls.len()..).zip(calls);
         self.add_rows(calls);
         let mut cases = Vec::new();
@@ -119,14 +135,18 @@ impl<'o> Explorer<'o> {
             let case = |&fault| (row, PlannedCase { call: call.clone(), fault });
             cases.extend(call.faults.iter().map(case));
         }
+
         // The lasting faults take longest, so they run last in case the time budget runs out. With several jobs and no
         // budget they run first, so that no job is left waiting at the end.
         cases.sort_by_key(|(_, case)| case.fault.is_lasting().then_some(case.fault));
         if sessions.len() > 1 && self.options.budget.is_none() {
             cases.reverse();
         }
+
+        // The jobs share this state. They run on one task, and hold no borrow across an `await`.
         let progress = &Progress::new(cases.len(), "cases explored".to_owned());
-        let (queue, explorer) = (&RefCell::new(cases.into_iter()), &RefCell::new(self));
+        let queue = &RefCell::new(cases.into_iter());
+        let explorer = &RefCell::new(self);
         // The cases that are running, oldest first. The progress names the oldest, which is the one to wait for.
         let running = &RefCell::new(Vec::new());
         let show_running = || match &running.borrow()[..] {
@@ -134,24 +154,28 @@ impl<'o> Explorer<'o> {
             [only] => progress.working_on(String::clone(only)),
             [oldest, others @ ..] => progress.working_on(format!("{oldest}, and {} more", others.len())),
         };
+
         let jobs = sessions.iter_mut().map(|session| async move {
-            let (mut parents, next) = (Vec::new(), || queue.borrow_mut().next());
-            while let Some((row, case)) = next() {
+            let mut parents = Vec::new();
+            let next_case = || queue.borrow_mut().next();
+            while let Some((row, case)) = next_case() {
                 let name = format!("{} {}", case.call.id, case.fault);
                 running.borrow_mut().push(name.clone());
                 show_running();
                 let outcome = runner.run(session, &case).await?;
                 running.borrow_mut().retain(|other| *other != name);
                 show_running();
+
                 explorer.borrow_mut().record(row, &case, &outcome, progress);
                 progress.step();
                 if outcome.is_service_down {
                     return Err(Failure::from("the service did not recover; restart it, and --exclude the call"));
                 }
+
                 // A finding in this case must not hide the findings of the calls that it leads to.
                 let had_effect = !matches!(outcome.verdict, Verdict::NotReached | Verdict::NoEffect);
                 if outcome.run.succeeded() && had_effect && case.fault.can_be_parent() {
-                    parents.push((case, outcome.run.observations.calls));
+                    parents.push(Parent { case, calls: outcome.run.observations.calls });
                 }
             }
             Ok(parents)
@@ -179,6 +203,7 @@ impl<'o> Explorer<'o> {
                 session.act_as(role).await?;
             }
         }
+
         output::print_stderr("keyrum: running the command twice without faults");
         let settings =
             RunSettings { timeout: options.timeout, check: options.check.as_deref(), ..RunSettings::default() };
@@ -197,6 +222,7 @@ impl<'o> Explorer<'o> {
             );
             return Ok(None);
         }
+
         // All jobs make the second run at once, which shows whether the command can run in parallel.
         let runs = sessions.iter_mut().map(|session| session.run(&options.command, settings));
         let mut runs = try_join_all(runs).await?;
@@ -213,6 +239,7 @@ impl<'o> Explorer<'o> {
             };
             return Ok(self.fail_baseline(failed, problem));
         }
+
         let second = runs.swap_remove(0);
         self.result.baseline = Baseline::Passed;
         // A second run with at most half as many calls suggests that the command reused the work of the first run.
@@ -258,8 +285,12 @@ impl<'o> Explorer<'o> {
             }
         };
         self.result.calls.extend(calls.iter().map(row));
-        let merged = calls.iter().filter(|call| call.merged > 0);
-        let merged: Vec<_> = merged.map(|call| format!("{} ({} more)", call.id, call.merged)).collect();
+
+        let merged: Vec<_> = calls
+            .iter()
+            .filter(|call| call.merged > 0)
+            .map(|call| format!("{} ({} more)", call.id, call.merged))
+            .collect();
         if !merged.is_empty() {
             self.result.notes.push(format!(
                 "Similar calls were merged into {}. To explore them too, raise --repeats.",
@@ -270,12 +301,15 @@ impl<'o> Explorer<'o> {
 
     /// Records the outcome of a case in row `row` of the matrix, and announces a new finding.
     fn record(&mut self, row: usize, case: &PlannedCase, outcome: &CaseOutcome, progress: &Progress) {
-        let (call, fault, run) = (&case.call, case.fault, &outcome.run);
+        let call = &case.call;
+        let fault = case.fault;
+        let run = &outcome.run;
         let observations = &run.observations;
         if let Some(error) = observations.injection_error.as_ref().or(observations.inapplicable.as_ref()) {
             let note = format!("The fault {fault} could not be injected at {}: {error}.", call.id);
             self.result.notes.push(note);
         }
+
         let findings_before = self.result.findings.len();
         let mut findings = Vec::new();
         if outcome.verdict.status() == Status::Failed && !outcome.accepted {
@@ -286,11 +320,15 @@ impl<'o> Explorer<'o> {
                 }
             }
         }
+
         if let Some(cell) = self.result.calls[row].cases.get_mut(&fault) {
-            (cell.verdict, cell.accepted) = (outcome.verdict, outcome.accepted);
-            (cell.finding, cell.findings) = (findings.first().copied(), findings);
+            cell.verdict = outcome.verdict;
+            cell.accepted = outcome.accepted;
+            cell.finding = findings.first().copied();
+            cell.findings = findings;
             cell.took_ms = millis(run.duration);
         }
+
         for finding in &self.result.findings[findings_before..] {
             progress.clear();
             output::print_stderr(&format!("keyrum: finding {}: {}", finding.number, finding.title));
@@ -303,12 +341,13 @@ impl<'o> Explorer<'o> {
             Cause::CheckFailed(_) => last_lines(run.failed_check.as_deref().unwrap_or_default(), LINES_SHOWN),
             _ => Vec::new(),
         };
+
         // A check that prints the same lines has found the same harm, whichever call failed.
-        let mut known = self.causes.iter().zip(&self.result.findings);
-        let existing = known.position(|((other, _), finding)| {
-            *other == cause || !check_output.is_empty() && finding.check_output == check_output
+        let existing = self.causes.iter().zip(&self.result.findings).position(|((other, _), finding)| {
+            *other == cause || (!check_output.is_empty() && finding.check_output == check_output)
         });
         let index = existing.unwrap_or(self.causes.len());
+
         let mut finding = Finding {
             number: index + 1,
             title: cause.title(),
@@ -320,19 +359,22 @@ impl<'o> Explorer<'o> {
             calls: recent_calls(&run.observations),
             output: last_lines(&run.output, if run.succeeded() { 0 } else { LINES_SHOWN }),
         };
-        match self.causes.get_mut(index).zip(self.result.findings.get_mut(index)) {
-            // The simplest fault explains a finding, in whichever order the jobs finish. Advice about connection errors
-            // would mislead if a 503 fails the command too.
-            Some(((known_cause, known_fault), known)) if *known_cause == cause && fault < *known_fault => {
-                finding.cases.append(&mut known.cases);
-                (*known_fault, *known) = (fault, finding);
-            }
-            Some((_, known)) if known.cases.contains(&finding.cases[0]) => {}
-            Some((_, known)) => known.cases.append(&mut finding.cases),
-            None => {
-                self.causes.push((cause, fault));
-                self.result.findings.push(finding);
-            }
+        if existing.is_none() {
+            self.causes.push((cause, fault));
+            self.result.findings.push(finding);
+            return index + 1;
+        }
+
+        // The simplest fault explains a finding, in whichever order the jobs finish. Advice about connection errors
+        // would mislead if a 503 fails the command too.
+        let (known_cause, known_fault) = &mut self.causes[index];
+        let known = &mut self.result.findings[index];
+        if *known_cause == cause && fault < *known_fault {
+            finding.cases.append(&mut known.cases);
+            *known_fault = fault;
+            *known = finding;
+        } else if !known.cases.contains(&finding.cases[0]) {
+            known.cases.append(&mut finding.cases);
         }
         index + 1
     }
@@ -348,12 +390,12 @@ impl<'o> Explorer<'o> {
         let result = &mut self.result;
         result.reasons.extend(stop_reason.map(str::to_owned));
         for verdict in [Verdict::Flaky, Verdict::Unclear, Verdict::NotReached] {
-            let cases = result.cases().filter(|(_, _, case)| case.verdict == verdict && !case.accepted);
-            let cases = cases.count();
+            let cases = result.cases().filter(|(_, _, case)| case.verdict == verdict && !case.accepted).count();
             if cases > 0 {
                 result.reasons.push(format!("In {}, {}.", count(cases, "case", "cases"), verdict.description()));
             }
         }
+
         overheads.sort();
         result.runs = overheads.len();
         result.overhead_ms = overheads.get(overheads.len() / 2).map_or(0, |median| millis(*median));
@@ -362,6 +404,7 @@ impl<'o> Explorer<'o> {
     }
 }
 
+/// Returns the command that runs only this case, and its parent if it has one.
 fn replay_command(options: &ExploreOptions, call: &PlannedCall, fault: Fault) -> String {
     let parent = call.parent.as_ref().map(|parent| (parent.call.id.as_str(), parent.fault));
     options.replay_command(&call.id, fault, parent)

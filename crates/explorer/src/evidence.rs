@@ -1,8 +1,11 @@
 //! Extracts from a failed run what leads the user to the code: an excerpt of the output, the user's own line in a stack
-//! trace, and the run's calls.
+//! trace, and the run's calls. The `driver` puts them into each finding.
+//!
+//! The command can be in any language, so this module guesses from the usual formats of stack traces and test runners.
 
 use keyrum_lab::experiment::OutputLine;
 
+use crate::identity::ObservedCall;
 use crate::observations::RunObservations;
 
 /// The maximum number of characters shown of each output line.
@@ -45,14 +48,19 @@ pub(crate) fn own_line(output: &[OutputLine]) -> Option<String> {
 
 /// Returns the `FILE:LINE` that a line of a stack trace names.
 fn source_location(line: &str) -> Option<String> {
+    // Python writes `File "a.py", line 3, in main`.
     if let Some((file, rest)) = line.strip_prefix("File \"").and_then(|rest| rest.split_once("\", line ")) {
         let number = rest.split(',').next()?;
         return (!file.starts_with('<')).then(|| format!("{file}:{number}"));
     }
+
+    // The others have a word such as `a.mjs:12:5`.
     line.split([' ', '(', ')']).find_map(|word| {
         let mut parts = word.trim_start_matches("file://").split(':');
-        let (file, number) = (parts.next()?, parts.next()?.parse::<u32>().ok()?);
-        let is_source = EXTENSIONS.contains(&file.rsplit_once('.')?.1);
+        let file = parts.next()?;
+        let number: u32 = parts.next()?.parse().ok()?;
+        let (_, extension) = file.rsplit_once('.')?;
+        let is_source = EXTENSIONS.contains(&extension);
         is_source.then(|| format!("{file}:{number}"))
     })
 }
@@ -60,21 +68,22 @@ fn source_location(line: &str) -> Option<String> {
 /// Describes the calls around the faulted one. Equal consecutive calls share a line.
 pub(crate) fn recent_calls(observations: &RunObservations) -> Vec<String> {
     let faulted = observations.faulted_call.unwrap_or(0);
-    let calls = observations.calls.iter().enumerate();
-    let calls = calls.skip(faulted.saturating_sub(EARLIER_CALLS));
-    let calls = calls.map(|(position, call)| {
+    let shown = observations.calls.iter().enumerate().skip(faulted.saturating_sub(EARLIER_CALLS));
+    let describe = |(position, call): (usize, &ObservedCall)| {
         let error = observations.errors.iter().find(|(at, _)| *at == position);
         let outcome = error.map_or(String::new(), |(_, error)| format!(": {error}"));
         let mark = if position == faulted { " (the fault)" } else { "" };
         format!("{} in {}{outcome}{mark}", call.summary.operation, call.summary.region)
-    });
-    let calls: Vec<String> = calls.collect();
-    let groups = calls.chunk_by(String::eq).map(|equal| match equal.len() {
+    };
+    let descriptions: Vec<String> = shown.map(describe).collect();
+
+    let groups = descriptions.chunk_by(String::eq).map(|equal| match equal.len() {
         1 => equal[0].clone(),
         times => format!("{} ({times} times)", equal[0]),
     });
     let mut lines: Vec<String> = groups.collect();
     if lines.len() > CALL_LINES_MAX {
+        // Keep the start and the last two lines.
         lines.splice(CALL_LINES_MAX - 3..lines.len() - 2, ["...".to_owned()]);
     }
     lines
@@ -83,52 +92,67 @@ pub(crate) fn recent_calls(observations: &RunObservations) -> Vec<String> {
 /// Returns up to `lines_max` lines from the end of a run's output. Test runners end with a summary, so the excerpt
 /// stops shortly after the last error message.
 pub(crate) fn last_lines(output: &[OutputLine], lines_max: usize) -> Vec<String> {
-    let lines = output.iter().map(|printed| printed.line.as_str());
-    let lines: Vec<&str> = lines.filter(|line| !line.trim().is_empty()).collect();
-    let last_with = |word: &&str| lines.iter().rposition(|line| line.to_lowercase().contains(word));
-    let error = ["exception", "error", "panicked"].iter().find_map(last_with);
-    // Centre the excerpt on the error line, as far as the output allows.
-    let end = error.map_or(lines.len(), |error_index| lines.len().min((error_index + lines_max / 2).max(lines_max)));
-    let shortened = |line: &&str| {
-        let (characters, half): (Vec<char>, _) = (line.chars().collect(), LINE_CHARACTERS_MAX / 2);
-        if characters.len() > LINE_CHARACTERS_MAX {
-            [&characters[..half], &['…'], &characters[characters.len() - half..]].concat().into_iter().collect()
-        } else {
-            (*line).to_owned()
-        }
+    let lines: Vec<&str> =
+        output.iter().map(|printed| printed.line.as_str()).filter(|line| !line.trim().is_empty()).collect();
+
+    // Center the excerpt on the error line, as far as the output allows.
+    let last_with = |word: &str| lines.iter().rposition(|line| line.to_lowercase().contains(word));
+    let end = match ["exception", "error", "panicked"].into_iter().find_map(last_with) {
+        Some(error_index) => (error_index + lines_max / 2).max(lines_max).min(lines.len()),
+        None => lines.len(),
     };
     let start = end.saturating_sub(lines_max);
-    // A stack and the error's properties can push the message out of the excerpt.
+
+    // A stack and the error's properties can push the message out of the excerpt. It then gets the first half.
     let excerpt = match error_heading(&lines).filter(|heading| *heading < start) {
         Some(heading) => {
-            let (message, rest) = (lines_max / 2, end + 1 - lines_max.div_ceil(2));
-            [&lines[heading..heading + message], &["..."], &lines[rest..end]].concat()
+            let message = &lines[heading..heading + lines_max / 2];
+            let ending = &lines[end + 1 - lines_max.div_ceil(2)..end];
+            [message, &["..."], ending].concat()
         }
         None => lines[start..end].to_vec(),
     };
-    excerpt.iter().map(shortened).collect()
+    excerpt.into_iter().map(shorten).collect()
 }
 
-/// Returns the index of the last line such as `TypeError: message` that a stack or the error's properties follow, as in
-/// JavaScript and Java. The errors in a `cause` are indented or prefixed, and count only if there is no other.
-/// pytest marks the lines of a message with `E`.
+/// Cuts the middle out of a line that is longer than [`LINE_CHARACTERS_MAX`].
+fn shorten(line: &str) -> String {
+    let characters: Vec<char> = line.chars().collect();
+    if characters.len() <= LINE_CHARACTERS_MAX {
+        return line.to_owned();
+    }
+    let half = LINE_CHARACTERS_MAX / 2;
+    [&characters[..half], &['…'], &characters[characters.len() - half..]].concat().into_iter().collect()
+}
+
+/// Returns the index of the line with which the last error message begins. The errors in a `cause` are indented or
+/// prefixed, and count only if there is no other.
 fn error_heading(lines: &[&str]) -> Option<usize> {
+    // pytest marks the lines of a message with `E`.
+    let is_pytest_error = |index: usize| lines[index].starts_with("E   ");
+    let starts_pytest_error = |index: usize| index > 0 && is_pytest_error(index) && !is_pytest_error(index - 1);
+    let indent = |index: usize| lines[index].len() - lines[index].trim_start().len();
+    (0..lines.len())
+        .rev()
+        .filter(|&index| is_exception(lines[index], &lines[index + 1..]) || starts_pytest_error(index))
+        .min_by_key(|&index| indent(index))
+}
+
+/// Returns whether a line is like `TypeError: message`, and a stack or the error's properties follow, as in JavaScript
+/// and Java.
+fn is_exception(line: &str, following: &[&str]) -> bool {
     /// How many lines a message can have before its stack.
     const MESSAGE_LINES_MAX: usize = 12;
-    let has_stack = |index: &usize| {
-        let line = lines[*index].trim_start().trim_start_matches('[');
-        let name = line.split([':', ' ']).next().unwrap_or_default();
-        let class = name.rsplit('.').next().unwrap_or_default();
-        let mut following = lines[index + 1..].iter().take(MESSAGE_LINES_MAX);
-        class.starts_with(char::is_uppercase)
-            && [":", " ["].iter().any(|next| line[name.len()..].starts_with(next))
-            && (line.ends_with("] {") || following.any(|line| line.trim_start().starts_with("at ")))
-    };
-    let is_pytest_error = |index: usize| lines[index].starts_with("E   ");
-    let is_heading =
-        |index: &usize| has_stack(index) || *index > 0 && is_pytest_error(*index) && !is_pytest_error(index - 1);
-    let indent = |index: &usize| lines[*index].len() - lines[*index].trim_start().len();
-    (0..lines.len()).rev().filter(is_heading).min_by_key(indent)
+
+    let line = line.trim_start().trim_start_matches('[');
+    let name = line.split([':', ' ']).next().unwrap_or_default();
+    let class = name.rsplit('.').next().unwrap_or_default();
+    let after_name = &line[name.len()..];
+    let names_class =
+        class.starts_with(char::is_uppercase) && (after_name.starts_with(':') || after_name.starts_with(" ["));
+
+    let has_stack = || following.iter().take(MESSAGE_LINES_MAX).any(|line| line.trim_start().starts_with("at "));
+    names_class && (line.ends_with("] {") || has_stack())
 }
 
 #[cfg(test)]

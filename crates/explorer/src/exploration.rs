@@ -1,7 +1,8 @@
 //! The result of `keyrum lab explore` as data. The terminal output, HTML, JUnit, JSON and exit code all derive from it.
 //!
 //! The result is a matrix with one row for each distinct call of the explored command, and one column for each fault.
-//! Each cell is a [`Case`] with a [`Verdict`]. Failed cases that have the same cause form one [`Finding`].
+//! Each cell is a [`Case`] with a [`Verdict`]. Failed cases that have the same cause form one [`Finding`]. The `driver`
+//! fills in the [`Exploration`] as the cases finish.
 
 pub(crate) mod html;
 mod junit;
@@ -178,8 +179,7 @@ impl Finding {
         let check = self.check_output.iter().map(|line| format!("Check:  {line}"));
         let location = self.location.iter().map(|place| format!("Code:   {place}"));
         let headings = ["Calls:"].into_iter().chain(std::iter::repeat(""));
-        let calls = headings.zip(&self.calls);
-        let calls = calls.map(|(heading, call)| format!("{heading:7} {call}"));
+        let calls = headings.zip(&self.calls).map(|(heading, call)| format!("{heading:7} {call}"));
         output.chain(check).chain(location).chain(calls).collect()
     }
 }
@@ -228,17 +228,18 @@ impl Exploration {
     /// Returns the overall status: failed if there is a finding, and inconclusive if the exploration is incomplete or
     /// has no cases.
     pub(crate) fn status(&self) -> Status {
-        match () {
-            () if !self.findings.is_empty() => Status::Failed,
-            () if !self.reasons.is_empty() || self.cases().next().is_none() => Status::Inconclusive,
-            () => Status::Passed,
+        if !self.findings.is_empty() {
+            Status::Failed
+        } else if !self.reasons.is_empty() || self.cases().next().is_none() {
+            Status::Inconclusive
+        } else {
+            Status::Passed
         }
     }
 
     /// Returns every case with its call and fault.
     pub(crate) fn cases(&self) -> impl Iterator<Item = (&ExploredCall, Fault, &Case)> {
-        let calls = self.calls.iter();
-        calls.flat_map(|call| call.cases.iter().map(move |(fault, case)| (call, *fault, case)))
+        self.calls.iter().flat_map(|call| call.cases.iter().map(move |(fault, case)| (call, *fault, case)))
     }
 
     /// Returns the faults that have a case, which are the columns of the matrix.
@@ -259,6 +260,7 @@ impl Exploration {
 
     /// Returns a one-line summary of the result.
     pub(crate) fn summary(&self) -> String {
+        // Count the cases by whether they are accepted, and by their verdict.
         let mut counts: BTreeMap<(bool, Verdict), usize> = BTreeMap::new();
         for (_, _, case) in self.cases() {
             *counts.entry((case.accepted, case.verdict)).or_default() += 1;
@@ -267,6 +269,7 @@ impl Exploration {
             let accepted = if *accepted { " (accepted)" } else { "" };
             format!("{cases} {}{accepted}", verdict.label())
         });
+
         format!(
             "{}: {}; {} at {}{}",
             self.status(),

@@ -1,4 +1,5 @@
-//! The faults that the explorer injects.
+//! The faults that the explorer injects, with their names and descriptions for flags and reports. `plan` decides which
+//! of them apply to a call, `observations` how long each lasts, and the `interceptor` carries them out.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,7 +7,10 @@ use std::str::FromStr;
 use keyrum_lab::formatting::list;
 use serde::Serialize;
 
-/// A failure that the explorer injects at one call. The later ones take longer to explore.
+/// A failure that the explorer injects at one call.
+///
+/// The order matters. The faults before `StaleRead` are single errors, and the later ones take longer to explore. The
+/// earliest fault among a finding's cases explains that finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 #[expect(missing_docs, reason = "`Fault::description` describes the variants")]
@@ -130,7 +134,9 @@ impl FromStr for Fault {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let found = Self::ALL.into_iter().find(|fault| fault.name() == text);
-        found.ok_or_else(|| format!("there is no fault {text:?}; the faults are {}", list(Self::ALL)))
+        Self::ALL
+            .into_iter()
+            .find(|fault| fault.name() == text)
+            .ok_or_else(|| format!("there is no fault {text:?}; the faults are {}", list(Self::ALL)))
     }
 }

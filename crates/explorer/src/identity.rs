@@ -1,12 +1,21 @@
 //! Recognizes the same KMS call in different runs of a user's command.
 //!
-//! Calls are identified by content, because a call's position changes with retries and thread scheduling. A call's
-//! identity consists of its Region, its operation, its parameters, and the operation of the write that it depends on. A
-//! parameter's value counts only if it was the same in both *baseline* runs, which have no faults. The ID of a key that
-//! the run created is replaced by the parameters of its CreateKey request. Trade-off: calls that differ only in random
-//! values or numbers count as one call.
+//! For example, a command creates a key with the description `orders`, and encrypts with the contexts `item=item-0` and
+//! `item=item-1`. The key's ID differs in every run. Both Encrypt calls have one identity in all runs: Encrypt in this
+//! Region, with a new key described as `orders` and the context `item=item-*`, after CreateKey.
 //!
-//! A *member* is a top-level field of a request. A write has *propagated* once no stale read can miss it.
+//! Calls are identified by content, because a call's position changes with retries and thread scheduling. A call's
+//! *identity* consists of its Region, its operation, its parameters, and the operation of the write that it depends on.
+//! A parameter's value counts only if it was the same in both *baseline* runs, which have no faults. The ID of a key
+//! that the run created is replaced by the parameters of its CreateKey request. Trade-off: calls that differ only in
+//! random values or numbers count as one call.
+//!
+//! The `interceptor` turns each request into an [`ObservedCall`] with a [`RunTracker`]. After the baseline, `plan`
+//! computes the [`StableValues`], which give any observed call its [`CallIdentity`].
+//!
+//! - A *variant* holds the details that tell apart calls with one identity, such as their clients or existing keys.
+//! - A *member* is a top-level field of a request.
+//! - A write has *propagated* once no stale read can miss it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -52,8 +61,8 @@ pub(crate) struct Exchange {
     pub(crate) data_hash: Option<Vec<u8>>,
     /// The connection, if the client is an SDK that keeps it open.
     pub(crate) connection: Option<u64>,
-    /// Equal for all calls between two resets of the cluster.
-    pub(crate) test: usize,
+    /// The position of the first call since the command last reset the cluster, which identifies a test.
+    pub(crate) test_start: usize,
     /// Whether the previous call was still in progress.
     pub(crate) overlaps: bool,
     /// Whether the command counts this call, or may have injected its own fault into it.
@@ -72,24 +81,27 @@ pub(crate) type CallShape = (CallIdentity, Parameters);
 impl ObservedCall {
     /// Returns whether another call has exactly the same parameters.
     pub(crate) fn has_parameters_of(&self, other: &Self) -> bool {
-        self.is_retried_by(other) && self.parameters == other.parameters
+        self.has_target_of(other) && self.parameters == other.parameters
     }
 
     /// Returns whether this call certainly does the work of an earlier one. Equal requests to generate or create
     /// something have different results, so only the SDK's ID shows that one of them is a retry.
     pub(crate) fn repeats(&self, earlier: &Self) -> bool {
         let own = &self.exchange;
-        let has_new_result = properties(self.summary.operation).has_new_result;
-        self.is_retried_by(earlier)
-            && (own.invocation.is_some() && own.invocation == earlier.exchange.invocation
-                || !has_new_result && own.body_hash == earlier.exchange.body_hash)
+        let is_sdk_retry = own.invocation.is_some() && own.invocation == earlier.exchange.invocation;
+        let has_same_result =
+            !properties(self.summary.operation).has_new_result && own.body_hash == earlier.exchange.body_hash;
+        self.has_target_of(earlier) && (is_sdk_retry || has_same_result)
     }
 
-    /// Returns whether another call is a retry of this one.
-    pub(crate) fn is_retried_by(&self, other: &Self) -> bool {
-        let (own, other) = (&self.summary, &other.summary);
-        (&own.region, &own.operation, &own.key, &own.alias)
-            == (&other.region, &other.operation, &other.key, &other.alias)
+    /// Returns whether another call has the same Region, operation, key and alias, as a retry does.
+    pub(crate) fn has_target_of(&self, other: &Self) -> bool {
+        let own = &self.summary;
+        let other = &other.summary;
+        own.region == other.region
+            && own.operation == other.operation
+            && own.key == other.key
+            && own.alias == other.alias
     }
 }
 
@@ -123,30 +135,29 @@ impl RunTracker {
             access_key: access_key.to_owned(),
             has_grant_token: input["GrantToken"].is_string() || input["GrantTokens"][0].is_string(),
         };
-        // Flatten the request into parameters.
-        let (mut parameters, mut fixed_keys) = (Parameters::new(), Parameters::new());
+
+        let mut parameters = Parameters::new();
+        let mut fixed_keys = Parameters::new();
         for (member, value) in input.as_object().into_iter().flatten() {
             // An entry with an empty value records that the member is present.
             parameters.insert((member.clone(), String::new()));
-            match value.as_str().map(resource).filter(|_| KEY_MEMBERS.contains(&member.as_str())) {
+            let key_name = value.as_str().filter(|_| KEY_MEMBERS.contains(&member.as_str())).map(resource);
+            match key_name {
                 Some(alias) if alias.starts_with("alias/") => {
                     parameters.insert((member.clone(), alias.to_owned()));
                 }
-                // A key ID differs between runs, so describe the key by the parameters that created it.
-                Some(id) if !self.created.contains_key(id) => {
-                    let number = self.key_order.iter().position(|key| key == id);
-                    let name = number.map_or(id.to_owned(), |n| format!("set-up key {}", n + 1));
-                    fixed_keys.insert((member.clone(), name));
+                // A new key's ID differs between runs, so describe the key by the parameters that created it.
+                Some(id) if let Some(creation) = self.created.get(id) => {
+                    parameters.extend(creation.iter().map(|(name, text)| (format!("{member}.{name}"), text.clone())));
                 }
                 Some(id) => {
-                    let creation = self.created.get(id).into_iter().flatten();
-                    parameters.extend(creation.map(|(name, text)| (format!("{member}.{name}"), text.clone())));
+                    fixed_keys.insert((member.clone(), self.name_of_existing_key(id)));
                 }
                 None => collect_parameters(member, value, &mut parameters),
             }
         }
-        let mut writes = self.writes.iter().rev();
-        let dependency = writes.find(|(_, write)| summary.depends_on(write));
+
+        let dependency = self.writes.iter().rev().find(|(_, write)| summary.depends_on(write));
         ObservedCall {
             depends_on: dependency.map(|(position, write)| (*position, write.operation)),
             summary,
@@ -157,11 +168,21 @@ impl RunTracker {
         }
     }
 
+    /// Returns a name for a key that existed before the run. A key of the set-up command is numbered, because its ID
+    /// differs between explorations.
+    fn name_of_existing_key(&self, id: &str) -> String {
+        match self.key_order.iter().position(|key| key == id) {
+            Some(index) => format!("set-up key {}", index + 1),
+            None => id.to_owned(),
+        }
+    }
+
     /// Records a successful call. `position` is `None` for a set-up call, whose write counts as propagated.
     pub(crate) fn record_success(&mut self, position: Option<usize>, observed: &ObservedCall, response: &Value) {
         let mut summary = observed.summary.clone();
         let returned_key = response["KeyMetadata"]["KeyId"].as_str().or(response["KeyId"].as_str());
         summary.key = returned_key.map(|key| resource(key).to_owned()).or(summary.key);
+
         if let (Some(alias), Some(key)) = (&summary.alias, &summary.key) {
             self.aliases.insert((summary.region.clone(), alias.clone()), key.clone());
         }
@@ -245,10 +266,12 @@ impl CallIdentity {
         const SHOWN: [&str; 6] =
             ["RoleName", "AliasName", "KeyId", "Description", "KeyId.Description", "ReplicaRegion"];
         const CHARACTERS_MAX: usize = 32;
-        let parameters = self.parameters.iter();
-        let shown = parameters.filter(|(member, value)| SHOWN.contains(&member.as_str()) && value.len() > 1);
-        let shown = shown.filter(|(member, _)| details.iter().all(|(other, _)| other != member));
-        let shown = shown
+
+        let is_in_details = |member: &String| details.iter().any(|(other, _)| other == member);
+        let shown = self
+            .parameters
+            .iter()
+            .filter(|(member, value)| SHOWN.contains(&member.as_str()) && value.len() > 1 && !is_in_details(member))
             .chain(details)
             .map(|(_, value)| value.chars().filter(|c| !c.is_control()).take(CHARACTERS_MAX).collect());
         let dependency = self.depends_on.iter().map(|operation| format!("after {operation}"));
@@ -267,7 +290,7 @@ pub(crate) fn short_hash(prefix: &str, parameters: &Parameters, bytes: usize) ->
 /// The parameter values that do not change from run to run.
 #[derive(Debug, Default)]
 pub(crate) struct StableValues {
-    /// The values that count for an identity.
+    /// The values that count for an identity, after [`mask_variable_words`].
     masked: BTreeSet<String>,
     /// The values that count for a variant.
     details: Parameters,
@@ -278,9 +301,10 @@ impl StableValues {
     pub(crate) fn from_baselines(first: &[ObservedCall], second: &[ObservedCall]) -> Self {
         let of_run = |run: &[ObservedCall]| run.iter().flat_map(details).collect::<Parameters>();
         let details = &of_run(first) & &of_run(second);
-        let (first, second) = (all_parameters(first), all_parameters(second));
-        let common = first.intersection(&second);
-        Self { masked: common.map(|(member, value)| mask_variable_words(member, value)).collect(), details }
+
+        let in_both = &all_parameters(first) & &all_parameters(second);
+        let masked = in_both.into_iter().map(|(member, value)| mask_variable_words(member, value)).collect();
+        Self { masked, details }
     }
 
     /// Returns the shape of a call.
@@ -298,8 +322,8 @@ impl StableValues {
     /// Returns the identity of an observed call, in which unstable parameter values are blank.
     pub(crate) fn identify(&self, observed: &ObservedCall) -> CallIdentity {
         let stable = |(member, value): &(String, String)| {
-            let value = Some(mask_variable_words(member, value)).filter(|value| self.masked.contains(value));
-            (member.clone(), value.unwrap_or_default())
+            let masked = mask_variable_words(member, value);
+            (member.clone(), if self.masked.contains(&masked) { masked } else { String::new() })
         };
         CallIdentity {
             region: observed.summary.region.clone(),
@@ -314,14 +338,26 @@ impl StableValues {
 /// because elsewhere they usually identify the items of a loop.
 fn details(call: &ObservedCall) -> impl Iterator<Item = (String, String)> {
     let parameters = call.parameters.iter().map(|(member, value)| {
-        let is_hex = |word: &str| word.len() >= 4 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let words = value.split(|c: char| !c.is_alphanumeric()).filter(|word| !is_hex(word));
-        let words: String = words.flat_map(str::chars).filter(|c| !c.is_ascii_digit()).collect();
-        if value.starts_with("alias/") { (member.clone(), value.clone()) } else { (member.clone(), words) }
+        let value = if value.starts_with("alias/") { value.clone() } else { without_numbers(value) };
+        (member.clone(), value)
     });
     let client =
         [("access key".to_owned(), call.summary.access_key.clone()), ("user agent".to_owned(), call.agent.clone())];
     parameters.chain(call.fixed_keys.iter().cloned()).chain(client)
+}
+
+/// Returns the letters of a text, without its hexadecimal words.
+fn without_numbers(text: &str) -> String {
+    text.split(|c: char| !c.is_alphanumeric())
+        .filter(|word| !is_hex(word))
+        .flat_map(str::chars)
+        .filter(|c| !c.is_ascii_digit())
+        .collect()
+}
+
+/// Returns whether a word looks like a hexadecimal number.
+fn is_hex(word: &str) -> bool {
+    word.len() >= 4 && word.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 fn all_parameters(calls: &[ObservedCall]) -> BTreeSet<&(String, String)> {
@@ -334,15 +370,16 @@ fn mask_variable_words(member: &str, value: &str) -> String {
     if member.ends_with("Region") {
         return value.to_owned();
     }
+
     let is_separator = |c: char| !c.is_alphanumeric() && c != '_';
-    let word = |part: &str| {
+    // A part is a word with the separator that follows it.
+    let mask = |part: &str| {
         let word = part.trim_end_matches(is_separator);
-        let is_hex = word.len() >= 4 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
         // The API's own constants, such as AES_256, begin with a capital.
         let has_digit = word.contains(|c: char| c.is_ascii_digit()) && !word.starts_with(char::is_uppercase);
-        if is_hex || has_digit { format!("*{}", &part[word.len()..]) } else { part.to_owned() }
+        if is_hex(word) || has_digit { format!("*{}", &part[word.len()..]) } else { part.to_owned() }
     };
-    value.split_inclusive(is_separator).map(word).collect()
+    value.split_inclusive(is_separator).map(mask).collect()
 }
 
 #[cfg(test)]
@@ -353,7 +390,8 @@ mod tests {
 
     /// Returns the calls of a run that creates and uses one key for each name, in this order.
     fn run(random: &str, names: [&str; 2]) -> Vec<ObservedCall> {
-        let (mut tracker, mut calls) = (RunTracker::default(), Vec::new());
+        let mut tracker = RunTracker::default();
+        let mut calls = Vec::new();
         for name in names {
             let key = format!("{name}{random}");
             let arn = format!("arn:aws:kms:us-east-1:000000000000:key/{key}");
@@ -362,6 +400,7 @@ mod tests {
                 tracker.record_success(Some(calls.len()), &observed, &response);
                 calls.push(observed);
             };
+
             let tags = json!([{ "TagKey": "run", "TagValue": random }]);
             call(
                 Operation::CreateKey,
@@ -383,15 +422,18 @@ mod tests {
     /// and two different calls that count as one.
     #[test]
     fn random_values_and_order_do_not_matter() {
-        let (first, second) = (run("xkqz", ["orders", "users"]), run("pwmv", ["users", "orders"]));
+        let first = run("xkqz", ["orders", "users"]);
+        let second = run("pwmv", ["users", "orders"]);
         let stable = StableValues::from_baselines(&first, &second);
         let ids = |calls: &[ObservedCall]| -> BTreeSet<String> {
             calls.iter().map(|call| stable.identify(call).id()).collect()
         };
+
         // Each of the two keys has five distinct calls, because its three Encrypt calls count as one.
         assert_eq!(ids(&first).len(), 10);
         assert_eq!(ids(&first), ids(&second));
         assert_eq!(ids(&first), ids(&run("gghj", ["users", "orders"])));
+
         let describe_after_disable = &first[6];
         assert_eq!(stable.identify(describe_after_disable).detail(&Parameters::new()), "orders, after DisableKey");
     }

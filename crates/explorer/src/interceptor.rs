@@ -1,9 +1,15 @@
 //! The endpoint that a user's command calls under `keyrum lab explore`. It forwards the requests of one run to the
-//! cluster, and injects faults into the calls that the run's `observations` select.
+//! cluster, and injects faults into the calls that the run's `observations` select. `session` creates one per run.
+//!
+//! For example, with the fault `error-after` at CreateKey, [`Interceptor::handle_call`] records the call, learns that
+//! the fault is due, lets the cluster create the key, and responds with status 500. The SDK's retry passes unchanged.
 //!
 //! The interceptor produces errors, delays, connection resets and short pages itself. It implements a stale read with
 //! the cluster's `lag` fault, which hides new writes from reads. It implements a slow transition with the cluster's
 //! `hold` fault, which keeps a resource in a transient state such as `Creating`. The `operator` changes keys.
+//!
+//! A *set-up call* only prepares a test, and gets no fault. The *check* is the user's `--check` command, which runs
+//! afterwards. A *test package* is one of Keyrum's client libraries, which report on tests under `/_keyrum/explore/`.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -67,6 +73,7 @@ pub(crate) struct Interceptor {
     pub(crate) recorder: Recorder,
     /// The account of each declared access key.
     pub(crate) accounts: BTreeMap<String, String>,
+    /// The start of the run, from which the observations measure time.
     pub(crate) started_at: Instant,
     /// Passes the command's reset requests to the session, which checks for duplicates, restores the initial state, and
     /// then responds on the enclosed channel.
@@ -85,10 +92,22 @@ pub(crate) struct Effects {
     disabled_key: Mutex<Option<Operator>>,
     /// The response that a short page has replaced.
     complete_page: Mutex<Option<Value>>,
-    /// The calls since the last reset. The cluster's own log lacks those that the explorer fails, and has the operator's.
+    /// The calls since the last reset. The cluster's own log lacks those that the explorer fails, and has the
+    /// operator's.
     log: CallLog,
     /// Becomes true when the command has ended. No later call gets a fault.
     has_ended: watch::Sender<bool>,
+}
+
+/// How the run treats a call that has just arrived.
+struct Treatment {
+    /// The call's position in the run, or `None` for a set-up call.
+    position: Option<usize>,
+    action: Action,
+    /// Whether a stale read or a transient state must end before the call.
+    ends_transient: bool,
+    /// Whether the call must not see the explorer's lag, which is meant for another call.
+    is_exempt_from_lag: bool,
 }
 
 /// A call in progress. If it is dropped without a response, its client has stopped waiting.
@@ -111,6 +130,7 @@ impl Drop for ApiCall<'_> {
             let now = self.interceptor.started_at.elapsed();
             let mut observations = lock(&self.interceptor.observations);
             observations.end_call(position, Some("abandoned by the client".to_owned()), now);
+            // The time that the client has waited for the faulted call does not count toward the timeout.
             if observations.faulted_call == Some(position) {
                 observations.timeout_start = observations.timeout_start.max(now);
             }
@@ -121,46 +141,28 @@ impl Drop for ApiCall<'_> {
 type HttpResponse = Response<Full<Bytes>>;
 
 impl Interceptor {
-    /// Handles a KMS call or one that assumes a role: records it, forwards it to the cluster, and injects a fault if one is due.
+    /// Handles a call to KMS, or one that assumes a role: records it, forwards it, and injects a fault if one is due.
     async fn handle_call(&self, operation: ApiAction, request: &ApiRequest<'_>) -> HttpResponse {
-        let body: Value = match sts::parameter(&request.http.parts, &request.http.body, "RoleArn")
-            .filter(|_| properties(operation).work == Work::AssumesRole)
-        {
-            Some(arn) => json!({ "RoleName": arn.rsplit('/').next() }),
-            None => serde_json::from_slice(&request.http.body).unwrap_or_default(),
-        };
+        let body = parameters_of(operation, request);
         let input = self.recorder.redact(&body);
         let mut observed = self.observe(operation, request, &input);
         let data = body["Plaintext"].as_str().or(body["Message"].as_str());
         observed.exchange.data_hash = data.map(|data| digest(&SHA256, data.as_bytes()).as_ref().to_vec());
-        let is_setup = observed.agent.contains(SETUP_AGENT) || *self.effects.has_ended.borrow();
-        let (mut position, mut action, mut ends_transient) = (None, Action::Forward, false);
-        let first_fault = {
-            let mut observations = lock(&self.observations);
-            if !is_setup && !observations.is_setup {
-                position = Some(observations.calls.len());
-                ends_transient = observations.ends_transient(&observed);
-                action = observations.decide(observed.clone());
-            }
-            observations.first_fault()
-        };
+
+        let Treatment { position, action, ends_transient, is_exempt_from_lag } = self.choose_treatment(&observed);
         if ends_transient {
             self.clear_fault().await;
         }
+
+        // Log the call before it runs. A silenced call has no response that could name its fault later.
         let region = observed.summary.region.parse().ok();
         let ticket = self.effects.log.begin(request, region.as_ref());
         if let (Some(ticket), Action::Inject(Fault::Silence)) = (ticket, action) {
             self.effects.log.set_fault(ticket, request, FAULT_NUMBER);
         }
-        let mut call = ApiCall {
-            interceptor: self,
-            request,
-            is_exempt_from_lag: first_fault == Some(Fault::StaleRead) && action != Action::Inject(Fault::StaleRead),
-            input,
-            observed,
-            position,
-            has_response: false,
-        };
+
+        let mut call =
+            ApiCall { interceptor: self, request, is_exempt_from_lag, input, observed, position, has_response: false };
         let response = match action {
             Action::Forward => self.execute(&call).await,
             Action::HideWrite => {
@@ -171,19 +173,36 @@ impl Interceptor {
             Action::Inject(fault) => self.execute_with_fault(&call, fault).await,
         };
         call.has_response = true;
+
+        // Record the outcome that the client receives.
         if let Some(ticket) = ticket {
             self.effects.log.end(ticket, request, &response);
         }
-        let (status, body) = (response.status(), json_body(&response).await);
-        let sts_error = error_of(&response);
-        let error = body["__type"].as_str().or(sts_error.as_deref()).unwrap_or(status.as_str());
-        let error = (!status.is_success()).then(|| error.to_owned());
+        let error = error_name(&response).await;
         let mut observations = lock(&self.observations);
         observations.keys_created += usize::from(operation == Operation::CreateKey && error.is_none());
         if let Some(position) = position {
             observations.end_call(position, error, self.started_at.elapsed());
         }
         response
+    }
+
+    /// Decides how to treat a call, and adds it to the run unless it is a set-up call.
+    fn choose_treatment(&self, observed: &ObservedCall) -> Treatment {
+        let is_setup = observed.agent.contains(SETUP_AGENT) || *self.effects.has_ended.borrow();
+        let mut observations = lock(&self.observations);
+        let mut position = None;
+        let mut action = Action::Forward;
+        let mut ends_transient = false;
+        if !is_setup && !observations.is_setup {
+            position = Some(observations.calls.len());
+            ends_transient = observations.ends_transient(observed);
+            action = observations.decide(observed.clone());
+        }
+
+        let is_exempt_from_lag =
+            observations.first_fault() == Some(Fault::StaleRead) && action != Action::Inject(Fault::StaleRead);
+        Treatment { position, action, ends_transient, is_exempt_from_lag }
     }
 
     /// Describes a request and its client.
@@ -195,8 +214,8 @@ impl Interceptor {
         let request = request.http;
         let mut observed = lock(&self.observations).tracker.observe(region, operation, access_key, input);
         observed.agent = user_agent(request);
-        let invocation = request.parts.headers.get("amz-sdk-invocation-id");
-        let invocation = invocation.and_then(|id| id.to_str().ok());
+
+        let invocation = request.parts.headers.get("amz-sdk-invocation-id").and_then(|id| id.to_str().ok());
         // The request IDs of one connection share their first half. The AWS CLI starts a process for each call.
         let connection = request.id.bytes().first_chunk().copied().map(u64::from_be_bytes);
         let keeps_connection = invocation.is_some() && !observed.agent.contains("aws-cli/");
@@ -210,11 +229,14 @@ impl Interceptor {
     /// Executes a call, and records its effects.
     async fn execute(&self, call: &ApiCall<'_>) -> HttpResponse {
         let operation = call.observed.summary.operation;
+
+        // The cluster does not know the marker of a short page.
         let complete_page = lock(&self.effects.complete_page).clone();
         if let Some(complete) = complete_page.filter(|_| call.input["Marker"] == page::MARKER) {
             lock(&self.observations).has_unread_page = false;
             return json_response(&complete);
         }
+
         let mut parts = call.request.http.parts.clone();
         // The recording endpoint in front of this handler removes the decision from the response.
         parts.headers.entry(&ASKS_DECISION_HEADER).or_insert(Detail::Full.header_value());
@@ -224,7 +246,9 @@ impl Interceptor {
             header.or_insert(HeaderValue::from_static("linearizable"));
         }
         let response = self.forward(Request::from_parts(parts, call.request.http.body.clone())).await;
-        let (succeeded, body) = (response.status().is_success(), json_body(&response).await);
+        let succeeded = response.status().is_success();
+        let body = json_body(&response).await;
+
         let ends_transient = {
             let mut observations = lock(&self.observations);
             if succeeded {
@@ -241,6 +265,7 @@ impl Interceptor {
         if ends_transient {
             self.clear_fault().await;
         }
+
         // Without this, timing would determine whether the next call observes the transient state.
         if succeeded && properties(operation).starts_transition {
             self.deliver_messages().await;
@@ -253,7 +278,9 @@ impl Interceptor {
         let is_sts = call.request.service == ApiService::Sts;
         let error = |of_kms: &str, of_sts: &str| ApiFaultEffect::Error(if is_sts { of_sts } else { of_kms }.to_owned());
         let internal_error = error("KMSInternalException", "InternalFailure");
-        // The error that the client receives, and the response that it replaces if the call was executed.
+
+        // The first arms yield the error that the client receives, and the response that it replaces if the call was
+        // executed. The arms after `Silence` return a response themselves.
         let (effect, replaced) = match fault {
             Fault::Throttle | Fault::Burst => (error("ThrottlingException", "Throttling"), None),
             Fault::ErrorBefore => (internal_error, None),
@@ -291,9 +318,11 @@ impl Interceptor {
                 return self.execute_with_change(call, fault).await;
             }
         };
+
         // The response to a rejected write can be lost too, but then the write's outcome is known.
         let took_effect = replaced.as_ref().is_some_and(|response| response.status().is_success());
-        match (effect.injected_error(FAULT_NUMBER, call.observed.summary.operation.name(), took_effect), replaced) {
+        let injected = effect.injected_error(FAULT_NUMBER, call.observed.summary.operation.name(), took_effect);
+        match (injected, replaced) {
             (Some(injected), replaced) => injected.respond(call.request, replaced),
             (None, Some(response)) => response,
             (None, None) => self.execute(call).await,
@@ -302,11 +331,13 @@ impl Interceptor {
 
     /// Executes a listing, and returns a shortened page of it.
     async fn execute_with_short_page(&self, call: &ApiCall<'_>) -> HttpResponse {
-        let mut short = self.execute(call).await;
-        let complete = json_body(&short).await;
-        let decision = short.headers_mut().remove(&DECISION_HEADER);
-        short = json_response(&page::shorten(&complete));
+        let mut response = self.execute(call).await;
+        let complete = json_body(&response).await;
+
+        let decision = response.headers_mut().remove(&DECISION_HEADER);
+        let mut short = json_response(&page::shorten(&complete));
         short.headers_mut().extend(decision.map(|value| (DECISION_HEADER.clone(), value)));
+
         *lock(&self.effects.complete_page) = Some(complete);
         lock(&self.observations).has_unread_page = true;
         short
@@ -315,6 +346,7 @@ impl Interceptor {
     /// Executes a call, and changes its key or alias just before or after it.
     async fn execute_with_change(&self, call: &ApiCall<'_>, fault: Fault) -> HttpResponse {
         let summary = &call.observed.summary;
+
         // Only the response names the key of every call. Except for `primary-moved`, the call is a read.
         let (response, body) = match fault {
             Fault::PrimaryMoved => (None, Value::Null),
@@ -326,9 +358,9 @@ impl Interceptor {
         };
         let names = [&body["KeyId"], &body["KeyMetadata"]["Arn"], &call.input["KeyId"]];
         let key = names.into_iter().find_map(Value::as_str).unwrap_or_default();
+
         // The account is the fifth part of an ARN.
-        let account = key.split(':').nth(4);
-        let account = account.or(self.accounts.get(&summary.access_key).map(String::as_str));
+        let account = key.split(':').nth(4).or(self.accounts.get(&summary.access_key).map(String::as_str));
         let alias = summary.alias.as_deref().filter(|_| fault == Fault::AliasMoved);
         let operator = Operator {
             world: self.world.clone(),
@@ -343,10 +375,12 @@ impl Interceptor {
         if fault == Fault::KeyDisabled {
             *lock(&self.effects.disabled_key) = Some(operator);
         }
+
+        // A call that must meet the change is executed after it, even if it has already run to name its key.
         let is_change_first = fault == Fault::KeyDisabled || properties(summary.operation).work == Work::Reverses;
-        match response.filter(|_| !is_change_first) {
-            Some(response) => response,
-            None => self.execute(call).await,
+        match response {
+            Some(response) if !is_change_first => response,
+            _ => self.execute(call).await,
         }
     }
 
@@ -373,7 +407,9 @@ impl Interceptor {
 
     /// Returns the fault that partitions a call's Region from the other Regions, or `None` if there is only one Region.
     fn region_partition_fault(&self, observed: &ObservedCall) -> Option<FaultSpec> {
-        self.cluster.regions().ok().filter(|regions| regions.len() > 1)?;
+        if self.cluster.regions().ok()?.len() <= 1 {
+            return None;
+        }
         serde_json::from_value(json!({ "fault": "cut", "targets": [observed.summary.region] })).ok()
     }
 
@@ -420,7 +456,7 @@ impl Interceptor {
         hook_response(respond(added.map(|()| json!({ "status": "ok" }))))
     }
 
-    /// Handles a request that never gets a fault.
+    /// Handles a request that never gets a fault. An arm that does not return also forwards its request to the cluster.
     async fn handle_control(&self, request: IncomingRequest) -> HttpResponse {
         let path = request.parts.uri.path();
         let ok = || hook_response(respond(Ok(json!({ "status": "ok" }))));
@@ -428,7 +464,8 @@ impl Interceptor {
             ("GET", "/_keyrum/calls") => {
                 let mut observations = lock(&self.observations);
                 observations.mark_counted();
-                // Until the explorer interferes, the cluster's log is right, and knows more about the command's own faults.
+                // Until the explorer interferes, the cluster's log is right, and knows more about the command's own
+                // faults.
                 if observations.has_fault_since_reset() {
                     let filter = parse_call_filter(request.parts.uri.query().unwrap_or_default());
                     let list = filter.map(|filter| json!(self.effects.log.list(&filter)));
@@ -485,12 +522,15 @@ impl Interceptor {
     /// Forwards a request to the cluster. If that fails, the client's connection is reset.
     async fn forward(&self, mut request: Request<Bytes>) -> HttpResponse {
         let forwarded = async {
+            // Rewrite the request for HTTP/1.1, in which the host is a header and not part of the target.
             let target = request.uri().path_and_query().map_or("/", |target| target.as_str()).parse()?;
             if let Some(host) = request.uri().authority().map(|host| host.as_str().parse()) {
                 request.headers_mut().entry(header::HOST).or_insert(host?);
             }
-            (*request.uri_mut(), *request.version_mut()) = (target, hyper::Version::HTTP_11);
+            *request.uri_mut() = target;
+            *request.version_mut() = hyper::Version::HTTP_11;
             request.headers_mut().remove(header::TRANSFER_ENCODING);
+
             let stream = self.world.network.connect(self.cluster.url.address()).await?;
             exchange(stream, request, usize::MAX).await
         };
@@ -505,6 +545,24 @@ impl Interceptor {
     }
 }
 
+/// Returns a request's parameters. Of an STS request that assumes a role, only the role's name counts.
+fn parameters_of(operation: ApiAction, request: &ApiRequest<'_>) -> Value {
+    match sts::parameter(&request.http.parts, &request.http.body, "RoleArn") {
+        Some(arn) if properties(operation).work == Work::AssumesRole => json!({ "RoleName": arn.rsplit('/').next() }),
+        _ => serde_json::from_slice(&request.http.body).unwrap_or_default(),
+    }
+}
+
+/// Returns the KMS or STS error of a response, or else its status. Returns `None` for a success.
+async fn error_name(response: &HttpResponse) -> Option<String> {
+    let status = response.status();
+    let body = json_body(response).await;
+    let sts_error = error_of(response);
+    let name = body["__type"].as_str().or(sts_error.as_deref()).unwrap_or(status.as_str());
+    (!status.is_success()).then(|| name.to_owned())
+}
+
+/// Returns a response's body, or null if it is not JSON.
 async fn json_body(response: &HttpResponse) -> Value {
     serde_json::from_slice(&body_bytes(response.body().clone()).await).unwrap_or_default()
 }
@@ -517,10 +575,9 @@ fn json_response(body: &Value) -> HttpResponse {
 /// Returns a request's user agent. It omits the `m/` part, in which SDKs list the features that one request uses.
 fn user_agent(request: &IncomingRequest) -> String {
     let headers = ["user-agent", "x-amz-user-agent"].map(|name| request.parts.headers.get(name));
-    let texts = headers.into_iter().flatten();
-    let texts: Vec<_> = texts.map(|text| String::from_utf8_lossy(text.as_bytes())).collect();
-    let words = texts.iter().flat_map(|text| text.split(' '));
-    let words: Vec<&str> = words.filter(|word| !word.starts_with("m/")).collect();
+    let texts: Vec<_> = headers.into_iter().flatten().map(|text| String::from_utf8_lossy(text.as_bytes())).collect();
+    let words: Vec<&str> =
+        texts.iter().flat_map(|text| text.split(' ')).filter(|word| !word.starts_with("m/")).collect();
     words.join(" ")
 }
 

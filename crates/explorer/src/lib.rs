@@ -1,6 +1,9 @@
 //! The explorer (`keyrum lab explore`). It reruns a user's command once for each of its KMS calls and each fault that
 //! can affect that call. Each such pair of a call and a fault is a *case*. See `docs/guides/explore.md`.
 //!
+//! For example, a script calls CreateKey once. In one case, the explorer executes that call but responds with status
+//! 500. The SDK retries, and the script succeeds, but two keys now exist. The explorer reports that as a *finding*.
+//!
 //! The `session` module runs the command against a private `keyrum dev` cluster, and restores one snapshot before each
 //! run. The command's endpoint is the `interceptor`, which recognizes calls by their `identity` and injects the run's
 //! fault. The lab's recorder and its `left-behind` checker find duplicate keys and grants. The `driver` decides which
@@ -66,13 +69,17 @@ pub async fn explore(options: &ExploreOptions, interrupted: impl Future<Output =
     let accepted = options.accept.as_deref().map(AcceptRule::read).transpose()?;
     let files = [("--output", &options.report), ("--junit", &options.junit), ("--json-file", &options.json)];
     check_writable(&files)?;
+
+    // Each job has its own cluster.
     let mut interrupted = std::pin::pin!(interrupted);
-    let (world, arguments) = (World::real(), options.dev_arguments());
+    let world = World::real();
+    let arguments = options.dev_arguments();
     let clusters = (0..options.jobs).map(|_| DevCluster::start(&world, &arguments));
     let clusters = tokio::select! {
         clusters = try_join_all(clusters) => clusters?,
         () = &mut interrupted => return Ok(ExitCode::from(INTERRUPTED)),
     };
+
     let budget_ends = async {
         match options.budget {
             Some(budget) => sleep(budget.saturating_sub(started_at.elapsed())).await,
@@ -80,10 +87,10 @@ pub async fn explore(options: &ExploreOptions, interrupted: impl Future<Output =
         }
     };
     let explored = async {
-        let sessions = (1..).zip(&clusters);
-        let sessions = sessions.map(|(job, cluster)| ExploreSession::open(&world, cluster, options, job));
+        let sessions = (1..).zip(&clusters).map(|(job, cluster)| ExploreSession::open(&world, cluster, options, job));
         let mut sessions = try_join_all(sessions).await?;
         let mut explorer = Explorer::new(options, accepted.unwrap_or_default());
+
         // `overheads` has one entry per completed run. An error before the first run is fatal, and a later error leaves
         // a partial result.
         let (stop_reason, is_interrupted) = tokio::select! {
@@ -95,13 +102,13 @@ pub async fn explore(options: &ExploreOptions, interrupted: impl Future<Output =
             () = budget_ends => (Some("The time budget ran out; raise --budget to run every case.".to_owned()), false),
             () = interrupted => (Some("The exploration was interrupted.".to_owned()), true),
         };
-        let result = explorer.finish(
-            stop_reason.as_deref(),
-            sessions.into_iter().flat_map(|session| session.overheads).collect(),
-            started_at.elapsed(),
-        );
+
+        let overheads = sessions.into_iter().flat_map(|session| session.overheads).collect();
+        let result = explorer.finish(stop_reason.as_deref(), overheads, started_at.elapsed());
         Ok::<_, Failure>((result, is_interrupted))
     };
+
+    // Stop the clusters even after an error.
     let explored = explored.await;
     join_all(clusters.into_iter().map(DevCluster::stop)).await;
     let (result, is_interrupted) = explored?;

@@ -1,5 +1,11 @@
-//! Records the calls of one run, and decides which of them get a fault. This module performs no I/O.
+//! Records the calls of one run, and decides which of them get a fault. The `interceptor` reports each call here and
+//! carries out the resulting [`Action`], and `verdict` reads the record afterwards. This module performs no I/O.
 //!
+//! For example, a run has the fault `stale-read` at an Encrypt that follows EnableKey. [`RunObservations::decide`]
+//! returns `HideWrite` for EnableKey, and `Inject` for the Encrypt and its immediate retries. Once the command has
+//! paused for [`TRANSIENT_WAIT`], the fault is over, and the next retry gets `Forward`.
+//!
+//! A *case* is one fault at one planned call. If only another case leads to that call, the run has both faults.
 //! *Set-up calls* only prepare a test, and never get a fault. A call's *position* is its index among the other calls of
 //! the run. All times are measured from the start of the run.
 
@@ -63,6 +69,7 @@ pub(crate) struct RunObservations {
     pub(crate) has_unread_page: bool,
     /// The time from which the timeout counts. Delays that a fault forces on the command move it.
     pub(crate) timeout_start: Duration,
+    /// The keys, aliases and writes of the run.
     pub(crate) tracker: RunTracker,
     /// The number of keys whose creation was acknowledged to the command.
     pub(crate) keys_created: usize,
@@ -72,6 +79,7 @@ pub(crate) struct RunObservations {
     pub(crate) is_setup: bool,
     /// Whether a fault that the command injected itself may be active.
     pub(crate) has_own_fault: bool,
+    /// What the command's test package has reported about its tests.
     pub(crate) tests: TestReports,
     /// The position of the first call since the command last reset the cluster.
     test_start: usize,
@@ -89,15 +97,24 @@ struct FaultState {
     occurrences: usize,
     /// The position of the first call that got the fault.
     position: Option<usize>,
-    /// The calls that got the fault, not counting retries: the SDK's ID for each, and when it began.
-    invocations: Vec<(Option<String>, Duration)>,
+    /// The calls that got the fault, not counting retries.
+    invocations: Vec<Invocation>,
     /// When a call last got the fault.
     last_hit: Duration,
     /// Whether the cluster's `lag` fault currently hides new writes.
     is_lagging: bool,
     /// How long the command has paused since it met the stale read or the transient state.
     waited: Option<Duration>,
+    /// Whether the fault has ended, so that no later call gets it.
     is_over: bool,
+}
+
+/// A call together with its SDK's retries.
+#[derive(Clone)]
+struct Invocation {
+    /// The SDK's ID, if the client sends one.
+    id: Option<String>,
+    began_at: Duration,
 }
 
 impl RunObservations {
@@ -124,34 +141,37 @@ impl RunObservations {
 
     /// Returns whether a call since the last reset got a fault.
     pub(crate) fn has_fault_since_reset(&self) -> bool {
-        self.faults.iter().any(|state| state.position >= Some(self.test_start))
+        self.faults.iter().filter_map(|state| state.position).any(|position| position >= self.test_start)
     }
 
     /// Counts the pause before a call. Returns whether the stale read or the transient state ends before this call.
     pub(crate) fn ends_transient(&mut self, call: &ObservedCall) -> bool {
         let pause = call.exchange.at.saturating_sub(self.last_activity);
         self.last_activity = call.exchange.at;
+
         let Some(state) = self.faults.first_mut().filter(|state| !state.is_over) else {
             return false;
         };
         let (Fault::StaleRead | Fault::SlowTransition, Some(position)) = (state.case.fault, state.position) else {
             return false;
         };
+
         state.waited = state.waited.map(|waited| waited + pause);
+        let has_waited = state.waited.is_some_and(|waited| waited >= TRANSIENT_WAIT);
+        let has_too_many_calls = self.calls.len() > position + TRANSIENT_CALLS_MAX;
         // The lag would hide this write too.
-        let is_new_write = call.summary.operation.is_write() && !self.calls[position].is_retried_by(call);
-        state.is_over = state.waited >= Some(TRANSIENT_WAIT)
-            || self.calls.len() > position + TRANSIENT_CALLS_MAX
-            || state.is_lagging && is_new_write;
+        let is_new_write = call.summary.operation.is_write() && !self.calls[position].has_target_of(call);
+        state.is_over = has_waited || has_too_many_calls || (state.is_lagging && is_new_write);
         state.is_over
     }
 
     /// Records a call that is not a set-up call, and decides how to treat it.
     pub(crate) fn decide(&mut self, mut call: ObservedCall) -> Action {
-        call.exchange.test = self.test_start;
+        call.exchange.test_start = self.test_start;
         call.exchange.is_self_managed = self.has_own_fault;
         call.exchange.overlaps = self.calls.last().is_some_and(|last| !last.exchange.has_ended);
         self.calls.push(call);
+
         let mut action = Action::Forward;
         for state in &mut self.faults {
             let had_started = state.position.is_some();
@@ -171,6 +191,7 @@ impl RunObservations {
         let exchange = &mut self.calls[position].exchange;
         exchange.has_ended = true;
         exchange.succeeded |= error.is_none();
+
         let first_faulted = self.faults.first().and_then(|state| state.position);
         if first_faulted.is_some_and(|first| position >= first) {
             self.errors.extend(error.map(|error| (position, error)));
@@ -191,21 +212,10 @@ impl RunObservations {
         let Some(held) = self.faults.first_mut().filter(is_held) else {
             return false;
         };
-        let store = &body["CustomKeyStores"][0]["ConnectionState"];
-        let state = body["KeyMetadata"]["KeyState"].as_str().or(store.as_str());
-        // During a rotation, a call that uses or reports the current material meets the old one.
+
         let is_rotation =
             held.position.is_some_and(|start| self.calls[start].summary.operation == Operation::RotateKeyOnDemand);
-        let shows_material = body.get("CiphertextBlob").is_some()
-            || body.get("PrivateKeyCiphertextBlob").is_some()
-            || body["KeyMetadata"].get("CurrentKeyMaterialId").is_some() && operation == Operation::DescribeKey;
-        // An error counts too, because KMS rejects many calls during a transition. So does a call that reports on key
-        // rotations.
-        let is_transient = body.get("__type").is_some()
-            || matches!(state, Some("Creating" | "Updating" | "CONNECTING" | "DISCONNECTING"))
-            || body.get("OnDemandRotationStartDate").is_some()
-            || operation == Operation::ListKeyRotations
-            || is_rotation && shows_material;
+        let is_transient = shows_transient_state(operation, body, is_rotation);
         if is_transient && position.is_some() && position != held.position {
             held.waited.get_or_insert_default();
             self.saw_transient_state = true;
@@ -235,38 +245,62 @@ impl RunObservations {
             state.is_lagging = false;
             state.is_over |= state.position.is_some();
         }
-        (self.test_start, self.has_own_fault) = (self.calls.len(), false);
+        self.test_start = self.calls.len();
+        self.has_own_fault = false;
         self.tracker.mark_propagated();
     }
 }
 
+/// Returns whether a response shows that a transition is in progress. `is_rotation` says whether it is a key rotation.
+fn shows_transient_state(operation: ApiAction, body: &Value, is_rotation: bool) -> bool {
+    // KMS rejects many calls during a transition.
+    let is_error = body.get("__type").is_some();
+
+    let store_state = &body["CustomKeyStores"][0]["ConnectionState"];
+    let state = body["KeyMetadata"]["KeyState"].as_str().or(store_state.as_str());
+    let has_transient_state = matches!(state, Some("Creating" | "Updating" | "CONNECTING" | "DISCONNECTING"));
+
+    let reports_rotations = body.get("OnDemandRotationStartDate").is_some() || operation == Operation::ListKeyRotations;
+    // During a rotation, a call that uses or reports the current material meets the old one.
+    let shows_material = body.get("CiphertextBlob").is_some()
+        || body.get("PrivateKeyCiphertextBlob").is_some()
+        || (body["KeyMetadata"].get("CurrentKeyMaterialId").is_some() && operation == Operation::DescribeKey);
+
+    is_error || has_transient_state || reports_rotations || (is_rotation && shows_material)
+}
+
 impl FaultState {
-    /// Decides how this fault treats the last of `calls`.
+    /// Decides how this fault treats the last of `calls`. Moves `timeout_start` if the fault makes the command wait.
     fn decide(&mut self, calls: &[ObservedCall], timeout_start: &mut Duration) -> Action {
-        let (fault, call) = (self.case.fault, &calls[calls.len() - 1]);
+        let fault = self.case.fault;
+        let call = &calls[calls.len() - 1];
         let now = call.exchange.at;
         let invocation = &call.exchange.invocation;
-        let mut earlier = self.invocations.iter();
-        let retried = earlier.find(|(id, _)| id.is_some() && id == invocation);
-        let retried_since = retried.map(|(_, began)| now.saturating_sub(*began));
-        let is_due = self.position.is_none() && self.is_due(call);
-        match self.position {
-            None if is_due => self.position = Some(calls.len() - 1),
-            None if self.hides(call) => {
+        let retried_since = self
+            .invocations
+            .iter()
+            .find(|earlier| earlier.id.is_some() && earlier.id == *invocation)
+            .map(|earlier| now.saturating_sub(earlier.began_at));
+
+        let gets_fault = match self.position {
+            None => self.count_occurrence(call),
+            Some(first) => !self.is_over && self.lasts(&calls[first], call, retried_since),
+        };
+        if !gets_fault {
+            if self.position.is_none() && self.hides(call) {
                 self.is_lagging = true;
                 return Action::HideWrite;
             }
-            Some(first) if !self.is_over && self.lasts(&calls[first], call, retried_since) => {}
-            _ => {
-                // A client that retries has stopped waiting for the silent call.
-                if fault == Fault::Silence && retried_since.is_some() {
-                    *timeout_start = now;
-                }
-                return Action::Forward;
+            // A client that retries has stopped waiting for the silent call.
+            if fault == Fault::Silence && retried_since.is_some() {
+                *timeout_start = now;
             }
+            return Action::Forward;
         }
+
+        self.position.get_or_insert(calls.len() - 1);
         if retried_since.is_none() {
-            self.invocations.push((invocation.clone(), now));
+            self.invocations.push(Invocation { id: invocation.clone(), began_at: now });
         }
         self.last_hit = now;
         match fault {
@@ -280,8 +314,8 @@ impl FaultState {
         Action::Inject(fault)
     }
 
-    /// Counts an occurrence of the planned call, and returns whether the fault begins at this call.
-    fn is_due(&mut self, call: &ObservedCall) -> bool {
+    /// Counts a call if it is an occurrence of the planned one, and returns whether the fault begins at this call.
+    fn count_occurrence(&mut self, call: &ObservedCall) -> bool {
         let is_occurrence = self.case.call.matcher.matches(call);
         self.occurrences += usize::from(is_occurrence);
         // A stale read is possible only after the write to hide has started the lag.
@@ -305,11 +339,12 @@ impl FaultState {
         match (self.case.fault, retried_since) {
             (Fault::Outage | Fault::OutageRefused, _) => is_same_region,
             (Fault::SessionExpired, _) => call.summary.access_key == first.summary.access_key,
-            (Fault::StaleRead, _) => first.is_retried_by(call),
+            (Fault::StaleRead, _) => first.has_target_of(call),
             (Fault::Silence, Some(since)) => since < SILENCE_RETRIES_DURATION,
             (Fault::Burst, Some(since)) => since < BURST_DURATION_MAX,
             (Fault::Burst, None) => {
-                let (planned, now) = (&self.case.call, call.exchange.at);
+                let planned = &self.case.call;
+                let now = call.exchange.at;
                 // Most of a loop remains after the burst, so that the command can recover. Without an SDK's IDs, every
                 // retry counts as a call.
                 let calls_max = match call.exchange.invocation {
@@ -352,6 +387,7 @@ mod tests {
             }
             (observations.calls, faulted)
         };
+
         let (baseline, _) = run(None, &calls[..2]);
         let options = ExploreOptions { repeats: 1, ..ExploreOptions::default() };
         let call = Planner::new([&baseline, &baseline], &options).baseline_calls().remove(1);

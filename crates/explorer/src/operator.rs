@@ -1,5 +1,8 @@
-//! Makes the changes that operators and AWS make to a key while an application is running. They are real KMS calls by
-//! the root user of the key's account, so the application meets the cluster's real responses.
+//! Makes the changes that operators and AWS make to a key while an application is running. The `interceptor` calls it
+//! for the faults `alias-moved`, `key-rotated`, `primary-moved` and `key-disabled`.
+//!
+//! The changes are real KMS calls by the root user of the key's account, so the application meets the cluster's real
+//! responses.
 
 use hyper::body::Bytes;
 use hyper::{Request, header};
@@ -29,6 +32,7 @@ impl Operator {
         let key = &described["KeyMetadata"];
         let family = &key["MultiRegionConfiguration"];
         let primary = family["PrimaryKey"]["Region"].as_str().unwrap_or(&self.region);
+
         match fault {
             Fault::AliasMoved => self.move_alias(key).await?,
             Fault::KeyRotated => {
@@ -36,8 +40,7 @@ impl Operator {
                 self.call(primary, "RotateKeyOnDemand", &input).await?
             }
             Fault::PrimaryMoved => {
-                let replica = family["ReplicaKeys"][0]["Region"].as_str();
-                let replica = replica.ok_or("the key has no replica")?;
+                let replica = family["ReplicaKeys"][0]["Region"].as_str().ok_or("the key has no replica")?;
                 let input = json!({ "KeyId": key["KeyId"], "PrimaryRegion": replica });
                 self.call(primary, "UpdatePrimaryRegion", &input).await?
             }
@@ -51,10 +54,12 @@ impl Operator {
         if key["MultiRegion"] == true {
             return Err("the alias names a multi-Region key".into());
         }
+
         let input = json!({ "KeyId": key["KeyId"], "PolicyName": "default" });
         let policy = self.call(&self.region, "GetKeyPolicy", &input).await?;
         let input = json!({ "KeySpec": key["KeySpec"], "KeyUsage": key["KeyUsage"], "Policy": policy["Policy"] });
         let created = self.call(&self.region, "CreateKey", &input).await?;
+
         let input = json!({ "AliasName": self.key, "TargetKeyId": created["KeyMetadata"]["KeyId"] });
         self.call(&self.region, "UpdateAlias", &input).await
     }
@@ -64,6 +69,7 @@ impl Operator {
         self.call(&self.region, operation, &json!({ "KeyId": self.key })).await
     }
 
+    /// Sends a KMS request directly to the cluster, so that it gets no fault, and returns the response's body.
     async fn call(&self, region: &str, operation: &str, input: &Value) -> Result<Value, ClientError> {
         let address = self.cluster.url.address();
         // The cluster does not verify the signature of an undeclared access key.
@@ -79,6 +85,7 @@ impl Operator {
             .header("x-amz-target", format!("TrentService.{operation}"))
             .header("x-keyrum-consistency", "linearizable")
             .body(Bytes::from(input.to_string()))?;
+
         let stream = self.world.network.connect(address).await?;
         let response = exchange(stream, request, usize::MAX).await?;
         let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();

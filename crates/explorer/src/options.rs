@@ -1,4 +1,7 @@
-//! The settings of an exploration.
+//! The settings of an exploration. The `keyrum` binary fills them in from the flags of `keyrum lab explore`.
+//!
+//! They also yield the arguments of the explorer's cluster, and the command that replays one *case*, which is one fault
+//! at one call.
 
 use std::ffi::OsString;
 use std::net::IpAddr;
@@ -12,7 +15,7 @@ use keyrum_lab::formatting::shell_quote;
 use crate::fault::Fault;
 use crate::pattern::CallPattern;
 
-/// The options of `keyrum lab explore`. Each field holds the flag with the same name.
+/// The options of `keyrum lab explore`. Most fields hold the flag with the same name.
 #[derive(Debug, Clone, Default)]
 #[expect(missing_docs, reason = "the command line describes the fields")]
 pub struct ExploreOptions {
@@ -32,8 +35,10 @@ pub struct ExploreOptions {
     pub accept: Option<PathBuf>,
     pub budget: Option<Duration>,
     pub timeout: Option<Duration>,
+    /// The HTML report of `--output`.
     pub report: Option<PathBuf>,
     pub junit: Option<PathBuf>,
+    /// The file of `--json-file`.
     pub json: Option<PathBuf>,
     pub forward: Option<UpstreamUrl>,
     /// The flags that `keyrum dev` and the explorer have in common, each as one `--NAME=VALUE`.
@@ -52,6 +57,7 @@ impl ExploreOptions {
         if !arguments.iter().any(|argument| argument.to_string_lossy().starts_with("--nodes")) {
             arguments.push("--nodes=1".into());
         }
+
         // The cluster sees every request as local, so it would show the console to other machines.
         let is_shared = self.bind.is_some_and(|bind| !bind.is_loopback());
         let is_console_flag = |flag: &OsString| flag == "--no-console" || flag == "--share-console";
@@ -68,9 +74,13 @@ impl ExploreOptions {
 
     /// Returns whether the flags select a fault.
     pub(crate) fn selects(&self, fault: Fault) -> bool {
+        if !self.faults.is_empty() {
+            return self.faults.contains(&fault);
+        }
+
         // A service could cache the new key material, which the restore before the next run removes.
         let outlives_run = self.has_service() && matches!(fault, Fault::AliasMoved | Fault::KeyRotated);
-        self.faults.contains(&fault) || self.faults.is_empty() && !self.skip_faults.contains(&fault) && !outlives_run
+        !self.skip_faults.contains(&fault) && !outlives_run
     }
 
     /// Returns the user's command, quoted for a shell.
@@ -93,14 +103,18 @@ impl ExploreOptions {
         }
         flags.extend(self.bind.map(|bind| format!("--bind={bind}")));
         flags.extend(self.port.map(|port| format!("--port={port}")));
-        if let Some((call, fault)) = parent {
-            flags.extend([format!("--call={call}"), format!("--fault={fault}")]);
+
+        if let Some((parent_call, parent_fault)) = parent {
+            flags.extend([format!("--call={parent_call}"), format!("--fault={parent_fault}")]);
         }
         flags.extend(self.timeout.map(|limit| format!("--timeout={}ms", limit.as_millis())));
-        flags.extend((self.repeats > 1).then(|| format!("--repeats={}", self.repeats)));
+        if self.repeats > 1 {
+            flags.push(format!("--repeats={}", self.repeats));
+        }
         if fault.is_lasting() || parent.is_some() {
             flags.extend(self.must_fail_over.iter().map(|pattern| format!("--must-fail-over={pattern}")));
         }
+
         let flags: String = flags.iter().map(|flag| shell_quote(flag) + " ").collect();
         format!("keyrum lab explore {flags}--call {} --fault {fault} -- {}", shell_quote(call), self.command_line())
     }

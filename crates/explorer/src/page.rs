@@ -1,7 +1,8 @@
-//! Implements the `short-page` fault. KMS may return fewer items than a request's limit, so only `Truncated` tells
-//! whether a list is complete.
+//! Implements the `short-page` fault for the `interceptor`. KMS may return fewer items than a request's limit, so only
+//! `Truncated` tells whether a list is complete.
 //!
-//! The short page has no items. A command that searches a list must then continue, wherever its item is.
+//! The short page has no items. For ListKeys, it is `{"Keys": [], "Truncated": true}` with [`MARKER`] as `NextMarker`.
+//! A command that searches a list must then continue, wherever its item is, and receives the complete page next.
 
 use serde_json::{Value, json};
 
@@ -13,13 +14,14 @@ const SAMPLE_LIMIT_MAX: u64 = 10;
 
 /// Returns whether a response is the first page of a list that the command should read completely, and has items.
 pub(crate) fn can_shorten(input: &Value, response: &Value) -> bool {
-    let has_items = |member: &Value| member[0].is_object();
-    let mut members = response.as_object().into_iter().flat_map(|members| members.values());
-    response["Truncated"].is_boolean()
-        && members.any(has_items)
-        && input["Limit"].as_u64().is_none_or(|limit| limit > SAMPLE_LIMIT_MAX)
-        // The other members continue a list, or select a single item.
-        && ["Marker", "GrantId", "CustomKeyStoreId", "CustomKeyStoreName"].iter().all(|member| input[member].is_null())
+    /// The request members that continue a list, or select a single item.
+    const NARROWING_MEMBERS: [&str; 4] = ["Marker", "GrantId", "CustomKeyStoreId", "CustomKeyStoreName"];
+
+    let is_list = response["Truncated"].is_boolean();
+    let has_items = response.as_object().is_some_and(|members| members.values().any(|member| member[0].is_object()));
+    let is_sample = input["Limit"].as_u64().is_some_and(|limit| limit <= SAMPLE_LIMIT_MAX);
+    let is_narrowed = NARROWING_MEMBERS.iter().any(|member| !input[member].is_null());
+    is_list && has_items && !is_sample && !is_narrowed
 }
 
 /// Returns the short page that precedes a complete one.

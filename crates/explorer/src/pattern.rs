@@ -1,5 +1,8 @@
 //! Parses the patterns that select calls in `keyrum lab explore`, and the `--accept` file, which lists the calls and
-//! faults whose failures the user accepts. A call's ID has the form `REGION/OPERATION/HASH`.
+//! faults whose failures the user accepts. `plan`, `verdict` and `runner` match them against call IDs.
+//!
+//! A call's ID has the form `REGION/OPERATION/HASH`. For example, `Decrypt`, `us-*/*` and `cryptographic` all select
+//! `us-east-1/Decrypt/3fa1`.
 
 use std::fmt;
 use std::path::Path;
@@ -32,6 +35,8 @@ impl FromStr for CallPattern {
                 );
             }
         };
+
+        // Reject a misspelled operation, which would silently select nothing.
         let is_explored = |action: ApiAction| action.name() == operation && properties(action).work != Work::Unexplored;
         if !operation.contains('*') && operation != CRYPTOGRAPHIC && !ApiAction::all().any(is_explored) {
             operation_named(operation).map_err(|error| error.to_string())?;
@@ -49,24 +54,26 @@ impl fmt::Display for CallPattern {
 impl CallPattern {
     /// Returns whether the pattern selects the call with this ID.
     pub(crate) fn matches(&self, id: &str) -> bool {
-        // The ID of `HASH-SUFFIX.N` without its suffix is `HASH.N`, which selects all calls that share it.
-        let (call, hash) = id.rsplit_once('/').unwrap_or((id, ""));
-        let shared = hash.split_once('-').map(|(hash, suffix)| {
-            let repetition = suffix.find('.').map_or("", |dot| &suffix[dot..]);
-            format!("{call}/{hash}{repetition}")
-        });
-        self.matches_exactly(id) || shared.is_some_and(|id| self.matches_exactly(&id))
+        self.matches_exactly(id) || without_suffix(id).is_some_and(|shared| self.matches_exactly(&shared))
     }
 
     fn matches_exactly(&self, id: &str) -> bool {
         // A pattern without a slash names only an operation, so the ID's Region is skipped.
         let skipped = usize::from(!self.0.contains('/'));
-        let mut parts = self.0.split('/').zip(id.split('/').skip(skipped));
-        parts.all(|(pattern, part)| {
+        self.0.split('/').zip(id.split('/').skip(skipped)).all(|(pattern, part)| {
             glob(pattern, part)
-                || pattern == CRYPTOGRAPHIC && Operation::from_name(part).is_some_and(Operation::is_cryptographic)
+                || (pattern == CRYPTOGRAPHIC && Operation::from_name(part).is_some_and(Operation::is_cryptographic))
         })
     }
+}
+
+/// Returns an ID that ends with `HASH-SUFFIX.N` as `HASH.N`, which selects all calls that share the hash. The
+/// repetition `.N` is optional. Returns `None` if the ID has no suffix.
+fn without_suffix(id: &str) -> Option<String> {
+    let (call, last_part) = id.rsplit_once('/')?;
+    let (hash, suffix) = last_part.split_once('-')?;
+    let repetition = suffix.find('.').map_or("", |dot| &suffix[dot..]);
+    Some(format!("{call}/{hash}{repetition}"))
 }
 
 /// Returns whether any of the patterns selects the call with this ID.
@@ -80,15 +87,24 @@ fn glob(pattern: &str, text: &str) -> bool {
         return pattern == text;
     };
     let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let inner = text.strip_prefix(first).and_then(|text| text.strip_suffix(last));
+    let Some(mut remaining) = text.strip_prefix(first).and_then(|text| text.strip_suffix(last)) else {
+        return false;
+    };
+
     // The literal parts between the stars must occur in order.
-    let text_after_part = |text, part| Some(str::split_once(text, part)?.1);
-    inner.is_some_and(|inner| middle.split('*').try_fold(inner, text_after_part).is_some())
+    for part in middle.split('*') {
+        match remaining.split_once(part) {
+            Some((_, after)) => remaining = after,
+            None => return false,
+        }
+    }
+    true
 }
 
 /// One line of the `--accept` file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct AcceptRule {
+    /// The line's number, from 1.
     pub(crate) line: usize,
     call: CallPattern,
     /// The accepted fault, or `None` for all faults.
@@ -125,6 +141,7 @@ impl AcceptRule {
         format!("{} {}", self.call, self.fault.map_or("*", Fault::name))
     }
 
+    /// Returns whether the rule accepts this fault at the call with this ID.
     pub(crate) fn matches(&self, id: &str, fault: Fault) -> bool {
         self.call.matches(id) && self.fault.is_none_or(|accepted| accepted == fault)
     }

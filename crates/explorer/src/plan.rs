@@ -1,4 +1,9 @@
-//! Decides which faults `keyrum lab explore` injects at which calls.
+//! Decides which faults `keyrum lab explore` injects at which calls. The `driver` runs the resulting *cases*, each of
+//! which is one fault at one call.
+//!
+//! For example, a command calls Encrypt ten times in a loop. That is one *distinct call* with ten *occurrences*. The
+//! first gets every fault that applies, such as `throttle`, but not `error-after`, which is for writes. The second gets
+//! three lasting faults, in a row whose ID ends with `.2`. The other eight are *merged*, and get none.
 //!
 //! The first level of an exploration has the calls of two runs without faults (the *baseline*). The second level has
 //! the calls that appear only under a fault of the first level, their *parent*.
@@ -30,7 +35,9 @@ pub(crate) struct PlannedCase {
 /// A row of the matrix: a call, with the faults that apply to it.
 #[derive(Clone)]
 pub(crate) struct PlannedCall {
+    /// The row's ID, such as `us-east-1/Encrypt/3fa1.2`.
     pub(crate) id: String,
+    /// A description that distinguishes the call from other calls of the same operation.
     pub(crate) detail: String,
     pub(crate) matcher: CallMatcher,
     /// The number of calls that this one stands for, and that get no faults themselves.
@@ -66,6 +73,7 @@ pub(crate) struct Planner<'r> {
     stable_values: Arc<StableValues>,
     /// The calls of the baseline, and those that have been planned since.
     known: BTreeSet<CallShape>,
+    /// The IDs that distinct calls have taken.
     ids: BTreeSet<String>,
     /// The IDs of all calls that the options could have selected.
     pub(crate) candidates: BTreeSet<String>,
@@ -106,35 +114,10 @@ impl<'r> Planner<'r> {
 
     /// Returns the selected calls of the baseline.
     pub(crate) fn baseline_calls(&mut self) -> Vec<Arc<PlannedCall>> {
-        let (mut planned, repeats) = (Vec::new(), self.options.repeats);
-        for call in distinct_calls(self.baselines, &self.stable_values, repeats) {
+        let mut planned = Vec::new();
+        for call in distinct_calls(self.baselines, &self.stable_values, self.options.repeats) {
             self.ids.insert(call.id.clone());
-            // Prefer the occurrences that can get faults.
-            let mut order: Vec<usize> = (0..call.positions.len()).collect();
-            order.sort_by_key(|index| call.run[call.positions[*index]].exchange.is_self_managed);
-            let first = &call.run[call.positions[order[0]]].exchange;
-            let (mut rows, mut connections) = (Vec::new(), BTreeSet::new());
-            for (repetition, index) in (1..).zip(order) {
-                let position = call.positions[index];
-                let exchange = &call.run[position].exchange;
-                let is_new_client = connections.len() < CONNECTIONS_MAX
-                    && exchange.test == first.test
-                    && connections.insert(connection(call.run, position));
-                let (suffix, only): (_, &[Fault]) = match repetition {
-                    1 => (String::new(), &Fault::ALL),
-                    _ if exchange.is_self_managed => break,
-                    _ if repetition <= repeats => (format!(".{repetition}"), &Fault::ALL),
-                    _ if is_new_client => (format!("-client{}", connections.len()), &Fault::ALL),
-                    // A failure in the middle of a loop can leave other harm than one at its start.
-                    2 if self.options.check.is_some()
-                        || properties(call.matcher.identity.operation).is_cryptographic() =>
-                    {
-                        (".2".to_owned(), &[Fault::KeyDisabled, Fault::Burst, Fault::Outage])
-                    }
-                    _ => continue,
-                };
-                rows.extend(self.plan(&call, index, &suffix, only));
-            }
+            let mut rows = self.plan_occurrences(&call);
             let merged = call.positions.len() + call.omitted_variants - rows.len();
             if let Some(first) = rows.first_mut() {
                 first.merged = merged;
@@ -142,6 +125,39 @@ impl<'r> Planner<'r> {
             planned.extend(rows.into_iter().map(Arc::new));
         }
         planned
+    }
+
+    /// Returns a row for each occurrence of a call that gets faults of its own.
+    fn plan_occurrences(&mut self, call: &DistinctCall<'_>) -> Vec<PlannedCall> {
+        // Prefer the occurrences that can get faults.
+        let exchange_of = |index: usize| &call.run[call.positions[index]].exchange;
+        let mut order: Vec<usize> = (0..call.positions.len()).collect();
+        order.sort_by_key(|index| exchange_of(*index).is_self_managed);
+        let first = exchange_of(order[0]);
+
+        // A failure in the middle of a loop can leave other harm than one at its start.
+        let explores_middle =
+            self.options.check.is_some() || properties(call.matcher.identity.operation).is_cryptographic();
+
+        let mut rows = Vec::new();
+        let mut connections = BTreeSet::new();
+        for (repetition, index) in (1..).zip(order) {
+            let exchange = exchange_of(index);
+            // Another connection within one test is another client, which may be configured differently.
+            let is_new_client = connections.len() < CONNECTIONS_MAX
+                && exchange.test_start == first.test_start
+                && connections.insert(connection(call.run, call.positions[index]));
+            let (suffix, only): (_, &[Fault]) = match repetition {
+                1 => (String::new(), &Fault::ALL),
+                _ if exchange.is_self_managed => break,
+                _ if repetition <= self.options.repeats => (format!(".{repetition}"), &Fault::ALL),
+                _ if is_new_client => (format!("-client{}", connections.len()), &Fault::ALL),
+                2 if explores_middle => (".2".to_owned(), &[Fault::KeyDisabled, Fault::Burst, Fault::Outage]),
+                _ => continue,
+            };
+            rows.extend(self.plan(call, index, &suffix, only));
+        }
+        rows
     }
 
     /// Returns the selected calls that are new in a run of the case `parent`. Calls that failed are no way out of the
@@ -156,17 +172,21 @@ impl<'r> Planner<'r> {
             Fault::Outage,
             Fault::Silence,
         ];
+
         let mut planned = Vec::new();
         let succeeded = run.iter().enumerate().filter(|(_, call)| call.exchange.succeeded);
         for (position, call) in succeeded {
             if !self.known.insert(self.stable_values.shape(call)) {
                 continue;
             }
-            let (identity, variant) = (self.stable_values.identify(call), self.stable_values.variant(call));
+
+            let identity = self.stable_values.identify(call);
+            let variant = self.stable_values.variant(call);
             let mut id = identity.id();
             if !self.ids.insert(id.clone()) {
                 id = format!("{id}-{}", short_hash("", &variant, 3));
             }
+
             let call = DistinctCall {
                 id,
                 detail: format!("under {} {}", parent.call.id, parent.fault),
@@ -175,9 +195,9 @@ impl<'r> Planner<'r> {
                 positions: vec![position],
                 omitted_variants: 0,
             };
-            let parent = Some(parent.clone());
-            let call = self.plan(&call, 0, "", &FAULTS);
-            planned.extend(call.map(|call| Arc::new(PlannedCall { parent, ..call })));
+            if let Some(row) = self.plan(&call, 0, "", &FAULTS) {
+                planned.push(Arc::new(PlannedCall { parent: Some(parent.clone()), ..row }));
+            }
         }
         planned
     }
@@ -185,18 +205,20 @@ impl<'r> Planner<'r> {
     /// Plans the occurrence of a call with this index, with at most the faults in `only`. Returns `None` if the options
     /// leave it without a case.
     fn plan(&mut self, call: &DistinctCall<'_>, index: usize, suffix: &str, only: &[Fault]) -> Option<PlannedCall> {
-        let (options, id) = (self.options, format!("{}{suffix}", call.id));
+        let options = self.options;
+        let id = format!("{}{suffix}", call.id);
         self.candidates.insert(id.clone());
         let is_selected = options.calls.is_empty() || any_matches(&options.calls, &id);
         if !is_selected || any_matches(&options.exclude, &id) {
             return None;
         }
-        let (position, run) = (call.positions[index], call.run);
+
+        let run = call.run;
+        let position = call.positions[index];
         let observed = &run[position];
-        let dependency = observed.depends_on.as_ref();
-        let hidden_write = dependency.map(|(write, _)| &run[*write]);
         // An excluded write counts as set-up, and has propagated before the test begins.
-        let hidden_write = hidden_write.filter(|write| !self.is_excluded(write));
+        let hidden_write = observed.depends_on.map(|(write, _)| &run[write]).filter(|write| !self.is_excluded(write));
+
         let mut faults = only.to_vec();
         faults.retain(|fault| {
             options.selects(*fault)
@@ -213,12 +235,13 @@ impl<'r> Planner<'r> {
                     Fault::SlowTransition => properties(observed.summary.operation).starts_transition,
                     Fault::SessionExpired => uses_own_session(run, position),
                     Fault::ShortPage => observed.exchange.has_items,
-                    Fault::Silence => !observed.exchange.is_self_managed && self.is_first_of_client(run, position),
+                    Fault::Silence => !observed.exchange.is_self_managed && self.claim_silence(run, position),
                     Fault::AliasMoved | Fault::KeyRotated | Fault::PrimaryMoved | Fault::KeyDisabled => {
                         observed.exchange.succeeded && self.can_change(*fault, run, position)
                     }
                 }
         });
+
         let time_of = |index: usize| run[call.positions[index]].exchange.at;
         (!faults.is_empty()).then(|| PlannedCall {
             id,
@@ -240,8 +263,8 @@ impl<'r> Planner<'r> {
         any_matches(&self.options.exclude, &self.stable_values.identify(call).id())
     }
 
-    /// Returns whether no earlier call of this call's client gets a silence.
-    fn is_first_of_client(&mut self, run: &[ObservedCall], position: usize) -> bool {
+    /// Gives a call the one silence of its client. Returns false if an earlier call already has it.
+    fn claim_silence(&mut self, run: &[ObservedCall], position: usize) -> bool {
         let call = &run[position];
         let client = [&call.summary.region, &call.summary.access_key, &call.agent].map(String::clone);
         let connections = self.silenced.entry(client).or_default();
@@ -252,15 +275,17 @@ impl<'r> Planner<'r> {
     }
 
     /// Returns whether an operator's change applies to a call. Nobody else changes what the command manages itself.
+    /// Each key gets only one rotation, which this function records.
     fn can_change(&mut self, fault: Fault, run: &[ObservedCall], position: usize) -> bool {
         let call = &run[position].summary;
         let row = properties(call.operation);
         let manages = |is_match: fn(ApiAction) -> bool| {
-            let mut own = run.iter().filter(|other| is_match(other.summary.operation));
-            own.any(|other| !self.is_excluded(other))
+            run.iter().any(|other| is_match(other.summary.operation) && !self.is_excluded(other))
         };
         let uses_key = row.uses_key();
+        // Only a later call or the check can notice a change that follows the call.
         let is_noticeable = position + 1 < run.len() || self.options.check.is_some();
+
         match fault {
             Fault::AliasMoved => {
                 call.alias.is_some()

@@ -1,5 +1,8 @@
-//! The properties of each operation that choose its faults and its verdicts. The table has no wildcard, so a new
-//! operation of KMS or STS does not compile until it has a row.
+//! The properties of each operation that choose its faults and its verdicts. For example, ReplicateKey starts a
+//! transition, so `plan` gives it the `slow-transition` fault. It is also an essential write, so `verdict` reports a
+//! command that ignores its failure.
+//!
+//! The table has no wildcard, so a new operation of KMS or STS does not compile until it has a row.
 
 use keyrum_server::ApiAction::{self, Iam, Kms, Sts};
 use keyrum_server::sts::StsAction::*;
@@ -26,14 +29,16 @@ pub(crate) enum Work {
     Unexplored,
 }
 
-/// What a write changes.
+/// What a write changes. `dependency` derives from it which later calls depend on the write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change {
     Alias,
+    /// The write creates a key.
     Existence,
     State,
     Grants,
     Description,
+    /// The Regions of a multi-Region key, or which of them has the primary key.
     Family,
     Tags,
     Policy,
@@ -69,6 +74,7 @@ pub(crate) fn properties(action: ApiAction) -> Properties {
         is_essential_write: false,
     };
     let writes = |change| Properties { is_essential_write: true, ..does(Work::Writes(change)) };
+
     match action {
         Kms(Encrypt) => does(Work::Encrypts),
         Kms(
@@ -123,6 +129,8 @@ pub(crate) fn properties(action: ApiAction) -> Properties {
 }
 
 impl Properties {
+    // The table sets its flags with these four methods.
+
     fn new_result(mut self) -> Self {
         self.has_new_result = true;
         self

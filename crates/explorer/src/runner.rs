@@ -1,4 +1,8 @@
-//! Runs one case: until the command reaches its call, and a second time to confirm a failure.
+//! Runs one *case*, which is one fault at one call, for the `driver`.
+//!
+//! A case can take several runs of the command. The runner repeats it until the command reaches the call, and once more
+//! to confirm a failure. If the command is a client of a *service* that keeps running between the runs (`--port`), it
+//! also waits after each run until that service works again.
 
 use std::time::Duration;
 
@@ -54,6 +58,7 @@ impl CaseRunner<'_> {
     /// Runs a case, and confirms a failure.
     pub(crate) async fn run(&self, session: &mut ExploreSession, case: &PlannedCase) -> Result<CaseOutcome, Failure> {
         let mut outcome = self.run_until_reached(session, case, self.echo_output).await?;
+
         // A request that stayed open until the timeout needs no confirmation.
         let is_certain = outcome.is_service_down || outcome.causes.contains(&Cause::NoTimeout);
         if outcome.verdict.status() == Status::Failed && !outcome.accepted && !is_certain {
@@ -84,12 +89,14 @@ impl CaseRunner<'_> {
         };
         // Error handling depends on timing, so a call that appears only under a fault need not appear again.
         let is_optional = case.call.parent.is_some();
+
         let mut attempts = 0;
         loop {
             attempts += 1;
             let run = session.run(&options.command, settings).await?;
             let (mut verdict, mut causes) = self.rules.verdict(&run, case);
             let is_service_down = options.has_service() && !self.recovers(session).await?;
+
             match verdict {
                 Verdict::NotReached if is_optional => verdict = Verdict::NoEffect,
                 Verdict::NotReached if attempts < REACH_ATTEMPTS && !is_service_down => continue,
@@ -102,6 +109,7 @@ impl CaseRunner<'_> {
                 }
                 _ => {}
             }
+
             let is_listed = |rule: &AcceptRule| rule.matches(&case.call.id, case.fault);
             let accepted = verdict.status() != Status::Passed && self.accepted.iter().any(is_listed);
             return Ok(CaseOutcome { verdict, causes, accepted, is_service_down, run });
@@ -110,7 +118,8 @@ impl CaseRunner<'_> {
 
     /// Runs the command without faults until it succeeds, and returns whether it did so within the timeout.
     async fn recovers(&self, session: &mut ExploreSession) -> Result<bool, Failure> {
-        let (started_at, timeout) = (Instant::now(), self.timeout(Fault::Burst));
+        let started_at = Instant::now();
+        let timeout = self.timeout(Fault::Burst);
         let settings = RunSettings { timeout: Some(timeout), ..RunSettings::default() };
         while !session.run(&self.rules.options.command, settings).await?.succeeded() {
             if started_at.elapsed() > timeout {
@@ -121,6 +130,7 @@ impl CaseRunner<'_> {
         Ok(true)
     }
 
+    /// Returns the time limit of a run with this fault.
     fn timeout(&self, fault: Fault) -> Duration {
         let base = match fault {
             Fault::Silence => SILENCE_TIMEOUT_BASE,

@@ -1,11 +1,21 @@
 //! Reports the *selectors* of an exploration that match nothing: the patterns and faults in its flags, and the lines of
-//! its accept file. A misspelled Region or a changed call ID would otherwise switch a requirement off unnoticed.
+//! its accept file. A misspelled Region or a changed call ID would otherwise switch a requirement off unnoticed. The
+//! `driver` calls [`report`] after the last case.
 
 use std::collections::BTreeSet;
 
 use crate::ExploreOptions;
 use crate::exploration::Exploration;
 use crate::pattern::{AcceptRule, CRYPTOGRAPHIC};
+
+/// One flag, or one line of the accept file.
+struct Selector {
+    /// The selector as the report names it, such as `--call=Decrypt`.
+    text: String,
+    is_matched: bool,
+    /// The warning if it matches nothing.
+    problem: &'static str,
+}
 
 /// Adds the selectors to a complete result, with a warning for each unmatched one. A `--must-fail-over` pattern that
 /// names no call makes the result inconclusive instead. `candidates` are the IDs of the calls, selected or not.
@@ -16,18 +26,21 @@ pub(crate) fn report(
     candidates: &BTreeSet<String>,
 ) {
     const NO_CALL: &str = "matches no call; compare it with the IDs in the matrix of an exploration without it";
-    // Each selector, whether it matched, and what to report otherwise.
-    let mut selectors: Vec<(String, bool, &str)> = Vec::new();
+    let mut selectors = Vec::new();
+
     for (flag, patterns) in [("--call", &options.calls), ("--exclude", &options.exclude)] {
         for pattern in patterns {
             let is_matched = candidates.iter().any(|id| pattern.matches(id));
-            selectors.push((format!("{flag}={pattern}"), is_matched, NO_CALL));
+            selectors.push(Selector { text: format!("{flag}={pattern}"), is_matched, problem: NO_CALL });
         }
     }
+
     for fault in &options.faults {
+        let is_matched = result.faults().contains(fault);
         let problem = "applies to no selected call; `keyrum lab explore --help` describes the faults";
-        selectors.push((format!("--fault={fault}"), result.faults().contains(fault), problem));
+        selectors.push(Selector { text: format!("--fault={fault}"), is_matched, problem });
     }
+
     for pattern in &options.must_fail_over {
         let selector = format!("--must-fail-over={pattern}");
         // The default pattern cannot be misspelled, and suits commands without a cryptographic operation too.
@@ -38,14 +51,17 @@ pub(crate) fn report(
         }
         let is_matched = result.cases().any(|(call, fault, _)| fault.is_lasting() && pattern.matches(&call.id));
         let problem = "matches no case with a lasting fault, so no failover was tested; select such a case";
-        selectors.push((selector, is_matched, problem));
+        selectors.push(Selector { text: selector, is_matched, problem });
     }
+
     for rule in accepted {
         let is_matched = result.cases().any(|(call, fault, case)| case.accepted && rule.matches(&call.id, fault));
         let problem = "matches no finding; remove it, unless its case was not selected";
-        selectors.push((format!("--accept line {} ({})", rule.line, rule.text()), is_matched, problem));
+        let text = format!("--accept line {} ({})", rule.line, rule.text());
+        selectors.push(Selector { text, is_matched, problem });
     }
-    for (selector, is_matched, problem) in selectors {
+
+    for Selector { text: selector, is_matched, problem } in selectors {
         if !is_matched {
             result.notes.push(format!("Warning: {selector} {problem}."));
         }

@@ -1,5 +1,15 @@
-//! Runs the user's command repeatedly for `keyrum lab explore`. Every run starts from the same snapshot of the cluster,
-//! and uses the same endpoint URL. An optional *set-up command* runs once, before that snapshot is taken.
+//! Runs the user's command repeatedly for `keyrum lab explore`. Each parallel *job* has one [`ExploreSession`], on
+//! which the `driver` and the `runner` call [`ExploreSession::run`].
+//!
+//! Every run starts from the same snapshot of the cluster, and uses the same endpoint URL. An optional *set-up command*
+//! runs once, before that snapshot is taken, and an optional *check* after each run. A request takes this path:
+//!
+//! ```text
+//! command -> CurrentRun -> RecordingEndpoint -> Interceptor -> cluster
+//! ```
+//!
+//! The middle two are new in each run: the first records its history, and the second injects its fault. The history
+//! reveals *orphans*, which are keys and grants that were created without the command receiving their IDs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -109,6 +119,7 @@ impl Leftovers {
 }
 
 impl CommandRun {
+    /// Returns whether the command exited with status 0 within the timeout.
     pub(crate) fn succeeded(&self) -> bool {
         self.status.is_some_and(|status| status.success())
     }
@@ -137,6 +148,7 @@ impl CommandRun {
 struct InitialState {
     /// The name of the cluster's snapshot. `None` until the set-up is done.
     snapshot: Option<String>,
+    /// The IDs of the keys that exist.
     keys: BTreeSet<String>,
     tracker: RunTracker,
     /// The calls of the set-up command, which name the grants that exist.
@@ -146,7 +158,9 @@ struct InitialState {
 /// Passes each request to the current run's handler. The endpoint's URL stays the same across runs, because a set-up
 /// command may store it.
 struct CurrentRun {
+    /// `None` between two runs.
     handler: Mutex<Option<Arc<dyn Handler>>>,
+    /// The emulator of the other AWS services, if `--forward` names one.
     upstream: Option<Arc<Upstream>>,
 }
 
@@ -173,8 +187,10 @@ pub(crate) struct ExploreSession {
     world: World,
     cluster: ClusterAddress,
     environment: ClientEnvironment,
+    /// The file from which the client packages learn the endpoint and the Regions.
     ready_file: PathBuf,
     current: Arc<CurrentRun>,
+    /// Serves the endpoint until the session is dropped.
     _server: Server,
     /// The account of each declared access key.
     accounts: BTreeMap<String, String>,
@@ -199,11 +215,14 @@ impl ExploreSession {
             Arc::new(CurrentRun { handler: Mutex::default(), upstream: options.forward.clone().map(upstream) });
         let server_options =
             Options { forwarder: current.upstream.clone().map(|upstream| upstream as _), ..Options::default() };
+
         let bind = options.bind.unwrap_or(Ipv4Addr::LOCALHOST.into());
         let address = SocketAddr::new(bind, options.port.unwrap_or(0)).to_string();
-        let server = Server::start(world, &address, current.clone(), server_options).await;
-        let server =
-            server.map_err(|error| format!("cannot listen on {address}: {error}; choose another --port or --bind"))?;
+        let server = Server::start(world, &address, current.clone(), server_options)
+            .await
+            .map_err(|error| format!("cannot listen on {address}: {error}; choose another --port or --bind"))?;
+
+        // A client cannot connect to an unspecified address.
         let mut address: SocketAddr = server.local_addr().to_string().parse()?;
         match bind {
             IpAddr::V4(Ipv4Addr::UNSPECIFIED) => address.set_ip(Ipv4Addr::LOCALHOST.into()),
@@ -217,13 +236,16 @@ impl ExploreSession {
             session: None,
         }
         .with_first_use(|name| cluster.first_use_region(name));
+
+        let ready_file = cluster.write_ready_file(&environment.endpoint)?;
+        let first_region = environment.regions[0].as_str();
+        let accounts = initial_state::accounts_by_access_key(&cluster.address.data_dir, first_region).await?;
         Ok(Self {
             job,
             world: world.clone(),
             cluster: cluster.address.clone(),
-            ready_file: cluster.write_ready_file(&environment.endpoint)?,
-            accounts: initial_state::accounts_by_access_key(&cluster.address.data_dir, environment.regions[0].as_str())
-                .await?,
+            ready_file,
+            accounts,
             environment,
             current,
             _server: server,
@@ -238,6 +260,7 @@ impl ExploreSession {
     pub(crate) async fn save(&mut self, setup: Option<CommandRun>) -> Result<(), Failure> {
         let controller = self.cluster.controller();
         controller.settle().await?;
+
         let (mut tracker, history) = setup.map(|run| (run.observations.tracker, run.history)).unwrap_or_default();
         tracker.forget_creations();
         self.initial_state = InitialState {
@@ -265,6 +288,7 @@ impl ExploreSession {
         if self.initial_state.snapshot.is_some() {
             self.restore().await?;
         }
+
         let now_us = move || u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
         let recorder = Recorder::new(now_us, &*self.world.entropy);
         let (resets, mut reset_requests) = mpsc::unbounded_channel();
@@ -276,10 +300,12 @@ impl ExploreSession {
         let observations = lock(&interceptor.observations).clone();
         let output = running.finish().await?;
         interceptor.end();
+
         // The check's calls are not recorded.
         *lock(&self.current.handler) = Some(interceptor.clone());
         self.record_possible_orphans(&recorder).await?;
         self.overheads.push(started_at.elapsed().saturating_sub(duration));
+
         let mut failed_check = None;
         if let Some(check) = settings.check {
             interceptor.heal().await;
@@ -289,8 +315,10 @@ impl ExploreSession {
             let mut running = self.start(&shell(check), &environment, &recorder, settings.echo_output)?;
             let status = self.wait(&mut running, &interceptor, &mut reset_requests, settings.timeout).await?;
             let has_passed = status.is_some_and(|status| status.success());
-            failed_check = Some(running.finish().await?).filter(|_| !has_passed);
+            let check_output = running.finish().await?;
+            failed_check = (!has_passed).then_some(check_output);
         }
+
         *lock(&self.current.handler) = None;
         let (orphans, history) = self.find_orphans(&recorder);
         Ok(CommandRun { status, duration, output, failed_check, observations, orphans, history })
@@ -315,6 +343,7 @@ impl ExploreSession {
             observations: Mutex::new(RunObservations::new(self.initial_state.tracker.clone(), case)),
             effects: Effects::default(),
         });
+
         let endpoint =
             RecordingEndpoint::new(interceptor.clone(), recorder.clone(), first_region, self.accounts.clone())
                 .with_default_account(self.default_account);
@@ -322,6 +351,7 @@ impl ExploreSession {
         interceptor
     }
 
+    /// Starts a command with the variables that lead its clients to the explorer.
     fn start(
         &self,
         command: &[OsString],
@@ -353,6 +383,7 @@ impl ExploreSession {
                 sleep_until(deadline()).await;
             }
         });
+
         loop {
             tokio::select! {
                 status = running.wait() => return Ok(Some(status?)),
@@ -397,6 +428,7 @@ impl ExploreSession {
             seeded_keys: self.initial_state.keys.clone(),
             ..Experiment::default()
         };
+
         // A finding consists of the creating call, its retry if there is one, and the call that found the orphan.
         let findings = history_checks::left_behind(&experiment).findings.into_iter();
         let orphans = findings.filter(|finding| finding.calls.len() > 1).filter_map(|finding| {

@@ -1,8 +1,12 @@
-//! Records what a test package reports about the tests of a run. This module performs no I/O.
+//! Records what a *test package*, which is one of Keyrum's client libraries, reports about the tests of a run. The
+//! `interceptor` receives the reports, and `verdict` reads them. This module performs no I/O.
 //!
 //! The exit status of a test runner covers all of its tests, and its duration includes the printing of their failures.
-//! With these reports, the explorer judges the one test that met the fault. Tests that overlap, such as a test and its
+//! With these reports, the explorer judges the one test that met the fault. For example, if a test starts after two
+//! calls and ends after five, it made the calls at the *positions* 2 to 4. Tests that overlap, such as a test and its
 //! subtests, count as one.
+//!
+//! An *invariant* is a condition that a test states, and that must hold even when KMS fails.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -47,6 +51,7 @@ pub(crate) struct ReportedTest {
     pub(crate) calls: Range<usize>,
     started_at: Duration,
     pub(crate) ended_at: Duration,
+    /// The number of invariants that the test and its subtests have stated.
     pub(crate) invariants: usize,
     pub(crate) failures: Vec<TestFailure>,
 }
@@ -66,10 +71,12 @@ impl ReportedTest {
 #[derive(Default, Clone)]
 pub(crate) struct TestReports {
     ended: Vec<ReportedTest>,
-    /// The number of tests that are running, their start and first call, and the invariants of their subtests.
+    /// The number of tests that are running. They count as one, which the next three fields describe.
     running: usize,
     started_at: Duration,
+    /// The position of that test's first call.
     first_call: usize,
+    /// The number of invariants that its ended subtests have stated.
     invariants: usize,
     /// The failures of running tests, and all those of a package that does not report when its tests start and end.
     failures: Vec<TestFailure>,
@@ -79,12 +86,15 @@ impl TestReports {
     /// Records an event that happened at the time `now`, after this many calls.
     pub(crate) fn record(&mut self, event: TestEvent, calls: usize, now: Duration) {
         if self.running == 0 {
-            (self.started_at, self.first_call, self.invariants) = (now, calls, 0);
+            self.started_at = now;
+            self.first_call = calls;
+            self.invariants = 0;
         }
         let TestEvent::End { name, invariants } = event else {
             self.running += 1;
             return;
         };
+
         self.running = self.running.saturating_sub(1);
         self.invariants += invariants;
         if self.running == 0 {
@@ -101,9 +111,9 @@ impl TestReports {
 
     /// Adds a failure to the latest test.
     pub(crate) fn record_failure(&mut self, failure: TestFailure) {
-        match self.ended.last_mut().filter(|_| self.running == 0) {
-            Some(test) => test.failures.push(failure),
-            None => self.failures.push(failure),
+        match self.ended.last_mut() {
+            Some(test) if self.running == 0 => test.failures.push(failure),
+            _ => self.failures.push(failure),
         }
     }
 
@@ -129,8 +139,10 @@ impl TestReports {
     pub(crate) fn is_unclear(&self, usual: &Self, has_check: bool) -> bool {
         let is_unchecked = |test: &ReportedTest| {
             let same_name = usual.ended.iter().filter(|other| other.name == test.name);
-            Some(test.invariants) < same_name.map(|other| other.invariants).min()
-                || test.failures.contains(&TestFailure::ErrorStatus) && test.invariants == 0 && !has_check
+            let usual_invariants = same_name.map(|other| other.invariants).min();
+            let has_ended_early = usual_invariants.is_some_and(|usual| test.invariants < usual);
+            let defines_harm = test.invariants > 0 || has_check;
+            has_ended_early || (test.failures.contains(&TestFailure::ErrorStatus) && !defines_harm)
         };
         self.all_failures().any(|failure| *failure == TestFailure::Unclear) || self.ended.iter().any(is_unchecked)
     }

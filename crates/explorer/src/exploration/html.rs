@@ -1,5 +1,5 @@
-//! Generates the HTML report of an exploration (`keyrum lab explore`), which reruns a user's command with one fault at
-//! a time. The report needs no JavaScript.
+//! Generates the HTML report of an exploration (`keyrum lab explore --output`), which reruns a user's command with one
+//! fault at a time. The report fills in the template `page.html`, and needs no JavaScript.
 //!
 //! It shows a matrix with one row per KMS call and one column per fault. Each cell is a *case*, and failed cases with
 //! the same cause form a *finding*.
@@ -18,12 +18,14 @@ pub(crate) fn report(exploration: &Exploration) -> String {
         Status::Inconclusive => CheckVerdict::Unknown,
         Status::Failed => CheckVerdict::False,
     };
+
     let list_item = |text: &String| format!("<li>{}</li>", Html(text));
     let reasons = exploration.reasons.iter().chain(&exploration.notes);
     let verdicts = exploration.unusual_verdicts().into_iter();
     let legend = verdicts.map(|verdict| list_item(&format!("{}: {}.", verdict.label(), verdict.description())));
     let not_applicable = list_item(&"–: the fault does not apply to this call.".to_owned());
     let fault = |fault: Fault| format!("<tr><th scope=\"row\">{fault}</th><td>{}.</td></tr>", fault.description());
+
     let template_values = [
         ("command", Html(&exploration.command).to_string()),
         ("summary", verdict_line(overall_verdict, &exploration.summary())),
@@ -44,6 +46,7 @@ fn matrix(exploration: &Exploration) -> String {
         let _ = write!(html, "<th scope=\"col\">{fault}</th>");
     }
     html += "</tr></thead>\n<tbody>\n";
+
     for call in &exploration.calls {
         let _ = write!(html, "<tr><th scope=\"row\">{}<small>{}</small></th>", Html(&call.id), Html(&call.detail));
         for fault in exploration.faults() {
@@ -57,14 +60,18 @@ fn matrix(exploration: &Exploration) -> String {
 /// Returns the table cell of a case. A failed case links to its finding.
 fn cell(case: &Case) -> String {
     let label = case.label();
-    let class = match (case.finding, case.status()) {
-        (Some(number), _) => {
-            return format!("<td class=\"failed\"><a href=\"#finding-{number}\">{label}</a></td>");
-        }
-        _ if case.verdict == Verdict::Passed => "passed",
-        (_, Status::Inconclusive) => "open",
-        _ => "neutral",
+    if let Some(number) = case.finding {
+        return format!("<td class=\"failed\"><a href=\"#finding-{number}\">{label}</a></td>");
+    }
+
+    let class = if case.verdict == Verdict::Passed {
+        "passed"
+    } else if case.status() == Status::Inconclusive {
+        "open"
+    } else {
+        "neutral"
     };
+
     format!("<td class=\"{class}\">{label}</td>")
 }
 

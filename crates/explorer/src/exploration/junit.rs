@@ -1,5 +1,5 @@
-//! Formats the result of `keyrum lab explore` as JUnit XML. There is one test case for each pair of a call and a fault
-//! (a [`Case`]), and one for the exploration as a whole.
+//! Formats the result of `keyrum lab explore` as JUnit XML, for `--junit`. There is one test case for each pair of a
+//! call and a fault (a [`Case`]), and one for the exploration as a whole, which has an error if that is incomplete.
 
 use std::fmt::Write as _;
 
@@ -17,16 +17,14 @@ impl Exploration {
             cases += &element("error", reason, &details);
         }
         cases += "</testcase>\n";
-        let (mut failures, mut skipped) = (0, 0);
+
+        let mut failures = 0;
+        let mut skipped = 0;
         for (call, fault, case) in self.cases() {
-            let findings = case.findings.iter().map(|number| &self.findings[number - 1]);
-            let details =
-                findings.map(|finding| format!("{}\n{}\n", finding.explanation, finding.evidence().join("\n")));
             let result = match case.finding {
                 Some(number) => {
                     failures += 1;
-                    let details = format!("{}Replay: {}", String::from_iter(details), case.replay);
-                    element("failure", &self.findings[number - 1].title, &details)
+                    element("failure", &self.findings[number - 1].title, &self.failure_details(case))
                 }
                 None if matches!(case.verdict, Verdict::Passed | Verdict::FailedSafely) => String::new(),
                 None => {
@@ -41,6 +39,7 @@ impl Exploration {
                 case.took_ms as f64 / 1e3
             );
         }
+
         let xml = format!(
             "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n<testsuite name=\"{}\" tests=\"{}\" \
              failures=\"{failures}\" errors=\"{errors}\" skipped=\"{skipped}\" time=\"{:.3}\">\n{cases}</testsuite>\n\
@@ -52,6 +51,13 @@ impl Exploration {
         // XML forbids these two characters.
         xml.replace(['\u{fffe}', '\u{ffff}'], "\u{fffd}")
     }
+
+    /// Returns the explanation and the evidence of each of a case's findings, and then its replay command.
+    fn failure_details(&self, case: &Case) -> String {
+        let findings = case.findings.iter().map(|number| &self.findings[number - 1]);
+        let details = findings.map(|finding| format!("{}\n{}\n", finding.explanation, finding.evidence().join("\n")));
+        format!("{}Replay: {}", String::from_iter(details), case.replay)
+    }
 }
 
 fn skip_reason(case: &Case) -> String {
@@ -59,6 +65,7 @@ fn skip_reason(case: &Case) -> String {
     format!("{accepted}{}", case.verdict.description())
 }
 
+/// Returns an XML element with a `message` attribute, and `details` as its text.
 fn element(name: &str, message: &str, details: &str) -> String {
     format!("<{name} message=\"{}\">{}</{name}>", Html(message), Html(details))
 }

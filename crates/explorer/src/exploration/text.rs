@@ -1,5 +1,5 @@
-//! Formats the result of `keyrum lab explore` as text for the terminal. Each *case* is one fault injected at one call,
-//! and failed cases with the same cause form a *finding*.
+//! Formats the result of `keyrum lab explore` as text for the terminal: the matrix, the findings, the notes and a
+//! summary. Each *case* is one fault injected at one call, and failed cases with the same cause form a *finding*.
 
 use std::fmt::{self, Write as _};
 
@@ -14,6 +14,9 @@ const CASES_SHOWN_MAX: usize = 6;
 /// The width at which explanations wrap.
 const WIDTH: usize = 100;
 
+/// The fixed size of a row of the matrix: the call's ID, at most all faults, and the call's detail.
+const COLUMNS: usize = Fault::ALL.len() + 2;
+
 impl fmt::Display for Exploration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.calls.is_empty() {
@@ -25,6 +28,7 @@ impl fmt::Display for Exploration {
         if !self.findings.is_empty() {
             writeln!(f, "To accept a finding, copy its cases into a file and pass that file to --accept.")?;
         }
+
         for note in self.notes.iter().chain(&self.reasons) {
             writeln!(f, "{note}")?;
         }
@@ -45,19 +49,13 @@ impl fmt::Display for Exploration {
 impl Exploration {
     /// Returns the table of cases, with one row per call and one column per fault, followed by a legend.
     fn matrix(&self) -> String {
-        // Rows have a fixed size: the call's ID, at most all faults, and the call's detail.
-        const COLUMNS: usize = Fault::ALL.len() + 2;
         let faults = self.faults();
-        let row = |first: &str, cell: &dyn Fn(Fault) -> String, last: &str| -> [String; COLUMNS] {
-            let cells = faults.iter().map(|fault| cell(*fault));
-            let mut cells = [first.to_owned()].into_iter().chain(cells).chain([last.to_owned()]);
-            std::array::from_fn(|_| cells.next().unwrap_or_default())
-        };
-        let mut rows = vec![row("CALL", &|fault| fault.to_string(), "")];
+        let mut rows = vec![row("CALL", faults.iter().map(Fault::to_string), "")];
         for call in &self.calls {
-            let cell = |fault| call.cases.get(&fault).map_or_else(|| "-".to_owned(), Case::label);
-            rows.push(row(&call.id, &cell, &call.detail));
+            let cell = |fault: &Fault| call.cases.get(fault).map_or_else(|| "-".to_owned(), Case::label);
+            rows.push(row(&call.id, faults.iter().map(cell), &call.detail));
         }
+
         let mut text = columns(&rows);
         for verdict in self.unusual_verdicts() {
             let _ = writeln!(text, "  {}: {}", verdict.label(), verdict.description());
@@ -66,9 +64,16 @@ impl Exploration {
     }
 }
 
+/// Returns a row of the matrix, padded at its end with empty cells.
+fn row(id: &str, cases: impl Iterator<Item = String>, detail: &str) -> [String; COLUMNS] {
+    let mut cells = [id.to_owned()].into_iter().chain(cases).chain([detail.to_owned()]);
+    std::array::from_fn(|_| cells.next().unwrap_or_default())
+}
+
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "Finding {}: {}", self.number, self.title)?;
+
         // Wrap the explanation at `WIDTH`. Each line keeps one leading space, and each word adds another.
         let mut line = String::from(" ");
         for word in self.explanation.split(' ') {
@@ -79,9 +84,11 @@ impl fmt::Display for Finding {
             write!(line, " {word}")?;
         }
         writeln!(f, "{line}")?;
+
         for line in self.evidence() {
             writeln!(f, "  {line}")?;
         }
+
         let mut heading = "Cases:";
         for case in self.cases.iter().take(CASES_SHOWN_MAX) {
             writeln!(f, "  {heading:7} {case}")?;
