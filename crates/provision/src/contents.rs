@@ -1,6 +1,8 @@
 //! Reads and installs the *initial contents* of a cluster: the identities and seed files of its deployment.
 //!
-//! Every run mode provisions its nodes through [`InitialContents`], whether they are real or simulated.
+//! Every run mode provisions its nodes through [`InitialContents`], whether they are real or simulated. It reads the
+//! files before any node starts, and installs them through the trait [`Provision`] at startup and after each reset. A
+//! *seed file* describes keys, and a *deployment* is the user's description of a cluster, which names these files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -54,8 +56,8 @@ pub struct InitialContents {
 }
 
 impl InitialContents {
-    /// Reads and checks a deployment's files, and prints their warnings. The seeds' default Region is `region`. They may
-    /// also name the deployment's Regions, and those that `policy` admits.
+    /// Reads and checks a deployment's files, and prints their warnings. The seeds' default Region is `region`. They
+    /// may also name the deployment's Regions, and those that `policy` admits.
     pub fn read(
         deployment: &Deployment,
         region: &Region,
@@ -73,9 +75,15 @@ impl InitialContents {
         if sources.is_empty() && !deployment.seed_parameters.is_empty() {
             warn("the seed parameters have no effect, because there is no seed file");
         }
-        let seeds = (!sources.is_empty()).then(|| SeedFile::read_all(sources, &defaults));
-        let seeds = seeds.transpose().or_else(|error| ignore_error(error, options.ignore_invalid_seed))?;
+        let seeds = if sources.is_empty() {
+            None
+        } else {
+            SeedFile::read_all(sources, &defaults)
+                .map(Some)
+                .or_else(|error| ignore_error(error, options.ignore_invalid_seed))?
+        };
         let identities = deployment.identities.as_deref().map(IdentitiesFile::read).transpose()?;
+
         if options.update_stacks && seeds.as_ref().and_then(SeedFile::catalog).is_none() {
             warn("--update-stacks has no effect, because no seed file is a template");
         }
@@ -83,6 +91,7 @@ impl InitialContents {
         for warning in seeds.iter().flat_map(|seeds| seeds.warnings(is_declared)) {
             warn(&warning);
         }
+
         Ok(Self { identities, seeds, options, waits_for_replicas: true, summary: SummaryOutput::Stdout })
     }
 
@@ -116,9 +125,11 @@ impl InitialContents {
         Err(format!("the seed files have a key in {missing}, but the cluster has only {available}; {remedy}").into())
     }
 
+    /// Creates the contents of the seed files through one node of each Region, and prints the summary.
     async fn install_seeds(&self, seeds: &SeedFile, services: &[Service]) -> Result<(), Failure> {
         let nodes = BTreeMap::from_iter(services.iter().map(|node| (node.region().clone(), node)));
         self.check(&Vec::from_iter(nodes.keys().cloned()))?;
+
         let summary = seeds.apply(&nodes, self.waits_for_replicas, self.options.update_stacks).await;
         let is_ignored = self.options.ignore_invalid_seed && seeds.can_be_incomplete();
         self.print(&summary.or_else(|error| ignore_error(error, is_ignored))?);

@@ -1,5 +1,7 @@
 //! Decides which Regions may start on *first use*, which is when a request, a fault or a seed file first names them.
 //!
+//! `keyrum dev` and the reader of seed files ask [`FirstUsePolicy`] about each Region that is not running yet.
+//!
 //! Only the AWS Regions that `keyrum-types` lists, and the Region of the port that imitates the local-kms emulator, can
 //! start in this way, so a mistyped name does not create a Raft group. Trade-off: a new AWS Region needs `--regions`
 //! until that list is updated.
@@ -35,10 +37,14 @@ impl FirstUsePolicy {
             return Err("is not listed in --regions (KEYRUM_REGIONS); add it there, or omit that setting so that \
                         every AWS Region starts on first use");
         }
-        let configured = self.configured_region.clone().filter(|region_setting| region_setting.as_str() == name);
-        let region = configured
+
+        let region = self
+            .configured_region
+            .clone()
+            .filter(|configured| configured.as_str() == name)
             .or_else(|| Region::from_aws_name(name))
             .ok_or("is not an AWS Region; correct the name, or list it in --regions (KEYRUM_REGIONS)")?;
+
         if self.has_locked_keys() {
             return Err(
                 "does not start on first use, because this cluster's domain keys are locked; add it with `keyrum cluster add-region`, and lock its key with `keyrum domain-key lock`",
@@ -52,18 +58,17 @@ impl FirstUsePolicy {
         if !self.is_enabled || self.has_locked_keys() {
             return BTreeSet::new();
         }
-        let configured = self.configured_region.clone();
-        Region::all_of_aws().chain(configured).collect()
+        Region::all_of_aws().chain(self.configured_region.clone()).collect()
     }
 
     /// Returns whether a domain key of the cluster is locked. A new Region would hold secrets under an unlocked one.
     fn has_locked_keys(&self) -> bool {
-        let data_dir = self.data.as_deref().and_then(|data| DataDir::read(data).ok());
-        data_dir.is_some_and(|data_dir| {
-            let mut files = data_dir.record().regions.iter().map(|region| data_dir.domain_key_file(&region.name));
-            files.any(|file| {
-                DomainKeyFile::protection(&file).is_ok_and(|protection| protection != KeyFileProtection::Unprotected)
-            })
+        let Some(data_dir) = self.data.as_deref().and_then(|data| DataDir::read(data).ok()) else {
+            return false;
+        };
+        data_dir.record().regions.iter().any(|region| {
+            let file = data_dir.domain_key_file(&region.name);
+            DomainKeyFile::protection(&file).is_ok_and(|protection| protection != KeyFileProtection::Unprotected)
         })
     }
 }

@@ -1,10 +1,12 @@
 //! Reads the seed files of `--seed-file`, which describe keys, their aliases and their key material.
 //!
 //! A seed file is YAML, either in Keyrum's format (with `keys:`) or in that of local-kms, another KMS emulator (with
-//! `Keys:`). Before any node starts, this module parses the whole file and checks that its keys could be created in an
-//! empty Region. The `apply` module creates the keys once the cluster is running.
+//! `Keys:`). It can also be a CloudFormation template or a `cdk.out` directory, which the `template` module translates.
+//! In every format, a key becomes a [`KeySeed`], which describes the key with its aliases and replicas.
 //!
-//! A seed file can also be a CloudFormation template or a `cdk.out` directory, which the `template` module translates.
+//! Before any node starts, `sources` reads all files into one [`SeedFile`]. `keyrum_format` and `local_kms_format`
+//! parse their keys as raw text. This module validates those, and checks that all keys could be created in an empty
+//! Region. `apply` creates them once the cluster is running.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -38,8 +40,9 @@ pub struct SeedFile {
     keys: Vec<SeedFileKey>,
     /// The entries that were skipped with a warning.
     skipped: Vec<(Position, String)>,
-    /// The identities and key policies of a template.
-    deployment: Option<StackContents>,
+    /// The identities and key policies of the templates, if there are any.
+    stack_contents: Option<StackContents>,
+    /// The file from which each stack was loaded.
     stack_files: StackFiles,
 }
 
@@ -69,8 +72,10 @@ pub struct SeedDefaults<'a> {
 impl SeedDefaults<'_> {
     /// Resolves a Region, which must be in the cluster, or be allowed to start on first use.
     fn admit(&self, name: &str) -> Result<Region, &'static str> {
-        let found = self.regions.iter().find(|region| region.as_str() == name);
-        found.cloned().map_or_else(|| self.policy.admit(name), Ok)
+        match self.regions.iter().find(|region| region.as_str() == name) {
+            Some(region) => Ok(region.clone()),
+            None => self.policy.admit(name),
+        }
     }
 }
 
@@ -154,8 +159,7 @@ impl fmt::Display for LineNumber {
     }
 }
 
-/// A key as read from either file format, before validation. `rotation` holds the period in days and the time of the
-/// next rotation.
+/// A key as read from either file format, before validation.
 struct RawKey {
     line: u64,
     /// Translates a field's name in Keyrum's format to the file's.
@@ -172,9 +176,17 @@ struct RawKey {
     material: Vec<material::EncodedMaterial>,
     /// The key specs that the material is tried against, in order, if the entry has no `spec`.
     candidate_specs: &'static [KeySpec],
-    rotation: Option<(Option<i64>, Option<String>)>,
+    rotation: Option<RawRotation>,
     aliases: Vec<String>,
     replicas: Vec<RawReplica>,
+}
+
+/// A rotation schedule as read from the file, before validation.
+struct RawRotation {
+    /// The period in days.
+    days: Option<i64>,
+    /// The time of the next rotation.
+    next: Option<String>,
 }
 
 /// A replica as read from the file, before validation. A field that is `None` has the value of the key's field.
@@ -210,39 +222,38 @@ fn is_present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Err
 /// Returns whether a file is a seed file in the format of local-kms.
 pub fn is_local_kms(file: &Path) -> bool {
     // Only regular files are inspected, because a pipe can be read only once.
-    let bytes = file.is_file().then(|| std::fs::read(file).ok()).flatten();
-    let fields = bytes.and_then(|bytes| parse_yaml::<TopLevelFields>(&text::decode(&bytes).ok()?).ok());
-    fields.is_some_and(|fields| fields.is_local_kms())
+    if file.is_file()
+        && let Ok(bytes) = std::fs::read(file)
+        && let Ok(text) = text::decode(&bytes)
+        && let Ok(fields) = parse_yaml::<TopLevelFields>(&text)
+    {
+        return fields.is_local_kms();
+    }
+    false
 }
 
 impl SeedFile {
     /// Returns the Regions that the keys and their replicas are in.
     pub fn regions(&self) -> impl Iterator<Item = &Region> {
-        let seeds = self.keys.iter().map(|key| &key.seed);
-        seeds.flat_map(KeySeed::regions)
+        self.keys.iter().flat_map(|key| key.seed.regions())
     }
 
     /// Returns the stacks of the templates, if there are any.
     pub fn catalog(&self) -> Option<&Catalog> {
-        self.deployment.as_ref().map(|contents| &contents.catalog)
+        self.stack_contents.as_ref().map(|contents| &contents.catalog)
     }
 
     /// Returns the ID of each primary key that no file defines, with the position of its replica.
     pub fn assumed_primaries(&self) -> impl Iterator<Item = (keyrum_types::KeyId, Position)> {
-        let is_defined = |wanted| {
-            let mut defined = self.keys.iter().filter(|key| !key.seed.is_assumed);
-            defined.any(|key| key.seed.key == wanted)
-        };
-        let keys = self.keys.iter();
-        let assumed = keys.filter(move |key| key.seed.is_assumed && !is_defined(key.seed.key));
-        assumed.map(|key| {
-            let (file, line) = (key.file.as_path().into(), key.line);
-            (key.seed.key.id, Position { file, line })
-        })
+        let is_defined = |wanted| self.keys.iter().any(|key| !key.seed.is_assumed && key.seed.key == wanted);
+        self.keys
+            .iter()
+            .filter(move |key| key.seed.is_assumed && !is_defined(key.seed.key))
+            .map(|key| (key.seed.key.id, Position { file: key.file.as_path().into(), line: key.line }))
     }
 
-    /// Returns the warnings about skipped entries, irregular forms, and templates that AWS would reject. `is_declared` is
-    /// whether the identity file has the user or role with an ARN.
+    /// Returns the warnings about skipped entries, irregular forms, and templates that AWS would reject. `is_declared`
+    /// is whether the identity file has the user or role with an ARN.
     pub fn warnings(&self, is_declared: impl Fn(&str) -> bool) -> Vec<String> {
         let mut warnings = self.skipped.clone();
         if let Some(catalog) = self.catalog() {
@@ -254,10 +265,14 @@ impl SeedFile {
                 warnings.push((at.clone(), text));
             }
         }
+
         // Anchors and nested stacks can repeat a line.
         let mut seen = BTreeSet::new();
-        let warnings = warnings.iter().map(|(at, text)| format!("the seed file {at}: {text}"));
-        warnings.filter(|text| seen.insert(text.clone())).collect()
+        warnings
+            .iter()
+            .map(|(at, text)| format!("the seed file {at}: {text}"))
+            .filter(|text| seen.insert(text.clone()))
+            .collect()
     }
 }
 
@@ -278,6 +293,7 @@ fn parse(
         skipped.push(LineError(1, "the file is empty, so no keys are seeded".to_owned()));
         return Ok(Vec::new());
     }
+
     let fields: TopLevelFields = parse_yaml(text)?;
     let entries = match (fields.keys.is_some(), fields.is_local_kms()) {
         (_, false) => keyrum_format::entries(text)?,
@@ -292,9 +308,10 @@ fn parse(
     entries.into_iter().map(|entry| validate_key(file, entry, defaults)).collect()
 }
 
-/// Returns the first key whose ID or alias an earlier key has in the same Region.
+/// Returns the first key whose ID or alias an earlier key has in the same Region, with the problem.
 fn first_repeated(keys: &[SeedFileKey]) -> Option<(&SeedFileKey, String)> {
-    let (mut ids, mut aliases) = (BTreeSet::new(), BTreeSet::new());
+    let mut ids = BTreeSet::new();
+    let mut aliases = BTreeSet::new();
     for key in keys {
         let key_ref = key.seed.key;
         for region in key.seed.regions() {
@@ -307,6 +324,7 @@ fn first_repeated(keys: &[SeedFileKey]) -> Option<(&SeedFileKey, String)> {
                 }
                 return Some((key, problem));
             }
+
             for alias in key.seed.aliases_in(region) {
                 if !aliases.insert((region.clone(), key_ref.account, alias.clone())) {
                     let problem = format!("{alias} is assigned to two keys in {region}");
@@ -323,12 +341,12 @@ fn first_rejected(keys: &[SeedFileKey]) -> Option<(&SeedFileKey, String)> {
     if let Some(repeated) = first_repeated(keys) {
         return Some(repeated);
     }
+
     let all = keys.iter().flat_map(|key| key.seed.regions().map(move |region| (region, key)));
-    let rejected = group_by_region(all).into_iter().filter_map(|group| {
-        let checked = check_seeds(group.region, &group.seeds);
-        checked.err().map(|error| group.rejected(error))
-    });
-    rejected.min_by_key(|(key, _)| key.line)
+    group_by_region(all)
+        .into_iter()
+        .filter_map(|group| check_seeds(group.region, &group.seeds).err().map(|error| group.rejected(error)))
+        .min_by_key(|(key, _)| key.line)
 }
 
 /// Validates one entry, and fills in its defaults.
@@ -339,6 +357,7 @@ fn validate_key(file: &Path, entry: RawKey, defaults: &SeedDefaults<'_>) -> Resu
         Some(text) => validator.region("region", text)?,
     };
     let key = validator.key_ref(entry.account.as_deref())?;
+
     // Determine the origin, spec, material and usage. Without a `spec` field, the material selects the spec.
     let origin = validator.origin(entry.origin.as_deref())?;
     let candidate_specs = match entry.spec.as_deref() {
@@ -349,6 +368,7 @@ fn validate_key(file: &Path, entry: RawKey, defaults: &SeedDefaults<'_>) -> Resu
     let (spec, materials) = material::decode_versions(&candidate_specs, partition, entry.material)
         .map_err(|problem| validator.field_error("material", &problem))?;
     let usage = validator.usage(spec, entry.usage.as_deref())?;
+
     // Only a key that can rotate may have several versions of material, or a rotation schedule.
     let can_rotate = spec == KeySpec::SymmetricDefault && origin != Origin::External;
     if materials.len() > 1 && !can_rotate {
@@ -360,6 +380,7 @@ fn validate_key(file: &Path, entry: RawKey, defaults: &SeedDefaults<'_>) -> Resu
         let problem = "applies only to keys with spec SYMMETRIC_DEFAULT and origin AWS_KMS";
         return Err(validator.field_error("rotation", problem));
     }
+
     // Validate the settings in the key's own Region, and those of its replicas.
     if !entry.replicas.is_empty() && !key.id.is_multi_region() {
         let problem = "applies only to multi-Region keys, whose ID begins with mrk-";
@@ -372,8 +393,8 @@ fn validate_key(file: &Path, entry: RawKey, defaults: &SeedDefaults<'_>) -> Resu
         aliases: validator.aliases(&entry.aliases)?,
     };
     let replicas = validator.replicas(entry.replicas, &region, &settings)?;
-    let schedule = |(days, next)| validator.rotation(days, next);
-    let rotation = entry.rotation.map(schedule).transpose()?;
+    let rotation = entry.rotation.map(|rotation| validator.rotation(rotation)).transpose()?;
+
     Ok(SeedFileKey {
         file: file.to_owned(),
         is_from_template: false,
@@ -392,23 +413,19 @@ struct KeyValidator<'a> {
 
 impl KeyValidator<'_> {
     fn field_error(&self, field: &'static str, problem: &str) -> LineError {
-        let (id, field) = (self.id, (self.field_name)(field));
-        LineError(self.line, format!("key {id}: the field `{field}` {problem}"))
+        let field = (self.field_name)(field);
+        LineError(self.line, format!("key {}: the field `{field}` {problem}", self.id))
     }
 
     fn region(&self, field: &'static str, text: &str) -> Result<Region, LineError> {
-        let region = self.defaults.admit(text);
-        region.map_err(|reason| self.field_error(field, &format!("names {text}, which {reason}")))
+        self.defaults.admit(text).map_err(|reason| self.field_error(field, &format!("names {text}, which {reason}")))
     }
 
     /// Parses the key's account and ID.
     fn key_ref(&self, account: Option<&str>) -> Result<KeyRef, LineError> {
         let account = match account {
             None => self.defaults.account,
-            Some(text) => {
-                let account = text.parse();
-                account.map_err(|_| self.field_error("account", "must have 12 digits, in quotes"))?
-            }
+            Some(text) => text.parse().map_err(|_| self.field_error("account", "must have 12 digits, in quotes"))?,
         };
         let id: KeyId = self.id.parse().map_err(|_| {
             self.field_error("id", "must be a lowercase UUID, or mrk- followed by 32 hexadecimal digits")
@@ -446,9 +463,11 @@ impl KeyValidator<'_> {
         }
     }
 
-    fn rotation(&self, days: Option<i64>, next: Option<String>) -> Result<RotationSeed, LineError> {
-        let period = days.map_or(Ok(RotationDays::DEFAULT), RotationDays::new);
-        let period = period.map_err(|error| self.field_error("rotation", &format!("is invalid: {error}")))?;
+    fn rotation(&self, RawRotation { days, next }: RawRotation) -> Result<RotationSeed, LineError> {
+        let period = days
+            .map_or(Ok(RotationDays::DEFAULT), RotationDays::new)
+            .map_err(|error| self.field_error("rotation", &format!("is invalid: {error}")))?;
+
         let date = |text: String| {
             let problem = format!("contains the invalid date {text} (expected a date such as 2027-01-31T12:00:00Z)");
             parse_date(&text).ok_or_else(|| self.field_error("rotation", &problem))
@@ -482,6 +501,7 @@ impl KeyValidator<'_> {
             if name == region.as_str() {
                 return Err(self.field_error("replicas", "must not include the key's own Region"));
             }
+
             let replica = RegionalSettings {
                 description: replica.description.unwrap_or_else(|| settings.description.clone()),
                 policy: replica.policy.or_else(|| settings.policy.clone()),
@@ -494,6 +514,7 @@ impl KeyValidator<'_> {
                 );
                 return Err(self.field_error("replicas", &problem));
             }
+
             if replicas.insert(self.region("replicas", &name)?, replica).is_some() {
                 return Err(self.field_error("replicas", &format!("names {name} twice")));
             }
@@ -508,6 +529,7 @@ fn parse_date(text: &str) -> Option<UnixMillis> {
     if !text.contains(['T', 't', ' ']) {
         return parse_date(&format!("{text}T00:00:00Z"));
     }
+
     // Search for the offset's sign only in the time, because the date contains hyphens.
     let time_at = "YYYY-MM-DDT".len();
     let (local, offset_ms) = match text.get(time_at..)?.rfind(['+', '-']) {
@@ -520,6 +542,7 @@ fn parse_date(text: &str) -> Option<UnixMillis> {
             (local, sign * minutes * 60_000)
         }
     };
+
     let time = humantime::parse_rfc3339_weak(local).ok()?;
     let since = time.duration_since(UNIX_EPOCH).ok()?.as_millis();
     let ms = i64::try_from(since).ok()?.checked_sub(offset_ms)?;

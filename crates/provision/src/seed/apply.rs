@@ -1,7 +1,7 @@
 //! Creates the keys of a seed file in a running cluster.
 //!
-//! A *seed file* lists keys that `keyrum dev` creates at startup. Seeding starts once every Region has a leader, and
-//! has three steps:
+//! A *seed file* lists keys to create at startup and after a reset. `contents` calls [`SeedFile::apply`] once every
+//! Region has a leader. Creating the keys has three steps:
 //!
 //! 1. Look up the current primary Region of each multi-Region key, because the primary may have moved since an earlier
 //!    start. A multi-Region key is created only if no Region has its key ID. If the primary has moved, its current
@@ -13,7 +13,8 @@
 //!    Raft command `SeedKey`, followed by CreateAlias and ReplicateKey as the account's root user. A replica's
 //!    aliases are created once the replica has arrived in its Region.
 //!
-//! A conflict changes nothing. If seeding is interrupted, the next start completes it.
+//! A conflict changes nothing. If seeding is interrupted, the next start completes it. For templates, an
+//! [`Installation`] runs around these steps, and adds the identities and key policies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,12 +40,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The service of one node in each Region.
 pub(crate) type RegionServices<'s> = BTreeMap<Region, &'s Service>;
 
+/// The state of each Region.
 type States = BTreeMap<Region, Arc<State>>;
 
-/// The keys of a seed file that one Region handles, with their line numbers.
+/// The keys of a seed file that one Region handles.
 pub(super) struct RegionSeeds<'s> {
     pub(super) region: &'s Region,
     keys: Vec<&'s SeedFileKey>,
+    /// The seed of each of the `keys`.
     pub(super) seeds: Vec<&'s KeySeed>,
 }
 
@@ -59,8 +62,7 @@ impl<'s> RegionSeeds<'s> {
 pub(super) fn group_by_region<'s>(keys: impl Iterator<Item = (&'s Region, &'s SeedFileKey)>) -> Vec<RegionSeeds<'s>> {
     let mut groups: Vec<RegionSeeds<'_>> = Vec::new();
     for (region, key) in keys {
-        let index = groups.iter().position(|group| group.region == region);
-        let index = index.unwrap_or_else(|| {
+        let index = groups.iter().position(|group| group.region == region).unwrap_or_else(|| {
             groups.push(RegionSeeds { region, keys: Vec::new(), seeds: Vec::new() });
             groups.len() - 1
         });
@@ -85,40 +87,48 @@ impl SeedFile {
     ///
     /// With `update`, the existing resources of templates are changed to match them.
     pub async fn apply(&self, nodes: &RegionServices<'_>, wait: bool, update: bool) -> Result<String, SeedFileError> {
-        let Some(contents) = &self.deployment else {
+        let Some(contents) = &self.stack_contents else {
             return self.apply_keys(nodes, wait).await;
         };
+
         let failed = |Problem { at, text, .. }| SeedFileError::CreationFailed {
             file: at.file.to_path_buf(),
             line: LineNumber(at.line),
             cause: text,
         };
-        let (start, wait) = (Position { file: self.file.as_path().into(), line: 1 }, true);
+        let start = Position { file: self.file.as_path().into(), line: 1 };
+        // A replica gets its template's policy only once it exists.
+        let wait = true;
+
         let seeds = self.keys.iter().map(|key| &key.seed).collect();
-        let begun = Installation::begin(contents, &self.stack_files, seeds, nodes, update).await;
-        let mut installation = begun.map_err(|problem| SeedFileError::Stacks { problem })?;
+        let mut installation = Installation::begin(contents, &self.stack_files, seeds, nodes, update)
+            .await
+            .map_err(|problem| SeedFileError::Stacks { problem })?;
         let summary = self.apply_keys(nodes, wait).await?;
         installation.converge(&start).await.map_err(failed)?;
+
         // A key that is enabled again may lack replicas, and a policy may name a role that was created again after it.
         if installation.has_updated() {
             self.apply_keys(nodes, wait).await?;
             installation.converge(&start).await.map_err(failed)?;
         }
-        let installed = installation.finish().await;
-        Ok(summary + &installed.map_err(|cause| failed(start.problem(cause)))?)
+
+        let stacks_summary = installation.finish().await.map_err(|cause| failed(start.problem(cause)))?;
+        Ok(summary + &stacks_summary)
     }
 
     /// Returns the ready file's entry for each stack that `apply` has installed.
     pub fn installed_stacks(&self) -> Vec<serde_json::Value> {
-        self.deployment
-            .as_ref()
-            .map_or_else(Vec::new, |contents| lock(&contents.installed).iter().map(|stack| stack.to_json()).collect())
+        let Some(contents) = &self.stack_contents else {
+            return Vec::new();
+        };
+        lock(&contents.installed).iter().map(|stack| stack.to_json()).collect()
     }
 
-    /// Returns whether the cluster may run after `apply` has failed. A template's keys get their policies last, and would
-    /// allow too much until then.
+    /// Returns whether the cluster may run after `apply` has failed. A template's keys get their policies last, and
+    /// would allow too much until then.
     pub fn can_be_incomplete(&self) -> bool {
-        self.deployment.is_none()
+        self.stack_contents.is_none()
     }
 
     /// Creates the missing keys, aliases and replicas.
@@ -128,6 +138,7 @@ impl SeedFile {
             line: LineNumber(1),
             cause: error.to_string(),
         };
+
         // Step 1: decide which Region handles each key.
         let before = latest_states(nodes).await.map_err(read_failed)?;
         let moved_to = self.moved_primaries(&before);
@@ -150,6 +161,7 @@ impl SeedFile {
         let aliased = group_by_region(self.replicas_with_aliases());
         let checked: Vec<_> = groups.iter().copied().chain(&aliased).collect();
         self.check_conflicts(nodes, &checked).await?;
+
         // Step 3: create the missing keys and aliases, and then the replicas.
         let mut created = self.create_keys(nodes, &in_own_region).await?;
         self.create_replicas(nodes, &groups).await?;
@@ -159,18 +171,22 @@ impl SeedFile {
 
         // The replicas have no aliases yet, including keys that were recreated as replicas of a moved primary.
         let current = latest_states(nodes).await.map_err(read_failed)?;
-        let recreated = self.keys.iter().zip(&moved_to).filter(|(key, moved_to)| {
-            moved_to.is_some() && is_missing(key) && key.seed.exists_in(&current[&key.seed.region])
-        });
-        let recreated: Vec<_> = recreated.map(|(key, _)| (&key.seed.region, key)).collect();
+        let recreated: Vec<_> = self
+            .keys
+            .iter()
+            .zip(&moved_to)
+            .filter(|(key, moved_to)| {
+                moved_to.is_some() && is_missing(key) && key.seed.exists_in(&current[&key.seed.region])
+            })
+            .map(|(key, _)| (&key.seed.region, key))
+            .collect();
         created += recreated.len();
-        let replicas = self.replicas_with_aliases();
-        let arrived = replicas.filter(|(region, key)| key.seed.exists_in(&current[*region]));
+        let arrived = self.replicas_with_aliases().filter(|(region, key)| key.seed.exists_in(&current[*region]));
         let without_aliases = group_by_region(recreated.into_iter().chain(arrived));
         for group in without_aliases {
-            let seeded = nodes[group.region].seed(&group.seeds, || ()).await;
-            seeded.map_err(|error| self.creation_failed(&group, error))?;
+            nodes[group.region].seed(&group.seeds, || ()).await.map_err(|error| self.creation_failed(&group, error))?;
         }
+
         let after = latest_states(nodes).await.map_err(read_failed)?;
         Ok(self.summary(&after, created))
     }
@@ -201,6 +217,7 @@ impl SeedFile {
         let count: usize = groups.iter().map(|group| group.seeds.len()).sum();
         let label = format!("keys in {} created or found", self.file.display());
         let progress = Progress::new(count, label);
+
         let mut created = 0;
         for group in groups {
             let seeding = nodes[group.region].seed(&group.seeds, || progress.step());
@@ -219,6 +236,7 @@ impl SeedFile {
         let count: usize = groups.iter().map(|group| group.seeds.len()).sum();
         let label = format!("keys in {} replicated", self.file.display());
         let progress = Progress::new(count, label);
+
         for group in groups {
             let replicating = nodes[group.region].seed_replicas(&group.seeds, || progress.step());
             let replicated = progress.report_during(replicating).await;
@@ -234,11 +252,10 @@ impl SeedFile {
 
     /// Returns the Region and the key of each replica that the file gives an alias.
     fn replicas_with_aliases(&self) -> impl Iterator<Item = (&Region, &SeedFileKey)> {
-        let replicas = self.keys.iter().flat_map(|key| {
-            let regions = key.seed.replicas.keys();
-            regions.map(move |region| (region, key))
-        });
-        replicas.filter(|(region, key)| !key.seed.aliases_in(region).is_empty())
+        self.keys
+            .iter()
+            .flat_map(|key| key.seed.replicas.keys().map(move |region| (region, key)))
+            .filter(|(region, key)| !key.seed.aliases_in(region).is_empty())
     }
 
     /// Returns, for each key, the Region to which its primary has moved, or `None` if it has not moved.
@@ -246,17 +263,14 @@ impl SeedFile {
     /// During a move no Region may be the primary, and any other Region that has the key is returned instead. If the
     /// file defines the same key ID separately for another Region, that key is unrelated and is ignored.
     fn moved_primaries(&self, states: &States) -> Vec<Option<Region>> {
-        let defined_in_file = self.keys.iter().map(|key| (&key.seed.region, key.seed.key));
-        let defined_in_file: BTreeSet<_> = defined_in_file.collect();
+        let defined_in_file: BTreeSet<_> = self.keys.iter().map(|key| (&key.seed.region, key.seed.key)).collect();
         let moved_region = |key: &SeedFileKey| {
             let seed = &key.seed;
             if !seed.key.id.is_multi_region() || seed.is_primary_in(&states[&seed.region]) {
                 return None;
             }
-            let others = || {
-                let others = states.iter();
-                others.filter(|(region, _)| !defined_in_file.contains(&(*region, seed.key)))
-            };
+
+            let others = || states.iter().filter(|(region, _)| !defined_in_file.contains(&(*region, seed.key)));
             let primary = others().find(|(_, state)| seed.is_primary_in(state));
             let member = primary.or_else(|| others().find(|(_, state)| seed.exists_in(state)));
             member.map(|(region, _)| region.clone())
@@ -267,8 +281,9 @@ impl SeedFile {
     /// Waits until the replica keys have been created, or none has been for [`REPLICAS_TIMEOUT`].
     async fn wait_for_replicas(&self, nodes: &RegionServices<'_>) -> Result<(), ServiceError> {
         let mut deadline = Instant::now() + REPLICAS_TIMEOUT;
-        let seeds = self.keys.iter().map(|key| &key.seed);
-        let mut waiting: Vec<_> = seeds.filter(|seed| seed.key.id.is_multi_region()).collect();
+        let mut waiting: Vec<_> =
+            self.keys.iter().map(|key| &key.seed).filter(|seed| seed.key.id.is_multi_region()).collect();
+
         loop {
             let states = latest_states(nodes).await?;
             let count_before = waiting.len();
@@ -292,14 +307,15 @@ impl SeedFile {
             self.file.display(),
             existing.saturating_sub(created)
         );
+
         for key in &self.keys {
             for warning in key.seed.policy_warnings() {
                 text += &format!("  {}: {warning}\n", LineNumber(key.line));
             }
         }
-        let keys = self.keys.iter().map(|key| (&key.seed.region, key));
-        let keys = keys.chain(self.replicas_with_aliases());
+
         // The installation of a template reports its own differences.
+        let keys = self.keys.iter().map(|key| (&key.seed.region, key)).chain(self.replicas_with_aliases());
         for (region, key) in keys.filter(|(_, key)| !key.is_from_template) {
             for difference in key.seed.drift_warnings(&states[region]) {
                 text += &format!("  {}: {difference}\n", LineNumber(key.line));

@@ -1,4 +1,7 @@
-//! Parses seed files in Keyrum's own format.
+//! Parses seed files in Keyrum's own format, such as `keys: [{id: ..., aliases: [alias/app]}]`.
+//!
+//! `seed` calls [`entries`], and validates the raw keys that it returns. The comments on the fields below also become
+//! the tables in `docs/reference/seed.md`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,7 +14,7 @@ use serde::{Deserialize, Deserializer};
 use serde_saphyr::Spanned;
 
 use super::material::EncodedMaterial;
-use super::{LineError, RawKey, RawReplica, or_default, parse_yaml};
+use super::{LineError, RawKey, RawReplica, RawRotation, or_default, parse_yaml};
 
 // These types do not derive `Debug`, because they hold key material.
 /// A seed file in Keyrum's format has a single top-level field.
@@ -136,14 +139,18 @@ struct Rotation {
     next: Option<String>,
 }
 
+/// Parses a seed file, and returns its keys.
 pub(super) fn entries(text: &str) -> Result<Vec<RawKey>, LineError> {
     let file: File = parse_yaml(text)?;
     file.keys.into_iter().map(to_raw_key).collect()
 }
 
+/// Converts one key to the form that both formats share.
 fn to_raw_key(key: Spanned<Key>) -> Result<RawKey, LineError> {
     let line = key.referenced.line();
     let mut key = key.value;
+
+    // The tag for custom material counts as the field `material`, except that errors name the tag.
     let mut field_name: fn(&'static str) -> &'static str = |name| name;
     if let Some(text) = key.tags.remove(CUSTOM_MATERIAL_TAG) {
         if !key.material.is_empty() {
@@ -159,6 +166,7 @@ fn to_raw_key(key: Spanned<Key>) -> Result<RawKey, LineError> {
             other => other,
         };
     }
+
     let to_raw_replica = |replica: Replica| RawReplica {
         region: replica.region,
         description: replica.description,
@@ -175,6 +183,7 @@ fn to_raw_key(key: Spanned<Key>) -> Result<RawKey, LineError> {
             format!("key {}: each `material` entry must have exactly one of `hex`, `base64` and `pem`", key.id),
         )),
     };
+
     Ok(RawKey {
         line,
         field_name,
@@ -189,7 +198,7 @@ fn to_raw_key(key: Spanned<Key>) -> Result<RawKey, LineError> {
         policy: key.policy,
         tags: key.tags.into_iter().collect(),
         candidate_specs: &[KeySpec::SymmetricDefault],
-        rotation: key.rotation.map(|rotation| (rotation.days, rotation.next)),
+        rotation: key.rotation.map(|Rotation { days, next }| RawRotation { days, next }),
         aliases: key.aliases,
         replicas: key.replicas.into_iter().map(to_raw_replica).collect(),
     })

@@ -2,7 +2,7 @@
 //!
 //! All three versions of the format are supported: keys that are grouped by type, the legacy list of symmetric keys,
 //! and, with `Version: 2`, a single list of keys that name their spec. Unknown fields are ignored, as in local-kms.
-//! These files name no account and no Region.
+//! These files name no account and no Region. `seed` calls [`entries`], and validates the raw keys that it returns.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_saphyr::Spanned;
 
 use super::material::EncodedMaterial;
-use super::{LineError, RawKey, or_default, parse_yaml};
+use super::{LineError, RawKey, RawRotation, or_default, parse_yaml};
 
 // These types do not derive `Debug`, because they hold key material.
 /// A local-kms seed file that groups its keys by type.
@@ -168,27 +168,34 @@ pub(super) fn entries(text: &str, skipped: &mut Vec<LineError>) -> Result<Vec<Ra
             (vec![(AES, file.keys)], file.aliases)
         }
         Some(Shape::Groups(_)) | None => {
-            let Grouped { keys, aliases } = parse_yaml(text)?;
-            let (symmetric, asymmetric) = (keys.symmetric, keys.asymmetric);
+            let Grouped { keys: Groups { symmetric, asymmetric }, aliases } = parse_yaml(text)?;
             let groups =
                 vec![(AES, symmetric.aes), (HMAC, symmetric.hmac), (RSA, asymmetric.rsa), (ECC, asymmetric.ecc)];
             (groups, aliases)
         }
     };
+
     let mut entries = Vec::new();
     for (candidate_specs, keys) in groups {
         for key in keys {
             entries.push(to_raw_key(key, candidate_specs)?);
         }
     }
-    // Attach each alias to its target key.
-    let positions = entries.iter().zip(0..);
-    let positions: BTreeMap<String, usize> = positions.map(|(entry, index)| (entry.id.clone(), index)).collect();
+
+    attach_aliases(&mut entries, aliases, skipped);
+    Ok(entries)
+}
+
+/// Adds each alias to its target key, or else a warning about it to `skipped`.
+fn attach_aliases(entries: &mut [RawKey], aliases: Vec<Spanned<Alias>>, skipped: &mut Vec<LineError>) {
+    let index_by_id: BTreeMap<String, usize> =
+        entries.iter().enumerate().map(|(index, entry)| (entry.id.clone(), index)).collect();
+
     let mut used_names = BTreeSet::new();
     for alias in aliases {
         let line = alias.referenced.line();
         let Alias { alias_name, target_key_id } = alias.value;
-        let problem = match (AliasName::new(&alias_name), positions.get(&target_key_id)) {
+        let problem = match (AliasName::new(&alias_name), index_by_id.get(&target_key_id)) {
             (Err(error), _) => format!("its `AliasName` is invalid: {error}"),
             (Ok(name), _) if name.is_aws_reserved() => "its `AliasName` is reserved for AWS managed keys".to_owned(),
             (_, None) if target_key_id.is_empty() => "it has no `TargetKeyId`".to_owned(),
@@ -204,7 +211,6 @@ pub(super) fn entries(text: &str, skipped: &mut Vec<LineError>) -> Result<Vec<Ra
         let name = escape_for_terminal(&alias_name);
         skipped.push(LineError(line, format!("skipped the alias {name}, because {problem}")));
     }
-    Ok(entries)
 }
 
 /// Translates a field's name from Keyrum's format. `material` is the field that holds this key's material.
@@ -224,8 +230,11 @@ fn field_name(name: &'static str, material: &'static str) -> &'static str {
 fn to_raw_key(key: Spanned<Key>, candidate_specs: &'static [KeySpec]) -> Result<RawKey, LineError> {
     let line = key.referenced.line();
     let key = key.value;
-    let id = key.key_id.or(key.metadata.key_id);
-    let id = id.ok_or_else(|| LineError(line, "a key lacks the field `KeyId`".to_owned()))?;
+    let id = key
+        .key_id
+        .or(key.metadata.key_id)
+        .ok_or_else(|| LineError(line, "a key lacks the field `KeyId`".to_owned()))?;
+
     let material =
         key.material.unwrap_or(Material { backing_keys: key.backing_keys, private_key_pem: key.private_key_pem });
     let field_name = match material.private_key_pem {
@@ -239,10 +248,12 @@ fn to_raw_key(key: Spanned<Key>, candidate_specs: &'static [KeySpec]) -> Result<
         let problem = format!("key {id} lacks the field `BackingKeys` or `PrivateKeyPem`");
         return Err(LineError(line, problem));
     }
+
     let mut usage = key.metadata.key_usage;
     if usage.is_none() && candidate_specs == ECC {
         usage = Some("SIGN_VERIFY".to_owned());
     }
+
     Ok(RawKey {
         line,
         field_name,
@@ -257,7 +268,7 @@ fn to_raw_key(key: Spanned<Key>, candidate_specs: &'static [KeySpec]) -> Result<
         tags: Vec::new(),
         material,
         candidate_specs,
-        rotation: key.next_key_rotation.map(|next| (None, Some(next))),
+        rotation: key.next_key_rotation.map(|next| RawRotation { days: None, next: Some(next) }),
         aliases: Vec::new(),
         replicas: Vec::new(),
     })

@@ -1,4 +1,7 @@
 //! Decodes the key material in seed files, from hexadecimal, base64 or PEM.
+//!
+//! `seed` calls [`decode_versions`] for each key. A local-kms file need not name a key's spec, so the caller passes the
+//! *candidate* specs, such as all RSA sizes, and the material selects one. No error quotes the material.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -37,12 +40,12 @@ fn decode(encoded: &EncodedMaterial) -> Result<Zeroizing<Vec<u8>>, String> {
         EncodedMaterial::Hex(text) => decode_hex(text).ok_or_else(|| "is not hexadecimal".to_owned()),
         EncodedMaterial::Base64(text) => {
             let plain: Zeroizing<String> = Zeroizing::new(text.split_whitespace().collect());
-            let bytes = STANDARD.decode(&*plain).map(Zeroizing::new);
-            bytes.map_err(|_| "is not base64".to_owned())
+            STANDARD.decode(&*plain).map(Zeroizing::new).map_err(|_| "is not base64".to_owned())
         }
         EncodedMaterial::Pem(text) => {
-            let text = text::decode_pem(text.as_bytes()).map(Zeroizing::new);
-            let text = text.map_err(|error| format!("is not valid PEM: its {error}"))?;
+            let text = text::decode_pem(text.as_bytes())
+                .map(Zeroizing::new)
+                .map_err(|error| format!("is not valid PEM: its {error}"))?;
             decode_private_key_pem(&text).ok_or_else(|| "is not an unencrypted private key in PEM format".to_owned())
         }
     }
@@ -57,13 +60,14 @@ fn decode_hex(text: &str) -> Option<Zeroizing<Vec<u8>>> {
 /// Decodes the first unencrypted private key in a PEM text (RFC 7468). Other blocks, such as curve parameters, are
 /// skipped.
 fn decode_private_key_pem(text: &str) -> Option<Zeroizing<Vec<u8>>> {
+    let begins_private_key = |line: &&str| {
+        line.strip_prefix("-----BEGIN ")
+            .and_then(|label| label.strip_suffix("PRIVATE KEY-----"))
+            .is_some_and(|kind| !kind.starts_with("ENCRYPTED"))
+    };
+
     let mut lines = text.lines().map(str::trim);
-    lines.find(|line| {
-        let label = line.strip_prefix("-----BEGIN ");
-        let label = label.and_then(|label| label.strip_suffix("PRIVATE KEY-----"));
-        label.is_some_and(|kind| !kind.starts_with("ENCRYPTED"))
-    })?;
-    let body = lines.take_while(|line| !line.starts_with("-----END "));
-    let body: Zeroizing<String> = Zeroizing::new(body.collect());
+    lines.find(begins_private_key)?;
+    let body: Zeroizing<String> = Zeroizing::new(lines.take_while(|line| !line.starts_with("-----END ")).collect());
     STANDARD.decode(&*body).ok().map(Zeroizing::new)
 }

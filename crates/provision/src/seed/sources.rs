@@ -1,4 +1,8 @@
 //! Reads the files of `--seed-file`, in any mix of formats, and checks them together.
+//!
+//! `contents` calls [`SeedFile::read_all`] before any node starts. A *source* is one value of the flag: a path, with an
+//! optional stack name and Region, as in `orders@eu-west-1=template.yaml`. A file in the format of Keyrum or local-kms
+//! is parsed on its own. Templates and `cdk.out` directories are translated together.
 
 use std::path::Path;
 
@@ -47,9 +51,10 @@ impl SeedFile {
             file: names.join(", ").into(),
             keys: Vec::new(),
             skipped: Vec::new(),
-            deployment: None,
+            stack_contents: None,
             stack_files: StackFiles::default(),
         };
+
         let mut templates = Vec::new();
         for source in sources {
             if let Some(region) = &source.region {
@@ -61,13 +66,16 @@ impl SeedFile {
                 text => templates.push(TemplateSource { source, text }),
             }
         }
+
         if !templates.is_empty() {
-            let added = seeds.add_templates(&templates, defaults);
-            added.map_err(|Problem { at, text, .. }| invalid_text(&at.file, at.line, text))?;
+            seeds
+                .add_templates(&templates, defaults)
+                .map_err(|Problem { at, text, .. }| invalid_text(&at.file, at.line, text))?;
         } else if !defaults.parameters.is_empty() {
             let problem = "--seed-parameter has no effect, because the file is not a CloudFormation template";
             seeds.skipped.push((position(&seeds.file, 1), problem.to_owned()));
         }
+
         match first_rejected(&seeds.keys) {
             Some((key, problem)) => Err(invalid(&key.file, key.line, problem)),
             None => Ok(seeds),
@@ -76,7 +84,7 @@ impl SeedFile {
 
     /// Adds the keys of a file in the format of Keyrum or local-kms.
     fn add_keys(&mut self, source: &SeedSource, text: &str, defaults: &SeedDefaults<'_>) -> Result<(), SeedFileError> {
-        let (file, mut skipped) = (source.path.as_path(), Vec::new());
+        let file = source.path.as_path();
         if let Some(stack) = &source.stack {
             let problem = if text.trim().is_empty() {
                 format!("the file is empty, but must have the template of the stack {stack}")
@@ -85,9 +93,13 @@ impl SeedFile {
             };
             return Err(invalid(file, 1, problem));
         }
+
         let region = source.region.as_ref().unwrap_or(defaults.region);
-        let keys = parse(file, text, &SeedDefaults { region, ..*defaults }, &mut skipped);
-        self.keys.extend(keys.map_err(|LineError(line, problem)| invalid_text(file, line, problem))?);
+        let mut skipped = Vec::new();
+        let keys = parse(file, text, &SeedDefaults { region, ..*defaults }, &mut skipped)
+            .map_err(|LineError(line, problem)| invalid_text(file, line, problem))?;
+        self.keys.extend(keys);
+
         let locate = |LineError(line, problem)| (Position { file: file.into(), line }, problem);
         self.skipped.extend(skipped.into_iter().map(locate));
         Ok(())
@@ -98,12 +110,15 @@ impl SeedFile {
         self.stack_files = StackFiles::read(defaults.policy.data.as_deref(), defaults.parameters)?;
         let home = (defaults.account, defaults.region);
         let (seeds, contents) = template::translate(templates, home, defaults.parameters, &mut self.stack_files)?;
+
         for (at, mut seed) in seeds {
             for region in seed.regions() {
                 let rejected = |reason| at.problem(format!("the key needs {region}, which {reason}"));
                 defaults.admit(region.as_str()).map_err(rejected)?;
             }
-            // A file in another format may define the primary key of a template's replica.
+
+            // The translation assumes a primary key for a replica whose primary is in no template. A file in another
+            // format may define that key, which then gets the replicas and aliases.
             if seed.is_assumed
                 && let Some(primary) =
                     self.keys.iter_mut().find(|key| key.seed.key == seed.key && key.seed.region == seed.region)
@@ -115,7 +130,8 @@ impl SeedFile {
             }
             self.keys.push(SeedFileKey { file: at.file.to_path_buf(), is_from_template: true, line: at.line, seed });
         }
-        self.deployment = Some(contents);
+
+        self.stack_contents = Some(contents);
         Ok(())
     }
 }

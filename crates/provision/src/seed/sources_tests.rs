@@ -1,4 +1,6 @@
-//! Tests the reading of several seed files, without a cluster.
+//! Tests the reading of several seed files, without a cluster: their stack names, and the values that they share.
+//!
+//! Each `Project::check` acts as one start with the same data directory. `<a b>` lists the names of its stacks.
 
 use keyrum_node::deployment::SeedSource;
 
@@ -40,6 +42,7 @@ impl Project {
             account: "000000000000".parse().unwrap(),
             parameters,
         };
+
         let seeds = SeedFile::read_all(&sources, &defaults).map_err(|error| error.to_string())?;
         seeds.stack_files.write().unwrap();
         Ok(seeds)
@@ -142,6 +145,7 @@ Resources: {Key: {Type: AWS::KMS::ReplicaKey, Properties: {PrimaryKeyArn: !Ref P
             "keys: [{id: mrk-1234abcd12ab34cd56ef1234567890ab, spec: ECC_NIST_P256, usage: SIGN_VERIFY, aliases: [alias/app]}]",
         ),
     ]);
+
     for (files, primary) in [
         ("keys.yaml app.yaml @eu-west-1=standby.yaml", "{{resolve:output:keys.Arn}}"),
         ("@eu-west-1=standby.yaml app.yaml keys.yaml", "{{resolve:output:keys@us-east-1.Arn}}"),
@@ -155,6 +159,7 @@ Resources: {Key: {Type: AWS::KMS::ReplicaKey, Properties: {PrimaryKeyArn: !Ref P
         assert_eq!((keys.len(), seed.spec.name(), seed.replicas.len()), (1, "ECC_NIST_P256", 1));
         assert_eq!(seed.settings.aliases, [AliasName::new("alias/app").unwrap()]);
     }
+
     project.check("keys.yaml app.yaml plain.yaml", "alias/app is assigned to two keys");
     project.check("plain.yaml plain.yaml", "is defined twice");
     project.check("name=plain.yaml", "remove the stack name");
@@ -172,6 +177,7 @@ Resources: {{Key: {{Type: AWS::KMS::Key, Properties: {{Description: !ImportValue
     let nest = |file| {
         format!("Resources: {{Child: {{Type: AWS::CloudFormation::Stack, Properties: {{TemplateURL: {file}}}}}}}")
     };
+
     let project = Project::new(&[
         ("a", &stack("a", "b")),
         ("b", &stack("b", "a")),

@@ -1,11 +1,27 @@
 //! Translates a CloudFormation or SAM template, or a `cdk.out` directory, into key seeds and identities.
 //!
-//! Before any node starts, `stacks` reads the files, `functions` and `references` evaluate the resources of KMS and IAM,
-//! and `keys` and `identities` translate them. Every other resource is reported as skipped. `install` finishes the work in
-//! the running cluster.
+//! `sources` calls [`translate`] before any node starts. A *stack* is one template with a name, an account and a
+//! Region. A *key seed* describes a key to create, with its aliases and replicas. An *identity* is a role, a user or a
+//! managed policy. Keyrum *loads* the resources of KMS and IAM, and *skips* all others.
 //!
-//! IDs and generated names are hashes of the account, Region, stack name and logical ID. A second load therefore finds the
-//! resources of the first. `dependencies` and `policy_checks` warn about templates that load, but would not deploy.
+//! A template passes through the modules in this order:
+//!
+//! | Step | Modules | Result |
+//! |---|---|---|
+//! | Name | `stack_names` | A stack name for each template file |
+//! | Parse | `document`, `repairs` | A tree of values with their lines, which `node` defines |
+//! | Collect | `stacks` | The stacks, including nested ones, each with its resources |
+//! | Evaluate | `resource`, `sam` | The properties of each loaded resource, without intrinsic functions |
+//! | Translate | `keys`, `identities`, `policy` | The key seeds and identities, with their policies as JSON |
+//! | Check | `policy_checks`, `dependencies` | Warnings about templates that load, but would not deploy |
+//! | Install | `install` | The identities and key policies in the running cluster |
+//!
+//! Evaluation relies on `functions` for intrinsic functions, `references` for the names that they refer to, `derived`
+//! for the ARNs of skipped resources, and `overrides` for `--seed-parameter`. If a value is still unknown, `missing`
+//! lists all such values. Along the way, `report` collects the summary for the user, and the `catalog` of the stacks.
+//!
+//! IDs and generated names are hashes of the account, Region, stack name and logical ID. A second load therefore finds
+//! the resources of the first.
 
 use keyrum_node::deployment::SeedSource;
 use keyrum_state::{Command, FEATURE_LEVEL_SUPPORTED, Identity, State, apply_command, command};
@@ -47,7 +63,7 @@ mod sam;
 mod stack_names;
 mod stacks;
 
-/// The resource types that Keyrum loads, each with all of its properties.
+/// The resource types that Keyrum loads, each with all of its properties, which are separated by spaces.
 const TYPES: [(&str, &str); 12] = [
     (
         "AWS::KMS::Key",
@@ -81,30 +97,36 @@ pub(super) struct TemplateSource<'a> {
     pub(super) text: Option<String>,
 }
 
+/// The key seeds, each with the line of its resource, and everything else that the templates define.
 type Translation = (Vec<(Position, KeySeed)>, StackContents);
 
-/// Returns whether the stacks had any such role.
+/// Removes the roles that SAM generates for state machines, and returns whether the stacks had any.
 fn remove_state_machine_roles<'a>(stacks: impl Iterator<Item = &'a mut Stack>) -> bool {
     let is_role = |_: &String, resource: &mut Resource| resource.sam_owner == Some(SamOwner::StateMachine);
     stacks.flat_map(|stack| stack.resources.extract_if(.., is_role)).count() > 0
 }
 
-/// Translates one or more templates. A stack that names no account or Region gets those of `home`.
+/// Translates one or more templates. A stack that names no account or Region gets the default ones. `parameters` are
+/// the names and values of `--seed-parameter`.
 pub(super) fn translate(
     sources: &[TemplateSource<'_>],
-    home: (AccountId, &Region),
+    (default_account, default_region): (AccountId, &Region),
     parameters: &[(String, String)],
     files: &mut StackFiles,
 ) -> Result<Translation> {
-    let (overrides, mut report) = (Overrides::new(parameters), Report::default());
-    let mut stacks = load_stacks(sources, home, &overrides, files, &mut report)?;
+    let overrides = Overrides::new(parameters);
+    let mut report = Report::default();
+    let mut stacks = load_stacks(sources, default_account, default_region, &overrides, files, &mut report)?;
+
     let mut first_problem = None;
     let translation = loop {
-        let problem = match translate_stacks(&stacks, &overrides, home.1, report.clone()) {
+        let problem = match translate_stacks(&stacks, &overrides, default_region, report.clone()) {
             Ok(translation) => break translation,
             Err(problem) => missing::list_all(&Evaluator::new(&stacks, &overrides), problem),
         };
-        // Version 1.4 generated no roles for state machines, and the templates that it loaded must still load.
+
+        // Try again without the roles of state machines: first those of the problem's file, then all. Version 1.4
+        // generated no such roles, and the templates that it loaded must still load.
         let in_file = stacks.iter_mut().filter(|stack| stack.template.at.file == problem.at.file);
         let whose = if remove_state_machine_roles(in_file) {
             "this file's"
@@ -113,12 +135,14 @@ pub(super) fn translate(
         } else {
             return Err(first_problem.unwrap_or(problem));
         };
+
         let warning = format!("the roles of {whose} state machines are not loaded: {}", problem.text);
         report.warn(&problem.at, warning.clone());
         report.catalog.unchecked.push((problem.at.clone(), warning));
         first_problem.get_or_insert(problem);
     };
-    match missing::unused(&Evaluator::new(&stacks, &overrides)) {
+
+    match missing::unused_override(&Evaluator::new(&stacks, &overrides)) {
         Some(name) => Err(position(&sources[0].source.path, 1).problem(format!(
             "--seed-parameter {name} is not a parameter, nor another value that a template refers to"
         ))),
@@ -129,23 +153,28 @@ pub(super) fn translate(
 /// Names and reads the stacks of all sources.
 fn load_stacks(
     sources: &[TemplateSource<'_>],
-    home: (AccountId, &Region),
+    default_account: AccountId,
+    default_region: &Region,
     overrides: &Overrides<'_>,
     files: &mut StackFiles,
     report: &mut Report,
 ) -> Result<Vec<Stack>> {
-    let mut loader = Loader { overrides, stacks: Vec::new(), files: 0, reader: document::Reader::default(), source: 0 };
+    let mut loader = Loader::new(overrides);
+
+    // A directory names its own stacks. A template file must wait, because its name depends on the other files.
     let mut claims = Vec::new();
     for TemplateSource { source, text } in sources {
-        let (file, start) = (&source.path, position(&source.path, 1));
+        let file = &source.path;
+        let start = position(file, 1);
         let mut target = Target {
             name: source.stack.clone().unwrap_or_else(|| default_name(file)),
-            account: home.0,
-            region: source.region.as_ref().unwrap_or(home.1).clone(),
+            account: default_account,
+            region: source.region.as_ref().unwrap_or(default_region).clone(),
             tags: [].into(),
         };
+
         if let Some(text) = text {
-            let is_named = target.apply(overrides, &start)? || source.stack.is_some();
+            let is_named = target.apply_pseudo_parameters(overrides, &start)? || source.stack.is_some();
             // A file's own name and Region are more specific than a pseudo parameter.
             target.name = source.stack.clone().unwrap_or(target.name);
             target.region = source.region.clone().unwrap_or(target.region);
@@ -159,34 +188,41 @@ fn load_stacks(
             loader.source += 1;
         }
     }
+
     files.assign(&mut claims)?;
     for claim in claims {
         let template = loader.reader.parse(claim.file, claim.text)?;
         loader.add_stack(template, claim.target, None)?;
         loader.source += 1;
     }
+
     report.catalog.warnings.append(&mut loader.reader.warnings);
     Ok(loader.stacks)
 }
 
+/// Evaluates, translates and checks the stacks' resources. `report` has the warnings so far.
 fn translate_stacks(
     stacks: &[Stack],
     overrides: &Overrides<'_>,
-    home: &Region,
+    default_region: &Region,
     mut report: Report,
 ) -> Result<Translation> {
     let evaluator = Evaluator::new(stacks, overrides);
     let resources = evaluate_resources(&evaluator, &mut report)?;
     let keys = keys::translate(&resources, &mut report)?;
     let identities = identities::translate(&resources, &mut report)?;
-    policy_checks::check(&resources, &check_identities(home, &identities)?, &mut report);
-    // These steps ignore values that cannot be evaluated, so each gets its own budget.
+
+    let state = state_with_identities(default_region, &identities)?;
+    policy_checks::check(&resources, &state, &mut report);
+
+    // These steps ignore values that cannot be evaluated, so each gets an evaluator with a new size budget.
     dependencies::check(&Evaluator::new(stacks, overrides), &mut report)?;
     list_stacks(&Evaluator::new(stacks, overrides), &mut report);
+
     let contents = StackContents {
         identities,
         final_settings: keys.final_settings,
-        report: report.render(stacks),
+        summary: report.render(stacks),
         catalog: report.catalog,
         installed: Default::default(),
     };
@@ -205,6 +241,7 @@ fn list_stacks<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
             Some((parent, _)) => report.catalog.stacks[*parent].root.clone(),
             None => (target.name.clone(), target.region.clone(), target.account),
         };
+
         report.catalog.stacks.push(LoadedStack {
             root,
             name: target.name.clone(),
@@ -217,7 +254,7 @@ fn list_stacks<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
     }
 }
 
-/// The IAM resource types that give and take no permissions in a test.
+/// The IAM resource types that neither allow nor deny anything in a test.
 const SKIPPED_IAM_TYPES: &str =
     "AccessKey InstanceProfile OIDCProvider SAMLProvider ServerCertificate ServiceLinkedRole VirtualMFADevice";
 
@@ -240,6 +277,7 @@ fn evaluate_resources<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> 
         for (name, _) in scope.stack.template.entries_of("Parameters")? {
             scope.supplied(name);
         }
+
         for resource in scope.stack.resources.values().filter(|resource| resource.child.is_none()) {
             let kind = &resource.kind;
             match properties_of(kind) {
@@ -247,14 +285,14 @@ fn evaluate_resources<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> 
                     return Err(resource.node.at.problem(format!("{kind} is not a resource type that Keyrum knows")));
                 }
                 None if is_listed(UNCHECKED_TYPES, kind) => {
-                    report.skip(resource, &format!("{kind}; WARNING: it could deny what Keyrum allows"));
+                    report.note_skipped(resource, &format!("{kind}; WARNING: it could deny what Keyrum allows"));
                     if scope.is_deployed(&resource.node).unwrap_or(true) {
                         let text = format!("{} ({kind}) is not loaded", resource.id);
                         report.catalog.unchecked.push((resource.node.at.clone(), text));
                     }
                 }
-                None => report.skip(resource, kind),
-                Some(_) if !scope.is_deployed(&resource.node)? => report.skip(resource, "the condition is false"),
+                None => report.note_skipped(resource, kind),
+                Some(_) if !scope.is_deployed(&resource.node)? => report.note_skipped(resource, "the condition is false"),
                 Some(_) => evaluated.extend(evaluate_resource(scope, resource, report)?),
             }
         }
@@ -262,7 +300,8 @@ fn evaluate_resources<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> 
     Ok(evaluated)
 }
 
-/// Evaluates a resource of a type that Keyrum loads. Returns `None` for a role that SAM does not generate after all.
+/// Evaluates a resource of a type that Keyrum loads. Returns `None` for the role of a SAM function or state machine
+/// that turns out to name its own `Role`.
 fn evaluate_resource<'a>(
     scope: Scope<'a>,
     resource: &'a Resource,
@@ -275,13 +314,14 @@ fn evaluate_resource<'a>(
     properties_of(&resource.kind).map(|known| Evaluated::new(scope, resource, known)).transpose()
 }
 
-/// As a dry run, creates the identities in an empty state.
-fn check_identities(region: &Region, identities: &[(Position, Identity)]) -> Result<State> {
+/// As a dry run, creates the identities in an empty state, and returns that state. Fails if one is rejected.
+fn state_with_identities(region: &Region, identities: &[(Position, Identity)]) -> Result<State> {
     let mut state = State::new(region.clone());
     let mut apply = |command| apply_command(&mut state, None, UnixMillis(0), &command);
     let level = FEATURE_LEVEL_SUPPORTED;
     apply(Command::RaiseFeatureLevel(command::RaiseFeatureLevel { level }))
         .expect("a new Region accepts the latest feature level");
+
     for (at, identity) in identities {
         let change = command::ChangeIdentities { based_on: Vec::new(), delete: None, put: Some(identity.clone()) };
         apply(Command::ChangeIdentities(change)).map_err(|refusal| at.problem(refusal.to_string()))?;

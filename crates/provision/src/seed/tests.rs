@@ -1,4 +1,4 @@
-//! Tests the parsing and validation of seed files, without a cluster.
+//! Tests the parsing and validation of seed files in the formats of Keyrum and local-kms, without a cluster.
 
 use super::*;
 
@@ -30,6 +30,7 @@ fn parse_and_summarize(text: &str) -> Result<Vec<String>, String> {
         account: "000000000000".parse().unwrap(),
         parameters: &[],
     };
+
     let summarize = |key: &SeedFileKey| {
         let (seed, region) = (&key.seed, &key.seed.region);
         let mut text = format!(
@@ -55,6 +56,7 @@ fn parse_and_summarize(text: &str) -> Result<Vec<String>, String> {
         }
         text
     };
+
     match parse(Path::new("seed.yaml"), text, &defaults, &mut Vec::new()) {
         Ok(ref keys) if let Some((key, problem)) = first_rejected(keys) => Err(format!("{}: {problem}", key.line)),
         Ok(keys) => Ok(keys.iter().map(summarize).collect()),
@@ -91,6 +93,7 @@ keys:
         one = "1234567890".repeat(6) + "1234",
         two = "CQ".repeat(21) + "A=",
     );
+
     assert_eq!(
         parse_and_summarize(&text).unwrap(),
         [
@@ -119,6 +122,7 @@ fn replicas_have_their_own_settings() {
         let expected = format!("1 versions alias/a +eu-west-1 {expected}");
         assert!(summary[0].ends_with(&expected), "{summary:?}");
     }
+
     for (replica, expected) in [
         ("{region: eu-west-1, alias: a}", "5: unknown field `alias`"),
         ("eu-west-1, {region: eu-west-1}", "names eu-west-1 twice"),
@@ -187,6 +191,7 @@ Aliases:
 ",
         indented(10, pem)
     );
+
     assert_eq!(
         parse_and_summarize(&grouped).unwrap(),
         [
@@ -200,6 +205,7 @@ Aliases:
             ),
         ]
     );
+
     let legacy = format!(
         "Keys:\n  - Metadata:\n      KeyId: {AES}\n    BackingKeys:\n      - {hex}\n\nAliases:\n  - AliasName: alias/x\n    TargetKeyId: {AES}\n"
     );
@@ -207,6 +213,7 @@ Aliases:
         "Version: 2\nKeys:\n  - KeyId: {ECC}\n    Metadata:\n      KeySpec: ECC_NIST_P256\n      KeyUsage: KEY_AGREEMENT\n    Material:\n      PrivateKeyPem: |\n{}",
         indented(8, pem)
     );
+
     assert_eq!(
         parse_and_summarize(&legacy).unwrap(),
         [format!("2: us-east-1 000000000000 {AES} SYMMETRIC_DEFAULT ENCRYPT_DECRYPT AWS_KMS 1 versions alias/x")]
@@ -222,11 +229,13 @@ Aliases:
 fn empty_fields_count_as_absent() {
     let keyrum_format = format!("keys:\n  - id: {AES}\n    description:\n    tags:\n    aliases:\n    material:\n");
     assert!(parse_and_summarize(&keyrum_format).unwrap()[0].contains("AWS_KMS 0 versions"));
+
     let hex = "01".repeat(32);
     let local_kms_format = format!(
         "Keys:\n  Symmetric:\n    Hmac:\n    Aes:\n      - Metadata:\n          KeyId: {AES}\n        BackingKeys: [{hex}]\n  Asymmetric:\nAliases:\n"
     );
     assert!(parse_and_summarize(&local_kms_format).unwrap()[0].contains("AWS_KMS 1 versions"));
+
     // YAML's folded style joins the lines of the PEM text into one.
     let folded = format!(
         "keys:\n  - id: {ECC}\n    spec: ECC_NIST_P256\n    usage: SIGN_VERIFY\n    material:\n      - pem: >\n{}",

@@ -1,7 +1,9 @@
 //! Parses the YAML of a seed file, with a limit on the size to which its anchors expand.
 //!
-//! Any number of keys may share an anchor. Only the expanded document is limited, in proportion to the file's size, so
-//! that a small file whose anchors grow exponentially fails quickly.
+//! The formats of Keyrum and local-kms are read with [`parse_yaml`], whereas templates have their own parser. An
+//! *anchor* (`&name`) labels a value, which `*name` repeats. Any number of keys may share one. Only the expanded
+//! document is limited, in proportion to the file's size, so that a small file whose anchors grow exponentially fails
+//! quickly.
 
 use keyrum_node::parse_errors;
 use serde::de::DeserializeOwned;
@@ -37,14 +39,17 @@ pub(super) fn parse_yaml<T: DeserializeOwned>(text: &str) -> Result<T, LineError
 fn options(file_bytes: usize) -> Options {
     let values = VALUES_BASE + VALUES_PER_BYTE * file_bytes;
     let text_bytes = TEXT_BYTES_BASE + TEXT_BYTES_PER_BYTE * file_bytes;
+
     let mut options = serde_saphyr::options! {};
     options.with_snippet = false;
     // Hexadecimal key material such as `12e345...` looks like a number that overflows.
     options.non_finite_float_policy = NonFiniteFloatPolicy::AsString;
     options.alias_limits.max_total_replayed_events = usize::MAX;
+
     if let Some(budget) = &mut options.budget {
         // These limits count every use of an anchor. A list or a mapping is one value, but two events.
-        (budget.max_nodes, budget.max_recorded_anchor_events) = (values, 2 * values);
+        budget.max_nodes = values;
+        budget.max_recorded_anchor_events = 2 * values;
         budget.max_total_scalar_bytes = text_bytes;
         budget.max_recorded_anchor_bytes = text_bytes;
         // The limits above make the others redundant.

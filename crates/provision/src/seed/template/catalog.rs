@@ -1,4 +1,8 @@
-//! What the loaded templates define, and where: stacks, outputs, logical IDs and the lines of policy statements.
+//! Describes what the loaded templates define, and where: stacks, outputs, logical IDs and the lines of policies.
+//!
+//! A *logical ID* is a resource's name in its template. The translation fills in the [`Catalog`], and `install`
+//! compares the cluster with it. The ready file lists its stacks, and `keyrum failover` uses it to give the template
+//! line of each finding.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -44,7 +48,7 @@ pub struct LoadedStack {
 }
 
 impl LoadedStack {
-    /// Returns what the stack's generated IDs and names follow from.
+    /// Returns the stack's name, account and Region, from which its generated IDs and names follow.
     pub(super) fn target(&self) -> Target {
         Target { name: self.name.clone(), account: self.account, region: self.region.clone(), tags: BTreeMap::new() }
     }
@@ -52,7 +56,7 @@ impl LoadedStack {
     /// Returns the stack's entry in the ready file.
     pub fn to_json(&self) -> Value {
         let resources = self.resources.iter().map(|(logical_id, LoadedResource { kind, arn, .. })| {
-            // The ID is the value of `Ref`.
+            // The ID is the value of `Ref`: `alias/NAME`, a policy's ARN, or else the key ID or name.
             let id = match kind.as_str() {
                 "AWS::KMS::Alias" => keyrum_types::resource_of(arn),
                 "AWS::IAM::ManagedPolicy" => Some(arn.as_str()),
@@ -60,6 +64,7 @@ impl LoadedStack {
             };
             (logical_id.clone(), json!({ "type": kind, "id": id, "arn": arn }))
         });
+
         json!({
             "name": self.name,
             "region": self.region,

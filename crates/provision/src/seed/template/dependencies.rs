@@ -1,15 +1,19 @@
-//! Warns about dependencies that CloudFormation would reject: cycles, unknown resources, repeated exports, and parameters
-//! that do not fit a nested stack.
+//! Warns about dependencies that CloudFormation would reject: cycles, unknown resources, repeated exports, and
+//! parameters that do not fit a nested stack.
 //!
-//! Keyrum computes IDs before it creates anything, so it can load a key and a role that name each other. AWS cannot.
+//! For example, a key policy may name a role whose own policy names the key. Keyrum computes IDs before it creates
+//! anything, so it loads both. AWS cannot create either one first, so the warning shows `Key -> Role -> Key`.
+//! `template` calls [`check`] after the translation. Values that cannot be evaluated are ignored here.
 
 use std::collections::{BTreeMap, BTreeSet};
+
+use keyrum_types::{AccountId, Region};
 
 use super::functions::{Evaluator, Scope};
 use super::node::{Node, Result, is_listed};
 use super::report::Report;
 use super::resource::check_declaration;
-use super::stacks::Resource;
+use super::stacks::{Resource, Stack};
 
 /// The properties that SAM moves to the role that it generates.
 const ROLE_PROPERTIES: &str = "AssumeRolePolicyDocument PermissionsBoundary Policies RolePath";
@@ -17,91 +21,124 @@ const ROLE_PROPERTIES: &str = "AssumeRolePolicyDocument PermissionsBoundary Poli
 const DETACHED_PROPERTIES: &str =
     "AutoPublishAlias DeploymentPreference EventInvokeConfig Events FunctionUrlConfig ProvisionedConcurrencyConfig";
 
+/// The resources or stacks that each resource or stack depends on.
 type Graph<T> = BTreeMap<T, BTreeSet<T>>;
 
-/// The logical IDs, parameters and exports that a resource refers to.
+/// The indexes of the stacks that have an export, by their account and Region and the export's name.
+type Exporters<'a> = BTreeMap<((AccountId, &'a Region), String), Vec<usize>>;
+
+/// The names that a resource refers to.
 #[derive(Default)]
 struct References<'a> {
+    /// The logical IDs and parameters of its own stack.
     names: BTreeSet<&'a str>,
+    /// The exports of other stacks.
     imports: BTreeSet<String>,
 }
 
-/// Checks the dependencies within and between the stacks. Fails if an import would depend on the order of the seed files.
+/// Checks the dependencies within and between the stacks. Fails if an import depends on the order of the seed files.
 pub(super) fn check<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> Result<()> {
-    let (stacks, mut exporters) = (evaluator.stacks, BTreeMap::<_, Vec<usize>>::new());
-    for (index, scope) in evaluator.scopes().enumerate() {
-        for (_, output) in scope.stack.template.entries_of("Outputs").into_iter().flatten() {
-            if let Some(Ok(name)) = output.find(&["Export", "Name"]).map(|name| scope.text(name))
-                && scope.is_deployed(output).unwrap_or(false)
-            {
-                let earlier = exporters.entry((scope.stack.target.place(), name.clone())).or_default();
-                if let Some(&other) = earlier.first() {
-                    let other = &stacks[other].target.name;
-                    report.warn(&output.at, format!("CloudFormation would reject the export {name}, which the stack {other} already has; rename one"));
-                }
-                earlier.push(index);
-            }
-        }
-    }
+    let stacks = evaluator.stacks;
+    let exporters = find_exporters(evaluator, report);
+
+    // Check each stack, and link it to the stacks whose exports it imports.
     let mut graph = Graph::new();
     for (index, scope) in evaluator.scopes().enumerate() {
         // A stack's exports exist only once its nested stacks are complete.
         if let Some((parent, _)) = scope.stack.parent {
             graph.entry(parent).or_default().insert(index);
         }
-        for name in check_stack(scope, report) {
+
+        let imports = check_stack(scope, report);
+        for name in imports {
             let Some(found) = exporters.get(&(scope.stack.target.place(), name.clone())) else {
                 continue;
             };
             let first = &stacks[found[0]];
-            if let Some(&other) = found.iter().find(|&&other| stacks[other].source != first.source)
+            let in_other_file = found.iter().map(|&other| &stacks[other]).find(|other| other.source != first.source);
+            if let Some(other) = in_other_file
                 && scope.supplied(&name).is_none()
             {
                 return Err(scope.stack.template.at.problem(format!(
                     "the import {name} is ambiguous, because the stacks {} and {} both export it; rename one export",
-                    first.target.name, stacks[other].target.name
+                    first.target.name, other.target.name
                 )));
             }
             graph.entry(index).or_default().insert(found[0]);
         }
     }
+
     for cycle in cycles(&graph) {
         let names = Vec::from_iter(cycle.iter().map(|&index| stacks[index].target.name.as_str())).join(" -> ");
-        report.warn(&stacks[cycle[0]].template.at, format!(
+        let warning = format!(
             "CloudFormation could not create these stacks, whose imports form a circular dependency: {names}; remove one import"
-        ));
+        );
+        report.warn(&stacks[cycle[0]].template.at, warning);
     }
     Ok(())
 }
 
+/// Returns the stacks that have each export, and warns about an export that is repeated.
+fn find_exporters<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> Exporters<'a> {
+    let mut exporters = Exporters::new();
+    for (index, scope) in evaluator.scopes().enumerate() {
+        for (_, output) in scope.stack.template.entries_of("Outputs").into_iter().flatten() {
+            if let Some(name) = output.find(&["Export", "Name"])
+                && let Ok(name) = scope.text(name)
+                && scope.is_deployed(output).unwrap_or(false)
+            {
+                let earlier = exporters.entry((scope.stack.target.place(), name.clone())).or_default();
+                if let Some(&other) = earlier.first() {
+                    let other = &evaluator.stacks[other].target.name;
+                    let warning = format!(
+                        "CloudFormation would reject the export {name}, which the stack {other} already has; rename one"
+                    );
+                    report.warn(&output.at, warning);
+                }
+                earlier.push(index);
+            }
+        }
+    }
+    exporters
+}
+
 /// Checks the dependencies between a stack's resources, and returns the names that they import.
 fn check_stack(scope: Scope<'_>, report: &mut Report) -> BTreeSet<String> {
-    let (resources, template) = (&scope.stack.resources, &scope.stack.template);
-    let (mut graph, mut imports) = (Graph::new(), BTreeSet::new());
+    let Stack { resources, template, .. } = scope.stack;
+    // A transform generates further resources, so any name may be defined.
+    let has_transform = template.find(&["Transform"]).is_some();
+    let is_defined = |name: &str| {
+        name.starts_with("AWS::") || resources.contains_key(name) || template.find(&["Parameters", name]).is_some()
+    };
+
+    let mut graph = Graph::new();
+    let mut imports = BTreeSet::new();
     for (id, resource) in resources {
         if !scope.is_deployed(&resource.node).unwrap_or(false) {
             continue;
         }
         check_declaration(scope, resource, report);
         check_nested_parameters(scope, resource, report);
+
         let references = References::of(scope, resource);
-        // A transform generates further resources.
-        for name in references.names.iter().filter(|_| template.find(&["Transform"]).is_none()) {
-            if !name.starts_with("AWS::")
-                && !resources.contains_key(*name)
-                && template.find(&["Parameters", name]).is_none()
-            {
-                report.warn(&resource.node.at, format!("CloudFormation would reject {id}, because the template does not define {name}; correct the name"));
+        for name in &references.names {
+            if !has_transform && !is_defined(name) {
+                let warning = format!(
+                    "CloudFormation would reject {id}, because the template does not define {name}; correct the name"
+                );
+                report.warn(&resource.node.at, warning);
             }
         }
         graph.insert(id.as_str(), references.names);
         imports.extend(references.imports);
     }
+
     for cycle in cycles(&graph) {
-        report.warn(&resources[cycle[0]].node.at, format!(
+        let warning = format!(
             "CloudFormation would reject the circular dependency {}; remove one reference, or move a role's policy to an AWS::IAM::Policy",
             cycle.join(" -> ")
-        ));
+        );
+        report.warn(&resources[cycle[0]].node.at, warning);
     }
     imports
 }
@@ -111,7 +148,9 @@ fn check_nested_parameters(scope: Scope<'_>, resource: &Resource, report: &mut R
     let Some(child) = resource.child else {
         return;
     };
-    let (id, template) = (&resource.id, &scope.evaluator.stacks[child].template);
+    let id = &resource.id;
+    let template = &scope.evaluator.stacks[child].template;
+
     // A value that is only `AWS::NoValue` is not passed.
     let Ok(passed) = scope.property(resource, "Parameters") else {
         return;
@@ -120,51 +159,70 @@ fn check_nested_parameters(scope: Scope<'_>, resource: &Resource, report: &mut R
     let Ok(values) = passed.map() else {
         return;
     };
+
     for name in values.keys() {
         if template.find(&["Parameters", name]).is_none() {
-            report.warn(
-                &passed.at,
-                format!(
-                    "CloudFormation would reject {id}, because its template has no parameter {name}; correct the name"
-                ),
+            let warning = format!(
+                "CloudFormation would reject {id}, because its template has no parameter {name}; correct the name"
             );
+            report.warn(&passed.at, warning);
         }
     }
+
     for (name, definition) in template.entries_of("Parameters").into_iter().flatten() {
         if definition.find(&["Default"]).is_none() && !values.contains_key(name) {
-            report.warn(&passed.at, format!("CloudFormation would reject {id}, because its parameter {name} has no value; pass one in `Parameters`"));
+            let warning = format!(
+                "CloudFormation would reject {id}, because its parameter {name} has no value; pass one in `Parameters`"
+            );
+            report.warn(&passed.at, warning);
         }
     }
 }
 
+/// Returns whether a property stays with this resource once SAM has split a definition into several resources. A
+/// generated role shares the definition of its function or state machine.
+fn keeps_property(resource: &Resource, name: &str) -> bool {
+    if resource.sam_owner.is_some() {
+        return is_listed(ROLE_PROPERTIES, name);
+    }
+    match resource.kind.strip_prefix("AWS::Serverless::") {
+        None | Some("Application" | "SimpleTable") => true,
+        Some("Function" | "StateMachine") => !is_listed(ROLE_PROPERTIES, name) && !is_listed(DETACHED_PROPERTIES, name),
+        // Keyrum does not know how SAM splits its other types.
+        Some(_) => false,
+    }
+}
+
 impl<'a> References<'a> {
+    /// Collects the names in a resource's `DependsOn` and properties.
     fn of(scope: Scope<'a>, resource: &'a Resource) -> Self {
         let mut references = Self::default();
-        let explicit = resource.node.find(&["DependsOn"]).map_or(&[][..], Node::one_or_many);
         if resource.sam_owner.is_none() {
+            let explicit = resource.node.one_or_many_of("DependsOn");
             references.names.extend(explicit.iter().filter_map(|name| name.text().ok()));
         }
-        let role = scope.stack.resources.get(&format!("{}Role", resource.id));
-        let role = role.filter(|role| role.sam_owner.is_some() && role.node.find(&["Properties", "Role"]).is_none());
-        references.names.extend(role.map(|role| role.id.as_str()));
+
+        // A function or state machine depends on the role that SAM generates for it.
+        if let Some(role) = scope.stack.resources.get(&format!("{}Role", resource.id))
+            && role.sam_owner.is_some()
+            && role.node.find(&["Properties", "Role"]).is_none()
+        {
+            references.names.insert(role.id.as_str());
+        }
+
         for (name, value) in resource.node.entries_of("Properties").into_iter().flatten() {
-            let is_own = match resource.kind.strip_prefix("AWS::Serverless::") {
-                Some("Function" | "StateMachine") => {
-                    !is_listed(ROLE_PROPERTIES, name) && !is_listed(DETACHED_PROPERTIES, name)
-                }
-                Some(kind) => is_listed("Application SimpleTable", kind),
-                None => resource.sam_owner.is_none() || is_listed(ROLE_PROPERTIES, name),
-            };
-            if is_own {
+            if keeps_property(resource, name) {
                 references.add(scope, value);
             }
         }
         references
     }
 
+    /// Adds the names that the functions in a value refer to, at any depth.
     fn add(&mut self, scope: Scope<'a>, node: &'a Node) {
         let logical_id = |name: &'a str| name.trim().split('.').next();
         let function = node.map().ok().filter(|fields| fields.len() == 1).and_then(|fields| fields.first_key_value());
+
         match function.map(|(name, argument)| (name.as_str(), argument.one_or_many())) {
             Some(("Ref" | "Fn::GetAtt", [name, ..])) => self.names.extend(name.text().ok().and_then(logical_id)),
             Some(("Fn::ImportValue", [name])) => self.imports.extend(scope.text(name).ok()),
@@ -177,6 +235,7 @@ impl<'a> References<'a> {
                     }
                 }
             }
+            // Only the branch that the condition selects counts.
             Some(("Fn::If", [condition, then, otherwise])) => {
                 if let Ok(is_true) = scope.condition(condition) {
                     self.add(scope, if is_true { then } else { otherwise });
@@ -185,6 +244,7 @@ impl<'a> References<'a> {
             }
             _ => {}
         }
+
         node.children().for_each(|child| self.add(scope, child));
     }
 }
@@ -193,17 +253,21 @@ impl<'a> References<'a> {
 fn cycles<T: Ord + Copy>(graph: &Graph<T>) -> Vec<Vec<T>> {
     let mut unvisited: BTreeMap<_, _> = graph.iter().map(|(from, to)| (*from, to.iter())).collect();
     let mut found = Vec::new();
+
     // A depth-first search with an explicit path, because a chain of resources can be longer than the call stack.
-    while let Some(start) = unvisited.pop_first() {
-        let mut depths = BTreeMap::from([(start.0, 0)]);
-        let mut path = vec![start];
+    while let Some((start, edges)) = unvisited.pop_first() {
+        // Each vertex of the path has the edges that are still to be followed. `depths` has its index in the path.
+        let mut path = vec![(start, edges)];
+        let mut depths = BTreeMap::from([(start, 0)]);
         while let Some((vertex, edges)) = path.last_mut() {
             let Some(next) = edges.next() else {
                 depths.remove(&*vertex);
                 path.pop();
                 continue;
             };
+
             if let Some(&depth) = depths.get(next) {
+                // The edge leads back into the path. Cut the cycle off, so that no other one shares its vertices.
                 let cycle = Vec::from_iter(path.drain(depth..).map(|(vertex, _)| vertex).chain([*next]));
                 for vertex in &cycle {
                     depths.remove(vertex);

@@ -1,7 +1,11 @@
 //! Derives the names, IDs and ARNs of common resources that Keyrum skips, from the table in `derived_values.txt`.
 //!
-//! A resource that the template names has the ARN that it would have on AWS. The parts that AWS generates are hashes, so
-//! they are the same at every start. Source: AWS CloudFormation Template Reference, "Return values" of each type.
+//! Keyrum creates no queue, but a key policy may name one with `!GetAtt Queue.Arn`. `references` then looks here. The
+//! table's row for `SQS::Queue` says that the property `QueueName` names a queue, and gives the *pattern*
+//! `Arn={arn:sqs}{name}`. With `QueueName: jobs`, that yields an ARN such as `arn:aws:sqs:us-east-1:111122223333:jobs`.
+//!
+//! A resource that the template names has the ARN that it would have on AWS. The parts that AWS generates are hashes,
+//! so they are the same at every start. Source: AWS CloudFormation Template Reference, "Return values" of each type.
 //!
 //! | Variable in a pattern | Value |
 //! |---|---|
@@ -26,9 +30,13 @@ fn lookup(kind: &str, attribute: &str) -> Option<(&'static str, &'static str)> {
     let kind = kind.strip_prefix("AWS::")?;
     let row = TABLE.lines().find_map(|line| line.strip_prefix(kind)?.strip_prefix(' '))?;
     let (name_property, columns) = row.split_once(' ')?;
+
+    // Each column is `ATTRIBUTE,ATTRIBUTE=PATTERN`.
     let attribute = if attribute.is_empty() { "Ref" } else { attribute };
-    let mut columns = columns.split(' ').filter_map(|column| column.split_once('='));
-    let (_, pattern) = columns.find(|(names, _)| names.split(',').any(|name| name == attribute))?;
+    let (_, pattern) = columns
+        .split(' ')
+        .filter_map(|column| column.split_once('='))
+        .find(|(names, _)| names.split(',').any(|name| name == attribute))?;
     Some((name_property, pattern))
 }
 
@@ -37,17 +45,22 @@ fn last_part(text: &str) -> String {
     text.rsplit(':').next().unwrap_or(text).to_owned()
 }
 
-/// Returns an attribute of a resource, or its `Ref` if `attribute` is empty, if the table has it. `property` evaluates a
-/// property of the resource.
+/// Returns an attribute of a resource, or its `Ref` if `attribute` is empty. Returns `None` if it cannot be derived.
+/// `property` evaluates a property of the resource.
 pub(super) fn derive(
     target: &Target,
     resource: &Resource,
     attribute: &str,
     property: impl Fn(&str) -> Result<Option<String>>,
 ) -> Result<Option<String>> {
-    let Some((name_property, mut rest)) = lookup(&resource.kind, attribute) else {
+    let Some((name_property, pattern)) = lookup(&resource.kind, attribute) else {
         return Ok(None);
     };
+
+    let region = &target.region;
+    let account = target.account;
+    let hash = target.hash(&resource.id);
+    // The name is evaluated only if the pattern has it, because it may need a missing value.
     let name = || -> Result<String> {
         if let Some(name) = property(name_property)?.filter(|name| !name.is_empty()) {
             return Ok(name);
@@ -55,12 +68,14 @@ pub(super) fn derive(
         let is_fifo = property("FifoQueue")?.or(property("FifoTopic")?).as_deref() == Some("true");
         Ok(target.generated_name(&resource.id) + if is_fifo { ".fifo" } else { "" })
     };
-    let (region, account, hash) = (&target.region, target.account, target.hash(&resource.id));
     let hex = |digits: &str| {
         let digits: usize = digits.parse().expect("the table gives a number of digits");
         format!("{hash:032x}")[..digits].to_owned()
     };
+
+    // Replace each `{VARIABLE}` of the pattern.
     let mut text = String::new();
+    let mut rest = pattern;
     while let Some((before, after)) = rest.split_once('{')
         && let Some((variable, after)) = after.split_once('}')
     {

@@ -1,4 +1,12 @@
-//! Parses a template in YAML or JSON. A short form such as `!Ref X` becomes its long form, `{Ref: X}`.
+//! Parses a template in YAML or JSON into a tree of [`Node`]s, each with its line.
+//!
+//! A short form becomes its long form: `!Ref Key` becomes `{Ref: Key}`, and `!GetAtt Key.Arn` becomes
+//! `{"Fn::GetAtt": "Key.Arn"}`. Nothing is evaluated yet. `stacks` parses every template and manifest with a
+//! [`Reader`], and `sources` asks [`is_template`] which format a seed file has.
+//!
+//! The YAML parser, which also reads JSON, yields *events*, such as "a mapping starts", "a scalar" and "the mapping
+//! ends". An *anchor* (`&name`) labels a value, which `*name` repeats. That lets a small file expand enormously, so
+//! sizes are limited. An *irregular form* is invalid YAML that AWS's tools accept, and which `repairs` corrects.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -19,7 +27,10 @@ const FILE_BYTES_MAX: usize = 16 << 20;
 const DEPTH_MAX: usize = 64;
 /// The size to which a file's anchors may expand. A value counts as its text plus [`VALUE_BYTES`].
 const EXPANDED_BYTES_MAX: usize = 64 << 20;
+/// The size that is counted for each value, in addition to its text.
 pub(super) const VALUE_BYTES: usize = 64;
+/// The number of events in one file.
+const EVENTS_MAX: usize = EXPANDED_BYTES_MAX / VALUE_BYTES;
 /// The memory of a mapping's smallest allocation, beyond its values.
 const MAPPING_BYTES: usize = 1024;
 /// The memory that all files may take together.
@@ -30,9 +41,10 @@ const REPARSE_WEIGHT: usize = 8;
 /// The number of irregular forms that are repaired in one file. Each repair parses the file again.
 const REPAIRS_MAX: usize = 250;
 
-/// Parses the files of one load, which share a budget.
+/// Parses all files of one start, which share [`MEMORY_BYTES_MAX`].
 #[derive(Default)]
 pub(super) struct Reader {
+    /// The memory that the files have taken so far.
     bytes: usize,
     /// The irregular forms that were accepted.
     pub(super) warnings: Vec<(Position, String)>,
@@ -44,14 +56,19 @@ pub(in crate::seed) fn is_template(text: &str) -> bool {
     if !MARKERS.iter().any(|marker| text.contains(marker)) {
         return false;
     }
-    let (mut depth, mut is_name, mut has_marker) = (0, false, text.contains("AWS::"));
+
+    let mut has_marker = text.contains("AWS::");
+    let mut depth = 0;
+    let mut is_name = false;
     for (event, _) in Parser::new_from_str(text).map_while(|event| event.ok()) {
         // The names and values of the top-level mapping alternate.
-        is_name ^= depth == 1 && event.is_node();
+        if depth == 1 && event.is_node() {
+            is_name = !is_name;
+        }
         match event {
             Event::MappingStart(..) | Event::SequenceStart(..) => depth += 1,
             Event::MappingEnd | Event::SequenceEnd => depth -= 1,
-            // A local-kms file may have any other fields, and a description any text.
+            // `keys` or `Keys` marks the other formats, whose files may contain a marker in any field or description.
             Event::Scalar(name, ..) if depth == 1 && is_name && name.eq_ignore_ascii_case("keys") => {
                 return false;
             }
@@ -62,17 +79,20 @@ pub(in crate::seed) fn is_template(text: &str) -> bool {
     has_marker
 }
 
-/// Reads a file that is named at `named_at`.
+/// Returns the text of a file. `named_at` is the line that refers to the file, for the error if it is unreadable.
 pub(super) fn read(file: &Path, named_at: &Position) -> Result<String> {
     let mut bytes = Vec::new();
     let limit = FILE_BYTES_MAX as u64 + 1;
-    let read = std::fs::File::open(file).and_then(|opened| opened.take(limit).read_to_end(&mut bytes));
-    read.map_err(|cause| named_at.problem(format!("cannot read {} ({cause})", file.display())))?;
+    std::fs::File::open(file)
+        .and_then(|opened| opened.take(limit).read_to_end(&mut bytes))
+        .map_err(|cause| named_at.problem(format!("cannot read {} ({cause})", file.display())))?;
     check_size(file, bytes.len())?;
+
     let text = text::decode(&bytes).map_err(|error| position(file, error.line).problem(error.problem))?;
     Ok(text.to_string())
 }
 
+/// Returns the position of a line in a file.
 pub(in crate::seed) fn position(file: &Path, line: usize) -> Position {
     Position { file: file.into(), line: line as u64 }
 }
@@ -84,7 +104,7 @@ fn check_size(file: &Path, bytes: usize) -> Result<()> {
     Ok(())
 }
 
-/// Parses JSON that is a template's text value or an override. An error has the position `at`.
+/// Parses JSON that is given as text, in a template or in `--seed-parameter`. An error has the position `at`.
 pub(super) fn parse_value(text: &str, at: &Position) -> Result<Node> {
     let mut reader = Reader::default();
     let node = reader.parse_leniently(&at.file, text).map_err(|problem| at.problem(problem.text))?;
@@ -103,7 +123,7 @@ fn events<'t>(text: &'t str, start: &Position) -> Result<Vec<(Event<'t>, Positio
         if event.is_node() || matches!(event, Event::MappingEnd | Event::SequenceEnd) {
             events.push((event, Position { line: span.start.line() as u64, ..start.clone() }));
         }
-        if events.len() > EXPANDED_BYTES_MAX / VALUE_BYTES {
+        if events.len() > EVENTS_MAX {
             break;
         }
     }
@@ -111,6 +131,7 @@ fn events<'t>(text: &'t str, start: &Position) -> Result<Vec<(Event<'t>, Positio
 }
 
 impl Reader {
+    /// Counts `bytes` toward [`MEMORY_BYTES_MAX`].
     fn charge(&mut self, at: &Position, bytes: usize) -> Result<()> {
         self.bytes += bytes;
         if self.bytes > MEMORY_BYTES_MAX {
@@ -119,6 +140,7 @@ impl Reader {
         Ok(())
     }
 
+    /// Parses a file. Also warns about a character that YAML misreads, such as a curly quote.
     pub(super) fn parse(&mut self, file: &Path, text: &str) -> Result<Node> {
         let document = self.parse_leniently(file, text)?;
         if let Some((line, cause)) = misread_line(text) {
@@ -127,10 +149,13 @@ impl Reader {
         Ok(document)
     }
 
+    /// Parses a text, and repairs its irregular forms one at a time, each with a warning.
     fn parse_leniently(&mut self, file: &Path, text: &str) -> Result<Node> {
+        let start = position(file, 1);
         check_size(file, text.len())?;
-        let (start, mut text) = (position(file, 1), Cow::Borrowed(text));
         self.charge(&start, text.len())?;
+
+        let mut text = Cow::Borrowed(text);
         let warnings_max = self.warnings.len() + REPAIRS_MAX;
         loop {
             let error = match events(&text, &start) {
@@ -139,28 +164,34 @@ impl Reader {
             };
             let line = error.marker().line();
             let at = position(file, line);
-            let repaired = repairs::repair(&text, &error, FILE_BYTES_MAX);
-            let repaired = repaired.filter(|(text, _)| {
-                self.warnings.len() < warnings_max && self.charge(&at, text.len() * REPARSE_WEIGHT).is_ok()
-            });
-            let invalid = || at.problem(parse_errors::simplify_message(&error.info(), &text, line));
-            let (repaired, warning) = repaired.ok_or_else(invalid)?;
-            text = Cow::Owned(repaired);
-            self.warnings.push((at, warning.to_owned()));
+
+            if let Some((repaired, warning)) = repairs::repair(&text, &error, FILE_BYTES_MAX)
+                && self.warnings.len() < warnings_max
+                && self.charge(&at, repaired.len() * REPARSE_WEIGHT).is_ok()
+            {
+                text = Cow::Owned(repaired);
+                self.warnings.push((at, warning.to_owned()));
+            } else {
+                return Err(at.problem(parse_errors::simplify_message(&error.info(), &text, line)));
+            }
         }
     }
 
+    /// Builds the tree of a file's only document.
     fn build(&mut self, events: &[(Event<'_>, Position)], start: &Position) -> Result<Node> {
-        if events.len() > EXPANDED_BYTES_MAX / VALUE_BYTES {
+        if events.len() > EVENTS_MAX {
             return Err(start.problem("the file has more than a million values"));
         }
         if events.is_empty() {
             return Err(start.problem("the file is empty"));
         }
+
         let anchors = events.iter().enumerate().filter_map(|(index, (event, _))| Some((event.anchor_id()?, index)));
         let mut builder = Builder { reader: self, events, anchors: anchors.collect(), bytes: 0 };
         let mut next = 0;
         let document = builder.build(&mut next, 0)?;
+
+        // A trailing `---` only adds an empty scalar, so scalars after the document are ignored.
         match events[next..].iter().find(|(event, _)| event.scalar().is_none()) {
             Some((_, at)) => Err(at.problem("the file has several YAML documents; remove the `---` between them")),
             None => Ok(document),
@@ -168,36 +199,49 @@ impl Reader {
     }
 }
 
+/// Turns the events of one file into a tree.
 struct Builder<'a> {
     reader: &'a mut Reader,
     events: &'a [(Event<'a>, Position)],
-    /// The index of the first event of each anchored value.
+    /// The index of the first event of each anchored value, by the anchor's ID.
     anchors: BTreeMap<usize, usize>,
+    /// The size of the values so far, which counts toward [`EXPANDED_BYTES_MAX`].
     bytes: usize,
 }
 
 impl Builder<'_> {
-    /// Builds the value that starts at the event `next`, and advances `next` past it.
-    fn build(&mut self, next: &mut usize, depth: usize) -> Result<Node> {
-        let (event, at) = &self.events[*next];
-        *next += 1;
+    /// Counts the value that starts with `event` toward the limits of this file and of all files.
+    fn charge(&mut self, event: &Event<'_>, at: &Position) -> Result<()> {
         let bytes = VALUE_BYTES + event.scalar().map_or(0, |(text, _)| text.len());
+        // A tag such as `!Ref` adds a mapping around its value.
         let mappings = usize::from(matches!(event, Event::MappingStart(..))) + usize::from(event.tag().is_some());
         self.reader.charge(at, bytes + mappings * MAPPING_BYTES)?;
+
         self.bytes += bytes;
         if self.bytes > EXPANDED_BYTES_MAX {
             return Err(at.problem(
                 "the file is too large once its YAML anchors are expanded; avoid anchors that repeat other anchors",
             ));
         }
+        Ok(())
+    }
+
+    /// Builds the value that starts at the event `next`, and advances `next` past it.
+    fn build(&mut self, next: &mut usize, depth: usize) -> Result<Node> {
+        let (event, at) = &self.events[*next];
+        *next += 1;
+        self.charge(event, at)?;
         if depth > DEPTH_MAX {
             return Err(at.problem("lists and mappings are nested too deeply"));
         }
+
         let value = match event {
+            // `*name` builds the anchored value again, from its events.
             Event::Alias(id) => {
-                let anchor = self.anchors.get(id).copied();
-                let mut anchor = anchor.ok_or_else(|| at.problem("this `*name` has no `&name` anchor before it"))?;
-                return self.build(&mut anchor, depth + 1);
+                let Some(mut anchored) = self.anchors.get(id).copied() else {
+                    return Err(at.problem("this `*name` has no `&name` anchor before it"));
+                };
+                return self.build(&mut anchored, depth + 1);
             }
             Event::Scalar(text, ScalarStyle::Plain, _, None) => match &**text {
                 "" | "~" | "null" | "Null" | "NULL" => Value::Null,
@@ -211,6 +255,8 @@ impl Builder<'_> {
             _ => Value::Map(to_map(self.build_items(next, depth)?, &mut self.reader.warnings)?),
         };
         let node = at.node(value);
+
+        // Expand a short form.
         Ok(match event.tag().filter(|tag| !tag.is_yaml_core_schema()).map(|tag| tag.suffix()) {
             None => node,
             Some(name @ ("Ref" | "Condition")) => at.map([(name, node)]),
@@ -231,10 +277,13 @@ impl Builder<'_> {
 
 /// Pairs names with values, and applies merge keys (`<<`). Each value gets the line of its name.
 fn to_map(items: Vec<Node>, warnings: &mut Vec<(Position, String)>) -> Result<Map> {
-    let (mut fields, mut merged, mut items) = (Map::new(), Map::new(), items.into_iter());
+    let mut fields = Map::new();
+    let mut merged = Map::new();
+    let mut items = items.into_iter();
     while let (Some(key), Some(field)) = (items.next(), items.next()) {
         let name = key.text()?;
         if name == "<<" {
+            // Of several merged mappings, the first takes precedence.
             for source in field.one_or_many().iter().rev() {
                 merged.extend(source.map()?.clone());
             }
@@ -246,6 +295,8 @@ fn to_map(items: Vec<Node>, warnings: &mut Vec<(Position, String)>) -> Result<Ma
             warnings.push((key.at.clone(), warning));
         }
     }
+
+    // The mapping's own fields replace the merged ones.
     merged.append(&mut fields);
     Ok(merged)
 }

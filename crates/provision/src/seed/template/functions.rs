@@ -1,7 +1,14 @@
 //! Evaluates conditions and intrinsic functions.
 //!
-//! Evaluation is lazy: only the resources that Keyrum loads are evaluated, so stacks need no order. A function that
-//! needs a missing value returns [`Value::Unknown`]. Source: AWS CloudFormation Template Reference, "Intrinsic functions".
+//! For example, [`Scope::evaluate`] turns `!Sub 'alias/${Stage}'` into `alias/dev` if the parameter `Stage` is `dev`.
+//! A [`Scope`] is the evaluator of one stack, and `references` has its methods that look up names such as `Stage`.
+//! Every module that reads a resource's properties evaluates them here.
+//!
+//! Evaluation is lazy: a value is computed when it is needed, so stacks need no order. A value is *missing* if only a
+//! deployment would know it. A function that depends on one returns [`Value::Unknown`], which lists its *needs*: the
+//! values that the user would have to supply with `--seed-parameter`.
+//!
+//! Source: AWS CloudFormation Template Reference, "Intrinsic functions".
 
 use std::cell::Cell;
 
@@ -19,6 +26,7 @@ const DEPTH_MAX: usize = 50;
 /// The size of all intermediate results together, counted as for a file's anchors.
 const RESULT_BYTES_MAX: usize = 64 << 20;
 
+/// The reason why the value of a `{{resolve:...}}` is missing.
 const DYNAMIC_REFERENCE: &str = "is a dynamic reference";
 
 /// The stacks and overrides, and the work that their evaluation has taken.
@@ -27,7 +35,9 @@ pub(super) struct Evaluator<'a> {
     pub(super) overrides: &'a Overrides<'a>,
     /// Whether the name of a Parameter Store parameter is being evaluated, which must not start another search.
     pub(super) is_searching: Cell<bool>,
+    /// The number of calls of [`Scope::evaluate`] that are in progress.
     depth: Cell<usize>,
+    /// The size of the results so far.
     bytes: Cell<usize>,
 }
 
@@ -43,14 +53,17 @@ impl<'a> Evaluator<'a> {
         Self { stacks, overrides, is_searching: Cell::new(false), depth: Cell::new(0), bytes: Cell::new(0) }
     }
 
+    /// Returns the scope of the stack with this index.
     pub(super) fn scope(&'a self, stack: usize) -> Scope<'a> {
         Scope { evaluator: self, stack: &self.stacks[stack] }
     }
 
+    /// Returns the resources of all stacks, each with its stack's scope.
     pub(super) fn resources(&'a self) -> impl Iterator<Item = (Scope<'a>, &'a Resource)> {
         self.scopes().flat_map(|scope| scope.stack.resources.values().map(move |resource| (scope, resource)))
     }
 
+    /// Returns the scope of each stack, in the order of their indexes.
     pub(super) fn scopes(&'a self) -> impl Iterator<Item = Scope<'a>> {
         (0..self.stacks.len()).map(|stack| self.scope(stack))
     }
@@ -77,13 +90,17 @@ impl Scope<'_> {
         }
         // Fail early, because some callers continue after an error.
         self.charge(&node.at, VALUE_BYTES)?;
+
         self.evaluator.depth.set(depth + 1);
         let result = self.evaluate_value(node).and_then(|result| self.resolve_dynamic_references(result));
         self.evaluator.depth.set(depth);
+
+        // A missing value becomes an error only if somebody reads the result.
         let result = match result {
             Err(problem) if problem.missing.is_some() => node.at.node(Value::Unknown(problem.into())),
             result => result?,
         };
+
         let bytes = match &result.value {
             Value::Text(text) => text.len(),
             Value::List(items) => items.len() * VALUE_BYTES,
@@ -94,6 +111,7 @@ impl Scope<'_> {
         Ok(result)
     }
 
+    /// Evaluates a value that must be a known text.
     pub(super) fn text(self, node: &Node) -> Result<String> {
         self.evaluate(node)?.text().map(str::to_owned)
     }
@@ -105,10 +123,14 @@ impl Scope<'_> {
         Ok(values.try_into().expect("each operand has a value"))
     }
 
-    /// Adds the needs of values that a missing value may select.
-    fn or_later(self, problem: Problem, choices: &[&Node]) -> Problem {
+    /// If `problem` is a missing value that selects among `choices`, adds the needs of all choices as conditional ones.
+    fn with_needs_of_choices(self, problem: Problem, choices: &[&Node]) -> Problem {
+        if problem.missing.is_none() {
+            return problem;
+        }
+
         let mut needs = Needs::default();
-        for choice in choices.iter().filter(|_| problem.missing.is_some()) {
+        for choice in choices {
             if let Ok(value) = self.evaluate(choice) {
                 add_needs(&value, &mut needs);
             }
@@ -116,6 +138,7 @@ impl Scope<'_> {
         problem.needing(needs.conditional())
     }
 
+    /// Evaluates the items of a list, the fields of a mapping, or the function that a mapping stands for.
     fn evaluate_value(self, node: &Node) -> Result<Node> {
         let value = match &node.value {
             Value::List(items) => {
@@ -124,23 +147,17 @@ impl Scope<'_> {
                 Value::List(items)
             }
             Value::Map(fields) => {
-                let is_function = |(name, argument): &(&String, &Node)| {
-                    let is_condition = *name == "Condition" && fields.len() == 1 && argument.text().is_ok();
-                    name.starts_with("Fn::") || (*name == "Ref" && fields.len() == 1) || is_condition
-                };
-                if let Some((name, argument)) = fields.iter().find(is_function) {
-                    if fields.len() > 1 {
-                        return Err(argument.at.problem(format!("Keyrum cannot evaluate {name} next to other fields")));
-                    }
+                if let Some((name, argument)) = function_call(fields)? {
                     return self.call(name, argument);
                 }
-                let evaluate = |(name, field): (&String, &Node)| {
+
+                let mut evaluated = Map::new();
+                for (name, field) in fields {
                     self.charge(&field.at, name.len())?;
-                    Ok((name.clone(), self.evaluate(field)?))
-                };
-                let mut fields = fields.iter().map(evaluate).collect::<Result<Map>>()?;
-                fields.retain(|_, field| !field.is_null());
-                Value::Map(fields)
+                    evaluated.insert(name.clone(), self.evaluate(field)?);
+                }
+                evaluated.retain(|_, field| !field.is_null());
+                Value::Map(evaluated)
             }
             value => value.clone(),
         };
@@ -151,16 +168,23 @@ impl Scope<'_> {
     fn call(self, name: &str, argument: &Node) -> Result<Node> {
         let at = &argument.at;
         let truth = |is_true: bool| at.text(is_true.to_string());
+
         match (name, argument.one_or_many()) {
+            // References
             ("Ref", [name]) => self.reference(&self.text(name)?, at),
             ("Fn::GetAtt", [name]) if name.text()?.contains('.') => self.reference(name.text()?, at),
-            ("Fn::GetAtt", [_, _, ..]) => self.reference(self.join(".", &self.evaluate(argument)?)?.text()?, at),
-            ("Fn::ImportValue", [name]) => self.import(&self.text(name).map_err(unnamed_import)?, at),
+            ("Fn::GetAtt", [_, _, ..]) => {
+                let name = self.join(".", &self.evaluate(argument)?)?;
+                self.reference(name.text()?, at)
+            }
+            ("Fn::ImportValue", [name]) => self.import(&self.text(name).map_err(with_need_for_import)?, at),
             ("Fn::GetStackOutput", [fields]) => self.stack_output(&self.evaluate(fields)?),
+
+            // Conditions
             ("Condition", [name]) => self.condition(name).map(truth),
             ("Fn::If", [name, then, otherwise]) => match self.condition(name) {
                 Ok(is_true) => self.evaluate(if is_true { then } else { otherwise }),
-                Err(problem) => Err(self.or_later(problem, &[then, otherwise])),
+                Err(problem) => Err(self.with_needs_of_choices(problem, &[then, otherwise])),
             },
             ("Fn::Equals", [one, other]) => {
                 let [one, other] = self.operands([one, other])?;
@@ -168,18 +192,22 @@ impl Scope<'_> {
             }
             ("Fn::Not", [operand]) => Ok(truth(!self.is_true(operand)?)),
             ("Fn::Or", operands) => self.any_is(true, operands).map(truth),
-            ("Fn::And", operands) => self.any_is(false, operands).map(|any| truth(!any)),
+            ("Fn::And", operands) => self.any_is(false, operands).map(|any_is_false| truth(!any_is_false)),
+
+            // Texts, lists and mappings
             ("Fn::Sub", [text]) => self.substitute(text, &Map::new()),
             ("Fn::Sub", [text, variables]) => self.substitute(text, variables.map()?),
             ("Fn::Join", [separator, items]) => self.join(&self.text(separator)?, &self.evaluate(items)?),
             ("Fn::Split", [separator, text]) => {
                 let [separator, whole] = self.operands([separator, text])?;
-                let (separator, text) = (separator.text()?, whole.text()?);
+                let separator = separator.text()?;
+                let text = whole.text()?;
                 self.charge(at, text.matches(separator).count() * VALUE_BYTES)?;
                 Ok(at.node(Value::List(text.split(separator).map(|part| whole.with_text(part)).collect())))
             }
             ("Fn::Select", [index, items]) => {
-                let [index] = self.operands([index]).map_err(|problem| self.or_later(problem, &[items]))?;
+                let [index] =
+                    self.operands([index]).map_err(|problem| self.with_needs_of_choices(problem, &[items]))?;
                 let items = self.evaluate(items)?;
                 let item = items.list()?.get(index.parse::<usize>("an index")?).cloned();
                 item.ok_or_else(|| at.problem("the index of Fn::Select is beyond its list"))
@@ -187,17 +215,18 @@ impl Scope<'_> {
             ("Fn::FindInMap", [map, first, second, options @ ..]) => {
                 let [map, first, second] = self.operands([map, first, second])?;
                 let (map, first, second) = (map.text()?, first.text()?, second.text()?);
-                let found = self.stack.template.find(&["Mappings", map, first, second]);
-                let found = found.or_else(|| options.first()?.find(&["DefaultValue"]));
-                self.evaluate(
-                    found.ok_or_else(|| {
-                        at.problem(format!("the mapping {map} has no value for {first} and {second}"))
-                    })?,
-                )
+                let found = self
+                    .stack
+                    .template
+                    .find(&["Mappings", map, first, second])
+                    .or_else(|| options.first()?.find(&["DefaultValue"]))
+                    .ok_or_else(|| at.problem(format!("the mapping {map} has no value for {first} and {second}")))?;
+                self.evaluate(found)
             }
             ("Fn::Base64", [text]) => Ok(at.text(STANDARD.encode(self.text(text)?))),
             ("Fn::Length", _) => Ok(at.text(self.evaluate(argument)?.list()?.len().to_string())),
             ("Fn::ToJsonString", _) => Ok(at.text(to_json(&self.evaluate(argument)?)?.to_string())),
+
             _ => Err(at.problem(format!(
                 "Keyrum cannot evaluate {name} with these arguments; correct it, or replace it with its result"
             ))),
@@ -207,8 +236,10 @@ impl Scope<'_> {
     /// Evaluates the condition with this name.
     pub(super) fn condition(self, name: &Node) -> Result<bool> {
         let text = name.text()?;
-        let definition = self.stack.template.find(&["Conditions", text]);
-        self.is_true(definition.ok_or_else(|| name.at.problem(format!("there is no condition {text}")))?)
+        match self.stack.template.find(&["Conditions", text]) {
+            Some(definition) => self.is_true(definition),
+            None => Err(name.at.problem(format!("there is no condition {text}"))),
+        }
     }
 
     fn is_true(self, node: &Node) -> Result<bool> {
@@ -226,56 +257,75 @@ impl Scope<'_> {
                 Err(problem) => return Err(problem),
             }
         }
-        combine(unknown).map(|()| false)
+        combine(unknown)?;
+        Ok(false)
     }
 
-    /// Joins evaluated items. If one is unknown, the text before it becomes part of the result's known prefix.
+    /// Joins evaluated items. If one is unknown, so is the result, but the text before that item is its known prefix.
     fn join(self, separator: &str, items: &Node) -> Result<Node> {
-        let (mut joined, mut prefix) = (String::new(), None);
+        // An unknown item contributes its pattern, such as `${Name}`.
+        let mut joined = String::new();
+        let mut known_prefix = None;
         for (index, item) in items.list()?.iter().enumerate() {
-            joined += if index > 0 { separator } else { "" };
+            if index > 0 {
+                joined += separator;
+            }
             let text = match &item.value {
                 Value::Unknown(problem) if let Some(missing) = &problem.missing => {
-                    prefix.get_or_insert_with(|| format!("{joined}{}", missing.prefix));
+                    known_prefix.get_or_insert_with(|| format!("{joined}{}", missing.prefix));
                     missing.pattern.as_str()
                 }
                 // Another part is already unknown, so the result is too.
-                _ if prefix.is_some() => item.text().unwrap_or_default(),
+                _ if known_prefix.is_some() => item.text().unwrap_or_default(),
                 _ => item.text()?,
             };
             self.charge(&items.at, separator.len() + text.len())?;
             joined += text;
         }
-        let name = items.first_unstated();
+
+        let name = items.first_missing_or_derived();
         let Err(mut problem) = items.require_known() else {
             return Ok(Node { derived_from: name.map(Into::into), ..items.at.text(joined) });
         };
-        let mut later = Needs::default();
-        for (reference, _) in joined.split("{{resolve:").skip(1).filter_map(|rest| rest.rsplit_once("}}")) {
-            if self.supplied(reference).is_none() {
-                later.add(&items.at.missing(reference, DYNAMIC_REFERENCE, String::new()));
-            }
-        }
+
+        // The result is unknown. Once it is known, the dynamic references in it will need values too.
+        let later_needs = self.needs_of_dynamic_references(&joined, &items.at);
         if let Some(missing) = &mut problem.missing {
             missing.name = name.unwrap_or_default().to_owned();
-            (missing.prefix, missing.pattern) = (prefix.unwrap_or_default(), joined);
+            missing.prefix = known_prefix.unwrap_or_default();
+            missing.pattern = joined;
         }
-        Err(problem.needing(later.conditional()))
+        Err(problem.needing(later_needs.conditional()))
     }
 
+    /// Returns a need for each `{{resolve:...}}` in a pattern that the user has not supplied.
+    fn needs_of_dynamic_references(self, pattern: &str, at: &Position) -> Needs {
+        let mut needs = Needs::default();
+        for (reference, _) in pattern.split("{{resolve:").skip(1).filter_map(|rest| rest.rsplit_once("}}")) {
+            if self.supplied(reference).is_none() {
+                needs.add(&at.missing(reference, DYNAMIC_REFERENCE, String::new()));
+            }
+        }
+        needs
+    }
+
+    /// Evaluates `Fn::Sub`. `${NAME}` is one of the `variables` or else a reference, and `${!NAME}` is literal text.
     fn substitute(self, template: &Node, variables: &Map) -> Result<Node> {
-        let (at, mut rest, mut parts) = (&template.at, template.text()?, Vec::new());
+        let at = &template.at;
+        let mut rest = template.text()?;
+        let mut parts = Vec::new();
         while let Some((before, after)) = rest.split_once("${") {
             let (name, after) = after.split_once('}').ok_or_else(|| at.problem("a `${` has no `}`"))?;
-            parts.push(at.text(before));
-            parts.push(match (name.strip_prefix('!'), variables.get(name.trim())) {
+            let value = match (name.strip_prefix('!'), variables.get(name.trim())) {
                 (Some(literal), _) => at.text(format!("${{{literal}}}")),
                 (None, Some(variable)) => self.evaluate(variable)?,
                 (None, None) => self.evaluate(&at.map([("Ref", at.text(name.trim()))]))?,
-            });
+            };
+            parts.extend([at.text(before), value]);
             rest = after;
         }
         parts.push(at.text(rest));
+
         parts.retain(|part| !part.is_null());
         self.join("", &at.node(Value::List(parts)))
     }
@@ -285,16 +335,23 @@ impl Scope<'_> {
         let Value::Text(text) = &node.value else {
             return Ok(node);
         };
-        let (at, mut parts, mut rest) = (&node.at, Vec::new(), text.as_str());
+
+        let at = &node.at;
+        let mut rest = text.as_str();
+        let mut parts = Vec::new();
         while let Some((before, after)) = rest.split_once("{{resolve:")
             && let Some((name, after)) = after.split_once("}}")
         {
-            let missing = || at.node(Value::Unknown(at.missing(name, DYNAMIC_REFERENCE, String::new()).into()));
-            let value = self.dynamic_reference(name, at)?.unwrap_or_else(missing);
-            self.charge(at, VALUE_BYTES + value.text().map_or_else(|problem| problem.bytes(), str::len))?;
+            let value = match self.dynamic_reference(name, at)? {
+                Some(value) => value,
+                None => at.node(Value::Unknown(at.missing(name, DYNAMIC_REFERENCE, String::new()).into())),
+            };
+            let bytes = value.text().map_or_else(|problem| problem.bytes(), str::len);
+            self.charge(at, VALUE_BYTES + bytes)?;
             parts.extend([node.with_text(before), value]);
             rest = after;
         }
+
         if parts.is_empty() {
             return Ok(node);
         }
@@ -303,15 +360,30 @@ impl Scope<'_> {
     }
 }
 
-/// Adds the need for an import to the problem that its name is unknown.
-fn unnamed_import(problem: Problem) -> Problem {
+/// Returns the name and argument of the function that a mapping such as `{Ref: Key}` calls, if it calls one.
+fn function_call(fields: &Map) -> Result<Option<(&String, &Node)>> {
+    let is_only_field = fields.len() == 1;
+    let call = fields.iter().find(|(name, argument)| match name.as_str() {
+        "Ref" => is_only_field,
+        // A policy statement has a `Condition` too, but that one is a mapping.
+        "Condition" => is_only_field && argument.text().is_ok(),
+        other => other.starts_with("Fn::"),
+    });
+
+    match call {
+        Some((name, argument)) if !is_only_field => {
+            Err(argument.at.problem(format!("Keyrum cannot evaluate {name} next to other fields")))
+        }
+        _ => Ok(call),
+    }
+}
+
+/// Extends the problem that the name of an import is unknown: once it is known, the import may need a value too.
+fn with_need_for_import(problem: Problem) -> Problem {
     let mut needs = Needs::default();
     if let Some(missing) = &problem.missing {
-        needs.add(&problem.at.missing(
-            &missing.pattern,
-            "is an import, which a loaded stack may export",
-            String::new(),
-        ));
+        let reason = "is an import, which a loaded stack may export";
+        needs.add(&problem.at.missing(&missing.pattern, reason, String::new()));
     }
     problem.needing(needs.conditional())
 }

@@ -1,6 +1,12 @@
 //! Translates roles, users, groups and policies into the identities that the IAM API would store.
 //!
-//! Deviation: a group is not created. Each of its members gets the group's policies instead.
+//! `template` calls [`translate`] with the evaluated resources of all stacks. A *holder* is a role, user or group,
+//! which holds policies. It lists some in its own properties, and gets others from resources that name it, such as an
+//! `AWS::IAM::Policy` with `Roles`. Each holder's policies are therefore collected first, and the roles and users are
+//! built last.
+//!
+//! Deviation: a group is not created. Each of its members gets the group's policies instead, so the inline policy
+//! `extra` of the group `team` becomes each member's policy `team@extra`.
 
 use std::collections::BTreeMap;
 
@@ -22,23 +28,38 @@ use super::stacks::{GROUP, MANAGED_POLICY, ROLE, USER};
 const HOLDERS: [(&str, &str, &str); 3] =
     [(ROLE, "RoleName", "Roles"), (USER, "UserName", "Users"), (GROUP, "GroupName", "Groups")];
 
-/// The state machine fills in creation times.
+/// The creation time of an identity that `install` has not created yet.
 const UNSET: UnixMillis = UnixMillis(0);
 
-/// The account, resource type and lowercase name of a role, user or group.
-type HolderName = (AccountId, &'static str, String);
+/// Identifies a role, user or group.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct HolderName {
+    account: AccountId,
+    /// The resource type.
+    kind: &'static str,
+    /// The name in lowercase, because IAM ignores its case.
+    name: String,
+}
 
 /// A policy, with the line of each statement.
-type Located = (StoredPolicy, Vec<Position>);
+#[derive(Clone)]
+struct LocatedPolicy {
+    policy: StoredPolicy,
+    lines: Vec<Position>,
+}
 
 /// The policies of a role, user or group.
 #[derive(Default, Clone)]
 struct Permissions {
-    inline: BTreeMap<String, Located>,
+    /// The inline policies, by name.
+    inline: BTreeMap<String, LocatedPolicy>,
+    /// The attached managed policies, the permissions boundary and the description.
     iam: IamSettings,
+    /// The groups of a user.
     groups: Vec<HolderName>,
 }
 
+/// The holders and managed policies that have been read so far.
 struct Translation<'a> {
     report: &'a mut Report,
     holders: BTreeMap<HolderName, Permissions>,
@@ -50,15 +71,19 @@ struct Translation<'a> {
 pub(super) fn translate(resources: &[Evaluated<'_>], report: &mut Report) -> Result<Vec<(Position, Identity)>> {
     let of_kind = |kind| resources.iter().filter(move |item| item.resource.kind == kind);
     let mut translation = Translation { report, holders: BTreeMap::new(), policies: BTreeMap::new() };
+
     for item in of_kind(MANAGED_POLICY) {
         let name = item.scope.iam_name(item.resource)?;
         translation.report.define(item.resource, &name.arn);
         translation.add_managed_policy(item, name, item.properties.require("PolicyDocument")?)?;
     }
+
     // A user's groups must be known before the user.
     for kind in [GROUP, USER, ROLE] {
         of_kind(kind).try_for_each(|item| translation.add_holder(item, kind))?;
     }
+
+    // Apply the resources that name holders.
     for item in resources {
         match item.resource.kind.trim_start_matches("AWS::IAM::") {
             "Policy" | "RolePolicy" | "UserPolicy" | "GroupPolicy" | "ManagedPolicy" => translation.attach(item)?,
@@ -66,10 +91,11 @@ pub(super) fn translate(resources: &[Evaluated<'_>], report: &mut Report) -> Res
             _ => {}
         }
     }
-    let principals = of_kind(USER)
-        .chain(of_kind(ROLE))
-        .map(|item| Ok((item.resource.node.at.clone(), translation.principal(item)?)));
-    let principals = principals.collect::<Result<Vec<_>>>()?;
+
+    let mut principals = Vec::new();
+    for item in of_kind(USER).chain(of_kind(ROLE)) {
+        principals.push((item.resource.node.at.clone(), translation.build_principal(item)?));
+    }
     Ok(translation.policies.into_values().chain(principals).collect())
 }
 
@@ -81,25 +107,28 @@ pub(super) fn missing_policy(arn: &str, at: &Position) -> Problem {
     }
 }
 
+/// Identifies the holder with this type and name in the account of `item`.
 fn holder_name(item: &Evaluated<'_>, kind: &'static str, name: &str) -> HolderName {
-    (item.scope.stack.target.account, kind, name.to_ascii_lowercase())
+    HolderName { account: item.scope.stack.target.account, kind, name: name.to_ascii_lowercase() }
 }
 
 impl Translation<'_> {
-    fn document(&mut self, node: &Node, kind: PolicyKind) -> Result<Located> {
+    /// Validates a policy document.
+    fn read_policy(&mut self, node: &Node, kind: PolicyKind) -> Result<LocatedPolicy> {
         let document = to_document(node, kind, self.report)?;
-        Ok((StoredPolicy::new(document.text), document.statements))
+        Ok(LocatedPolicy { policy: StoredPolicy::new(document.text), lines: document.statements })
     }
 
     /// Records the lines of a policy in the catalog, and returns its document.
-    fn record(&mut self, owner: &str, name: Option<&str>, (document, lines): Located) -> StoredPolicy {
-        self.report.add_policy(owner, name, lines);
-        document
+    fn record_lines(&mut self, owner: &str, name: Option<&str>, located: LocatedPolicy) -> StoredPolicy {
+        self.report.add_policy(owner, name, located.lines);
+        located.policy
     }
 
+    /// Adds a managed policy. `item` defines it, or else refers to a policy whose `document` the user has supplied.
     fn add_managed_policy(&mut self, item: &Evaluated<'_>, name: IamName, document: &Node) -> Result<()> {
-        let document = self.document(document, PolicyKind::Identity)?;
-        let version = PolicyVersion { document: self.record(&name.arn, None, document), created: UNSET };
+        let document = self.read_policy(document, PolicyKind::Identity)?;
+        let version = PolicyVersion { document: self.record_lines(&name.arn, None, document), created: UNSET };
         let policy = ManagedPolicy {
             account: item.scope.stack.target.account,
             path: name.path,
@@ -112,6 +141,7 @@ impl Translation<'_> {
             default_version: 1,
             last_version: 1,
         };
+
         let at = item.resource.node.at.clone();
         match self.policies.insert(name.arn.clone(), (at, Identity::Policy(policy))) {
             Some(_) => Err(item.properties.at.problem(format!("{} is defined twice", name.arn))),
@@ -119,64 +149,77 @@ impl Translation<'_> {
         }
     }
 
-    /// Checks that a managed policy is AWS's, the templates' or the user's, and returns its ARN.
-    fn policy_arn(&mut self, item: &Evaluated<'_>, node: &Node) -> Result<String> {
+    /// Returns the ARN of a managed policy that `item` refers to. It must be AWS's, a template's or a supplied one.
+    fn resolve_policy_arn(&mut self, item: &Evaluated<'_>, node: &Node) -> Result<String> {
+        let target = &item.scope.stack.target;
         let arn = node.text()?.to_owned();
         let parts = PolicyArn::parse(&arn).ok_or_else(|| node.expected("the ARN of a managed policy"))?;
+
         if parts.account.is_none() {
+            // An AWS managed policy, whose document Keyrum may not have.
             match aws_policies().iter().find(|known| known.name.eq_ignore_ascii_case(parts.name)) {
                 Some(known) if (known.path, known.name) != (parts.path, parts.name) => {
                     return Err(node.expected(&format!("an ARN that ends in policy{}{}", known.path, known.name)));
                 }
                 Some(_) => {}
-                None => drop(self.report.unevaluated.insert(parts.name.to_owned())),
+                None => {
+                    self.report.unevaluated.insert(parts.name.to_owned());
+                }
             }
-        } else if parts.account != Some(item.scope.stack.target.account) {
+        } else if parts.account != Some(target.account) {
             return Err(node.expected("a policy of the stack's account; choose the account with --account"));
         } else if !self.policies.contains_key(&arn) {
-            let missing = || missing_policy(&arn, &node.at);
-            let document = node.at.text(item.scope.supplied(&arn).ok_or_else(missing)?);
-            let unique_id = item.scope.stack.target.unique_id("ANPA", &arn);
-            let name =
-                IamName { name: parts.name.to_owned(), path: parts.path.to_owned(), arn: arn.clone(), unique_id };
-            self.add_managed_policy(item, name, &document)?;
+            // No template defines the policy, so the user must supply its document.
+            let supplied = item.scope.supplied(&arn).ok_or_else(|| missing_policy(&arn, &node.at))?;
+            let name = IamName {
+                name: parts.name.to_owned(),
+                path: parts.path.to_owned(),
+                arn: arn.clone(),
+                unique_id: target.unique_id("ANPA", &arn),
+            };
+            self.add_managed_policy(item, name, &node.at.text(supplied))?;
         }
         Ok(arn)
     }
 
     /// Adds a role, user or group with the policies in its own properties.
     fn add_holder(&mut self, item: &Evaluated<'_>, kind: &'static str) -> Result<()> {
-        let (properties, name) = (&item.properties, item.scope.iam_name(item.resource)?);
+        let properties = &item.properties;
+        let name = item.scope.iam_name(item.resource)?;
+
         let mut permissions = Permissions::default();
         for policy in properties.items_of("Policies")? {
             policy.check_fields("PolicyName PolicyDocument")?;
-            let document = self.document(policy.require("PolicyDocument")?, PolicyKind::Identity)?;
+            let document = self.read_policy(policy.require("PolicyDocument")?, PolicyKind::Identity)?;
             permissions.add_inline(policy.require("PolicyName")?, document)?;
         }
         for arn in properties.items_of("ManagedPolicyArns")? {
-            permissions.iam.attached.insert(self.policy_arn(item, arn)?);
+            permissions.iam.attached.insert(self.resolve_policy_arn(item, arn)?);
         }
         let boundary = properties.get("PermissionsBoundary")?.filter(|arn| !matches!(arn.text(), Ok("")));
-        permissions.iam.boundary_arn = boundary.map(|arn| self.policy_arn(item, arn)).transpose()?;
+        permissions.iam.boundary_arn = boundary.map(|arn| self.resolve_policy_arn(item, arn)).transpose()?;
         permissions.iam.description = item.description();
         for group in properties.items_of("Groups")? {
-            permissions.groups.push(self.group(item, group)?);
+            permissions.groups.push(self.require_group(item, group)?);
         }
+
         if properties.get("LoginProfile")?.is_some() {
-            self.report.skip(item.resource, "only the LoginProfile");
+            self.report.note_skipped(item.resource, "only the LoginProfile");
         }
         if kind == GROUP {
-            self.report.load(item.resource, "its members get its policies");
+            self.report.note_loaded(item.resource, "its members get its policies");
         } else {
             self.report.define(item.resource, &name.arn);
         }
+
         match self.holders.insert(holder_name(item, kind, &name.name), permissions) {
             Some(_) => Err(properties.at.problem(format!("{} is defined twice", name.arn))),
             None => Ok(()),
         }
     }
 
-    fn group(&self, item: &Evaluated<'_>, name: &Node) -> Result<HolderName> {
+    /// Returns the group that `item` names, which a template must define.
+    fn require_group(&self, item: &Evaluated<'_>, name: &Node) -> Result<HolderName> {
         let group = holder_name(item, GROUP, name.text()?);
         if !self.holders.contains_key(&group) {
             return Err(name.at.problem(format!(
@@ -187,9 +230,9 @@ impl Translation<'_> {
         Ok(group)
     }
 
-    /// Returns a holder's policies. A holder that the templates do not define is reported as skipped, or is an error if it
-    /// `may_lose_access` through this resource.
-    fn holder(
+    /// Returns the policies of the holder that `item` names in `node`. A holder that no template defines is reported as
+    /// skipped, or is an error if it `may_lose_access` through `item`.
+    fn permissions_of(
         &mut self,
         item: &Evaluated<'_>,
         kind: &'static str,
@@ -200,24 +243,27 @@ impl Translation<'_> {
         if name.contains(':') {
             return Err(node.expected("a name, as from Ref, and not an ARN"));
         }
+
         let permissions = self.holders.get_mut(&holder_name(item, kind, name));
         match permissions {
-            Some(_) => self.report.load(item.resource, &format!("applies to {name}")),
+            Some(_) => self.report.note_loaded(item.resource, &format!("applies to {name}")),
             None if may_lose_access => {
                 return Err(node.at.problem(format!(
                     "no template defines {name}, so a Deny for it would be lost; define it in the template, or remove it here"
                 )));
             }
-            None => self.report.skip(item.resource, &format!("for {name}, which no template defines")),
+            None => self.report.note_skipped(item.resource, &format!("for {name}, which no template defines")),
         }
         Ok(permissions)
     }
 
+    /// Applies an `AWS::IAM::UserToGroupAddition`.
     fn add_members(&mut self, item: &Evaluated<'_>) -> Result<()> {
-        let group = self.group(item, item.properties.require("GroupName")?)?;
+        let group = self.require_group(item, item.properties.require("GroupName")?)?;
         for user in item.properties.items_of("Users")? {
+            // Any group may have a Deny.
             let may_lose_access = true;
-            if let Some(permissions) = self.holder(item, USER, user, may_lose_access)? {
+            if let Some(permissions) = self.permissions_of(item, USER, user, may_lose_access)? {
                 permissions.groups.push(group.clone());
             }
         }
@@ -227,22 +273,26 @@ impl Translation<'_> {
     /// Gives a policy that is a resource of its own to the holders that it names.
     fn attach(&mut self, item: &Evaluated<'_>) -> Result<()> {
         let properties = &item.properties;
-        let document = self.document(properties.require("PolicyDocument")?, PolicyKind::Identity)?;
-        let (may_deny, mut has_holder) = (super::policy::may_deny(document.0.text()), false);
+        let document = self.read_policy(properties.require("PolicyDocument")?, PolicyKind::Identity)?;
+        let may_deny = super::policy::may_deny(document.policy.text());
+
+        let mut has_holder = false;
         for (kind, one, several) in HOLDERS {
             for name in properties.items_of(several)?.iter().chain(properties.get(one)?) {
                 has_holder = true;
-                let Some(permissions) = self.holder(item, kind, name, may_deny)? else {
+                let Some(permissions) = self.permissions_of(item, kind, name, may_deny)? else {
                     continue;
                 };
                 if item.resource.kind == MANAGED_POLICY {
                     permissions.iam.attached.insert(item.scope.iam_name(item.resource)?.arn);
                 } else {
-                    item.scope.charge(&name.at, document.0.text().len())?;
+                    // Each holder gets a copy, which counts toward the evaluation's size limit.
+                    item.scope.charge(&name.at, document.policy.text().len())?;
                     permissions.add_inline(properties.require("PolicyName")?, document.clone())?;
                 }
             }
         }
+
         if !has_holder && item.resource.kind != MANAGED_POLICY {
             return Err(properties.at.problem("the policy names no role, user or group"));
         }
@@ -250,52 +300,60 @@ impl Translation<'_> {
     }
 
     /// Builds a user or role with all of its policies.
-    fn principal(&mut self, item: &Evaluated<'_>) -> Result<Identity> {
+    fn build_principal(&mut self, item: &Evaluated<'_>) -> Result<Identity> {
         let kind = if item.resource.kind == USER { USER } else { ROLE };
         let IamName { name, path, unique_id: id, arn } = item.scope.iam_name(item.resource)?;
         let Permissions { mut inline, mut iam, groups } = self.holders[&holder_name(item, kind, &name)].clone();
+
+        // Copy the policies of a user's groups. `GROUP@POLICY` is shortened for IAM's limit on a policy's name.
         for group in &groups {
             let permissions = &self.holders[group];
             iam.attached.extend(permissions.iam.attached.iter().cloned());
             for (name, document) in &permissions.inline {
-                item.scope.charge(&item.properties.at, document.0.text().len())?;
-                inline.insert(format!("{}@{name:.63}", group.2), document.clone());
+                item.scope.charge(&item.properties.at, document.policy.text().len())?;
+                inline.insert(format!("{}@{name:.63}", group.name), document.clone());
             }
         }
-        let record = |(name, policy): (String, _)| (name.clone(), self.record(&arn, Some(&name), policy));
-        let policies = inline.into_iter().map(record).collect();
-        let (account, tags) = (item.scope.stack.target.account, item.tags()?);
-        let (created, boundary) = (UNSET, None);
+
+        let mut policies = BTreeMap::new();
+        for (name, document) in inline {
+            let policy = self.record_lines(&arn, Some(&name), document);
+            policies.insert(name, policy);
+        }
+
+        let account = item.scope.stack.target.account;
+        let tags = item.tags()?;
         if kind == USER {
-            let access_keys = Vec::new();
             return Ok(Identity::User(User {
                 account,
                 path,
                 name,
                 id,
-                created,
+                created: UNSET,
                 tags,
                 policies,
-                boundary,
-                access_keys,
+                boundary: None,
+                access_keys: Vec::new(),
                 iam,
             }));
         }
-        let trust = self.document(item.properties.require("AssumeRolePolicyDocument")?, PolicyKind::Trust)?;
-        let trust = self.record(&arn, None, trust);
-        let seconds = item.properties.get("MaxSessionDuration")?;
-        let session_seconds_max =
-            seconds.map_or(Ok(SESSION_SECONDS_MIN), |seconds| seconds.parse("a number of seconds"))?;
+
+        let trust = self.read_policy(item.properties.require("AssumeRolePolicyDocument")?, PolicyKind::Trust)?;
+        let trust = self.record_lines(&arn, None, trust);
+        let session_seconds_max = match item.properties.get("MaxSessionDuration")? {
+            Some(seconds) => seconds.parse("a number of seconds")?,
+            None => SESSION_SECONDS_MIN,
+        };
         Ok(Identity::Role(Role {
             account,
             path,
             name,
             id,
-            created,
+            created: UNSET,
             tags,
             trust,
             policies,
-            boundary,
+            boundary: None,
             session_seconds_max,
             iam,
         }))
@@ -303,10 +361,11 @@ impl Translation<'_> {
 }
 
 impl Permissions {
-    /// Adds an inline policy. In AWS, the order of deployment would decide between two policies of one name.
-    fn add_inline(&mut self, name: &Node, document: Located) -> Result<()> {
+    /// Adds an inline policy. Rejects a different one of the same name, because in AWS the order of deployment would
+    /// decide between the two.
+    fn add_inline(&mut self, name: &Node, document: LocatedPolicy) -> Result<()> {
         match self.inline.insert(name.text()?.to_owned(), document.clone()) {
-            Some(other) if other.0 != document.0 => Err(name.at.problem(format!(
+            Some(other) if other.policy != document.policy => Err(name.at.problem(format!(
                 "two inline policies of one role, user or group are named {}; rename one",
                 name.text()?
             ))),

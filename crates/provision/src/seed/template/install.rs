@@ -1,23 +1,28 @@
 //! Installs the templates in a running cluster, and compares what exists with them.
 //!
-//! 1. Every Region records which resources belong to the stacks, so that a later start can tell what was removed.
-//! 2. The caller creates the missing keys, aliases and replicas, as for any seed file.
-//! 3. The missing identities are created, and the new keys get their policies, which bind to the roles' unique IDs. A key
-//!    without a stored policy is unfinished, so the next start completes an interrupted load.
-//! 4. The resources that the templates no longer have are handled.
+//! `apply` takes an [`Installation`] through these steps at every start and reset:
 //!
-//! One comparison yields both a difference and the change that resolves it, so the notice and `--update-stacks` cannot
-//! disagree. Without that flag nothing that exists is changed, because a restart must not restore a revoked permission.
+//! 1. [`begin`](Installation::begin) stores the *record* in every Region. It lists the resources that belong to the
+//!    stacks, so that a later start can tell what was removed.
+//! 2. The caller creates the missing keys, aliases and replicas, as for any seed file.
+//! 3. [`converge`](Installation::converge) creates the missing roles, users and managed policies. The new keys then get
+//!    their policies, which bind to the roles' unique IDs. A key without a stored policy is *unfinished*, so the next
+//!    start completes an interrupted load.
+//! 4. [`finish`](Installation::finish) handles the *leftovers*: the resources that the templates no longer have.
+//!
+//! An *update* is a start with `--update-stacks`. Any other start changes nothing that exists, because a restart must
+//! not restore a revoked permission, and only prints a *notice* of the differences. One comparison yields both a
+//! difference and the change that resolves it, so the notice and the update cannot disagree.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use keyrum_runtime::lock;
 use keyrum_service::{IamTransaction, KeySeed, Service};
-use keyrum_state::{FEATURE_LEVEL_SUPPORTED, Identity, Stacks};
-use keyrum_types::{Region, alias_arn, key_arn};
+use keyrum_state::{Command, FEATURE_LEVEL_SUPPORTED, Identity, Stacks};
+use keyrum_types::{AccountId, Region, alias_arn, key_arn};
 use tokio::time::{Instant, sleep};
 
 use self::difference::{Differences, Notice, label};
@@ -48,8 +53,8 @@ pub(in crate::seed) struct StackContents {
     /// The managed policies, users and roles, in this order.
     pub(super) identities: Vec<(Position, Identity)>,
     pub(super) final_settings: Vec<FinalSettings>,
-    /// The list of loaded and skipped resources.
-    pub(super) report: String,
+    /// The list of loaded and skipped resources, for the user.
+    pub(super) summary: String,
     pub(in crate::seed) catalog: Catalog,
     /// The catalog's stacks, with the ARNs and IDs that the last installation has found.
     pub(in crate::seed) installed: Mutex<Vec<LoadedStack>>,
@@ -65,9 +70,9 @@ pub(in crate::seed) struct Installation<'a> {
     update: bool,
     /// The templates' resources.
     wanted: Stacks,
-    /// The same with what earlier templates have left.
+    /// The record to store: the templates' resources, and the leftovers of earlier templates.
     recorded: Stacks,
-    /// The ARNs that were missing at first from a cluster that had stacks.
+    /// The ARNs of the templates' resources that did not exist at first. Empty if the cluster had no stacks.
     missing: Vec<String>,
     identities_created: usize,
     notice: Notice,
@@ -76,6 +81,13 @@ pub(in crate::seed) struct Installation<'a> {
     takeovers: String,
 }
 
+/// The outcome of installing a role, user or managed policy.
+struct InstalledIdentity {
+    is_created: bool,
+    differences: Differences,
+}
+
+/// Waits until every Region has the latest feature level, for at most [`FEATURE_LEVEL_WAIT`].
 async fn wait_for_feature_level(nodes: &BTreeMap<Region, &Service>) {
     let deadline = Instant::now() + FEATURE_LEVEL_WAIT;
     let is_behind = |node: &&Service| node.group().state().feature_level() < FEATURE_LEVEL_SUPPORTED;
@@ -84,8 +96,35 @@ async fn wait_for_feature_level(nodes: &BTreeMap<Region, &Service>) {
     }
 }
 
+/// Returns the resources of earlier starts: the recorded ones, and those that version 1.4 created without a record.
+async fn earlier_resources(regions: &Regions<'_>, catalog: &Catalog, wanted: &Stacks, notice: &mut Notice) -> Stacks {
+    let mut earlier = regions.recorded();
+    let has_no_record = earlier.is_empty();
+    if !has_no_record && earlier.iter().all(|resource| resource.root.is_some()) {
+        return earlier;
+    }
+
+    let (found, incomplete_regions) = unrecorded::find(regions, catalog, wanted).await;
+    for resource in found.iter() {
+        let is_needed = match earlier.get(&resource.arn) {
+            // Today's templates may reveal a stack that an earlier start could not determine.
+            Some(known) => known.root.is_none(),
+            None => has_no_record,
+        };
+        if is_needed {
+            earlier.insert(resource.clone());
+        }
+    }
+
+    for region in incomplete_regions {
+        let remark = "its history is incomplete, so keys and aliases that were removed from a template before version 1.5 cannot be found";
+        notice.remarks.insert(region.to_string(), [remark.to_owned()].into());
+    }
+    earlier
+}
+
 impl<'a> Installation<'a> {
-    /// Records the stacks' resources.
+    /// Checks the templates against the stacks of earlier starts, and stores the record.
     pub(in crate::seed) async fn begin(
         contents: &'a StackContents,
         files: &'a StackFiles,
@@ -95,39 +134,36 @@ impl<'a> Installation<'a> {
     ) -> Result<Self, String> {
         wait_for_feature_level(nodes).await;
         let regions = Regions::read(nodes).await?;
+
+        let catalog = &contents.catalog;
         let identities = Vec::from_iter(contents.identities.iter().map(|(_, identity)| identity));
-        let wanted = regions.with_actual_arns(&ownership::of_templates(&contents.catalog, &seeds, &identities));
-        let (mut earlier, mut notice) = (regions.recorded(), Notice::default());
-        let is_first = earlier.is_empty();
-        if is_first || earlier.iter().any(|resource| resource.root.is_none()) {
-            let (found, unchecked) = unrecorded::find(&regions, &contents.catalog, &wanted).await;
-            for resource in found.iter() {
-                if earlier.get(&resource.arn).map_or(is_first, |known| known.root.is_none()) {
-                    earlier.insert(resource.clone());
-                }
-            }
-            for region in unchecked {
-                let remark = "its history is incomplete, so keys and aliases that were removed from a template before version 1.5 cannot be found";
-                notice.remarks.insert(region.to_string(), [remark.to_owned()].into());
-            }
-        }
-        let (catalog, mut takeovers) = (&contents.catalog, String::new());
+        let wanted = regions.with_actual_arns(&ownership::of_templates(catalog, &seeds, &identities));
+        let mut notice = Notice::default();
+        let earlier = earlier_resources(&regions, catalog, &wanted, &mut notice).await;
+
+        // Run these checks before the first change, so that a start which they reject changes nothing.
+        let mut takeovers = String::new();
         for guess in files.guesses() {
             let warning = guessed_names::check(guess, &regions, catalog, &earlier, update)?;
             takeovers.extend(warning);
         }
         let mut recorded = ownership::combine(&regions, &wanted, &earlier, &seeds, &identities);
-        absent_stacks::protect(&regions, catalog, [&earlier, &wanted], &mut recorded, update)?;
+        absent_stacks::protect(&regions, catalog, &earlier, &wanted, &mut recorded, update)?;
         if update {
             policy_arns::check(&regions, &identities, &recorded)?;
         }
+
         // A new stack has its file even if this start fails. A takeover counts only once it is reported.
         if takeovers.is_empty() {
             files.write()?;
         }
         regions.record(&recorded).await?;
-        let arns = wanted.iter().map(|resource| resource.arn.clone());
-        let missing = arns.filter(|arn| !earlier.is_empty() && regions.find(arn).is_none()).collect();
+
+        let missing = wanted
+            .iter()
+            .map(|resource| resource.arn.clone())
+            .filter(|arn| !earlier.is_empty() && regions.find(arn).is_none())
+            .collect();
         Ok(Self {
             contents,
             seeds,
@@ -143,37 +179,55 @@ impl<'a> Installation<'a> {
         })
     }
 
-    /// Creates, compares or updates the identities, and then the keys and aliases. `start` is the position for an error
-    /// that concerns no resource.
+    /// Creates, compares or updates the identities, and then the keys and aliases. `start` is the position for an
+    /// error that concerns no resource.
     pub(in crate::seed) async fn converge(&mut self, start: &Position) -> Result<()> {
+        self.install_identities().await?;
+        self.regions.refresh().await.map_err(|cause| start.problem(cause))?;
+        self.install_keys().await
+    }
+
+    async fn install_identities(&mut self) -> Result<()> {
         let contents = self.contents;
         let ids = self.changed_ids();
+
+        // A batch has only one kind of identity, because the managed policies must exist before their users and roles.
         let kinds = contents
             .identities
             .chunk_by(|(_, one), (_, next)| std::mem::discriminant(one) == std::mem::discriminant(next));
         let batches = Vec::from_iter(kinds.flat_map(|identities| identities.chunks(BATCH_SIZE)));
+
         for batch in batches {
             let results = join_all(batch.iter().map(|(_, identity)| self.install_identity(identity, &ids))).await;
             for ((at, identity), result) in batch.iter().zip(results) {
-                let (is_created, differences) = result.map_err(|cause| at.problem(cause))?;
-                self.identities_created += usize::from(is_created);
+                let installed = result.map_err(|cause| at.problem(cause))?;
+                self.identities_created += usize::from(installed.is_created);
                 let record = ownership::of_identity(&self.recorded, identity);
-                self.notice.add(&record.map_or_else(|| identity.name().to_string(), label), differences);
+                let name = record.map_or_else(|| identity.name().to_string(), label);
+                self.notice.add(&name, installed.differences);
             }
         }
-        self.regions.refresh().await.map_err(|cause| start.problem(cause))?;
+        Ok(())
+    }
+
+    async fn install_keys(&mut self) -> Result<()> {
+        let contents = self.contents;
         let ids = self.changed_ids();
+
         for batch in contents.final_settings.chunks(BATCH_SIZE) {
             let results = join_all(batch.iter().map(|settings| self.install_key(settings, &ids))).await;
             for (settings, result) in batch.iter().zip(results) {
-                for (arn, differences) in result.map_err(|cause| settings.at.problem(self.with_hint(cause)))? {
-                    self.notice.add(&self.recorded.get(&arn).map_or(arn, label), differences);
+                let compared = result.map_err(|cause| settings.at.problem(self.with_hint(cause)))?;
+                for (arn, differences) in compared {
+                    let name = self.recorded.get(&arn).map_or(arn, label);
+                    self.notice.add(&name, differences);
                 }
             }
         }
         Ok(())
     }
 
+    /// Returns the identities' unique IDs that differ from those which the templates assume.
     fn changed_ids(&self) -> ChangedIds {
         let identities = self.contents.identities.iter();
         ChangedIds::find(self.regions.home_state(), identities.map(|(_, identity)| identity))
@@ -181,14 +235,19 @@ impl<'a> Installation<'a> {
 
     /// Returns the stacks with the ARNs and unique IDs of the identities that exist.
     fn installed_stacks(&self) -> Vec<LoadedStack> {
-        let (mut stacks, ids) = (self.contents.catalog.stacks.clone(), self.changed_ids());
-        let mut arns = BTreeMap::new();
+        let mut stacks = self.contents.catalog.stacks.clone();
+        let ids = self.changed_ids();
+
+        let mut actual_arns = BTreeMap::new();
         for resource in stacks.iter_mut().flat_map(|stack| stack.resources.values_mut()) {
             let actual = self.regions.actual_arn(&resource.arn);
-            arns.insert(std::mem::replace(&mut resource.arn, actual.clone()), actual);
+            let in_template = std::mem::replace(&mut resource.arn, actual.clone());
+            actual_arns.insert(in_template, actual);
         }
+
+        // An output may be a list of ARNs that are separated by commas.
         for output in stacks.iter_mut().flat_map(|stack| stack.outputs.values_mut()) {
-            let items = output.split(',').map(|item| arns.get(item).map_or(item, String::as_str));
+            let items = output.split(',').map(|item| actual_arns.get(item).map_or(item, String::as_str));
             *output = ids.apply(&Vec::from_iter(items).join(","));
         }
         stacks
@@ -207,40 +266,64 @@ impl<'a> Installation<'a> {
         self.update && !self.notice.changes.is_empty()
     }
 
-    /// Returns whether the identity was created, and how it differed.
-    async fn install_identity(&self, identity: &Identity, ids: &ChangedIds) -> Result<(bool, Differences), String> {
-        let parts = ownership::of_identity(&self.recorded, identity).map(|record| record.parts.clone());
-        let parts = parts.unwrap_or_default();
+    /// Creates, compares or updates one identity, in a transaction of its own.
+    async fn install_identity(&self, identity: &Identity, ids: &ChangedIds) -> Result<InstalledIdentity, String> {
+        let parts =
+            ownership::of_identity(&self.recorded, identity).map(|record| record.parts.clone()).unwrap_or_default();
         let run = |transaction: &mut IamTransaction<'_>| {
-            let state = transaction.state;
-            let wanted = identity_update::prepare(state, identity, ids, transaction.now());
-            let Some(existing) = transaction.get(identity.name()) else {
-                let mut found = Differences::default();
-                if state.deletion_revision(&identity.name()).is_some() {
-                    found.changes.push("it was deleted earlier, although the template has it".to_owned());
-                }
-                let policies = wanted.iam_settings().into_iter().flat_map(|iam| iam.policy_arns());
-                let missing = policies.filter(|arn| state.managed_policy_document(arn).is_none());
-                found.changes.extend(missing.map(|arn| format!("it cannot be created before {arn}")));
-                transaction.put = (self.update || found.changes.is_empty()).then_some(wanted);
-                return (transaction.put.is_some(), found);
-            };
-            let (updated, mut found) = identity_update::update(state, existing, &wanted, &parts);
-            if !found.changes.is_empty() && arn_if_from_template(existing, "").is_none() {
-                found.remarks.append(&mut found.changes);
-                found
-                    .remarks
-                    .push("no template created it; delete it, so that an update can create the template's".to_owned());
-            } else if !found.changes.is_empty() && self.update {
-                transaction.delete = Some(existing.name()).filter(|name| *name != updated.name());
-                transaction.put = Some(updated);
+            let wanted = identity_update::prepare(transaction.state, identity, ids, transaction.now());
+            match transaction.get(identity.name()) {
+                None => self.create_identity(transaction, wanted),
+                Some(existing) => self.update_identity(transaction, existing, &wanted, &parts),
             }
-            (false, found)
         };
         self.regions.transact(identity, run).await
     }
 
-    /// Returns the ARNs of a key and its aliases, each with its differences.
+    /// Creates a missing identity. Only an update creates one that was deleted, or whose managed policy is missing.
+    fn create_identity(&self, transaction: &mut IamTransaction<'_>, wanted: Identity) -> InstalledIdentity {
+        let state = transaction.state;
+        let mut differences = Differences::default();
+        if state.deletion_revision(&wanted.name()).is_some() {
+            differences.changes.push("it was deleted earlier, although the template has it".to_owned());
+        }
+        for arn in wanted.iam_settings().into_iter().flat_map(|iam| iam.policy_arns()) {
+            if state.managed_policy_document(arn).is_none() {
+                differences.changes.push(format!("it cannot be created before {arn}"));
+            }
+        }
+
+        let is_created = self.update || differences.changes.is_empty();
+        transaction.put = is_created.then_some(wanted);
+        InstalledIdentity { is_created, differences }
+    }
+
+    /// Compares an identity with its template. An update also changes it, if a template has created it. `parts` names
+    /// the tags and policies that a template has set.
+    fn update_identity(
+        &self,
+        transaction: &mut IamTransaction<'_>,
+        existing: &Identity,
+        wanted: &Identity,
+        parts: &BTreeSet<String>,
+    ) -> InstalledIdentity {
+        let (updated, mut differences) = identity_update::update(transaction.state, existing, wanted, parts);
+        let differs = !differences.changes.is_empty();
+        let is_from_template = arn_if_from_template(existing, "").is_some();
+
+        if differs && !is_from_template {
+            let remark = "no template created it; delete it, so that an update can create the template's";
+            differences.remarks.append(&mut differences.changes);
+            differences.remarks.push(remark.to_owned());
+        } else if differs && self.update {
+            // The case of the name may have changed.
+            transaction.delete = Some(existing.name()).filter(|name| *name != updated.name());
+            transaction.put = Some(updated);
+        }
+        InstalledIdentity { is_created: false, differences }
+    }
+
+    /// Finishes, compares or updates a key and its aliases. Returns the ARN and the differences of each one compared.
     async fn install_key(
         &self,
         settings: &FinalSettings,
@@ -257,56 +340,80 @@ impl<'a> Installation<'a> {
             }
             return Ok(Vec::new());
         };
-        let seed = self.seeds.iter().find(|seed| seed.key == *key && seed.regions().any(|own| own == region));
-        let seed = *seed.expect("every key of a template has a seed");
+
+        let seed = self
+            .seeds
+            .iter()
+            .find(|seed| seed.key == *key && seed.regions().any(|own| own == region))
+            .expect("every key of a template has a seed");
         let parts = &self.recorded.get(&arn).map(|record| record.parts.clone()).unwrap_or_default();
         let wanted = WantedKey { seed, policy: ids.apply(&settings.policy), is_enabled: settings.is_enabled, parts };
-        let mut updates = vec![(arn, existing.policy.is_none(), KeyUpdate::of_key(state, existing, wanted))];
+
+        // An unfinished key gets its settings even without an update, and they do not count as differences.
+        let mut compared = Vec::new();
+        let is_unfinished = existing.policy.is_none();
+        let key_update = KeyUpdate::of_key(state, existing, wanted);
+        if is_unfinished || self.update {
+            self.execute(region, key.account, key_update.commands).await?;
+        }
+        if !is_unfinished {
+            compared.push((arn, key_update.differences));
+        }
+
         for alias in seed.aliases_in(region) {
-            updates.push((alias_arn(region, key.account, alias), false, KeyUpdate::of_alias(state, alias, *key)));
-        }
-        let mut found = Vec::new();
-        for (arn, is_unfinished, update) in updates {
-            if is_unfinished || self.update {
-                for command in update.commands {
-                    let executed = self.regions.nodes[region].execute_for_seed(key.account, command).await;
-                    executed.map_err(|error| error.to_string())?;
-                }
+            let alias_update = KeyUpdate::of_alias(state, alias, *key);
+            if self.update {
+                self.execute(region, key.account, alias_update.commands).await?;
             }
-            found.extend((!is_unfinished).then_some((arn, update.differences)));
+            compared.push((alias_arn(region, key.account, alias), alias_update.differences));
         }
-        Ok(found)
+        Ok(compared)
+    }
+
+    /// Executes commands in a Region, one after another.
+    async fn execute(&self, region: &Region, account: AccountId, commands: Vec<Command>) -> Result<(), String> {
+        for command in commands {
+            self.regions.nodes[region].execute_for_seed(account, command).await.map_err(|error| error.to_string())?;
+        }
+        Ok(())
     }
 
     /// Handles the resources that the templates no longer have, and returns the summary.
     pub(in crate::seed) async fn finish(mut self) -> Result<String, String> {
+        // An update may have changed the path, and so the ARN, of an identity.
         self.regions.refresh().await?;
         for stacks in [&mut self.wanted, &mut self.recorded] {
             *stacks = self.regions.with_actual_arns(stacks);
         }
         *lock(&self.contents.installed) = self.installed_stacks();
+
         leftovers::handle(&self.regions, &self.contents.catalog, &mut self.recorded, &mut self.notice, self.update)
             .await;
+
+        // Report which of the templates' resources this start has added, or could not create.
         for resource in self.wanted.iter() {
-            let (exists, label) = (self.regions.find(&resource.arn).is_some(), label(resource));
+            let exists = self.regions.find(&resource.arn).is_some();
+            let label = label(resource);
             if exists && self.missing.contains(&resource.arn) && !self.notice.changes.contains_key(&label) {
                 self.notice.created.push(label);
             } else if !exists && resource.key_id().is_some() {
                 let remark = "it was not created, because only an enabled primary key can be replicated";
                 self.notice.remarks.insert(label, [remark.to_owned()].into());
             }
-            // The parts of earlier templates are gone now.
+            // An update has removed the tags and policies that only earlier templates had.
             if self.update {
                 self.recorded.insert(resource.clone());
             }
         }
+
         self.regions.record(&self.recorded).await?;
         self.files.write()?;
+
         let created = self.identities_created;
         Ok(format!(
             "keyrum: roles, users and managed policies: {created} created, {} already existed\n{}{}{}",
             self.contents.identities.len() - created,
-            self.contents.report,
+            self.contents.summary,
             self.takeovers,
             self.notice.render(self.update)
         ))

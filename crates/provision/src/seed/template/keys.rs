@@ -1,4 +1,11 @@
-//! Translates keys, replica keys and aliases into seeds.
+//! Translates keys, replica keys and aliases into key seeds.
+//!
+//! A *key seed* describes a key to create, together with its replicas and its aliases in each Region. An
+//! `AWS::KMS::Key`, an `AWS::KMS::ReplicaKey` of it and their aliases therefore become one [`KeySeed`]. `template`
+//! calls [`translate`] with the evaluated resources of all stacks.
+//!
+//! A seed is created enabled and with the default key policy, because a template's policy may name roles that do not
+//! exist yet, and a disabled key cannot be replicated. `install` applies the [`FinalSettings`] afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,34 +29,39 @@ pub(super) struct FinalSettings {
     pub(super) is_enabled: bool,
 }
 
+/// The keys of all stacks.
 #[derive(Default)]
 pub(super) struct Keys {
-    /// The seeds, which all have the default key policy.
+    /// The seeds, which all have the default key policy, each with the line of its resource.
     pub(super) seeds: Vec<(Position, KeySeed)>,
+    /// One entry for each key and each replica key.
     pub(super) final_settings: Vec<FinalSettings>,
 }
 
+/// Translates the KMS resources. Keys come first, because replicas and aliases are added to their seeds.
 pub(super) fn translate(resources: &[Evaluated<'_>], report: &mut Report) -> Result<Keys> {
     let of_kind = |kind| resources.iter().filter(move |item| item.resource.kind == kind);
-    let (mut keys, mut aliases) = (Keys::default(), BTreeSet::new());
+    let mut keys = Keys::default();
     for key in of_kind(KEY) {
         keys.add_key(key, report)?;
     }
     for replica in of_kind(REPLICA_KEY) {
         keys.add_replica(replica, report)?;
     }
+
+    let mut alias_arns = BTreeSet::new();
     for alias in of_kind("AWS::KMS::Alias") {
         let arn = keys.add_alias(alias)?;
         report.define(alias.resource, &arn);
-        if !aliases.insert(arn.clone()) {
+        if !alias_arns.insert(arn.clone()) {
             return Err(alias.properties.at.problem(format!("{arn} is defined twice")));
         }
     }
     Ok(keys)
 }
 
-/// Parses a property that has one of the API's enumerated values.
-fn choice<T>(properties: &Node, name: &str, default: T, parse: impl Fn(&str) -> Option<T>) -> Result<T> {
+/// Parses an optional property. `parse` returns `None` for a value that the API does not allow.
+fn property_or<T>(properties: &Node, name: &str, default: T, parse: impl Fn(&str) -> Option<T>) -> Result<T> {
     let Some(node) = properties.get(name)? else {
         return Ok(default);
     };
@@ -57,6 +69,7 @@ fn choice<T>(properties: &Node, name: &str, default: T, parse: impl Fn(&str) -> 
     parse(text).ok_or_else(|| node.at.problem(format!("`{name}` cannot be {text}")))
 }
 
+/// Returns the seed of a symmetric encryption key, with the defaults of CreateKey.
 fn symmetric_seed(region: Region, key: KeyRef) -> KeySeed {
     KeySeed {
         region,
@@ -73,22 +86,26 @@ fn symmetric_seed(region: Region, key: KeyRef) -> KeySeed {
 }
 
 impl Keys {
+    /// Adds the seed of an `AWS::KMS::Key`.
     fn add_key(&mut self, item: &Evaluated<'_>, report: &mut Report) -> Result<()> {
         let properties = &item.properties;
-        let (key, settings) = self.add_member(item, report)?;
+        let (key, settings) = self.add_key_or_replica(item, report)?;
         let mut seed = symmetric_seed(item.scope.stack.target.region.clone(), key);
         seed.settings = settings;
-        seed.spec = choice(properties, "KeySpec", seed.spec, KeySpec::from_name)?;
-        seed.usage = choice(properties, "KeyUsage", seed.usage, KeyUsage::from_name)?;
-        seed.origin = choice(properties, "Origin", seed.origin, Origin::from_name)?;
+
+        seed.spec = property_or(properties, "KeySpec", seed.spec, KeySpec::from_name)?;
+        seed.usage = property_or(properties, "KeyUsage", seed.usage, KeyUsage::from_name)?;
+        seed.origin = property_or(properties, "Origin", seed.origin, Origin::from_name)?;
         if !seed.spec.usages().contains(&seed.usage) {
             return Err(properties.at.problem(format!("`KeyUsage` cannot be {} for a {} key", seed.usage, seed.spec)));
         }
+
         if properties.flag("EnableKeyRotation")? == Some(true) {
             let days = |text: &str| RotationDays::new(text.parse().ok()?).ok();
-            let period = choice(properties, "RotationPeriodInDays", RotationDays::DEFAULT, days)?;
+            let period = property_or(properties, "RotationPeriodInDays", RotationDays::DEFAULT, days)?;
             seed.rotation = Some(RotationSeed { period, next: None });
         }
+
         if self.seeds.iter().any(|(_, other)| other.key == key) {
             return Err(properties.at.problem("two stacks with the same name, account and Region define this key"));
         }
@@ -96,9 +113,12 @@ impl Keys {
         Ok(())
     }
 
+    /// Adds an `AWS::KMS::ReplicaKey` to the seed of its primary key.
     fn add_replica(&mut self, item: &Evaluated<'_>, report: &mut Report) -> Result<()> {
-        let (key, settings) = self.add_member(item, report)?;
-        let (arn, region) = (item.properties.require("PrimaryKeyArn")?, &item.scope.stack.target.region);
+        let region = &item.scope.stack.target.region;
+        let (key, settings) = self.add_key_or_replica(item, report)?;
+
+        let arn = item.properties.require("PrimaryKeyArn")?;
         let expected = || arn.expected("the ARN of a key in another Region of this stack's account");
         let [_, _, "kms", primary_region, account, _] = arn.text()?.split(':').collect::<Vec<_>>()[..] else {
             return Err(expected());
@@ -106,16 +126,23 @@ impl Keys {
         if account != key.account.to_string() || primary_region == region.as_str() {
             return Err(expected());
         }
-        let index = self.seeds.iter().position(|(_, seed)| seed.key == key);
-        if index.is_none() {
-            // A single template has one Region, and so can never define both the primary and its replica.
-            let mut primary = symmetric_seed(primary_region.parse().map_err(|_| expected())?, key);
-            primary.is_assumed = true;
-            self.seeds.push((item.resource.node.at.clone(), primary));
-            report.load(item.resource, &format!("no template defines its primary key in {primary_region}, which is created as a symmetric key with the default policy unless it exists"));
-        }
-        let index = index.unwrap_or(self.seeds.len() - 1);
-        let seed = &mut self.seeds[index].1;
+
+        // Assume a primary key if no stack defines it. A single template has one Region, so it cannot define both.
+        let index = match self.seeds.iter().position(|(_, seed)| seed.key == key) {
+            Some(index) => index,
+            None => {
+                let mut primary = symmetric_seed(primary_region.parse().map_err(|_| expected())?, key);
+                primary.is_assumed = true;
+                self.seeds.push((item.resource.node.at.clone(), primary));
+                let outcome = format!(
+                    "no template defines its primary key in {primary_region}, which is created as a symmetric key with the default policy unless it exists"
+                );
+                report.note_loaded(item.resource, &outcome);
+                self.seeds.len() - 1
+            }
+        };
+
+        let (_, seed) = &mut self.seeds[index];
         if seed.region.as_str() != primary_region {
             return Err(arn.at.problem(format!("the primary key is in {}", seed.region)));
         }
@@ -125,11 +152,13 @@ impl Keys {
         Ok(())
     }
 
-    /// Reads the properties that keys and replica keys have in common.
-    fn add_member(&mut self, item: &Evaluated<'_>, report: &mut Report) -> Result<(KeyRef, RegionalSettings)> {
-        let (properties, target) = (&item.properties, &item.scope.stack.target);
+    /// Adds the final settings of a key or replica key, and returns the key with the settings for its seed.
+    fn add_key_or_replica(&mut self, item: &Evaluated<'_>, report: &mut Report) -> Result<(KeyRef, RegionalSettings)> {
+        let properties = &item.properties;
+        let target = &item.scope.stack.target;
         let key = KeyRef { account: target.account, id: item.scope.key_id(item.resource)? };
         let arn = item.scope.key_arn(key.id);
+
         let policy = match properties.get("KeyPolicy")? {
             Some(policy) => {
                 let document = to_document(policy, PolicyKind::Key, report)?;
@@ -138,12 +167,14 @@ impl Keys {
             }
             None => default_policy(&target.region, key.account),
         };
+
         let tags = item.tags()?;
         if tags.contains_key(CUSTOM_MATERIAL_TAG) {
             return Err(properties.at.problem(format!(
                 "a template cannot set the tag {CUSTOM_MATERIAL_TAG}; use Keyrum's seed format for fixed key material"
             )));
         }
+
         self.final_settings.push(FinalSettings {
             at: item.resource.node.at.clone(),
             region: target.region.clone(),
@@ -152,6 +183,7 @@ impl Keys {
             is_enabled: properties.flag("Enabled")?.unwrap_or(true),
         });
         report.define(item.resource, &arn);
+
         let settings = RegionalSettings {
             description: item.description().unwrap_or_default(),
             tags: tags.into_iter().collect(),
@@ -162,20 +194,27 @@ impl Keys {
 
     /// Adds an alias to its key's seed, and returns the alias's ARN.
     fn add_alias(&mut self, item: &Evaluated<'_>) -> Result<String> {
-        let (name, key) = (item.properties.require("AliasName")?, item.properties.require("TargetKeyId")?);
+        let name = item.properties.require("AliasName")?;
+        let target_key = item.properties.require("TargetKeyId")?;
         let alias =
             AliasName::new(name.text()?).map_err(|error| name.at.problem(format!("the alias is invalid: {error}")))?;
-        let (account, region) = (item.scope.stack.target.account, &item.scope.stack.target.region);
-        let prefix = format!("arn:{}:kms:{region}:{account}:", region.partition());
-        let id = key.text()?.trim_start_matches(&format!("{prefix}key/")).parse().ok();
-        let mut seeds = self.seeds.iter_mut().map(|(_, seed)| seed);
-        let seed = seeds.find(|seed| Some(seed.key.id) == id && seed.key.account == account);
-        let settings = seed.and_then(|seed| {
-            if seed.region == *region { Some(&mut seed.settings) } else { seed.replicas.get_mut(region) }
-        });
-        let settings =
-            settings.ok_or_else(|| key.expected("a key that a loaded stack defines in this account and Region"))?;
+
+        // The target is a key ID, or a key's ARN in the stack's account and Region.
+        let account = item.scope.stack.target.account;
+        let region = &item.scope.stack.target.region;
+        let arn_prefix = format!("arn:{}:kms:{region}:{account}:", region.partition());
+        let id = target_key.text()?.trim_start_matches(&format!("{arn_prefix}key/")).parse().ok();
+        let settings = id
+            .and_then(|id| self.settings_mut(KeyRef { account, id }, region))
+            .ok_or_else(|| target_key.expected("a key that a loaded stack defines in this account and Region"))?;
+
         settings.aliases.push(alias.clone());
-        Ok(format!("{prefix}{alias}"))
+        Ok(format!("{arn_prefix}{alias}"))
+    }
+
+    /// Returns the settings of a key in `region`, which may be its own or that of a replica.
+    fn settings_mut(&mut self, key: KeyRef, region: &Region) -> Option<&mut RegionalSettings> {
+        let (_, seed) = self.seeds.iter_mut().find(|(_, seed)| seed.key == key)?;
+        if seed.region == *region { Some(&mut seed.settings) } else { seed.replicas.get_mut(region) }
     }
 }

@@ -1,7 +1,10 @@
-//! Lists every value that the user must supply, so that one more start is enough.
+//! Lists every value that the user must supply with `--seed-parameter`, so that one more start is enough.
 //!
-//! Translation stops at the first missing value. Only then does this module survey all resources, so it never rejects a
-//! template that would load.
+//! Suppose that a key's policy needs the parameters `A` and `B`, which have no defaults. Translation stops at `A`.
+//! `template` then calls [`list_all`], which surveys all resources, and returns one error that asks for both. Each
+//! such value is a *need*. The survey runs only after a failure, so it never rejects a template that would load.
+//!
+//! [`unused_override`] finds the opposite mistake: a supplied value that no template mentions.
 
 use std::collections::BTreeSet;
 
@@ -23,9 +26,13 @@ pub(super) fn list_all<'a>(evaluator: &'a Evaluator<'a>, first: Problem) -> Prob
     if first.missing.is_none() {
         return first;
     }
-    let policies = evaluator.resources().filter(|(_, resource)| resource.kind == MANAGED_POLICY);
-    let policies = policies.filter_map(|(scope, resource)| Some(scope.iam_name(resource).ok()?.arn));
-    let policies = policies.collect();
+
+    let defined_policies = evaluator
+        .resources()
+        .filter(|(_, resource)| resource.kind == MANAGED_POLICY)
+        .filter_map(|(scope, resource)| Some(scope.iam_name(resource).ok()?.arn))
+        .collect();
+
     let mut needs = Needs::default();
     needs.add(&first);
     for (scope, resource) in evaluator.resources() {
@@ -34,34 +41,39 @@ pub(super) fn list_all<'a>(evaluator: &'a Evaluator<'a>, first: Problem) -> Prob
         }
         match scope.is_deployed(&resource.node) {
             Ok(false) => {}
-            Ok(true) => needs.extend(needs_of(scope, resource, &policies)),
+            Ok(true) => needs.extend(needs_of(scope, resource, &defined_policies)),
+            // The resource's condition is unknown, so its own values may not be needed.
             Err(problem) => {
                 needs.add(&problem);
-                needs.extend(needs_of(scope, resource, &policies).conditional());
+                needs.extend(needs_of(scope, resource, &defined_policies).conditional());
             }
         }
     }
+
     first.at.problem(describe(&needs).unwrap_or(first.text))
 }
 
-/// Returns the values that a resource lacks. `policies` has the ARNs of the templates' managed policies.
-fn needs_of<'a>(scope: Scope<'a>, resource: &'a Resource, policies: &BTreeSet<String>) -> Needs {
+/// Returns the values that a resource lacks. `defined_policies` has the ARNs of the templates' managed policies.
+fn needs_of<'a>(scope: Scope<'a>, resource: &'a Resource, defined_policies: &BTreeSet<String>) -> Needs {
     let mut needs = Needs::default();
     let evaluated = super::evaluate_resource(scope, resource, &mut Report::default());
     let Ok(Some(Evaluated { properties, .. })) = evaluated.inspect_err(|problem| needs.add(problem)) else {
         return needs;
     };
+
     for (name, value) in properties.map().into_iter().flatten() {
         if !is_listed(OPTIONAL, name) {
             add_needs(value, &mut needs);
         }
+
+        // The user must also supply the document of each managed policy of this account that no template defines.
         if !is_listed("ManagedPolicyArns PermissionsBoundary", name) {
             continue;
         }
         for node in value.one_or_many() {
             if let Ok(arn) = node.text()
                 && PolicyArn::parse(arn).is_some_and(|parts| parts.account == Some(scope.stack.target.account))
-                && !policies.contains(arn)
+                && !defined_policies.contains(arn)
                 && scope.supplied(arn).is_none()
             {
                 needs.add(&missing_policy(arn, &node.at));
@@ -74,20 +86,28 @@ fn needs_of<'a>(scope: Scope<'a>, resource: &'a Resource, policies: &BTreeSet<St
 /// Describes the missing values, if there are several.
 fn describe(needs: &Needs) -> Option<String> {
     let mut needs: Vec<_> = needs.iter().collect();
+    let count = needs.len();
+    if count < 2 {
+        return None;
+    }
     needs.sort_by_key(|need| (&need.at.file, need.at.line));
-    let (mut lines, mut flags) = (String::new(), BTreeSet::new());
+
+    let mut lines = String::new();
+    let mut flags = BTreeSet::new();
     for need in &needs {
         let note = if need.is_conditional { " (another missing value decides whether it is needed)" } else { "" };
         lines += &format!("  {}: {} {}{note}\n", need.at, need.name, need.reason);
         flags.insert(format!(" --seed-parameter '{}=VALUE'", need.name));
     }
-    let (count, flags) = (needs.len(), String::from_iter(flags));
-    (count > 1).then(|| format!("{count} values are missing:\n{lines}Supply them with{flags}"))
+    let flags = String::from_iter(flags);
+    Some(format!("{count} values are missing:\n{lines}Supply them with{flags}"))
 }
 
 /// Returns the name of a supplied value that no template mentions, even in a skipped resource or an unused branch.
-pub(super) fn unused<'a>(evaluator: &'a Evaluator<'a>) -> Option<&'a str> {
+pub(super) fn unused_override<'a>(evaluator: &'a Evaluator<'a>) -> Option<&'a str> {
+    // There is nothing to search for if the translation has used every value.
     evaluator.overrides.unused()?;
+
     for scope in evaluator.scopes() {
         look_up_all(scope, &scope.stack.template);
     }
@@ -104,11 +124,14 @@ fn look_up_all(scope: Scope<'_>, node: &Node) {
         Value::Map(fields) => fields.keys().any(|name| name == "Ref" || name.starts_with("Fn::")),
         _ => false,
     };
+
+    // The ARN of a managed policy is itself a name, under which the user may supply the policy's document.
     if is_reference
         && let Ok(text) = scope.text(node)
         && PolicyArn::parse(&text).is_some_and(|parts| parts.account.is_some())
     {
         scope.supplied(&text);
     }
+
     node.children().for_each(|child| look_up_all(scope, child));
 }

@@ -1,4 +1,12 @@
-//! The values of a template, each with its file and line, and the errors that point to them.
+//! Defines the values of a template, each with its file and line, and the errors that point to them.
+//!
+//! Every module of the template loader uses these types. A [`Node`] is one value in a template's tree, and has nothing
+//! to do with a node of a cluster. A [`Problem`] is an error at a line.
+//!
+//! A value is *missing* if only a deployment would know it. For example, let `Name` be a parameter without a default.
+//! Then `!Sub 'arn:aws:s3:::${Name}/*'` evaluates to [`Value::Unknown`], whose [`Missing`] has the prefix
+//! `arn:aws:s3:::` and one [`Need`], for `Name`. That becomes an error only if the value is read. A value is *derived*
+//! if Keyrum has computed it for a resource that it skips, as it does for the ARN of a queue.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,7 +14,9 @@ use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
 
+/// A result whose error points to a line of a template.
 pub(super) type Result<T, E = Problem> = std::result::Result<T, E>;
+/// The fields of a mapping, by name.
 pub(super) type Map = BTreeMap<String, Node>;
 
 /// A line of a template.
@@ -42,6 +52,7 @@ pub(super) struct Missing {
     pub(super) prefix: String,
     /// The value with `${NAME}` for each missing part.
     pub(super) pattern: String,
+    /// The values that the user must supply to make this one known.
     pub(super) needs: Needs,
 }
 
@@ -51,6 +62,7 @@ pub(super) struct Need {
     pub(super) at: Position,
     /// The name under which `--seed-parameter` supplies the value.
     pub(super) name: String,
+    /// Why the value is unknown, as the rest of a sentence that starts with the name.
     pub(super) reason: String,
     /// Whether another missing value may make this one unnecessary.
     pub(super) is_conditional: bool,
@@ -72,6 +84,7 @@ impl Needs {
         }
     }
 
+    /// Adds other needs. A need that both have stays conditional only if it is conditional in both.
     pub(super) fn extend(&mut self, other: Self) {
         for (key, need) in other.0 {
             let is_conditional = need.is_conditional;
@@ -79,6 +92,7 @@ impl Needs {
         }
     }
 
+    /// Marks all needs as conditional.
     pub(super) fn conditional(mut self) -> Self {
         self.0.values_mut().for_each(|need| need.is_conditional = true);
         self
@@ -96,12 +110,15 @@ impl Problem {
 
     /// Returns about how much memory the problem takes.
     pub(super) fn bytes(&self) -> usize {
-        let need = |need: &Need| size_of::<Need>() + need.name.len() + need.reason.len();
-        let missing = |missing: &Missing| missing.pattern.len() + missing.needs.iter().map(need).sum::<usize>();
-        self.text.len() + self.missing.as_deref().map_or(0, missing)
+        let need_bytes = |need: &Need| size_of::<Need>() + need.name.len() + need.reason.len();
+        let Some(missing) = &self.missing else {
+            return self.text.len();
+        };
+        self.text.len() + missing.pattern.len() + missing.needs.iter().map(need_bytes).sum::<usize>()
     }
 }
 
+/// A value of a template, with its line.
 #[derive(Debug, Clone)]
 pub(super) struct Node {
     pub(super) at: Position,
@@ -110,6 +127,7 @@ pub(super) struct Node {
     pub(super) derived_from: Option<Arc<str>>,
 }
 
+/// The contents of a [`Node`].
 #[derive(Debug, Clone)]
 pub(super) enum Value {
     /// An empty value, or `AWS::NoValue`.
@@ -123,29 +141,32 @@ pub(super) enum Value {
 }
 
 impl Position {
+    /// Returns an error at this line.
     pub(in crate::seed) fn problem(&self, text: impl Into<String>) -> Problem {
-        let (at, text, missing) = (self.clone(), text.into(), None);
-        Problem { at, text, missing }
+        Problem { at: self.clone(), text: text.into(), missing: None }
     }
 
-    /// Returns the problem of a value that the user can supply as `name`.
+    /// Returns the problem of a value that the user can supply as `name`. `prefix` is the value's known start.
     pub(super) fn missing(&self, name: &str, reason: &str, prefix: String) -> Problem {
+        let need = Need { at: self.clone(), name: name.to_owned(), reason: reason.to_owned(), is_conditional: false };
+        let needs = Needs([((self.file.clone(), name.to_owned()), need)].into());
+        let missing = Missing { name: name.to_owned(), prefix, pattern: format!("${{{name}}}"), needs };
+
         let text = format!("{name} {reason}; supply it with --seed-parameter '{name}=VALUE'");
-        let (name, pattern) = (name.to_owned(), format!("${{{name}}}"));
-        let need = Need { at: self.clone(), name: name.clone(), reason: reason.to_owned(), is_conditional: false };
-        let needs = Needs([((self.file.clone(), name.clone()), need)].into());
-        Problem { missing: Some(Box::new(Missing { name, prefix, pattern, needs })), ..self.problem(text) }
+        Problem { missing: Some(Box::new(missing)), ..self.problem(text) }
     }
 
+    /// Returns a value at this line.
     pub(super) fn node(&self, value: Value) -> Node {
-        let at = self.clone();
-        Node { at, value, derived_from: None }
+        Node { at: self.clone(), value, derived_from: None }
     }
 
+    /// Returns a text at this line.
     pub(super) fn text(&self, text: impl Into<String>) -> Node {
         self.node(Value::Text(text.into()))
     }
 
+    /// Returns a mapping at this line.
     pub(super) fn map<const N: usize>(&self, fields: [(&str, Node); N]) -> Node {
         let fields = fields.map(|(name, value)| (name.to_owned(), value));
         self.node(Value::Map(fields.into()))
@@ -153,7 +174,7 @@ impl Position {
 }
 
 impl Node {
-    /// Returns the error for a value of another type.
+    /// Returns the error for a value of another type. For an unknown value, that is the reason why it is unknown.
     pub(super) fn expected(&self, expected: &str) -> Problem {
         match &self.value {
             Value::Unknown(problem) => (**problem).clone(),
@@ -172,6 +193,7 @@ impl Node {
         }
     }
 
+    /// Parses a text. `expected` describes a valid one, for the error.
     pub(super) fn parse<T: FromStr>(&self, expected: &str) -> Result<T> {
         self.text()?.parse().map_err(|_| self.expected(expected))
     }
@@ -188,6 +210,7 @@ impl Node {
         self.list().unwrap_or(std::slice::from_ref(self))
     }
 
+    /// Returns the fields of a mapping. An empty value counts as a mapping without fields.
     pub(super) fn map(&self) -> Result<&Map> {
         static EMPTY: Map = Map::new();
         match &self.value {
@@ -202,22 +225,32 @@ impl Node {
         Ok(self.map()?.get(name).filter(|field| !field.is_null()))
     }
 
+    /// Returns a field that must be present.
     pub(super) fn require(&self, name: &str) -> Result<&Node> {
         self.get(name)?.ok_or_else(|| self.at.problem(format!("`{name}` is missing")))
     }
 
+    /// Returns the text of an optional field.
     pub(super) fn text_of(&self, name: &str) -> Result<Option<&str>> {
         self.get(name)?.map(Node::text).transpose()
     }
 
+    /// Returns the items of an optional field that is a list.
     pub(super) fn items_of(&self, name: &str) -> Result<&[Node]> {
         self.get(name)?.map_or(Ok(&[]), Node::list)
     }
 
+    /// Returns the items of an optional field that is a list or a single value.
+    pub(super) fn one_or_many_of(&self, name: &str) -> &[Node] {
+        self.find(&[name]).map_or(&[], Node::one_or_many)
+    }
+
+    /// Returns the names and values of an optional field that is a mapping.
     pub(super) fn entries_of(&self, name: &str) -> Result<impl Iterator<Item = (&String, &Node)> + use<'_>> {
         Ok(self.get(name)?.map(Node::map).transpose()?.into_iter().flatten())
     }
 
+    /// Returns an optional field that is `true` or `false`.
     pub(super) fn flag(&self, name: &str) -> Result<Option<bool>> {
         self.get(name)?.map(|field| field.parse("true or false")).transpose()
     }
@@ -251,16 +284,16 @@ impl Node {
         items.iter().chain(fields.into_iter().flat_map(Map::values))
     }
 
-    /// Returns another text that is made from this value.
+    /// Returns another text at this value's line, which counts as derived if this value does.
     pub(super) fn with_text(&self, text: impl Into<String>) -> Node {
         Node { derived_from: self.derived_from.clone(), ..self.at.text(text) }
     }
 
     /// Returns the name of the first missing or derived value at any depth.
-    pub(super) fn first_unstated(&self) -> Option<&str> {
+    pub(super) fn first_missing_or_derived(&self) -> Option<&str> {
         match &self.value {
             Value::Unknown(problem) => problem.missing.as_ref().map(|missing| missing.name.as_str()),
-            _ => self.derived_from.as_deref().or_else(|| self.children().find_map(Node::first_unstated)),
+            _ => self.derived_from.as_deref().or_else(|| self.children().find_map(Node::first_missing_or_derived)),
         }
     }
 
@@ -273,10 +306,12 @@ impl Node {
     }
 }
 
-/// Fails with the first of these problems about missing values, which then has the needs of all.
+/// Fails if there are any `problems` about missing values. The error is the first one, with the needs of all.
 pub(super) fn combine(problems: impl IntoIterator<Item = Problem>) -> Result<()> {
-    let merge =
-        |first: Problem, next: Problem| first.needing(next.missing.map(|missing| missing.needs).unwrap_or_default());
+    let merge = |first: Problem, next: Problem| match next.missing {
+        Some(missing) => first.needing(missing.needs),
+        None => first,
+    };
     problems.into_iter().reduce(merge).map_or(Ok(()), Err)
 }
 

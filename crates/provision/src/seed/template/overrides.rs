@@ -1,4 +1,7 @@
-//! The values of `--seed-parameter`.
+//! Holds the *overrides*, which are the values of `--seed-parameter`.
+//!
+//! `Stage=prod` applies to every stack, and `orders:Stage=dev` replaces it in the stack `orders`. The evaluation of
+//! templates looks values up here. Each lookup is remembered, so that `missing` can report a name that nothing uses.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -11,11 +14,10 @@ pub(super) struct Overrides<'a> {
 
 impl<'a> Overrides<'a> {
     pub(super) fn new(values: &'a [(String, String)]) -> Self {
-        let used = RefCell::default();
-        Self { values, used }
+        Self { values, used: RefCell::default() }
     }
 
-    /// Returns the last value of `STACK:NAME`, or else of `NAME`.
+    /// Returns the last value of `STACK:NAME`, or else of `NAME`. Both count as used.
     pub(super) fn get(&self, stack: &str, name: &str) -> Option<&'a str> {
         let find = |wanted: &str| {
             let (name, value) = self.values.iter().rfind(|(name, _)| name == wanted)?;
@@ -27,7 +29,6 @@ impl<'a> Overrides<'a> {
 
     /// Returns a name that no template has used, which is probably misspelled.
     pub(super) fn unused(&self) -> Option<&'a str> {
-        let mut names = self.values.iter().map(|(name, _)| name.as_str());
-        names.find(|name| !self.used.borrow().contains(*name))
+        self.values.iter().map(|(name, _)| name.as_str()).find(|name| !self.used.borrow().contains(*name))
     }
 }

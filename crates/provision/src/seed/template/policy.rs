@@ -1,8 +1,13 @@
 //! Converts evaluated policies to JSON, and decides where a placeholder may replace an unknown value.
 //!
-//! Keyrum decides requests to KMS, STS and IAM. An unknown value cannot change such a decision in a statement whose
+//! `keys` and `identities` pass every policy through [`to_document`]. A policy may need a value that is *missing*,
+//! because only a deployment would know it. In `{Action: 's3:*', Resource: !Ref Bucket}`, the user need not supply
+//! `Bucket`, and the resource becomes the *placeholder* `arn:aws:placeholder:::Bucket`.
+//!
+//! Keyrum decides requests to KMS, STS and IAM. A missing value cannot change such a decision in a statement whose
 //! actions all belong to other services, or as a `Resource` or `NotResource` that is known to be another service's ARN.
-//! A derived value becomes a placeholder there too, so that a stored policy does not change when Keyrum learns a new type.
+//! A value that Keyrum has *derived* for a skipped resource becomes a placeholder there too, so that a stored policy
+//! does not change when Keyrum learns a new type.
 
 use std::collections::BTreeSet;
 
@@ -15,6 +20,7 @@ use super::report::Report;
 
 /// A valid policy.
 pub(super) struct Document {
+    /// The policy as JSON.
     pub(super) text: String,
     /// The first line of each statement.
     pub(super) statements: Vec<Position>,
@@ -27,14 +33,17 @@ pub(super) fn to_json(node: &Node) -> Result<Json> {
         Value::Text(text) => text.as_str().into(),
         Value::List(items) => items.iter().map(to_json).collect::<Result<_>>()?,
         Value::Map(fields) => {
-            let field = |(name, field): (&String, _)| Ok((name.clone(), to_json(field)?));
-            Json::Object(fields.iter().map(field).collect::<Result<_>>()?)
+            let mut object = serde_json::Map::new();
+            for (name, field) in fields {
+                object.insert(name.clone(), to_json(field)?);
+            }
+            Json::Object(object)
         }
         Value::Unknown(problem) => return Err((**problem).clone()),
     })
 }
 
-/// Validates a policy, and reports the values that it replaces or derives.
+/// Validates a policy, which is a mapping or JSON text, and reports the values that it replaces or derives.
 pub(super) fn to_document(node: &Node, kind: PolicyKind, report: &mut Report) -> Result<Document> {
     let mut policy = match &node.value {
         Value::Text(text) => document::parse_value(text, &node.at)?,
@@ -44,22 +53,23 @@ pub(super) fn to_document(node: &Node, kind: PolicyKind, report: &mut Report) ->
         && let Some(statements) = fields.get_mut("Statement")
     {
         for statement in one_or_many_mut(statements) {
-            fill_statement(statement, &mut report.placeholders);
+            insert_placeholders(statement, &mut report.placeholders);
         }
     }
+
     let text = to_json(&policy)?.to_string();
-    let checked = Policy::parse(&text, kind).and_then(|policy| match kind {
-        PolicyKind::Key => policy.check_strictly(),
-        _ => Ok(()),
-    });
-    checked.map_err(|error| node.at.problem(format!("the policy is invalid: {error}").trim_end_matches('.')))?;
+    Policy::parse(&text, kind)
+        .and_then(|policy| match kind {
+            PolicyKind::Key => policy.check_strictly(),
+            _ => Ok(()),
+        })
+        .map_err(|error| node.at.problem(format!("the policy is invalid: {error}").trim_end_matches('.')))?;
     report.note_derived(&policy);
-    let statements = policy.find(&["Statement"]).map_or(&[][..], Node::one_or_many);
+
     // The lines within a text are not those of the file.
-    let line = |statement: &Node| {
-        if node.text().is_ok() { node.at.clone() } else { statement.at.clone() }
-    };
-    Ok(Document { text, statements: statements.iter().map(line).collect() })
+    let is_text = node.text().is_ok();
+    let line = |statement: &Node| if is_text { node.at.clone() } else { statement.at.clone() };
+    Ok(Document { text, statements: policy.one_or_many_of("Statement").iter().map(line).collect() })
 }
 
 /// Adds the missing parts of a value to `needs`, except those that a placeholder would replace.
@@ -67,8 +77,9 @@ pub(super) fn add_needs(node: &Node, needs: &mut Needs) {
     if let Value::Unknown(problem) = &node.value {
         needs.add(problem);
     } else if node.find(&["Effect"]).is_some() {
+        // Only a policy statement has an `Effect`.
         let mut statement = node.clone();
-        fill_statement(&mut statement, &mut BTreeSet::new());
+        insert_placeholders(&mut statement, &mut BTreeSet::new());
         statement.children().for_each(|field| add_needs(field, needs));
     } else {
         node.children().for_each(|child| add_needs(child, needs));
@@ -82,16 +93,17 @@ pub(super) fn json_items(value: &Json) -> &[Json] {
 
 /// Returns whether a valid policy has a Deny that is not limited to the actions of other services.
 pub(super) fn may_deny(text: &str) -> bool {
-    let is_other = |action: &Json| {
-        action.as_str().and_then(|action| action.split_once(':')).is_some_and(|(service, _)| is_other_service(service))
-    };
+    let is_other_action = |action: &Json| action.as_str().is_some_and(is_other_services_action);
     let policy: Json = serde_json::from_str(text).unwrap_or_default();
-    json_items(&policy["Statement"])
-        .iter()
-        .any(|statement| statement["Effect"] != "Allow" && !json_items(&statement["Action"]).iter().all(is_other))
+    json_items(&policy["Statement"]).iter().any(|statement| {
+        let is_deny = statement["Effect"] != "Allow";
+        is_deny && !json_items(&statement["Action"]).iter().all(is_other_action)
+    })
 }
 
+/// Returns the items of a list, or else the value as the only item.
 fn one_or_many_mut(node: &mut Node) -> &mut [Node] {
+    // The borrow checker rejects a single `match` that returns either the items or the node.
     if !matches!(node.value, Value::List(_)) {
         return std::slice::from_mut(node);
     }
@@ -101,31 +113,34 @@ fn one_or_many_mut(node: &mut Node) -> &mut [Node] {
     }
 }
 
-/// Replaces the unknown values of a statement that cannot change a decision.
-fn fill_statement(statement: &mut Node, placeholders: &mut BTreeSet<String>) {
+/// Replaces the missing and derived values of a statement that cannot change a decision. Adds their names to
+/// `placeholders`.
+fn insert_placeholders(statement: &mut Node, placeholders: &mut BTreeSet<String>) {
     let never_applies = never_applies(statement);
-    let mut replace = |node: &Node| {
-        let name = node.first_unstated().unwrap_or_default();
+    let mut placeholder_for = |node: &Node| {
+        let name = node.first_missing_or_derived().unwrap_or_default();
         placeholders.insert(name.to_owned());
         let name = name.replace(|c: char| !c.is_ascii_alphanumeric(), ".");
         node.at.text(format!("arn:aws:placeholder:::{name}"))
     };
+
     let Value::Map(fields) = &mut statement.value else {
         return;
     };
     for (name, field) in fields {
-        if field.first_unstated().is_none() {
+        if field.first_missing_or_derived().is_none() {
             continue;
         }
         match name.as_str() {
+            // The statement decides nothing, so one test may stand for its whole condition.
             "Condition" if never_applies => {
-                let test = field.at.map([("keyrum:Placeholder", replace(field))]);
+                let test = field.at.map([("keyrum:Placeholder", placeholder_for(field))]);
                 *field = field.at.map([("StringEquals", test)]);
             }
             "Resource" | "NotResource" => {
                 for entry in one_or_many_mut(field) {
-                    if entry.first_unstated().is_some() && (never_applies || is_other_services_arn(entry)) {
-                        *entry = replace(entry);
+                    if entry.first_missing_or_derived().is_some() && (never_applies || is_other_services_arn(entry)) {
+                        *entry = placeholder_for(entry);
                     }
                 }
             }
@@ -134,15 +149,22 @@ fn fill_statement(statement: &mut Node, placeholders: &mut BTreeSet<String>) {
     }
 }
 
+/// Returns whether a statement has only actions that Keyrum never decides.
 fn never_applies(statement: &Node) -> bool {
     let is_other_action = |action: &Node| {
         let action = action.text().unwrap_or_default();
-        action == "iam:PassRole" || action.split_once(':').is_some_and(|(service, _)| is_other_service(service))
+        action == "iam:PassRole" || is_other_services_action(action)
     };
     let actions = statement.find(&["Action"]).map(Node::one_or_many);
     actions.is_some_and(|actions| actions.iter().all(is_other_action))
 }
 
+/// Returns whether an action, such as `s3:GetObject`, belongs to another service.
+fn is_other_services_action(action: &str) -> bool {
+    action.split_once(':').is_some_and(|(service, _)| is_other_service(service))
+}
+
+/// Returns whether a value, or the known start of a missing one, is the ARN of another service's resource.
 fn is_other_services_arn(node: &Node) -> bool {
     let prefix = match &node.value {
         Value::Unknown(problem) => problem.missing.as_ref().map_or("", |missing| &missing.prefix),
@@ -151,6 +173,7 @@ fn is_other_services_arn(node: &Node) -> bool {
     matches!(prefix.split(':').collect::<Vec<_>>()[..], ["arn", _, service, _, ..] if is_other_service(service))
 }
 
+/// Returns whether a service is certainly not KMS, STS or IAM. A wildcard or a policy variable could be any of them.
 fn is_other_service(service: &str) -> bool {
     !service.contains(['*', '?', '$']) && !is_listed("kms sts iam", &service.to_ascii_lowercase())
 }

@@ -1,4 +1,11 @@
 //! Warns about policies that Keyrum loads, but that would make a deployment fail.
+//!
+//! `template` calls [`check`] after the translation, which looks for three mistakes:
+//!
+//! - An identity or trust policy breaks a rule of IAM.
+//! - A policy names a user or role that no template defines.
+//! - A key policy fails the *lockout safety check* of AWS KMS: it would not let the *deployer*, which is the principal
+//!   that creates the stack, call PutKeyPolicy afterwards.
 
 use std::collections::BTreeSet;
 
@@ -10,45 +17,69 @@ use keyrum_state::{Enforcement, State};
 use keyrum_types::AccountId;
 use serde_json::{Value as Json, json};
 
-use super::node::Position;
+use super::node::{Node, Position};
 use super::policy::{json_items, to_document};
 use super::report::Report;
 use super::resource::Evaluated;
 use super::stacks::MANAGED_POLICY;
 
+/// A policy document in a resource's properties.
+struct PolicyProperty<'a> {
+    node: &'a Node,
+    kind: PolicyKind,
+    /// The rules that IAM applies to the document. A key policy has none.
+    iam_rules: Option<IamDocument>,
+}
+
+/// Returns all policy documents of a resource.
+fn policies_of<'a>(item: &'a Evaluated<'_>) -> Vec<PolicyProperty<'a>> {
+    let mut policies = Vec::new();
+    let mut add = |node: Option<&'a Node>, kind, iam_rules| {
+        policies.extend(node.map(|node| PolicyProperty { node, kind, iam_rules }));
+    };
+
+    let properties = &item.properties;
+    for inline in properties.items_of("Policies").unwrap_or_default() {
+        add(inline.find(&["PolicyDocument"]), PolicyKind::Identity, Some(IamDocument::Inline));
+    }
+    let own_rules = if item.resource.kind == MANAGED_POLICY { IamDocument::Managed } else { IamDocument::Inline };
+    add(properties.find(&["PolicyDocument"]), PolicyKind::Identity, Some(own_rules));
+    add(properties.find(&["AssumeRolePolicyDocument"]), PolicyKind::Trust, Some(IamDocument::Trust));
+    add(properties.find(&["KeyPolicy"]), PolicyKind::Key, None);
+    policies
+}
+
 /// Checks the policies of all resources. `identities` has the users and roles that the templates define.
 pub(super) fn check(resources: &[Evaluated<'_>], identities: &State, report: &mut Report) {
     let accounts = resources.iter().map(|item| item.scope.stack.target.account).collect();
     for item in resources {
-        let (id, properties) = (&item.resource.id, &item.properties);
-        let own = if item.resource.kind == MANAGED_POLICY { IamDocument::Managed } else { IamDocument::Inline };
-        let inline = properties.items_of("Policies").unwrap_or_default().iter();
-        let inline = inline.map(|policy| (policy, "PolicyDocument", PolicyKind::Identity, Some(IamDocument::Inline)));
-        for (holder, name, kind, iam_rules) in inline.chain([
-            (properties, "PolicyDocument", PolicyKind::Identity, Some(own)),
-            (properties, "AssumeRolePolicyDocument", PolicyKind::Trust, Some(IamDocument::Trust)),
-            (properties, "KeyPolicy", PolicyKind::Key, None),
-        ]) {
-            let Some(node) = holder.find(&[name]) else {
-                continue;
-            };
+        let id = &item.resource.id;
+        for PolicyProperty { node, kind, iam_rules } in policies_of(item) {
+            // The translation has already reported this document's placeholders.
             let Ok(document) = to_document(node, kind, &mut Report::default()) else {
                 continue;
             };
-            if let Some(Err(error)) = iam_rules.map(|rules| check_for_iam(&document.text, rules)) {
+
+            if let Some(rules) = iam_rules
+                && let Err(error) = check_for_iam(&document.text, rules)
+            {
                 report.warn(&node.at, format!("IAM would reject this policy of {id}: {error}"));
             }
+
             let policy: Json = serde_json::from_str(&document.text).unwrap_or_default();
             let statements = json_items(&policy["Statement"]);
             for (statement, at) in statements.iter().zip(&document.statements) {
-                check_principals(statement, at, &accounts, identities, report);
+                note_unknown_principals(statement, at, &accounts, identities, report);
             }
-            let is_checked = matches!(properties.flag("BypassPolicyLockoutSafetyCheck"), Ok(None | Some(false)));
-            if kind == PolicyKind::Key && is_checked && locks_out_deployer(item, statements, report) == Some(true) {
-                report.warn(&node.at, format!(
+
+            let bypass = item.properties.flag("BypassPolicyLockoutSafetyCheck");
+            let has_lockout_check = kind == PolicyKind::Key && matches!(bypass, Ok(None | Some(false)));
+            if has_lockout_check && locks_out_deployer(item, statements, report) == Some(true) {
+                let warning = format!(
                     "the policy of {id} would fail the lockout safety check of AWS KMS; allow kms:PutKeyPolicy for the \
                      account, or for the principal that deploys the stack"
-                ));
+                );
+                report.warn(&node.at, warning);
             }
         }
     }
@@ -59,7 +90,7 @@ fn account_of(arn: &str) -> Option<AccountId> {
 }
 
 /// Notes each principal in the stacks' accounts that no template defines. Those of other accounts cannot be checked.
-fn check_principals(
+fn note_unknown_principals(
     statement: &Json,
     at: &Position,
     accounts: &BTreeSet<AccountId>,
@@ -68,31 +99,33 @@ fn check_principals(
 ) {
     let named = ["Principal", "NotPrincipal"].into_iter().flat_map(|name| json_items(&statement[name]["AWS"]));
     for arn in named.filter_map(Json::as_str) {
-        // Services create their own roles.
-        if account_of(arn).is_some_and(|account| accounts.contains(&account))
-            && !arn.contains(":role/aws-service-role/")
-            && !arn.ends_with(":root")
-            && !identities.principal_exists(arn, Enforcement::AllAccounts)
-        {
-            let unknown = report.catalog.unknown_principals.entry(arn.to_owned());
-            unknown.or_insert_with(|| at.clone());
+        let is_in_stack_account = account_of(arn).is_some_and(|account| accounts.contains(&account));
+        // Services create their own roles, and every account has a root user.
+        let needs_no_definition = arn.contains(":role/aws-service-role/") || arn.ends_with(":root");
+        if is_in_stack_account && !needs_no_definition && !identities.principal_exists(arn, Enforcement::AllAccounts) {
+            report.catalog.unknown_principals.entry(arn.to_owned()).or_insert_with(|| at.clone());
         }
     }
 }
 
-/// Returns whether no principal that could deploy the stack may change the key policy.
-///
-/// The deployer is unknown, so every condition counts in its favor. It cannot be a user or role of the same stack.
-fn locks_out_deployer(key: &Evaluated<'_>, statements: &[Json], report: &Report) -> Option<bool> {
+/// Returns a key policy as if every condition turned out in the caller's favor: an Allow always applies, and a Deny
+/// with a condition never does.
+fn most_permissive(statements: &[Json]) -> Option<Policy> {
     let statements = statements.iter().cloned().filter_map(|mut statement| {
         let is_conditional = statement.as_object_mut()?.remove("Condition").is_some();
         (statement["Effect"] == "Allow" || !is_conditional).then_some(statement)
     });
     let text = json!({"Version": "2012-10-17", "Statement": Vec::from_iter(statements)});
-    let policy = Policy::parse(&text.to_string(), PolicyKind::Key).ok()?;
-    let (account, partition) = (key.scope.stack.target.account, key.scope.stack.target.region.partition());
-    let root = format!("arn:{partition}:iam::{account}:root");
+    Policy::parse(&text.to_string(), PolicyKind::Key).ok()
+}
+
+/// Returns whether no principal that could deploy the stack may change the key policy, or `None` if that is unknown.
+fn locks_out_deployer(key: &Evaluated<'_>, statements: &[Json], report: &Report) -> Option<bool> {
+    // The deployer is unknown, so every condition counts in its favor.
+    let policy = most_permissive(statements)?;
+    let account = key.scope.stack.target.account;
     let key_arn = key.scope.key_arn(key.scope.key_id(key.resource).ok()?);
+
     let is_locked_out = |arn: &String| {
         let kind = match arn.split([':', '/']).nth(5) {
             Some("root") => PrincipalKind::Root,
@@ -110,10 +143,14 @@ fn locks_out_deployer(key: &Evaluated<'_>, statements: &[Json], report: &Report)
         };
         locks_out(&policy, &request, &IdentitySide::of_root())
     };
+
+    // The deployer may be the root user, or a principal of the account that the policy names. It cannot be a user or
+    // role of the same stack.
+    let root = format!("arn:{}:iam::{account}:root", key.scope.stack.target.region.partition());
     let named = policy.named_principals().filter_map(|principal| match principal {
         NamedPrincipal::Arn(arn) if account_of(arn) == Some(account) => Some(arn),
         _ => None,
     });
-    let existing = named.filter(|arn| !report.defines(key.resource.stack, arn));
-    Some([&root].into_iter().chain(existing).all(is_locked_out))
+    let outside_stack = named.filter(|arn| !report.defines(key.resource.stack, arn));
+    Some([&root].into_iter().chain(outside_stack).all(is_locked_out))
 }

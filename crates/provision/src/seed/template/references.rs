@@ -1,4 +1,12 @@
 //! Resolves references to parameters, resources and other stacks.
+//!
+//! `functions` calls these methods of [`Scope`], the evaluator of one stack, for `Ref`, `Fn::GetAtt`, imports and
+//! `{{resolve:...}}`. `keys` and `identities` take their IDs and ARNs from the same methods, so that a reference always
+//! matches the resource. The value of `!GetAtt X.Arn` depends on `X`:
+//!
+//! - If Keyrum *loads* `X`, as it does a key or a role, the ARN follows from the stack and the template.
+//! - If Keyrum *skips* `X`, as it does a queue, the user may *supply* the ARN with `--seed-parameter X.Arn=VALUE`.
+//!   Otherwise it is *derived* from the table in `derived`, or else it is *missing*.
 
 use std::fmt::Display;
 
@@ -19,7 +27,7 @@ pub(super) struct IamName {
 }
 
 impl<'a> Scope<'a> {
-    /// Returns the value of `--seed-parameter NAME` for this stack.
+    /// Returns the value of `--seed-parameter NAME` for this stack, and marks it as used.
     pub(super) fn supplied(self, name: &str) -> Option<&'a str> {
         self.evaluator.overrides.get(&self.stack.target.name, name)
     }
@@ -27,19 +35,23 @@ impl<'a> Scope<'a> {
     /// Evaluates one property of a resource. A SAM function and its role also have those of `Globals`.
     pub(super) fn property(self, resource: &Resource, name: &str) -> Result<Option<Node>> {
         let global = self.global(resource, name);
-        let node = resource.node.find(&["Properties", name]).or(global);
-        let node = node.map(|node| self.evaluate(node)).transpose()?;
-        Ok(node.filter(|node| !node.is_null()))
+        let Some(node) = resource.node.find(&["Properties", name]).or(global) else {
+            return Ok(None);
+        };
+        let value = self.evaluate(node)?;
+        Ok(if value.is_null() { None } else { Some(value) })
     }
 
     /// Returns a property in `Globals` that applies to a SAM function or its role.
     pub(super) fn global(self, resource: &Resource, name: &str) -> Option<&'a Node> {
-        let ignored = resource.node.find(&["IgnoreGlobals"]).map_or(&[][..], Node::one_or_many);
-        let is_ignored = ignored.iter().any(|entry| entry.text().is_ok_and(|text| text == "*" || text == name));
-        let global = self.stack.template.find(&["Globals", "Function", name]);
         let is_function =
             resource.sam_owner == Some(SamOwner::Function) || resource.kind == "AWS::Serverless::Function";
-        global.filter(|_| is_function && !is_ignored)
+        let ignored = resource.node.one_or_many_of("IgnoreGlobals");
+        let is_ignored = ignored.iter().any(|entry| entry.text().is_ok_and(|text| text == "*" || text == name));
+        if !is_function || is_ignored {
+            return None;
+        }
+        self.stack.template.find(&["Globals", "Function", name])
     }
 
     fn text_property(self, resource: &Resource, name: &str) -> Result<Option<String>> {
@@ -63,10 +75,12 @@ impl<'a> Scope<'a> {
         definition.get("Condition")?.map_or(Ok(true), |name| self.condition(name))
     }
 
-    /// Returns the value of `NAME` or `RESOURCE.ATTRIBUTE`.
+    /// Returns the value of a pseudo parameter, a parameter, `RESOURCE` or `RESOURCE.ATTRIBUTE`.
     pub(super) fn reference(self, name: &str, at: &Position) -> Result<Node> {
         let target = &self.stack.target;
-        let (region, partition) = (&target.region, target.region.partition());
+        let region = &target.region;
+        let partition = region.partition();
+
         let text = match name {
             "AWS::NoValue" => return Ok(at.node(Value::Null)),
             "AWS::NotificationARNs" => return Ok(at.node(Value::List(Vec::new()))),
@@ -79,80 +93,102 @@ impl<'a> Scope<'a> {
                 format!("arn:{partition}:cloudformation:{region}:{}:stack/{}/{uuid}", target.account, target.name)
             }
             "AWS::URLSuffix" => target.url_suffix().to_owned(),
-            _ => {
-                if let Some(definition) = self.stack.template.find(&["Parameters", name]) {
-                    return self.parameter(name, definition, at);
-                }
-                let (id, attribute) = name.split_once('.').unwrap_or((name, ""));
-                return match self.stack.resources.get(id) {
-                    Some(resource) => self.attribute(resource, attribute, name, at),
-                    // SAM generates these for the events that name no API.
-                    None if matches!(name, "ServerlessRestApi" | "ServerlessHttpApi")
-                        && self.stack.uses_sam()
-                        && self.supplied(name).is_none() =>
-                    {
-                        Ok(Node {
-                            derived_from: Some(name.into()),
-                            ..at.text(format!("{:010x}", target.hash(name) >> 88))
-                        })
-                    }
-                    // SAM generates further resources.
-                    None => self.supplied_or(name, "is not a parameter or resource of the template", at),
-                };
-            }
+            _ => return self.parameter_or_resource(name, at),
         };
         Ok(at.text(text))
     }
 
-    fn supplied_or(self, name: &str, reason: &str, at: &Position) -> Result<Node> {
-        let text = self.supplied(name).map(|text| at.text(text));
-        text.ok_or_else(|| at.missing(name, reason, String::new()))
+    /// Returns the value of a name that is not a pseudo parameter.
+    fn parameter_or_resource(self, name: &str, at: &Position) -> Result<Node> {
+        if let Some(definition) = self.stack.template.find(&["Parameters", name]) {
+            return self.parameter(name, definition, at);
+        }
+
+        let (id, attribute) = name.split_once('.').unwrap_or((name, ""));
+        if let Some(resource) = self.stack.resources.get(id) {
+            return self.attribute(resource, attribute, name, at);
+        }
+
+        // SAM generates these APIs for the events that name none. An API's ID has 10 characters.
+        let is_implicit_api = matches!(name, "ServerlessRestApi" | "ServerlessHttpApi") && self.stack.uses_sam();
+        if is_implicit_api && self.supplied(name).is_none() {
+            let api_id = format!("{:010x}", self.stack.target.hash(name) >> 88);
+            return Ok(Node { derived_from: Some(name.into()), ..at.text(api_id) });
+        }
+
+        // SAM generates further resources, so the name need not be a mistake.
+        self.supplied_or_missing(name, "is not a parameter or resource of the template", at)
     }
 
+    /// Returns the value of `--seed-parameter NAME`, or else the problem that it is missing for this `reason`.
+    fn supplied_or_missing(self, name: &str, reason: &str, at: &Position) -> Result<Node> {
+        self.supplied(name).map(|text| at.text(text)).ok_or_else(|| at.missing(name, reason, String::new()))
+    }
+
+    /// Returns the value of the parameter with this `definition`, which is a text or a list of texts.
     fn parameter(self, name: &str, definition: &Node, at: &Position) -> Result<Node> {
         let kind = definition.require("Type")?.text()?;
         let is_stored = kind.starts_with("AWS::SSM::Parameter::Value");
-        let passed = self.parent().and_then(|(parent, resource)| {
-            Some(parent.evaluate(resource.node.find(&["Properties", "Parameters", name])?))
-        });
-        let passed = passed.transpose()?.filter(|value| !value.is_null());
-        let value = match (passed, definition.get("Default")?) {
+        let is_list = kind.contains("List");
+
+        // The parent stack's value comes first, then the user's, and then the default.
+        let value = match (self.passed_by_parent(name)?, definition.get("Default")?) {
+            // For a Parameter Store type, the template gives only the path under which the value is stored.
             (passed, default) if is_stored => {
-                let path = passed.as_ref().or(default).and_then(|path| path.text().ok());
-                let stored = || self.stored_parameter(path?, name);
-                self.supplied_or(name, "is stored in Parameter Store", at).or_else(|problem| stored().ok_or(problem))?
+                match self.supplied_or_missing(name, "is stored in Parameter Store", at) {
+                    Ok(supplied) => supplied,
+                    Err(missing) => {
+                        let path = passed.as_ref().or(default).and_then(|path| path.text().ok());
+                        path.and_then(|path| self.stored_parameter(path, name)).ok_or(missing)?
+                    }
+                }
             }
             (Some(passed), _) => passed,
             (None, Some(default)) if self.supplied(name).is_none() => at.text(default.text()?),
-            (None, _) => self.supplied_or(name, "is a parameter without a default", at)?,
+            (None, _) => self.supplied_or_missing(name, "is a parameter without a default", at)?,
         };
         let value = Node { at: at.clone(), ..value };
         let text = value.text()?;
-        let is_list = kind.contains("List");
         let items: Vec<_> = if is_list { text.split(',').map(str::trim).collect() } else { vec![text] };
-        let allowed = definition.items_of("AllowedValues")?.iter().map(Node::text);
-        let allowed = allowed.collect::<Result<Vec<_>>>()?;
+
+        let allowed = definition.items_of("AllowedValues")?.iter().map(Node::text).collect::<Result<Vec<_>>>()?;
         self.charge(at, items.len() * allowed.len())?;
-        if !is_stored && !allowed.is_empty() && !items.iter().all(|item| allowed.contains(item)) {
+        let is_restricted = !is_stored && !allowed.is_empty();
+        if is_restricted && !items.iter().all(|item| allowed.contains(item)) {
             return Err(definition.at.problem(format!("the parameter {name} must be one of {}", allowed.join(", "))));
         }
-        let list = || at.node(Value::List(items.iter().map(|item| value.with_text(*item)).collect()));
-        Ok(if is_list { list() } else { value.with_text(text) })
+
+        if is_list {
+            Ok(at.node(Value::List(items.iter().map(|item| value.with_text(*item)).collect())))
+        } else {
+            Ok(value.with_text(text))
+        }
     }
 
-    /// Returns an attribute of a resource, or its `Ref` if `attribute` is empty.
+    /// Returns the value that the parent of this nested stack passes for a parameter, if it passes one.
+    fn passed_by_parent(self, name: &str) -> Result<Option<Node>> {
+        let Some((parent, resource)) = self.parent() else {
+            return Ok(None);
+        };
+        let passed = resource.node.find(&["Properties", "Parameters", name]);
+        Ok(passed.map(|value| parent.evaluate(value)).transpose()?.filter(|value| !value.is_null()))
+    }
+
+    /// Returns an attribute of a resource, or its `Ref` if `attribute` is empty. `name` is the whole reference.
     fn attribute(self, resource: &Resource, attribute: &str, name: &str, at: &Position) -> Result<Node> {
-        // Earlier versions asked for the role of a state machine, and key policies still name the supplied one.
+        // Version 1.4 made the user supply the role of a state machine, and existing key policies name that role.
         if resource.sam_owner == Some(SamOwner::StateMachine)
             && let Some(text) = self.supplied(name)
         {
             return Ok(at.text(text));
         }
+
         let kind = resource.kind.as_str();
         let is_loaded = [KEY, REPLICA_KEY, ROLE, USER, GROUP, MANAGED_POLICY].contains(&kind);
         if is_loaded && !self.is_deployed(&resource.node)? {
             return Err(at.problem(format!("{} is not created, because its condition is false", resource.id)));
         }
+
         let text = match (kind, attribute) {
             (KEY | REPLICA_KEY, "" | "KeyId") => self.key_id(resource)?.to_string(),
             (KEY | REPLICA_KEY, "Arn") => self.key_arn(self.key_id(resource)?),
@@ -163,7 +199,8 @@ impl<'a> Scope<'a> {
             (ROLE | USER | GROUP, "Arn") | (MANAGED_POLICY, "" | "PolicyArn") => self.iam_name(resource)?.arn,
             (ROLE, "RoleId") | (MANAGED_POLICY, "PolicyId") => self.iam_name(resource)?.unique_id,
             ("AWS::IAM::OIDCProvider", "" | "Arn") if let Some(url) = self.property(resource, "Url")? => {
-                let (target, url) = (&self.stack.target, url.text()?.trim_start_matches("https://"));
+                let target = &self.stack.target;
+                let url = url.text()?.trim_start_matches("https://");
                 format!("arn:{}:iam::{}:oidc-provider/{url}", target.region.partition(), target.account)
             }
             _ if is_loaded => {
@@ -174,6 +211,7 @@ impl<'a> Scope<'a> {
         Ok(at.text(text))
     }
 
+    /// Returns an attribute of a resource that Keyrum skips, if it is supplied, comes from a stack, or can be derived.
     fn skipped_attribute(self, resource: &Resource, attribute: &str, name: &str, at: &Position) -> Result<Node> {
         if let Some(text) = self.supplied(name) {
             // The attribute of CDK's CfnJson is a mapping.
@@ -182,9 +220,11 @@ impl<'a> Scope<'a> {
             }
             return Ok(at.text(text));
         }
+
         if let (Some(child), Some(output)) = (resource.child, attribute.strip_prefix("Outputs.")) {
             return self.evaluator.scope(child).output(output, at);
         }
+
         // CDK passes a value to another Region through a pair of custom resources.
         if resource.kind == "Custom::CrossRegionExportReader" {
             let path = ["Properties", "WriterProps", "exports", attribute];
@@ -194,13 +234,17 @@ impl<'a> Scope<'a> {
                 }
             }
         }
+
         let missing = self.missing_attribute(resource, attribute, name, at);
         match derive(&self.stack.target, resource, attribute, |name| self.text_property(resource, name)) {
             Ok(Some(text)) => Ok(Node { derived_from: Some(name.into()), ..at.text(text) }),
-            // Ask for the parameter that names the resource, as a deployment would.
+            // Ask for the parameter that names the resource, as a deployment would. The unknown value is still this
+            // attribute, so it keeps its own name, prefix and pattern.
             Err(mut cause) if cause.missing.is_some() => {
-                if let Some((cause, own)) = cause.missing.as_mut().zip(missing.missing) {
-                    (cause.name, cause.prefix, cause.pattern) = (own.name, own.prefix, own.pattern);
+                if let (Some(cause), Some(own)) = (&mut cause.missing, missing.missing) {
+                    cause.name = own.name;
+                    cause.prefix = own.prefix;
+                    cause.pattern = own.pattern;
                 }
                 Err(cause)
             }
@@ -209,6 +253,7 @@ impl<'a> Scope<'a> {
         }
     }
 
+    /// Returns the problem that an attribute of a skipped resource is missing.
     fn missing_attribute(self, resource: &Resource, attribute: &str, name: &str, at: &Position) -> Problem {
         // A resource's own ARN names its service, even if the rest is unknown. A custom resource can return any ARN.
         let prefix = match resource.kind.split("::").collect::<Vec<_>>()[..] {
@@ -218,17 +263,14 @@ impl<'a> Scope<'a> {
             }
             _ => String::new(),
         };
-        at.missing(
-            name,
-            &format!("belongs to a skipped {}, and could change a KMS decision here", resource.kind),
-            prefix,
-        )
+        let reason = format!("belongs to a skipped {}, and could change a KMS decision here", resource.kind);
+        at.missing(name, &reason, prefix)
     }
 
     /// Returns the value of `{{resolve:NAME}}`, if the user or a loaded stack supplies it.
     ///
-    /// Deviation: `output:STACK.OUTPUT` is Keyrum's own form. In a parameter, it replaces the script that would pass one
-    /// stack's output to the next.
+    /// Deviation: `output:STACK.OUTPUT` is Keyrum's own form. In a parameter, it replaces the script that would pass
+    /// one stack's output to the next.
     pub(super) fn dynamic_reference(self, name: &str, at: &Position) -> Result<Option<Node>> {
         if let Some(text) = self.supplied(name) {
             return Ok(Some(at.text(text)));
@@ -236,6 +278,7 @@ impl<'a> Scope<'a> {
         let Some(output) = name.strip_prefix("output:") else {
             return Ok(name.strip_prefix("ssm:").and_then(|path| self.stored_parameter(path, name)));
         };
+
         let (stack, output) = output.split_once('.').unwrap_or((output, ""));
         let is_named = |scope: &Scope<'_>| {
             let target = &scope.stack.target;
@@ -249,9 +292,12 @@ impl<'a> Scope<'a> {
         }
     }
 
-    /// Returns the value of the `AWS::SSM::Parameter` at `path`, if exactly one in this account and Region has it.
+    /// Returns the value of the `AWS::SSM::Parameter` at `path`, if exactly one in this account and Region has it. The
+    /// value counts as derived from `name`.
     fn stored_parameter(self, path: &str, name: &str) -> Option<Node> {
-        if self.evaluator.is_searching.replace(true) {
+        // The search evaluates each parameter's `Name`, which must not start another search.
+        let was_searching = self.evaluator.is_searching.replace(true);
+        if was_searching {
             return None;
         }
         let found = Vec::from_iter(self.evaluator.resources().filter(|(scope, resource)| {
@@ -261,13 +307,15 @@ impl<'a> Scope<'a> {
                 && scope.is_deployed(&resource.node).unwrap_or(false)
         }));
         self.evaluator.is_searching.set(false);
+
         let [(scope, resource)] = found[..] else {
             return None;
         };
-        let text = scope.text_property(resource, "Value").ok()??;
+        let text = scope.text_property(resource, "Value").ok().flatten()?;
         Some(Node { derived_from: Some(name.into()), ..resource.node.at.text(text) })
     }
 
+    /// Evaluates one of this stack's `Outputs`.
     pub(super) fn output(self, name: &str, at: &Position) -> Result<Node> {
         match self.stack.template.find(&["Outputs", name]) {
             Some(output) if self.is_deployed(output)? => self.evaluate(output.require("Value")?),
@@ -277,30 +325,38 @@ impl<'a> Scope<'a> {
 
     /// Evaluates `Fn::GetStackOutput`.
     pub(super) fn stack_output(self, fields: &Node) -> Result<Node> {
-        let (stack, output) = (fields.require("StackName")?.text()?, fields.require("OutputName")?.text()?);
         let own = &self.stack.target;
+        let stack = fields.require("StackName")?.text()?;
+        let output = fields.require("OutputName")?.text()?;
         let region = fields.text_of("Region")?.unwrap_or(own.region.as_str());
-        let account = fields.text_of("RoleArn")?.and_then(|arn| arn.split(':').nth(4)?.parse().ok());
-        let wanted = (stack, region, account.unwrap_or(own.account));
+        let account_of_role = fields.text_of("RoleArn")?.and_then(|arn| arn.split(':').nth(4)?.parse().ok());
+        let account = account_of_role.unwrap_or(own.account);
+
         let producer = self.evaluator.scopes().find(|scope| {
             let target = &scope.stack.target;
-            (target.name.as_str(), target.region.as_str(), target.account) == wanted
+            target.name == stack && target.region.as_str() == region && target.account == account
         });
         match producer {
             Some(producer) => producer.output(output, &fields.at),
             None => {
-                self.supplied_or(&format!("{stack}.{output}"), "is an output of a stack that is not loaded", &fields.at)
+                let name = format!("{stack}.{output}");
+                self.supplied_or_missing(&name, "is an output of a stack that is not loaded", &fields.at)
             }
         }
     }
 
-    /// Evaluates `Fn::ImportValue`, which sees the exports of its own account and Region.
+    /// Evaluates `Fn::ImportValue`, which sees the exports of the other stacks in its own account and Region.
     pub(super) fn import(self, name: &str, at: &Position) -> Result<Node> {
-        let mut needs = Needs::default();
-        let is_other = |scope: &Scope<'a>| {
+        if let Some(text) = self.supplied(name) {
+            return Ok(at.text(text));
+        }
+
+        // An export whose own name has a missing part may be the wanted one.
+        let mut needs_of_export_names = Needs::default();
+        let is_visible = |scope: &Scope<'a>| {
             scope.stack.target.place() == self.stack.target.place() && !std::ptr::eq(scope.stack, self.stack)
         };
-        for scope in self.evaluator.scopes().filter(is_other).filter(|_| self.supplied(name).is_none()) {
+        for scope in self.evaluator.scopes().filter(is_visible) {
             for (_, output) in scope.stack.template.entries_of("Outputs")? {
                 let Some(export) = output.find(&["Export", "Name"]) else {
                     continue;
@@ -308,23 +364,29 @@ impl<'a> Scope<'a> {
                 self.charge(at, 1)?;
                 let is_match = match &export.value {
                     Value::Text(text) => text == name,
-                    _ => scope.text(export).inspect_err(|problem| needs.add(problem)).is_ok_and(|text| text == name),
+                    _ => scope
+                        .text(export)
+                        .inspect_err(|problem| needs_of_export_names.add(problem))
+                        .is_ok_and(|text| text == name),
                 };
                 if is_match && scope.is_deployed(output)? {
                     return scope.evaluate(output.require("Value")?);
                 }
             }
         }
-        self.supplied_or(name, "is not exported by a loaded stack of this account and Region", at)
-            .map_err(|problem| problem.needing(needs.conditional()))
+
+        let problem = at.missing(name, "is not exported by a loaded stack of this account and Region", String::new());
+        Err(problem.needing(needs_of_export_names.conditional()))
     }
 
+    /// Returns the ID of a key, which is a hash, or that of a replica key, which is its primary key's.
     pub(super) fn key_id(self, resource: &Resource) -> Result<KeyId> {
         if resource.kind == REPLICA_KEY {
             let arn = self.evaluate(resource.node.require("Properties")?.require("PrimaryKeyArn")?)?;
             let id = arn.text()?.split_once(":key/mrk-").and_then(|(_, id)| format!("mrk-{id}").parse().ok());
             return id.ok_or_else(|| arn.expected("the ARN of a multi-Region key"));
         }
+
         let bytes = self.stack.target.hash(&resource.id).to_be_bytes();
         Ok(match self.property(resource, "MultiRegion")? {
             Some(flag) if flag.parse("true or false")? => KeyId::multi_region(bytes),
@@ -332,25 +394,28 @@ impl<'a> Scope<'a> {
         })
     }
 
+    /// Returns the ARN of a key ID in this stack's account and Region.
     pub(super) fn key_arn(self, id: impl Display) -> String {
-        let (account, region) = (self.stack.target.account, &self.stack.target.region);
+        let account = self.stack.target.account;
+        let region = &self.stack.target.region;
         format!("arn:{}:kms:{region}:{account}:key/{id}", region.partition())
     }
 
+    /// Returns the name of a role, user, group or managed policy. It is generated if the template gives none.
     pub(super) fn iam_name(self, resource: &Resource) -> Result<IamName> {
-        let (name_property, kind, prefix) = match resource.kind.as_str() {
+        let (name_property, kind, id_prefix) = match resource.kind.as_str() {
             ROLE => ("RoleName", "role", "AROA"),
             USER => ("UserName", "user", "AIDA"),
             GROUP => ("GroupName", "group", "AGPA"),
             _ => ("ManagedPolicyName", "policy", "ANPA"),
         };
+        let path_property = if resource.sam_owner.is_some() { "RolePath" } else { "Path" };
+
         let target = &self.stack.target;
-        let text = |name| self.text_property(resource, name);
-        let name = text(name_property)?.unwrap_or_else(|| target.generated_name(&resource.id));
-        let path = text(if resource.sam_owner.is_some() { "RolePath" } else { "Path" })?;
-        let path = path.unwrap_or_else(|| "/".to_owned());
+        let name = self.text_property(resource, name_property)?.unwrap_or_else(|| target.generated_name(&resource.id));
+        let path = self.text_property(resource, path_property)?.unwrap_or_else(|| "/".to_owned());
         let arn = format!("arn:{}:iam::{}:{kind}{path}{name}", target.region.partition(), target.account);
-        let unique_id = target.unique_id(prefix, &arn);
+        let unique_id = target.unique_id(id_prefix, &arn);
         Ok(IamName { name, path, arn, unique_id })
     }
 }

@@ -1,8 +1,12 @@
-//! Repairs forms that YAML 1.2 forbids, but that the AWS CLI and SAM accept. No repair changes a value or a line number.
+//! Repairs forms that YAML 1.2 forbids, but that the AWS CLI and SAM accept.
+//!
+//! For example, `!Join [-, [a, b]]` becomes `!Join ['-', [a, b]]`. `document` calls [`repair`] with a syntax error, and
+//! parses the result again. No repair changes a value or a line number.
 
 use serde_saphyr::granit_parser::{ErrorKind, Parser, ScanError};
 
-/// Returns the document without the cause of an error, and a warning about it. Indentation stops at `bytes_max`.
+/// Returns the document without the cause of an error, and a warning about it, or `None` if it cannot be repaired.
+/// Added indentation may grow the document to `bytes_max`.
 pub(super) fn repair(text: &str, error: &ScanError, bytes_max: usize) -> Option<(String, &'static str)> {
     let (before, after) = text.split_at(offset(text, error)?);
     Some(match error.kind() {
@@ -25,31 +29,40 @@ pub(super) fn repair(text: &str, error: &ScanError, bytes_max: usize) -> Option<
     })
 }
 
+/// Returns the byte offset of an error, for which the parser counts characters.
 fn offset(text: &str, error: &ScanError) -> Option<usize> {
     Some(text.char_indices().nth(error.marker().index())?.0)
 }
 
-/// Indents the later lines of the quoted text within which `before` ends. Their leading whitespace is not part of it.
+/// Indents the continuation lines of a quoted text, which does not change its value. `before` is the start of `text`,
+/// up to an error inside the quotes.
 fn indent_quoted(text: &str, before: &str, bytes_max: usize) -> Option<String> {
-    // If the document ends inside a quoted text, the parser reports the opening quote.
+    // Find the opening quote, which the parser reports if the document ends inside a quoted text.
     let before = before.trim_end().trim_end_matches('\\');
     let unclosed = Parser::new_from_str(before).find_map(Result::err)?;
     let start = offset(text, &unclosed)?;
     let end = start + quoted_length(&text[start..])?;
-    let (quoted, spaces) = (&text[start..end], unclosed.marker().col() + 1);
+
+    let quoted = &text[start..end];
+    let spaces = unclosed.marker().col() + 1;
     if text.len() + quoted.lines().count() * spaces > bytes_max {
         return None;
     }
-    let quoted = quoted.replace('\n', &format!("\n{}", " ".repeat(spaces)));
-    Some([&text[..start], &quoted, &text[end..]].concat()).filter(|indented| indented != text)
+
+    let indented = quoted.replace('\n', &format!("\n{}", " ".repeat(spaces)));
+    let repaired = [&text[..start], &indented, &text[end..]].concat();
+    (repaired != text).then_some(repaired)
 }
 
 /// Returns the offset of the quote that closes the one with which `text` starts.
 fn quoted_length(text: &str) -> Option<usize> {
-    let (bytes, mut offset) = (text.as_bytes(), 1);
+    let bytes = text.as_bytes();
     let quote = *bytes.first().filter(|quote| b"'\"".contains(quote))?;
+
+    let mut offset = 1;
     loop {
         offset += match (quote, *bytes.get(offset)?, bytes.get(offset + 1)) {
+            // Skip an escape: a backslash between double quotes, or two single quotes between single quotes.
             (b'"', b'\\', _) | (b'\'', b'\'', Some(b'\'')) => 2,
             (_, byte, _) if byte == quote => return Some(offset),
             _ => 1,

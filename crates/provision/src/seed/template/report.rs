@@ -1,4 +1,12 @@
 //! Collects what was loaded and skipped, for the catalog and for the summary that is printed at startup.
+//!
+//! Every step of the translation adds to one [`Report`]. For a template with a key and a bucket, the summary is:
+//!
+//! ```text
+//!   stack app in us-east-1, account 111122223333
+//!     Key: arn:aws:kms:us-east-1:111122223333:key/...
+//!     skipped Bucket (AWS::S3::Bucket)
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,17 +14,18 @@ use super::catalog::{Catalog, LoadedResource, PolicyLines};
 use super::node::{Node, Position};
 use super::stacks::{Resource, SamOwner, Stack};
 
+/// The outcome of each resource, and the warnings.
 #[derive(Default, Clone)]
 pub(super) struct Report {
     /// The lines about each stack's loaded resources, by the stack's index.
     loaded: BTreeMap<usize, Vec<String>>,
     /// The skipped resources or properties of each stack, grouped by type or reason.
     skipped: BTreeMap<usize, BTreeMap<String, Vec<String>>>,
-    /// The names of the unknown values that were replaced.
+    /// The names of the missing or derived values that a placeholder replaces in a policy.
     pub(super) placeholders: BTreeSet<String>,
     /// The attached AWS managed policies whose documents Keyrum does not have.
     pub(super) unevaluated: BTreeSet<String>,
-    /// The values in policies that were derived for skipped resources.
+    /// The lines about the values in policies that were derived for skipped resources.
     derived: BTreeSet<String>,
     /// The resources that have an ARN, by the stack's index and the logical ID.
     pub(super) resources: BTreeMap<usize, BTreeMap<String, LoadedResource>>,
@@ -29,10 +38,11 @@ impl Report {
         self.catalog.warnings.push((at.clone(), text));
     }
 
-    /// Reports a loaded resource that has an ARN.
+    /// Reports a loaded resource that has an ARN, and adds it to its stack's resources.
     pub(super) fn define(&mut self, resource: &Resource, arn: &str) {
-        self.load(resource, arn);
-        // A policy that is a function counts as Retain, which is the harmless mistake.
+        self.note_loaded(resource, arn);
+
+        // A `DeletionPolicy` that is a function counts as Retain, which is the harmless mistake.
         let policy = resource.node.find(&["DeletionPolicy"]);
         let loaded = LoadedResource {
             is_retained: policy.is_some_and(|policy| !matches!(policy.text(), Ok("Delete"))),
@@ -44,16 +54,17 @@ impl Report {
         self.resources.entry(resource.stack).or_default().insert(resource.id.clone(), loaded);
     }
 
+    /// Returns whether the stack with this index defines the resource with an ARN.
     pub(super) fn defines(&self, stack: usize, arn: &str) -> bool {
         self.resources.get(&stack).is_some_and(|resources| resources.values().any(|resource| resource.arn == arn))
     }
 
+    /// Records the lines of a policy's statements. `owner` is an ARN, and only an inline policy has a `name`.
     pub(super) fn add_policy(&mut self, owner: &str, name: Option<&str>, statements: Vec<Position>) {
-        let (owner, name) = (owner.to_owned(), name.map(str::to_owned));
-        self.catalog.policies.push(PolicyLines { owner, name, statements });
+        self.catalog.policies.push(PolicyLines { owner: owner.to_owned(), name: name.map(str::to_owned), statements });
     }
 
-    /// Reports the derived values at any depth, which a test needs in order to meet a condition.
+    /// Reports the derived values at any depth of a policy. The user's tests need them to meet its conditions.
     pub(super) fn note_derived(&mut self, node: &Node) {
         if let Some(name) = &node.derived_from
             && let Ok(text) = node.text()
@@ -63,16 +74,19 @@ impl Report {
         node.children().for_each(|child| self.note_derived(child));
     }
 
-    pub(super) fn load(&mut self, resource: &Resource, outcome: &str) {
+    /// Adds the line `LOGICAL_ID: OUTCOME` to the summary.
+    pub(super) fn note_loaded(&mut self, resource: &Resource, outcome: &str) {
         let line = format!("{}: {outcome}", resource.id);
         self.loaded.entry(resource.stack).or_default().push(line);
     }
 
-    pub(super) fn skip(&mut self, resource: &Resource, reason: &str) {
+    /// Lists a resource in the summary as skipped, wholly or in part.
+    pub(super) fn note_skipped(&mut self, resource: &Resource, reason: &str) {
         let groups = self.skipped.entry(resource.stack).or_default();
         groups.entry(reason.to_owned()).or_default().push(resource.id.clone());
     }
 
+    /// Returns the summary, and removes the lines about the stacks from the report.
     pub(super) fn render(&mut self, stacks: &[Stack]) -> String {
         let mut text = String::new();
         for (index, Stack { target, .. }) in stacks.iter().enumerate() {
@@ -84,6 +98,7 @@ impl Report {
                 text += &format!("    skipped {} ({reason})\n", ids.join(", "));
             }
         }
+
         text.extend(self.derived.iter().map(String::as_str));
         for (label, names) in [
             ("placeholders, which cannot change a KMS decision", &self.placeholders),

@@ -1,4 +1,7 @@
-//! A resource with its evaluated properties.
+//! Checks the declaration of a resource, and evaluates the properties of one that Keyrum loads.
+//!
+//! `template` makes an [`Evaluated`] of each KMS and IAM resource, which `keys` and `identities` then translate. The
+//! *attributes* of a resource are the fields beside its `Type`, such as `Properties` and `DependsOn`.
 
 use std::collections::BTreeMap;
 
@@ -10,31 +13,39 @@ use super::stacks::{Resource, SAM_TRANSFORM};
 const ATTRIBUTES: &str =
     "Type Properties Condition DependsOn DeletionPolicy UpdateReplacePolicy Metadata CreationPolicy UpdatePolicy";
 
-/// Checks the fields beside a resource's `Type`. CloudFormation ignores two others, and SAM ignores all others.
+/// Rejects an unknown attribute, or only warns if AWS ignores it. CloudFormation ignores `Description` and `Version`,
+/// and SAM ignores all.
 pub(super) fn check_attributes(resource: &Resource, report: &mut Report) -> Result<()> {
     let is_sam = resource.sam_owner.is_some();
     for (name, field) in resource.node.map()? {
-        if is_listed(ATTRIBUTES, name) || is_sam && is_listed("Connectors IgnoreGlobals", name) {
+        let is_known = is_listed(ATTRIBUTES, name) || (is_sam && is_listed("Connectors IgnoreGlobals", name));
+        if is_known {
             continue;
         }
-        if !is_sam && !is_listed("Description Version", name) {
+
+        let is_ignored = is_sam || is_listed("Description Version", name);
+        if !is_ignored {
             return Err(field.unknown_field(name, ATTRIBUTES));
         }
-        report
-            .warn(&field.at, format!("`{name}` beside `Type` has no effect; move it into `Properties`, or remove it"));
+        let warning = format!("`{name}` beside `Type` has no effect; move it into `Properties`, or remove it");
+        report.warn(&field.at, warning);
     }
     Ok(())
 }
 
 /// Warns if CloudFormation would reject the logical ID or the type of a resource, whether or not Keyrum loads it.
 pub(super) fn check_declaration(scope: Scope<'_>, resource: &Resource, report: &mut Report) {
-    let (id, kind, at) = (&resource.id, &resource.kind, &resource.node.at);
+    let Resource { id, kind, node, .. } = resource;
+    let at = &node.at;
     let is_word = |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric());
+
     if !is_word(id) && resource.sam_owner.is_none() {
         report.warn(at, format!("CloudFormation would reject the logical ID {id:?}; use only letters and digits"));
     }
+
     let parts = Vec::from_iter(kind.split("::"));
-    if parts[0] != "Custom" && (parts.len() < 3 || !parts.into_iter().all(is_word)) {
+    let is_valid_type = parts[0] == "Custom" || (parts.len() >= 3 && parts.into_iter().all(is_word));
+    if !is_valid_type {
         let text = format!(
             "{id} is not loaded, and CloudFormation would reject its type {kind:?}; write a type such as AWS::KMS::Key"
         );
@@ -42,6 +53,7 @@ pub(super) fn check_declaration(scope: Scope<'_>, resource: &Resource, report: &
         // It may have been meant as a policy.
         report.catalog.unchecked.push((at.clone(), text));
     }
+
     if kind.starts_with("AWS::Serverless::") && !scope.stack.uses_sam() {
         report.warn(
             at,
@@ -50,10 +62,11 @@ pub(super) fn check_declaration(scope: Scope<'_>, resource: &Resource, report: &
     }
 }
 
-/// A resource that Keyrum loads.
+/// A resource that Keyrum loads, with its stack's scope.
 pub(super) struct Evaluated<'a> {
     pub(super) scope: Scope<'a>,
     pub(super) resource: &'a Resource,
+    /// The properties, in which each function is replaced by its result. Some may be unknown.
     pub(super) properties: Node,
 }
 

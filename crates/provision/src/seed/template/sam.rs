@@ -1,5 +1,9 @@
 //! Builds the execution role that SAM generates for a function or a state machine, as far as it concerns KMS.
 //!
+//! The function or state machine is the role's *owner*. For a function `Worker` without a `Role`, `template` calls
+//! [`role`] to get the properties of `WorkerRole`, and then treats that like any `AWS::IAM::Role`. A *policy template*
+//! is SAM's shorthand for a policy: `KMSDecryptPolicy: {KeyId: abc}` allows `kms:Decrypt` on the key `abc`.
+//!
 //! Source: AWS SAM Developer Guide, "AWS::Serverless::Function", "AWS::Serverless::StateMachine" and
 //! "AWS SAM policy templates".
 
@@ -14,6 +18,7 @@ use super::stacks::{Resource, SamOwner};
 /// The policy templates that have no action of KMS, STS or IAM.
 const OTHER_TEMPLATES: &str = include_str!("sam_policy_templates.txt");
 
+/// The properties of an `AWS::Serverless::Function`.
 const FUNCTION_PROPERTIES: &str = "Architectures AssumeRolePolicyDocument AutoPublishAlias AutoPublishAliasAllProperties \
     AutoPublishCodeSha256 CapacityProviderConfig CodeSigningConfigArn CodeUri DeadLetterQueue DeploymentPreference \
     Description DurableConfig Environment EphemeralStorage EventInvokeConfig Events FileSystemConfigs FunctionName \
@@ -22,23 +27,30 @@ const FUNCTION_PROPERTIES: &str = "Architectures AssumeRolePolicyDocument AutoPu
     PublishToLatestPublished RecursiveLoop ReservedConcurrentExecutions Role RolePath Runtime RuntimeManagementConfig \
     SnapStart SourceKMSKeyArn Tags TenancyConfig Timeout Tracing VersionDeletionPolicy VersionDescription VpcConfig";
 
+/// The properties of an `AWS::Serverless::StateMachine`.
 const STATE_MACHINE_PROPERTIES: &str = "AutoPublishAlias Definition DefinitionSubstitutions DefinitionUri \
     DeploymentPreference Events Logging Name PermissionsBoundary Policies PropagateTags Role RolePath Tags Tracing Type \
     UseAliasAsEventTarget";
 
+/// The trust policy of a role whose owner sets none. `SERVICE` stands for the owner's service.
 const DEFAULT_TRUST: &str = r#"{"Version": "2012-10-17", "Statement": [
     {"Effect": "Allow", "Action": ["sts:AssumeRole"], "Principal": {"Service": ["SERVICE.amazonaws.com"]}}]}"#;
 
-/// Returns the tags of a generated role: SAM's own `tag`, and those of the role's owner.
-fn role_tags<'a>(scope: Scope<'a>, resource: &'a Resource, tag: &str) -> Result<Vec<Node>> {
+/// Returns the tags of a generated role: SAM's own `sam_tag`, the global ones, and those of the role's owner.
+fn role_tags<'a>(scope: Scope<'a>, resource: &'a Resource, sam_tag: &str) -> Result<Vec<Node>> {
+    // SAM writes tags as a mapping, and IAM as a list of `{Key, Value}`.
+    let to_tag = |(name, value): (&String, &Node)| {
+        value.at.map([("Key", resource.node.at.text(name)), ("Value", value.clone())])
+    };
+
     let at = &resource.node.at;
-    let mut tags = vec![at.map([("Key", at.text(tag)), ("Value", at.text("SAM"))])];
+    let mut tags = vec![at.map([("Key", at.text(sam_tag)), ("Value", at.text("SAM"))])];
     for node in [scope.global(resource, "Tags"), resource.node.find(&["Properties", "Tags"])].into_iter().flatten() {
-        let tag = |(name, value): (&String, &Node)| value.at.map([("Key", at.text(name)), ("Value", value.clone())]);
         let node = scope.evaluate(node)?;
         match node.value {
+            // Keep an unknown value, so that it is reported when the tags are read.
             Value::Unknown(_) => tags.push(node),
-            _ => tags.extend(node.map()?.iter().map(tag)),
+            _ => tags.extend(node.map()?.iter().map(to_tag)),
         }
     }
     Ok(tags)
@@ -56,17 +68,21 @@ pub(super) fn role<'a>(
         return Ok(None);
     }
     check_attributes(resource, report)?;
-    let (noun, known, service, tag) = match owner {
+
+    let (noun, known_properties, service, sam_tag) = match owner {
         SamOwner::Function => ("function", FUNCTION_PROPERTIES, "lambda", "lambda:createdBy"),
         SamOwner::StateMachine => ("state machine", STATE_MACHINE_PROPERTIES, "states", "stateMachine:createdBy"),
     };
+
+    // Report the unknown properties, because one may be a misspelled `Policies`.
     let globals = scope.stack.template.find(&["Globals", "Function"]).filter(|_| owner == SamOwner::Function);
     for source in [globals, resource.node.get("Properties")?].into_iter().flatten() {
-        for name in source.map()?.keys().filter(|name| !is_listed(known, name)) {
-            report.skip(resource, &format!("only the {noun}'s unknown property {name}"));
+        for name in source.map()?.keys().filter(|name| !is_listed(known_properties, name)) {
+            report.note_skipped(resource, &format!("only the {noun}'s unknown property {name}"));
         }
     }
-    let tags = role_tags(scope, resource, tag)?;
+
+    let tags = role_tags(scope, resource, sam_tag)?;
     let path = scope.property(resource, "RolePath")?;
     let (inline, attached) = policies(scope, resource)?;
     let trust = scope.property(resource, "AssumeRolePolicyDocument")?;
@@ -82,9 +98,12 @@ pub(super) fn role<'a>(
     Ok(Some(Evaluated { scope, resource, properties }))
 }
 
-/// Returns the inline policies and the ARNs of the managed policies.
+/// Returns a generated role's inline policies, and the ARNs of its managed policies.
 fn policies(scope: Scope<'_>, resource: &Resource) -> Result<(Vec<Node>, Vec<Node>)> {
-    let (mut documents, mut attached) = (Vec::new(), Vec::new());
+    let mut documents = Vec::new();
+    let mut attached = Vec::new();
+
+    // An entry is a managed policy's ARN, an AWS managed policy's name, a document, or policy templates.
     let entries = scope.property(resource, "Policies")?;
     for entry in entries.iter().flat_map(Node::one_or_many) {
         match &entry.value {
@@ -92,13 +111,15 @@ fn policies(scope: Scope<'_>, resource: &Resource) -> Result<(Vec<Node>, Vec<Nod
             Value::Text(arn) if arn.starts_with("arn:") => attached.push(entry.clone()),
             Value::Text(name) => {
                 let known = aws_policies().iter().find(|known| known.name == name);
-                let (partition, path) = (scope.stack.target.region.partition(), known.map_or("/", |known| known.path));
+                let path = known.map_or("/", |known| known.path);
+                let partition = scope.stack.target.region.partition();
                 attached.push(entry.at.text(format!("arn:{partition}:iam::aws:policy{path}{name}")));
             }
             _ if entry.get("Statement")?.is_some() => documents.push(entry.clone()),
             _ => documents.extend(expand_template(scope, entry.map()?)?),
         }
     }
+
     // Kafka and MQ event sources may decrypt their secret.
     let events = resource.node.find(&["Properties", "Events"]).map(Node::map).transpose()?;
     for event in events.into_iter().flat_map(Map::values) {
@@ -106,11 +127,13 @@ fn policies(scope: Scope<'_>, resource: &Resource) -> Result<(Vec<Node>, Vec<Nod
             documents.push(allow(scope, "Decrypt", &scope.evaluate(key)?)?);
         }
     }
-    let named = documents.into_iter().enumerate().map(|(index, document)| {
-        let name = document.at.text(format!("{:.100}Policy{index}", resource.id));
-        name.at.clone().map([("PolicyName", name), ("PolicyDocument", document)])
+
+    let inline = documents.into_iter().enumerate().map(|(index, document)| {
+        let at = document.at.clone();
+        let name = at.text(format!("{:.100}Policy{index}", resource.id));
+        at.map([("PolicyName", name), ("PolicyDocument", document)])
     });
-    Ok((named.collect(), attached))
+    Ok((inline.collect(), attached))
 }
 
 /// Expands the policy templates in one entry of `Policies`.
@@ -136,11 +159,13 @@ fn expand_template(scope: Scope<'_>, entry: &Map) -> Result<Vec<Node>> {
     Ok(documents)
 }
 
-/// Returns a policy that allows KMS actions on a key ID in the stack's account and Region.
+/// Returns a policy that allows KMS `actions`, which are separated by spaces, on a key ID in the stack's account and
+/// Region. If the key ID is unknown, so is the policy.
 fn allow(scope: Scope<'_>, actions: &str, key_id: &Node) -> Result<Node> {
     if matches!(key_id.value, Value::Unknown(_)) {
         return Ok(key_id.clone());
     }
+
     let at = &key_id.at;
     let actions = actions.split(' ').map(|action| at.text(format!("kms:{action}")));
     let statement = at.map([

@@ -6,9 +6,14 @@
 //! - Files of one name that are loaded together also get a directory's name, as in `orders-template`.
 //! - A data directory records each stack's file. That file keeps its name, and another project's file cannot take it.
 //!
-//! The record is a file, which backups include, because templates are evaluated before any node runs. It cannot prove
-//! that a file has moved, and version 1.4 wrote none. A name that it does not confirm is therefore a
-//! [`Guess`], which the installation checks against the resources that exist.
+//! For example, `orders/template.yaml` alone gets the stack `template`. A later start that also loads
+//! `billing/template.yaml` keeps that name, and calls the new stack `billing-template`.
+//!
+//! `template` passes a [`Claim`] for each template to [`StackFiles::assign`]. A template's *project* is its directory,
+//! and a stack's *place* is its account and Region. The *record* is `stack-files.json`, which backups include. It is a
+//! file, because templates are evaluated before any node runs. It cannot prove that a file has moved, and version 1.4
+//! wrote none. A name that it does not confirm is therefore a [`Guess`], which `install::guessed_names` checks against
+//! the resources that exist.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -26,16 +31,17 @@ use super::stacks::Target;
 /// The directory to which `sam build` writes its copy of a template.
 const SAM_BUILD: &str = ".aws-sam";
 
-/// A template that needs a stack.
+/// A template that needs a stack name.
 pub(super) struct Claim<'a> {
     pub(super) file: &'a Path,
     pub(super) text: &'a str,
+    /// The stack, which has the user's or the default name until [`StackFiles::assign`] gives it the final one.
     pub(super) target: Target,
     /// Whether the user has chosen the target's name.
     pub(super) is_named: bool,
 }
 
-/// The file from which a stack was last loaded.
+/// An entry of the record: the file from which a stack was last loaded.
 #[derive(Serialize, Deserialize)]
 struct StackFile {
     stack: String,
@@ -65,15 +71,17 @@ pub(super) struct Guess {
     pub(super) other_names: Vec<String>,
 }
 
-/// The files of a data directory's stacks.
+/// The record of a data directory: the file of each of its stacks.
 #[derive(Default)]
 pub(in crate::seed) struct StackFiles {
     /// The data directory, unless it is temporary.
     data_dir: Option<PathBuf>,
     /// The checksum of this start's seed parameters.
     parameters: String,
+    /// The entries of earlier starts and, after [`assign`](Self::assign), of this one.
     stacks: Vec<StackFile>,
     guesses: Vec<Guess>,
+    /// Whether this start has stored the record.
     is_written: AtomicBool,
 }
 
@@ -97,7 +105,7 @@ fn project(file: &Path) -> PathBuf {
     file.parent().into_iter().flatten().take_while(|part| *part != SAM_BUILD).collect()
 }
 
-/// A pipe or standard input identifies no project, and JSON cannot hold every path.
+/// Returns whether a path can be recorded. A pipe or standard input identifies no project, and JSON holds only UTF-8.
 fn is_recordable(file: &Path) -> bool {
     file.is_file() && file.to_str().is_some_and(|path| path != "/dev/stdin")
 }
@@ -107,6 +115,7 @@ fn checkout(dir: &Path) -> Option<&Path> {
     dir.ancestors().find(|root| root.join(".git").exists())
 }
 
+/// Returns a stack's account and Region, as the record stores them.
 fn place(target: &Target) -> String {
     format!("{}/{}", target.account, target.region)
 }
@@ -120,33 +129,40 @@ impl StackFile {
     /// Returns whether a claim has two of the three signs that it is this file in another place. Another service's file
     /// can have any one of them.
     fn resembles(&self, claim: &Claim<'_>, parameters: &str) -> bool {
-        let (old, new) = (project(&self.file), project(claim.file));
+        let old = project(&self.file);
+        let new = project(claim.file);
         let is_gone = !self.file.is_file();
-        // A checkout has two files that differ only in their place if it has two services.
+
+        // Two files that both exist in one checkout are two services, however alike they are.
         if !is_gone && checkout(&old).is_some_and(|root| checkout(&new) == Some(root)) {
             return false;
         }
+
         let has_same_directory_name = old.file_name() == new.file_name();
         let has_same_text = self.checksum == checksum(claim.text)
-            || !is_gone && std::fs::read(&self.file).is_ok_and(|bytes| bytes == claim.text.as_bytes());
-        [is_gone, has_same_directory_name, has_same_text && self.parameters == parameters]
-            .into_iter()
-            .filter(|sign| *sign)
-            .count()
-            >= 2
+            || (!is_gone && std::fs::read(&self.file).is_ok_and(|bytes| bytes == claim.text.as_bytes()));
+        let has_same_input = has_same_text && self.parameters == parameters;
+
+        let signs = [is_gone, has_same_directory_name, has_same_input];
+        signs.into_iter().filter(|sign| *sign).count() >= 2
     }
 
     /// Returns whether `file` is this file, or one of the two is SAM's build of the other.
     fn is_from(&self, file: &Path) -> bool {
         let file = absolute(file);
-        let is_built = file.iter().chain(&self.file).any(|part| part == SAM_BUILD);
-        file == self.file
-            || is_built && file.file_stem() == self.file.file_stem() && project(&file) == project(&self.file)
+        if file == self.file {
+            return true;
+        }
+        let either_is_built = file.iter().chain(&self.file).any(|part| part == SAM_BUILD);
+        either_is_built && file.file_stem() == self.file.file_stem() && project(&file) == project(&self.file)
     }
 
+    /// Returns whether one of the claims is certain to get this stack, by its chosen name or by its file.
     fn is_claimed(&self, claims: &[Claim<'_>]) -> bool {
-        let mut claims = claims.iter().filter(|claim| place(&claim.target) == self.place);
-        claims.any(|claim| if claim.is_named { claim.target.name == self.stack } else { self.is_from(claim.file) })
+        claims
+            .iter()
+            .filter(|claim| place(&claim.target) == self.place)
+            .any(|claim| if claim.is_named { claim.target.name == self.stack } else { self.is_from(claim.file) })
     }
 }
 
@@ -160,6 +176,7 @@ impl StackFiles {
                 "cannot read this record of earlier stacks ({cause}); delete it, and name each stack with --seed-file STACK=FILE"
             )))?;
         }
+
         Ok(Self {
             data_dir: data_dir.map(|dir| dir.canonicalize().unwrap_or_else(|_| absolute(dir))),
             parameters: checksum(&format!("{:?}", BTreeSet::from_iter(parameters))),
@@ -189,6 +206,7 @@ impl StackFiles {
         Ok(())
     }
 
+    /// Writes the record, unless the data directory is temporary or has never had a stack.
     fn write_file(&self) -> io::Result<()> {
         match &self.data_dir {
             Some(dir) if !self.stacks.is_empty() || dir.join(STACK_FILES).exists() => {
@@ -198,58 +216,79 @@ impl StackFiles {
         }
     }
 
+    /// Returns the path of a file from the data directory's parent, if the file is below it.
     fn relative(&self, file: &Path) -> Option<PathBuf> {
         let base = self.data_dir.as_deref()?.parent()?;
         Some(absolute(file).strip_prefix(base).ok()?.to_owned())
     }
 
+    /// Returns whether `file` has the same path from the data directory as the `earlier` file had.
     fn has_moved_with_data(&self, earlier: &StackFile, file: &Path) -> bool {
         earlier.relative.is_some() && earlier.relative == self.relative(file)
     }
 
     /// Gives each claim its final name, and records its file.
     pub(super) fn assign(&mut self, claims: &mut [Claim<'_>]) -> Result<()> {
-        let targets = Vec::from_iter(claims.iter().map(|claim| {
-            Target {
-                name: self
-                    .known_name(claim)
-                    .or_else(|| self.moved_name(claim, claims))
-                    .unwrap_or_else(|| distinct_name(claim, claims)),
-                ..claim.target.clone()
-            }
-        }));
+        let targets = Vec::from_iter(
+            claims.iter().map(|claim| Target { name: self.choose_name(claim, claims), ..claim.target.clone() }),
+        );
+
+        // The guesses need the record of earlier starts, so they come before any change to it.
         for (claim, target) in claims.iter().zip(&targets) {
             if self.known_name(claim).is_none() {
                 let guess = self.guess(claim, target, &targets)?;
                 self.guesses.push(guess);
             }
         }
+
         for (claim, target) in claims.iter_mut().zip(targets) {
-            let (stack, place, file) = (target.name.clone(), place(&target), absolute(claim.file));
             claim.target = target;
-            self.stacks.retain(|earlier| earlier.stack != stack || earlier.place != place);
-            if is_recordable(&file) {
-                let relative = self.relative(&file);
-                self.stacks.push(StackFile {
-                    stack,
-                    place,
-                    file,
-                    relative,
-                    checksum: checksum(claim.text),
-                    parameters: self.parameters.clone(),
-                });
-            }
+            self.record(claim);
         }
         Ok(())
     }
 
-    /// Returns the recorded stacks whose names a file of this name could have received.
+    /// Returns the stack name for one of the `claims`.
+    fn choose_name(&self, claim: &Claim<'_>, claims: &[Claim<'_>]) -> String {
+        self.known_name(claim)
+            .or_else(|| self.moved_name(claim, claims))
+            .unwrap_or_else(|| distinct_name(claim, claims))
+    }
+
+    /// Replaces the entry for a claim's stack. A file that cannot be recorded leaves the stack without an entry.
+    fn record(&mut self, claim: &Claim<'_>) {
+        let stack = claim.target.name.clone();
+        let place = place(&claim.target);
+        self.stacks.retain(|earlier| earlier.stack != stack || earlier.place != place);
+
+        let file = absolute(claim.file);
+        if is_recordable(&file) {
+            let relative = self.relative(&file);
+            self.stacks.push(StackFile {
+                stack,
+                place,
+                file,
+                relative,
+                checksum: checksum(claim.text),
+                parameters: self.parameters.clone(),
+            });
+        }
+    }
+
+    /// Returns the entry for the stack with this name in the account and Region of `target`.
+    fn entry(&self, name: &str, target: &Target) -> Option<&StackFile> {
+        self.stacks.iter().find(|earlier| earlier.stack == name && earlier.place == place(target))
+    }
+
+    /// Returns the recorded stacks whose names a file of this name could have received, such as `template` and
+    /// `orders-template` for `template.yaml`.
     fn namesakes(&self, claim: &Claim<'_>) -> Vec<&StackFile> {
-        let (default, place) = (&claim.target.name, place(&claim.target));
+        let default = &claim.target.name;
+        let place = place(&claim.target);
         let suffix = format!("-{default}");
         Vec::from_iter(self.stacks.iter().filter(|earlier| {
-            let has_prefix = earlier.stack.ends_with(&suffix) && default_name(&earlier.file) == *default;
-            earlier.place == place && (earlier.stack == *default || has_prefix)
+            let has_directory_prefix = earlier.stack.ends_with(&suffix) && default_name(&earlier.file) == *default;
+            earlier.place == place && (earlier.stack == *default || has_directory_prefix)
         }))
     }
 
@@ -258,65 +297,90 @@ impl StackFiles {
         if claim.is_named {
             return Some(claim.target.name.clone());
         }
-        let own = self.namesakes(claim).into_iter().rfind(|earlier| earlier.is_from(claim.file));
-        own.map(|earlier| earlier.stack.clone())
+        let own = self.namesakes(claim).into_iter().rfind(|earlier| earlier.is_from(claim.file))?;
+        Some(own.stack.clone())
     }
 
     /// Returns the name that the file had in another checkout: that of the stack whose path ends most like its own,
     /// unless another claim's path is as close.
     fn moved_name(&self, claim: &Claim<'_>, claims: &[Claim<'_>]) -> Option<String> {
         let default = &claim.target.name;
-        let likeness = |earlier: &StackFile, file: &Path| {
-            let (old, new) = (project(&earlier.file), project(file));
-            if self.has_moved_with_data(earlier, file) {
-                usize::MAX
-            } else if earlier.stack == *default || is_qualified(&earlier.stack, default, &new) {
-                old.iter().rev().zip(new.iter().rev()).take_while(|(old, new)| old == new).count()
-            } else {
-                0
-            }
-        };
-        let free = self.namesakes(claim).into_iter().filter(|earlier| !earlier.is_claimed(claims));
-        let best = free.max_by_key(|earlier| likeness(earlier, claim.file))?;
-        let score = likeness(best, claim.file);
-        let contenders = claims
-            .iter()
-            .filter(|other| other.target.is_same_stack(&claim.target) && likeness(best, other.file) >= score);
+        let best = self
+            .namesakes(claim)
+            .into_iter()
+            .filter(|earlier| !earlier.is_claimed(claims))
+            .max_by_key(|earlier| self.likeness(earlier, claim.file, default))?;
+        let score = self.likeness(best, claim.file, default);
+
+        // The claim is always one of the contenders.
+        let contenders = claims.iter().filter(|other| {
+            other.target.is_same_stack(&claim.target) && self.likeness(best, other.file, default) >= score
+        });
         (score > 0 && contenders.count() == 1).then(|| best.stack.clone())
     }
 
+    /// Scores how much `file`, whose stack has the `default` name, looks like the `earlier` file in a new place. The
+    /// score is the number of innermost directories that have equal names, or 0 if `file` could not get that stack.
+    fn likeness(&self, earlier: &StackFile, file: &Path, default: &str) -> usize {
+        let old = project(&earlier.file);
+        let new = project(file);
+        if self.has_moved_with_data(earlier, file) {
+            usize::MAX
+        } else if earlier.stack == default || is_qualified(&earlier.stack, default, &new) {
+            old.iter().rev().zip(new.iter().rev()).take_while(|(old, new)| old == new).count()
+        } else {
+            0
+        }
+    }
+
     /// Describes what is uncertain about a claim's new `target`. Fails if another project's file has that stack.
+    /// `loaded` has the new targets of all claims.
     fn guess(&self, claim: &Claim<'_>, target: &Target, loaded: &[Target]) -> Result<Guess> {
-        let (name, region, path) = (&target.name, &target.region, claim.file.display());
-        let recorded =
-            |name: &str| self.stacks.iter().find(|earlier| earlier.stack == name && earlier.place == place(target));
-        let holder = recorded(name);
+        let Target { name, region, .. } = target;
+        let holder = self.entry(name, target);
         let has_moved_with_data = holder.is_some_and(|holder| self.has_moved_with_data(holder, claim.file));
-        if let Some(holder) = holder.filter(|holder| !has_moved_with_data && !holder.resembles(claim, &self.parameters))
+
+        if let Some(holder) = holder
+            && !has_moved_with_data
+            && !holder.resembles(claim, &self.parameters)
         {
+            let path = claim.file.display();
             return Err(position(claim.file, 1).problem(format!(
                 "the data directory has the stack {name} from {}, whose keys this file would share; for a separate \
                  stack, use --seed-file OTHER-NAME@{region}={path}, or for the same stack, --seed-file {name}@{region}={path}",
                 holder.file.display()
             )));
         }
-        let gone = self.namesakes(claim).into_iter().filter(|earlier| !earlier.file.is_file());
-        let unrecorded = Some(&claim.target.name).filter(|default| recorded(default).is_none());
-        let other_names = gone.map(|earlier| &earlier.stack).chain(unrecorded).filter(|name| {
-            let is_loaded = loaded.iter().any(|other| other.name == **name && other.place() == target.place());
-            holder.is_none() && !is_loaded
-        });
+
         Ok(Guess {
             file: claim.file.to_owned(),
             target: target.clone(),
             earlier_file: holder.map(|holder| holder.file.clone()),
             is_in_place: has_moved_with_data || !is_recordable(claim.file),
-            other_names: other_names.cloned().collect(),
+            other_names: if holder.is_none() { self.other_names(claim, loaded) } else { Vec::new() },
         })
+    }
+
+    /// Returns the names under which a claim's file may have been loaded before: those of the namesakes whose files are
+    /// gone, and the default name if the record lacks it. The names of the `loaded` stacks are left out.
+    fn other_names(&self, claim: &Claim<'_>, loaded: &[Target]) -> Vec<String> {
+        let gone = self.namesakes(claim).into_iter().filter(|earlier| !earlier.file.is_file());
+        let mut names = Vec::from_iter(gone.map(|earlier| earlier.stack.clone()));
+
+        let default = &claim.target.name;
+        if self.entry(default, &claim.target).is_none() {
+            names.push(default.clone());
+        }
+
+        let is_loaded =
+            |name: &str| loaded.iter().any(|other| other.name == name && other.place() == claim.target.place());
+        names.retain(|name| !is_loaded(name));
+        names
     }
 }
 
-/// Returns the names that a stack can have with one, two or more of its project's innermost directories.
+/// Returns the names that a stack can have with one, two or more of its project's innermost directories. For the
+/// project `/src/orders`, these start with `orders-template` and `src-orders-template`.
 fn qualified_names<'a>(default: &str, project: &'a Path) -> impl Iterator<Item = String> + use<'a> {
     project.iter().rev().scan(default.to_owned(), |name, dir| {
         let dir = dir.to_string_lossy().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
@@ -325,17 +389,25 @@ fn qualified_names<'a>(default: &str, project: &'a Path) -> impl Iterator<Item =
     })
 }
 
+/// Returns whether `stack` is one of a project's [`qualified_names`].
 fn is_qualified(stack: &str, default: &str, project: &Path) -> bool {
     qualified_names(default, project).any(|name| name == stack)
 }
 
 /// Returns the shortest name that no other project's claim could have.
 fn distinct_name(claim: &Claim<'_>, claims: &[Claim<'_>]) -> String {
-    let (default, own_project) = (&claim.target.name, project(claim.file));
-    let rivals = claims.iter().filter(|other| other.target.is_same_stack(&claim.target));
-    let rivals = rivals.map(|other| project(other.file)).filter(|other| *other != own_project);
-    let rivals: Vec<_> = rivals.collect();
-    let is_distinct = |name: &String| !rivals.iter().any(|other| is_qualified(name, default, other));
-    let name = qualified_names(default, &own_project).find(is_distinct);
-    name.filter(|_| !rivals.is_empty()).unwrap_or_else(|| default.clone())
+    let default = &claim.target.name;
+    let own_project = project(claim.file);
+    let rival_projects: Vec<_> = claims
+        .iter()
+        .filter(|other| other.target.is_same_stack(&claim.target))
+        .map(|other| project(other.file))
+        .filter(|other| *other != own_project)
+        .collect();
+    if rival_projects.is_empty() {
+        return default.clone();
+    }
+
+    let is_distinct = |name: &String| !rival_projects.iter().any(|rival| is_qualified(name, default, rival));
+    qualified_names(default, &own_project).find(is_distinct).unwrap_or_else(|| default.clone())
 }

@@ -1,4 +1,11 @@
 //! Finds the stacks of a template or a `cdk.out` directory, including nested stacks, and names their resources.
+//!
+//! A *stack* is a template with a [`Target`], which is its name, account and Region. A resource of the type
+//! `AWS::CloudFormation::Stack` creates a *nested* stack: the resource `Child` of the stack `app` creates `app-Child`.
+//! In a `cdk.out` directory, the *manifest* lists the stacks and their templates.
+//!
+//! `template` reads all stacks into one list with a [`Loader`], and they refer to each other by their index in it.
+//! Nothing is evaluated yet.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,7 +20,11 @@ use super::overrides::Overrides;
 
 /// The number of templates and manifests that are read.
 const FILES_MAX: usize = 500;
+/// The top-level fields that a template may have.
 const SECTIONS: &str = "AWSTemplateFormatVersion Description Metadata Parameters Rules Mappings Conditions Transform Globals Hooks Resources Outputs";
+/// The remedy for a template that only CloudFormation can expand.
+const USE_PROCESSED: &str =
+    "load the template that `aws cloudformation get-template --template-stage Processed` returns";
 
 pub(super) const SAM_TRANSFORM: &str = "AWS::Serverless-2016-10-31";
 pub(super) const KEY: &str = "AWS::KMS::Key";
@@ -33,21 +44,26 @@ pub(super) struct Target {
     pub(super) tags: BTreeMap<String, String>,
 }
 
+/// A parsed template with its target.
 pub(super) struct Stack {
     pub(super) target: Target,
     /// The index of the seed file from which the stack comes.
     pub(super) source: usize,
     /// All sections except `Resources`.
     pub(super) template: Node,
+    /// The resources, by logical ID.
     pub(super) resources: BTreeMap<String, Resource>,
     /// For a nested stack, the index of its parent and its logical ID there.
     pub(super) parent: Option<(usize, String)>,
 }
 
+/// An entry of a template's `Resources`, or a role that SAM generates for one.
 pub(super) struct Resource {
     /// The index of the resource's stack.
     pub(super) stack: usize,
+    /// The logical ID, which is the resource's name in the template.
     pub(super) id: String,
+    /// The resource type, such as `AWS::KMS::Key`.
     pub(super) kind: String,
     /// The definition, with `Type`, `Condition` and `Properties`.
     pub(super) node: Rc<Node>,
@@ -65,9 +81,9 @@ pub(super) enum SamOwner {
 }
 
 impl Stack {
+    /// Returns whether the template declares SAM's transform.
     pub(super) fn uses_sam(&self) -> bool {
-        let transforms = self.template.find(&["Transform"]).map_or(&[][..], Node::one_or_many);
-        transforms.iter().any(|name| matches!(name.text(), Ok(SAM_TRANSFORM)))
+        self.template.one_or_many_of("Transform").iter().any(|name| matches!(name.text(), Ok(SAM_TRANSFORM)))
     }
 }
 
@@ -81,6 +97,7 @@ impl Target {
         self.name == other.name && self.place() == other.place()
     }
 
+    /// Returns the value of `AWS::URLSuffix`.
     pub(super) fn url_suffix(&self) -> &'static str {
         match self.region.partition() {
             "aws-cn" => "amazonaws.com.cn",
@@ -89,9 +106,10 @@ impl Target {
     }
 
     /// Applies the pseudo parameters that the user has set, and returns whether they include the stack's name.
-    pub(super) fn apply(&mut self, overrides: &Overrides<'_>, at: &Position) -> Result<bool> {
+    pub(super) fn apply_pseudo_parameters(&mut self, overrides: &Overrides<'_>, at: &Position) -> Result<bool> {
         let get = |name| overrides.get(&self.name, name);
         let [region, account, name] = ["AWS::Region", "AWS::AccountId", "AWS::StackName"].map(get);
+
         if let Some(region) = region {
             self.region = at.text(region).parse("a Region in --seed-parameter AWS::Region")?;
         }
@@ -110,29 +128,39 @@ impl Target {
         XxHash3_128::oneshot(format!("{account}/{region}/{name}/{id}").as_bytes())
     }
 
-    /// Returns the unique ID of the IAM entity with this ARN.
+    /// Returns the unique ID of the IAM entity with this ARN: a `prefix` such as `AROA`, and 17 hexadecimal digits.
     pub(super) fn unique_id(&self, prefix: &str, arn: &str) -> String {
         format!("{prefix}{:017X}", self.hash(arn) >> 60)
     }
 
-    /// Returns a name in the form that CloudFormation generates, which fits IAM's 64 characters.
+    /// Returns a name in the form that CloudFormation generates, `STACK-ID-HASH`, which fits IAM's 64 characters.
     pub(super) fn generated_name(&self, id: &str) -> String {
+        // The hash and the hyphens take 14 characters. Of the other 50, each name may take what the other leaves, and
+        // at least half.
         let id_chars = 50 - self.name.len().min(25);
         let name_chars = 50 - id.len().min(id_chars);
         format!("{:.name_chars$}-{id:.id_chars$}-{:012X}", self.name, self.hash(id) >> 80)
     }
 }
 
+/// Reads stacks into one list.
 pub(super) struct Loader<'a> {
-    pub(super) overrides: &'a Overrides<'a>,
+    overrides: &'a Overrides<'a>,
+    /// The stacks so far, each before its nested stacks.
     pub(super) stacks: Vec<Stack>,
-    pub(super) files: usize,
+    /// The number of files that the loader has read.
+    files: usize,
     pub(super) reader: Reader,
     /// The index of the seed file that is being read.
     pub(super) source: usize,
 }
 
-impl Loader<'_> {
+impl<'a> Loader<'a> {
+    pub(super) fn new(overrides: &'a Overrides<'a>) -> Self {
+        Self { overrides, stacks: Vec::new(), files: 0, reader: Reader::default(), source: 0 }
+    }
+
+    /// Reads and parses a file that the line `named_at` refers to.
     fn read(&mut self, file: &Path, named_at: &Position) -> Result<Node> {
         self.files += 1;
         if self.files > FILES_MAX {
@@ -155,7 +183,7 @@ impl Loader<'_> {
                 let file = artifact.require("properties")?.require("templateFile")?;
                 let template = self.read(&dir.join(file.text()?), &file.at)?;
                 let mut target = target_of(id, artifact, defaults)?;
-                target.apply(self.overrides, &template.at)?;
+                target.apply_pseudo_parameters(self.overrides, &template.at)?;
                 self.add_stack(template, target, None)?;
             }
         }
@@ -171,20 +199,18 @@ impl Loader<'_> {
     ) -> Result<usize> {
         check_sections(&template)?;
         self.check_name(&target, &template.at)?;
+
         let index = self.stacks.len();
         let resources = take_resources(&mut template, index)?;
-        let nested = resources
-            .values()
-            .filter_map(|resource| Some((resource.id.clone(), local_template(resource)?, resource.node.at.clone())));
-        let nested: Vec<_> = nested.collect();
+        let nested: Vec<_> = resources.values().filter_map(NestedTemplate::of).collect();
         self.stacks.push(Stack { target: target.clone(), source: self.source, template, resources, parent });
-        for (id, file, at) in nested {
-            let name = format!("{}-{id}", target.name);
+
+        for NestedTemplate { id, file, at } in nested {
             self.check_nesting(index, &file, &at)?;
             let template = self.read(&file, &at)?;
-            let child = self.add_stack(template, Target { name, ..target.clone() }, Some((index, id.clone())))?;
-            let resource = self.stacks[index].resources.entry(id);
-            resource.and_modify(|resource| resource.child = Some(child));
+            let child_target = Target { name: format!("{}-{id}", target.name), ..target.clone() };
+            let child = self.add_stack(template, child_target, Some((index, id.clone())))?;
+            self.stacks[index].resources.entry(id).and_modify(|resource| resource.child = Some(child));
         }
         Ok(index)
     }
@@ -192,21 +218,24 @@ impl Loader<'_> {
     /// Rejects a stack that another seed file has too, because the two would share their keys.
     fn check_name(&self, target: &Target, at: &Position) -> Result<()> {
         let is_rival = |other: &&Stack| other.source != self.source && other.target.is_same_stack(target);
-        match self.stacks.iter().find(is_rival) {
-        Some(other) => Err(at.problem(format!(
+        let Some(other) = self.stacks.iter().find(is_rival) else {
+            return Ok(());
+        };
+        Err(at.problem(format!(
             "{} also defines the stack {} in {}; give each its own name or Region, as in --seed-file STACK@REGION=FILE",
-            other.template.at.file.display(), target.name, target.region
-        ))),
-        None => Ok(()),
-    }
+            other.template.at.file.display(),
+            target.name,
+            target.region
+        )))
     }
 
     /// Rejects a nested template that is also that of the stack `parent`, or of a stack around it.
     fn check_nesting(&self, parent: usize, file: &Path, at: &Position) -> Result<()> {
-        let outer = |stack: &&Stack| Some(&self.stacks[stack.parent.as_ref()?.0]);
-        let stacks = std::iter::successors(Some(&self.stacks[parent]), outer);
-        let mut files = stacks.filter_map(|stack| stack.template.at.file.canonicalize().ok());
-        if file.canonicalize().is_ok_and(|file| files.any(|outer| outer == file)) {
+        let parent_of = |stack: &&Stack| stack.parent.as_ref().map(|(index, _)| &self.stacks[*index]);
+        let mut outer_files = std::iter::successors(Some(&self.stacks[parent]), parent_of)
+            .filter_map(|stack| stack.template.at.file.canonicalize().ok());
+
+        if file.canonicalize().is_ok_and(|file| outer_files.any(|outer| outer == file)) {
             return Err(at.problem(format!(
                 "{} includes itself through this nested stack; name another template",
                 file.display()
@@ -218,18 +247,21 @@ impl Loader<'_> {
 
 /// Reads the name, environment and tags of a stack in a manifest.
 fn target_of(id: &str, artifact: &Node, defaults: &Target) -> Result<Target> {
-    let (properties, environment) = (artifact.require("properties")?, artifact.require("environment")?);
+    let properties = artifact.require("properties")?;
+    let environment = artifact.require("environment")?;
     let mut target = defaults.clone();
     target.name = properties.text_of("stackName")?.unwrap_or(id).to_owned();
+
     let form = "an environment such as aws://111122223333/us-east-1";
-    let parts = environment.text()?.trim_start_matches("aws://").split_once('/');
-    let (account, region) = parts.ok_or_else(|| environment.expected(form))?;
+    let (account, region) =
+        environment.text()?.trim_start_matches("aws://").split_once('/').ok_or_else(|| environment.expected(form))?;
     if account != "unknown-account" {
         target.account = environment.at.text(account).parse(form)?;
     }
     if region != "unknown-region" {
         target.region = environment.at.text(region).parse(form)?;
     }
+
     for (name, value) in properties.entries_of("tags")? {
         target.tags.insert(name.clone(), value.text()?.to_owned());
     }
@@ -239,21 +271,19 @@ fn target_of(id: &str, artifact: &Node, defaults: &Target) -> Result<Target> {
 /// Rejects unknown sections, and macros, which can rewrite any resource.
 fn check_sections(template: &Node) -> Result<()> {
     template.check_fields(SECTIONS)?;
-    for transform in template.get("Transform")?.map_or(&[][..], Node::one_or_many) {
+    for transform in template.one_or_many_of("Transform") {
         let name = transform.text().unwrap_or_default();
-        if ![SAM_TRANSFORM, "AWS::LanguageExtensions"].contains(&name) && !name.starts_with("AWS::SecretsManager-") {
+        let is_supported =
+            [SAM_TRANSFORM, "AWS::LanguageExtensions"].contains(&name) || name.starts_with("AWS::SecretsManager-");
+        if !is_supported {
             return Err(transform.at.problem(format!("Keyrum cannot run this transform; {USE_PROCESSED}")));
         }
     }
     Ok(())
 }
 
-const USE_PROCESSED: &str =
-    "load the template that `aws cloudformation get-template --template-stage Processed` returns";
-
 /// Moves the resources out of a template, and adds the roles that SAM may generate.
 fn take_resources(template: &mut Node, stack: usize) -> Result<BTreeMap<String, Resource>> {
-    let mut resources = BTreeMap::new();
     let section = match &mut template.value {
         Value::Map(sections) => sections.remove("Resources").filter(|section| !section.is_null()),
         _ => None,
@@ -263,24 +293,30 @@ fn take_resources(template: &mut Node, stack: usize) -> Result<BTreeMap<String, 
         Some(other) => return Err(other.expected("a mapping")),
         None => BTreeMap::new(),
     };
+
+    let mut resources = BTreeMap::new();
     for (id, node) in definitions {
         let node = Rc::new(node);
         if id.starts_with("Fn::") {
             return Err(node.at.problem(format!("Keyrum cannot expand {id}; {USE_PROCESSED}")));
         }
+
         let kind = node.require("Type")?.text()?;
         let mut add = |id: String, kind: &str, sam_owner| {
-            let (kind, node, child) = (kind.to_owned(), node.clone(), None);
-            resources.insert(id.clone(), Resource { stack, id, kind, node, child, sam_owner });
+            let resource =
+                Resource { stack, id: id.clone(), kind: kind.to_owned(), node: node.clone(), child: None, sam_owner };
+            resources.insert(id, resource);
         };
         add(id.clone(), kind, None);
-        let role = node.find(&["Properties", "Role"]);
+
+        // SAM generates a role unless the owner has a `Role`. With `Fn::If`, only the evaluation can tell.
         let owner = match kind {
             "AWS::Serverless::Function" => Some(SamOwner::Function),
             "AWS::Serverless::StateMachine" => Some(SamOwner::StateMachine),
             _ => None,
         };
-        if owner.is_some() && role.is_none_or(|role| role.find(&["Fn::If"]).is_some()) {
+        let may_lack_role = node.find(&["Properties", "Role"]).is_none_or(|role| role.find(&["Fn::If"]).is_some());
+        if owner.is_some() && may_lack_role {
             // A resource of the template with this ID sorts later, and so replaces the generated role.
             add(format!("{id}Role"), ROLE, owner);
         }
@@ -288,15 +324,28 @@ fn take_resources(template: &mut Node, stack: usize) -> Result<BTreeMap<String, 
     Ok(resources)
 }
 
-/// Returns the file of a nested stack, unless only a URL is known.
-fn local_template(resource: &Resource) -> Option<PathBuf> {
-    if !is_listed("AWS::CloudFormation::Stack AWS::Serverless::Application", &resource.kind) {
-        return None;
-    }
-    let places = [["Metadata", "aws:asset:path"], ["Properties", "TemplateURL"], ["Properties", "Location"]];
-    let path = places.iter().find_map(|place| resource.node.find(place))?;
-    match &path.value {
-        Value::Text(text) if !text.contains("://") => Some(path.at.file.with_file_name(text)),
-        _ => None,
+/// The template of a nested stack.
+struct NestedTemplate {
+    /// The logical ID of the resource that creates the stack.
+    id: String,
+    file: PathBuf,
+    /// The line of that resource.
+    at: Position,
+}
+
+impl NestedTemplate {
+    /// Returns the template of a resource that creates a nested stack, unless only a URL is known.
+    fn of(resource: &Resource) -> Option<Self> {
+        if !is_listed("AWS::CloudFormation::Stack AWS::Serverless::Application", &resource.kind) {
+            return None;
+        }
+
+        let places = [["Metadata", "aws:asset:path"], ["Properties", "TemplateURL"], ["Properties", "Location"]];
+        let path = places.iter().find_map(|place| resource.node.find(place))?;
+        let file = match &path.value {
+            Value::Text(text) if !text.contains("://") => path.at.file.with_file_name(text),
+            _ => return None,
+        };
+        Some(Self { id: resource.id.clone(), file, at: resource.node.at.clone() })
     }
 }

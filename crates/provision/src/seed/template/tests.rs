@@ -1,4 +1,7 @@
 //! Tests the translation of templates, without a cluster.
+//!
+//! Most tests call `check` with a template, the values of `--seed-parameter`, and texts that must appear in the result.
+//! `describe` renders that result as one text. A key's tag `T` shows the value of a function, as in `(T, a+b)`.
 
 use std::path::Path;
 
@@ -6,32 +9,36 @@ use super::*;
 
 /// Translates a template or directory, and returns the report, seeds and policies as text, or else the error.
 fn describe(path: &Path, text: Option<&str>, parameters: &[&str]) -> String {
-    let parameters = parameters.iter().map(|text| text.split_once('=').unwrap());
-    let parameters: Vec<_> = parameters.map(|(name, value)| (name.into(), value.into())).collect();
+    let parameters: Vec<_> = parameters
+        .iter()
+        .map(|text| text.split_once('=').unwrap())
+        .map(|(name, value)| (name.into(), value.into()))
+        .collect();
     let home = ("111122223333".parse().unwrap(), &"us-east-1".parse().unwrap());
     let source = SeedSource::from(path.to_owned());
     let sources = [TemplateSource { source: &source, text: text.map(str::to_owned) }];
-    let (seeds, deployment) = match translate(&sources, home, &parameters, &mut StackFiles::default()) {
+    let (seeds, contents) = match translate(&sources, home, &parameters, &mut StackFiles::default()) {
         Ok(translated) => translated,
         Err(Problem { at, text, .. }) => {
             return format!("{}:{}: {text}", at.file.display(), at.line);
         }
     };
-    let mut text = deployment.report;
-    for (at, warning) in deployment.catalog.warnings {
+
+    let mut text = contents.summary;
+    for (at, warning) in contents.catalog.warnings {
         text += &format!("warning on line {}: {warning}\n", at.line);
     }
-    for (arn, at) in deployment.catalog.unknown_principals {
+    for (arn, at) in contents.catalog.unknown_principals {
         text += &format!("warning on line {}: unknown {arn}\n", at.line);
     }
     for (_, seed) in seeds {
         let days = seed.rotation.map(|rotation| rotation.period.days());
         text += &format!("{} {} {days:?} {:?}\n", seed.spec, seed.usage, seed.settings.tags);
     }
-    for settings in deployment.final_settings {
+    for settings in contents.final_settings {
         text += &format!("{} enabled={} {}\n", settings.region, settings.is_enabled, settings.policy);
     }
-    format!("{text}{:?}", deployment.identities).replace(['\\', '"'], "")
+    format!("{text}{:?}", contents.identities).replace(['\\', '"'], "")
 }
 
 #[track_caller]
@@ -156,6 +163,8 @@ Resources:
     ];
     check(template, &[], &expected);
     check(&template.replace("S3Read", "S4Read"), &[], &["app.yaml:7: S4ReadPolicy is not"]);
+
+    // The user must supply a boundary that no template defines.
     let arn = "arn:aws:iam::111122223333:policy/shared";
     let template = template.replace("!Ref Boundary", arn);
     check(&template, &[], &["app.yaml:2: no template defines the policy"]);
@@ -168,6 +177,7 @@ Resources:
 fn stacks_of_a_directory_share_values() {
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).unwrap();
+
     let stack = |name, region| {
         format!(
             "{name}: {{type: 'aws:cloudformation:stack', environment: 'aws://444455556666/{region}', properties: {{templateFile: {name}.json, tags: {{team: a}}}}}}"
@@ -175,6 +185,8 @@ fn stacks_of_a_directory_share_values() {
     };
     let stacks = [stack("A", "unknown-region"), stack("B", "us-east-1"), stack("C", "eu-west-1")];
     write("manifest.json", &format!("artifacts: {{{}}}", stacks.join(", ")));
+
+    // A's nested stack has an alias for the key that B exports.
     write(
         "A.json",
         "Resources: {Nested: {Type: AWS::CloudFormation::Stack, Properties: {TemplateURL: N.json, Parameters: {Key: !ImportValue B-key}}}}",
@@ -190,6 +202,8 @@ Resources:
   Key: {Type: AWS::KMS::Key, Properties: {MultiRegion: true}}
   Writer: {Type: Custom::CrossRegionExportWriter, Properties: {WriterProps: {exports: {/arn: !GetAtt Key.Arn}}}}",
     );
+
+    // C, in another Region, replicates that key.
     for (primary, expected) in [
         ("!GetAtt Reader./arn", "Replica: arn:aws:kms:eu-west-1:444455556666:key/mrk-"),
         (
@@ -268,6 +282,7 @@ fn skipped_resources_have_names_and_arns() {
         let key = with_key(&format!("Tags: [{{Key: T, Value: !Sub '${{{reference}}}'}}]"));
         check(&format!("{key}\n  It: {{Type: AWS::{kind}, Properties: {{{properties}}}}}"), &[], &[expected]);
     };
+
     for (kind, properties, reference, expected) in [
         ("SNS::Topic", "TopicName: !Ref Stage", "It", "(T, arn:aws:sns:us-east-1:111122223333:dev)"),
         ("SQS::Queue", "FifoQueue: true", "It.Arn", ".fifo)"),
@@ -288,6 +303,8 @@ fn skipped_resources_have_names_and_arns() {
     ] {
         check_attribute(kind, properties, reference, expected);
     }
+
+    // Every pattern of the table expands.
     for row in include_str!("derived_values.txt").lines().filter(|row| !row.starts_with('#')) {
         let columns: Vec<_> = row.split(' ').collect();
         for attribute in columns[2..].iter().filter_map(|column| column.split([',', '=']).next()) {
@@ -316,6 +333,7 @@ Resources:
       Policies:
         - KMSDecryptPolicy: {KeyId: !Sub '${C}${D}'}
         - Statement: {Effect: Allow, Action: 's3:*', Resource: !Ref Harmless}";
+
     check(template, &[], &["9 values are missing", "app.yaml, line 11: D is a parameter"]);
     let limit = "arn:aws:iam::111122223333:policy/limit={Statement: {Effect: Allow, Action: '*', Resource: '*'}}";
     let values = ["A=1", "B=2", "C=c", "D=d", "E=e", "F=true", "ssm:g=g", "ssm:h=h", limit];
@@ -351,6 +369,7 @@ key'
         ],
     );
     check(&template.replace("Description", "KeyPolicy"), &[], &["app.yaml:4: `KeyPolicy` is unknown"]);
+
     for value in ["'a-b'#c", "!Join [-, [a, b]]", "\n        |-\n         a-b"] {
         let template = format!(
             "Description: Keys\nResources:\n Key:\n  Type: AWS::KMS::Key\n  Properties:\n      Tags:\n      - Key: é\n        Value: {value}\n"
@@ -358,6 +377,7 @@ key'
         assert!(document::is_template(&template));
         check(&template, &[], &["(é, a-b)", "YAML requires"]);
     }
+
     check(&format!("Metadata: [{}]", "-,".repeat(251)), &[], &["app.yaml:1: plain scalar"]);
 }
 
@@ -444,6 +464,7 @@ fn mistyped_resources_get_a_warning() {
     ] {
         check(template, &[], &[expected]);
     }
+
     for template in [
         "Description: a “b”\u{a0}c\nMetadata: [/*, '\u{a0}']\nResources: {A: {Type: Custom::a-b}}",
         r#"{"Description": "\" it's “http://a/*”", "Resources": {"A": {"Type": "A::B::C::MODULE"}}}"#,
@@ -460,6 +481,7 @@ fn undeployable_nested_stacks_get_a_warning() {
     let child = "Parameters: {Stage: {Type: String, Default: dev}, Team: {Type: String}}
 Resources: {Key: {Type: AWS::KMS::Key, Properties: {Description: !ImportValue shared}}}";
     std::fs::write(dir.path().join("child.yaml"), child).unwrap();
+
     for (parameters, export, expected) in [
         ("Team: !Ref AWS::Region", "other", None),
         ("Team: a, Stag: prod", "other", Some("no parameter Stag")),

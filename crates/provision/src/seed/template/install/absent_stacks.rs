@@ -1,7 +1,12 @@
-//! Protects the stacks that an earlier start loaded, but this one does not.
+//! Protects the *absent* stacks: those that an earlier start loaded, but this one does not.
 //!
-//! Any stack can give a policy to another stack's role or user. An identity's record therefore lists, among its parts,
-//! the stacks that were loaded with it. An update removes none of its policies while one of those is absent.
+//! Suppose that the stack `app` defines a role, and the stack `extras` gives it a policy. If only `app` is loaded, the
+//! policy seems to have been removed, and `--update-stacks` would delete it. `install` calls [`protect`], which rejects
+//! that update.
+//!
+//! The cluster's record of a resource has *parts*, which name the tags and policies that templates have set, such as
+//! `inline policy audit`. An identity's parts also name its *companions*, the stacks that were loaded with it, such as
+//! `stack extras@us-east-1`. An update removes none of its policies while a companion is absent.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +18,10 @@ use super::key_update::TAG;
 use super::regions::Regions;
 use crate::seed::template::catalog::Catalog;
 
+/// The kind of part that names a companion.
 const COMPANION: &str = "stack";
 
+/// Returns the part that names a top-level stack.
 fn companion((name, region, _): &(String, Region, AccountId)) -> String {
     part(COMPANION, &format!("{name}@{region}"))
 }
@@ -26,11 +33,13 @@ pub(super) fn companions(catalog: &Catalog, account: AccountId) -> BTreeSet<Stri
 }
 
 /// Leaves each existing resource of an absent stack with that stack. Fails if an `update` would change such a resource,
-/// or remove a policy that such a stack may have given.
+/// or remove a policy that such a stack may have given. `earlier` is the record of earlier starts, `wanted` has the
+/// resources of the loaded templates, and `recorded` is the new record.
 pub(super) fn protect(
     regions: &Regions<'_>,
     catalog: &Catalog,
-    [earlier, wanted]: [&Stacks; 2],
+    earlier: &Stacks,
+    wanted: &Stacks,
     recorded: &mut Stacks,
     update: bool,
 ) -> Result<(), String> {
@@ -38,24 +47,31 @@ pub(super) fn protect(
         let Some(old) = earlier.get(&new.arn) else {
             continue;
         };
-        let refuse = |relation: &str, stack: &str| {
+        let reject = |relation: &str, stack: &str| {
             Err(format!(
                 "{} {relation} the {stack}, which is not loaded, so nothing was updated; load that stack too, with \
                  `Resources: {{}}` if it is obsolete",
                 label(new)
             ))
         };
-        let is_absent = |root: &&_| catalog.stacks.iter().all(|stack| stack.root != **root);
-        if let Some(root) = old.root.as_ref().filter(is_absent) {
+
+        // A loaded stack defines a resource that belongs to an absent one.
+        if let Some(root) = &old.root
+            && catalog.stacks.iter().all(|stack| stack.root != *root)
+        {
             if update {
-                return refuse("belongs to", &companion(root));
+                return reject("belongs to", &companion(root));
             }
             recorded.insert(StackResource { root: old.root.clone(), parts: old.parts.clone(), ..new.clone() });
         }
-        let lost = old.parts.difference(&new.parts).filter(|name| !name.starts_with(TAG));
-        let (stacks, policies): (Vec<_>, Vec<_>) = lost.partition(|name| name.starts_with(COMPANION));
-        if update && let Some((stack, policy)) = stacks.first().zip(policies.first()) {
-            return refuse(&format!("may have its {policy} from"), stack);
+
+        // An identity has lost both a companion and a policy, which may therefore have come from that companion.
+        let lost_parts = || old.parts.difference(&new.parts);
+        if update
+            && let Some(stack) = lost_parts().find(|name| name.starts_with(COMPANION))
+            && let Some(policy) = lost_parts().find(|name| !name.starts_with(COMPANION) && !name.starts_with(TAG))
+        {
+            return reject(&format!("may have its {policy} from"), stack);
         }
     }
     Ok(())

@@ -1,4 +1,9 @@
-//! The ways in which a cluster differs from its templates, and the notice that lists them.
+//! Collects the ways in which a cluster differs from its templates, and renders the *notice* that lists them.
+//!
+//! The comparisons in `key_update`, `identity_update` and `leftovers` fill in a resource's [`Differences`], and
+//! `install` gathers those in one [`Notice`]. An *update* is a start with `--update-stacks`. A *change* is a difference
+//! that an update resolves, such as "the tag team differs from the template". A *remark* is one that it leaves, such as
+//! "the tag owner was added outside the template".
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,13 +18,14 @@ pub(super) struct Differences {
     pub(super) remarks: Vec<String>,
 }
 
-/// Returns the name under which a tag or policy is shown, and stored in [`StackResource::parts`].
+/// Returns the name of a *part* of a resource, such as `tag team` or `inline policy audit`. The name is shown to the
+/// user, and stored in [`StackResource::parts`].
 pub(super) fn part(kind: &str, name: &str) -> String {
     format!("{kind} {name}")
 }
 
 impl Differences {
-    /// Sets a property to the template's value.
+    /// Sets a property to the template's value, and notes a change if it had another.
     pub(super) fn set<T: PartialEq + Clone>(&mut self, property: &str, current: &mut T, wanted: &T) {
         if current != wanted {
             self.differs(property);
@@ -27,12 +33,13 @@ impl Differences {
         }
     }
 
+    /// Notes that a property must be changed.
     pub(super) fn differs(&mut self, property: &str) {
         self.changes.push(format!("the {property} differs from the template"));
     }
 
-    /// Returns the template's tags or policies, together with the current ones that no template has set. `parts` names
-    /// those that one has set.
+    /// Returns the template's tags or policies, together with the current ones that no template has set, and notes each
+    /// difference. `parts` names those that a template has set, now or earlier.
     pub(super) fn merge<V: PartialEq + Clone>(
         &mut self,
         kind: &str,
@@ -69,7 +76,7 @@ pub(super) fn label(resource: &StackResource) -> String {
     }
 }
 
-/// The differences of all resources, each by the resource's label.
+/// The differences of all resources, each by the resource's [`label`].
 #[derive(Default)]
 pub(super) struct Notice {
     /// The resources that were added to a cluster which already had stacks.
@@ -87,20 +94,21 @@ impl Notice {
         }
     }
 
+    /// Returns the text for the user. `is_applied` is whether an update has made the changes.
     pub(super) fn render(&self, is_applied: bool) -> String {
         let mut text = String::new();
         for label in &self.created {
             text += &format!("keyrum: created {label}, which the cluster lacked\n");
         }
-        let heading = if is_applied {
+
+        let changes_heading = if is_applied {
             "--update-stacks has resolved these differences"
         } else {
             "warning: these resources differ from the templates, and were left unchanged; to update them, start with \
              --update-stacks"
         };
-        for (heading, section) in
-            [(heading, &self.changes), ("warning: a stack update does not change these differences", &self.remarks)]
-        {
+        let remarks_heading = "warning: a stack update does not change these differences";
+        for (heading, section) in [(changes_heading, &self.changes), (remarks_heading, &self.remarks)] {
             if !section.is_empty() {
                 text += &format!("keyrum: {heading}:\n");
             }

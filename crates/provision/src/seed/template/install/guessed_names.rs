@@ -1,7 +1,14 @@
 //! Checks the stack names that were guessed against the resources that exist.
 //!
-//! A wrong guess either gives a template another service's keys, or replaces its own with new ones. A start fails if the
-//! resources suggest either. Otherwise it warns, because an upgrade or a moved checkout must start. No update follows a guess.
+//! Suppose that `orders/template.yaml` created the stack `template`, with the resource `Key` and `alias/orders`. That
+//! file is now gone, and `other/orders/template.yaml` is loaded. `stack_names` *guesses* that the file has moved, and
+//! gives it the same stack name. A key's ID is a hash of the stack name and the logical ID, so its `Key` would be the
+//! existing key. If the new file also has `alias/orders`, it *takes over* the stack, with a warning. If it has
+//! `alias/billing` instead, it seems to be another service, and the start fails.
+//!
+//! A wrong guess either gives a template another service's keys, or replaces its own with new ones. `install` calls
+//! [`check`] for each guess before it changes anything, and a start fails if the resources suggest either. Otherwise it
+//! only warns, because an upgrade or a moved checkout must start. With `--update-stacks`, every takeover fails.
 
 use std::collections::BTreeMap;
 
@@ -9,48 +16,77 @@ use keyrum_state::{StackResource, Stacks};
 use keyrum_types::{KeyId, key_arn};
 
 use super::regions::{Regions, resource_name};
-use crate::seed::template::catalog::{Catalog, LoadedStack};
+use crate::seed::template::catalog::{Catalog, LoadedResource, LoadedStack};
 use crate::seed::template::stack_names::Guess;
 use crate::seed::template::stacks::{KEY, REPLICA_KEY};
 
-/// Returns whether a key exists that the stacks would define if their top-level stack had the name `root`.
-fn has_keys_as(root: &str, stacks: &[&LoadedStack], regions: &Regions<'_>) -> bool {
+/// Returns whether a key exists that `stacks` would define if their top-level stack had the name `root_name`.
+fn has_keys_as(root_name: &str, stacks: &[&LoadedStack], regions: &Regions<'_>) -> bool {
     stacks.iter().any(|stack| {
+        // The name of a nested stack starts with that of its top-level stack.
+        let (current_root_name, ..) = &stack.root;
         let mut target = stack.target();
-        target.name = stack.name.replacen(&stack.root.0, root, 1);
-        let hashes = stack.resources.keys().map(|id| target.hash(id).to_be_bytes());
-        hashes
+        target.name = stack.name.replacen(current_root_name, root_name, 1);
+
+        stack
+            .resources
+            .keys()
+            .map(|logical_id| target.hash(logical_id).to_be_bytes())
             .flat_map(|bytes| [KeyId::single_region(bytes), KeyId::multi_region(bytes)])
             .any(|id| regions.find(&key_arn(&stack.region, stack.account, id)).is_some())
     })
 }
 
-/// Returns the ARNs of an alias or identity that only `earlier` has, and of one that only `stacks` have, unless they also
-/// share a name. A generated name does not count as shared, because two services may use one logical ID.
-fn contrast<'a>(earlier: &[&'a StackResource], stacks: &[&'a LoadedStack]) -> Option<(&'a str, &'a str)> {
-    let mut defined = BTreeMap::new();
+/// An alias, role, user or managed policy of a template.
+struct NamedResource<'a> {
+    resource: &'a LoadedResource,
+    /// Whether the template leaves the name to be generated from the logical ID.
+    has_generated_name: bool,
+}
+
+/// Returns the resources of `stacks` other than keys, by [`resource_name`].
+fn named_resources<'a>(stacks: &[&'a LoadedStack]) -> BTreeMap<String, NamedResource<'a>> {
+    let mut named = BTreeMap::new();
     for stack in stacks {
         let target = stack.target();
-        for (id, resource) in &stack.resources {
+        for (logical_id, resource) in &stack.resources {
             if ![KEY, REPLICA_KEY].contains(&resource.kind.as_str()) {
-                let is_generated = resource.arn.ends_with(&target.generated_name(id));
-                defined.insert(resource_name(&resource.arn), (resource, is_generated));
+                let has_generated_name = resource.arn.ends_with(&target.generated_name(logical_id));
+                named.insert(resource_name(&resource.arn), NamedResource { resource, has_generated_name });
             }
         }
     }
+    named
+}
+
+/// The evidence that a template belongs to another service than the existing stack.
+struct Mismatch<'a> {
+    /// The ARN of an alias or identity that only the existing stack has.
+    old: &'a str,
+    /// The ARN of one that only the template has.
+    new: &'a str,
+}
+
+/// Returns a mismatch if `earlier` and `stacks` each have an alias or identity that the other lacks, and share no name.
+/// A generated name does not count as shared, because two services may use one logical ID.
+fn find_mismatch<'a>(earlier: &[&'a StackResource], stacks: &[&'a LoadedStack]) -> Option<Mismatch<'a>> {
+    let mut unmatched = named_resources(stacks);
     let mut only_earlier = None;
     for resource in earlier.iter().filter(|resource| resource.key_id().is_none()) {
-        match defined.remove(&resource_name(&resource.arn)) {
-            Some((_, false)) => return None,
-            Some((_, true)) => {}
+        match unmatched.remove(&resource_name(&resource.arn)) {
+            Some(shared) if shared.has_generated_name => {}
+            Some(_) => return None,
             None => only_earlier = only_earlier.or(Some(resource.arn.as_str())),
         }
     }
-    let (only_new, _) = defined.into_values().find(|(resource, _)| !resource.is_state_machine_role)?;
-    Some((only_earlier?, &only_new.arn))
+
+    // Version 1.4 generated no roles for state machines, so a new one is no evidence.
+    let only_new = unmatched.into_values().find(|named| !named.resource.is_state_machine_role)?;
+    Some(Mismatch { old: only_earlier?, new: &only_new.resource.arn })
 }
 
-/// Returns a warning if the guess takes over an existing stack. `earlier` has the resources of earlier starts.
+/// Fails if the guess seems wrong, or returns a warning if it takes over an existing stack. `earlier` has the resources
+/// of earlier starts, and `update` is whether `--update-stacks` is set.
 pub(super) fn check(
     guess: &Guess,
     regions: &Regions<'_>,
@@ -58,13 +94,18 @@ pub(super) fn check(
     earlier: &Stacks,
     update: bool,
 ) -> Result<Option<String>, String> {
-    let (name, path) = (&guess.target.name, guess.file.display());
+    let name = &guess.target.name;
     let (account, region) = guess.target.place();
+    let path = guess.file.display();
     let flag = |name: &str| format!("--seed-file {name}@{region}={path}");
+
+    // Consider only the guessed stack and its nested stacks.
     let root = (name.clone(), region.clone(), account);
     let stacks = Vec::from_iter(catalog.stacks.iter().filter(|stack| stack.root == root));
     let earlier = Vec::from_iter(earlier.iter().filter(|resource| resource.root.as_ref() == Some(&root)));
     let has_keys = has_keys_as(name, &stacks, regions);
+
+    // The file would get new keys, although its keys may exist under another stack name.
     if !has_keys && let Some(other) = guess.other_names.iter().find(|other| has_keys_as(other, &stacks, regions)) {
         return Err(format!(
             "the data directory has the stack {other}, which may come from {path} or another file of that name; load the \
@@ -72,25 +113,29 @@ pub(super) fn check(
             flag(name)
         ));
     }
-    if !has_keys && earlier.is_empty() {
+
+    let is_new_stack = !has_keys && earlier.is_empty();
+    if is_new_stack {
         return Ok(None);
     }
+
+    // The file would take over an existing stack.
     let source =
         guess.earlier_file.as_ref().map_or("a file that was not recorded".into(), |file| file.to_string_lossy());
-    let fact = format!("the data directory has the stack {name} from {source}");
-    let separate = format!("if it belongs to another service, use {}", flag("OTHER-NAME"));
+    let situation = format!("the data directory has the stack {name} from {source}");
+    let advice = format!("if it belongs to another service, use {}", flag("OTHER-NAME"));
     if has_keys
         && !guess.is_in_place
-        && let Some((old, new)) = contrast(&earlier, &stacks)
+        && let Some(Mismatch { old, new }) = find_mismatch(&earlier, &stacks)
     {
         return Err(format!(
-            "{fact}, whose keys {path} would share, although it has {new} instead of {old}; {separate}, or for the same \
-             stack, {}",
+            "{situation}, whose keys {path} would share, although it has {new} instead of {old}; {advice}, or for the \
+             same stack, {}",
             flag(name)
         ));
     }
     if update {
-        return Err(format!("{fact}; to update that stack from {path}, use {}, or {separate}", flag(name)));
+        return Err(format!("{situation}; to update that stack from {path}, use {}, or {advice}", flag(name)));
     }
-    Ok(Some(format!("keyrum: warning: {fact}, and {path} now takes over its keys; {separate}\n")))
+    Ok(Some(format!("keyrum: warning: {situation}, and {path} now takes over its keys; {advice}\n")))
 }

@@ -1,6 +1,8 @@
 //! Compares roles, users and managed policies with their templates, and returns the identities to store.
 //!
-//! An update keeps an identity's unique ID, creation date, access keys and groups.
+//! `install` passes each of the templates' identities to [`prepare`], and then to [`update`] if it exists already. An
+//! update keeps an identity's unique ID, creation date, access keys and groups. An identity's *parts* are its tags and
+//! policies, with names such as `tag team` and `inline policy audit`. Only those that a template has set are removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,11 +12,15 @@ use keyrum_types::UnixMillis;
 use super::difference::{Differences, part};
 use super::key_update::TAG;
 
+/// The kind of part that an inline policy is.
 const INLINE: &str = "inline policy";
+/// The kind of part that an attached managed policy is.
 pub(super) const ATTACHED: &str = "attached policy";
 
-/// Returns the ARN of an identity that a template has created. Its unique ID is hexadecimal, whereas all others are in
-/// base 32. One in 17 million of those looks the same.
+/// Returns the ARN of an identity that a template has created. A caller that ignores the `partition` passes `""`.
+///
+/// Such an identity's unique ID is hexadecimal, whereas all others are in base 32. One in 17 million of those looks the
+/// same.
 pub(super) fn arn_if_from_template(identity: &Identity, partition: &str) -> Option<String> {
     let (id, arn) = match identity {
         Identity::Role(role) => (&role.id, role.arn(partition)),
@@ -22,7 +28,8 @@ pub(super) fn arn_if_from_template(identity: &Identity, partition: &str) -> Opti
         Identity::Policy(policy) => (&policy.id, policy.arn(partition)),
         _ => return None,
     };
-    id.bytes().skip("AROA".len()).all(|byte| byte.is_ascii_hexdigit()).then_some(arn)
+    let has_hexadecimal_id = id.bytes().skip("AROA".len()).all(|byte| byte.is_ascii_hexdigit());
+    has_hexadecimal_id.then_some(arn)
 }
 
 /// Returns the names of a role's or user's tags and policies.
@@ -32,35 +39,49 @@ pub(super) fn parts_of(identity: &Identity) -> BTreeSet<String> {
     else {
         return BTreeSet::new();
     };
+
     let tags = tags.keys().map(|name| part(TAG, name));
     let inline = policies.keys().map(|name| part(INLINE, name));
     tags.chain(inline).chain(iam.attached.iter().map(|arn| part(ATTACHED, arn))).collect()
 }
 
-/// The unique IDs that `RoleId` gives in the templates, each with the role's actual ID where that is another.
-pub(super) struct ChangedIds(Vec<(String, String)>);
+/// The identities whose unique ID is not the one that the templates assume, as after a deletion and a new creation.
+///
+/// Templates are evaluated without the cluster, so a policy with `!GetAtt Role.RoleId` has an ID that is a hash.
+pub(super) struct ChangedIds(Vec<ChangedId>);
+
+struct ChangedId {
+    assumed: String,
+    actual: String,
+}
 
 impl ChangedIds {
+    /// Compares the templates' identities with those in `state`.
     pub(super) fn find<'a>(state: &State, wanted: impl Iterator<Item = &'a Identity>) -> Self {
         let changed = wanted.filter_map(|identity| {
             let actual = state.identity(&identity.name())?.identity.unique_id()?;
-            let derived = identity.unique_id().filter(|derived| *derived != actual)?;
-            Some((derived.to_owned(), actual.to_owned()))
+            let assumed = identity.unique_id()?;
+            (assumed != actual).then(|| ChangedId { assumed: assumed.to_owned(), actual: actual.to_owned() })
         });
         Self(changed.collect())
     }
 
-    pub(super) fn apply(&self, policy: &str) -> String {
-        self.0.iter().fold(policy.to_owned(), |text, (derived, actual)| text.replace(derived, actual))
+    /// Returns a policy or an output with the actual IDs.
+    pub(super) fn apply(&self, text: &str) -> String {
+        self.0.iter().fold(text.to_owned(), |text, id| text.replace(&id.assumed, &id.actual))
     }
 }
 
 /// Returns a template's identity as it would be created now.
 pub(super) fn prepare(state: &State, identity: &Identity, ids: &ChangedIds, now: UnixMillis) -> Identity {
-    let (deletion, mut identity) = (state.deletion_revision(&identity.name()), identity.clone());
+    let deletion = state.deletion_revision(&identity.name());
+    let mut identity = identity.clone();
+
+    // A stored trust policy names its principals by their unique IDs.
     if let Identity::Role(role) = &mut identity {
         role.trust = StoredPolicy::new(state.bind_policy(&ids.apply(role.trust.text())));
     }
+
     let (id, created, documents) = match &mut identity {
         Identity::Role(Role { id, created, policies, .. }) | Identity::User(User { id, created, policies, .. }) => {
             (id, created, Vec::from_iter(policies.values_mut()))
@@ -75,6 +96,7 @@ pub(super) fn prepare(state: &State, identity: &Identity, ids: &ChangedIds, now:
     for document in documents {
         *document = StoredPolicy::new(ids.apply(document.text()));
     }
+
     // The sessions and grants of a deleted identity must not work for its successor.
     if let Some(revision) = deletion {
         *id = format!("{id:.12}{revision:09X}");
@@ -82,14 +104,15 @@ pub(super) fn prepare(state: &State, identity: &Identity, ids: &ChangedIds, now:
     identity
 }
 
-/// Returns `existing` with the properties of `wanted`, and the differences.
+/// Returns `existing` with the properties of `wanted`, and the differences. `parts` are those that a template has set.
 pub(super) fn update(
     state: &State,
     existing: &Identity,
     wanted: &Identity,
     parts: &BTreeSet<String>,
 ) -> (Identity, Differences) {
-    let (mut updated, mut found) = (existing.clone(), Differences::default());
+    let mut updated = existing.clone();
+    let mut found = Differences::default();
     match (&mut updated, wanted) {
         (Identity::Role(role), Identity::Role(wanted)) => {
             found.set("name", &mut role.name, &wanted.name);
@@ -120,9 +143,12 @@ pub(super) fn update(
     (updated, found)
 }
 
+/// Updates the settings that roles and users have in common.
 fn update_settings(found: &mut Differences, iam: &mut IamSettings, wanted: &IamSettings, parts: &BTreeSet<String>) {
     found.set("description", &mut iam.description, &wanted.description);
     found.set("permissions boundary", &mut iam.boundary_arn, &wanted.boundary_arn);
+
+    // `merge` compares mappings, so each ARN gets an empty value.
     let attached = |iam: &IamSettings| BTreeMap::from_iter(iam.attached.iter().map(|arn| (arn.clone(), ())));
     iam.attached = found.merge(ATTACHED, &attached(iam), &attached(wanted), parts).into_keys().collect();
 }
@@ -132,6 +158,7 @@ fn update_policy(found: &mut Differences, policy: &mut ManagedPolicy, wanted: &M
     found.set("name", &mut policy.name, &wanted.name);
     found.set("path", &mut policy.path, &wanted.path);
     found.set("description", &mut policy.description, &wanted.description);
+
     let version = &wanted.versions[&wanted.default_version];
     if policy.versions.get(&policy.default_version).is_none_or(|current| current.document != version.document) {
         found.differs("policy document");

@@ -1,5 +1,8 @@
-//! Compares keys and aliases with their templates, and returns the commands that make them match. No command here
-//! deletes a key or its material.
+//! Compares keys and aliases with their templates, and returns the commands that make them match.
+//!
+//! For example, if a template adds the tag `team` to a key, the [`KeyUpdate`] has the difference "the tag team is only
+//! in the template" and a TagResource command. `install` prints the differences, and executes the commands for a new
+//! key or with `--update-stacks`. No command here deletes a key or its material.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +13,7 @@ use keyrum_types::{AliasName, KeyState, MultiRegionRole};
 
 use super::difference::Differences;
 
-/// The kind of part that a tag is.
+/// The kind of a tag, in the name of a *part* such as `tag team`. A resource's parts are its tags and policies.
 pub(super) const TAG: &str = "tag";
 
 /// What a template says about a key or replica key.
@@ -18,6 +21,7 @@ pub(super) struct WantedKey<'a> {
     pub(super) seed: &'a KeySeed,
     pub(super) policy: String,
     pub(super) is_enabled: bool,
+    /// The tags that a template has set, now or earlier. An update removes no others.
     pub(super) parts: &'a BTreeSet<String>,
 }
 
@@ -29,26 +33,21 @@ pub(super) struct KeyUpdate {
 }
 
 impl KeyUpdate {
+    /// Compares a key with its template. `state` is that of the key's Region.
     pub(super) fn of_key(state: &State, existing: &Key, wanted: WantedKey<'_>) -> Self {
-        let (mut update, key) = (Self::default(), existing.reference());
+        let key = existing.reference();
+        let mut update = Self::default();
         update.compare_state(state, existing, &wanted);
+
         let settings = wanted.seed.settings_in(state.region());
         if *existing.description != *settings.description {
             let description = settings.description.clone();
             update.differences.differs("description");
             update.push(command::UpdateKeyDescription { key, description });
         }
-        let current = &existing.tags;
-        let tags = settings.tags.iter().cloned().collect();
-        let merged = update.differences.merge(TAG, current, &tags, wanted.parts);
-        let tag_keys = Vec::from_iter(current.keys().filter(|name| !merged.contains_key(*name)).cloned());
-        if !tag_keys.is_empty() {
-            update.push(command::UntagResource { key, tag_keys });
-        }
-        let tags = Vec::from_iter(merged.into_iter().filter(|(name, value)| current.get(name) != Some(value)));
-        if !tags.is_empty() {
-            update.push(command::TagResource { key, tags });
-        }
+
+        update.compare_tags(existing, &settings.tags, wanted.parts);
+
         // The policy comes last, because it marks a new key as finished.
         let normalize = |text| normalize_policy(&state.bind_policy(text), state.region().partition());
         if existing.policy.as_ref().is_none_or(|stored| normalize(stored.text()) != normalize(&wanted.policy)) {
@@ -59,25 +58,52 @@ impl KeyUpdate {
         update
     }
 
+    /// Compares the tags. Those that are not among the templates' `parts` stay.
+    fn compare_tags(&mut self, existing: &Key, wanted: &[(String, String)], parts: &BTreeSet<String>) {
+        let key = existing.reference();
+        let current = &existing.tags;
+        let merged = self.differences.merge(TAG, current, &wanted.iter().cloned().collect(), parts);
+
+        let removed = Vec::from_iter(current.keys().filter(|name| !merged.contains_key(*name)).cloned());
+        if !removed.is_empty() {
+            self.push(command::UntagResource { key, tag_keys: removed });
+        }
+
+        let changed = Vec::from_iter(merged.into_iter().filter(|(name, value)| current.get(name) != Some(value)));
+        if !changed.is_empty() {
+            self.push(command::TagResource { key, tags: changed });
+        }
+    }
+
     /// Compares the key state and the rotation, which can be changed only while the key is enabled.
     fn compare_state(&mut self, state: &State, existing: &Key, wanted: &WantedKey<'_>) {
         let key = existing.reference();
-        let is_doomed = matches!(existing.state, KeyState::PendingDeletion | KeyState::PendingReplicaDeletion);
-        if is_doomed {
+        let is_pending_deletion =
+            matches!(existing.state, KeyState::PendingDeletion | KeyState::PendingReplicaDeletion);
+        if is_pending_deletion {
             self.differences.changes.push("the key is pending deletion, although the template has it".to_owned());
             self.push(command::CancelKeyDeletion { key });
         }
+
+        // A key without material can be neither enabled nor disabled.
         if existing.state == KeyState::PendingImport || existing.current_material().is_none() {
             return;
         }
-        let mut is_enabled = !is_doomed && existing.state != KeyState::Disabled;
-        if is_enabled != wanted.is_enabled && !is_doomed {
+
+        // This is the state after the commands so far. CancelKeyDeletion leaves a key disabled.
+        let mut is_enabled = !is_pending_deletion && existing.state != KeyState::Disabled;
+        if is_enabled != wanted.is_enabled && !is_pending_deletion {
             self.differences.differs(&format!("key state ({})", existing.state));
         }
-        let current = state.rotation(key).and_then(|rotation| rotation.automatic);
+
+        // A replica follows its primary key's rotation, which is unknown if no file defines that key.
+        let current_period =
+            state.rotation(key).and_then(|rotation| rotation.automatic).map(|rotation| rotation.period);
         let period = wanted.seed.rotation.map(|rotation| rotation.period);
         let sets_rotation = existing.multi_region != Some(MultiRegionRole::Replica) && !wanted.seed.is_assumed;
-        let rotation_differs = sets_rotation && current.map(|rotation| rotation.period) != period;
+        let rotation_differs = sets_rotation && current_period != period;
+
+        // Enable the key, if only for the change of its rotation, and disable it again afterwards.
         if !is_enabled && (wanted.is_enabled || rotation_differs) {
             self.push(command::EnableKey { key });
             is_enabled = true;
@@ -94,8 +120,10 @@ impl KeyUpdate {
         }
     }
 
+    /// Compares an alias with its template, in which it points to `target`.
     pub(super) fn of_alias(state: &State, alias: &AliasName, target: KeyRef) -> Self {
-        let (mut update, alias) = (Self::default(), alias.clone());
+        let alias = alias.clone();
+        let mut update = Self::default();
         match state.alias(target.account, &alias) {
             Some(existing) if existing.target == target => {}
             Some(existing) => {

@@ -1,7 +1,8 @@
 //! Reports and removes the *leftovers*: the resources that a template once created, and that none has any more.
 //!
-//! CloudFormation schedules the deletion of a removed key. Keyrum only disables it, so that an edit can never
-//! make a ciphertext unreadable.
+//! `install` calls [`handle`] last. Every start lists the leftovers, and an *update* (`--update-stacks`) removes them.
+//! It deletes a leftover alias, role, user or managed policy. CloudFormation would also schedule the deletion of a
+//! removed key. Keyrum only disables it, so that an edit can never make a ciphertext unreadable.
 
 use keyrum_state::{Identity, StackResource, Stacks, command};
 use keyrum_types::{KeyState, key_arn};
@@ -10,7 +11,7 @@ use super::difference::{Differences, Notice, label};
 use super::regions::{Existing, Regions};
 use crate::seed::template::catalog::Catalog;
 
-/// Adds each leftover to the notice. With `update`, also removes it from the cluster and from `stacks`.
+/// Adds each leftover in `stacks` to the notice. An `update` also removes it from the cluster and from `stacks`.
 pub(super) async fn handle(
     regions: &Regions<'_>,
     catalog: &Catalog,
@@ -19,38 +20,47 @@ pub(super) async fn handle(
     update: bool,
 ) {
     let recorded = stacks.clone();
-    let leftovers = recorded.iter().filter(|resource| resource.is_leftover);
-    let mut leftovers = Vec::from_iter(leftovers.filter_map(|resource| Some((resource, regions.find(&resource.arn)?))));
-    // A managed policy can be deleted only after its roles and users.
+    let mut leftovers: Vec<_> = recorded
+        .iter()
+        .filter(|resource| resource.is_leftover)
+        .filter_map(|resource| Some((resource, regions.find(&resource.arn)?)))
+        .collect();
+    // Managed policies come last, because one can be deleted only after its roles and users.
     leftovers.sort_by_key(|(_, existing)| matches!(existing, Existing::Identity(Identity::Policy(_))));
+
     for (resource, existing) in leftovers {
-        let mut found = Differences::default();
-        if let Some(reason) = foreign_reason(catalog, resource) {
-            found.remarks.push(reason);
-        } else {
-            let kept = reason_to_keep(&recorded, resource, &existing);
-            let action = if matches!(existing, Existing::Key(..)) {
-                "an update disables it, and keeps its material"
-            } else {
-                "an update deletes it"
-            };
-            let removed = if update && kept.is_none() { remove(regions, existing).await } else { Ok(()) };
-            match &removed {
-                Ok(()) => found.changes.push(format!("it is no longer in the template; {}", kept.unwrap_or(action))),
-                Err(cause) => {
-                    found.remarks.push(format!("it is no longer in the template, but cannot be removed: {cause}"))
+        let mut differences = Differences::default();
+        if let Some(remark) = remark_if_stack_not_loaded(catalog, resource) {
+            differences.remarks.push(remark);
+            notice.add(&label(resource), differences);
+            continue;
+        }
+
+        let keep_reason = reason_to_keep(&recorded, resource, &existing);
+        let effect = match (keep_reason, &existing) {
+            (Some(reason), _) => reason,
+            (None, Existing::Key(..)) => "an update disables it, and keeps its material",
+            (None, _) => "an update deletes it",
+        };
+
+        let removal = if update && keep_reason.is_none() { remove(regions, existing).await } else { Ok(()) };
+        match removal {
+            Ok(()) => {
+                differences.changes.push(format!("it is no longer in the template; {effect}"));
+                if update {
+                    stacks.remove(&resource.arn);
                 }
             }
-            if update && removed.is_ok() {
-                stacks.remove(&resource.arn);
+            Err(cause) => {
+                differences.remarks.push(format!("it is no longer in the template, but cannot be removed: {cause}"));
             }
         }
-        notice.add(&label(resource), found);
+        notice.add(&label(resource), differences);
     }
 }
 
-/// Returns why a leftover is not part of this update, if its stack was not loaded.
-fn foreign_reason(catalog: &Catalog, resource: &StackResource) -> Option<String> {
+/// Returns why no update touches a leftover, if its stack is unknown or is not loaded.
+fn remark_if_stack_not_loaded(catalog: &Catalog, resource: &StackResource) -> Option<String> {
     let Some(root @ (name, region, _)) = &resource.root else {
         return Some("it is no longer in a loaded template, and version 1.4 did not record its stack; if it is obsolete, delete it through the API".to_owned());
     };
@@ -59,6 +69,7 @@ fn foreign_reason(catalog: &Catalog, resource: &StackResource) -> Option<String>
     })
 }
 
+/// Returns why an update only takes a leftover out of its stack, and leaves it in the cluster as it is.
 fn reason_to_keep(stacks: &Stacks, resource: &StackResource, existing: &Existing<'_>) -> Option<&'static str> {
     match existing {
         _ if resource.is_retained => Some("an update keeps it outside the stack, because its DeletionPolicy is Retain"),
@@ -77,6 +88,7 @@ fn reason_to_keep(stacks: &Stacks, resource: &StackResource, existing: &Existing
     }
 }
 
+/// Disables a key, or deletes any other resource.
 async fn remove(regions: &Regions<'_>, existing: Existing<'_>) -> Result<(), String> {
     let (region, account, command) = match existing {
         Existing::Key(region, key) => (region, key.account, command::DisableKey { key: key.reference() }.into()),

@@ -1,9 +1,16 @@
 //! Works out which resources belong to which stack, from the templates and from the record of earlier starts.
+//!
+//! `install` stores the result in every Region, as the new *record*. It has a [`StackResource`] for each key, alias,
+//! role, user and managed policy. A resource's *parts* name the tags and policies that a template has set, such as
+//! `tag team`. An update (`--update-stacks`) removes no others, so it keeps those that were added through the API.
+//!
+//! Suppose that an edit removes a key's tag `team`, and a role. [`of_templates`] then returns neither. [`combine`] adds
+//! both from the earlier record: the tag as a part of the key, and the role as a *leftover*, which an update deletes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_service::KeySeed;
-use keyrum_state::{Identity, StackResource, Stacks};
+use keyrum_state::{Identity, IdentityName, StackResource, Stacks};
 use keyrum_types::key_arn;
 
 use super::absent_stacks::companions;
@@ -15,6 +22,7 @@ use crate::seed::template::catalog::Catalog;
 
 /// Returns the resources that the templates define.
 pub(super) fn of_templates(catalog: &Catalog, seeds: &[&KeySeed], identities: &[&Identity]) -> Stacks {
+    // The parts of each key and identity, by `resource_name`.
     let mut parts: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for seed in seeds {
         for region in seed.regions() {
@@ -26,10 +34,12 @@ pub(super) fn of_templates(catalog: &Catalog, seeds: &[&KeySeed], identities: &[
         let arn = arn_if_from_template(identity, "").unwrap_or_default();
         parts.insert(resource_name(&arn), parts_of(identity));
     }
+
     let mut stacks = Stacks::default();
     for stack in &catalog.stacks {
         for (logical_id, resource) in &stack.resources {
             let mut parts = parts.remove(&resource_name(&resource.arn)).unwrap_or_default();
+            // `absent_stacks` needs to know which stacks were loaded together with an identity.
             if resource.arn.contains(":iam:") {
                 parts.extend(companions(catalog, stack.account));
             }
@@ -50,15 +60,18 @@ pub(super) fn of_templates(catalog: &Catalog, seeds: &[&KeySeed], identities: &[
 /// Returns the record of one of the templates' identities. A managed policy from `--seed-parameter` has none.
 pub(super) fn of_identity<'s>(stacks: &'s Stacks, identity: &Identity) -> Option<&'s StackResource> {
     let arn = arn_if_from_template(identity, "")?;
-    let (name, last) = (resource_name(&arn), arn.rsplit('/').next()?);
+    let name = resource_name(&arn);
+    let suffix = arn.rsplit('/').next()?;
+
     stacks.iter().find(|resource| {
-        // The first test needs no allocation.
-        let end = resource.arn.get(resource.arn.len().saturating_sub(last.len())..);
-        end.is_some_and(|end| end.eq_ignore_ascii_case(last)) && resource_name(&resource.arn) == name
+        // Comparing the ends first avoids the allocation of `resource_name` for most resources.
+        let end = resource.arn.get(resource.arn.len().saturating_sub(suffix.len())..);
+        end.is_some_and(|end| end.eq_ignore_ascii_case(suffix)) && resource_name(&resource.arn) == name
     })
 }
 
-/// Returns the `wanted` resources with the parts that `earlier` templates gave them, and the leftovers that still exist.
+/// Returns the new record: the `wanted` resources with the parts that `earlier` templates gave them, and the leftovers
+/// that still exist. `seeds` are the keys of all seed files, and `identities` are those of the templates.
 pub(super) fn combine(
     regions: &Regions<'_>,
     wanted: &Stacks,
@@ -67,7 +80,7 @@ pub(super) fn combine(
     identities: &[&Identity],
 ) -> Stacks {
     let mut combined = wanted.clone();
-    let by_name = BTreeMap::from_iter(identities.iter().map(|identity| (identity.name().lowercased(), *identity)));
+
     // A resource that returns to a stack has no record of its parts, so all of them count as a template's.
     for new in wanted.iter().filter(|new| earlier.get(&new.arn).is_none()) {
         let parts = match regions.find(&new.arn) {
@@ -77,32 +90,62 @@ pub(super) fn combine(
         };
         combined.insert(StackResource { parts: &new.parts | &parts, ..new.clone() });
     }
+
+    let by_name = BTreeMap::from_iter(identities.iter().map(|identity| (identity.name().lowercased(), *identity)));
     for old in earlier.iter() {
-        let (successor, is_defined) = match (wanted.get(&old.arn), regions.find(&old.arn)) {
-            (Some(same), _) => (Some(same), true),
-            (None, None) => continue,
-            // `--seed-parameter` or a stack of another partition may define the identity now.
-            (None, Some(Existing::Identity(identity))) => {
-                let new = by_name.get(&identity.name().lowercased());
-                (new.and_then(|new| of_identity(wanted, new)), new.is_some())
+        match fate_of(old, regions, wanted, seeds, &by_name) {
+            Fate::Continues(new) => {
+                combined.insert(StackResource { parts: &new.parts | &old.parts, ..new.clone() });
             }
-            // A plain seed file may define the key or alias now. A replica's assumed primary is no definition.
-            (None, Some(Existing::Key(region, key))) => {
-                let defines = |seed: &&KeySeed| {
-                    seed.key == key.reference() && !seed.is_assumed && seed.regions().any(|own| own == region)
-                };
-                (None, seeds.iter().any(defines))
+            Fate::Leftover => {
+                combined.insert(StackResource { is_leftover: true, ..old.clone() });
             }
-            (None, Some(Existing::Alias(region, name, target))) => (
-                None,
-                seeds.iter().any(|seed| seed.key.account == target.account && seed.aliases_in(region).contains(&name)),
-            ),
-        };
-        if let Some(successor) = successor {
-            combined.insert(StackResource { parts: &successor.parts | &old.parts, ..successor.clone() });
-        } else if !is_defined {
-            combined.insert(StackResource { is_leftover: true, ..old.clone() });
+            Fate::Forgotten => {}
         }
     }
     combined
+}
+
+/// What becomes of a resource of the earlier record.
+enum Fate<'s> {
+    /// A template still defines it, as this resource.
+    Continues(&'s StackResource),
+    /// It exists, but nothing defines it.
+    Leftover,
+    /// It leaves the record, because it no longer exists, or because something other than a template defines it now.
+    Forgotten,
+}
+
+/// Decides the fate of the resource `old`. `identities` are those of the templates, by their lowercase names.
+fn fate_of<'s>(
+    old: &StackResource,
+    regions: &Regions<'_>,
+    wanted: &'s Stacks,
+    seeds: &[&KeySeed],
+    identities: &BTreeMap<IdentityName, &Identity>,
+) -> Fate<'s> {
+    if let Some(same) = wanted.get(&old.arn) {
+        return Fate::Continues(same);
+    }
+
+    match regions.find(&old.arn) {
+        None => Fate::Forgotten,
+        // `--seed-parameter` or a stack of another partition may define the identity now.
+        Some(Existing::Identity(identity)) => match identities.get(&identity.name().lowercased()) {
+            Some(new) => of_identity(wanted, new).map_or(Fate::Forgotten, Fate::Continues),
+            None => Fate::Leftover,
+        },
+        // A plain seed file may define the key or alias now. A replica's assumed primary is no definition.
+        Some(Existing::Key(region, key)) => {
+            let is_defined = seeds
+                .iter()
+                .any(|seed| seed.key == key.reference() && !seed.is_assumed && seed.regions().any(|own| own == region));
+            if is_defined { Fate::Forgotten } else { Fate::Leftover }
+        }
+        Some(Existing::Alias(region, name, target)) => {
+            let is_defined =
+                seeds.iter().any(|seed| seed.key.account == target.account && seed.aliases_in(region).contains(&name));
+            if is_defined { Fate::Forgotten } else { Fate::Leftover }
+        }
+    }
 }

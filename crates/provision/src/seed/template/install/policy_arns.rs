@@ -1,35 +1,37 @@
-//! Rejects an update that would change a managed policy's ARN under identities that cannot follow it.
+//! Rejects an update that would change a managed policy's ARN while an identity still needs the old one.
+//!
+//! Suppose that a template moves `policy/audit` to `policy/team/audit`. `--update-stacks` also rewrites the attachments
+//! that the templates define. A role to which the policy was attached through the API would keep an ARN that no longer
+//! exists. `install` therefore calls [`check`] before an update changes anything. A *holder* of a policy is an identity
+//! that has it attached, or as its permissions boundary.
 
-use keyrum_state::{Identity, Stacks};
+use keyrum_state::{IamSettings, Identity, Stacks};
 
 use super::difference::{label, part};
 use super::identity_update::ATTACHED;
 use super::ownership::of_identity;
 use super::regions::{Existing, Regions};
 
-/// Checks the templates' `identities` against those that exist. `recorded` has their present ARNs.
+/// Checks the templates' `identities` against those that exist. The stacks' record, `recorded`, has their present ARNs.
 pub(super) fn check(regions: &Regions<'_>, identities: &[&Identity], recorded: &Stacks) -> Result<(), String> {
     for identity in identities {
         if let Identity::Policy(new) = identity
             && let Some(record) = of_identity(recorded, identity)
             && let Some(Existing::Identity(Identity::Policy(old))) = regions.find(&record.arn)
-            && (&old.path, &old.name) != (&new.path, &new.name)
+            && (old.path != new.path || old.name != new.name)
         {
-            // A template's own attachments follow a new path. A new name needs the deletion of the old one.
-            let is_stranded = |holder: &&Identity| {
-                holder.iam_settings().is_some_and(|iam| {
-                    let follows = || {
-                        of_identity(recorded, holder).is_some_and(|own| {
-                            !own.is_leftover
-                                && (!iam.attached.contains(&record.arn)
-                                    || own.parts.contains(&part(ATTACHED, &record.arn)))
-                        })
-                    };
-                    iam.policy_arns().any(|arn| *arn == record.arn) && (old.name != new.name || !follows())
-                })
+            // A name that differs in case needs the deletion of the old policy, which any holder prevents.
+            let is_renamed = old.name != new.name;
+            let blocks_update = |holder: &&Identity| {
+                let Some(iam) = holder.iam_settings() else {
+                    return false;
+                };
+                let uses_policy = iam.policy_arns().any(|arn| *arn == record.arn);
+                uses_policy && (is_renamed || !follows_new_path(holder, iam, &record.arn, recorded))
             };
+
             let mut existing = regions.home_state().identities().map(|record| &record.identity);
-            if let Some(holder) = existing.find(is_stranded) {
+            if let Some(holder) = existing.find(blocks_update) {
                 return Err(format!(
                     "{} cannot get a new ARN while {} uses it, so nothing was updated; detach it first, or give the \
                      policy a different name",
@@ -40,4 +42,15 @@ pub(super) fn check(regions: &Regions<'_>, identities: &[&Identity], recorded: &
         }
     }
     Ok(())
+}
+
+/// Returns whether the update also replaces `policy_arn` in a holder with the settings `iam`. It does so only in a
+/// template's identity, and there for the permissions boundary and for an attachment that a template has made.
+fn follows_new_path(holder: &Identity, iam: &IamSettings, policy_arn: &str, recorded: &Stacks) -> bool {
+    let Some(record) = of_identity(recorded, holder) else {
+        return false;
+    };
+    let is_attached_through_api =
+        iam.attached.contains(policy_arn) && !record.parts.contains(&part(ATTACHED, policy_arn));
+    !record.is_leftover && !is_attached_through_api
 }

@@ -1,4 +1,8 @@
 //! Reads and changes the running Regions on behalf of the stacks.
+//!
+//! `install` and its modules reach the cluster through [`Regions`], which finds a resource by its ARN in the states
+//! that it last read. Keys and aliases belong to one Region, whereas all identities are changed in the *home* Region.
+//! Every Region stores the *record*, which lists the resources of all stacks.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -25,34 +29,47 @@ pub(super) struct Regions<'a> {
 
 /// A resource that exists.
 pub(super) enum Existing<'a> {
+    /// A key or replica key.
     Key(&'a Region, &'a Key),
+    /// An alias, with the key that it points to.
     Alias(&'a Region, AliasName, KeyRef),
+    /// A role, user or managed policy that a template has created.
     Identity(&'a Identity),
 }
 
-/// Returns what identifies the resource with an ARN. An identity is the same in every partition, and stays the same if its
-/// path or the case of its name changes.
+/// Returns what identifies the resource with an ARN. For a key or an alias, that is the ARN. An identity stays the same
+/// if its partition, its path or the case of its name changes, so `arn:aws:iam::111122223333:role/team/App` becomes
+/// `111122223333:role/app`.
 pub(super) fn resource_name(arn: &str) -> String {
-    let Some((kind, rest)) = arn.split_once(":iam::").and_then(|(_, rest)| rest.split_once('/')) else {
+    let Some((account_and_kind, path_and_name)) = arn.split_once(":iam::").and_then(|(_, rest)| rest.split_once('/'))
+    else {
         return arn.to_owned();
     };
-    format!("{kind}/{}", rest.rsplit('/').next().unwrap_or(rest)).to_ascii_lowercase()
+    let name = path_and_name.rsplit('/').next().unwrap_or(path_and_name);
+    format!("{account_and_kind}/{name}").to_ascii_lowercase()
 }
 
 impl<'a> Regions<'a> {
+    /// Reads the state of each Region.
     pub(super) async fn read(nodes: &'a BTreeMap<Region, &'a Service>) -> Result<Self, String> {
-        let home = nodes.values().next().and_then(|node| nodes.get(&node.identities().identity_home()));
-        let home = home.ok_or("the Region that manages identities is not running")?;
+        let home = nodes
+            .values()
+            .next()
+            .and_then(|node| nodes.get(&node.identities().identity_home()))
+            .ok_or("the Region that manages identities is not running")?;
+
         let mut regions = Self { nodes, states: BTreeMap::new(), home, identities: BTreeMap::new() };
         regions.refresh().await?;
         Ok(regions)
     }
 
+    /// Reads the states again, so that they include the changes since the last read.
     pub(super) async fn refresh(&mut self) -> Result<(), String> {
         for (region, node) in self.nodes {
             let state = node.state_to_seed().await.map_err(|error| error.to_string())?;
             self.states.insert(region.clone(), state);
         }
+
         let identities = self.home_state().identities().filter_map(|record| {
             let arn = arn_if_from_template(&record.identity, "")?;
             Some((resource_name(&arn), record.identity.clone()))
@@ -65,10 +82,13 @@ impl<'a> Regions<'a> {
         &self.states[self.home.region()]
     }
 
+    /// Returns the resource with an ARN, if it exists. An identity counts only if a template has created it.
     pub(super) fn find(&self, arn: &str) -> Option<Existing<'_>> {
+        // `Arn` parses only the ARNs of keys and aliases.
         let Some(parts) = Arn::parse(arn) else {
             return self.identities.get(&resource_name(arn)).map(Existing::Identity);
         };
+
         let (region, state) = self.states.get_key_value(&parts.region.parse::<Region>().ok()?)?;
         let account = parts.account.parse().ok()?;
         Some(match parts.resource {
@@ -81,24 +101,31 @@ impl<'a> Regions<'a> {
         })
     }
 
-    /// Returns the ARN that a resource has now. That of an identity differs from the template's until a new path is applied.
+    /// Returns the ARN that a resource has now. An identity's differs from the template's until a new path is applied.
     pub(super) fn actual_arn(&self, arn: &str) -> String {
-        let identity = self.identities.get(&resource_name(arn));
-        identity
-            .and_then(|identity| arn_if_from_template(identity, arn.split(':').nth(1)?))
-            .unwrap_or_else(|| arn.to_owned())
+        if let Some(identity) = self.identities.get(&resource_name(arn))
+            && let Some(partition) = arn.split(':').nth(1)
+            && let Some(actual) = arn_if_from_template(identity, partition)
+        {
+            return actual;
+        }
+        arn.to_owned()
     }
 
+    /// Returns the same resources, each under its [`actual_arn`](Self::actual_arn).
     pub(super) fn with_actual_arns(&self, stacks: &Stacks) -> Stacks {
         let actual =
             |resource: &StackResource| StackResource { arn: self.actual_arn(&resource.arn), ..resource.clone() };
         Vec::from_iter(stacks.iter().map(actual)).into()
     }
 
-    /// Returns the recorded resources. The Regions differ only if one is new or a start was interrupted.
+    /// Returns the resources in any Region's record. The records differ only if a Region is new or a start was
+    /// interrupted.
     pub(super) fn recorded(&self) -> Stacks {
+        // The home Region comes last, so that its entry for an ARN replaces the others.
         let states = self.states.values().map(Arc::as_ref).chain([self.home_state()]);
-        self.with_actual_arns(&Vec::from_iter(states.flat_map(|state| state.stacks().iter().cloned())).into())
+        let resources = Vec::from_iter(states.flat_map(|state| state.stacks().iter().cloned()));
+        self.with_actual_arns(&resources.into())
     }
 
     /// Makes `stacks` the record of every Region.
@@ -109,7 +136,7 @@ impl<'a> Regions<'a> {
         Ok(())
     }
 
-    /// Changes an identity as the IAM API does.
+    /// Runs a transaction in the account of `identity`, as the IAM API does, and returns the result of `run`.
     pub(super) async fn transact<T>(
         &self,
         identity: &Identity,
@@ -117,6 +144,7 @@ impl<'a> Regions<'a> {
     ) -> Result<T, String> {
         let account: AccountId = identity.name().account().expect("a template has no session keys");
         let context = self.home.seed_context(account);
+
         let run = move |transaction: &mut IamTransaction<'_>| Ok::<_, Infallible>(run(transaction));
         let result = self.home.identities().run_iam_request(&context, None, run).await;
         let Ok(result) = result.map_err(|error| error.to_string())?;

@@ -1,15 +1,19 @@
 //! Finds the resources that templates created under version 1.4, which recorded no stacks.
 //!
-//! Such an identity has no creation date. Keys and aliases are found in the event history: only a template sets a key
-//! policy without an API request ID. One start loaded one template, so a resource that was created in the same start as a
-//! resource of a known stack belongs to that stack. Any other gets no stack, and is therefore never removed.
+//! Suppose that version 1.4 loaded a template with the keys `A` and `B`, and that today's template has only `A`. The
+//! event history shows that one start of a node created both. One start loaded one template, so `B` belongs to the same
+//! stack as `A`, and `--update-stacks` may disable it. A resource without such a link gets no stack, and is therefore
+//! never removed. `install` calls [`find`] if the cluster has no record of stacks, or a resource in it has no stack.
+//!
+//! An identity of those templates has no creation date. Their keys are recognized in the history, because only a
+//! template sets a key policy without an API request ID. A *root* is the name, Region and account of a top-level stack.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_consensus::HistoryEntry;
 use keyrum_service::Service;
 use keyrum_state::{Event, Feature, Identity, KeyRef, ManagedPolicy, Role, StackResource, Stacks, User};
-use keyrum_types::{NodeId, Region, UnixMillis, alias_arn, key_arn};
+use keyrum_types::{AccountId, NodeId, Region, UnixMillis, alias_arn, key_arn};
 
 use super::difference::part;
 use super::identity_update::{arn_if_from_template, parts_of};
@@ -20,16 +24,36 @@ use crate::seed::template::catalog::Catalog;
 /// One Region's keys, aliases and identities that no API request created.
 #[derive(Default)]
 struct Seeded {
+    /// The creation of each resource, by its ARN.
     creations: BTreeMap<String, Creation>,
+    /// The keys that came from a template, and not from a seed file in another format.
     template_keys: BTreeSet<KeyRef>,
 }
 
+/// What the history shows about the creation of a resource.
 struct Creation {
     /// The key, or an alias's target.
     key: Option<KeyRef>,
     /// The node that loaded the template, and its start number.
     start: Option<(NodeId, u64)>,
+    /// The names of the tags and policies with which the resource was created.
     parts: BTreeSet<String>,
+}
+
+impl Creation {
+    /// Returns whether two resources must be of one stack, because they share a key or a start.
+    fn is_related_to(&self, other: &Self) -> bool {
+        let has_same_key = self.key.is_some() && self.key == other.key;
+        let has_same_start = self.start.is_some() && self.start == other.start;
+        has_same_key || has_same_start
+    }
+}
+
+/// A resource whose stack is known.
+struct Known<'a> {
+    arn: &'a String,
+    creation: &'a Creation,
+    root: (String, Region, AccountId),
 }
 
 /// Returns the unique ID of an identity that has no creation date.
@@ -43,17 +67,19 @@ fn undated_id(identity: &Identity) -> Option<&str> {
 }
 
 impl Seeded {
-    /// Reads the history up to the level that records stacks. Returns whether none of it was missing.
+    /// Reads the history up to the feature level that records stacks. Returns whether none of it was missing.
     async fn read(&mut self, node: &Service) -> Result<bool, String> {
-        let (mut from, mut is_complete) = (1, true);
+        let mut from = 1;
+        let mut is_complete = true;
         loop {
-            let part = node.group().history_part(from).await.map_err(|error| error.to_string())?;
-            if part.through < from {
+            let page = node.group().history_part(from).await.map_err(|error| error.to_string())?;
+            if page.through < from {
                 return Ok(is_complete);
             }
-            is_complete &= part.begins <= from;
-            from = part.through + 1;
-            for row in part.rows {
+            is_complete &= page.begins <= from;
+            from = page.through + 1;
+
+            for row in page.rows {
                 let entry = HistoryEntry::from_row(&row.into()).map_err(|error| error.to_string())?;
                 for event in &entry.events {
                     if matches!(event, Event::FeatureLevelRaised { level } if Feature::Stacks.applies_at(*level)) {
@@ -65,53 +91,59 @@ impl Seeded {
         }
     }
 
+    /// Notes the resource that an event creates, unless an API request caused the event.
     fn add(&mut self, region: &Region, entry: &HistoryEntry, event: &Event) {
         // The first keys may be created before the Region has reached the level that stores origins.
         let origin = entry.origin.as_ref();
-        if origin.is_some_and(|origin| origin.details.request != [0; 16]) {
+        let has_request_id = origin.is_some_and(|origin| origin.details.request != [0; 16]);
+        if has_request_id {
             return;
         }
         let start = origin.map(|origin| (origin.request.node, origin.request.boot));
-        let (arn, key, parts) = match event {
+
+        let (arn, creation) = match event {
             Event::KeyCreated { key } | Event::KeyReplicated { key, .. } => {
                 let parts = key.tags.keys().map(|name| part(TAG, name)).collect();
-                (key_arn(region, key.account, key.id), Some(key.reference()), parts)
+                (key_arn(region, key.account, key.id), Creation { key: Some(key.reference()), start, parts })
             }
+            // This reveals a template's key, and the start that finished it.
             Event::KeyPolicyPut { key, .. } if start.is_some() => {
                 self.template_keys.insert(*key);
-                let creation = self.creations.entry(key_arn(region, key.account, key.id));
-                creation.and_modify(|creation| creation.start = start);
+                if let Some(creation) = self.creations.get_mut(&key_arn(region, key.account, key.id)) {
+                    creation.start = start;
+                }
                 return;
             }
             Event::AliasCreated { alias, target, .. } => {
-                (alias_arn(region, target.account, alias), Some(*target), [].into())
+                (alias_arn(region, target.account, alias), Creation { key: Some(*target), start, parts: [].into() })
             }
             Event::IdentityPut { record } if undated_id(&record.identity).is_some() => {
-                let arn = arn_if_from_template(&record.identity, region.partition());
-                (arn.unwrap_or_default(), None, parts_of(&record.identity))
+                let arn = arn_if_from_template(&record.identity, region.partition()).unwrap_or_default();
+                (arn, Creation { key: None, start, parts: parts_of(&record.identity) })
             }
             _ => return,
         };
-        self.creations.entry(arn).or_insert(Creation { key, start, parts });
+        self.creations.entry(arn).or_insert(creation);
     }
 
     /// Adds the templates' resources to `found`, each with the stack of another one that has the same key or start.
+    /// `wanted` has the resources of today's templates.
     fn assign(mut self, wanted: &Stacks, found: &mut Stacks) {
+        // Forget the keys of other seed files, and their aliases.
         self.creations.retain(|_, creation| creation.key.is_none_or(|key| self.template_keys.contains(&key)));
-        let known = self
-            .creations
-            .iter()
-            .filter_map(|(arn, creation)| Some((arn, creation, wanted.get(arn).or(found.get(arn))?.root.clone()?)));
-        let known = Vec::from_iter(known);
+
+        let known = Vec::from_iter(self.creations.iter().filter_map(|(arn, creation)| {
+            let root = wanted.get(arn).or(found.get(arn))?.root.clone()?;
+            Some(Known { arn, creation, root })
+        }));
+
         for (arn, creation) in &self.creations {
-            let related = known.iter().filter(|(_, other, _)| {
-                (other.key.is_some() && other.key == creation.key)
-                    || (other.start.is_some() && other.start == creation.start)
-            });
-            let root = related.min_by_key(|(other, ..)| *other != arn).map(|(.., root)| root.clone());
+            // A resource whose own stack is known keeps it.
+            let related = || known.iter().filter(|other| other.creation.is_related_to(creation));
+            let source = related().find(|other| other.arn == arn).or_else(|| related().next());
             found.insert(StackResource {
                 arn: arn.clone(),
-                root,
+                root: source.map(|other| other.root.clone()),
                 parts: creation.parts.clone(),
                 ..StackResource::default()
             });
@@ -121,25 +153,35 @@ impl Seeded {
 
 /// Returns the resources, and the Regions in which some may have been missed because the history is incomplete.
 pub(super) async fn find(regions: &Regions<'_>, catalog: &Catalog, wanted: &Stacks) -> (Stacks, Vec<Region>) {
-    let (mut found, mut unchecked, home) = (Stacks::default(), Vec::new(), regions.home_state());
+    let mut found = Stacks::default();
+
+    // An identity's unique ID is a hash of its stack and its ARN, so it shows which loaded stack created the identity.
+    let home = regions.home_state();
     for record in home.identities() {
         let identity = &record.identity;
-        if let Some((id, arn)) = undated_id(identity).zip(arn_if_from_template(identity, home.region().partition())) {
-            let stack = catalog.stacks.iter().find(|stack| stack.target().unique_id(&id[..4], &arn) == id);
+        if let Some(id) = undated_id(identity)
+            && let Some(arn) = arn_if_from_template(identity, home.region().partition())
+        {
+            let stack = catalog.stacks.iter().find(|stack| stack.target().unique_id(&id[.."AROA".len()], &arn) == id);
             let root = stack.map(|stack| stack.root.clone());
             found.insert(StackResource { arn, root, parts: parts_of(identity), ..StackResource::default() });
         }
     }
+
+    // The history adds the keys and aliases, and links resources to each other.
+    let mut incomplete_regions = Vec::new();
     for (region, state) in &regions.states {
-        if state.total_keys() > 0 || !found.is_empty() {
+        let has_keys = state.total_keys() > 0;
+        if has_keys || !found.is_empty() {
             let mut seeded = Seeded::default();
-            if seeded.read(regions.nodes[region]).await != Ok(true) && state.total_keys() > 0 {
-                unchecked.push(region.clone());
+            let is_complete = seeded.read(regions.nodes[region]).await.unwrap_or(false);
+            if has_keys && !is_complete {
+                incomplete_regions.push(region.clone());
             }
             seeded.assign(wanted, &mut found);
         }
     }
-    (found, unchecked)
+    (found, incomplete_regions)
 }
 
 #[cfg(test)]
@@ -151,7 +193,8 @@ mod tests {
     /// Catches an update of old data that would remove the key of a plain seed file or of another template.
     #[test]
     fn only_keys_of_the_same_start_join_a_stack() {
-        let (account, mut seeded) = ("111122223333".parse().unwrap(), Seeded::default());
+        let account = "111122223333".parse().unwrap();
+        let mut seeded = Seeded::default();
         for (number, arn, start) in [(1, "current", 1), (2, "removed", 1), (3, "other", 2), (4, "plain", 3)] {
             let key = KeyRef { account, id: KeyId::single_region([number; 16]) };
             seeded.template_keys.extend((arn != "plain").then_some(key));
@@ -159,10 +202,12 @@ mod tests {
                 .creations
                 .insert(arn.to_owned(), Creation { key: Some(key), start: Some((1, start)), parts: [].into() });
         }
+
         let root = Some(("app".to_owned(), "us-east-1".parse().unwrap(), account));
         let current = StackResource { arn: "current".to_owned(), root, ..StackResource::default() };
         let mut found = Stacks::default();
         seeded.assign(&vec![current].into(), &mut found);
+
         let found = Vec::from_iter(found.iter().map(|resource| (&*resource.arn, resource.root.is_some())));
         assert_eq!(found, [("current", true), ("other", false), ("removed", true)]);
     }
