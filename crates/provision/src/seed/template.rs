@@ -292,7 +292,9 @@ fn evaluate_resources<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> 
                     }
                 }
                 None => report.note_skipped(resource, kind),
-                Some(_) if !scope.is_deployed(&resource.node)? => report.note_skipped(resource, "the condition is false"),
+                Some(_) if !scope.is_deployed(&resource.node)? => {
+                    report.note_skipped(resource, "the condition is false")
+                }
                 Some(_) => evaluated.extend(evaluate_resource(scope, resource, report)?),
             }
         }
