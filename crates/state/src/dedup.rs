@@ -69,10 +69,12 @@ pub(crate) fn record(state: &mut State, request: RequestId, outcome: &Outcome) {
     if previous.is_none_or(|previous| previous.outcomes == 0) {
         evict_for(state, node);
     }
+
     let outcome: Arc<[u8]> = codec::encode(outcome).into();
     window.outcomes += 1;
     window.bytes += outcome.len() as u64;
     state.put(Row::RequestOutcome { node, sequence, outcome });
+
     // Evict the oldest outcomes until the window is within its limits. `floor` is the lowest sequence number that is
     // still accepted.
     while window.outcomes > REQUESTS_PER_NODE_MAX || (window.bytes > OUTCOMES_PER_NODE_BYTES_MAX && window.outcomes > 1)
@@ -84,6 +86,7 @@ pub(crate) fn record(state: &mut State, request: RequestId, outcome: &Outcome) {
         window.floor = oldest.saturating_add(1);
         state.remove(RowName::RequestOutcome(node, oldest));
     }
+
     state.put(Row::DedupWindow { node, window });
 }
 
@@ -97,6 +100,7 @@ fn evict_for(state: &mut State, newcomer: NodeId) {
         let least = windows.into_iter().min_by_key(|(node, window)| (window.last_used, *node));
         least.expect("eviction happens only when the table is full")
     };
+
     // If too many nodes have outcomes, the least recent one loses them. Its raised floor still rejects their retries.
     let with_outcomes: Vec<_> = others(state).into_iter().filter(|(_, window)| window.outcomes > 0).collect();
     if with_outcomes.len() >= WINDOWS_MAX {
@@ -106,6 +110,7 @@ fn evict_for(state: &mut State, newcomer: NodeId) {
         remove_outcomes(state, node);
         state.put(Row::DedupWindow { node, window: DedupWindow { floor, outcomes: 0, bytes: 0, ..window } });
     }
+
     // If the table has too many nodes, the least recent one is removed completely.
     let other_windows = others(state);
     if other_windows.len() >= NODES_MAX {

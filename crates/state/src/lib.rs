@@ -196,6 +196,7 @@ pub fn decide(state: &State, caller: Option<&Caller>, now: UnixMillis, command: 
     if command.proposer() == Proposer::Internal {
         require_internal(caller, command.name())?;
     }
+
     let call = || api_call(state, caller, command, at);
     let key = |key| call()?.permit_key(key);
     match command {

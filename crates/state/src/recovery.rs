@@ -42,6 +42,7 @@ pub(crate) fn decide(state: &State, step: &RecoveryStep, at: UnixMillis) -> Outc
     if state.feature_level() < needed && !matches!(step, RecoveryStep::RecordLogLoss(_)) {
         return Err(Refusal::FeatureLevelTooLow { needed });
     }
+
     // The home Region resends the identities at every `MoveIdentities` step, because the other Regions ignored its
     // messages until they had applied the step too.
     let must_resend = |home: &Region| home == state.region() && state.has(Feature::IdentityMerge);
@@ -112,10 +113,12 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
             for name in forgotten {
                 state.remove(RowName::Identity(name));
             }
+
             // Only the home Region has subscribers, the Regions to which it sends updates.
             let subscribers = others.iter().filter(|_| home == state.region()).cloned().collect();
             let revision = state.identity_replication().map_or(0, |replication| replication.revision);
             state.put(Row::IdentityReplication(IdentityReplicationState { home: home.clone(), revision, subscribers }));
+
             // Another Region gets this event only if its home changes, and has ignored the new home's messages so far.
             catch_up::await_full_copy(state, home);
             identity::resend(state, others);

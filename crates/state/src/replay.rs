@@ -61,6 +61,7 @@ impl Replay {
     pub fn add(&mut self, event: &Event) -> Result<(), ReplayError> {
         let is_known = |key: &KeyRef| self.state.key(*key).is_some();
         let is_full_replay = self.scope == Scope::Everything;
+
         // Choose the event to apply. A partial replay returns early for events that do not concern its keys.
         let event = match event {
             Event::FeatureLevelRaised { .. } => event,
@@ -96,6 +97,7 @@ impl Replay {
             _ if event.keys().iter().any(is_known) => event,
             _ => return Ok(()),
         };
+
         evolve(&mut self.state, event);
         Ok(())
     }
@@ -121,6 +123,7 @@ impl State {
                 contents.subtract(RowHash::of(&Row::RequestOutcome { node, sequence, outcome: outcome.clone() }));
             }
         }
+
         let keys = self.all_keys().map(|key| {
             let key_ref = key.reference();
             // Only the IDs count, because rotating the Region's root key re-encrypts the bytes through an event that a

@@ -133,6 +133,7 @@ impl State {
         let registers = Registers { region, clock_base: UnixMillis(0), clock_offset_ms: 0, feature_level: 1 };
         let mut digest = Digest::default();
         digest.add(RowHash::of(&Row::Registers(registers.clone())));
+
         Self {
             registers,
             keys: Map::new_sync(),
@@ -175,6 +176,7 @@ impl State {
     /// Inserts a row, or replaces the row that has the same name. Updates the indexes and the digest.
     pub(crate) fn put(&mut self, row: Row) {
         let hash = RowHash::of(&row);
+
         // Each arm stores the row, and returns the hash of the row that it replaced, if any.
         let previous_hash = match &row {
             Row::Registers(registers) => {
@@ -324,6 +326,7 @@ impl State {
                 previous.map(|first| RowHash::of(&Row::RemovedRegion { region, first }))
             }
         };
+
         if let Some(previous_hash) = previous_hash {
             self.digest.subtract(previous_hash);
         }
@@ -379,8 +382,7 @@ impl State {
                 previous.map(|window| RowHash::of(&Row::DedupWindow { node, window }))
             }
             RowName::RequestOutcome(node, sequence) => {
-                let previous = self.outcomes.get(&(node, sequence));
-                let previous = previous.map(|previous| previous.hash);
+                let previous = self.outcomes.get(&(node, sequence)).map(|previous| previous.hash);
                 self.outcomes.remove_mut(&(node, sequence));
                 previous
             }
@@ -446,6 +448,7 @@ impl State {
                 previous.map(|stored| RowHash::of(&Row::BackingKeyLink { key, stored }))
             }
         };
+
         if let Some(previous_hash) = previous_hash {
             self.digest.subtract(previous_hash);
         }

@@ -105,6 +105,7 @@ fn permit_key_with<'s>(
     if !state.has(Feature::Authorization) {
         return permit_key_by_account(state, caller, key, action);
     }
+
     let Some(existing) = state.key(key) else {
         return Err(if key.account == caller.account {
             Refusal::NoSuchKey { key }
@@ -112,6 +113,7 @@ fn permit_key_with<'s>(
             cross_account_denial(state, caller, key.account, action, conditions)
         });
     };
+
     let identity = CallerIdentity::resolve(state, caller);
     let check = AccessCheck::new(state, identity, action, conditions);
     let permit = check.authorize_key(existing, grants)?;
@@ -224,7 +226,8 @@ impl<'a> AccessCheck<'a> {
     /// Authorizes the action on a key against the key policy, the caller's policies and, optionally, the key's grants.
     fn authorize_key(&self, key: &Key, grants: GrantUse) -> Result<Permit, Refusal> {
         let arn = self.state.key_arn(key.reference());
-        let (requester, caller) = (self.identity.requester(), self.identity.caller);
+        let requester = self.identity.requester();
+        let caller = self.identity.caller;
         let grant = match grants {
             GrantUse::Consider => {
                 let key_ref = key.reference();
@@ -232,6 +235,7 @@ impl<'a> AccessCheck<'a> {
             }
             GrantUse::Ignore => None,
         };
+
         // The principal that deploys a stack is unknown, so it is assumed to have permission for the stack's own keys.
         let is_deployer = caller.conditions.contains_key(SEED_FILE) && self.state.stacks().get(&arn).is_some();
         let policy = match key.policy.as_ref().filter(|_| !is_deployer) {
@@ -243,6 +247,7 @@ impl<'a> AccessCheck<'a> {
                 .filter(|policy| self.state.has(Feature::BoundPrincipals) || !policy.names_session_id())
                 .map_or(KeyPolicy::Unparsable, KeyPolicy::Parsed),
         };
+
         let resource_side = ResourceSide::Key { owner: key.account, policy, grant };
         self.authorize_resource(&arn, Some(key), &resource_side)
     }
@@ -269,15 +274,16 @@ impl<'a> AccessCheck<'a> {
     ) -> Result<Permit, Refusal> {
         if self.identity.resolved.is_none() {
             // A deleted identity is denied even the actions that a policy allows for all principals.
-            let (caller, reason) = (self.identity.caller, DeniedReason::NoIdentityBasedPolicy);
+            let caller = self.identity.caller;
             let is_own_account = key.is_none_or(|key| key.account == caller.account);
             let resource = match resource {
                 "*" => DeniedResource::Any,
                 arn if is_own_account => DeniedResource::Arn(arn.to_owned()),
                 _ => DeniedResource::OtherAccount,
             };
-            return Err(not_authorized(caller, self.action, resource, reason));
+            return Err(not_authorized(caller, self.action, resource, DeniedReason::NoIdentityBasedPolicy));
         }
+
         let decision = self.with_request(resource, key, |request| {
             let policies = self.identity.policies();
             let decision = keyrum_authz::decide(request, &policies, resource_side);

@@ -119,12 +119,14 @@ pub fn global_condition_values<'a>(
     if name == "aws:requestedregion" {
         return Some(text(state.region().as_str()));
     }
+
     // For a caller from another Region, the request details are in the conditions too.
     match caller.conditions.get(name).map(Vec::as_slice) {
         Some([value]) => return Some(text(value)),
         Some(values) => return Some(text_list(values.iter().map(String::as_str))),
         None => {}
     }
+
     let details = &caller.details;
     match name {
         "aws:sourceip" => details.source_ip.map(|ip| owned_text(ip.to_string())),
@@ -378,6 +380,7 @@ fn grant_values<'a>(name: &str, terms: &'a GrantTerms) -> Option<ConditionValues
     {
         return Some(values);
     }
+
     let aws = |value: &'a GrantPrincipal| match value {
         GrantPrincipal::Aws(arn) => Some(text(arn)),
         GrantPrincipal::Service(_) => None,
@@ -386,6 +389,7 @@ fn grant_values<'a>(name: &str, terms: &'a GrantTerms) -> Option<ConditionValues
         GrantPrincipal::Aws(_) => None,
         GrantPrincipal::Service(service) => Some(text(service)),
     };
+
     match name {
         "kms:granteeprincipal" => aws(&terms.grantee),
         "kms:granteeserviceprincipal" => service(&terms.grantee),

@@ -94,6 +94,7 @@ impl State {
                 )
             }
         };
+
         let reasons = [
             (exists, NoFallback::Exists),
             (is_deleted, NoFallback::Deleted),
@@ -134,6 +135,7 @@ impl State {
             let id = principal.split(':').next().unwrap_or_default();
             return self.identity_with_id(id).is_some();
         }
+
         let parts: Vec<&str> = principal.splitn(6, ':').collect();
         let [_, partition, service, _, account, resource] = parts[..] else {
             return false;
@@ -144,10 +146,12 @@ impl State {
         if !self.allows_partition(partition) {
             return false;
         }
+
         let is_lenient = !self.has(Feature::Enforcement) || enforcement == Enforcement::SeedFile;
         if is_lenient && !self.account_is_declared(account) {
             return true;
         }
+
         let falls_back = |claimed| self.fallback(claimed, enforcement).is_ok();
         match (service, &resource.split('/').collect::<Vec<_>>()[..]) {
             ("iam", ["root"]) | ("sts", ["federated-user", _, ..]) => true,

@@ -43,15 +43,17 @@ pub(crate) fn matching_grants<'s>(
     caller: &Caller,
 ) -> impl Iterator<Item = (&'s Arc<Grant>, PrincipalMatch)> {
     static EMPTY_CONTEXT: BTreeMap<String, String> = BTreeMap::new();
+
     let is_service = requester.kind == PrincipalKind::Service;
     let by_grantee = state.grant_table().by_grantee.for_key(key, is_service);
     // This is `None` if the key has no grants for this type of principal, or if no grant can allow the action. In that
     // case there are no grantees to look up, and the result is empty.
     let index_and_operation = by_grantee.zip(GrantOperation::from_name(action));
     let grantees = index_and_operation.map(|_| grantee_names(state.region(), requester)).into_iter().flatten();
+
     let context = conditions.encryption_context().unwrap_or(&EMPTY_CONTEXT);
-    let source_arn = caller.conditions.get("aws:sourcearn");
-    let source_arn = source_arn.and_then(|values| values.first()).map(String::as_str);
+    let source_arn = caller.conditions.get("aws:sourcearn").and_then(|values| values.first()).map(String::as_str);
+
     // Look up the grants under each of the caller's names, and keep those whose operations and constraints fit.
     grantees.flatten().flat_map(move |name| {
         let (by_grantee, operation) =
@@ -62,10 +64,11 @@ pub(crate) fn matching_grants<'s>(
             match_grant_principal(&name, requester, state.has(Feature::CorrectedEvaluation))
         };
         let grantee_grants = by_grantee.get(&*name).filter(|_| principal_match != PrincipalMatch::NoMatch);
+
         // The index narrows the grants down by encryption context, if the operation has one.
         let relevant_context = checks_encryption_context(operation).then_some(context);
-        let candidates = grantee_grants.map(|grantee_grants| grantee_grants.candidates(relevant_context));
-        let candidates = candidates.into_iter().flatten();
+        let candidates =
+            grantee_grants.map(|grantee_grants| grantee_grants.candidates(relevant_context)).into_iter().flatten();
         candidates.filter_map(move |grant| {
             let terms = &grant.terms;
             let allows = terms.operations.contains(&operation)

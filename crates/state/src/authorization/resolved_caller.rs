@@ -103,11 +103,14 @@ impl State {
             session_policies,
             is_exempt_despite_boundary: !self.has(Feature::BoundaryDefeatsNotPrincipal),
         };
+
         if caller.is_service() {
             let service = resolved(PrincipalKind::Service, None, Cow::Borrowed(&caller.arn));
             return self.has(Feature::ServiceCallers).then_some(service);
         }
-        let (resource, partition) = (resource_of(&caller.arn)?, self.partition());
+
+        let resource = resource_of(&caller.arn)?;
+        let partition = self.partition();
         // The resource part of the ARN is `root`, `user/PATH/NAME` or `assumed-role/ROLE/SESSION_NAME`.
         match resource.split_once('/') {
             None if resource == "root" => Some(resolved(PrincipalKind::Root, None, root_id(caller))),
@@ -131,15 +134,17 @@ impl State {
                     } else {
                         self.has(Feature::UndeclaredRoles) && !self.role_is_declared(caller.account, role)
                     };
-                    let (kind, arn) = (PrincipalKind::AssumedRole, Some(arn.to_owned()));
-                    return is_valid.then(|| resolved(kind, arn, caller_id.into()));
+                    return is_valid
+                        .then(|| resolved(PrincipalKind::AssumedRole, Some(arn.to_owned()), caller_id.into()));
                 }
+
                 let role = self.role(caller.account, role)?;
                 // The caller's unique ID must be `ROLE_ID:SESSION_NAME`. A recreated role has a different ID.
                 let session_suffix = caller_id.strip_prefix(&*role.id)?;
                 if session_suffix.strip_prefix(':') != Some(session) {
                     return None;
                 }
+
                 let arn = Some(role.arn(partition));
                 Some(ResolvedCaller {
                     policies: parse_policies(self.policies_of(&role.policies, &role.iam))?,

@@ -155,7 +155,8 @@ pub struct StateOutline {
 impl StateOutline {
     /// Decodes and verifies every row of the chunks of [`encode_state`].
     pub fn decode<'c>(chunks: impl IntoIterator<Item = &'c [u8]>) -> Result<Self, CodecError> {
-        let (mut decoder, mut samples) = (StateDecoder::new(), BTreeMap::new());
+        let mut decoder = StateDecoder::new();
+        let mut samples = BTreeMap::new();
         let mut keeps = |row: &Row| {
             let (key, materials) = match row {
                 Row::Key(key) => (key.reference(), key.materials.iter().collect()),
@@ -179,9 +180,11 @@ impl StateOutline {
             }
             false
         };
+
         for chunk in chunks {
             decoder.push_if(chunk, &mut keeps)?;
         }
+
         let (_, digest) = decoder.end.unwrap_or_default();
         let state = decoder.finish()?;
         samples.extend(state.sealed_samples());

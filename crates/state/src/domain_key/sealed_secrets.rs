@@ -363,20 +363,20 @@ impl State {
         version: u32,
         after: Option<KeyRef>,
     ) -> impl Iterator<Item = SecretLocation> {
-        let is_other_version = move |sealed: &SealedMaterial| {
-            let found = sealed.domain_key_version();
-            found.is_some_and(|found| found != version)
-        };
-        let keys = self.keys_after(after).map(|key| key.reference());
-        let keys = keys.filter(move |key| self.key_secrets(*key).any(is_other_version));
-        let queued = self.all_queued_messages();
-        let queued = queued.filter(move |(_, _, message)| message.sealed_secrets().any(is_other_version));
-        let identities = self.identity_table().iter();
-        let identities = identities.filter(move |record| record.identity.sealed_secrets().any(is_other_version));
-        let stores = self.key_stores_in_region();
-        let stores = stores.filter(move |store| store.secrets().into_iter().any(is_other_version));
-        let staged = self.staging().versions();
-        let staged = staged.filter(move |(_, update)| update.sealed_secrets().any(is_other_version));
+        let is_other_version =
+            move |sealed: &SealedMaterial| sealed.domain_key_version().is_some_and(|found| found != version);
+
+        let keys = self
+            .keys_after(after)
+            .map(|key| key.reference())
+            .filter(move |key| self.key_secrets(*key).any(is_other_version));
+        let queued =
+            self.all_queued_messages().filter(move |(_, _, message)| message.sealed_secrets().any(is_other_version));
+        let identities =
+            self.identity_table().iter().filter(move |record| record.identity.sealed_secrets().any(is_other_version));
+        let stores = self.key_stores_in_region().filter(move |store| store.secrets().into_iter().any(is_other_version));
+        let staged = self.staging().versions().filter(move |(_, update)| update.sealed_secrets().any(is_other_version));
+
         keys.map(SecretLocation::Key)
             .chain(queued.map(|(to, number, _)| SecretLocation::Outbox(to.clone(), number)))
             .chain(identities.map(|record| SecretLocation::Identity(record.identity.name())))
@@ -402,10 +402,13 @@ impl State {
     /// Returns the secrets in a location, or none if the location no longer exists.
     pub fn secrets_at(&self, location: &SecretLocation) -> SealedSecrets {
         let nonempty = |secrets: Vec<(SecretBinding, &mut SealedMaterial)>| {
-            let secrets = secrets.into_iter();
-            let secrets = secrets.map(|(name, sealed)| (name, sealed.clone()));
-            secrets.filter(|(_, sealed)| !sealed.0.is_empty()).collect()
+            secrets
+                .into_iter()
+                .map(|(name, sealed)| (name, sealed.clone()))
+                .filter(|(_, sealed)| !sealed.0.is_empty())
+                .collect()
         };
+
         match location {
             SecretLocation::Key(key) => self
                 .key_materials(*key)
@@ -446,13 +449,13 @@ impl State {
                 *sealed = new.clone();
             }
         };
+
         match location {
             SecretLocation::Key(owner) => self.replace_key_secrets(*owner, replace),
             SecretLocation::Outbox(to, number) => {
                 if let Some(message) = self.queued_message(to, *number) {
                     let mut message = message.clone();
-                    let secrets = message.secrets_mut();
-                    secrets.into_iter().for_each(|(_, sealed)| replace(sealed));
+                    message.secrets_mut().into_iter().for_each(|(_, sealed)| replace(sealed));
                     self.put(Row::QueuedMessage { to: to.clone(), number: *number, message: Arc::new(message) });
                 }
             }
@@ -460,8 +463,7 @@ impl State {
                 if let Some(record) = self.identity(owner) {
                     let mut record = Arc::clone(record);
                     let identity = &mut Arc::make_mut(&mut record).identity;
-                    let secrets = identity.secrets_mut();
-                    secrets.into_iter().for_each(|(_, sealed)| replace(sealed));
+                    identity.secrets_mut().into_iter().for_each(|(_, sealed)| replace(sealed));
                     self.put(Row::Identity(record));
                 }
             }

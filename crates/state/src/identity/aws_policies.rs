@@ -30,6 +30,7 @@ pub fn aws_policies() -> &'static [AwsPolicy] {
             document: document_of(statements),
             level: Feature::IamApi.level(),
         };
+
         let reads = "kms:Describe* kms:Get* kms:List*";
         let creation = "kms:CreateAlias kms:CreateKey kms:DeleteAlias kms:GenerateRandom";
         let iam_reads = "iam:Get* iam:List*";
@@ -47,6 +48,7 @@ pub fn aws_policies() -> &'static [AwsPolicy] {
         ]);
         let view_only = allow(&["kms:ListKeys kms:ListResourceTags iam:GetLoginProfile iam:List*"]);
         let database_administrator = allow(&["kms:ListKeys iam:GetRole iam:ListRoles"]);
+
         let job = "/job-function/";
         let common = [
             policy("/", "AdministratorAccess", &allow(&["*"])),

@@ -182,19 +182,25 @@ pub(crate) fn change(
     for (name, revision) in based_on {
         check_revision(state, name, Some(*revision))?;
     }
+
     let mut steps = Steps::on(state);
-    let previous = deleted.cloned().or(identity.map(Identity::name));
-    let previous = previous.and_then(|name| state.identity(&name));
-    let previous = previous.map(|record| &record.identity);
+    let previous = deleted
+        .cloned()
+        .or(identity.map(Identity::name))
+        .and_then(|name| state.identity(&name))
+        .map(|record| &record.identity);
     steps.delete_access_keys(previous, identity);
+
     // A renamed user's IDs are free only after the deletion.
     if let Some(name) = deleted {
         steps.delete_identity(check_delete(state, name, identity)?);
     }
+
     let Some(identity) = identity else {
         return Ok(steps.events);
     };
-    let (after_deletion, needs_account) = (steps.state.clone(), false);
+    let after_deletion = steps.state.clone();
+    let needs_account = false;
     let existing = check_put(&after_deletion, identity, needs_account)?;
     Ok(steps.finish_with_put(without_revoked_keys(state, previous, identity), existing))
 }
@@ -254,12 +260,14 @@ fn check_can_create(state: &State, name: &IdentityName, needs_account: bool) -> 
             })
         }
     };
+
     if let IdentityName::User(account, _) | IdentityName::Role(account, _) = name
         && needs_account
         && !state.account_is_declared(*account)
     {
         return Err(Refusal::NoSuchIdentity { name: IdentityName::Account(*account) });
     }
+
     match name {
         IdentityName::Account(_) => check_limit(state.accounts().count(), ACCOUNTS_MAX, "accounts"),
         IdentityName::User(..) => {
@@ -306,6 +314,7 @@ fn check_ids(state: &State, identity: &Identity, existing: Option<&Identity>) ->
             None => {}
         }
     }
+
     let keys = identity.access_keys();
     for (index, key) in keys.iter().enumerate() {
         let is_duplicate = keys[..index].iter().any(|other| other.id == key.id);
@@ -315,6 +324,7 @@ fn check_ids(state: &State, identity: &Identity, existing: Option<&Identity>) ->
             return Err(Refusal::IdentityIdTaken { id: key.id.clone() });
         }
     }
+
     if let (Identity::SessionKey(new), Some(Identity::SessionKey(existing))) = (identity, existing)
         && new.secret != existing.secret
     {
@@ -338,6 +348,7 @@ fn with_creation_dates(identity: &Identity, existing: Option<&Identity>, at: Uni
         ) => *created,
         None => at,
     };
+
     match &mut identity {
         Identity::Account(account) => account.created = created,
         Identity::User(user) => user.created = created,
@@ -347,6 +358,7 @@ fn with_creation_dates(identity: &Identity, existing: Option<&Identity>, at: Uni
         Identity::Group(group) => group.created = created,
         Identity::InstanceProfile(profile) => profile.created = created,
     }
+
     if let Identity::Account(Account { access_keys, .. }) | Identity::User(User { access_keys, .. }) = &mut identity {
         let existing_keys = existing.map_or(&[][..], Identity::access_keys);
         for key in access_keys {
@@ -380,6 +392,7 @@ fn check_delete<'s>(
     let Some(record) = state.identity(name) else {
         return Err(Refusal::NoSuchIdentity { name: name.clone() });
     };
+
     // An account can be deleted only after all of its users and roles.
     if let IdentityName::Account(account) = name {
         let left = state.users(*account).count() + state.roles(*account).count();
@@ -387,12 +400,14 @@ fn check_delete<'s>(
             return Err(invalid(name, &format!("{left} of its users and roles are left")));
         }
     }
+
     if let Identity::Policy(policy) = &record.identity {
         let arns = state.iam_settings(policy.account).flat_map(|(_, iam)| iam.policy_arns());
         if arns.filter_map(|arn| state.managed_policy(arn)).any(|used| used.id == policy.id) {
             return Err(invalid(name, "it is attached to a user or role"));
         }
     }
+
     // A missing group might have had a Deny, so its members would be denied everything.
     if let Identity::Group(group) = &record.identity
         && successor.and_then(Identity::unique_id) != Some(&group.id)
@@ -400,6 +415,7 @@ fn check_delete<'s>(
     {
         return Err(invalid(name, "it still has members"));
     }
+
     Ok(&record.identity)
 }
 

@@ -25,15 +25,18 @@ pub(crate) fn migrate(state: &mut State) {
     if !changes_partition(state.region()) {
         return;
     }
+
     let correct = format!("arn:{}:", state.region().partition());
     let rewrite = |text: &str| text.replace("arn:aws:", &correct);
     let before = state.clone();
+
     for key in before.all_keys() {
         if let Some(policy) = &key.policy {
             let policy = StoredPolicy::from(rewrite(policy.text()).as_str());
             state.edit_key(key.reference(), |key| key.policy = Some(policy));
         }
     }
+
     for grant in before.grant_table().iter() {
         let mut grant = Grant::clone(grant);
         let terms = &mut grant.terms;

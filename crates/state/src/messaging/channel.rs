@@ -49,17 +49,20 @@ pub(crate) fn deliver(
     if *after > cursor {
         return Err(Refusal::MessagesMissing { from: from.clone(), cursor });
     }
+
     let mut events = Vec::new();
     if let Some(backlog) = backlog {
         state.require(Feature::AtomicIdentities)?;
         events = catch_up::prepare(state, from, backlog, messages);
         events.iter().for_each(|event| evolve(state, event));
     }
+
     for (number, message) in messages {
         if *number <= cursor && !state.switches.skips(Mechanism::ExactlyOnce) {
             continue;
         }
         cursor = *number;
+
         let mut message_events = vec![Event::MessageApplied { from: from.clone(), number: *number }];
         message_events.extend(match (message, catch_up::awaited(state, from)) {
             (Message::Identity(update), Some(through)) => {
@@ -126,8 +129,10 @@ fn apply_resumption(state: &mut State, peer: &Region, received: u64, acknowledge
     if has_missed_messages {
         catch_up::await_full_copy(state, peer);
     }
+
     channel.cursor = channel.cursor.max(acknowledged);
     channel.sent = channel.sent.max(received);
+
     if queued.first().is_some_and(|(first, _)| *first <= received) {
         for (number, _) in &queued {
             state.remove(RowName::QueuedMessage(peer, *number));
@@ -138,6 +143,7 @@ fn apply_resumption(state: &mut State, peer: &Region, received: u64, acknowledge
         }
     }
     put_channel(state, peer, channel);
+
     if has_missed_messages {
         // The reconciliation may be interrupted before it makes the home Region resend the identities.
         identity::request_full_copy(state, peer);

@@ -19,8 +19,8 @@ pub(crate) fn send(state: &mut State, to: &Region, message: &Message) {
     if state.is_removed(to) || to == state.region() {
         return;
     }
-    let with_imports = attach_imports(state, message);
-    let mut message = with_imports.unwrap_or_else(|| message.clone());
+
+    let mut message = attach_imports(state, message).unwrap_or_else(|| message.clone());
     if let Some(subject) = message.subject()
         && let Some(number) = state.queued_number(to, subject)
     {
@@ -31,6 +31,7 @@ pub(crate) fn send(state: &mut State, to: &Region, message: &Message) {
         if is_tombstone && queued == Some(&message) {
             return;
         }
+
         // A `FirstRecord` tells a Region to create a replica, and is the only message with the creation date. The
         // receiver may not have applied it yet, so the replacement must carry that date too.
         if let Some(&Message::FirstRecord { created, .. }) = queued {
@@ -38,6 +39,7 @@ pub(crate) fn send(state: &mut State, to: &Region, message: &Message) {
         }
         state.remove(RowName::QueuedMessage(to, number));
     }
+
     let mut channel = state.channel(to);
     channel.sent += 1;
     state.put(Row::QueuedMessage { to: to.clone(), number: channel.sent, message: message.into() });

@@ -42,6 +42,7 @@ pub(crate) fn evolve_family(state: &mut State, event: &Event) {
         }
         other => unreachable!("not a family event: {other:?}"),
     };
+
     for (to, message) in outgoing {
         send(state, to, message);
     }

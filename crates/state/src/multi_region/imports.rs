@@ -52,6 +52,7 @@ pub(crate) fn announce_imports(state: &State, key: KeyRef, mut events: Vec<Event
     let own_region = state.region();
     let next_state = state_after(state, &events);
     let imports = Imports::clone(imports_of(&next_state, key));
+
     if !family.is_primary_in(own_region) {
         // A replica reports only if it has just gained or lost the bytes of the awaited version.
         let had_bytes = has_pending_bytes(imports_of(state, key));
@@ -60,6 +61,7 @@ pub(crate) fn announce_imports(state: &State, key: KeyRef, mut events: Vec<Event
         events.extend(report.map(|report| Event::MessagesSent { sent: vec![report] }));
         return events;
     }
+
     // The primary sends a new record only if the shared import details have changed.
     let Some((primary_key, mut family)) = primary_with_family(&next_state, key) else {
         return events;
@@ -67,6 +69,7 @@ pub(crate) fn announce_imports(state: &State, key: KeyRef, mut events: Vec<Event
     let before = shared_import_details(state, key);
     let mut updated = shared_import_details(&next_state, key);
     family.stamp = family.stamp.next();
+
     // The pending version is awaited until the rotation to it starts. If it was already awaited, the replicas' reports
     // stay valid. Otherwise a new wait starts at this stamp.
     updated.awaited = match &imports.pending {
@@ -86,6 +89,7 @@ pub(crate) fn announce_imports(state: &State, key: KeyRef, mut events: Vec<Event
     if updated == before {
         return events;
     }
+
     events.push(Event::ImportsShared { key, imports, awaited: updated.awaited });
     let sent = family.record_messages(&primary_key, &rotation_of(&next_state, key), own_region);
     let change = FamilyChange::ImportsChanged;
@@ -163,11 +167,13 @@ pub(super) fn receive_report(
     if !is_changed {
         return None;
     }
+
     let mut sent = Vec::new();
     if awaited.is_everywhere(&family) != was_everywhere {
         family.stamp = family.stamp.next();
         sent = family.record_messages(key, &rotation_of(state, key_ref), state.region());
     }
+
     let change = FamilyChange::ImportReported { region: from.clone() };
     Some(vec![
         Event::ImportsShared {
@@ -190,6 +196,7 @@ pub(super) fn imports_after_record(
     if record.origin != Origin::External {
         return (Imports::clone(current), None);
     }
+
     // The pending version is the target of a rotation in progress, or else the awaited version.
     let rotating_to = record.rotation.pending.map(|(id, ..)| id);
     let awaited = shared.awaited.as_ref();
@@ -199,10 +206,13 @@ pub(super) fn imports_after_record(
     let is_same_import =
         rotating_to.is_some() || announced_at(state.awaited_import(record.key).as_ref()) == announced_at(awaited);
     let pending = pending_id.map(|id| {
-        let local = current.pending.clone();
-        let local = local.filter(|pending| pending.id == id && is_same_import);
-        local.unwrap_or_else(|| MaterialVersion::without_bytes(id))
+        current
+            .pending
+            .clone()
+            .filter(|pending| pending.id == id && is_same_import)
+            .unwrap_or_else(|| MaterialVersion::without_bytes(id))
     });
+
     // A pending version whose bytes this member lacks has no expiry date.
     let id_without_bytes = pending.as_ref().filter(|pending| !pending.has_bytes()).map(|pending| pending.id);
     // A version gets an entry if it already has one here, or if the record has a description for it.
@@ -214,6 +224,7 @@ pub(super) fn imports_after_record(
         let details = ImportDetails { expires: expires.filter(|_| Some(id) != id_without_bytes), description };
         (current_details.is_some() || details.description.is_some()).then_some((id, details))
     });
+
     let imports = Imports { details: details.collect(), pending };
     (imports, shared.awaited.clone())
 }

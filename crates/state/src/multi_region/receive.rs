@@ -138,10 +138,12 @@ fn receive_confirmation(
     if materials.is_subset(&family.roster.get(from)?.confirmed) {
         return None;
     }
+
     let entry = family.entry_mut(from)?;
     let was_creating = entry.confirmed.is_empty();
     entry.confirmed.extend(materials.iter().copied());
     entry.initial_settings = None;
+
     let mut sent = Vec::new();
     // A replica leaves the Creating state only when a record shows its first confirmation, so send one.
     if was_creating {
@@ -149,6 +151,7 @@ fn receive_confirmation(
         let rotation = rotation_of(state, key.reference());
         sent = family.record_messages(key, &rotation, state.region());
     }
+
     let change = FamilyChange::Confirmed { region: from.clone() };
     Some(family_changed(key.reference(), change, family, key.state, sent))
 }
@@ -214,6 +217,7 @@ fn decide_move_request(state: &State, from: &Region, record: &FamilyRecord, call
         let message = Message::MoveResponse { key: key_ref, at: record.stamp, refusal };
         vec![(from.clone(), message)]
     };
+
     let allowed = check_new_primary(state, caller, key_ref).and_then(|()| {
         let family = state.family(key_ref).filter(|family| {
             // Rejects an outdated request, such as one from a previous primary.
@@ -224,6 +228,7 @@ fn decide_move_request(state: &State, from: &Region, record: &FamilyRecord, call
             None => Err(Refusal::NotPrimary { key: key_ref }),
         }
     });
+
     match allowed {
         Ok(mut family) if state.switches.skips(Mechanism::StepDownFirst) => {
             family.primary = state.region().clone();
@@ -279,6 +284,7 @@ fn receive_record(
     let Some(entry) = record.roster.get(state.region()) else {
         return Vec::new();
     };
+
     let incarnation = entry.incarnation;
     let was_deleted = state
         .member_tombstones(record.key)
@@ -292,6 +298,7 @@ fn receive_record(
         let deletion_report = Message::replica_deleted(state, record.key, entry.incarnation, at);
         return vec![Event::MessagesSent { sent: vec![(record.primary.clone(), deletion_report)] }];
     }
+
     match state.key(record.key).zip(own_family.as_ref()) {
         None => {
             let creation = create_member(state, record, entry, new_materials, created);
@@ -363,6 +370,7 @@ pub(super) fn create_member(
         tags: initial.tags,
         materials: materials_in_record_order(record, new_materials.iter()),
     };
+
     let family = Family {
         stamp: record.stamp,
         primary: record.primary.clone(),
@@ -377,6 +385,7 @@ pub(super) fn create_member(
         wait_days: None,
     };
     let rotation = rotation_from_record(record, new_materials);
+
     if family.is_primary_in(state.region()) && state.has(Feature::PrimaryRecreation) {
         return resend::recreate_primary(state.region(), key, family, rotation);
     }
@@ -436,15 +445,18 @@ pub(super) fn apply_record(
     let own_region = state.region();
     let mut key = key.clone();
     let current_rotation = rotation_of(state, record.key);
+
     let can_recover = repairs_log_loss(state);
     // A record can lack a version that this member has only if the primary lost part of its log.
     let merged = can_recover.then(|| record.merged_with(&family.record(&key, &current_rotation))).flatten();
     let record = merged.as_ref().unwrap_or(record);
     let known_ids: Vec<_> = key.materials.iter().map(|material| material.id).collect();
     let was_recovering = family.is_recovering();
+
     let rotation = rebuild_materials(state, &mut key, &current_rotation, record, new_materials);
     let (imports, mut awaited) = imports::imports_after_record(state, record, shared_imports);
     let mut family = family_after_record(family, record, can_recover);
+
     // Step up if the record names this Region as the primary Region, and otherwise stay a replica.
     let change = if family.is_primary_in(own_region) {
         // The old primary has stepped down in favor of this Region, which steps up in the same log entry.
@@ -459,9 +471,11 @@ pub(super) fn apply_record(
         }
         FamilyChange::RecordApplied
     };
+
     let rotating_to = rotation.pending.as_ref().map(|pending| pending.material.id);
     let has_all_bytes = key_state::has_all_versions_with(&key, rotating_to, Some(&imports));
     update_key_state(state, &mut key, &mut family, record, entry, has_all_bytes);
+
     // A new primary sends its first record. A replica sends whatever the primary does not know about its material.
     let sent = if family.is_primary_in(own_region) {
         family.record_messages(&key, &rotation, own_region)
@@ -470,6 +484,7 @@ pub(super) fn apply_record(
         let report = imports::correcting_report(record.key, own_region, &family, &imports, awaited.as_ref());
         confirmation_message.into_iter().chain(report).collect()
     };
+
     let (added, reordered) = material_changes(&key, &known_ids, can_recover);
     let changed = Event::FamilyChanged {
         key: key.reference(),
@@ -480,10 +495,10 @@ pub(super) fn apply_record(
         rotation: (rotation != current_rotation).then_some(rotation),
         sent,
     };
+
     // The import details come first, because the messages of `FamilyChanged` include them when they are queued.
     let imports_event = imports::event_if_changed(state, record.key, imports, awaited);
-    let earlier_events = imports_event.into_iter().chain(reordered);
-    earlier_events.chain([changed]).collect()
+    imports_event.into_iter().chain(reordered).chain([changed]).collect()
 }
 
 /// Returns whether a member repairs the effects of a log loss instead of just following the record.
@@ -543,6 +558,7 @@ fn update_key_state(
         can_recover && has_listed_versions && key.state == KeyState::PendingImport && key.origin != Origin::External;
     let move_is_finished = key.state == KeyState::Updating && family.transition == Transition::Settled;
     let is_replica = can_recover && family.primary != *state.region() && !family.is_recovering();
+
     if is_replica && family.wait_days.take().is_some() {
         // Only a primary waits for its replicas, so the deletion is canceled.
         key.state = if has_all_bytes { KeyState::Disabled } else { KeyState::PendingImport };

@@ -81,12 +81,14 @@ pub(super) fn receive_contribution(
         let entry = contribution.roster.get(state.region()).filter(|_| !is_deleted);
         return entry.map(|entry| create_member(state, contribution, entry, materials, at)).into_iter().collect();
     };
+
     let family = family_of(state, key);
     // Ignore a contribution unless it belongs to the reconciliation in progress or starts a later one.
     let is_current_reconciliation = family.stamp == contribution.stamp && family.primary == contribution.primary;
     if !is_current_reconciliation && !is_later_epoch(contribution.stamp.epoch, &family) {
         return Vec::new();
     }
+
     let own_record = FamilyRecord {
         stamp: contribution.stamp,
         primary: contribution.primary.clone(),
@@ -117,19 +119,22 @@ fn become_primary(
     automatic: Option<AutomaticRotation>,
     at: UnixMillis,
 ) -> Vec<Event> {
-    let (key_ref, own_region) = (key.reference(), state.region());
+    let key_ref = key.reference();
+    let own_region = state.region();
     let rotation = rotation_of(state, key_ref);
     let entry = RosterEntry {
         incarnation: family.incarnation,
         confirmed: held_material_ids(key, &rotation),
         initial_settings: None,
     };
+
     let mut record = FamilyRecord::clone(&family.record(key, &rotation));
     let mut roster = roster.clone();
     roster.insert(own_region.clone(), entry.clone());
     record.stamp = family.stamp.next();
     record.roster = Arc::new(roster);
     record.rotation.automatic = automatic;
+
     // The record names this Region as the primary Region, so applying it makes this member the primary.
     let mut events = apply_record(state, key, family, &record, &entry, &[], &shared_imports_for(state, &record));
     events.extend(adjust_deletion(&state_after(state, &events), key_ref, at));

@@ -27,6 +27,7 @@ impl Caller {
         let mut add = |name: &str, values: Vec<String>| {
             conditions.insert(name.to_owned(), values);
         };
+
         if !details.unique_id.is_empty() {
             add(UNIQUE_ID, vec![details.unique_id.clone()]);
         }
@@ -45,6 +46,7 @@ impl Caller {
             }
             add("aws:securetransport", vec![details.secure.to_string()]);
         }
+
         Self { conditions, details: CallerDetails::default(), ..self.clone() }
     }
 

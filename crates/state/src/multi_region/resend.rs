@@ -27,12 +27,14 @@ pub(crate) fn resend_keys(state: &State, to: &Region, keys: &[KeyRef]) -> Outcom
 /// Returns the event that resends one key. A primary sends a new record. A replica sends its copy of the record, and
 /// also confirms its material again if `to` is the primary Region.
 fn resend_key(state: &State, to: &Region, key: &Key, mut family: Family) -> Option<Event> {
-    let (own_region, rotation) = (state.region(), rotation_of(state, key.reference()));
+    let own_region = state.region();
+    let rotation = rotation_of(state, key.reference());
     let is_primary = family.is_primary_in(own_region);
     // A change of primary Region that is in progress is identified by the record's stamp, so the stamp must not change.
     if is_primary && family.transition != Transition::Settled {
         return None;
     }
+
     let entry = family.entry_mut(to)?;
     entry.confirmed.clear();
     if is_primary {
@@ -43,6 +45,7 @@ fn resend_key(state: &State, to: &Region, key: &Key, mut family: Family) -> Opti
         let change = FamilyChange::ReplicaAdded { region: to.clone() };
         return Some(family_changed(key.reference(), change, family, key.state, sent));
     }
+
     let mut sent = vec![(to.clone(), family.record_message(key, &rotation, to))];
     if family.primary == *to {
         let confirmation = Message::Confirmation {

@@ -38,9 +38,9 @@ pub(crate) fn attach_imports(state: &State, message: &Message) -> Option<Message
     // restore the date.
     if let Message::FirstRecord { record, materials, created, .. } = message {
         let record = Message::Record { record: Arc::clone(record), materials: materials.clone() };
-        let imported = attach_imports(state, &record);
-        return imported.map(|record| record.with_creation_date(*created));
+        return attach_imports(state, &record).map(|record| record.with_creation_date(*created));
     }
+
     let (record, request) = match message {
         Message::Record { record, .. } => (record, None),
         Message::MoveRequest { record, caller, .. } => (record, Some(caller.clone())),
@@ -57,6 +57,7 @@ pub(crate) fn attach_imports(state: &State, message: &Message) -> Option<Message
     if record.origin != Origin::External {
         return None;
     }
+
     let imports = shared_import_details(state, record.key);
     (imports != SharedImports::default()).then(|| Message::ImportedRecord {
         record: Arc::clone(record),

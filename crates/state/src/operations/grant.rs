@@ -131,7 +131,9 @@ pub(crate) fn create(call: &Call<'_>, key: KeyRef, id: GrantId, terms: &GrantTer
         | KeyState::PendingImport
         | KeyState::Creating) => return Err(Refusal::WrongState { key, state }),
     }
-    let (state, issuer) = (call.state, call.caller.account);
+
+    let state = call.state;
+    let issuer = call.caller.account;
     if state.identical_grant(key, issuer, terms).is_some() {
         return Ok(vec![]);
     }
@@ -141,6 +143,7 @@ pub(crate) fn create(call: &Call<'_>, key: KeyRef, id: GrantId, terms: &GrantTer
     if state.grant(key, id).is_some() {
         return Err(Refusal::GrantExists { key, grant: id });
     }
+
     Ok(vec![Event::GrantCreated { grant: Grant { key, id, issuer, created: call.at, terms: state.bind_grant(terms) } }])
 }
 
@@ -196,10 +199,12 @@ fn permit_retire(call: &Call<'_>, grant: &Grant) -> Result<(), Refusal> {
             }
         }
     };
+
     let terms = &grant.terms;
     let grantee_may_retire = terms.operations.contains(&GrantOperation::RetireGrant);
     let grantee = grantee_may_retire.then_some(&terms.grantee);
     let best_match = terms.retiring.iter().chain(grantee).map(match_caller).max();
+
     let resource_side = ResourceSide::Retirement {
         owner: grant.key.account,
         issuer: grant.issuer,

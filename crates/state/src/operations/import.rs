@@ -51,6 +51,7 @@ pub fn check_import(key: &Key, terms: &ImportTerms, at: UnixMillis) -> Result<()
     if terms.import_type == Some(ImportType::New) && terms.material_id.is_some() {
         return Err(Refusal::NewMaterialNamed);
     }
+
     check_external_origin(key)?;
     match key.state {
         KeyState::Enabled | KeyState::Disabled | KeyState::PendingImport | KeyState::Updating => {}
@@ -62,6 +63,7 @@ pub fn check_import(key: &Key, terms: &ImportTerms, at: UnixMillis) -> Result<()
             return Err(Refusal::WrongState { key, state });
         }
     }
+
     let spec = key.spec;
     // Only symmetric encryption keys accept these parameters.
     let symmetric_only_parameters = [
@@ -76,6 +78,7 @@ pub fn check_import(key: &Key, terms: &ImportTerms, at: UnixMillis) -> Result<()
         }
         _ => {}
     }
+
     let is_replica = key.multi_region == Some(MultiRegionRole::Replica);
     let key = key.reference();
     if is_replica && terms.import_type == Some(ImportType::New) {
@@ -125,6 +128,7 @@ pub(crate) fn import(
 ) -> Outcome {
     let key = target.key();
     check_import(key, terms, at)?;
+
     let key_ref = key.reference();
     let id = material.id;
     let no_imports = Imports::default();
@@ -138,6 +142,7 @@ pub(crate) fn import(
         // finished.
         multi_region::require_not_moving(state, key)?;
     }
+
     let previous_details = imports.details.get(&id);
     let description = terms.description.clone();
     let has_bytes_after_import = |material: &MaterialVersion| material.id == id || material.has_bytes();
@@ -171,6 +176,7 @@ fn check_import_type(
     let is_associated = is_permanent || pending_id == Some(id);
     let is_first = key.materials.is_empty() && pending_id.is_none();
     let default_type = if is_first { ImportType::New } else { ImportType::Existing };
+
     let pending = match terms.import_type.unwrap_or(default_type) {
         ImportType::New if is_first && terms.material_id.is_none() => false,
         ImportType::New if is_associated => {
@@ -210,6 +216,7 @@ pub(crate) fn delete(state: &State, target: &Permitted<'_>, material: Option<Mat
             return Err(Refusal::WrongState { key: key_ref, state });
         }
     }
+
     let current = key.current_material().map(|current| current.id);
     let Some(id) = material.or(current) else {
         // Nothing was ever imported.
@@ -220,6 +227,7 @@ pub(crate) fn delete(state: &State, target: &Permitted<'_>, material: Option<Mat
     let Some(version) = version.or(pending.filter(|pending| pending.id == id)) else {
         return Err(Refusal::NoSuchMaterial { key: key_ref, material: id });
     };
+
     let is_permanent = key.material(&id).is_some() || state.rotating_to(key_ref) == Some(id);
     // Expired material has no bytes, but is listed as imported for as long as it has its expiry date.
     let details = state.imports(key_ref).and_then(|row| row.details.get(&id));
@@ -229,6 +237,7 @@ pub(crate) fn delete(state: &State, target: &Permitted<'_>, material: Option<Mat
     if !is_imported && (is_permanent || stays_pending(state, key_ref, id)) {
         return Ok(vec![]);
     }
+
     let events = vec![Event::KeyMaterialDeleted {
         key: key_ref,
         material: id,
@@ -284,13 +293,13 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
                 let details = ImportDetails { expires: *expires, description: description.clone() };
                 imports.details.insert(material.id, details);
             });
+
             state.edit_key(*key, |key| {
                 key.state = *key_state;
                 if *pending {
                     return;
                 }
-                let mut versions = key.materials.iter_mut();
-                match versions.find(|version| version.id == material.id) {
+                match key.materials.iter_mut().find(|version| version.id == material.id) {
                     Some(version) => *version = material.clone(),
                     None => key.materials.push(material.clone()),
                 }
@@ -318,10 +327,10 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
                     _ => {}
                 }
             });
+
             state.edit_key(*key, |key| {
                 key.state = *key_state;
-                let mut versions = key.materials.iter_mut();
-                if let Some(version) = versions.find(|version| version.id == *material) {
+                if let Some(version) = key.materials.iter_mut().find(|version| version.id == *material) {
                     *version = MaterialVersion::without_bytes(*material);
                 }
             });

@@ -132,13 +132,11 @@ pub(crate) fn create(call: Call<'_>, id: KeyStoreId, name: &str, backend: &KeySt
 
 /// Checks that no other store of the account has the same name, CloudHSM cluster or proxy.
 fn check_unique(state: &State, store: &KeyStore) -> Result<(), Refusal> {
-    let others = || {
-        let all = state.key_stores_in_account(store.account, None);
-        all.filter(|other| other.id != store.id)
-    };
+    let others = || state.key_stores_in_account(store.account, None).filter(|other| other.id != store.id);
     if others().any(|other| other.name == store.name) {
         return Err(Refusal::KeyStoreNameInUse { name: store.name.clone() });
     }
+
     match &store.backend {
         KeyStoreBackend::Cluster(cluster) => {
             if others().any(|other| other.cluster_id() == Some(&cluster.id)) {
@@ -221,6 +219,7 @@ fn with_changes(existing: &KeyStore, changes: &KeyStoreChanges) -> Result<KeySto
         changes.clone();
     let mut store = KeyStore::clone(existing);
     store.name = name.unwrap_or(store.name);
+
     let has_cluster_settings = password.is_some() || cluster.is_some();
     let has_proxy_settings =
         connectivity.is_some() || endpoint.is_some() || path.is_some() || credential.is_some() || vpc_service.is_some();
@@ -237,7 +236,8 @@ fn with_changes(existing: &KeyStore, changes: &KeyStoreChanges) -> Result<KeySto
             config.endpoint = endpoint.unwrap_or(std::mem::take(&mut config.endpoint));
             config.path = path.unwrap_or(std::mem::take(&mut config.path));
             if let Some((id, secret)) = credential {
-                (config.access_key_id, config.secret) = (id, secret);
+                config.access_key_id = id;
+                config.secret = secret;
             }
             match vpc_service {
                 // An empty name removes the VPC endpoint service.
@@ -334,6 +334,7 @@ pub(crate) fn record_attempt_result(
         (KeyStoreConnection::Disconnecting, _) => KeyStoreConnection::Disconnected,
         _ => return Ok(vec![]),
     };
+
     let mut store = KeyStore::clone(existing);
     store.connection = connection;
     // Connecting has changed the crypto user's password in the HSM.
@@ -347,8 +348,10 @@ pub(crate) fn record_attempt_result(
 
 /// Decides CreateKey in a custom key store.
 pub(crate) fn create_key(call: Call<'_>, new: &CreateKeyInStore) -> Outcome {
-    let (state, account) = (call.state, call.caller.account);
-    let (key_id, origin, store_id) = (new.key, new.origin, new.store);
+    let state = call.state;
+    let account = call.caller.account;
+    let CreateKeyInStore { key: key_id, origin, store: store_id, .. } = *new;
+
     let key = CreateKey {
         key: key_id,
         spec: KeySpec::SymmetricDefault,
@@ -361,11 +364,13 @@ pub(crate) fn create_key(call: Call<'_>, new: &CreateKeyInStore) -> Outcome {
         material: Some(new.material.clone()),
     };
     let mut events = lifecycle::create(call, &key)?;
+
     state.require(Feature::KeyStores)?;
     let store = KeyStoreRef { account, id: store_id };
     let Some(store) = state.key_store(store) else {
         return Err(Refusal::NoSuchKeyStore { store: store_id });
     };
+
     // In an HSM, the backing key is named after the KMS key's ID.
     let backing_key_name = match (store.kind(), origin, new.external.as_deref()) {
         (KeyStoreType::Cloudhsm, Origin::AwsCloudhsm, None) => key_id.to_string(),
@@ -376,6 +381,7 @@ pub(crate) fn create_key(call: Call<'_>, new: &CreateKeyInStore) -> Outcome {
             });
         }
     };
+
     if store.connection != KeyStoreConnection::Connected {
         return Err(wrong_state(store));
     }
@@ -383,6 +389,7 @@ pub(crate) fn create_key(call: Call<'_>, new: &CreateKeyInStore) -> Outcome {
     if existing_key.is_some() {
         return Err(Refusal::ExternalKeyInUse { name: backing_key_name });
     }
+
     events.push(Event::BackingKeyLinked {
         key: KeyRef { account, id: key_id },
         stored: BackingKeyLink { store: store_id, name: backing_key_name, awaits_destruction: false },
@@ -418,15 +425,14 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
         Event::KeyStoreDeleted { store } => state.remove(RowName::KeyStore(store.reference())),
         // Link a new KMS key to its backing key.
         Event::BackingKeyLinked { key, stored: link, .. } => {
-            let (key, link) = (*key, Arc::new(link.clone()));
-            state.put(Row::BackingKeyLink { key, stored: link });
+            state.put(Row::BackingKeyLink { key: *key, stored: Arc::new(link.clone()) });
         }
         // Put the link on the cleanup list.
         Event::BackingKeyCleanupQueued { key } => {
             if let Some(link) = state.backing_key_link(*key) {
-                let (key, mut link) = (*key, Arc::clone(link));
+                let mut link = Arc::clone(link);
                 Arc::make_mut(&mut link).awaits_destruction = true;
-                state.put(Row::BackingKeyLink { key, stored: link });
+                state.put(Row::BackingKeyLink { key: *key, stored: link });
             }
         }
         // The cleanup has finished.

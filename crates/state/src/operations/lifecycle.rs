@@ -52,6 +52,7 @@ pub(crate) fn create(call: Call<'_>, new: &CreateKey) -> Outcome {
     if new.key.is_multi_region() {
         call.permit_service_linked_role()?;
     }
+
     // Generated IDs are random, so a duplicate is a second command for the same key, not a collision.
     if call.state.key(key).is_some() {
         return Err(Refusal::KeyExists { key });
@@ -63,6 +64,7 @@ pub(crate) fn create(call: Call<'_>, new: &CreateKey) -> Outcome {
     if call.state.key_count(account) >= KEYS_PER_ACCOUNT_MAX {
         return Err(Refusal::TooManyKeys { limit: KEYS_PER_ACCOUNT_MAX });
     }
+
     let is_import = new.origin == Origin::External && call.state.has(Feature::CreateWithImport);
     let (generated, imported) = if is_import { (None, new.material.as_ref()) } else { (new.material.as_ref(), None) };
     let created = Event::KeyCreated {

@@ -29,6 +29,7 @@ pub(crate) fn create(call: Call<'_>, new: &CreateManagedKey) -> Outcome {
     if call.state.key(key).is_some() {
         return Err(Refusal::KeyExists { key });
     }
+
     let period = RotationDays::DEFAULT;
     Ok(vec![
         Event::KeyCreated {

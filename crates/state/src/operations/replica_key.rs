@@ -80,6 +80,7 @@ fn check_can_replicate(call: &Call<'_>, primary_key: &Key, region: &Region) -> R
         Some(MultiRegionRole::Replica) => return Err(Refusal::NotPrimary { key }),
         Some(MultiRegionRole::Primary) => {}
     }
+
     // A replica cannot be created in the primary's own Region.
     if region == call.state.region() {
         return Err(Refusal::ReplicaInPrimaryRegion { key });
@@ -88,6 +89,7 @@ fn check_can_replicate(call: &Call<'_>, primary_key: &Key, region: &Region) -> R
         let region = region.clone();
         return Err(Refusal::RegionRemoved { region });
     }
+
     if call.state.has(Feature::KeyStateErrorFirst) {
         // As in AWS KMS, a wrong key state takes precedence over the errors below.
         require_enabled(primary_key)?;
@@ -112,6 +114,7 @@ pub(crate) fn request_move(call: &Call<'_>, key: KeyRef, to: &Region) -> Outcome
         Some(MultiRegionRole::Replica) => return Err(Refusal::NoPrimaryToMove { key }),
         Some(MultiRegionRole::Primary) => {}
     }
+
     if to == call.state.region() {
         return Ok(vec![]);
     }
@@ -124,10 +127,12 @@ pub(crate) fn request_move(call: &Call<'_>, key: KeyRef, to: &Region) -> Outcome
     if entry.confirmed.is_empty() {
         return Err(Refusal::ReplicaIsCreating { key, region: to.clone() });
     }
+
     // The family's current stamp identifies this move, and the replica's response repeats it.
     let request_stamp = family.stamp;
     family.transition = Transition::Requested { to: to.clone(), at: request_stamp };
     family.rejected_move = None;
+
     let rotation = rotation_of(call.state, key);
     let (record, materials) = family.record_for(primary_key, &rotation, to);
     let request = Message::MoveRequest { record, materials, caller: call.caller.to_message_form() };

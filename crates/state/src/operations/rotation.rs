@@ -136,18 +136,21 @@ fn check_on_demand(
     multi_region::require_primary(state, target.key(), "RotateKeyOnDemand")?;
     require_usable(target.key())?;
     require_symmetric(target.key())?;
+
     let no_rotation = Rotation::default();
     let rotation = state.rotation(key).map_or(&no_rotation, Arc::as_ref);
     let in_progress = rotation.pending.as_ref();
     if rotation.on_demand_pending_since().is_some() {
         return Ok(None);
     }
+
     // A key with imported material rotates to its pending import, never to generated material.
     let imported = match target.key().origin {
         Origin::External => Some(multi_region::next_imported_material(state, key)?),
         Origin::AwsKms | Origin::AwsCloudhsm | Origin::ExternalKeyStore => None,
     };
     let material = imported.as_ref().unwrap_or(material);
+
     if rotation.on_demand_count >= ON_DEMAND_ROTATIONS_MAX {
         return Err(Refusal::TooManyRotations { key, limit: ON_DEMAND_ROTATIONS_MAX });
     }
@@ -160,6 +163,7 @@ fn check_on_demand(
     if !target.key().has_all_material() {
         return Err(Refusal::WrongState { key, state: KeyState::PendingImport });
     }
+
     Ok(Some(material.clone()))
 }
 
@@ -183,6 +187,7 @@ fn start_rotation(
     };
     let events = event.into_iter().collect();
     let mut events = multi_region::announce_rotation(state, key.reference(), events);
+
     // This event comes last, because the `FamilyChanged` event of a multi-Region key would restore the previous key
     // state. With replicas, the rotation completes later, and a `Tick` then deletes the expired material.
     if !waits_for_replicas {

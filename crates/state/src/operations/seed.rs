@@ -14,7 +14,7 @@ use crate::{AutomaticRotation, Event, Key, Outcome, Refusal, State, StoredPolicy
 
 /// Decides `SeedKey`.
 pub(crate) fn create(state: &State, seed: &SeedKey, at: UnixMillis) -> Outcome {
-    let (key, spec, origin) = (seed.key, seed.spec, seed.origin);
+    let SeedKey { key, spec, origin, .. } = *seed;
     if state.key(key).is_some() {
         return Err(Refusal::KeyExists { key });
     }
@@ -25,6 +25,7 @@ pub(crate) fn create(state: &State, seed: &SeedKey, at: UnixMillis) -> Outcome {
     if state.key_count(key.account) >= KEYS_PER_ACCOUNT_MAX {
         return Err(Refusal::TooManyKeys { limit: KEYS_PER_ACCOUNT_MAX });
     }
+
     let rotates = seed.materials.len() > 1 || seed.rotation.is_some();
     if rotates && spec != KeySpec::SymmetricDefault {
         return Err(Refusal::SpecNotForOperation { key, spec });
@@ -35,6 +36,7 @@ pub(crate) fn create(state: &State, seed: &SeedKey, at: UnixMillis) -> Outcome {
     if (rotates && external) || in_store || (!external && seed.materials.is_empty()) {
         return Err(Refusal::OriginNotForOperation { key, origin });
     }
+
     // A key of origin `EXTERNAL` is created without material, and its first version is then imported.
     let first = seed.materials.first();
     let mut events = vec![Event::KeyCreated {
@@ -54,6 +56,7 @@ pub(crate) fn create(state: &State, seed: &SeedKey, at: UnixMillis) -> Outcome {
             materials: first.filter(|_| !external).cloned().into_iter().collect(),
         },
     }];
+
     let imported = first.filter(|_| external);
     events.extend(imported.map(|material| first_import(key, material)));
     events.extend(seed.materials.windows(2).map(|pair| Event::KeyRotated {

@@ -21,12 +21,14 @@ impl FamilyRecord {
         if knows_other_pending && other.materials.iter().all(is_listed) {
             return None;
         }
+
         // If `other` has all of this record's versions, adopt its order, and thereby its current version.
         let is_behind = self.materials.iter().all(|id| other.materials.contains(id));
         let mut merged = self.clone();
         if is_behind {
             merged.materials.clone_from(&other.materials);
         }
+
         // Keep the first pending rotation that neither record has completed.
         let pending_rotations = [self.rotation.pending, other.rotation.pending];
         let pending = pending_rotations
@@ -34,17 +36,18 @@ impl FamilyRecord {
             .flatten()
             .find(|(id, ..)| !merged.materials.contains(id) && !other.materials.contains(id));
         merged.rotation.pending = pending;
+
         // Insert each remaining version of `other` before the last one, which stays current.
         for id in other.materials.iter().chain(&pending_id(other)) {
             if !merged.materials.contains(id) && pending_id(&merged) != Some(*id) {
                 merged.materials.insert(merged.materials.len().saturating_sub(1), *id);
             }
         }
+
         // Rebuild the rotation history and the on-demand count from the merged versions.
         let rotation_to = |id: &MaterialId| self.rotation_to(*id).or_else(|| other.rotation_to(*id));
         merged.rotation.rotations = merged.materials.iter().filter_map(rotation_to).collect();
-        let rotations = merged.rotation.rotations.iter();
-        let on_demand = rotations.filter(|done| done.kind == RotationKind::OnDemand).count();
+        let on_demand = merged.rotation.rotations.iter().filter(|done| done.kind == RotationKind::OnDemand).count();
         let limit = crate::ON_DEMAND_ROTATIONS_MAX;
         merged.rotation.on_demand_count = u8::try_from(on_demand).unwrap_or(limit).min(limit);
         Some(merged)

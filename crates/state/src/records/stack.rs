@@ -179,6 +179,7 @@ impl Stacks {
         if self.is_empty() || !matches!(name.resolve(arns), Err(PrincipalError::Unknown(..))) {
             return Ok(name);
         }
+
         let full_name = |resource: &StackResource| {
             let full: PrincipalName = resource.arn.parse().ok()?;
             if name.account().is_some_and(|account| full.account() != Some(account)) {
@@ -194,6 +195,7 @@ impl Stacks {
                 _ => None,
             }
         };
+
         let id = name.bare_name().unwrap_or_default();
         let found = self.named(id, None, |resource| full_name(resource).is_some());
         if found.len() > 1 {

@@ -77,12 +77,14 @@ impl GranteeIndex {
         let Some(mut bucket) = grants_of_grantee.buckets.get(&hash).cloned() else {
             return;
         };
+
         grants_of_grantee.count -= usize::from(bucket.remove_mut(&grant.id));
         if bucket.is_empty() {
             _ = grants_of_grantee.buckets.remove_mut(&hash)
         } else {
             grants_of_grantee.buckets.insert_mut(hash, bucket)
         }
+
         let grantees = match grants_of_grantee.count {
             0 => grantees.remove(name),
             _ => grantees.insert(name.to_owned(), grants_of_grantee),

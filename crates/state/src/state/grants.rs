@@ -125,6 +125,7 @@ impl State {
             let rest = retirable.map(|retirable| retirable.range((start, Bound::Unbounded)));
             rest.into_iter().flatten().map(|(id, ())| id).peekable()
         };
+
         // Grants can name one principal both by its ARN and by its unique ID, so merge the two lists.
         let id = match principal {
             GrantPrincipal::Aws(arn) => self.principal_id(arn).map(GrantPrincipal::Aws),
@@ -135,10 +136,8 @@ impl State {
             let earlier = by_name.next_if(|next| by_id.peek().is_none_or(|other| next < other));
             earlier.or_else(|| by_id.next())
         });
-        merged.map(|(id, key)| {
-            let grant = self.grant(*key, *id);
-            grant.expect("the index lists only grants that exist")
-        })
+
+        merged.map(|(id, key)| self.grant(*key, *id).expect("the index lists only grants that exist"))
     }
 
     /// Returns the existing grant with the same issuer, name and terms. A grant without a name never matches.

@@ -382,8 +382,7 @@ impl State {
     /// contents.
     pub(crate) fn rows(&self) -> impl Iterator<Item = Row> {
         let registers = std::iter::once(Row::Registers(self.registers.clone()));
-        let keys = self.keys.values();
-        let keys = keys.map(|key| Row::Key(Arc::clone(&key.value)));
+        let keys = self.keys.values().map(|key| Row::Key(Arc::clone(&key.value)));
         let aliases = self.aliases.iter().map(|((account, name), alias)| Row::Alias {
             account: *account,
             name: name.clone(),
@@ -411,26 +410,21 @@ impl State {
         let imports = self.imports.iter().map(|(&key, imports)| Row::Imports { key, imports: Arc::clone(imports) });
         let awaited =
             self.awaited_imports.iter().map(|(&key, awaited)| Row::AwaitedImport { key, awaited: Arc::clone(awaited) });
-        let grants = self.grants.iter();
-        let grants = grants.map(|grant| Row::Grant(Arc::clone(grant)));
-        let identities = self.identities.iter();
-        let identities = identities.map(|record| Row::Identity(Arc::clone(record)));
-        let replication = self.identities.replication().cloned();
-        let replication = replication.map(Row::IdentityReplication).into_iter();
-        let deleted = self.identities.deleted();
-        let deleted = deleted.map(|(name, revision)| Row::DeletedIdentity { name: name.clone(), revision });
-        let domain_key = self.domain_key_versions.iter();
-        let domain_key = domain_key.map(|(&version, info)| Row::DomainKey { version, info: info.clone() });
-        let stores = self.key_stores.stores();
-        let stores = stores.map(|store| Row::KeyStore(Arc::clone(store)));
-        let backing_key_links = self.key_stores.keys().map(|(key, backing_key_links)| {
-            let backing_key_links = Arc::clone(backing_key_links);
-            Row::BackingKeyLink { key, stored: backing_key_links }
-        });
+        let grants = self.grants.iter().map(|grant| Row::Grant(Arc::clone(grant)));
+        let identities = self.identities.iter().map(|record| Row::Identity(Arc::clone(record)));
+        let replication = self.identities.replication().cloned().map(Row::IdentityReplication).into_iter();
+        let deleted =
+            self.identities.deleted().map(|(name, revision)| Row::DeletedIdentity { name: name.clone(), revision });
+        let domain_key =
+            self.domain_key_versions.iter().map(|(&version, info)| Row::DomainKey { version, info: info.clone() });
+        let stores = self.key_stores.stores().map(|store| Row::KeyStore(Arc::clone(store)));
+        let backing_key_links =
+            self.key_stores.keys().map(|(key, link)| Row::BackingKeyLink { key, stored: Arc::clone(link) });
         let removed = self
             .removed_regions
             .iter()
             .map(|(region, first)| Row::RemovedRegion { region: region.clone(), first: first.clone() });
+
         registers
             .chain(keys)
             .chain(aliases)
