@@ -67,6 +67,7 @@ pub fn corrupt_file(
         "history" => choose_file(dir, HISTORY, <[String]>::last)?,
         other => other.to_owned(),
     };
+
     let path = dir.join(&file);
     let is_inside = Path::new(&file).components().all(|part| {
         // `..` or an absolute path would lead out of the directory.
@@ -79,6 +80,7 @@ pub fn corrupt_file(
             CORRUPTIBLE_FILES.join(", ")
         )));
     }
+
     let create_lock_file = false;
     let _lock = lock(dir, create_lock_file)?;
     let bytes = fs::read(&path).io_context(path.display(), "reading")?;

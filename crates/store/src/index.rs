@@ -198,9 +198,11 @@ impl Index {
         let (from, through) = search.range;
         let covered = lock(&shared.history_ranges).within(from, through);
         let is_filtered = !search.terms.is_empty() || search.times != (0, u64::MAX);
+
         // Scan, unless the index can narrow the search. `later_range` is the range that the plan leaves for later
         // steps.
-        let (mut plan, mut later_range) = (SearchPlan::Scan(covered.clone()), None);
+        let mut plan = SearchPlan::Scan(covered.clone());
+        let mut later_range = None;
         if is_filtered && covered.count() > 0 {
             let mut open_index = lock(&self.open_index);
             // Check under the lock, so that the index of a closed store is not reopened.
@@ -215,6 +217,7 @@ impl Index {
                 }
             }
         }
+
         let (rows, rest) = match plan {
             SearchPlan::Indexing { done, total } => {
                 return Ok(SearchResult::Indexing { done, total });
@@ -222,6 +225,7 @@ impl Index {
             SearchPlan::Scan(ranges) => scan(shared, &ranges, search.newest_first)?,
             SearchPlan::Candidates(indexes, rest) => fetch(shared, search, &indexes, rest)?,
         };
+
         // Join the unsearched rest of the plan's range with the range that was left for later.
         let rest = rest.into_iter().chain(later_range).reduce(|one, other| (one.0.min(other.0), one.1.max(other.1)));
         Ok(SearchResult::Rows { rows, rest })
@@ -320,9 +324,14 @@ fn extend(
     schema: &Schema,
     (from, through): IndexRange,
 ) -> Result<(), IndexError> {
-    let (mut batch, mut terms) = (Batch::default(), Vec::new());
-    let (mut row_count, mut bytes, mut batch_end) = (0, 0, through);
-    let (mut last_row, mut failure) = (None, None);
+    let mut batch = Batch::default();
+    let mut terms = Vec::new();
+    let mut row_count = 0;
+    let mut bytes = 0;
+    let mut batch_end = through;
+    let mut last_row = None;
+    let mut failure = None;
+
     let read = shared.visit_history((from, through), &mut |row| {
         terms.clear();
         match (schema.describe)(&row, &mut terms) {
@@ -332,7 +341,9 @@ fn extend(
                 failure = Some(StoreError::corrupt(&shared.name, row, error.to_string()));
             }
         }
-        (row_count, bytes) = (row_count + 1, bytes + row.bytes.len());
+
+        row_count += 1;
+        bytes += row.bytes.len();
         let is_full = row_count >= BATCH_ROWS || bytes >= BATCH_BYTES;
         if is_full {
             batch_end = row.index;
@@ -341,6 +352,7 @@ fn extend(
         !is_full && failure.is_none()
     });
     read.and(failure.map_or(Ok(()), Err)).map_err(IndexError::History)?;
+
     // Store the batch, and then record it in the manifest.
     batch.write(&index.database)?;
     index.flush()?;
@@ -385,13 +397,15 @@ fn fetch(
     indexes: &[LogIndex],
     mut rest: Option<IndexRange>,
 ) -> Result<SearchStep, StoreError> {
-    let (mut rows, mut bytes) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut bytes = 0;
     for group in indexes.chunk_by(|one, next| one / WINDOW_ROWS == next / WINDOW_ROWS) {
         let (first, last) = (group[0], group[group.len() - 1]);
         if bytes >= RESULT_BYTES_MAX {
             rest = Some(if search.newest_first { (search.range.0, first) } else { (first, search.range.1) });
             break;
         }
+
         let start = rows.len();
         shared.visit_history((first.min(last), first.max(last)), &mut |row| {
             if group.contains(&row.index) {

@@ -74,6 +74,7 @@ impl Journal {
     ) -> Result<Self, StoreError> {
         let path = path(locator.subdir, first);
         let name = format!("{}/{path}", dir.display_path());
+
         let create = || -> io::Result<_> {
             let unfinished = format!("{path}{UNFINISHED_SUFFIX}");
             match dir.remove(&unfinished) {
@@ -85,6 +86,7 @@ impl Journal {
             Ok(file)
         };
         let file = create().io_context(&name, "creating")?;
+
         Ok(Self {
             locator,
             file: Arc::from(file),
@@ -114,6 +116,7 @@ impl Journal {
     pub(crate) fn write(&mut self, new_record: &NewRecord<'_>) -> Result<(), StoreError> {
         new_record.encode(self.next, &mut self.buffer);
         let end = self.offset + self.buffer.len() as u64;
+
         // Writes the record, preallocates more space if the log has outgrown its file, and returns the file's length.
         let write = || -> io::Result<u64> {
             self.file.write_at(self.offset, &self.buffer)?;
@@ -130,10 +133,12 @@ impl Journal {
             Ok(zeros_end)
         };
         self.length = write().io_context(&self.name, "writing")?;
+
         if let Some(row) = new_record.rows.first() {
             self.locator.add(row.index, self.first, self.offset, end);
         }
-        (self.offset, self.next) = (end, self.next + 1);
+        self.offset = end;
+        self.next += 1;
         // Release the memory of an unusually large record.
         self.buffer.shrink_to(PREALLOCATED_BYTES as usize);
         Ok(())
@@ -153,6 +158,7 @@ pub(crate) fn first_row_and_length(
 ) -> Result<(LogIndex, u64), StoreError> {
     let path = path(subdir, first);
     let name = format!("{}/{path}", dir.display_path());
+
     let read = || -> io::Result<_> {
         let file = dir.open_file(&path)?;
         // Read one page to get the record's length, and then the whole record.
@@ -166,6 +172,7 @@ pub(crate) fn first_row_and_length(
         Ok((bytes, length))
     };
     let (bytes, length) = read().io_context(&name, "reading")?;
+
     let mut reader = SegmentReader::from_bytes(name, bytes, first);
     let first_index = reader.next_record()?.and_then(|(record, _)| Some(record.rows.first()?.0));
     Ok((first_index.ok_or_else(|| reader.corruption_error())?, length))

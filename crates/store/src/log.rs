@@ -53,9 +53,11 @@ impl Log {
         if starts_segment {
             // Start an empty segment, whose first record is also the next one to write. It is published below, once
             // that record is durable.
-            let (locator, next_record) = (self.journal.locator.clone(), self.journal.next);
+            let locator = self.journal.locator.clone();
+            let next_record = self.journal.next;
             self.journal = Journal::create_segment(dir, locator, next_record, next_record, &[])?;
         }
+
         let with_metadata = with_metadata || starts_segment || segment_bytes == 0;
         self.journal.write(&NewRecord {
             metadata: with_metadata.then_some(&self.metadata),
@@ -66,6 +68,7 @@ impl Log {
         if with_metadata || !self.switches.skips(Mechanism::LogSync) {
             self.journal.sync()?;
         }
+
         if starts_segment {
             self.publish(dir)?;
         }

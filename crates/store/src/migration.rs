@@ -184,14 +184,15 @@ pub(crate) fn migrate(dir: &dyn StoreDir, mark_body: &[u8], file_bytes_max: u64)
 /// Copies the history, the database's log rows and the journal file to format 3. Returns the number of log records.
 fn rewrite(dir: &dyn StoreDir, mark_body: &[u8], file_bytes_max: u64) -> Result<u64, StoreError> {
     // Read the old metadata. The mark's first byte is the format version, which is skipped.
-    let old_mark = OldMark::read(&mut Cursor(&mark_body[1..]));
-    let old_mark = old_mark.ok_or_else(|| StoreError::corrupt(&mark::path(dir), "mark", UNREADABLE))?;
+    let old_mark = OldMark::read(&mut Cursor(&mark_body[1..]))
+        .ok_or_else(|| StoreError::corrupt(&mark::path(dir), "mark", UNREADABLE))?;
     let file = format!("{}/rows/db", dir.display_path());
     let database = dir.open_database().io_context(&file, "opening the database")?;
     let Some(database) = database else {
         return Err(StoreError::corrupt(&file, "the whole file", "missing"));
     };
     let mut old_database = OldDatabase { database, file, mark: old_mark };
+
     let named_values = old_database.read_named_values()?;
     let rare = &old_database.mark.rare;
     let metadata = Metadata {
@@ -203,20 +204,24 @@ fn rewrite(dir: &dyn StoreDir, mark_body: &[u8], file_bytes_max: u64) -> Result<
         named_values,
         ..Metadata::default()
     };
+
     // Create an empty log and history in format 3, and copy the rows to them.
     let create_journal = |subdir| {
-        let (locator, first_record) = (Arc::new(RowLocator::new(subdir)), 0);
+        let locator = Arc::new(RowLocator::new(subdir));
+        let first_record = 0;
         let journal = Journal::create_segment(dir, locator, first_record, first_record, &[])?;
         journal.publish(dir).map(|()| journal)
     };
     let mut log = Log { journal: create_journal(LOG)?, mark: None, metadata, file_bytes_max, switches: Switches::NONE };
-    let (patches, last_written_index) = (Vec::new(), None);
+    let patches = Vec::new();
+    let last_written_index = None;
     let mut history = History::new(
         create_journal(HISTORY)?,
         Coverage::load(&log.metadata, patches),
         last_written_index,
         file_bytes_max,
     );
+
     old_database.copy_history(dir, &mut history, &mut log.metadata)?;
     old_database.copy_log(dir, &mut log)?;
     copy_old_journal(dir, old_database.mark.sequence, &mut log)?;
@@ -233,7 +238,9 @@ fn copy_old_journal(dir: &dyn StoreDir, mark_sequence: u64, log: &mut Log) -> Re
     if bytes.is_empty() {
         return corrupt("the whole file".into(), "missing");
     }
-    let (mut offset, mut next_record) = (0, 0);
+
+    let mut offset = 0;
+    let mut next_record = 0;
     while let Some((number, body)) = bytes.get(offset..).and_then(|rest| parse_old_journal_record(rest, mark_sequence))
         && number == next_record
     {
@@ -243,6 +250,7 @@ fn copy_old_journal(dir: &dyn StoreDir, mark_sequence: u64, log: &mut Log) -> Re
         let (Some(committed), Some(mut block)) = (committed, block) else {
             return corrupt(format!("record {number}"), UNREADABLE);
         };
+
         let expected = log.metadata.last_index().map_or(block.first, |last| last + 1);
         if block.first > expected {
             return corrupt(format!("log row {}", block.first), MISSING);
@@ -252,9 +260,11 @@ fn copy_old_journal(dir: &dyn StoreDir, mark_sequence: u64, log: &mut Log) -> Re
             let with_metadata = false;
             log.write(dir, with_metadata, committed, block.last_id.as_deref(), &block.rows)?;
         }
+
         offset += (JOURNAL_HEADER_BYTES + body.len()).next_multiple_of(PAGE_BYTES);
         next_record += 1;
     }
+
     // Nothing was written after a record until that record was durable, so a later intact record proves corruption.
     let mut later = (offset..bytes.len()).step_by(PAGE_BYTES);
     if later.any(|page| parse_old_journal_record(&bytes[page..], mark_sequence).is_some()) {
@@ -320,6 +330,7 @@ impl OldDatabase {
                 other => Err(self.corrupt(row, format!("written in the unknown format {other}"))),
             }
         };
+
         let mut outcome = Ok(());
         let mut visit_entry = |key: &[u8], value: &[u8]| {
             let is_in_table = key.first() == Some(&table);
@@ -328,8 +339,7 @@ impl OldDatabase {
             }
             is_in_table && outcome.is_ok()
         };
-        let scanned = self.database.scan(&[table], &mut visit_entry);
-        scanned.io_context(&self.file, "reading all rows")?;
+        self.database.scan(&[table], &mut visit_entry).io_context(&self.file, "reading all rows")?;
         outcome
     }
 
@@ -378,6 +388,7 @@ impl OldDatabase {
         // of parts. The block is complete when the last two are equal, as they are initially.
         let (mut block_start, mut next_part, mut part_count) = (0, 0, 0);
         let mut bytes = Vec::new();
+
         self.scan(table, |row, key, body| {
             let unreadable = || self.corrupt(row, UNREADABLE);
             let (first, part) = parse_block_key(key).ok_or_else(unreadable)?;
@@ -387,6 +398,7 @@ impl OldDatabase {
             if parts > 1 && first < keep_from {
                 return Ok(());
             }
+
             if next_part == part_count {
                 (block_start, next_part, part_count) = (first, 0, parts);
                 bytes.clear();
@@ -399,8 +411,8 @@ impl OldDatabase {
             if next_part < part_count {
                 return Ok(());
             }
-            let block = Block::decode(&bytes).filter(|block| block.first == first);
-            let block = block.ok_or_else(unreadable)?;
+
+            let block = Block::decode(&bytes).filter(|block| block.first == first).ok_or_else(unreadable)?;
             if block.last < keep_from { Ok(()) } else { visit(block) }
         })
     }
@@ -428,6 +440,7 @@ impl OldDatabase {
             if needs_flush { history.flush(dir)?.sync(dir, metadata) } else { Ok(()) }
         })?;
         history.flush(dir)?.sync(dir, metadata)?;
+
         match self.mark.history_last {
             Some(acknowledged) if acknowledged >= begins && last < Some(acknowledged) => {
                 Err(self.data_loss_error("history rows", acknowledged, last))
@@ -439,12 +452,15 @@ impl OldDatabase {
     /// Copies the database's unpurged log rows, and then writes the metadata. Fails if the rows have a gap, or end
     /// before the last acknowledged row.
     fn copy_log(&self, dir: &dyn StoreDir, log: &mut Log) -> Result<(), StoreError> {
-        let (mark, purged) = (&self.mark, log.metadata.purged.clone());
+        let mark = &self.mark;
+        let purged = log.metadata.purged.clone();
         let keep_from = log.metadata.purged_index().map_or(0, |index| index + 1);
         let mut last_copied: Option<LogIndex> = None;
         // The last row of the last complete write.
         let mut last_complete: Option<IndexAndId> = None;
-        let (mut batch, mut batch_bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut batch_bytes = 0;
+
         self.visit_blocks(b'l', keep_from, |block| {
             let continues_log = match (last_copied, &purged) {
                 (Some(last_copied), _) => block.first == last_copied + 1,
@@ -454,6 +470,7 @@ impl OldDatabase {
             if !continues_log || !block.is_consecutive() {
                 return Err(self.corrupt(format!("log row {}", block.first), MISSING));
             }
+
             last_copied = Some(block.last);
             last_complete = block.last_id.map(|id| (block.last, id)).or(last_complete.take());
             for row in block.rows.into_iter().filter(|row| row.index >= keep_from) {
@@ -462,19 +479,23 @@ impl OldDatabase {
             }
             if batch_bytes >= BATCH_BYTES {
                 append_rows(dir, log, &batch)?;
-                (batch, batch_bytes) = (Vec::new(), 0);
+                batch = Vec::new();
+                batch_bytes = 0;
             }
             Ok(())
         })?;
         append_rows(dir, log, &batch)?;
+
         let acknowledged = mark.last.as_ref().map(|(index, _)| *index);
         if acknowledged >= Some(keep_from) && last_copied < acknowledged {
             return Err(self.data_loss_error("log rows", acknowledged.unwrap_or(0), last_copied));
         }
+
         // Any rows after the greatest of these belong to an incomplete write.
         let ends = [last_complete, mark.last.clone(), purged];
         log.metadata.last = ends.into_iter().flatten().max_by_key(|(index, _)| *index);
-        let (with_metadata, last_id) = (true, None);
+        let with_metadata = true;
+        let last_id = None;
         log.write(dir, with_metadata, mark.committed.as_deref(), last_id, &[])
     }
 }

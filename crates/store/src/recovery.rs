@@ -56,10 +56,12 @@ pub(crate) fn recover(dir: &dyn StoreDir, file_bytes_max: u64) -> Result<Recover
             0
         }
     };
+
     // Rewrite the mark, because it may be only in the page cache. This also commits a migration.
     let mark = MarkFile::create(dir, acknowledged_records)?;
     // Remove the files of an older format, and any that an older release created before it rejected this directory.
     migration::remove(dir)?;
+
     // Read and verify the log, the history and the newest snapshot.
     let is_new = acknowledged_records == 0 && journal::list_segments(dir, LOG)?.is_empty();
     let (mut log, committed) = if is_new {
@@ -75,6 +77,7 @@ pub(crate) fn recover(dir: &dyn StoreDir, file_bytes_max: u64) -> Result<Recover
     }
     let (history_journal, history_last) = read_history(dir, &log.metadata)?;
     check_snapshots(dir, &log.metadata)?;
+
     // Everything is intact, so replace the log's newest segment with its copy.
     log.journal.sync()?;
     log.publish(dir)?;
@@ -83,10 +86,12 @@ pub(crate) fn recover(dir: &dyn StoreDir, file_bytes_max: u64) -> Result<Recover
         write_metadata(dir, &mut log, committed.as_deref())?;
         log.update_mark()?;
     }
+
     // Delete the files that were purged, trimmed or left unfinished.
     let oldest_log_segment = log.forget_purged();
     remove_unneeded_files(dir, LOG, oldest_log_segment, log.journal.first, LogIndex::MAX)?;
     remove_unneeded_files(dir, HISTORY, log.metadata.history_first_record, history_journal.first, coverage.floor())?;
+
     let snapshot = log.metadata.snapshot;
     Ok(Recovered {
         log,
@@ -184,6 +189,7 @@ impl Replay {
         if let Some(committed) = record.committed {
             self.committed = Some(committed.to_vec());
         }
+
         let (Some((begin, _)), Some((end, _))) = (record.rows.first(), record.rows.last()) else {
             return Ok(());
         };
@@ -211,6 +217,7 @@ fn read_log(
     let mut last_segment: Option<SegmentReader> = None;
     // The last segment before a gap in the record numbers.
     let mut before_gap = None;
+
     for segment_start in journal::list_segments(dir, LOG)? {
         let expected_record = last_segment.as_ref().map_or(0, |last_segment| last_segment.next);
         let mut reader = SegmentReader::open(dir, LOG, segment_start)?;
@@ -226,12 +233,14 @@ fn read_log(
             }
             replay.apply(&name, segment_start, &record, offset)?;
         }
+
         // A segment gets its name only after its first record is durable, so it must have that record.
         if reader.next == segment_start || reader.find_later_record().is_some() {
             return Err(reader.corruption_error());
         }
         last_segment = Some(reader);
     }
+
     let missing = || {
         let path = format!("{}/{LOG}", dir.display_path());
         StoreError::corrupt(&path, "its first records", "missing")
@@ -243,6 +252,7 @@ fn read_log(
     if last_segment.next < acknowledged {
         return Err(last_segment.corruption_error());
     }
+
     // Cut off everything after the last intact record.
     last_segment.bytes.resize(last_segment.offset, 0);
     let locator = Arc::new(replay.locator);
@@ -262,6 +272,7 @@ fn read_history(dir: &dyn StoreDir, metadata: &Metadata) -> Result<(Journal, Opt
     let mut next = first;
     let mut records = Vec::new();
     let mut last_row = None;
+
     if metadata.history_first_record < metadata.history_next_record {
         let mut segments = journal::list_segments(dir, HISTORY)?;
         segments.retain(|first| (metadata.history_first_record..metadata.history_next_record).contains(first));
@@ -274,6 +285,7 @@ fn read_history(dir: &dyn StoreDir, metadata: &Metadata) -> Result<(Journal, Opt
             let (row, length) = journal::first_row_and_length(dir, HISTORY, older)?;
             locator.add_placeholder(row, older, length);
         }
+
         // Read the newest segment up to the recorded end.
         let mut file = SegmentReader::open(dir, HISTORY, first)?;
         while file.next < metadata.history_next_record
@@ -291,6 +303,7 @@ fn read_history(dir: &dyn StoreDir, metadata: &Metadata) -> Result<(Journal, Opt
         file.bytes.resize(file.offset, 0);
         records = file.bytes;
     }
+
     // Replace the newest segment with a synced copy.
     let journal = Journal::create_segment(dir, Arc::new(locator), first, next, &records)?;
     journal.sync()?;

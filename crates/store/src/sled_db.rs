@@ -26,17 +26,20 @@ impl SledDatabase {
                 fs::remove_file(entry.path())?;
             }
         }
+
         // sled is about to record the database's length in a file that it syncs. If the previous process exited without
         // a sync, the end of the database is only in the page cache. Sync it first, or a power loss could keep the
         // recorded length and lose the data.
         let sync = || File::open(dir.join("db"))?.sync_all();
         sync()?;
+
         let config = sled::Config::new()
             .path(dir)
             .flush_every_ms(None)
             .cache_capacity(CACHE_BYTES)
             .mode(sled::Mode::HighThroughput);
         let database = open(&config)?;
+
         // Sync again, because opening writes some data, and an older release may still have to read the database.
         sync()?;
         File::open(dir)?.sync_all()?;

@@ -116,6 +116,7 @@ pub(crate) fn write_temporary(
         offset += bytes.len() as u64;
         Ok(())
     };
+
     let mut header = Vec::with_capacity(HEADER_BYTES + meta.len() + CRC_BYTES);
     header.extend_from_slice(MAGIC);
     header.push(FORMAT);
@@ -126,6 +127,7 @@ pub(crate) fn write_temporary(
     let crc = crc32c::crc32c(&header);
     header.extend_from_slice(&crc.to_le_bytes());
     put(&header)?;
+
     let mut count: u64 = 0;
     for chunk in chunks {
         // The checksum covers the chunk's number too, so reordered chunks are detected.
@@ -134,6 +136,7 @@ pub(crate) fn write_temporary(
         put(&chunk)?;
         count += 1;
     }
+
     put(&frame(TRAILER_TAG, count, crc32c::crc32c(&count.to_le_bytes())))?;
     file.sync()
 }
@@ -170,6 +173,7 @@ impl SnapshotReader {
         let file = open_existing(dir, &path(index)).io_context(&name, "reading")?;
         let length = file.len().io_context(&name, "reading")?;
         let mut reader = Self { file, name, index, meta: Vec::new(), offset: 0, length, chunks_read: 0, ended: false };
+
         let mut header = reader.read_exact(HEADER_BYTES as u64, "header")?;
         if &header[..8] != MAGIC {
             return Err(reader.corruption_error("header", "the file does not start with a snapshot header"));
@@ -182,6 +186,7 @@ impl SnapshotReader {
         if crc32c::crc32c(&header).to_le_bytes() != crc {
             return Err(reader.corruption_error("header", "checksum mismatch"));
         }
+
         if format != FORMAT {
             return Err(StoreError::UnsupportedFormat {
                 file: reader.name,
@@ -214,6 +219,7 @@ impl SnapshotReader {
         if self.ended {
             return Ok(None);
         }
+
         let location = format!("chunk {}", self.chunks_read);
         let frame = self.read_exact(FRAME_BYTES as u64, &location)?;
         let length_or_count = u64::from_le_bytes(frame[1..9].try_into().expect("the slice has exactly 8 bytes"));

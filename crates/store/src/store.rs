@@ -115,17 +115,21 @@ impl Store {
         // The history's search index needs real files, so a simulated disk has none.
         let is_simulated = disk.writes_inline();
         let index = Index::new((!is_simulated).then(|| path.join(INDEX)));
+
         // Recovery writes files, so on a full disk, free some space first.
         budget.refresh(None);
         index.delete_if_low_on_space(budget.spare_bytes());
         reclaim(&*dir, &budget)?;
+
         let mut recovered = recovery::recover(&*dir, config.file_bytes_max)?;
         *budget.has_trimmed_early.get_mut() = recovered.was_trimmed;
         if config.refills_history {
             recovered.history.coverage.reset_floor();
         }
-        let (mut log, committed) = (recovered.log, recovered.committed);
+        let mut log = recovered.log;
+        let committed = recovered.committed;
         log.switches = config.switches;
+
         budget.refresh(Some(recovered.snapshot_bytes));
         let shared = Arc::new(Shared {
             name: dir.display_path(),
@@ -145,6 +149,7 @@ impl Store {
             recent_bytes_max: config.recent_bytes_max,
             dir: RwLock::new(Some(dir.clone())),
         });
+
         let writer = Writer::new(dir, shared.clone(), log, committed);
         let inner = StoreInner::start(writer, shared, &*disk)?;
         Ok(Self { inner: Arc::new(inner) })
@@ -213,6 +218,7 @@ impl Store {
             }
             fits
         };
+
         // Copy the requested rows that are in memory, which start at `recent_from`. The view is locked only once: any
         // row that is evicted from memory afterwards is durable, and can be read from disk.
         let (from, recent_from, recent) = {
@@ -220,22 +226,24 @@ impl Store {
             view.failed.clone().map_or(Ok(()), Err)?;
             let begin = view.metadata.purged_index().map_or(0, |index| index + 1);
             let end = view.last_index().map_or(0, |index| index + 1);
-            let (from, to) = (from.max(begin), to_exclusive.min(end));
+            let from = from.max(begin);
+            let to = to_exclusive.min(end);
             let recent_from = view.recent.front().map_or(to, |row| row.index).min(to);
             if from < recent_from && !may_block {
                 return Ok(None);
             }
+
             let skip = usize::try_from(from.saturating_sub(recent_from)).unwrap_or(usize::MAX);
-            let selected = view.recent.iter().skip(skip);
             let mut recent_bytes = 0;
             // Copy at most one row more than fits.
-            let selected = selected.take_while(|row| {
+            let selected = view.recent.iter().skip(skip).take_while(|row| {
                 let before = recent_bytes;
                 recent_bytes += row.bytes.len();
                 row.index < to && before <= bytes_max
             });
             (from, recent_from, selected.cloned().collect::<Vec<_>>())
         };
+
         // Read the older rows from disk, and then add those from memory.
         let mut wants_more = true;
         if from < recent_from {
@@ -248,9 +256,9 @@ impl Store {
         if wants_more {
             let _ = recent.into_iter().all(collect_row);
         }
+
         // A gap in the result means that a file was corrupted.
-        let pairs = &mut rows.windows(2);
-        if let Some(pair) = pairs.find(|pair| pair[0].index + 1 != pair[1].index) {
+        if let Some(pair) = rows.windows(2).find(|pair| pair[0].index + 1 != pair[1].index) {
             let file = format!("{}/{}", shared.name, shared.log.subdir);
             let row = format!("log row {}", pair[0].index);
             let what = "the following rows are missing, although they existed when the store was opened";
@@ -282,14 +290,17 @@ impl Store {
         let queued = {
             // Hold the lock while sending, so that rows are queued in log order.
             let mut view = lock(&inner.shared.view);
-            let checked = view.failed.clone().map_or(Ok(()), Err);
-            let checked = checked
+            let checked = view
+                .failed
+                .clone()
+                .map_or(Ok(()), Err)
                 .and_then(|()| check_rows(&rows))
                 .and_then(|()| check_id(&last_id))
                 .and_then(|()| view.check_append(&rows));
             if let Err(error) = checked {
                 return Err((done, error));
             }
+
             if let Some(row) = rows.last() {
                 view.last = Some((row.index, last_id.clone()));
             }
@@ -297,6 +308,7 @@ impl Store {
                 view.recent_bytes += row.bytes.len();
                 view.recent.push_back(row.clone());
             }
+
             let request = Request::Append { rows, last_id, committed: view.committed.clone() };
             let queued = QueuedRequest { request, done };
             // A writer without a thread may run inside `send` and lock the view itself, so it is called below, after
@@ -324,6 +336,7 @@ impl Store {
                     ));
                 }
             };
+
             let purged = view.metadata.purged_index();
             if last.is_some() && index < purged {
                 return Err(StoreError::misuse(format!(
@@ -337,7 +350,9 @@ impl Store {
             }
             last
         };
+
         self.call(Request::Truncate { last: last.clone() })?;
+
         // Remove the truncated rows from the view too.
         let mut view = self.view();
         let last = last.or_else(|| view.metadata.purged.clone());

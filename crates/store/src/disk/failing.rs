@@ -102,6 +102,7 @@ impl DiskFaults {
         if !self.is_any_active.load(Ordering::Acquire) {
             return Ok(());
         }
+
         let mut active = self.lock();
         let mut slow = None;
         for fault in &mut *active {
@@ -117,6 +118,7 @@ impl DiskFaults {
                     continue;
                 }
             };
+
             if affected_kind != operation {
                 continue;
             }
@@ -127,6 +129,7 @@ impl DiskFaults {
             fault.affected_operations += 1;
             return Err(io::Error::from_raw_os_error(errno));
         }
+
         // Wait until the delay has passed or the fault is cleared.
         if let Some((id, delay)) = slow {
             let is_still_active = |active: &mut Vec<ActiveFault>| active.iter().any(|f| f.id == id);

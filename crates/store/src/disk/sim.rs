@@ -380,6 +380,7 @@ impl Inode {
         unsynced.retain(|number, written| {
             !written.versions.iter().all(|bytes| zeros(bytes)) || !zeros(sector_bytes(&self.synced, *number))
         });
+
         // The fate that all sectors share, or `None` if each sector's fate is drawn separately.
         let shared_fate = match mode {
             CrashMode::DropUnsynced | CrashMode::KeepAll => Some(SectorFate::Lost),
@@ -394,6 +395,7 @@ impl Inode {
             CrashMode::Torn(_) => Some(rng.index(unsynced.len())),
             _ => None,
         };
+
         for (position, (number, written)) in unsynced.into_iter().enumerate() {
             let fate = match shared_fate {
                 Some(fate) => fate,
@@ -405,6 +407,7 @@ impl Inode {
                     _ => SectorFate::RandomVersion,
                 },
             };
+
             let version = match fate {
                 SectorFate::Lost => {
                     let newest = written.versions.last().map(|bytes| &bytes[..]);
@@ -414,6 +417,7 @@ impl Inode {
                 SectorFate::NewestVersion => written.versions.len() - 1,
                 SectorFate::RandomVersion | SectorFate::Corrupted => rng.index(written.versions.len()),
             };
+
             let mut bytes = written.versions[version].clone();
             if fate == SectorFate::Corrupted && !bytes.is_empty() {
                 effects.torn += 1;
@@ -422,6 +426,7 @@ impl Inode {
             }
             overwrite(&mut self.synced, number * SECTOR_BYTES, &bytes);
         }
+
         self.bytes = self.synced.clone();
     }
 }

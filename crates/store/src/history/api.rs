@@ -166,6 +166,7 @@ impl Shared {
     ) -> Result<(), StoreError> {
         self.check()?;
         let dir = self.dir()?;
+
         let mut wants_more = true;
         while wants_more && from <= through {
             let history = lock(&self.history);
@@ -188,10 +189,12 @@ impl Shared {
                 Part::Journal((start, part_end)) => {
                     let range = from.max(start)..=through.min(part_end);
                     // Copy the buffered rows, because they may be written while the journal is being read.
-                    let pending = history.pending.iter().filter(|row| range.contains(&row.index));
-                    let pending: Vec<_> = pending.cloned().collect();
-                    let (written, locator) = (history.last_written_index, history.journal.locator.clone());
+                    let pending: Vec<_> =
+                        history.pending.iter().filter(|row| range.contains(&row.index)).cloned().collect();
+                    let written = history.last_written_index;
+                    let locator = history.journal.locator.clone();
                     drop(history);
+
                     if let Some(written) = written {
                         locator.read(&*dir, *range.start(), written.min(*range.end()), &mut |row| {
                             wants_more = visit(row);
@@ -202,6 +205,7 @@ impl Shared {
                     part_end
                 }
             };
+
             let Some(next) = part_end.checked_add(1) else {
                 break;
             };

@@ -81,6 +81,7 @@ impl OpenIndex {
         // releases the database, which may happen late.
         static OPENED: AtomicU64 = AtomicU64::new(0);
         let sled_path = directory.join(format!("open-{}", OPENED.fetch_add(1, Ordering::Relaxed)));
+
         let existing = read_manifest(directory, schema_version).filter(usable);
         let expected_marker = existing.as_ref().map(|manifest| manifest.close_marker().into());
         let manifest = match existing {
@@ -95,6 +96,7 @@ impl OpenIndex {
                 Manifest::default()
             }
         };
+
         // A temporary database is never synced, and so does not panic on a failed sync when it is dropped.
         let config =
             sled::Config::new().path(&sled_path).temporary(true).flush_every_ms(None).cache_capacity(CACHE_BYTES);
@@ -102,6 +104,7 @@ impl OpenIndex {
         if database.get(CLOSE_MARKER_KEY).map_err(into_io)? != expected_marker {
             return Err(io::ErrorKind::InvalidData.into());
         }
+
         database.flush().map_err(into_io)?;
         let status = main_file_status(&sled_path)?;
         Ok(Self {
@@ -187,7 +190,10 @@ fn checksum(directory: &Path) -> io::Result<u32> {
     let entries = fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name()));
     let mut names = entries.collect::<io::Result<Vec<_>>>()?;
     names.sort();
-    let (mut sum, mut buffer) = (0, vec![0; 1 << 16]);
+
+    let mut sum = 0;
+    let mut buffer = vec![0; 1 << 16];
+
     for name in names {
         let path = directory.join(&name);
         sum = crc32c::crc32c_append(sum, name.as_encoded_bytes());

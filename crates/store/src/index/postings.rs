@@ -129,6 +129,7 @@ pub(super) fn find(
     range: IndexRange,
 ) -> io::Result<(Vec<LogIndex>, Option<IndexRange>)> {
     let rows_per_term_max = if search.terms.len() == 1 { search.limit } else { INTERSECTION_POSTINGS_MAX };
+
     // Intersect the terms' rows, one term at a time. `searched` is the part of the range for which the intersection is
     // complete.
     let mut intersection: Option<Vec<LogIndex>> = None;
@@ -148,6 +149,7 @@ pub(super) fn find(
         }
         intersection = Some(rows);
     }
+
     let mut rows = intersection.unwrap_or_default();
     if rows.len() > search.limit {
         rows.truncate(search.limit);
@@ -169,13 +171,15 @@ fn rows_with_term(
     // The record that contains `through` may have a later row's index as its key.
     let end = database.range(key(through)..=key(LogIndex::MAX)).next();
     let end = end.transpose().map_err(into_io)?.map_or_else(|| key(through), |(end, _)| end.to_vec());
+
     let mut records = database.range(key(from)..=end);
     let mut rows = Vec::new();
     while rows.len() < limit
         && let Some(record) = if newest_first { records.next_back() } else { records.next() }
     {
         let (record_key, value) = record.map_err(into_io)?;
-        let (last_index, start) = (index_in(&record_key)?, rows.len());
+        let last_index = index_in(&record_key)?;
+        let start = rows.len();
         // The last four bytes of a posting are its distance from `last`.
         for [hash @ .., a, b, c, d] in value.as_chunks::<POSTING_BYTES>().0 {
             let index = last_index.saturating_sub(u32::from_le_bytes([*a, *b, *c, *d]).into());
@@ -187,6 +191,7 @@ fn rows_with_term(
             rows[start..].reverse();
         }
     }
+
     rows.truncate(limit);
     Ok(rows)
 }

@@ -168,6 +168,7 @@ impl RowLocator {
                 let file = dir.open_file(&journal::path(self.subdir, extent.segment));
                 (extent, next, file)
             };
+
             let path = journal::path(self.subdir, extent.segment);
             let name = format!("{}/{path}", dir.display_path());
             if extent.is_placeholder {
@@ -177,13 +178,14 @@ impl RowLocator {
                 self.scan_segment(reader, next.map(|next| next.segment))?;
                 continue;
             }
+
             // Read the whole extent, and visit the requested rows in its records.
             let next_first_row = next.map(|next| next.first_row);
             let length = usize::try_from(extent.end_offset - extent.start_offset)
                 .expect("an extent is small enough to fit in memory");
             let mut bytes = vec![0; length];
-            let read = file.and_then(|file| file.read_at(extent.start_offset, &mut bytes));
-            read.io_context(&name, "reading")?;
+            file.and_then(|file| file.read_at(extent.start_offset, &mut bytes)).io_context(&name, "reading")?;
+
             // Skip any rows that the next extent replaces, because they were truncated.
             let end = next_first_row.map_or(through, |next_first_row| through.min(next_first_row - 1));
             let mut rest = &bytes[..];
@@ -206,6 +208,7 @@ impl RowLocator {
                 }
                 rest = &rest[record.length.min(rest.len())..];
             }
+
             match next_first_row {
                 Some(next_first_row) => from = next_first_row.max(from),
                 None => return Ok(()),

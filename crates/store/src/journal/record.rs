@@ -97,9 +97,11 @@ impl Metadata {
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         fn index_and_id(rest: &mut Cursor<'_>) -> Option<Option<IndexAndId>> {
-            let (id, index) = (rest.optional()?, rest.u64()?);
+            let id = rest.optional()?;
+            let index = rest.u64()?;
             Some(id.map(|id| (index, id.to_vec())))
         }
+
         let rest = &mut Cursor(bytes);
         let mut metadata = Self {
             vote: rest.optional()?.map(<[u8]>::to_vec),
@@ -114,6 +116,7 @@ impl Metadata {
             history_next_record: rest.u64()?,
             named_values: BTreeMap::new(),
         };
+
         for _ in 0..rest.u32()? {
             let name = String::from_utf8(rest.bytes()?.to_vec()).ok()?;
             metadata.named_values.insert(name, rest.bytes()?.to_vec());
@@ -139,6 +142,7 @@ impl NewRecord<'_> {
     pub(crate) fn encode(&self, number: u64, buffer: &mut Vec<u8>) {
         buffer.clear();
         buffer.resize(HEADER_BYTES, 0);
+
         match self.metadata {
             None => buffer.push(0),
             Some(metadata) => {
@@ -156,6 +160,7 @@ impl NewRecord<'_> {
             buffer.extend_from_slice(&row.index.to_le_bytes());
             put_bytes(buffer, &row.bytes);
         }
+
         // Fill in the header. The checksum comes last, because it covers the other fields.
         let body_length = stored_length(buffer.len() - HEADER_BYTES);
         buffer[4..8].copy_from_slice(&body_length.to_le_bytes());

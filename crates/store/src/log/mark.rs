@@ -71,6 +71,7 @@ pub(crate) fn read(dir: &dyn StoreDir) -> Result<MarkContents, StoreError> {
         let what = format!("{} bytes long instead of {}", slots.len(), 2 * SLOT_BYTES);
         return Err(StoreError::corrupt(&path, "the whole file", what));
     }
+
     // The parsed slots compare by their sequence number first.
     let newest = slots.chunks(SLOT_BYTES).filter_map(parse_slot).max();
     let Some((_, format, body)) = newest else {
@@ -82,6 +83,7 @@ pub(crate) fn read(dir: &dyn StoreDir) -> Result<MarkContents, StoreError> {
     if format > FORMAT {
         return Err(StoreError::UnsupportedFormat { file: path, row: "mark".into(), found: format, supported: FORMAT });
     }
+
     // Skip the format version (1 byte) and the sequence number (8 bytes).
     let next_record = Cursor(&body[9..]).u64();
     let corrupt = || StoreError::corrupt(&path, "mark", "the content cannot be parsed");

@@ -235,7 +235,8 @@ impl Writer {
                 if !rows.is_empty() {
                     self.pending_bytes += rows.iter().map(|row| row.bytes.len()).sum::<usize>();
                     self.pending_rows.append(&mut rows);
-                    (self.pending_last_id, self.committed) = (last_id, committed);
+                    self.pending_last_id = last_id;
+                    self.committed = committed;
                 }
                 if self.pending_bytes >= RECORD_BYTES_MAX {
                     self.write_pending_rows()?;
@@ -294,6 +295,7 @@ impl Writer {
                 }
             }
         }
+
         self.is_metadata_dirty = true;
         Ok(())
     }
@@ -323,6 +325,7 @@ impl Writer {
         if self.pending_rows.is_empty() && !with_metadata {
             return Ok(());
         }
+
         let last = self.pending_rows.last().map(|row| row.index);
         {
             // If no rows are queued after these, the latest committed ID cannot refer to a later row, so it is safe to
@@ -332,11 +335,13 @@ impl Writer {
                 self.committed.clone_from(&view.committed);
             }
         }
+
         let id = last.is_some().then_some(&self.pending_last_id[..]);
         self.log.write(&*self.dir, with_metadata, self.committed.as_deref(), id, &self.pending_rows)?;
         self.pending_rows.clear();
         self.pending_bytes = 0;
         self.is_mark_behind = true;
+
         if with_metadata {
             lock(&self.shared.view).metadata.clone_from(&self.log.metadata);
         }
