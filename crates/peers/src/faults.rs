@@ -159,6 +159,7 @@ impl Faults {
     ) -> Result<u64, InjectFaultError> {
         let NodeFaultRequest { number, fault, for_ms } = request;
         fault.check()?;
+
         let now = Instant::now();
         let mut table = lock(&self.table);
         let highest_number = table.entries.iter().map(|entry| entry.number).max();
@@ -166,6 +167,7 @@ impl Faults {
         if table.entries.iter().any(|entry| entry.number == number) {
             return Err(InjectFaultError::NumberInUse(number));
         }
+
         let id = table.next_id;
         table.next_id += 1;
         let until = for_ms.map(|ms| now + Duration::from_millis(ms));
@@ -186,7 +188,10 @@ impl Faults {
             id,
         });
         drop(table);
+
         self.notify_changed();
+
+        // Clear a timed fault when it expires.
         if let Some(until) = until {
             let faults = Arc::downgrade(self);
             spawn(async move {
@@ -311,6 +316,7 @@ impl Faults {
         if matches!(entry.fault, Fault::Outage { .. }) && self.is_in_scope(&FaultScope::OtherRegions, remote) {
             return condition.cut.push(entry.counts.clone());
         }
+
         let Some((with, direction)) = entry.fault.links() else {
             return;
         };
@@ -318,6 +324,7 @@ impl Faults {
         if !matches_direction || !self.is_in_scope(with, remote) {
             return;
         }
+
         let counts = entry.counts.clone();
         match &entry.fault {
             Fault::Cut { .. } => condition.cut.push(counts),

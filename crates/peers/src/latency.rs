@@ -138,6 +138,7 @@ async fn forward_delayed(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWri
     let mut bytes_in_flight = 0;
     let mut buffer = vec![0; READ_BYTES];
     let mut open = true;
+
     loop {
         let due = in_flight.front().map(|(due, _)| *due);
         tokio::select! {

@@ -187,6 +187,7 @@ impl Links {
                 Box::new(TrackedStream::new(stream, loaded_credentials)) as BoxStream
             }
         };
+
         let sent_at = Instant::now();
         self.send_handshake(&mut stream, purpose).await?;
         let response = receive_handshake(&mut stream).await?;
@@ -212,6 +213,7 @@ impl Links {
                 (stream, Some((faults, gate)))
             }
         };
+
         let exchange = async {
             let (mut stream, peer_certificate) = match &self.credentials {
                 None => (stream, None),
@@ -219,13 +221,15 @@ impl Links {
                     let loaded_credentials = credentials.current();
                     let stream = loaded_credentials.acceptor.accept(stream).await?;
                     let chain = stream.get_ref().1.peer_certificates();
-                    let peer_certificate = chain.and_then(|chain| chain.first()).cloned();
-                    let peer_certificate =
-                        peer_certificate.ok_or_else(|| rejected("the peer presented no certificate".into()))?;
+                    let peer_certificate = chain
+                        .and_then(|chain| chain.first())
+                        .cloned()
+                        .ok_or_else(|| rejected("the peer presented no certificate".into()))?;
                     let stream = TrackedStream::new(stream, loaded_credentials);
                     (Box::new(stream) as BoxStream, Some(peer_certificate))
                 }
             };
+
             let handshake = receive_handshake(&mut stream).await?;
             let peer = self.check_handshake(&handshake)?;
             // TLS has verified only the certificate's issuer. The certificate must also name the node that the peer
@@ -240,12 +244,14 @@ impl Links {
                     return Err(rejected(format!("the peer's certificate is not valid for {name}")));
                 }
             }
+
             if self.credentials.as_ref().is_some_and(|own| own.removed().contains(&peer)) {
                 return Err(rejected(format!("{peer} was removed from the cluster")));
             }
             if let Some((faults, gate)) = &gate {
                 faults.admit(gate, &peer).await?;
             }
+
             self.send_handshake(&mut stream, handshake.purpose).await?;
             // Compare only after responding, so that a peer with the wrong domain key detects the mismatch too.
             self.check_domain_key(&handshake)?;

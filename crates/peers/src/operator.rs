@@ -78,6 +78,7 @@ pub(crate) fn server_config(
     for authority in authorities {
         roots.add(authority.clone()).map_err(io::Error::other)?;
     }
+
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
     let verifier = Arc::new(OperatorVerifier {
@@ -85,6 +86,7 @@ pub(crate) fn server_config(
         name: ServerName::try_from(operator_dns_name.to_owned()).map_err(io::Error::other)?,
         removed,
     });
+
     let config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(io::Error::other)?

@@ -140,11 +140,13 @@ impl TlsCredentials {
             CredentialFiles { cert, key, authority: authority_path(dir), name: server_name(cluster_id, region, node) };
         let stamps = files.stamps();
         let loaded = files.read_with_time(time_provider(&clock))?;
+
         let problem = loaded.check(&files.name, clock.now()).err();
         if let Some(problem) = &problem {
             tracing::warn!(certificate = %files.cert.display(),
                 "peers will reject this node's certificate: {problem}; {ADVICE}");
         }
+
         Ok(Self {
             files,
             operator_name: operator_name(cluster_id),
@@ -197,14 +199,16 @@ impl TlsCredentials {
         if planted::is(Bug::RenewalUnseen) || !self.is_stale() {
             return;
         }
+
         let mut state = lock(&self.reload);
         state.stamps = self.files.stamps();
-        let read = self.files.read_with_time(time_provider(&self.clock));
-        let read = read.map_err(|error| error.to_string());
-        let read = read.and_then(|loaded| {
-            loaded.check(&self.files.name, self.clock.now())?;
-            Ok(loaded)
-        });
+        let read = self.files.read_with_time(time_provider(&self.clock)).map_err(|error| error.to_string()).and_then(
+            |loaded| {
+                loaded.check(&self.files.name, self.clock.now())?;
+                Ok(loaded)
+            },
+        );
+
         match read {
             Ok(loaded) => {
                 state.problem = None;

@@ -72,6 +72,7 @@ fn parse(encoded: &[u8]) -> der::Result<Certificate> {
     let mut certificate = SliceReader::new(certificate.value())?;
     let to_be_signed = AnyRef::decode(&mut certificate)?;
     let mut fields = SliceReader::new(to_be_signed.value())?;
+
     // The fields come in a fixed order. Skip the first one, the version, which is optional.
     let version_tag = Tag::ContextSpecific { constructed: true, number: TagNumber(0) };
     if Tag::peek(&fields)? == version_tag {
@@ -82,9 +83,11 @@ fn parse(encoded: &[u8]) -> der::Result<Certificate> {
     let _issuer = AnyRef::decode(&mut fields)?;
     let validity = AnyRef::decode(&mut fields)?;
     let mut dates = SliceReader::new(validity.value())?;
-    let (not_before, not_after) = (read_date(&mut dates)?, read_date(&mut dates)?);
+    let not_before = read_date(&mut dates)?;
+    let not_after = read_date(&mut dates)?;
     let subject = AnyRef::decode(&mut fields)?;
     let public_key = fields.tlv_bytes()?.to_vec();
+
     let digest = ring::digest::digest(&ring::digest::SHA256, encoded);
     // A leading zero byte only marks the serial number as positive, so it is stripped.
     let digits = hex(serial.value());

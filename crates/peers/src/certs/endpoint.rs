@@ -34,8 +34,10 @@ const RENEW_DAYS: u64 = 30;
 
 /// Returns the paths of the certificate and its key, after creating both unless a usable pair exists.
 pub fn ensure_endpoint(dir: &Path, now: UnixMillis) -> Result<(PathBuf, PathBuf), CertsError> {
-    let (cert_path, key_path) = (dir.join("endpoint.pem"), dir.join("endpoint.key"));
+    let cert_path = dir.join("endpoint.pem");
+    let key_path = dir.join("endpoint.key");
     let now = now.0 / 1000;
+
     // Keep an existing certificate that matches its key and does not expire soon.
     if let (Ok(chain), Ok(key)) = (Certificate::read_all(&cert_path), read_key(&key_path))
         && let Some(cert) = chain.first()
@@ -44,6 +46,7 @@ pub fn ensure_endpoint(dir: &Path, now: UnixMillis) -> Result<(PathBuf, PathBuf)
     {
         return Ok((cert_path, key_path));
     }
+
     let generate_error = |error: rcgen::Error| CertsError::Generate(error.to_string());
     // Backdate by a day, for clients whose clocks are behind.
     let validity = Validity { from: now.saturating_sub(DAY), until: now + VALID_DAYS * DAY };
@@ -52,6 +55,7 @@ pub fn ensure_endpoint(dir: &Path, now: UnixMillis) -> Result<(PathBuf, PathBuf)
     let params_with_names = CertificateParams::new(NAMES.map(str::to_owned)).map_err(generate_error)?;
     params.subject_alt_names = params_with_names.subject_alt_names;
     params.is_ca = rcgen::IsCa::ExplicitNoCa;
+
     let key = KeyPair::generate().map_err(generate_error)?;
     let cert = params.self_signed(&key).map_err(generate_error)?;
     write_file(&key_path, &key.serialize_pem(), 0o600)?;

@@ -131,13 +131,14 @@ pub fn ensure_operator(dir: &Path, cluster_id: &str) -> Result<(), CertsError> {
 /// `cluster_id` may hold letters, digits and hyphens. Private keys get mode 0600.
 pub fn ensure(dir: &Path, cluster_id: &str, nodes: &[(Region, NodeId)]) -> Result<(), CertsError> {
     // The directory is private, because write access would let a user issue any certificate.
-    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    created.map_err(file_error(dir))?;
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(file_error(dir))?;
+
     let has_files = |(region, node): &(Region, NodeId)| has_node(dir, region, *node);
     let has_authority = || authority_path(dir).exists() && authority_key_path(dir).exists();
     if has_authority() && nodes.iter().all(has_files) {
         return Ok(());
     }
+
     let _lock = lock(dir)?;
     if !has_authority() {
         // Remove an unfinished rotation, because the CA that it was replacing is gone.
@@ -149,6 +150,7 @@ pub fn ensure(dir: &Path, cluster_id: &str, nodes: &[(Region, NodeId)]) -> Resul
         previous.filter(|path| path.exists()).try_for_each(|path| remove(&path))?;
         generate_authority(cluster_id, &authority_path(dir), &authority_key_path(dir))?;
     }
+
     let issuer = signer(dir, cluster_id)?;
     for name in nodes.iter().filter(|name| !has_files(name)) {
         generate_node(dir, cluster_id, name, &issuer, None)?;
@@ -263,9 +265,11 @@ pub(super) fn generate_authority(cluster_id: &str, cert_path: &Path, key_path: &
 /// Returns the issuer for new certificates. That is the current CA while it is trusted, and the next CA at the point of
 /// a rotation when only that one is trusted.
 pub(super) fn signer(dir: &Path, cluster_id: &str) -> Result<Issuer<'static, KeyPair>, CertsError> {
-    let (cert_path, key_path) = (authority_path(dir), authority_key_path(dir));
+    let cert_path = authority_path(dir);
+    let key_path = authority_key_path(dir);
     let unusable =
         |path: &Path, reason: String| CertsError::Authority { path: path.to_owned(), dir: dir.to_owned(), reason };
+
     let trusted = Certificate::read_all(&cert_path).map_err(|error| match error {
         CertsError::Corrupt { path, reason } => unusable(&path, reason),
         other => other,
@@ -274,6 +278,7 @@ pub(super) fn signer(dir: &Path, cluster_id: &str) -> Result<Issuer<'static, Key
         let public_key = key.subject_public_key_info();
         trusted.iter().any(|trusted| trusted.public_key == public_key)
     };
+
     let key = read_key(&key_path).map_err(|reason| unusable(&key_path, reason))?;
     if is_trusted(&key) {
         return Ok(Issuer::new(authority_params(cluster_id), key));

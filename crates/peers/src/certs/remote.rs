@@ -104,9 +104,9 @@ impl CertRotation {
             }
             CertOwner::Operators => operator_params(&self.cluster_id, nodes_on_host)?,
         };
+
         let generate_error = |error: rcgen::Error| CertsError::Generate(error.to_string());
-        let cert = params.signed_by(&RemotePublicKey(public_key), &issuer);
-        let cert = cert.map_err(generate_error)?;
+        let cert = params.signed_by(&RemotePublicKey(public_key), &issuer).map_err(generate_error)?;
         let certificate = Certificate::from_der(cert.der()).map_err(CertsError::Generate)?;
         Ok((certificate, cert.pem()))
     }
@@ -180,14 +180,14 @@ impl CertRequestHandler<'_> {
         let (staged_cert, staged_key) = (next_path(&cert), next_path(&key));
         write_file(&staged_cert, certificate, 0o644)?;
         let received = Certificate::read_all(&staged_cert)?.remove(0);
-        let key_matches = |key: &Path| {
-            let key = read_key(key);
-            key.is_ok_and(|key| key.subject_public_key_info() == received.public_key)
-        };
+        let key_matches =
+            |key: &Path| read_key(key).is_ok_and(|key| key.subject_public_key_info() == received.public_key);
+
         // This is a repeated request, and the key is already in place.
         if !staged_key.exists() && key_matches(&key) {
             return rename(&staged_cert, &cert);
         }
+
         let authority = authority_path(self.dir);
         let is_valid = key_matches(&staged_key)
             && match whose {
@@ -203,6 +203,7 @@ impl CertRequestHandler<'_> {
             remove(&staged_cert)?;
             return Err(CertsError::Untrusted { what: "a certificate", dir: self.dir.to_owned() });
         }
+
         rename(&staged_cert, &cert)?;
         rename(&staged_key, &key)
     }

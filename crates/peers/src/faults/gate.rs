@@ -190,6 +190,7 @@ impl Gate {
             return Pin::new(&mut state.stream).poll_read(cx, buf);
         }
         lane.consumer = Some(cx.waker().clone());
+
         // Queue everything that has arrived, so that its delay counts from now.
         while !lane.ended && lane.queued_bytes < WINDOW_BYTES {
             let mut bytes = vec![0; READ_BYTES];
@@ -216,6 +217,7 @@ impl Gate {
             };
             lane.push(delay, item);
         }
+
         // Deliver the first item once it is due.
         if !lane.is_front_due(cx) {
             return Poll::Pending;
@@ -225,7 +227,8 @@ impl Gate {
         };
         match item {
             QueueItem::Bytes(bytes, offset) => {
-                let (limits, now) = (&lane.condition.limits, self.faults.started.elapsed());
+                let limits = &lane.condition.limits;
+                let now = self.faults.started.elapsed();
                 let allowed = ready!(lane.throttle.poll_allowance(cx, limits, bytes.len() - *offset, now));
                 let count = buf.remaining().min(allowed);
                 buf.put_slice(&bytes[*offset..*offset + count]);
@@ -258,10 +261,12 @@ impl Gate {
                 bytes => Pin::new(&mut state.stream).poll_write_vectored(cx, bytes),
             };
         }
+
         if lane.queued_bytes >= WINDOW_BYTES {
             lane.producer = Some(cx.waker().clone());
             return Poll::Pending;
         }
+
         let data: Vec<u8> = bytes.iter().flat_map(|part| part.iter().copied()).collect();
         let count = data.len();
         let delay = lane.condition.count_and_draw_delay(count, &*self.faults.entropy);
@@ -319,13 +324,15 @@ impl Gate {
         self.refresh_conditions(state);
         let lane = &mut state.outbound;
         lane.consumer = Some(cx.waker().clone());
+
         while lane.is_front_due(cx) {
             let Some((_, item)) = lane.queue.front_mut() else {
                 break;
             };
             let written = match item {
                 QueueItem::Bytes(bytes, offset) => {
-                    let (limits, now) = (&lane.condition.limits, self.faults.started.elapsed());
+                    let limits = &lane.condition.limits;
+                    let now = self.faults.started.elapsed();
                     let allowed = ready!(lane.throttle.poll_allowance(cx, limits, bytes.len() - *offset, now));
                     match Pin::new(&mut state.stream).poll_write(cx, &bytes[*offset..*offset + allowed]) {
                         Poll::Pending => return Poll::Pending,
@@ -348,6 +355,7 @@ impl Gate {
                 QueueItem::Broken(kind) => Err(*kind),
             };
             lane.queue.pop_front();
+
             // After a socket error, discard the queue and fail all further writes.
             if let Err(kind) = written {
                 lane.broken = Some(kind);
@@ -358,6 +366,7 @@ impl Gate {
                 waker.wake();
             }
         }
+
         if lane.queue.is_empty() {
             state.is_pump_running = false;
             lane.consumer = None;

@@ -367,7 +367,8 @@ impl Fault {
                     0 => String::new(),
                     jitter => format!(" plus up to {} of jitter", format_millis(*jitter)),
                 };
-                let (by, suffix) = (format_millis(*by_ms), direction_suffix(*direction));
+                let by = format_millis(*by_ms);
+                let suffix = direction_suffix(*direction);
                 format!("delay of {by}{jitter} on connections with {}{suffix}", describe_scope(scope))
             }
             Fault::Lose { with: scope, direction, share } => format!(

@@ -40,6 +40,7 @@ where
         let started = Instant::now();
         connect().await.map(|stream| (stream, started.elapsed()))
     };
+
     let mut limit = HANDSHAKE_TIMEOUT;
     loop {
         let repeated = async {
@@ -56,6 +57,7 @@ where
             connected = repeated => connected?,
             connected = timed_connect() => connected?,
         };
+
         limit = limit.max(round_trip * HANDSHAKE_ROUND_TRIPS);
         match timeout(limit, handshake(stream)).await {
             Ok(result) => return result,
@@ -81,6 +83,8 @@ impl SlowHandshakes {
         if let Ok(result) = timeout(HANDSHAKE_TIMEOUT, &mut handshake).await {
             return result;
         }
+
+        // The handshake is slow. Give it a place, and evict the oldest one if all places are in use.
         let (place, evicted) = oneshot::channel();
         {
             let mut places = lock(&self.places);
@@ -90,6 +94,7 @@ impl SlowHandshakes {
             }
             places.push_back(place);
         }
+
         let allowed = HANDSHAKE_TIMEOUT.max(*lock(&self.extra_time));
         tokio::select! {
             biased;

@@ -245,8 +245,10 @@ impl PeerClient {
         request: &Q,
         deadline: Instant,
     ) -> Result<A, CallError> {
-        let (node, sent_at) = (self.inner.target.id, Instant::now());
+        let node = self.inner.target.id;
+        let sent_at = Instant::now();
         let no_response = |reason: &str, waited| CallError::NoResponse { node, reason: reason.to_owned(), waited };
+
         let number = connection.next_number.fetch_add(1, Ordering::Relaxed);
         let frame = frame(number, kind as u8, request);
         let (response, response_receiver) = oneshot::channel();
@@ -256,6 +258,7 @@ impl PeerClient {
             pending.silent_since.get_or_insert_with(Instant::now);
         }
         let _guard = CallGuard(connection, number);
+
         let sending = tokio::time::timeout_at(deadline, connection.frames.send(frame));
         if connection.dead.load(Ordering::Acquire) || !matches!(sending.await, Ok(Ok(()))) {
             // A queue that stays full is treated like a closed connection, so the next RPC reconnects.
@@ -263,6 +266,7 @@ impl PeerClient {
             let reason = "the connection is closed or its send queue is full".to_owned();
             return Err(CallError::Unreachable { node, reason });
         }
+
         // From the outside in, the results are: the timeout, the channel from the reader task, and the peer's response.
         let response = match tokio::time::timeout_at(deadline, response_receiver).await {
             Ok(Ok(Ok(bytes))) => bytes,
@@ -272,6 +276,7 @@ impl PeerClient {
                 return Err(no_response("the request timed out", Some(sent_at.elapsed())));
             }
         };
+
         {
             let mut pending = lock(&connection.pending);
             pending.round_trip = pending.round_trip.min(sent_at.elapsed() * 2);
@@ -354,6 +359,7 @@ async fn renew_connection(
         _ = reconnect_requested => {}
         changed = changes.changed() => if changed.is_err() { return },
     }
+
     let deadline = Instant::now() + RENEW_TIMEOUT;
     let mut has_warned = false;
     while let Some(inner) = client.upgrade() {
@@ -363,6 +369,7 @@ async fn renew_connection(
             inner.replace(&old_connection, None).await;
             return;
         }
+
         match tokio::time::timeout_at(deadline, inner.connect()).await {
             Ok(Ok(new_connection)) => {
                 inner.replace(&old_connection, Some(new_connection)).await;
@@ -380,6 +387,7 @@ async fn renew_connection(
             }
             _ => {}
         }
+
         drop(inner);
         tokio::time::sleep(RENEW_RETRY_INTERVAL).await;
     }
@@ -404,6 +412,7 @@ impl ClientInner {
     async fn open_connection(self: &Arc<Self>) -> Result<Arc<Connection>, CallError> {
         let unreachable = |reason: String| CallError::Unreachable { node: self.target.id, reason };
         let addr = (self.addr)().ok_or_else(|| unreachable("the node's address is unknown".into()))?;
+
         // Subscribe before the handshake, so that a certificate change during the handshake is not missed.
         let changes = self.links.credentials().map(|credentials| credentials.changes());
         let network = &*self.world.network;
@@ -414,6 +423,7 @@ impl ClientInner {
             () = self.wait_until_obsolete(&addr) => Err("the address is no longer in use".to_owned()),
         };
         let Dialed { stream, round_trip } = dialed.map_err(|error| unreachable(format!("{addr}: {error}")))?;
+
         let (frames, outgoing) = mpsc::channel(QUEUE_FRAMES);
         let (drop_signal, dropped) = oneshot::channel();
         let connection = Arc::new(Connection {
@@ -424,6 +434,7 @@ impl ClientInner {
             next_number: AtomicU64::new(0),
             dead: AtomicBool::new(false),
         });
+
         let (reader, writer) = tokio::io::split(stream);
         spawn(write_frames(writer, outgoing));
         let (reconnect_signal, reconnect_requested) = oneshot::channel();
@@ -432,7 +443,8 @@ impl ClientInner {
             spawn(slow_link::replace_once_fast(Arc::downgrade(self), Arc::downgrade(&connection)));
         }
         if let Some(changes) = changes {
-            let (client, old_connection) = (Arc::downgrade(self), Arc::downgrade(&connection));
+            let client = Arc::downgrade(self);
+            let old_connection = Arc::downgrade(&connection);
             spawn(renew_connection(client, old_connection, changes, reconnect_requested));
         }
         Ok(connection)
@@ -475,11 +487,13 @@ async fn read_responses(
         let Ok((number, kind, body)) = frame else {
             return connection.fail();
         };
+
         let caller = {
             let mut pending = lock(&connection.pending);
             pending.silent_since = None;
             pending.callers.remove(&number)
         };
+
         if (number, kind) == (NO_CALL, RECONNECT) {
             if let Some(reconnect_signal) = reconnect_signal.take() {
                 let _ = reconnect_signal.send(());

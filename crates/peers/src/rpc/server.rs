@@ -48,6 +48,7 @@ pub async fn serve<H: RpcHandler>(
     let (reader, writer) = tokio::io::split(stream);
     let (frames, outgoing) = mpsc::channel::<Vec<u8>>(QUEUE_FRAMES);
     let writing = spawn(write_frames(writer, outgoing));
+
     let request_reconnect = async {
         credentials_changed.await;
         let reconnect_frame = finish_frame(frame_header(NO_CALL, RECONNECT));
@@ -57,6 +58,7 @@ pub async fn serve<H: RpcHandler>(
             "closing a connection that uses the old certificates, because the peer did not close it in time"
         );
     };
+
     tokio::select! {
         biased;
         () = serve_calls(reader, &frames, in_order, handler) => {}
@@ -77,6 +79,7 @@ async fn serve_calls<H: RpcHandler>(
         let Some(kind) = RpcKind::from_byte(kind) else {
             break;
         };
+
         let response = handler.clone().handle(session.clone(), kind, body);
         let frames = frames.clone();
         let respond = async move {
@@ -94,6 +97,7 @@ async fn serve_calls<H: RpcHandler>(
             };
             let _ = frames.send(frame).await;
         };
+
         if in_order {
             respond.await;
         } else if kind == RpcKind::ReadIndex {
