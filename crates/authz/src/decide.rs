@@ -245,6 +245,7 @@ fn evaluate(
     let owner = resource.owner().unwrap_or(request.requester.account);
     let view = RequestView::new(request, owner);
     let identity_verdict = IdentityVerdict::evaluate(identity, &request.requester, &view)?;
+
     // Each alternative is one way in which the resource side permits the request. The request is allowed if the
     // identity side meets the requirements of any alternative.
     let alternatives = match *resource {
@@ -265,6 +266,7 @@ fn evaluate(
             [requirements_for(&request.requester, is_issuer, principal_match), as_issuer]
         }
     };
+
     let mut denied = None;
     for requirements in alternatives.into_iter().flatten() {
         match (identity_verdict.check(requirements), denied) {
@@ -318,12 +320,14 @@ impl IdentityVerdict {
             }
             Ok(allowed)
         };
+
         let identity = any_allows(&side.policies, DeniedReason::DeniedByIdentityPolicy)?;
         let boundary = match side.boundary {
             None => true,
             Some(boundary) => any_allows(&[boundary], DeniedReason::DeniedByPermissionsBoundary)?,
         };
         let session = any_allows(&side.session_policies, DeniedReason::DeniedBySessionPolicy)?;
+
         // A federated user has only the permissions that its session policies allow.
         let is_unrestricted = side.session_policies.is_empty() && requester.kind != PrincipalKind::FederatedUser;
         Ok(Self {

@@ -125,6 +125,7 @@ pub fn gather_evidence(
 ) -> Evidence {
     let owner = resource.owner().unwrap_or(request.requester.account);
     let view = RequestView::new(request, owner);
+
     let mut statements: Vec<EvaluatedStatement> = Vec::new();
     let mut add_statements = |policy: &Policy, source: PolicySource, view: &RequestView<'_>| {
         let numbered = policy.statements().iter().enumerate();
@@ -137,6 +138,7 @@ pub fn gather_evidence(
             }
         }
     };
+
     for (index, policy) in identity.policies.iter().enumerate() {
         add_statements(policy, PolicySource::Identity(index), &view);
     }
@@ -146,6 +148,7 @@ pub fn gather_evidence(
     for (index, policy) in identity.session_policies.iter().enumerate() {
         add_statements(policy, PolicySource::Session(index), &view);
     }
+
     let mut grant = None;
     if let ResourceSide::Key { policy, grant: grant_match, .. } = resource {
         grant = grant_match.map(|grant_match| grant_match.id);
@@ -162,6 +165,7 @@ pub fn gather_evidence(
             KeyPolicy::Default | KeyPolicy::Unparsable => {}
         }
     }
+
     Evidence { action: request.action, resource: request.resource.to_owned(), denied: result.err(), statements, grant }
 }
 

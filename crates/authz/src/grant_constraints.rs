@@ -46,6 +46,7 @@ pub fn match_grant_principal(principal: &str, requester: &Requester<'_>, revised
     if principal == requester.arn {
         return PrincipalMatch::Direct;
     }
+
     // The unique ID of a role session is `<role ID>:<session name>`, so a role's ID is a prefix of it.
     match requester.unique_id.strip_prefix(principal) {
         _ if principal.is_empty() => PrincipalMatch::NoMatch,

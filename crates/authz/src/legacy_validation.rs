@@ -182,6 +182,7 @@ fn parse_principals(members: &Map<String, Value>) -> Result<Principals, Malforme
         (None, Some(value)) => (true, value),
         (Some(_), Some(_)) => return Err(syntax("both Principal and NotPrincipal")),
     };
+
     let named = match value {
         Value::String(text) if text == "*" => vec![NamedPrincipal::Anyone],
         Value::Object(kinds) if kinds.is_empty() => return Err(MalformedPolicy::NoPrincipal),

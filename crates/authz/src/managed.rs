@@ -34,8 +34,11 @@ pub fn managed_key_policy(region: &Region, account: AccountId, alias: &AliasName
             .replace("us-east-1", region.as_str())
             .replace("arn:aws:", &format!("arn:{}:", region.partition()));
     }
-    let (name, title) = (service.name, service.title);
-    let (partition, via) = (region.partition(), via_service(alias, region));
+
+    let name = service.name;
+    let title = service.title;
+    let partition = region.partition();
+    let via = via_service(alias, region);
     format!(
         r#"{{
   "Version" : "2012-10-17",

@@ -79,10 +79,8 @@ impl Policy {
         let Json::Object(members) = document else {
             return Err(syntax(NO_OBJECT));
         };
-        let member = |name: &str| {
-            let found = members.iter().find(|(member_name, _)| member_name == name);
-            found.map(|(_, value)| value)
-        };
+        let member = |name: &str| members.iter().find(|(member_name, _)| member_name == name).map(|(_, value)| value);
+
         let supports_variables = match member("Version") {
             None => false,
             Some(Json::Text(version)) if version == "2012-10-17" => true,
@@ -98,6 +96,7 @@ impl Policy {
                 return Err(syntax("Id is not a text"));
             }
         }
+
         let statements = match member("Statement") {
             None => return Err(MalformedPolicy::NoStatement),
             Some(Json::List(items)) if items.is_empty() => {
@@ -109,6 +108,7 @@ impl Policy {
         let options = ParseOptions { kind, supports_variables, is_stored };
         let statements: Box<[Statement]> =
             statements.iter().map(|value| statement::parse(value, options)).collect::<Result<_, _>>()?;
+
         // Only a key policy may repeat a `Sid`.
         if kind != PolicyKind::Key {
             let mut seen_sids = BTreeSet::new();

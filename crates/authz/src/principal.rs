@@ -80,6 +80,7 @@ impl NamedPrincipal {
         if let Ok(account) = text.parse() {
             return Ok(Self::Account(account));
         }
+
         if !text.starts_with("arn:") {
             return Err(InvalidPrincipal::Invalid);
         }
@@ -94,6 +95,7 @@ impl NamedPrincipal {
         if !region.is_empty() || text.contains(['*', '?']) {
             return Err(InvalidPrincipal::Invalid);
         }
+
         let has_name = |rest: &str| !rest.is_empty() && !rest.ends_with('/');
         match (service, resource.split_once('/')) {
             ("iam", None) if resource == "root" => Ok(Self::Root { partition: partition.to_owned(), account }),

@@ -76,6 +76,7 @@ impl<'q> RequestView<'q> {
         let is_service = requester.kind == PrincipalKind::Service;
         let is_outside_iam = is_service || requester.kind == PrincipalKind::WebIdentity;
         let one = |value| Some(ConditionValues::One(value));
+
         match key {
             "aws:principalarn" if is_outside_iam => None,
             "aws:principalarn" => one(Cow::Borrowed(requester.role_arn.unwrap_or(requester.arn))),

@@ -121,6 +121,7 @@ impl Condition {
         if name == "null" && (if_exists || set_operator != SetOperator::Single) {
             return Err(unknown());
         }
+
         let lower_key = key.to_ascii_lowercase();
         let is_overly_permissive = match set_operator {
             SetOperator::Single => false,
@@ -135,6 +136,7 @@ impl Condition {
                 key: key.to_owned(),
             });
         }
+
         let texts = scalar_values(values).ok_or_else(|| syntax(format!("the values of {key} are not texts")))?;
         let invalid_value = |text: &str| syntax(format!("{operator} cannot be compared with {text:?}"));
         let (negated, test) = parse_test(name, &texts, options.supports_variables)
@@ -152,6 +154,7 @@ impl Condition {
             Some(ConditionValues::One(value)) => std::slice::from_ref(value),
             Some(ConditionValues::Many(values)) => &values[..],
         };
+
         if let Test::Null(absent) = &self.test {
             return absent.contains(&values.is_empty());
         }
@@ -164,6 +167,7 @@ impl Condition {
                     SetOperator::ForAnyValue => false,
                 };
         }
+
         let passes = |value: &str| match self.test.matches(value, view) {
             Some(matches) => matches != self.negated,
             // A variable has no value, so the policy's value matches nothing. A negated condition is then true in a
@@ -210,6 +214,7 @@ fn parse_test(name: &str, texts: &[&str], supports_variables: bool) -> Option<Re
         "arnnotequals" | "arnnotlike" => (true, "arnequals"),
         name => (false, name),
     };
+
     // Parses the rest of an operator's name after the prefix `kind`, which is `numeric` or `date`.
     let comparison_after = |kind: &str| {
         Some(match name.strip_prefix(kind)? {
@@ -221,6 +226,7 @@ fn parse_test(name: &str, texts: &[&str], supports_variables: bool) -> Option<Re
             _ => return None,
         })
     };
+
     let literal = |text: &str| Literal::parse(text, supports_variables);
     let test = match name {
         "stringequals" => parse_all(texts, literal).map(|values| Test::Equals(Case::Sensitive, values)),

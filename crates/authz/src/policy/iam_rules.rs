@@ -79,6 +79,7 @@ fn check_resource(resource: &str) -> Result<(), String> {
     if resource == "*" {
         return Ok(());
     }
+
     let masked = mask_variables(resource);
     let parts: Vec<&str> = masked.splitn(6, ':').collect();
     // IAM completes a partial ARN with wildcards.
@@ -92,10 +93,13 @@ fn check_resource(resource: &str) -> Result<(), String> {
     if service.is_empty() || parts.len() < 6 && masked.contains("::") {
         return Err("The policy failed legacy parsing".to_owned());
     }
+
     // Some S3 resources, such as access points, have a Region and an account. Buckets have neither.
     if service == "s3" && !region.is_empty() && account.is_empty() {
         return Err(format!("Resource {resource} can not contain region information."));
     }
+
+    // The remaining rules apply only to complete IAM ARNs.
     if service != "iam" || parts.len() < 6 {
         return Ok(());
     }

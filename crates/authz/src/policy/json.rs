@@ -153,6 +153,7 @@ impl Parser<'_> {
         if self.consume(b'}') {
             return Some(Json::Object(members));
         }
+
         loop {
             self.skip_whitespace();
             if self.peek() != Some(b'"') {
@@ -164,6 +165,7 @@ impl Parser<'_> {
             if !self.consume(b':') {
                 return self.fail(end, format!("a colon is missing behind {name:?}"));
             }
+
             let value = self.value(depth)?;
             members.push((name, value));
             if self.consume_end_or_comma(b'}')? {
@@ -252,6 +254,7 @@ impl Parser<'_> {
         let opened = self.at;
         self.at += 1;
         let mut text = String::new();
+
         loop {
             let start = self.at;
             while !matches!(self.peek(), None | Some(b'"' | b'\\' | 0..0x20)) {
@@ -259,6 +262,7 @@ impl Parser<'_> {
             }
             // Both ends are next to ASCII bytes, so they are character boundaries.
             text.push_str(&self.text[start..self.at]);
+
             match self.peek() {
                 Some(b'"') => {
                     self.at += 1;

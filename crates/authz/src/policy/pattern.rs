@@ -39,6 +39,7 @@ fn tokenize(text: &str, supports_variables: bool) -> Result<Vec<Token>, InvalidV
     let mut tokens = Vec::new();
     let mut plain = String::new();
     let mut rest = text;
+
     while let Some(next) = rest.chars().next() {
         let mut consumed = next.len_utf8();
         let special = match next {
@@ -60,6 +61,7 @@ fn tokenize(text: &str, supports_variables: bool) -> Result<Vec<Token>, InvalidV
                 None
             }
         };
+
         if let Some(token) = special {
             if !plain.is_empty() {
                 tokens.push(Token::Text(std::mem::take(&mut plain)));
@@ -68,6 +70,7 @@ fn tokenize(text: &str, supports_variables: bool) -> Result<Vec<Token>, InvalidV
         }
         rest = &rest[consumed..];
     }
+
     if !plain.is_empty() {
         tokens.push(Token::Text(plain));
     }
@@ -162,6 +165,7 @@ impl Literal {
             Self::Fixed(expected) => return Some(case.equals(expected, text)),
             Self::WithVariables(LiteralTokens(tokens)) => tokens,
         };
+
         // `rest` becomes `None` at the first mismatch. The loop continues, because a later variable may have no value.
         let mut rest = Some(text);
         for token in tokens {
@@ -403,6 +407,7 @@ impl ArnPattern {
         if tokens == [Token::AnySequence] {
             return Ok(Self::Any);
         }
+
         // Split only at literal colons, and not at those in a variable's name or value.
         let mut fields = vec![Vec::new()];
         for token in tokens {
@@ -421,6 +426,7 @@ impl ArnPattern {
                 }
             }
         }
+
         let patterns: Vec<Pattern> = fields.into_iter().map(Pattern::from_tokens).collect();
         Ok(match patterns.try_into() {
             Ok(parts) => Self::Parts(Box::new(parts)),

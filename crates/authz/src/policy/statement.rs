@@ -138,6 +138,7 @@ impl Statement {
         if !self.actions.matches(&[], view.action(), view, self.deny) {
             return Err(Mismatch::ActionOrPrincipal);
         }
+
         let principal_match = match &self.principals {
             None => PrincipalMatch::Direct,
             Some(principals) => principals.match_requester(view, self.deny),
@@ -147,15 +148,15 @@ impl Statement {
         if principal_match == PrincipalMatch::NoMatch {
             return Err(Mismatch::ActionOrPrincipal);
         }
-        if !(self.resources).matches(completed, resource, view, self.deny) {
+        if !self.resources.matches(completed, resource, view, self.deny) {
             return Err(Mismatch::Resource);
         }
+
         // Fail closed: with unparsable conditions, a Deny applies and an Allow does not.
         if self.has_unparsable_conditions {
             return if self.deny { Ok(principal_match) } else { Err(Mismatch::UnparsableConditions) };
         }
-        let mut conditions = self.conditions.iter();
-        match conditions.find(|condition| !condition.holds(view, self.deny)) {
+        match self.conditions.iter().find(|condition| !condition.holds(view, self.deny)) {
             Some(unmet) => Err(Mismatch::Condition(unmet)),
             None => Ok(principal_match),
         }
@@ -229,12 +230,14 @@ pub(crate) fn parse(value: &Json, options: ParseOptions) -> Result<Statement, Ma
     {
         return Err(syntax(format!("a statement has no element {name}")));
     }
+
     let members = Members(members);
     let deny = match members.get("Effect").and_then(Json::text) {
         Some("Allow") => false,
         Some("Deny") => true,
         _ => return Err(MalformedPolicy::InvalidEffect),
     };
+
     let sid = match members.get("Sid") {
         Some(Json::Text(sid)) => Some(sid.as_str()),
         Some(_) if !options.is_stored => return Err(syntax("Sid is not a text")),
@@ -245,6 +248,7 @@ pub(crate) fn parse(value: &Json, options: ParseOptions) -> Result<Statement, Ma
     if has_strict_sids && !sid.is_none_or(alphanumeric) {
         return Err(MalformedPolicy::InvalidSid);
     }
+
     let mut has_unparsable_conditions = false;
     let condition_options = ConditionOptions {
         supports_variables: options.supports_variables,
@@ -260,6 +264,7 @@ pub(crate) fn parse(value: &Json, options: ParseOptions) -> Result<Statement, Ma
             conditions => conditions?,
         },
     };
+
     let (resources, completed) = parse_resources(&members, options)?;
     Ok(Statement {
         deny,
@@ -292,6 +297,7 @@ fn parse_principals(
         }
         PolicyKind::Key | PolicyKind::Trust => {}
     }
+
     let (negated, value) = element.ok_or(MalformedPolicy::NoPrincipal)?;
     let named: Box<[NamedPrincipal]> = match value {
         Json::Text(text) if text == "*" => [NamedPrincipal::Anyone].into(),
@@ -351,12 +357,12 @@ fn parse_actions(members: &Members<'_>, options: ParseOptions) -> Result<Pattern
             }
         };
     };
+
     let texts = string_values(value).ok_or_else(|| syntax("Action is not a list of texts"))?;
     for text in &texts {
         let vendor = text.split_once(':').map(|(vendor, _)| vendor);
-        let has_valid_vendor = vendor.is_some_and(|vendor| {
-            !vendor.is_empty() && (vendor.bytes()).all(|b| b.is_ascii_alphanumeric() || b == b'-')
-        });
+        let has_valid_vendor = vendor
+            .is_some_and(|vendor| !vendor.is_empty() && vendor.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-'));
         match options.kind {
             PolicyKind::Key => {}
             PolicyKind::Trust => {
@@ -371,8 +377,10 @@ fn parse_actions(members: &Members<'_>, options: ParseOptions) -> Result<Pattern
             }
         }
     }
+
     let supports_variables = false;
-    let patterns = (texts.iter())
+    let patterns = texts
+        .iter()
         .map(|text| Pattern::parse(&text.to_ascii_lowercase(), supports_variables))
         .collect::<Result<_, _>>()
         .expect("parsing cannot fail when variables are disabled");
@@ -399,8 +407,10 @@ fn parse_resources(
     if options.kind == PolicyKind::Trust {
         return Err(MalformedPolicy::ResourceProhibited);
     }
+
     let texts = string_values(value).ok_or_else(|| syntax("Resource is not a list of texts"))?;
-    let (mut patterns, mut completed) = (Vec::new(), Vec::new());
+    let mut patterns = Vec::new();
+    let mut completed = Vec::new();
     for text in texts {
         if options.kind != PolicyKind::Key && text != "*" && !text.starts_with("arn:") {
             return Err(MalformedPolicy::ResourceNotArn { resource: text.to_owned() });
@@ -413,6 +423,7 @@ fn parse_resources(
             completed.extend(Pattern::complete_arn(text, options.supports_variables));
         }
     }
+
     let resources = if negated { PatternSet::NoneOf(patterns.into()) } else { PatternSet::AnyOf(patterns.into()) };
     Ok((resources, completed.into()))
 }

@@ -83,6 +83,7 @@ impl Timestamp {
             let seconds = text.parse().ok()?;
             return Some(Self { seconds, nanos: 0 });
         }
+
         let (date, time) = match text.split_once('T') {
             Some((date, time)) => (date, Some(time)),
             None => (text, None),
@@ -95,6 +96,7 @@ impl Timestamp {
         if fields.next().is_some() || day < 1 || day > last_day {
             return None;
         }
+
         let midnight = days_from_civil(year, month, day) * 86_400;
         let (seconds_of_day, nanos) = time.map_or(Some((0, 0)), time_of_day)?;
         Some(Self { seconds: midnight + seconds_of_day, nanos })
@@ -114,6 +116,7 @@ fn time_of_day(time: &str) -> Option<(i64, u32)> {
             is_valid.then_some((&time[..at], sign * (hours * 3600 + minutes * 60)))?
         }
     };
+
     let mut fields = clock.split(':');
     let hours = fixed_width_number(fields.next()?, 2)?;
     let minutes = fixed_width_number(fields.next()?, 2)?;
@@ -125,11 +128,13 @@ fn time_of_day(time: &str) -> Option<(i64, u32)> {
             Some(_) => return None,
         },
     };
+
     // Second 60 is a leap second.
     let is_valid = hours <= 23 && minutes <= 59 && seconds <= 60 && fields.next().is_none();
     if !is_valid || !fraction.bytes().all(|b| b.is_ascii_digit()) {
         return None;
     }
+
     // Pad or truncate the fraction to nine digits.
     let nanos: u32 = format!("{:0<9.9}", fraction).parse().ok()?;
     Some((hours * 3600 + minutes * 60 + seconds - offset, nanos))
