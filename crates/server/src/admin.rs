@@ -195,7 +195,9 @@ impl Admin {
     /// Executes an authenticated request, and returns the response's JSON.
     async fn dispatch(&self, request: &IncomingRequest) -> Result<Value, AdminError> {
         let group = self.service.group();
-        let (body, query) = (&request.body, request.parts.uri.query());
+        let body = &request.body;
+        let query = request.parts.uri.query();
+
         match (&request.parts.method, request.parts.uri.path()) {
             (&Method::GET, "/status") => Ok(self.status(request)),
             (&Method::GET, "/log") => history::page(group, query.unwrap_or_default()).await,

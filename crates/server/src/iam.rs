@@ -162,6 +162,7 @@ pub(crate) async fn execute(
     other: impl FnOnce(ServiceError) -> ApiError,
 ) -> Result<Output, ApiError> {
     parameters::validate(request)?;
+
     let result = service.identities().run_iam_request(context, request.region.as_ref(), |transaction| {
         (request.operation.run)(&mut Call::authorize(transaction, request)?)
     });

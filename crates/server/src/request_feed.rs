@@ -217,14 +217,17 @@ impl RequestFeed {
         let mut filter = Filter::parse(query)?;
         // `fetch_max` leaves a feed that always records unchanged.
         self.0.record_until_ms.fetch_max(now.0 + RECORDING_MS, Ordering::Relaxed);
+
         let entries = lock(&self.0.entries);
         let count = entries.count;
         // The client's `after` is from before a restart, which resets the sequence numbers.
         if filter.after > count {
             filter.after = 0;
         }
+
         // Take up to a page of the newest matches from each list. After merging, only the newest page is kept.
-        let (mut retained, mut matching) = (0, 0);
+        let mut retained = 0;
+        let mut matching = 0;
         let mut shown = Vec::new();
         for list in [&entries.succeeded, &entries.failed] {
             let mut slots_left = PAGE_SIZE;
@@ -242,6 +245,7 @@ impl RequestFeed {
             }
         }
         drop(entries);
+
         shown.sort_unstable_by_key(|entry| entry.number);
         let skipped = shown.len().saturating_sub(PAGE_SIZE);
         Ok(FeedPage {

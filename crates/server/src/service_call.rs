@@ -69,6 +69,7 @@ impl<'a> ServiceCall<'a> {
             };
             caller = Caller { arn: name.to_owned(), conditions: BTreeMap::new(), details, ..caller };
         }
+
         let account = caller.account;
         let mut set = |key: &str, value: String| caller.conditions.insert(key.to_owned(), vec![value]);
         if let Some(name) = self.via {
@@ -78,10 +79,13 @@ impl<'a> ServiceCall<'a> {
             }
             set(VIA_SERVICE, format!("{name}.{region}.amazonaws.com"));
         }
+
         let has_service = self.via.or(self.principal).is_some();
         if has_service {
-            (caller.details.source_ip, caller.details.secure) = (Some(AWS_ADDRESS.into()), true);
+            caller.details.source_ip = Some(AWS_ADDRESS.into());
+            caller.details.secure = true;
         }
+
         if let Some(arn) = self.source_arn {
             if !has_service {
                 return Err("A source ARN (x-keyrum-source-arn) needs a service that makes the call. Name one as the \

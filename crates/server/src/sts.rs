@@ -106,6 +106,7 @@ impl Request {
                 object.number("durationSeconds", seconds);
             }
         };
+
         let parameters = match self {
             Self::GetCallerIdentity => Vec::new(),
             Self::AssumeRole(input) | Self::AssumeRoleWithWebIdentity(input, _) => {
@@ -193,7 +194,9 @@ pub fn parameter(parts: &Parts, body: &[u8], name: &str) -> Option<String> {
 pub fn parse(parts: &Parts, body: &[u8]) -> Result<Request, ApiError> {
     let form = form(parts, body);
     let member = |name: &str| form.get(name).map_or("", String::as_str);
-    let (action, version) = (member("Action"), member("Version"));
+    let action = member("Action");
+    let version = member("Version");
+
     match StsAction::of_form(&form) {
         Some(StsAction::GetCallerIdentity) => Ok(Request::GetCallerIdentity),
         Some(StsAction::AssumeRole) => parse_assume_role(&form).map(Request::AssumeRole),
@@ -302,6 +305,7 @@ pub fn http_response(output: &StsResponse, id: RequestUid, format: Format) -> Re
             (["GetSessionTokenResponse", "GetSessionTokenResult"], credentials_members(session).into())
         }
     };
+
     let [response, result] = names;
     let members = vec![(result, Member::Group(members)), ("ResponseMetadata", request_id(id))];
     formatted_response(200, format, NAMESPACE, response, &members)

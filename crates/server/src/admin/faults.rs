@@ -75,11 +75,13 @@ pub(super) async fn clear(
             })?)
         }
     };
+
     let cleared = faults.clear(number);
     // A test may take the home Region down next, after which this node could not learn that it has missed nothing.
     if cleared.iter().any(|active| matches!(active.fault, Fault::Outage { .. })) {
         let _ = timeout(CATCH_UP_TIMEOUT, service.identities().wait_for_missed_identities()).await;
     }
+
     let held_rotations = |active: &ActiveNodeFault| matches!(active.fault, Fault::Hold { pending_rotations: true, .. });
     if cleared.iter().any(held_rotations) {
         // After a failure, the leader completes them as soon as it can.

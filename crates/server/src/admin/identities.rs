@@ -184,7 +184,8 @@ impl IdentitiesForm {
 }
 
 fn check_unique(plan: &[AccountPlan]) -> Result<(), IdentityFileError> {
-    let (mut names, mut access_key_ids) = (Vec::new(), Vec::new());
+    let mut names = Vec::new();
+    let mut access_key_ids = Vec::new();
     for account in plan {
         names.push(IdentityName::Account(account.account));
         for user in &account.users {
@@ -196,6 +197,7 @@ fn check_unique(plan: &[AccountPlan]) -> Result<(), IdentityFileError> {
         let keys = account.users.iter().flat_map(|user| &user.access_keys);
         access_key_ids.extend(keys.chain(&account.access_keys).map(|key| key.id.clone()));
     }
+
     names.sort_unstable();
     access_key_ids.sort_unstable();
     if let Some(pair) = names.windows(2).find(|pair| pair[0] == pair[1]) {
@@ -345,8 +347,7 @@ pub(super) async fn change(service: &Service, action: IdentityAction) -> Result<
     let mut response = IdentityChange::default();
     let changed_identities = match action {
         IdentityAction::Apply { identities, replace } => {
-            let plan = identities.plan();
-            let plan = plan.map_err(|error| AdminError(400, error.to_string()))?;
+            let plan = identities.plan().map_err(|error| AdminError(400, error.to_string()))?;
             let report = service.identities().apply_identities(&plan, replace).await?;
             let differing = report
                 .differing
@@ -395,6 +396,7 @@ pub(super) async fn change(service: &Service, action: IdentityAction) -> Result<
             vec![name]
         }
     };
+
     response.replication = wait_for_replication(service, &changed_identities).await;
     Ok(json!(response))
 }

@@ -128,6 +128,7 @@ fn key_json(state: &State, current: &State, key_ref: KeyRef, last_entry: &Histor
     let mut metadata = ObjectWriter::new();
     operations::write_metadata(&mut metadata, &KeyMetadata::from_state(key, state));
     let metadata: Value = serde_json::from_slice(&metadata.finish()).unwrap_or_default();
+
     let aliases = state.aliases_of(key_ref, None).map(|(alias, _)| json!({ "AliasName": alias.as_str() }));
     let tags = key.tags.iter().map(|(name, value)| json!({ "TagKey": name, "TagValue": value }));
     let grants = state.grants_on(key_ref, None).map(|grant| {
@@ -143,6 +144,7 @@ fn key_json(state: &State, current: &State, key_ref: KeyRef, last_entry: &Histor
             "Operations": grant.terms.operations.iter().map(|item| item.name()).collect::<Vec<_>>(),
         })
     });
+
     let rotation = state.rotation(key_ref);
     let automatic = rotation.and_then(|rotation| rotation.automatic);
     let material_id = key.current_material().map(|material| material.id);
@@ -156,6 +158,7 @@ fn key_json(state: &State, current: &State, key_ref: KeyRef, last_entry: &Histor
             "RotationType": rotated.map(|item| item.kind.name()),
         })
     });
+
     json!({
         "entry": entry_json(last_entry),
         "KeyMetadata": metadata,

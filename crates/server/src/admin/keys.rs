@@ -135,6 +135,7 @@ pub(super) fn page(state: &State, query: &KeyListQuery) -> KeyPage {
         let by_column = if query.is_descending { other.value.cmp(&one.value) } else { one.value.cmp(&other.value) };
         by_column.then_with(|| one.age.cmp(&other.age))
     };
+
     // Sort only the keys up to the end of the requested page.
     let end = query.offset.saturating_add(PAGE_SIZE).min(candidates.len());
     if end < candidates.len() {
@@ -142,6 +143,7 @@ pub(super) fn page(state: &State, query: &KeyListQuery) -> KeyPage {
     }
     let shown = &mut candidates[..end];
     shown.sort_unstable_by(compare);
+
     let rows = shown.iter().skip(query.offset);
     KeyPage {
         keys: rows.map(|row| key_row(state, row.key)).collect(),
@@ -208,13 +210,12 @@ fn key_row(state: &State, key: &Key) -> KeyRow {
 /// Returns this Region's view of a multi-Region key's family, as JSON: its members (the roster), the version of its
 /// shared properties (the stamp), and the stage of any move of the primary to another Region.
 fn family_json(key: &Key, family: &Family) -> Value {
-    let lacks_material = |confirmed: &BTreeSet<_>| {
-        let mut materials = key.materials.iter();
-        materials.any(|material| !confirmed.contains(&material.id))
-    };
+    let lacks_material =
+        |confirmed: &BTreeSet<_>| key.materials.iter().any(|material| !confirmed.contains(&material.id));
     let members = family.roster.iter().map(
         |(region, entry)| json!({ "region": region.as_str(), "lacks_material": lacks_material(&entry.confirmed) }),
     );
+
     let (move_stage, other_region) = match &family.transition {
         Transition::Settled => (None, None),
         Transition::Requested { to, .. } => (Some("requested"), Some(to.as_str())),

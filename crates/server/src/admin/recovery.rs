@@ -75,10 +75,12 @@ pub fn recovery_record<T: DeserializeOwned>(body: &Value) -> Result<T, String> {
 pub(super) async fn respond(service: &Service, body: &Value) -> Result<Value, AdminError> {
     let request = recovery_record(body).map_err(|error| AdminError(400, format!("invalid request body: {error}")))?;
     let unavailable = |error: &dyn ToString| AdminError(503, error.to_string());
+
     // These requests inspect the local state, so first wait until it contains every committed write.
     if let RecoveryRequest::Region | RecoveryRequest::Keys(_) | RecoveryRequest::IdentityVersions = request {
         service.group().read(ReadMode::Linearizable).await.map_err(|error| unavailable(&error))?;
     }
+
     Ok(match request {
         RecoveryRequest::Region => service.inspect_state(|state| recovery_body(&state.region_view())).await,
         RecoveryRequest::Keys(query) => {

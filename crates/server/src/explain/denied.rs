@@ -69,7 +69,8 @@ impl DeniedCall {
     }
 
     pub(crate) async fn explain(self, service: &Service) -> ExplainedDenial {
-        let (group, caller) = (service.group(), &self.caller);
+        let group = service.group();
+        let caller = &self.caller;
         let by_new_primary = self.denial_by_new_primary(service).await;
         let mut trace = match self.trace.denied_entry() {
             Some(index) => group.trace_denied_entry(index).await.unwrap_or_default(),
@@ -79,6 +80,7 @@ impl DeniedCall {
         trace.denial.take_if(|check| {
             check.evidence.resource == "*" && check.evidence.denied == Some(DeniedReason::NoResourceBasedPolicy)
         });
+
         let (mut denial, mut explanation) = match (by_new_primary, trace.denial) {
             (Some(described), _) => described,
             (None, Some(check)) => describe(*check, self.operation, caller, self.error),
@@ -88,6 +90,7 @@ impl DeniedCall {
                 (denial, report::explanation(&group.state(), self.operation, caller, &result))
             }
         };
+
         let arn = trace.key.map(|key| key_arn(service.region(), key.account, key.id));
         explanation.question = Some(question(self.operation, caller, &self.body, arn));
         denial.advice = explanation.advice.iter().take(ADVICE_LINES_MAX).cloned().collect();
@@ -137,11 +140,15 @@ fn question(operation: &OperationModel, caller: &Caller, body: &[u8], key_arn: O
 fn public_members(operation: &OperationModel, body: &[u8]) -> (Map<String, Value>, Vec<&'static str>) {
     let model = Model::get();
     let mut provided: Map<String, Value> = serde_json::from_slice(body).unwrap_or_default();
-    let (mut included, mut omitted, mut free_bytes) = (Map::new(), Vec::new(), MEMBERS_BYTES_MAX);
+    let mut included = Map::new();
+    let mut omitted = Vec::new();
+    let mut free_bytes = MEMBERS_BYTES_MAX;
+
     for member in model.members(operation.input) {
         let Some(mut value) = provided.remove(member.name).filter(|value| !value.is_null()) else {
             continue;
         };
+
         let is_secret = |shape| {
             let shape = model.shape(shape);
             shape.sensitive || matches!(shape.kind, Kind::Blob)
@@ -155,6 +162,7 @@ fn public_members(operation: &OperationModel, body: &[u8]) -> (Map<String, Value
         if is_secret(member.shape) || has_nested_secret {
             continue;
         }
+
         // This tag holds key material.
         if let Value::Array(items) = &mut value {
             items.retain(|item| item["TagKey"] != CUSTOM_MATERIAL_TAG);

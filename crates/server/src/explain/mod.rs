@@ -99,12 +99,11 @@ pub(crate) struct DryRunResult {
 pub(crate) async fn explain_question(service: &Service, question: Question) -> Result<Explanation, (u16, String)> {
     let bad_request = |message: String| (400, message);
     let operation = find_operation(&question.operation).map_err(bad_request)?;
-    let state = service.group().read(ReadMode::Linearizable).await;
-    let state = state.map_err(|error| (503, error.to_string()))?;
+    let state = service.group().read(ReadMode::Linearizable).await.map_err(|error| (503, error.to_string()))?;
     let mut caller = resolve_caller(service, &state, &question).map_err(bad_request)?;
     let builder = request::RequestBuilder { service, state: &state, operation };
-    let request = builder.build(&question, &mut caller).await;
-    let request = Value::Object(request.map_err(bad_request)?);
+    let request = Value::Object(builder.build(&question, &mut caller).await.map_err(bad_request)?);
+
     let context = dry_run_context(caller);
     let dry_run_result = if question.as_new_primary {
         new_primary::dry_run(service, operation, &context, &request).await.map_err(bad_request)?
@@ -116,6 +115,7 @@ pub(crate) async fn explain_question(service: &Service, question: Question) -> R
     {
         return Err((503, error.message.to_string()));
     }
+
     let mut explanation = report::explanation(&state, operation, &context.caller, &dry_run_result);
     explanation.request = Some(request);
     explanation.not_evaluated = not_evaluated::list(service, &question, &context.caller, &explanation).await;
@@ -228,6 +228,7 @@ fn resolve_principal(
         PrincipalName::Role(role) => (DEFAULT_SESSION_NAME, role.account),
         _ => (DEFAULT_SESSION_NAME, None),
     };
+
     let identities = service.identities().hypothetical(state);
     // An undeclared role is one that was assumed without being defined in Keyrum, so it is not in the state. A question
     // about its session names the role in this condition key.
@@ -235,6 +236,7 @@ fn resolve_principal(
         let arn = question.conditions.get(UNDECLARED_ROLE)?.as_slice().first()?;
         identities.undeclared_caller(role_account?, arn, session)
     };
+
     match name.resolve(&state.principal_arns()) {
         Ok(name) => identity_of(&name)
             .and_then(|identity| identities.caller_for_identity(&identity, session))

@@ -14,6 +14,7 @@ pub(super) async fn list(
     explanation: &Explanation,
 ) -> Vec<String> {
     let mut notes = Vec::from_iter(new_primary::region_of(explanation).as_ref().map(new_primary::note));
+
     let member = |name: &str| explanation.request.as_ref()?[name].as_str()?.parse::<Region>().ok();
     for name in ["ReplicaRegion", "PrimaryRegion"] {
         let is_given = question.request.contains_key(name) || sets_condition(question, &format!("kms:{name}"));
@@ -30,6 +31,7 @@ pub(super) async fn list(
             "Whether {region} is available. It is not running, so the request fails unless it starts on first use."
         ));
     }
+
     if explanation.decisions.iter().any(|decision| decision.action == "kms:CreateManagedKey") {
         notes.push(
             "The permission on the AWS managed key, which does not exist until DescribeKey creates it.".to_owned(),

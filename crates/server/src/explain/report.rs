@@ -38,6 +38,7 @@ pub(super) fn explanation(
     let reached_authorization = !dry_run.evidence.is_empty() || dry_run.outcome.is_ok();
     let message =
         dry_run.outcome.as_ref().err().map(|error| if error.message.is_empty() { error.code } else { &*error.message });
+
     let decisions: Vec<_> = dry_run.evidence.iter().map(|item| context.decision(item)).collect();
     // A denial ends the operation, so the last decision is the one to give advice on.
     let denial = dry_run.evidence.last().filter(|_| denied);
@@ -56,8 +57,9 @@ pub(super) fn explanation(
 /// Returns the policy and the statement that decided a denial.
 pub(super) fn denial(state: &State, caller: &Caller, evidence: &Evidence) -> Denial {
     let context = ExplanationContext { state, caller };
-    let deny = evidence.statements.iter().find(|item| item.denies());
-    let deny = deny.map(|item| context.explain_statement(evidence, item));
+    let deny =
+        evidence.statements.iter().find(|item| item.denies()).map(|item| context.explain_statement(evidence, item));
+
     let name = |source| Some(context.policy(evidence, source).0);
     let policy = evidence.denied.and_then(|reason| match reason {
         DeniedReason::NoIdentityBasedPolicy => Some("identity-based policies".to_owned()),
@@ -70,6 +72,7 @@ pub(super) fn denial(state: &State, caller: &Caller, evidence: &Evidence) -> Den
         | DeniedReason::DeniedByPermissionsBoundary => deny.as_ref().map(|deny| deny.policy.clone()),
         DeniedReason::NoCaller | DeniedReason::RegionOnly => None,
     });
+
     Denial {
         action: Some(qualified_action(evidence)),
         resource: Some(evidence.resource.clone()),
@@ -96,24 +99,20 @@ impl ExplanationContext<'_> {
         let mut evaluated: Vec<_> = evidence.statements.iter().collect();
         // List a matching Deny first, because it determines the result.
         evaluated.sort_by_key(|item| !item.denies());
-        let statements = evaluated.into_iter();
-        let statements: Vec<_> = statements.map(|item| self.explain_statement(evidence, item)).collect();
+        let statements: Vec<_> = evaluated.into_iter().map(|item| self.explain_statement(evidence, item)).collect();
+
         let key = self.key(evidence);
-        let grant = evidence.grant.zip(key);
-        let grant = grant.and_then(|(id, key)| self.state.grant(key.reference(), id));
+        let grant = evidence.grant.zip(key).and_then(|(id, key)| self.state.grant(key.reference(), id));
         Decision {
             action: qualified_action(evidence),
             resource: evidence.resource.clone(),
             allowed: evidence.denied.is_none(),
             reason: evidence.denied.map(|reason| reason.to_string()),
             statements,
-            grant: grant.map(|grant| {
-                let operations = grant.terms.operations.iter();
-                MatchingGrant {
-                    id: grant.id.to_string(),
-                    name: grant.terms.name.clone(),
-                    operations: operations.map(|item| item.name().to_owned()).collect(),
-                }
+            grant: grant.map(|grant| MatchingGrant {
+                id: grant.id.to_string(),
+                name: grant.terms.name.clone(),
+                operations: grant.terms.operations.iter().map(|item| item.name().to_owned()).collect(),
             }),
         }
     }
@@ -134,7 +133,9 @@ impl ExplanationContext<'_> {
 
     /// Returns a policy's display name and its text.
     fn policy(&self, evidence: &Evidence, source: PolicySource) -> (String, String) {
-        let (account, arn) = (self.caller.account, &self.caller.arn);
+        let account = self.caller.account;
+        let arn = &self.caller.arn;
+
         // Look up the caller's identity by the resource part of its ARN, which follows the fifth colon.
         let resource = arn.splitn(6, ':').nth(5).unwrap_or_default();
         let parts: Vec<_> = resource.split('/').collect();
@@ -149,6 +150,7 @@ impl ExplanationContext<'_> {
             }
             _ => (format!("account {account}"), None),
         };
+
         match source {
             PolicySource::Identity(index) => {
                 let policy = permissions.and_then(|(inline, _, iam)| self.state.policies_of(inline, iam).nth(index));
@@ -156,8 +158,8 @@ impl ExplanationContext<'_> {
                     Some(group) => format!("group {group}"),
                     None => principal,
                 };
-                let policy = policy.and_then(|policy| Some((policy.name, policy.document?.text())));
-                let (name, text) = policy.unwrap_or_default();
+                let (name, text) =
+                    policy.and_then(|policy| Some((policy.name, policy.document?.text()))).unwrap_or_default();
                 (format!("policy {name} of {owner}"), text.to_owned())
             }
             PolicySource::Boundary => {
@@ -192,6 +194,7 @@ impl ExplanationContext<'_> {
         let Some(reason) = evidence.denied else {
             return Vec::new();
         };
+
         // Prepare the phrases that the suggestions share.
         let key = self.key(evidence);
         let resource_label = match (key, evidence.resource.as_str()) {
@@ -209,6 +212,7 @@ impl ExplanationContext<'_> {
         let is_cross_account = !is_service && key.is_some_and(|key| key.account != self.caller.account);
         let mut aliases = key.into_iter().flat_map(|key| self.state.aliases_of(key.reference(), None));
         let is_aws_managed = aliases.any(|(alias, _)| alias.as_str().starts_with("alias/aws/"));
+
         // Choose the main suggestion. For an explicit Deny it is the only one, because no Allow could help.
         let main_advice = match reason {
             DeniedReason::DeniedByIdentityPolicy
@@ -251,6 +255,7 @@ impl ExplanationContext<'_> {
             }
             DeniedReason::NoCaller | DeniedReason::RegionOnly => return Vec::new(),
         };
+
         let mut advice = vec![main_advice];
         advice.extend(self.unevaluated_policies());
         advice.extend(self.near_match_statements(evidence, reason));
@@ -330,6 +335,7 @@ impl ExplanationContext<'_> {
         let (Some(key), Some(requester)) = (self.key(evidence), &requester) else {
             return Vec::new();
         };
+
         let key_grants = self.state.grants_on(key.reference(), None).take(GRANTS_SEARCHED_MAX);
         // Match grantees by the same rules as authorization, which depend on the Region's feature level.
         let caller_grants = key_grants.filter(|grant| match &grant.terms.grantee {
@@ -344,6 +350,7 @@ impl ExplanationContext<'_> {
         // Skip a grant that did match. The request is then cross-account, and lacks only the permission of the caller's
         // own account.
         let caller_grants = caller_grants.filter(|grant| Some(grant.id) != evidence.grant);
+
         let near_matches = caller_grants.take(GRANTS_REPORTED_MAX).map(|grant| {
             let name = grant.terms.name.clone().unwrap_or_else(|| grant.id.to_string());
             let includes_operation = GrantOperation::from_name(evidence.action)

@@ -213,6 +213,7 @@ impl RequestBuilder<'_> {
             }
             _ => Vec::new(),
         };
+
         if let Some(key) = key {
             defaults.extend(self.default_members_for_key(key));
         }
@@ -273,6 +274,7 @@ impl RequestBuilder<'_> {
         let lower = key.to_ascii_lowercase();
         let first =
             values.first().ok_or_else(|| format!("the condition key {key} has no value; specify at least one"))?;
+
         if lower == SESSION_POLICIES {
             caller.details.session_policies = values.to_vec();
             return Ok(());
@@ -281,6 +283,7 @@ impl RequestBuilder<'_> {
         if key == UNDECLARED_ROLE || key == keyrum_state::TRANSITIVE_TAGS {
             return Ok(());
         }
+
         // These two condition keys end with a name: that of an encryption context entry, or that of a tag.
         let context_prefix = "kms:encryptioncontext:";
         if lower.starts_with(context_prefix) {
@@ -293,6 +296,7 @@ impl RequestBuilder<'_> {
             tags.as_array_mut().ok_or("the request parameter Tags must be a JSON array")?.push(tag);
             return Ok(());
         }
+
         // A condition key that mirrors a request member sets that member.
         let operation_keys = match self.operation.id {
             Operation::CreateKey => &CREATE_KEY_CONDITION_KEYS[..],
@@ -311,6 +315,7 @@ impl RequestBuilder<'_> {
             request.insert((*member).to_owned(), value);
             return Ok(());
         }
+
         self.set_caller_condition_key(key, values, caller)
     }
 

@@ -121,10 +121,11 @@ pub(super) async fn read<'a>(
     if size.lower() > bytes_max as u64 {
         return Err(BodyError::TooLong);
     }
-    let expected_max = size.upper().and_then(|expected_max| usize::try_from(expected_max).ok());
-    let expected_max = expected_max.unwrap_or(bytes_max).min(bytes_max);
+    let expected_max = size.upper().and_then(|upper| usize::try_from(upper).ok()).unwrap_or(bytes_max).min(bytes_max);
+
     let read_chunks = async {
-        let (mut partial, mut reservation) = (PartialBody::default(), Reservation::default());
+        let mut partial = PartialBody::default();
+        let mut reservation = Reservation::default();
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|error| {
                 BodyError::Incomplete(ApiError::client(
@@ -136,6 +137,7 @@ pub(super) async fn read<'a>(
             let Ok(chunk) = frame.into_data() else {
                 continue;
             };
+
             let length = partial.len() + chunk.len();
             if length > bytes_max {
                 return Err(BodyError::TooLong);
@@ -147,6 +149,7 @@ pub(super) async fn read<'a>(
         }
         Ok((partial.into_bytes(), reservation))
     };
+
     // The timer is registered only if the body has not fully arrived yet.
     timeout(limits.body_timeout, read_chunks).await.unwrap_or_else(|_| Err(BodyError::Incomplete(timed_out())))
 }

@@ -108,8 +108,10 @@ impl BrowserPolicy {
     pub(super) fn admit(&self, parts: &Parts, is_loopback: bool) -> Result<Option<HeaderValue>, ApiError> {
         let headers = &parts.headers;
         let mut origins = headers.get_all(header::ORIGIN).iter();
-        let (origin, second_origin) = (origins.next(), origins.next());
+        let origin = origins.next();
+        let second_origin = origins.next();
         let site = headers.get(FETCH_SITE).map(HeaderValue::as_bytes);
+
         if !self.for_operators && paths::is_console_path(parts) {
             return admit_to_console(parts).map(|()| None);
         }
@@ -117,6 +119,7 @@ impl BrowserPolicy {
         if !self.for_operators && paths::is_navigation_to_root(parts) {
             return Ok(None);
         }
+
         // The routes for operators reject all web pages. As in LocalStack, a POST to the health endpoint is a restart.
         let mut operator_paths = OPERATOR_PATHS.into_iter();
         let is_restart = parts.uri.path() == LOCALSTACK_HEALTH && parts.method == Method::POST;
@@ -128,6 +131,7 @@ impl BrowserPolicy {
                     parts.uri.path()
                 )));
             }
+
             // Remote scrapers may use any name for this host, and can reach the port anyway. Only a page in a local
             // browser would gain access through DNS rebinding.
             let allows_any_host = !is_loopback && parts.uri.path() == METRICS_PATH && !self.for_operators;
@@ -141,6 +145,7 @@ impl BrowserPolicy {
                 ))),
             };
         }
+
         // The KMS and STS APIs accept SDKs, which send no origin, and pages from allowed origins.
         match (origin, site) {
             (None, Some(b"cross-site" | b"same-site")) => Err(forbidden(
@@ -177,8 +182,11 @@ fn admit_to_console(parts: &Parts) -> Result<(), ApiError> {
              Use an IP address or localhost."
         )));
     }
-    let host = headers.get(header::HOST).map(HeaderValue::as_bytes);
-    let host = host.or_else(|| Some(parts.uri.authority()?.as_str().as_bytes()));
+
+    let host = headers
+        .get(header::HOST)
+        .map(HeaderValue::as_bytes)
+        .or_else(|| Some(parts.uri.authority()?.as_str().as_bytes()));
     let is_own = |origin: &HeaderValue| {
         let origin = origin.as_bytes();
         let origin_host = origin.strip_prefix(b"http://").or_else(|| origin.strip_prefix(b"https://"));
@@ -189,6 +197,7 @@ fn admit_to_console(parts: &Parts) -> Result<(), ApiError> {
     if headers.get_all(header::ORIGIN).iter().all(is_own) && (is_same_origin || paths::is_navigation(parts)) {
         return Ok(());
     }
+
     Err(forbidden(
         "The console accepts requests only from its own page, and this request comes from another origin. Nothing was \
          done.",

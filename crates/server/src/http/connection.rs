@@ -290,6 +290,7 @@ async fn open_in_time(
     } else {
         shared.limits.head_timeout
     };
+
     let opened = tokio::select! {
         biased;
         opened = timeout(open_timeout, open(shared, stream, peer_addr)) => opened,
@@ -312,11 +313,13 @@ async fn open(shared: &Shared, mut stream: BoxStream, peer_addr: &str) -> io::Re
         lacks_required_tls,
         is_remote_proxy: false,
     };
-    let (tls, remote_proxies) = (shared.tls.as_ref(), shared.remote_proxies.as_ref());
+    let tls = shared.tls.as_ref();
+    let remote_proxies = shared.remote_proxies.as_ref();
     if tls.is_none() && remote_proxies.is_none() {
         let lacks_required_tls = false;
         return Ok((stream, plain(lacks_required_tls)));
     }
+
     let first_byte = stream.read_u8().await?;
     let stream = PeekedStream { first: Some(first_byte), stream };
     if first_byte != TLS_HANDSHAKE && tls.is_some_and(|tls| !tls.responds_to_plain_http()) {
@@ -326,6 +329,7 @@ async fn open(shared: &Shared, mut stream: BoxStream, peer_addr: &str) -> io::Re
         let lacks_required_tls = tls.is_some_and(|tls| !tls.is_optional());
         return Ok((Box::new(stream), plain(lacks_required_tls)));
     }
+
     let handshake = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
     // Only the cluster's own proxies address a node by its internal name.
     let hello = handshake.client_hello();
@@ -338,6 +342,7 @@ async fn open(shared: &Shared, mut stream: BoxStream, peer_addr: &str) -> io::Re
         }
     };
     let is_remote_proxy = is_remote_proxy && remote_proxies.is_some();
+
     let stream = handshake.into_stream(config).await?;
     let tls_details = TlsFacts::negotiated(stream.get_ref().1);
     let info = ConnectionInfo {
@@ -387,6 +392,7 @@ impl Triage {
         } else {
             activity.is_from_proxy.store(true, Relaxed);
         }
+
         let forwarder = shared.forwarder.as_deref();
         let destination = forwarder.map_or(Destination::Own, |to| to.destination(parts));
         // The upstream server applies its own rules for web pages. A preflight for `/` does not name its service, so
@@ -400,6 +406,7 @@ impl Triage {
         } else {
             shared.browser_policy.admit(parts, info.client.is_loopback())
         };
+
         let lacks_required_tls =
             info.lacks_required_tls && proxied_client.is_none() && !is_local_health_check(&info.client, parts);
         let is_over_limit = !(has_regular_slot || shared.for_operators || admission::is_for_operators(parts));
@@ -470,11 +477,13 @@ async fn respond(
     let (mut parts, mut body) = request.into_parts();
     let triage = Triage::new(shared, &guard.0, &info, has_regular_slot, &mut parts);
     let forwarder = shared.forwarder.as_deref();
+
     // Forward the request if it is for another service.
     if let Some(forwarder) = forwarder.filter(|_| triage.must_forward) {
         let body = Either::Left(body);
         return cancellable(forwarder::relay(forwarder, parts, body, id, guard)).await;
     }
+
     // Otherwise reject the request, or read its body and handle it.
     let mut response = match &triage.web_origin {
         _ if triage.lacks_required_tls => triage.https_required_response().map(Either::Left),
@@ -511,6 +520,7 @@ async fn respond(
             error_response(error).map(Either::Left)
         }
     };
+
     triage.add_common_headers(shared, id, &mut response);
     response
 }

@@ -239,6 +239,7 @@ impl Server {
             options;
         let listener = world.network.listen(addr).await?;
         let local = listener.local_addr()?;
+
         let shutdown_timeout = limits.shutdown_timeout;
         let (alive, ended) = mpsc::channel(1);
         let shared = Arc::new(Shared {
@@ -258,6 +259,7 @@ impl Server {
             for_operators,
             _alive: alive,
         });
+
         let (stage, stages) = watch::channel(ServerStage::Serving);
         let accepting = spawn(accept(listener, shared, stages));
         Ok(Self { local, stage, accepting, ended, shutdown_timeout })

@@ -165,6 +165,7 @@ impl CertificateFiles {
         if stamps == check.stamps && check.error.is_none() {
             return;
         }
+
         check.stamps = stamps;
         match load_config(&self.certificate, &self.key) {
             Ok((config, expires_at)) => {
@@ -195,10 +196,12 @@ fn load_config(certificate: &Path, key: &Path) -> Result<(ServerConfig, u64), Tl
         reason: error.to_string(),
     };
     let read_pem = |path: &Path| {
-        let read = fs::read(path).map(Zeroizing::new);
-        let text = read.and_then(|bytes| Ok(Zeroizing::new(text::decode_pem(&bytes)?)));
-        text.map_err(|error: io::Error| file_error(path, error.to_string()))
+        fs::read(path)
+            .map(Zeroizing::new)
+            .and_then(|bytes| Ok(Zeroizing::new(text::decode_pem(&bytes)?)))
+            .map_err(|error: io::Error| file_error(path, error.to_string()))
     };
+
     let chain: Vec<_> = CertificateDer::pem_slice_iter(read_pem(certificate)?.as_bytes())
         .collect::<Result<_, _>>()
         .map_err(|error| file_error(certificate, error.to_string()))?;
@@ -206,6 +209,7 @@ fn load_config(certificate: &Path, key: &Path) -> Result<(ServerConfig, u64), Tl
         return Err(file_error(certificate, "the file contains no certificate".to_owned()));
     }
     let expires_at = Certificate::from_der(&chain[0]).map_or(0, |parsed| parsed.not_after);
+
     let private_key = read_pem(key)?;
     if private_key.contains("-----BEGIN ENCRYPTED ") || private_key.contains("Proc-Type: 4,ENCRYPTED") {
         let reason = "the private key has a password, and Keyrum does not prompt for one: remove it with \
@@ -214,6 +218,7 @@ fn load_config(certificate: &Path, key: &Path) -> Result<(ServerConfig, u64), Tl
     }
     let private_key = PrivateKeyDer::from_pem_slice(private_key.as_bytes())
         .map_err(|error| file_error(key, format!("the file contains no private key ({error})")))?;
+
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])

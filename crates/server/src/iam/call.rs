@@ -51,6 +51,7 @@ impl<'c, 'a> Call<'c, 'a> {
             target: None,
         };
         call.find_target()?;
+
         let arn = call.arn.clone();
         call.require(request.name(), &arn)?;
         if call.is_creation() && call.takes("Tags") && !call.tags().is_empty() {
@@ -86,7 +87,8 @@ impl<'c, 'a> Call<'c, 'a> {
     }
 
     fn find_target(&mut self) -> Result<(), ApiError> {
-        let (operation, account) = (self.request.name(), self.account);
+        let operation = self.request.name();
+        let account = self.account;
         if operation.strip_prefix("List") == Some(self.kind.members().list) {
             self.arn = self.arn_for(self.optional("PathPrefix").unwrap_or("/"), "");
             return Ok(());
@@ -95,6 +97,7 @@ impl<'c, 'a> Call<'c, 'a> {
             self.set_target(&path, &name);
             return Ok(());
         }
+
         let name = match (self.kind, self.optional("UserName")) {
             (Kind::Account, _) => IdentityName::Account(account),
             (Kind::Policy, _) if self.is_creation() => {
@@ -117,6 +120,7 @@ impl<'c, 'a> Call<'c, 'a> {
                 own => own,
             },
         };
+
         if let IdentityName::User(_, name)
         | IdentityName::Role(_, name)
         | IdentityName::Group(_, name)
@@ -127,6 +131,7 @@ impl<'c, 'a> Call<'c, 'a> {
             self.set_target(path.unwrap_or("/"), name);
             return Ok(());
         }
+
         self.target = self.transaction.get(name).cloned();
         // Every account has a root user, even an undeclared one.
         self.target.get_or_insert(Identity::Account(Account {
@@ -220,11 +225,13 @@ impl<'c, 'a> Call<'c, 'a> {
         let mut add = |key: String, value: &str| {
             conditions.insert(key.to_ascii_lowercase(), ConditionValues::One(value.to_owned().into()));
         };
+
         let target = self.target.as_ref().filter(|_| !self.is_creation());
         for (key, value) in target.map(Entity::of).into_iter().flat_map(|entity| entity.tags) {
             add(format!("aws:ResourceTag/{key}"), value);
             add(format!("iam:ResourceTag/{key}"), value);
         }
+
         let takes = |parameter| self.takes(parameter);
         if takes("AWSServiceName") {
             add("iam:AWSServiceName".to_owned(), self.text("AWSServiceName"));
@@ -240,6 +247,7 @@ impl<'c, 'a> Call<'c, 'a> {
         if let Some(arn) = boundary.or_else(|| target?.iam_settings()?.boundary_arn.as_deref()) {
             add("iam:PermissionsBoundary".to_owned(), &self.policy_arn_as_stored(arn));
         }
+
         let removed = parameters::tag_keys(&self.request.form).filter(|_| takes("TagKeys"));
         let keys: Vec<_> = tags.keys().chain(removed).map(|key| key.clone().into()).collect();
         if !keys.is_empty() {

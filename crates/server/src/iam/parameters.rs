@@ -34,7 +34,8 @@ enum Constraint {
 /// Returns the constraint of a parameter, or `None` if no operation has that parameter.
 fn constraint(request: &Request, parameter: &str) -> Option<Constraint> {
     use Constraint::{Number, OneOf, Text};
-    let (kind, name) = (request.operation.kind, request.operation.name);
+    let kind = request.operation.kind;
+    let name = request.operation.name;
     Some(match parameter {
         "UserName" if !SHORT_USER_NAMES.split(' ').any(|short| short == name) => Text(1..=128, NAME),
         "UserName" | "NewUserName" | "RoleName" => Text(1..=64, NAME),
@@ -109,19 +110,22 @@ fn lower_camel_case(parameter: &str) -> String {
 }
 
 pub(super) fn validate(request: &Request) -> Result<(), ApiError> {
-    let (form, operation) = (&request.form, request.operation);
+    let form = &request.form;
+    let operation = request.operation;
     for required in operation.required.split_whitespace() {
         // The members of a list have names such as `Tags.member.1.Key`.
         if !form.keys().any(|name| name.split('.').next() == Some(required)) {
             return Err(violation(required, "not be null"));
         }
     }
+
     for (name, value) in form {
         constraint(request, name).map_or(Ok(()), |constraint| constraint.check(name, value))?;
     }
     if form.contains_key("MaxSigninSessionDuration") && request.upstream_response.is_none() {
         return Err(invalid_input("MaxSigninSessionDuration is not supported, because Keyrum has no sign-in."));
     }
+
     let tags = query::parse_tags(form)?;
     let keys: Vec<_> = tags.iter().map(|(key, _)| key).chain(tag_keys(form)).collect();
     if keys.len() > TAGS_MAX {

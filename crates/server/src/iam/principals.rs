@@ -100,9 +100,11 @@ fn describe_fully(call: &Call<'_, '_>, identity: &Identity) -> Outcome {
 /// Returns the members that describe a user, group, role or instance profile in a list.
 pub(super) fn describe(call: &Call<'_, '_>, identity: &Identity) -> Members {
     if let Identity::Account(root) = identity {
-        let (id, arn) = (Member::text(root.account), Member::text(&call.arn));
+        let id = Member::text(root.account);
+        let arn = Member::text(&call.arn);
         return vec![("UserId", id), ("Arn", arn), ("CreateDate", Member::Date(root.created))];
     }
+
     let Entity { kind, path, name, created, .. } = Entity::of(identity);
     let mut members = Vec::from(name_and_id(identity));
     members.extend([
@@ -110,6 +112,7 @@ pub(super) fn describe(call: &Call<'_, '_>, identity: &Identity) -> Members {
         ("Arn", Member::text(call.arn_of_kind(kind, path, name))),
         ("CreateDate", Member::Date(created)),
     ]);
+
     if let Identity::Role(role) = identity {
         members.push(("AssumeRolePolicyDocument", encoded_document(&call.state.trust_policy_document(role))));
         members.push(("MaxSessionDuration", Member::Number(role.session_seconds_max.into())));

@@ -100,6 +100,7 @@ pub(super) fn create(call: &mut Call<'_, '_>) -> Outcome {
             "Service role name {name} has been taken in this account, please try a different suffix."
         )));
     }
+
     let service = call.text("AWSServiceName");
     let policy = format!("arn:{}:iam::aws:policy{PATH_PREFIX}{}", call.partition(), definition(service)?.1);
     let role = Role {

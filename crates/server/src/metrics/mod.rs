@@ -124,9 +124,11 @@ pub fn render(
     for node in nodes {
         nodes::add_node(&mut families, node);
     }
+
     let version = [("version", env!("CARGO_PKG_VERSION"))];
     let name_and_help = ("keyrum_build_info", "The version of Keyrum, in the `version` label. The value is always 1.");
     families.gauge(name_and_help, &version, 1_u64);
+
     let mut all: Vec<_> = families.0.into_values().collect();
     all.extend(request_metrics.gather());
     all.extend(PROCESS.gather());
@@ -140,11 +142,11 @@ pub fn merge(own: String, others: &[String]) -> String {
     if others.is_empty() {
         return own;
     }
+
     /// A metric's `HELP` and `TYPE` lines, and its samples.
     type FamilyLines<'t> = (Vec<&'t str>, Vec<&'t str>);
     let mut families: BTreeMap<&str, FamilyLines<'_>> = BTreeMap::new();
-    let pages = [(&own, true)].into_iter();
-    for (page, is_own) in pages.chain(others.iter().map(|page| (page, false))) {
+    for (page, is_own) in [(&own, true)].into_iter().chain(others.iter().map(|page| (page, false))) {
         let mut name = "";
         for line in page.lines() {
             let comment = line.strip_prefix("# ");
@@ -163,6 +165,7 @@ pub fn merge(own: String, others: &[String]) -> String {
             }
         }
     }
+
     let mut text = String::with_capacity(own.len() * (1 + others.len()));
     let non_empty = families.values().filter(|(_, samples)| !samples.is_empty());
     for line in non_empty.flat_map(|(description, samples)| description.iter().chain(samples)) {

@@ -103,22 +103,26 @@ fn add_readiness(families: &mut Families, node: &NodeMetrics, node_labels: [(&st
         let labels = [("cause", cause.name()), node_labels[0], node_labels[1]];
         families.gauge(name_and_help, &labels, current == Some(cause));
     }
+
     let name_and_help = (
         "keyrum_clock_skew_seconds",
         "Number of seconds by which the node's clock is ahead of the clocks of a majority of its Region's nodes. \
          The value is negative if the clock is behind.",
     );
     families.gauge(name_and_help, &node_labels, status.clock_skew_ms as f64 / 1000.0);
+
     let name_and_help = (
         "keyrum_log_oldest_unsynced_seconds",
         "Time for which the node's oldest unsynced Raft log entry or vote has been waiting for the disk, in seconds. \
          The value is 0 if no write is waiting.",
     );
     families.gauge(name_and_help, &node_labels, status.oldest_unsynced_ms as f64 / 1000.0);
+
     if let Some(now) = status.machine_clock {
         let name_and_help = ("keyrum_clock_timestamp_seconds", "System time of the node's machine, in Unix seconds.");
         families.gauge(name_and_help, &node_labels, now.0 as f64 / 1000.0);
     }
+
     if let Some((free, total)) = disk.free_bytes.zip(disk.total_bytes) {
         let name_and_help = ("keyrum_disk_free_bytes", "Free space on the file system that holds the node's data.");
         families.gauge(name_and_help, &node_labels, free);
@@ -143,6 +147,7 @@ fn add_raft_status(families: &mut Families, status: &NodeStatus, node_labels: [(
     );
     gauge("keyrum_term", "The node's current Raft term.", status.term);
     gauge("keyrum_voters", "Number of voters in the node's current Raft configuration.", status.voters.len() as u64);
+
     gauge("keyrum_log_last_index", "Index of the last entry in the node's Raft log.", status.last_log.unwrap_or(0));
     gauge(
         "keyrum_log_committed_index",
@@ -159,6 +164,7 @@ fn add_raft_status(families: &mut Families, status: &NodeStatus, node_labels: [(
         "Index of the last log entry in the node's newest snapshot.",
         status.snapshot.unwrap_or(0),
     );
+
     gauge(
         "keyrum_proposals_pending",
         "Number of writes that the node has proposed and whose outcome is still pending.",
@@ -171,6 +177,7 @@ fn add_storage(families: &mut Families, node: &NodeMetrics, node_labels: [(&str,
     let NodeMetrics { status, disk, .. } = node;
     let mut gauge = |name, help, value: u64| families.gauge((name, help), &node_labels, value);
     gauge("keyrum_log_size_bytes", "Size of the node's Raft log files.", disk.log_bytes);
+
     gauge(
         "keyrum_history_size_bytes",
         "Size of the node's event history files, which record the results of applied log entries.",
@@ -192,6 +199,7 @@ fn add_storage(families: &mut Families, node: &NodeMetrics, node_labels: [(&str,
         "Number of log entries in the gaps of the node's event history. It falls to 0 as the node fetches them from its peers, unless no peer has them.",
         history.map_or(0, |history| history.covered_ranges().gaps().count()),
     );
+
     gauge("keyrum_snapshots_size_bytes", "Size of the node's snapshot files.", disk.snapshots_bytes);
 }
 

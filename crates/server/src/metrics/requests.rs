@@ -108,8 +108,9 @@ impl Default for RequestMetrics {
         let latency = HistogramOpts::new(
             "keyrum_call_duration_seconds",
             "Latency of API requests in seconds, from the receipt of the complete request to the response.",
-        );
-        let latency = latency.buckets(LATENCY_BUCKETS.to_vec());
+        )
+        .buckets(LATENCY_BUCKETS.to_vec());
+
         // Creating a metric fails only for an invalid name or label.
         let infallible = "the metric's name and labels are valid constants";
         Self {
@@ -126,6 +127,7 @@ impl RequestMetrics {
     pub fn record(&self, timer: &RequestTimer, error: Option<&str>) -> Duration {
         let duration = timer.started.elapsed();
         let seconds = duration.as_secs_f64();
+
         // Fast path: a successful KMS request uses its cached metrics. All other requests look up their labels below.
         if let (None, Some(region), Some(number)) = (error, &timer.region, timer.operation_number) {
             let cached = self.regions.load();
@@ -140,15 +142,14 @@ impl RequestMetrics {
             drop(cached);
             self.cache_region(region);
         }
+
         let region = timer.region.as_ref().map_or(UNKNOWN, Region::as_str);
         // Requests for unknown operations are rejected immediately, and would distort the latency.
         if timer.operation != UNKNOWN {
-            let latency = self.latency.with_label_values(&[timer.operation, region]);
-            latency.observe(seconds);
+            self.latency.with_label_values(&[timer.operation, region]).observe(seconds);
         }
         let result = error.unwrap_or(RESULT_OK);
-        let count = self.count.with_label_values(&[timer.operation, region, result]);
-        count.inc();
+        self.count.with_label_values(&[timer.operation, region, result]).inc();
         duration
     }
 

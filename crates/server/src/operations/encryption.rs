@@ -68,6 +68,7 @@ pub(super) async fn re_encrypt(service: &Service, ctx: &RequestContext, input: &
         ignore_ciphertext: ignores_ciphertext(input),
     };
     let output = service.re_encrypt(ctx, request).await?;
+
     let mut response = writer_for(output.ciphertext.len());
     response
         .blob("CiphertextBlob", &output.ciphertext)

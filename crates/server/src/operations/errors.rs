@@ -347,6 +347,7 @@ pub(crate) fn not_authorized(service: &str, denied: &Denied) -> ApiError {
             );
         }
     };
+
     let resource = match resource {
         DeniedResource::Any => "resource: *".to_owned(),
         DeniedResource::Arn(arn) => format!("resource: {arn}"),

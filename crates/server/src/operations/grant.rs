@@ -30,10 +30,12 @@ pub(super) async fn create_grant(service: &Service, ctx: &RequestContext, input:
         name: input.text("Name"),
         dry_run: input.boolean("DryRun").unwrap_or(false),
     };
+
     // The `lag` fault simulates eventual consistency, from which a request with a grant token is exempt. Only the
     // presence of a token matters here.
     let has_token = input.texts("GrantTokens").is_some_and(|tokens| !tokens.is_empty());
     let created = service.create_grant(&ctx.with_token(has_token), request).await?;
+
     let mut response = ObjectWriter::new();
     response.text("GrantToken", &created.token).text("GrantId", &created.id.to_string());
     Ok(response.finish())
@@ -113,7 +115,9 @@ fn write_grant(response: &mut ObjectWriter, entry: &GrantEntry) {
         Some(GrantPrincipal::Service(name)) => Some(name.clone()),
         Some(GrantPrincipal::Aws(_)) | None => None,
     };
-    let (grantee, retiring) = (Some(&terms.grantee), terms.retiring.as_ref());
+    let grantee = Some(&terms.grantee);
+    let retiring = terms.retiring.as_ref();
+
     // List the operations in the model's order, regardless of their order in the request.
     let mut operations = terms.operations.clone();
     operations.sort_unstable();
@@ -127,6 +131,7 @@ fn write_grant(response: &mut ObjectWriter, entry: &GrantEntry) {
         .text_if("RetiringPrincipal", aws_principal(retiring).as_deref())
         .text("IssuingAccount", &entry.issuer_arn)
         .texts("Operations", operations.iter().map(|o| o.name()));
+
     let GrantConstraints { context_equals, context_subset, source_arn } = &terms.constraints;
     if terms.constraints != GrantConstraints::default() {
         response.object("Constraints", |response| {
@@ -139,6 +144,7 @@ fn write_grant(response: &mut ObjectWriter, entry: &GrantEntry) {
             response.text_if("SourceArn", source_arn.as_deref());
         });
     }
+
     response
         .text_if("GranteeServicePrincipal", service_principal(grantee).as_deref())
         .text_if("RetiringServicePrincipal", service_principal(retiring).as_deref());

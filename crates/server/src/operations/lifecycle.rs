@@ -142,6 +142,7 @@ pub fn write_metadata(response: &mut ObjectWriter, key: &KeyMetadata) {
         .text("KeyManager", if key.aws_managed { "AWS" } else { "CUSTOMER" })
         .text("CustomerMasterKeySpec", key.spec.name())
         .text("KeySpec", key.spec.name());
+
     // In the model's order, `MacAlgorithms` comes later than the other algorithm lists.
     let is_mac = matches!(key.algorithms, Algorithms::Mac(_));
     if !is_mac {
@@ -157,6 +158,7 @@ pub fn write_metadata(response: &mut ObjectWriter, key: &KeyMetadata) {
     if is_mac {
         write_algorithms(response, key.algorithms);
     }
+
     if let Some(external) = stored.and_then(|stored| stored.xks_key_id.as_deref()) {
         response.object("XksKeyConfiguration", |response| {
             response.text("Id", external);

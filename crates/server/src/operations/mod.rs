@@ -384,6 +384,7 @@ fn write_algorithms(response: &mut ObjectWriter, algorithms: Algorithms) {
             response.texts(name, listed.iter().map(|&listed| name_of(listed)));
         }
     }
+
     match algorithms {
         Algorithms::Encryption(listed) => {
             list(response, "EncryptionAlgorithms", listed, |algorithm| algorithm.name());

@@ -21,6 +21,7 @@ pub(super) async fn replicate_key(
         tags: tags(input),
     };
     let replica = service.replicate_key(ctx, request).await?;
+
     let mut response = ObjectWriter::with_capacity(2048);
     response.object("ReplicaKeyMetadata", |response| {
         write_metadata(response, &replica.key);

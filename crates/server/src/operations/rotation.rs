@@ -91,6 +91,7 @@ pub(super) async fn list_key_rotations(
 
 fn write_rotation(response: &mut ObjectWriter, entry: &RotationEntry) {
     response.text("KeyId", &entry.key_arn).text("KeyMaterialId", &entry.material.to_string());
+
     let import = entry.import.as_ref();
     let expiration = import.and_then(|import| import.expiration);
     if let Some(import) = import {
@@ -103,6 +104,7 @@ fn write_rotation(response: &mut ObjectWriter, entry: &RotationEntry) {
             },
         );
     }
+
     response
         .text(
             "KeyMaterialState",

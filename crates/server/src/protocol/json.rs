@@ -362,13 +362,15 @@ pub fn write_text(out: &mut Vec<u8>, text: &str) {
     let bytes = text.as_bytes();
     out.reserve(bytes.len() + 2);
     out.push(b'"');
+
     // Almost no string needs escaping. A scan without an early exit can be vectorized.
     let needs_escape = |byte: u8| byte < 0x20 || byte == b'"' || byte == b'\\';
-    if !(bytes.iter()).fold(false, |any, &byte| any | needs_escape(byte)) {
+    if !bytes.iter().fold(false, |any, &byte| any | needs_escape(byte)) {
         out.extend_from_slice(bytes);
         out.push(b'"');
         return;
     }
+
     let mut written = 0;
     for (at, &byte) in bytes.iter().enumerate() {
         if !needs_escape(byte) {
@@ -390,6 +392,7 @@ pub fn write_text(out: &mut Vec<u8>, text: &str) {
             }
         }
     }
+
     out.extend_from_slice(&bytes[written..]);
     out.push(b'"');
 }

@@ -233,6 +233,7 @@ impl Model {
         let Value::Object(model) = json::parse(bytes)? else {
             return None;
         };
+
         // Parse the shapes. The model refers to a shape as `{"shape": NAME}`.
         let shapes = object_member(&model, "shapes")?;
         let mut names: Vec<&str> = shapes.iter().map(|(name, _)| &**name).collect();
@@ -246,6 +247,7 @@ impl Model {
         for name in &names {
             table.push(Shape::parse(name, object_member(shapes, name)?, shape_id)?);
         }
+
         // Parse the operations. The model marks a server error's shape with `"fault": true`.
         let error = |value: &Value<'static>| {
             let name = text_member(as_object(value)?, "shape")?;
@@ -269,6 +271,7 @@ impl Model {
                 },
             });
         }
+
         operations.sort_unstable_by_key(|operation| sort_key(operation.name));
         for (number, operation) in operations.iter_mut().enumerate() {
             operation.number = number;
@@ -309,6 +312,7 @@ impl Shape {
             }
             _ => return None,
         };
+
         let number = |limit| match json::find(shape, limit) {
             Some(Value::Number(number)) => number.as_integer().and_then(|n| i64::try_from(n).ok()),
             _ => None,
@@ -324,6 +328,7 @@ impl Shape {
             accepted.extend(ALSO_ACCEPTED.iter().filter(|(shape_name, _)| *shape_name == name).map(|(_, also)| also));
             EnumValues { accepted, shown: format!("[{shown}]") }
         });
+
         Some(Self {
             kind,
             sensitive: matches!(json::find(shape, "sensitive"), Some(Value::Bool(true))),

@@ -156,6 +156,7 @@ pub(crate) fn error_response(
         400 if FORBIDDEN_ERRORS.contains(&code) => 403,
         status => status,
     };
+
     let text = |text| Member::Text(Cow::Borrowed(text));
     let details = vec![("Type", text(error_type)), ("Code", text(code)), ("Message", text(&*error.message))];
     let members = vec![("Error", Member::Group(details)), ("RequestId", Member::Text(id.to_string().into()))];

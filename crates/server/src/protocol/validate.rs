@@ -39,6 +39,7 @@ pub fn check_with_tags<'a>(
     let Some(Value::Object(mut members)) = json::parse(body) else {
         return Err(ApiError::serialization(""));
     };
+
     let mut validator = Validator {
         model: Model::get(),
         violations: Vec::new(),
@@ -51,6 +52,7 @@ pub fn check_with_tags<'a>(
         let known = validator.model.members(operation.input);
         return Ok(Fields::new(members, known));
     }
+
     let count = validator.violations.len();
     let errors = if count == 1 { "error" } else { "errors" };
     let violations = validator.violations.join("; ");
@@ -129,8 +131,10 @@ impl Validator {
         let holds_material = matches!(tag_key, Some(Value::Text(key)) if key == CUSTOM_MATERIAL_TAG);
         // An error must not repeat the material under a misspelled tag name either.
         let is_secret = matches!(tag_key, Some(Value::Text(key)) if key.to_lowercase().contains("custom_key"));
+
         for member in self.model.members(id) {
-            (self.in_secret_tag, self.in_material_tag) = (is_secret, holds_material);
+            self.in_secret_tag = is_secret;
+            self.in_material_tag = holds_material;
             let path = Path { parent, step: Step::Member(member.name) };
             // If a member is repeated, the last one wins. A null counts as absent.
             let member_entry = members.iter_mut().rev().find(|(name, _)| name == member.name);
@@ -142,7 +146,9 @@ impl Validator {
                 _ => {}
             }
         }
-        (self.in_secret_tag, self.in_material_tag) = (false, false);
+
+        self.in_secret_tag = false;
+        self.in_material_tag = false;
         Ok(())
     }
 
@@ -194,10 +200,12 @@ impl Validator {
     ) -> Result<(), WrongType> {
         let count = values.len();
         self.check_length(shape, count, path, |out| show_list(values, out));
+
         let before = self.violations.len();
         for (index, value) in values.iter_mut().enumerate() {
             self.check_entry(entry, value, &Path { parent: Some(path), step: Step::Entry(index) })?;
         }
+
         let entry = self.model.shape(entry);
         if self.violations.len() > before && !matches!(entry.kind, Kind::Structure(_)) {
             // For a list of scalars, AWS KMS reports one violation that shows the whole list and all
@@ -232,6 +240,7 @@ impl Validator {
         if self.in_material_tag && self.allows_material {
             return;
         }
+
         let is_secret = shape.sensitive || self.in_secret_tag;
         let show = |out: &mut String| {
             if is_secret {
@@ -242,6 +251,7 @@ impl Validator {
                 out.push('\'');
             }
         };
+
         if shape.min.is_some() || shape.max.is_some() {
             // The limits count characters. For ASCII text, that is the number of bytes.
             let bytes = text.len();

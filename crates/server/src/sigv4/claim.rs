@@ -90,7 +90,9 @@ impl<'a> SignatureClaim<'a> {
     }
 
     fn parse_header(text: &'a str, headers: &'a HeaderMap) -> Result<Self, ApiError> {
-        let (mut scope, mut signed_headers, mut signature) = (None, None, None);
+        let mut scope = None;
+        let mut signed_headers = None;
+        let mut signature = None;
         let mut is_unambiguous = false;
         if let Some(parameters) = text.strip_prefix(ALGORITHM) {
             is_unambiguous = parameters.starts_with(' ');
@@ -112,12 +114,14 @@ impl<'a> SignatureClaim<'a> {
                 is_unambiguous &= previous.is_none();
             }
         }
+
         let (Some(scope), Some(signed_headers), Some(signature)) = (scope, signed_headers, signature) else {
             let parameters = [("Credential", scope), ("Signature", signature), ("SignedHeaders", signed_headers)];
             let missing: Vec<&str> =
                 parameters.iter().filter(|(_, value)| value.is_none()).map(|(name, _)| *name).collect();
             return Err(missing_parameters(text, &missing, headers));
         };
+
         Ok(Self {
             scope: CredentialScope::parse(scope.into())?,
             signed_headers: signed_headers.into(),
@@ -149,6 +153,7 @@ impl<'a> SignatureClaim<'a> {
                 *slot = Some(value);
             }
         }
+
         let Some(scope) = query.credential.take() else {
             return Ok(None);
         };
@@ -234,6 +239,7 @@ impl<'a> SignatureClaim<'a> {
                 {
                     return Err(incomplete_signature(format!("The header {name} must appear exactly once.")));
                 }
+
                 let date = headers.get(AMZ_DATE).or_else(|| headers.get(header::DATE));
                 let text = date.map_or(Cow::Borrowed(""), |date| String::from_utf8_lossy(date.as_bytes()));
                 Ok(SigningTime { text, expires: None })
@@ -263,6 +269,7 @@ impl PresignedQuery {
         if self.has_duplicate {
             message.push_str("AWS query-string parameters must not be repeated. ");
         }
+
         if !message.is_empty() {
             message.push_str("Re-examine the query-string parameters.");
             return Err(incomplete_signature(message));

@@ -216,12 +216,14 @@ impl Verifier {
         // All unknown access keys share one cache name, so they do not fill the cache.
         let cache_name = if lookup.is_ok() { claim.access_key() } else { "" };
         let key = self.keys.get_or_derive(cache_name, claim.scope(), secret);
+
         let body_hash = sha256(&request.body);
         // The console's page signs as if it called `/`.
         let path = canonical_path(if is_console_path(&request.parts) { "/" } else { request.parts.uri.path() });
         let canonical_request = claim.canonical_request(request, &path, &checked.signed_headers, body_hash);
         let provided_signature = unhex(claim.signature.as_bytes());
         let key = hmac::Key::new(hmac::HMAC_SHA256, &*key);
+
         // One reused buffer holds first the canonical request, and then the string to sign.
         thread_local! {
             static TEXT: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
@@ -236,6 +238,7 @@ impl Verifier {
             text.shrink_to(BUFFER_BYTES_RETAINED);
             (canonicalized, is_match)
         });
+
         let is_valid =
             is_match && provided_signature.is_some() && canonicalized.is_ok() && body_matches(request, &body_hash);
         match lookup {
@@ -268,15 +271,17 @@ impl SignatureClaim<'_> {
     /// headers.
     fn check(&self, request: &IncomingRequest) -> Result<CheckedClaim<'_>, ApiError> {
         let signing_time = self.check_complete()?;
-        let signed_at_seconds = date::parse_basic(&signing_time.text).or_else(|| date::parse_http(&signing_time.text));
-        let signed_at_seconds = signed_at_seconds.ok_or_else(|| {
-            incomplete_signature(format!(
-                "Date must be in ISO-8601 'basic format'. Got '{}'. See http://en.wikipedia.org/wiki/ISO_8601",
-                signing_time.text
-            ))
-        })?;
+        let signed_at_seconds = date::parse_basic(&signing_time.text)
+            .or_else(|| date::parse_http(&signing_time.text))
+            .ok_or_else(|| {
+                incomplete_signature(format!(
+                    "Date must be in ISO-8601 'basic format'. Got '{}'. See http://en.wikipedia.org/wiki/ISO_8601",
+                    signing_time.text
+                ))
+            })?;
         let timestamp = date::basic(signed_at_seconds);
-        let (timestamp_text, day) = (as_str(&timestamp), self.day());
+        let timestamp_text = as_str(&timestamp);
+        let day = self.day();
         if day != &timestamp_text[..8] {
             return Err(invalid_signature(format!(
                 "Date in Credential scope does not match YYYYMMDD from ISO-8601 version of date \
@@ -284,6 +289,7 @@ impl SignatureClaim<'_> {
                 &timestamp_text[..8]
             )));
         }
+
         let signed_headers = SignedHeaders::parse(&self.signed_headers);
         if let Some(name) = signed_headers.first_unsigned_required(&request.parts.headers) {
             return Err(invalid_signature(if name == "host" {
@@ -292,6 +298,7 @@ impl SignatureClaim<'_> {
                 format!("'{name}' must be a 'SignedHeader' in the AWS Authorization.")
             }));
         }
+
         check_validity_period(
             signed_at_seconds,
             signing_time.expires,
@@ -344,6 +351,7 @@ fn check_validity_period(
             })?
         }
     };
+
     let format_time = date::basic;
     if signed_at_seconds + lifetime < now {
         return Err(signature_expired(signed_at_seconds, lifetime, now));

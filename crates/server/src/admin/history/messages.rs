@@ -138,6 +138,7 @@ fn possible_cause_tags(event: &Event) -> Vec<String> {
         },
         _ => None,
     };
+
     // An event that sent a response to a move request was caused by that request.
     let move_requests = sent_by(event).iter().filter_map(|(_, message)| match message {
         Message::MoveResponse { at, .. } => Some(versioned_tag("move", *at)),

@@ -137,6 +137,7 @@ impl IdentityList {
         let boundary = |document: &Option<StoredPolicy>, iam: &IamSettings| {
             state.boundary_of(document.as_ref(), iam).flatten().map(policy_text)
         };
+
         let ids: BTreeSet<_> = state.identities().filter_map(|record| record.identity.name().account()).collect();
         let accounts = ids.into_iter().map(|id| {
             let users = state.users(id).map(|user| ListedUser {
@@ -179,6 +180,7 @@ impl IdentityList {
                 roles: roles.collect(),
             }
         });
+
         Self {
             home: home.as_str().to_owned(),
             revision: state.identity_replication().map_or(0, |replication| replication.revision),
