@@ -50,6 +50,7 @@ impl Attempt {
         let Some(deadline) = self.deadline else {
             return ControlFlow::Break(work.await);
         };
+
         loop {
             let result = tokio::select! {
                 biased;
@@ -57,6 +58,7 @@ impl Attempt {
                 // The block creates the timer only if the work has to wait.
                 () = async { sleep(CHECK_INTERVAL).await } => None,
             };
+
             // Look for another node while the work is still pending, and after a server error.
             let has_final_result =
                 result.as_ref().is_some_and(|result| !matches!(result, Err(error) if error.status >= 500));

@@ -85,7 +85,9 @@ impl<B: Executor> FrontEnd<B> {
     /// Routes a request, and responds to it.
     pub(crate) fn respond(&self, mut http: IncomingRequest) -> BoxFuture<'_, HttpResponse> {
         Box::pin(async move {
-            let (executor, monitors) = (&self.executor, &self.monitors);
+            let executor = &self.executor;
+            let monitors = &self.monitors;
+
             let console = self.console.as_ref().filter(|_| console::is_for_console(&http.parts));
             let route = match console {
                 Some(console) => match console.handle(&http).await {
@@ -97,6 +99,7 @@ impl<B: Executor> FrontEnd<B> {
                 },
                 None => Route::from_request(&http.parts),
             };
+
             // The rare routes are boxed, because they would enlarge the future of every request.
             let request = match route {
                 Ok(Route::Kms(operation)) => ApiRequest::kms(&http, operation),
@@ -117,6 +120,7 @@ impl<B: Executor> FrontEnd<B> {
                     return unsupported_services::unrouted_response(&http, &error);
                 }
             };
+
             let meets_faults = console.is_none() || console::meets_api_faults(&request);
             let mut response = match self.api_faults.as_ref().filter(|_| meets_faults) {
                 Some(faults) => faults.intercept(&request, executor, monitors).await,

@@ -76,7 +76,9 @@ where
             (region, last)
         }
     });
-    let (mut all_ready, mut reports) = (true, Map::new());
+
+    let mut all_ready = true;
+    let mut reports = Map::new();
     for (region, response) in join_all(queries).await {
         // Status 0 means that no node responded.
         let (status, body) = response.unwrap_or_default();

@@ -162,12 +162,15 @@ impl LocalNodes {
         chosen: &ChosenNode,
         mode: ReadMode,
     ) -> Result<RequestContext, ApiError> {
-        let (claim, request) = (request.checked_claim()?, request.http);
+        let claim = request.checked_claim()?;
+        let request = request.http;
         let headers = &request.parts.headers;
+
         // A new Region must wait until it can authorize requests.
         if let Some(admission) = chosen.node.admission() {
             admission.await?;
         }
+
         let accepted = self.settings.credentials;
         let signer = self.verifier.identify(request, claim, accepted, chosen.node.credentials());
         let mut caller = match signer.await? {
@@ -191,6 +194,7 @@ impl LocalNodes {
                 }
             }
         };
+
         add_request_details(&mut caller, request, claim);
         if let Some(call) = ServiceCall::from_headers(headers) {
             caller = match accepted {
@@ -198,6 +202,7 @@ impl LocalNodes {
                 AcceptedCredentials::Declared => return Err(service_call::not_allowed()),
             };
         }
+
         // An injected lag makes the node serve stale reads, unless the client chose the read mode itself.
         let is_lagging = chosen.node.is_lagging()
             && (!headers.contains_key(CONSISTENCY_HEADER) || headers.contains_key(CONSISTENCY_IS_DEFAULT_HEADER));

@@ -101,6 +101,7 @@ impl Route {
                 return Err(route_error(404, "This path does not exist. Send operations with POST /."));
             }
         }
+
         Self::from_api_request(parts)
     }
 

@@ -153,15 +153,18 @@ impl CallLog {
     /// endpoint started, so unlike the call's number it stays unique across resets.
     /// Returns `None` for STS and IAM, whose calls are not logged.
     pub fn begin(&self, request: &ApiRequest<'_>, region: Option<&Region>) -> Option<u64> {
-        let (operation, claim) = (request.kms_operation()?, request.claim());
+        let operation = request.kms_operation()?;
+        let claim = request.claim();
+
         let members = match json::parse(&request.http.body) {
             Some(Value::Object(members)) => members,
             _ => Vec::new(),
         };
         let within_limit = |text: &str| (text.len() <= NAME_BYTES_MAX).then(|| text.to_owned());
         let key = KEY_MEMBERS.iter().find_map(|member| as_text(json::find(&members, member)?));
-        let mut contexts = ["EncryptionContext", "SourceEncryptionContext"].iter();
-        let context = contexts.find_map(|member| json::find(&members, member));
+        let context =
+            ["EncryptionContext", "SourceEncryptionContext"].iter().find_map(|member| json::find(&members, member));
+
         // `push` assigns the number.
         Some(self.push(LoggedCall {
             number: 0,

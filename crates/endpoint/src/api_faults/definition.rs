@@ -200,6 +200,7 @@ impl ApiFault {
                 "{key:?} is not a key identifier: use a key id, a key ARN, or an alias such as alias/app"
             ));
         }
+
         let mut operations = Vec::new();
         for selector in &self.operations {
             operations.extend(operations_selected_by(selector)?);
@@ -213,6 +214,7 @@ impl ApiFault {
         if self.key.is_some() && operations.iter().all(|operation| operation.service != "kms") {
             return invalid("STS and IAM requests name no KMS key; omit the key");
         }
+
         Ok(operations.into_iter().map(|known| known.name).collect())
     }
 
@@ -224,14 +226,15 @@ impl ApiFault {
         operations: Vec<&'static ApiOperation>,
     ) -> Result<Vec<&'static ApiOperation>, InvalidApiFault> {
         let names_of = |operation: &'static ApiOperation| operation.errors.iter().map(|(name, _)| *name);
-        let known = ApiOperation::all().iter();
-        let known = known.filter(|operation| operation.service == "kms" || !self.operations.is_empty());
+        let known =
+            ApiOperation::all().iter().filter(|operation| operation.service == "kms" || !self.operations.is_empty());
         let Some((_, status)) = known.clone().find_map(|operation| operation.error(error)) else {
             let hint = suggestion(error, known.flat_map(names_of));
             return invalid(format!(
                 "KMS has no error {error:?}{hint} (for an error of STS or IAM, name operations of theirs)"
             ));
         };
+
         // Only a server error leaves open whether the request took effect.
         if self.after_change && status < 500 {
             return invalid(format!(
@@ -239,6 +242,7 @@ impl ApiFault {
                  use KMSInternalException instead"
             ));
         }
+
         for selector in &self.operations {
             let selected = operations.iter().copied().filter(|operation| operation.is_selected_by(selector));
             let errors: BTreeSet<_> = selected.flat_map(names_of).collect();
@@ -302,6 +306,7 @@ impl ApiFaultEffect {
                 (code, status, None)
             }
         };
+
         let error = ApiError {
             status,
             outcome_unknown: executed,

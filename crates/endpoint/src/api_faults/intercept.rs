@@ -30,6 +30,7 @@ impl ApiFaults {
         let region =
             if has_faults || request.kms_operation().is_some() { executor.region(request).await } else { None };
         let ticket = self.log.begin(request, region.as_ref());
+
         let response = match (request.action, region) {
             (Some(action), Some(region)) if has_faults => {
                 let call = FaultedCall {
@@ -47,6 +48,7 @@ impl ApiFaults {
             // A request for an unknown action or Region gets its usual error.
             _ => executor.execute(request, monitors).await,
         };
+
         if let Some(ticket) = ticket {
             self.log.end(ticket, request, &response);
         }
@@ -71,8 +73,12 @@ struct FaultedCall<'c> {
 impl FaultedCall<'_> {
     /// Applies the faults that act before execution, executes the request, and applies those that act after it.
     async fn execute(self, executor: &impl Executor) -> HttpResponse {
-        let (faults, request, metrics) = (self.faults, self.request, &self.monitors.metrics);
-        let (operation, region) = (self.action.name(), &self.region);
+        let faults = self.faults;
+        let request = self.request;
+        let metrics = &self.monitors.metrics;
+        let operation = self.action.name();
+        let region = &self.region;
+
         let mut timer = RequestTimer::of(self.action);
         timer.set_region(region);
         let names = if faults.needs_names(operation, region) {
@@ -80,6 +86,7 @@ impl FaultedCall<'_> {
         } else {
             KeyAndCallerNames::default()
         };
+
         // A fault that withholds the response is logged at once, because the client may disconnect while it waits.
         let on_silence = |fault| self.log_failure(fault, &ApiError::server("NoResponse", ""));
         let apply = |executed| faults.apply(operation, region, &names, executed, on_silence);
@@ -88,15 +95,18 @@ impl FaultedCall<'_> {
             self.log_failure(injected.number, &injected.error);
             injected.respond(request, real_response)
         };
+
         if let Some(injected) = apply(BEFORE_EXECUTION).await {
             metrics.record(&timer, Some(injected.error.code));
             return fail(injected, None);
         }
+
         let response = executor.execute(request, self.monitors).await;
         // The client may disconnect while a fault withholds the response.
         if let Some(ticket) = self.ticket {
             faults.log.set_decision(ticket, &response);
         }
+
         // A failed request changed nothing, so the faults that act after a change do not apply.
         if response.status().is_success()
             && let Some(injected) = apply(AFTER_EXECUTION).await

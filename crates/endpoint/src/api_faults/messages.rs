@@ -23,10 +23,7 @@ pub(super) fn needs_names(code: &str) -> bool {
 ///
 /// Sources: recorded responses of AWS KMS, and for the server errors their descriptions in the AWS KMS API Reference.
 pub(super) fn message(code: &str, operation: &str, names: &KeyAndCallerNames) -> String {
-    let arn = |kind: &str| {
-        let mut keys = names.keys.iter();
-        keys.find(|name| name.starts_with("arn:") && name.contains(kind))
-    };
+    let arn = |kind: &str| names.keys.iter().find(|name| name.starts_with("arn:") && name.contains(kind));
     match (code, arn(":key/"), names.callers.first()) {
         ("AccessDeniedException", key, Some(caller)) => {
             // Without a key, AWS blames the caller's identity-based policy instead of a resource-based one.

@@ -82,6 +82,7 @@ impl ApiFaults {
     /// greater one.
     pub fn inject(self: &Arc<Self>, injection: ApiFaultInjection) -> Result<u64, InvalidApiFault> {
         let operations = injection.check()?;
+
         let now = Instant::now();
         let greatest_active = self.entries.load().iter().map(|entry| entry.number).max();
         let number = injection.number.max(greatest_active.map_or(1, |number| number + 1));
@@ -97,11 +98,14 @@ impl ApiFaults {
             affected: AtomicU64::new(0),
             cleared: watch::Sender::new(false),
         });
+
         self.entries.rcu(|entries| {
             let mut entries = Vec::clone(entries);
             entries.push(entry.clone());
             entries
         });
+
+        // Clear a timed fault when it expires.
         if let Some(until) = entry.until {
             let faults = Arc::downgrade(self);
             spawn(async move {
@@ -178,6 +182,7 @@ impl ApiFaults {
             if !is_match || !entry.try_affect() {
                 continue;
             }
+
             match &entry.fault.answer {
                 effect @ (ApiFaultEffect::Error(_) | ApiFaultEffect::Reset | ApiFaultEffect::Truncate) => {
                     return effect.injected_error_with_names(entry.number, operation, executed, names);

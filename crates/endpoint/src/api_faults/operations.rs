@@ -43,8 +43,10 @@ const IAM_WRITE_ERRORS: [ErrorKind; 2] = [("ConcurrentModification", 409), ("Lim
 fn errors_of(action: ApiAction) -> Option<Vec<ErrorKind>> {
     Some(match action {
         ApiAction::Kms(operation) => {
-            let own = OperationModel::of(operation).errors.iter();
-            let own = own.map(|error| (error.name, if error.is_server_error { 500 } else { 400 }));
+            let own = OperationModel::of(operation)
+                .errors
+                .iter()
+                .map(|error| (error.name, if error.is_server_error { 500 } else { 400 }));
             KMS_ERRORS.into_iter().chain(own).collect()
         }
         ApiAction::Sts(action) => {

@@ -83,10 +83,10 @@ impl Connections {
         let client_waits = matches!(body, Either::Left(_))
             && !body.is_end_stream()
             && expect.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
-        let gate = None;
-        let body = OutgoingBody { body, gate, scanner };
+        let body = OutgoingBody { body, gate: None, scanner };
         let mut request = Request::from_parts(for_http1(parts), body);
         let expectation = client_waits.then(|| Expectation::attach(&mut request));
+
         let mut response = self.exchange(request).await?;
         *response.version_mut() = Version::HTTP_11;
         remove_hop_by_hop(response.headers_mut(), is_framing);
@@ -95,6 +95,7 @@ impl Connections {
             let close = HeaderValue::from_static("close");
             response.headers_mut().insert(header::CONNECTION, close);
         }
+
         Ok(response.map(|body| {
             let body = body.map_frame(move |frame| {
                 // The closure owns the expectation, so it lives as long as the response.
@@ -113,6 +114,7 @@ impl Connections {
                  URL leads back to Keyrum"
             )
         })?;
+
         let mut pooled = self.take_idle().await;
         loop {
             let is_reused = pooled.is_some();
@@ -120,6 +122,7 @@ impl Connections {
                 Some(sender) => sender,
                 None => self.connect().await?,
             };
+
             let copy = copy_if_repeatable(&request);
             let cause = match timeout(RESPONSE_TIMEOUT, sender.try_send_request(request)).await {
                 Ok(Ok(response)) => {

@@ -72,6 +72,7 @@ impl Upstream {
         if is_write && self.iam.is_none() {
             self.notices.log(Notice::IamWrite);
         }
+
         let mut mirror = self.iam.as_ref().filter(|_| is_write);
         if mirror.is_some() {
             let checked = match iam::classify_upstream_write(&request.parts, &request.body) {
@@ -86,12 +87,15 @@ impl Upstream {
                 return iam::error_response(&error, request.id);
             }
         }
-        let (mut _writing, mut account) = (None, None);
+
+        let mut _writing = None;
+        let mut account = None;
         if let Some(mirror) = mirror {
             _writing = Some(mirror.writing.lock().await);
             // This comes first, because the write may delete the caller's own access key.
             account = self.account_of_caller(&request.parts).await;
         }
+
         let response = match self.repeat(&request.parts, request.body.clone(), IAM_TIMEOUT).await {
             Ok(response) => response,
             Err(cause) => {
@@ -101,6 +105,7 @@ impl Upstream {
                 return self.bad_gateway(&request.parts, request.id, &cause);
             }
         };
+
         let Some(mirror) = mirror.filter(|_| response.status().is_success()) else {
             return response.map(Full::new);
         };
@@ -108,6 +113,7 @@ impl Upstream {
         if action == "CreateAccessKey" {
             lock(&mirror.access_keys).extend(member(&body, "AccessKeyId"));
         }
+
         let account = account.or_else(|| account_in(&body));
         match apply(body, account).await {
             Ok(()) => {}

@@ -67,10 +67,9 @@ impl Notice {
     /// Returns the pattern of the requests that cause this notice, if their text does.
     fn pattern(self) -> Option<&'static Regex> {
         fn compile(pattern: &str) -> Regex {
-            let mut builder = RegexBuilder::new(pattern);
-            let regex = builder.unicode(false).ignore_whitespace(true).build();
-            regex.expect("the pattern is valid")
+            RegexBuilder::new(pattern).unicode(false).ignore_whitespace(true).build().expect("the pattern is valid")
         }
+
         static NAMES_KEY: LazyLock<Regex> = LazyLock::new(|| {
             compile(
                 r#"
@@ -95,6 +94,7 @@ impl Notice {
         static IAM_WRITE: LazyLock<Regex> = LazyLock::new(|| {
             compile("(?:^|&) Action = (?:Add|Attach|Create|Delete|Detach|Put|Remove|Set|Tag|Untag|Update)")
         });
+
         match self {
             Self::NamesKey => Some(&NAMES_KEY),
             Self::DeclaresKey => Some(&DECLARES_KEY),
@@ -132,9 +132,10 @@ impl Notices {
 
     /// Searches a request's headers and query, and returns the scanner for its body if that may cause a notice.
     pub(super) fn inspect(self: &Arc<Self>, parts: &Parts) -> Option<Scanner> {
-        if (parts.headers).contains_key("x-amz-server-side-encryption-aws-kms-key-id") {
+        if parts.headers.contains_key("x-amz-server-side-encryption-aws-kms-key-id") {
             self.log(Notice::NamesKey);
         }
+
         let query = parts.uri.query().unwrap_or_default();
         let extension = parts.uri.path().rsplit('.').next().unwrap_or_default();
         let service = signed_service(parts);
@@ -146,6 +147,8 @@ impl Notices {
         if !query.is_empty() {
             self.search(wanted, query.as_bytes());
         }
+
+        // Choose the notices to search the body for.
         let wanted = match service.as_deref() {
             None if is_form(&parts.headers) => wanted,
             Some("s3") | None if query.starts_with("encryption") => wanted,

@@ -60,13 +60,13 @@ impl Upstream {
                 self.url
             )
         };
+
         let mut server_error = None;
         let others = OTHER_RESET_PATHS.map(|path| (path, ""));
         // Once another emulator's path has worked, start there. moto logs a stack trace for LocalStack's paths.
         let requests = [(path, body)].into_iter().chain(others).enumerate();
         for (index, (path, body)) in requests.skip(self.reset_index.swap(0, Relaxed)) {
-            let response = self.call(Method::POST, path, body, RESET_TIMEOUT).await;
-            let response = response.map_err(failed)?;
+            let response = self.call(Method::POST, path, body, RESET_TIMEOUT).await.map_err(failed)?;
             let status = response.status();
             // An emulator without the restart action may return its health document instead.
             let document: Value = serde_json::from_slice(response.body()).unwrap_or_default();
@@ -78,6 +78,7 @@ impl Upstream {
                 server_error.get_or_insert(format!("status {status} from {path}"));
             }
         }
+
         match server_error {
             Some(cause) => Err(failed(cause)),
             None => {

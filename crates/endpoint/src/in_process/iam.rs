@@ -73,9 +73,11 @@ impl LocalNodes {
     ) -> Result<iam::Output, ApiError> {
         request.checked_claim()?;
         chosen.cross_link_to_node(request.http).await?;
+
         // IAM reads the latest state. The read mode only decides whether a new caller is visible yet.
         let context = self.authenticate(request, chosen, self.settings.consistency).await?;
         let result = chosen.node.iam(&context, parsed).await;
+
         if let Some(audit) = &chosen.audit {
             let call = QueryCall {
                 service: request.service.name(),
@@ -90,6 +92,7 @@ impl LocalNodes {
             };
             audit.query(call).await?;
         }
+
         let length = 0;
         chosen.cross_link_to_client(request.http, length, parsed.is_write()).await?;
         result

@@ -50,9 +50,11 @@ impl KmsCall<'_> {
         error: Option<&ApiError>,
         deadline: Option<Instant>,
     ) {
-        let (operation, request) = (self.operation, self.request.http);
+        let operation = self.operation;
+        let request = self.request.http;
         let resolve = |name: &str| chosen.node.resolve_key(&context, name);
         let mut facts = CallFacts::new(operation, &request.body, &trace, resolve);
+
         let denied = error.filter(|error| error.code == "AccessDeniedException");
         let mut explanation = denied.map(|error| {
             chosen.node.explain(DeniedCall {
@@ -70,6 +72,7 @@ impl KmsCall<'_> {
             denial = Some(explained.denial.clone());
             explanation = Some(Box::pin(ready(explained)));
         }
+
         if self.detail.is_some() {
             self.decision = Some(facts.encode(&chosen.region, &context.caller, denial));
         }
@@ -108,12 +111,14 @@ impl LocalNodes {
             detail: if monitors.logs_calls { Some(Detail::Full) } else { self.asked_detail(request) },
             decision: None,
         };
+
         let result = self.execute_kms(&mut call).await;
         let error = result.as_ref().err();
         let duration = monitors.metrics.record(&call.timer, error.map(|error| error.code));
         if let Some(recorder) = call.recorder {
             recorder.end(error, duration);
         }
+
         let mut response = match result {
             Ok(body) => json_response(body),
             Err(error) => {
@@ -156,11 +161,14 @@ impl LocalNodes {
         call: &mut KmsCall<'_>,
         mode: ReadMode,
     ) -> Result<Vec<u8>, ApiError> {
-        let (request, operation) = (call.request.http, call.operation);
+        let request = call.request.http;
+        let operation = call.operation;
         call.decision = None;
         let chosen = &attempt.chosen;
+
         // The `cross_link` methods apply injected network faults between the client and the node.
         chosen.cross_link_to_node(request).await?;
+
         // Authenticate the caller, start the audit record, and validate the input.
         let mut context = self.authenticate(call.request, chosen, mode).await?;
         let client_time_left = time_left(&request.parts.headers)?;
@@ -168,6 +176,7 @@ impl LocalNodes {
         let mut audit_record = audit.map(|audit| audit.begin(operation, request)).transpose()?;
         let custom_tags = chosen.node.has_custom_tags();
         let mut input = validate::check_with_tags(operation, &request.body, custom_tags);
+
         // The replica's Region may not be running yet, so let the gate start it too.
         if let (Operation::ReplicateKey, Ok(fields)) = (operation.id, &input)
             && let Some(Value::Text(name)) = fields.get("ReplicaRegion")
@@ -176,6 +185,7 @@ impl LocalNodes {
         {
             input = Err(error);
         }
+
         // Execute the operation, by the deadline that remains after a failover or else by the client's deadline.
         let client_deadline = client_time_left.map(|left| Instant::now() + left);
         let deadline = attempt.shortened_deadline().or(client_deadline);
@@ -197,6 +207,7 @@ impl LocalNodes {
             }
             Err(error) => Err(error),
         };
+
         let result = match &mut audit_record {
             Some(audit_record) => audit_record.end(&context, result).await,
             None => result,
@@ -204,6 +215,7 @@ impl LocalNodes {
         if let Some(trace) = trace {
             call.report(chosen, context, trace, result.as_ref().err(), deadline).await;
         }
+
         let length = result.as_ref().map_or(0, Vec::len);
         chosen.cross_link_to_client(request, length, !operation.id.is_read_only()).await?;
         result

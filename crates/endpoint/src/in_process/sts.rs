@@ -51,10 +51,12 @@ impl LocalNodes {
         let parse = || sts::parse(&request.http.parts, &request.http.body)?.limited_to(self.settings.credentials);
         let mut action = parse()?;
         timer.set_operation(action.name());
+
         let mode = self.settings.consistency;
         let any_node = mode > ReadMode::Lease;
         let chosen = self.choose_node(request, any_node).await?;
         timer.set_region(&chosen.region);
+
         let (upstream_access_key, is_known_upstream) = match (action.role_session(), &self.upstream) {
             (Some(input), Some(upstream))
                 if !console::is_for_console(&request.http.parts)
@@ -64,6 +66,7 @@ impl LocalNodes {
             }
             _ => (None, false),
         };
+
         let client_time_left = None;
         let mut attempt = Attempt::first(chosen, !request.is_write(), client_time_left);
         loop {
@@ -94,27 +97,21 @@ impl LocalNodes {
         if let Request::AssumeRole(AssumeRoleInput { applicant: Applicant::TrustedService(_), .. }) = action {
             context.mode = ReadMode::Linearizable;
         }
+
         let node = &chosen.node;
         let audit_request = action.for_audit();
         let role = action.role_session().and_then(|input| input.role_arn.clone());
         let result = match action {
-            Request::GetCallerIdentity => {
-                let identity = node.get_caller_identity(&context).await;
-                identity.map(sts::StsResponse::Identity)
-            }
-            Request::AssumeRole(input) => {
-                let assumed = node.assume_role(&context, input).await;
-                assumed.map(sts::StsResponse::Role)
-            }
+            Request::GetCallerIdentity => node.get_caller_identity(&context).await.map(sts::StsResponse::Identity),
+            Request::AssumeRole(input) => node.assume_role(&context, input).await.map(sts::StsResponse::Role),
             Request::AssumeRoleWithWebIdentity(input, identity) => {
-                let assumed = node.assume_role(&context, input).await;
-                assumed.map(|role| sts::StsResponse::WebRole(role, identity))
+                node.assume_role(&context, input).await.map(|role| sts::StsResponse::WebRole(role, identity))
             }
             Request::GetSessionToken(input) => {
-                let session = node.get_session_token(&context, input).await;
-                session.map(sts::StsResponse::Session)
+                node.get_session_token(&context, input).await.map(sts::StsResponse::Session)
             }
         };
+
         if let Some(audit) = &chosen.audit {
             let audit_response = result.as_ref().map(sts::StsResponse::for_audit).unwrap_or_default();
             let (action, parameters) = &audit_request;
@@ -131,9 +128,10 @@ impl LocalNodes {
             };
             audit.query(call).await?;
         }
+
         // For injected network faults, an STS response counts as empty.
-        let (length, is_write) = (0, request.is_write());
-        chosen.cross_link_to_client(request.http, length, is_write).await?;
+        let length = 0;
+        chosen.cross_link_to_client(request.http, length, request.is_write()).await?;
         result
     }
 }

@@ -120,13 +120,14 @@ impl RemoteNodes {
         monitors: &Monitors,
     ) -> Result<HttpResponse, ApiError> {
         let claim = request.checked_claim()?;
-        let time_limit = self.timeouts.total;
         let client_time_left = time_left(&request.http.parts.headers)?;
-        let time_limit = client_time_left.map_or(time_limit, |left| left.min(time_limit));
+        let time_limit = client_time_left.map_or(self.timeouts.total, |left| left.min(self.timeouts.total));
+
         let regions = self.nodes.regions.load_full();
         let entry = find_region(&regions, claim).ok_or_else(unverified_caller::unknown_region)?;
         timer.set_region(&entry.region);
         span.set_attribute("cloud.region", entry.region.as_str());
+
         let mut outgoing = OutgoingRequest::new(request.http, claim);
         outgoing.may_generate_key_pair =
             request.kms_operation().is_some_and(|operation| operation.id.descriptor().generates_key_pair)
@@ -134,6 +135,7 @@ impl RemoteNodes {
         outgoing.parent_span = span.traceparent().and_then(|text| text.parse().ok());
         outgoing.is_logged = monitors.logs_calls;
         outgoing.default_read_mode = self.consistency;
+
         let attempts = Attempts {
             outgoing: &outgoing,
             region: &entry.region,

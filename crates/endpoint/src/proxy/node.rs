@@ -105,6 +105,7 @@ impl<'a> OutgoingRequest<'a> {
         if let Some(path) = parts.uri.path_and_query() {
             *request.uri_mut() = path.clone().into();
         }
+
         let headers = request.headers_mut();
         self.copy_headers(headers);
         if let Some(mode) = self.default_read_mode
@@ -122,6 +123,7 @@ impl<'a> OutgoingRequest<'a> {
         if self.only_resolves_names {
             headers.insert(RESOLVE_NAMES_HEADER, HeaderValue::from_static("1"));
         }
+
         // Forward the client's details. The node trusts them because of the proxy's certificate or token.
         let mut client = self.original.client;
         client.is_logged_by_proxy = self.is_logged;
@@ -130,6 +132,7 @@ impl<'a> OutgoingRequest<'a> {
             (None, Some(token)) => token.set_header(&client, headers),
             (None, None) => {}
         }
+
         let time_left_ms = u64::try_from(time_left.as_millis()).unwrap_or(u64::MAX);
         headers.insert(TIME_LEFT_HEADER, time_left_ms.into());
         request
@@ -222,6 +225,7 @@ impl Node {
                     (connected.ok().flatten().ok_or(SendError::NotSent)?, true)
                 }
             };
+
             let left = timeouts.time_left_for_node(deadline).ok_or(SendError::NotSent)?;
             let left = if halve_time_left { left / 2 } else { left };
             let sent = tokio::select! {
@@ -229,6 +233,7 @@ impl Node {
                 sent = connection.send(outgoing.build(&self.target, left), usize::MAX) => sent,
                 () = self.wait_until_timeout(outgoing, timeouts, deadline) => return Err(SendError::NoResponse),
             };
+
             match sent {
                 // The node is stopping, and did not execute the request.
                 Ok(response) if response.headers().contains_key(CLOSING_HEADER) => {

@@ -78,6 +78,7 @@ impl Attempts<'_> {
         let mut pending = Vec::new();
         // The time at which to try another node, even if the pending ones have shown no problem.
         let mut hedge_at = Instant::now();
+
         loop {
             let now = Instant::now();
             if let Some(next) = next_to_try(&untried, &pending, now >= hedge_at)
@@ -99,6 +100,7 @@ impl Attempts<'_> {
             let Some(&(last_tried, _)) = pending.last() else {
                 return fallback_error.unwrap_or_else(|| Err(no_node_responded(self.region)));
             };
+
             // Wait for a response, for at most one poll interval. After a failure, the next node is tried at once.
             tokio::select! {
                 biased;

@@ -37,9 +37,9 @@ impl ProxyTargets {
     pub fn set(&self, regions: Vec<(Region, Vec<ProxyTarget>)>) {
         let previous = self.regions.load();
         let before = self.all_nodes();
+
         let existing_node = |target: &ProxyTarget| {
-            let mut nodes = previous.iter().flat_map(|entry| &entry.nodes);
-            nodes.find(|node| node.has_target(target)).cloned()
+            previous.iter().flat_map(|entry| &entry.nodes).find(|node| node.has_target(target)).cloned()
         };
         let node_for = |target: ProxyTarget| {
             existing_node(&target).unwrap_or_else(|| Arc::new(Node::new(target, self.network.clone())))
@@ -54,6 +54,7 @@ impl ProxyTargets {
             nodes: nodes.into_iter().map(node_for).collect(),
         };
         self.regions.store(Arc::new(regions.into_iter().map(entry).collect()));
+
         let after = self.all_nodes();
         let nodes_changed = before.iter().map(Arc::as_ptr).ne(after.iter().map(Arc::as_ptr));
         if nodes_changed {
