@@ -142,10 +142,12 @@ impl TrailFile {
             }
             _ => error,
         })?;
+
         let bytes = end_of_last_line(&mut file)?;
         let has_fragment =
             file.seek(SeekFrom::End(0))? != bytes && append_only::if_permitted(file.set_len(bytes))?.is_none();
         let newest = rotated_file_numbers(dir, name)?.last().copied().unwrap_or(0);
+
         Ok(Self {
             directory: dir.to_owned(),
             name: name.to_owned(),
@@ -394,6 +396,7 @@ impl TrailFile {
             if number == position.file {
                 file.seek(SeekFrom::Start(position.bytes))?;
             }
+
             let mut reader = BufReader::new(file);
             let mut line = Vec::new();
             while reader.read_until(b'\n', &mut line)? > 0 {

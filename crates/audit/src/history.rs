@@ -69,6 +69,7 @@ pub(crate) fn build_records(
         sequence += 1;
         scope.event_id(entry, sequence)
     };
+
     // The client's request, if the entry has one and auditing was enabled when it was proposed.
     if let Some(origin) = &entry.origin
         && let Some(account) = origin.account
@@ -78,6 +79,7 @@ pub(crate) fn build_records(
     {
         build_request_records(scope, entry, origin, account, details, &mut next_event_id, &mut write);
     }
+
     // The Region's automatic actions.
     for event in &entry.events {
         for service_event in service_events(scope.region, state, entry, event) {
@@ -118,8 +120,7 @@ fn build_request_records(
 ) {
     let effect = RequestEffect::of(scope.region, entry);
     let tls = details.tls.as_ref();
-    let source = origin.details.source_ip;
-    let source = source.map_or_else(String::new, |source| source.to_string());
+    let source = origin.details.source_ip.map_or_else(String::new, |source| source.to_string());
     let arn = entry.caller.as_deref().unwrap_or_default();
     let record = Record {
         region: scope.region,
@@ -144,6 +145,7 @@ fn build_request_records(
         resources: &effect.resources,
         is_service_event: false,
     };
+
     let owner = effect.owner.filter(|owner| *owner != account);
     let shared_event_id = owner.map(|_| next_event_id());
     write(&record, account, shared_event_id);
@@ -193,6 +195,7 @@ impl RequestEffect {
         if let Some(store) = entry.events.iter().find_map(changed_key_store) {
             return Self::of_key_store(entry, store);
         }
+
         let Some(key) = entry.events.iter().flat_map(Event::keys).next() else {
             return effect;
         };
@@ -200,11 +203,13 @@ impl RequestEffect {
         effect.owner = Some(key.account);
         effect.response_elements = response(region, entry, &arn);
         effect.resources.push(Resource { account: key.account, arn, is_alias: false });
+
         if let Some(Event::GrantRetired { grant, .. }) = entry.events.first() {
             let mut additional = ObjectWriter::new();
             additional.text("grantId", &grant.to_string());
             effect.additional = additional.finish();
         }
+
         // A key in a CloudHSM key store is backed by a key in the HSM cluster, which the record names.
         let backing = entry.events.iter().find_map(|event| match event {
             Event::BackingKeyLinked { stored, cluster: Some(_), .. } => Some(&stored.name),
@@ -290,6 +295,7 @@ fn response(region: &Region, entry: &HistoryEntry, arn: &str) -> Vec<u8> {
         }
         _ => {}
     }
+
     object.text("keyId", arn);
     object.finish()
 }
@@ -329,6 +335,7 @@ fn write_replica(object: &mut ObjectWriter, entry: &HistoryEntry) {
     let Some((replica_region, family, sent)) = added else {
         return;
     };
+
     let sent_record = sent.iter().find_map(|(region, message)| match message {
         _ if region != replica_region => None,
         Message::FirstRecord { record: family_record, created, .. } => Some((family_record, *created)),
@@ -341,6 +348,7 @@ fn write_replica(object: &mut ObjectWriter, entry: &HistoryEntry) {
     let (Some((family_record, created)), Some(initial)) = (sent_record, initial) else {
         return;
     };
+
     // The replica does not exist yet, so build it as its Region will create it.
     let key = Key {
         account: family_record.key.account,
@@ -359,6 +367,7 @@ fn write_replica(object: &mut ObjectWriter, entry: &HistoryEntry) {
     };
     let key_metadata = KeyMetadata::of(&key, replica_region).with_family(MultiRegionRole::Replica, family);
     object.raw("replicaKeyMetadata", &key_metadata_json(&key_metadata));
+
     // The stored policy has unique IDs where the response had ARNs, so prefer the request's text.
     let policy = initial.policy.as_deref().map(|stored| {
         let requested = requested_policy(entry).filter(|requested| requested != stored);

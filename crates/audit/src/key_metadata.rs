@@ -27,6 +27,7 @@ fn write_in_record_format(name: &str, value: &Value<'_>, out: &mut Vec<u8>) {
             out.push(b',');
         }
     };
+
     match value {
         Value::Object(members) => {
             out.push(b'{');

@@ -141,6 +141,7 @@ impl Audit {
                 Box::new(world.blocking.run(open).await.map_err(open_error)?)
             }
         };
+
         // Find the log index at which recording resumes, and the records that were written after the checkpoint.
         let trail = Trail::start(storage, required, world.blocking);
         let resumed = trail.resume().await.map_err(open_error)?;
@@ -153,6 +154,7 @@ impl Audit {
                 (last_recorded_index, Default::default())
             }
         };
+
         let mut event_id_base = [0; 16];
         world.entropy.fill(&mut event_id_base);
         let audit = Self(Arc::new(Inner {
@@ -197,6 +199,7 @@ impl Audit {
         let role = role.and_then(|arn| {
             Some(Resource { account: arn.split(':').nth(4)?.parse().ok()?, arn: arn.to_owned(), is_alias: false })
         });
+
         let record = Record {
             region: self.region(),
             service,
@@ -215,6 +218,7 @@ impl Audit {
             resources: role.as_slice(),
             is_service_event: false,
         };
+
         let trail = &self.0.trail;
         let lines = trail.prepare(|lines| record.write(lines, context.caller.account, None));
         trail.submit(lines).await.map_err(response_withheld_error)
@@ -292,6 +296,7 @@ async fn record_history(audit: Audit, mut written_ids: BTreeSet<[u8; 16]>) {
     let mut last_checkpoint = Instant::now();
     let mut gap_since: Option<Instant> = None;
     let mut lines = Vec::new();
+
     loop {
         // Mark the applied index as seen, so that the wait at the end of the loop ends only for later entries.
         applied.borrow_and_update();
@@ -304,6 +309,7 @@ async fn record_history(audit: Audit, mut written_ids: BTreeSet<[u8; 16]>) {
                 return;
             }
         };
+
         // This node lacks the next history entries, and a peer that may have them is unreachable.
         if batch.is_blocked {
             gap_since.get_or_insert_with(Instant::now);
@@ -321,6 +327,7 @@ async fn record_history(audit: Audit, mut written_ids: BTreeSet<[u8; 16]>) {
                  audit trail"
             );
         }
+
         // Write the batch's records, and look for more entries immediately.
         if batch.through > last_recorded_index {
             lines.clear();
@@ -336,6 +343,7 @@ async fn record_history(audit: Audit, mut written_ids: BTreeSet<[u8; 16]>) {
             }
             continue;
         }
+
         tokio::select! {
             changed = applied.changed() => if changed.is_err() { return },
             _ = closing.wait_for(|closing| *closing) => return,

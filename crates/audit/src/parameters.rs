@@ -74,6 +74,7 @@ pub(crate) fn unclosed_object(operation: &OperationModel, input: &Fields<'_>) ->
     if members.is_empty() {
         return Vec::new();
     }
+
     let mut writer = ParameterWriter { out: Vec::with_capacity(512) };
     writer.out.push(b'{');
     for recorded in members {
@@ -90,6 +91,7 @@ pub(crate) fn unclosed_object(operation: &OperationModel, input: &Fields<'_>) ->
         if value.is_none() && default_value.is_none() {
             continue;
         }
+
         // Every member except the first, which directly follows the opening brace, needs a comma.
         if writer.out.len() > 1 {
             writer.out.push(b',');
@@ -100,6 +102,7 @@ pub(crate) fn unclosed_object(operation: &OperationModel, input: &Fields<'_>) ->
             (None, default_value) => writer.out.extend_from_slice(default_value.unwrap_or("null").as_bytes()),
         }
     }
+
     if writer.out.len() > BYTES_MAX {
         return TOO_LONG.to_vec();
     }

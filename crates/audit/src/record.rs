@@ -153,11 +153,13 @@ impl Record<'_> {
                 line.literal(br#"","invokedBy":"#).text(INTERNAL);
             }
         }
+
         line.literal(br#"},"eventTime":""#).raw(&iso_seconds(self.at));
         line.literal(br#"","eventSource":""#).raw(self.service.as_bytes());
         line.literal(br#".amazonaws.com","eventName":"#);
         line.text(self.name).literal(br#","awsRegion":""#);
         line.raw(self.region.as_str().as_bytes());
+
         let by_service = match &self.actor {
             Actor::Caller(caller) => !caller.invoked_by.is_empty() || !caller.arn.starts_with("arn:"),
             Actor::Region(_) => true,
@@ -180,17 +182,20 @@ impl Record<'_> {
                 line.literal(br#","errorMessage":"#).text(message);
             }
         }
+
         line.literal(br#","requestParameters":"#).json(self.parameters);
         line.literal(br#","responseElements":"#).json(self.response);
         if !self.additional_event_data.is_empty() {
             line.literal(br#","additionalEventData":"#);
             line.raw(self.additional_event_data);
         }
+
         if let Some(request) = self.request_id {
             line.literal(br#","requestID":""#).uuid(request).literal(b"\"");
         }
         line.literal(br#","eventID":""#).uuid(self.event_id);
         line.literal(br#"","readOnly":"#).boolean(self.read_only);
+
         line.literal(br#","resources":["#);
         for (position, resource) in self.resources.iter().enumerate() {
             if position > 0 {
@@ -219,6 +224,7 @@ impl Record<'_> {
         if let Some(shared_event_id) = shared_event_id {
             line.literal(br#"","sharedEventID":""#).uuid(shared_event_id);
         }
+
         if !self.service_details.is_empty() {
             line.literal(br#"","serviceEventDetails":"#);
             line.raw(self.service_details);
@@ -226,6 +232,7 @@ impl Record<'_> {
         } else {
             line.literal(br#"","eventCategory":"Management""#);
         }
+
         if let Some((version, suite, exchange)) = self.source.tls {
             line.literal(br#","tlsDetails":{"tlsVersion":"#).text(version);
             line.literal(br#","cipherSuite":"#).text(suite);
@@ -252,6 +259,7 @@ fn write_own_account_identity(line: &mut LineWriter<'_>, caller: &Identity<'_>) 
         "federated-user" => "FederatedUser",
         _ => "Unknown",
     };
+
     line.literal(br#""type":"#).text(kind);
     write_principal_id(line, caller.account, caller.unique_id);
     line.literal(br#","arn":"#).text(caller.arn);
@@ -260,6 +268,7 @@ fn write_own_account_identity(line: &mut LineWriter<'_>, caller: &Identity<'_>) 
     if !caller.access_key.is_empty() {
         line.literal(br#","accessKeyId":"#).text(caller.access_key);
     }
+
     if kind == "IAMUser" {
         // The user name follows the path.
         let name = name.rsplit('/').next().unwrap_or_default();
@@ -296,6 +305,7 @@ fn write_session_context(line: &mut LineWriter<'_>, caller: &Identity<'_>, name:
         line.literal(br#","accountId":""#).account(caller.account);
         line.literal(br#"","userName":"#).text(role).literal(b"}");
     }
+
     if let Some(started_at) = caller.session_started_at {
         if is_role {
             line.literal(b",");

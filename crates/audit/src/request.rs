@@ -158,12 +158,14 @@ impl AuditedCall for PendingRecord<'_> {
         self.is_validated = true;
         self.parameters = parameters::unclosed_object(self.operation, input);
         context.trace = keyrum_service::AuditTrace::enabled();
+
         let invoked_by = invoked_by(context);
         let details = &mut context.caller.details;
         // A read creates no command that could carry the audit details, so it usually needs none.
         if self.operation.id.is_read_only() && invoked_by.is_empty() && details.audit.is_none() {
             return;
         }
+
         let mut audit = details.audit.take().unwrap_or_default();
         audit.invoked_by = invoked_by;
         if !self.operation.id.is_read_only() {
@@ -233,6 +235,7 @@ impl PendingRecord<'_> {
         };
         // For a failed request, this contains only the measurements of the recipient's enclave.
         let additional = self.additional_event_data(trace_data, result.is_ok());
+
         let record = Record {
             region,
             service: "kms",
@@ -258,6 +261,7 @@ impl PendingRecord<'_> {
             resources: &resources,
             is_service_event: false,
         };
+
         // The accounts whose keys were actually used also get the record. A denied request is recorded only for the
         // caller's account.
         let used_accounts = trace_data.used.iter().flatten().map(|(key, _)| key.account);
@@ -266,6 +270,7 @@ impl PendingRecord<'_> {
         let mut owners: Vec<AccountId> = owners.filter(|owner| *owner != account).collect();
         owners.sort_unstable();
         owners.dedup();
+
         let shared_event_id = (!owners.is_empty()).then(|| self.audit.next_event_id());
         record.write(lines, account, shared_event_id);
         for owner in owners {
@@ -287,11 +292,12 @@ impl PendingRecord<'_> {
             arn: key_arn(region, key.account, key.id),
             is_alias: false,
         };
-        let used = trace_data.used.iter().flatten();
-        let mut resources: Vec<_> = used.map(|(key, _)| resource(*key)).collect();
+
+        let mut resources: Vec<_> = trace_data.used.iter().flatten().map(|(key, _)| resource(*key)).collect();
         if !resources.is_empty() || self.parameters.is_empty() {
             return resources;
         }
+
         let parameters = parameters::close_object(self.parameters.clone());
         let Some(Value::Object(members)) = json::parse(&parameters) else {
             return resources;
@@ -300,6 +306,7 @@ impl PendingRecord<'_> {
             Some(Value::Text(text)) => Some(&**text),
             _ => None,
         };
+
         if let Some(name) = text("aliasName").filter(|_| result.is_ok()) {
             let account = context.caller.account;
             resources.push(Resource {
@@ -308,6 +315,7 @@ impl PendingRecord<'_> {
                 is_alias: true,
             });
         }
+
         resources.extend(trace_data.ciphertext_key.map(resource));
         let key_parameters = ["sourceKeyId", "destinationKeyId", "keyId", "targetKeyId"];
         let key_identifiers = key_parameters.into_iter().filter_map(text);
@@ -341,14 +349,15 @@ impl PendingRecord<'_> {
             Operation::ReEncrypt => &["sourceKeyMaterialId", "destinationKeyMaterialId"],
             _ => &["keyMaterialId"],
         };
+
         // Pair each member name with the ID of the material that was used, and skip keys without one.
         let used = trace_data.used.iter().flatten().filter(|_| succeeded);
-        let versions = names.iter().zip(used);
-        let mut versions = versions.filter_map(|(name, (_, id))| Some((*name, (*id)?))).peekable();
+        let mut versions = names.iter().zip(used).filter_map(|(name, (_, id))| Some((*name, (*id)?))).peekable();
         let key_store = trace_data.key_store.as_ref().filter(|_| succeeded);
         if versions.peek().is_none() && trace_data.recipient.is_empty() && key_store.is_none() {
             return Vec::new();
         }
+
         let mut object = ObjectWriter::new();
         for (name, id) in versions {
             object.plain(name, &id.digits());

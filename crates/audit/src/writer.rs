@@ -320,6 +320,7 @@ async fn run_writer(shared: Arc<Shared>) {
         if !shared.required && !closing {
             sleep(BATCH_DELAY).await;
         }
+
         let lines = mem::replace(&mut lock(&shared.buffer).bytes, mem::take(&mut spare));
         let storage = shared.storage.clone();
         let write = move || {
@@ -330,6 +331,7 @@ async fn run_writer(shared: Arc<Shared>) {
             (result, lines)
         };
         let (result, lines) = shared.blocking.run(write).await;
+
         match result {
             Ok(()) => {
                 let dropped = mem::take(&mut lock(&shared.buffer).dropped);
@@ -349,6 +351,7 @@ async fn run_writer(shared: Arc<Shared>) {
                     let newer = mem::replace(&mut buffer.bytes, lines);
                     buffer.bytes.extend_from_slice(&newer);
                 }
+
                 let hint = match error.kind() {
                     io::ErrorKind::FileTooLarge => "; check the file size limit with `ulimit -f`",
                     _ => "",
@@ -360,6 +363,7 @@ async fn run_writer(shared: Arc<Shared>) {
                     }
                     progress.failure = Some(reason);
                 });
+
                 if closing {
                     let lost = lock(&shared.buffer).bytes.len();
                     tracing::error!(bytes = lost, "audit records were lost");
@@ -369,6 +373,7 @@ async fn run_writer(shared: Arc<Shared>) {
             }
         }
     }
+
     shared.progress.send_modify(|progress| progress.is_closed = true);
 }
 
