@@ -297,6 +297,7 @@ impl Client {
         request.request_metadata = Some(RequestMetadata::of(call));
         let json = to_json(&request, secrets_bytes);
         drop(request);
+
         let request = self.0.http_request(path, json);
         let (status, body) = match &self.0.target {
             Target::Proxy(proxy) => proxy.connections.exchange(&request, deadline).await?,
@@ -441,6 +442,7 @@ fn read_ciphertext(
         tag: tag.as_slice().try_into().expect("the length was checked"),
         metadata: metadata.to_vec(),
     };
+
     let member = "ciphertextDataIntegrityValue";
     let value = require_base64(response.ciphertext_data_integrity_value.as_ref(), member)?;
     // The planted bug, a deliberate defect that tests can enable, accepts a wrong integrity value.
@@ -486,6 +488,7 @@ fn read_health(response: &XksResponse<'_>) -> Result<Health, CallError> {
     if !(1..=LIST_ENTRIES_MAX).contains(&details.len()) {
         return invalid_value("ekmFleetDetails");
     }
+
     let mut managers = Vec::with_capacity(details.len());
     for detail in details {
         let health = match text(&detail.health_status, "healthStatus")?.as_str() {
@@ -496,6 +499,7 @@ fn read_health(response: &XksResponse<'_>) -> Result<Health, CallError> {
         };
         managers.push(KeyManager { id: text(&detail.id, "id")?, model: text(&detail.model, "model")?, health });
     }
+
     Ok(Health {
         fleet_size,
         proxy_vendor: text(&response.xks_proxy_vendor, "xksProxyVendor")?,

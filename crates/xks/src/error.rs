@@ -338,6 +338,7 @@ impl CallError {
         const NO_HSM: &str = "The external key store proxy rejected the request because it cannot communicate with the \
             external HSM. Verify that the external key store proxy configuration is correct and that the external HSM \
             is available.";
+
         match self {
             Self::Unreachable { .. } | Self::ConnectionClosed { .. } => {
                 "AWS KMS cannot communicate with the external key store proxy. This might be a transient network \

@@ -74,6 +74,7 @@ impl TlsSettings {
         let invalid_host = || InvalidProxy::Host { host: proxy.host.clone() };
         let invalid_ca = |reason: String| InvalidProxy::CaCertificates { reason };
         let name = ServerName::try_from(proxy.host.clone()).map_err(|_| invalid_host())?;
+
         let pem = text::decode_pem(&proxy.ca_certificates).map_err(|error| invalid_ca(error.to_string()))?;
         let mut roots = RootCertStore::empty();
         for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
@@ -83,6 +84,7 @@ impl TlsSettings {
         if roots.is_empty() {
             return Err(invalid_ca("no certificate was found".to_owned()));
         }
+
         let client_certificate = Arc::<NoClientCertificate>::default();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut config = ClientConfig::builder_with_provider(provider)

@@ -38,6 +38,7 @@ impl Signer {
         let timestamp = date::basic(now.0 / 1000);
         let date_header = HeaderValue::from_bytes(&timestamp).expect("an ASCII timestamp is a valid header value");
         headers.insert("x-amz-date", date_header);
+
         let day = &as_str(&timestamp)[.."YYYYMMDD".len()];
         let (scope, key) = self.signing_key(day);
         let canonical_request = CanonicalRequest {
@@ -50,10 +51,11 @@ impl Signer {
             signed_headers: &SignedHeaders::parse(SIGNED_HEADERS),
             body_hash: sha256(body),
         };
-        let to_sign = text_to_sign(&canonical_request, &scope, &timestamp);
-        let to_sign = to_sign.expect("the host and x-amz-date headers are set");
+        let to_sign =
+            text_to_sign(&canonical_request, &scope, &timestamp).expect("the host and x-amz-date headers are set");
         let key = hmac::Key::new(hmac::HMAC_SHA256, &*key);
         let signature = hex(hmac::sign(&key, &to_sign).as_ref());
+
         let id = &self.credential.access_key_id;
         let value =
             format!("{ALGORITHM} Credential={id}/{scope}, SignedHeaders={SIGNED_HEADERS}, Signature={signature}");

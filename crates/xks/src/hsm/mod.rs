@@ -143,6 +143,7 @@ impl HsmConnection {
         if let Some(open) = self.current() {
             return Ok(open);
         }
+
         let (stream, process) = self.hsm.connect().map_err(unreachable_error)?;
         let executor = TokioExecutor::new();
         let (mut sender, connection) = handshake(executor, TokioIo::new(stream)).await.map_err(transport_error)?;
@@ -154,12 +155,14 @@ impl HsmConnection {
                 reap_helper(process).await;
             }
         });
+
         if let Some((password, request)) = self.login.for_new_connection() {
             let (status, body) = read_response(sender.send_request(request).await).await?;
             if !status.is_success() {
                 self.login.failed(&password, &error_from_response(status, &body));
             }
         }
+
         *opened_count += 1;
         let open = (*opened_count, sender);
         *lock(&self.open) = Some(open.clone());
@@ -179,6 +182,7 @@ impl Hsm {
             Self::Mock(mock) => return Ok((mock.connect(), None)),
             Self::Module { program, library, token } => (program, library, token),
         };
+
         let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
         ours.set_nonblocking(true)?;
         let process = Command::new(program)

@@ -47,8 +47,8 @@ impl Token {
             Rejection::new(ProxyError::Internal, format!("{library} cannot be loaded: {error}"))
         })?;
         let flags = CInitializeFlags::OS_LOCKING_OK;
-        let initialized = context.initialize(CInitializeArgs::new(flags));
-        initialized.map_err(rejection)?;
+        context.initialize(CInitializeArgs::new(flags)).map_err(rejection)?;
+
         for slot in context.get_slots_with_token().map_err(rejection)? {
             let token = context.get_token_info(slot).map_err(rejection)?;
             if token.label().trim_end() == label {
@@ -64,6 +64,7 @@ impl Token {
                 });
             }
         }
+
         let message = format!("the PKCS#11 module has no token with the label {label}");
         Err(Rejection::new(ProxyError::ClusterNotFound, message))
     }
@@ -246,11 +247,13 @@ impl KeyBackend for Token {
         if lock(&self.login).is_none() {
             return Err(ProxyError::NotLoggedIn.into());
         }
+
         self.with_session(|session| {
             if find_key(session, key)?.is_some() {
                 let message = "a key with this name already exists";
                 return Err(Rejection::new(ProxyError::InvalidState, message));
             }
+
             let template = [
                 Attribute::Class(ObjectClass::SECRET_KEY),
                 Attribute::KeyType(KeyType::AES),

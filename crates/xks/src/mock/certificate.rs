@@ -57,25 +57,26 @@ pub(super) fn trust_anchor(storage: &MockStorage) -> io::Result<TrustAnchor> {
 pub(super) fn tls_config(storage: &MockStorage) -> io::Result<Arc<ServerConfig>> {
     let read = |name: &str| {
         let bytes = storage.read(name)?.unwrap_or_default();
-        let text = text::decode_pem(&bytes).map(Zeroizing::new);
-        text.map_err(|error| io::Error::other(format!("{name}: {error}")))
+        text::decode_pem(&bytes).map(Zeroizing::new).map_err(|error| io::Error::other(format!("{name}: {error}")))
     };
     let invalid_file = |name: &str, error: &dyn std::fmt::Display| {
         io::Error::new(io::ErrorKind::InvalidData, format!("{name}: {error}"))
     };
-    let (certificates, key) = (read(CERTIFICATE)?, read(KEY)?);
-    let chain = CertificateDer::pem_slice_iter(certificates.as_bytes());
-    let chain = chain.collect::<Result<Vec<_>, _>>();
-    let chain = chain.map_err(|error| invalid_file(CERTIFICATE, &error))?;
-    let key = PrivateKeyDer::from_pem_slice(key.as_bytes());
-    let key = key.map_err(|error| invalid_file(KEY, &error))?;
+
+    let certificates = read(CERTIFICATE)?;
+    let key = read(KEY)?;
+    let chain = CertificateDer::pem_slice_iter(certificates.as_bytes())
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|error| invalid_file(CERTIFICATE, &error))?;
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| invalid_file(KEY, &error))?;
+
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ServerConfig::builder_with_provider(provider)
+    let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
         .map_err(io::Error::other)?
         .with_no_client_auth()
-        .with_single_cert(chain, key);
-    let mut config = config.map_err(|error| invalid_file(CERTIFICATE, &error))?;
+        .with_single_cert(chain, key)
+        .map_err(|error| invalid_file(CERTIFICATE, &error))?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(Arc::new(config))
 }

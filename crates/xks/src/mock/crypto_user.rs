@@ -87,6 +87,7 @@ pub(super) fn check(storage: &MockStorage, password: &str, new_password: Option<
     let corrupt =
         || user_file_error("the mock HSM's crypto user file is corrupt; run `keyrum hsm unlock` to repair it");
     let mut user = User::parse(&bytes).ok_or_else(corrupt)?;
+
     if user.failed_logins >= FAILED_LOGINS_MAX {
         let advice = "the mock HSM's crypto user is locked after too many wrong passwords; run `keyrum hsm unlock`";
         return Err(Rejection::new(ProxyError::UserLockedOut, advice));
@@ -96,6 +97,7 @@ pub(super) fn check(storage: &MockStorage, password: &str, new_password: Option<
         user.save(storage).map_err(user_file_error)?;
         return Err(ProxyError::IncorrectPassword.into());
     }
+
     let had_failures = std::mem::take(&mut user.failed_logins) > 0;
     if let Some(new) = new_password.filter(|new| *new != password) {
         // In this order, a crash leaves at least one of the two passwords valid.

@@ -158,11 +158,12 @@ pub(crate) fn encrypt(
     with_key_file(storage, key, |file| {
         file.check(KeyUse::Encrypt)?;
         let number = file.versions.len();
-        let version = file.version(number);
-        let version = version.ok_or_else(|| key_file_error("the key's latest version is not a 256-bit key"))?;
+        let version =
+            file.version(number).ok_or_else(|| key_file_error("the key's latest version is not a 256-bit key"))?;
         let metadata = format!("{VERSION_PREFIX}{number}").into_bytes();
         let mut nonce = [0; 12];
         entropy.fill(&mut nonce);
+
         // This buffer is encrypted in place.
         let mut text = plaintext.to_vec();
         let aad = Aad::from(encode_aad(additional_data, &metadata));
@@ -191,13 +192,13 @@ pub(crate) fn decrypt(
         let (Some(version), Ok(nonce)) = (version, nonce) else {
             return Err(ProxyError::InvalidCiphertext.into());
         };
+
         let capacity = encrypted.ciphertext.len() + encrypted.tag.len();
         let mut text = Zeroizing::new(Vec::with_capacity(capacity));
         text.extend_from_slice(&encrypted.ciphertext);
         text.extend_from_slice(&encrypted.tag);
         let aad = Aad::from(encode_aad(additional_data, &encrypted.metadata));
-        let decrypted = version.open_in_place(nonce, aad, &mut text);
-        let len = decrypted.map_err(|_| ProxyError::InvalidCiphertext)?.len();
+        let len = version.open_in_place(nonce, aad, &mut text).map_err(|_| ProxyError::InvalidCiphertext)?.len();
         text.truncate(len);
         Ok(text)
     })

@@ -146,6 +146,7 @@ impl MockKeyStore {
             Ok(active) => active,
             Err(error) => return Some(Err(internal_error(error))),
         };
+
         sleep(faults.delay()).await;
         if faults.hangs_up {
             return None;
@@ -154,13 +155,13 @@ impl MockKeyStore {
             let error = if session.is_hsm { ProxyError::NoHsm } else { ProxyError::DependencyTimeout };
             return Some(Err(error.into()));
         }
+
         // A request for a key has the path `/keys/NAME/OPERATION`.
-        let key = path.split('/').nth(2).unwrap_or_default();
-        let key = keyrum_sigv4::url_decode(key);
-        let mut forgotten = faults.forgotten_keys.iter();
-        if path.starts_with("/keys/") && forgotten.any(|name| name.as_bytes() == key) {
+        let key = keyrum_sigv4::url_decode(path.split('/').nth(2).unwrap_or_default());
+        if path.starts_with("/keys/") && faults.forgotten_keys.iter().any(|name| name.as_bytes() == key) {
             return Some(Err(ProxyError::KeyNotFound.into()));
         }
+
         let reply = faults.apply(|| respond(session, path, body));
         (!drops_response).then_some(reply)
     }

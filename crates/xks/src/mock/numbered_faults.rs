@@ -174,11 +174,12 @@ impl MockKeyStore {
                 // The previous versions must decrypt again once the fault is cleared.
                 let keep_previous = true;
                 self.rotate_key(&name, keep_previous)?;
-                let versions = keys::version_count(&self.0.storage, &name);
-                let versions = versions.map_err(|rejection| io::Error::other(rejection.message))?;
+                let versions = keys::version_count(&self.0.storage, &name)
+                    .map_err(|rejection| io::Error::other(rejection.message))?;
                 oldest_usable_version.insert(name, versions);
             }
         }
+
         let duration_ms = duration.map(|duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX));
         let entry = FaultFile {
             fault: fault.clone(),

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use hyper::header;
 use keyrum_runtime::{BoxStream, spawn};
 use keyrum_sigv4::{ALGORITHM, SignedHeaders, date, derive_signing_key, unhex};
 use serde::{Deserialize, Serialize};
@@ -111,6 +110,7 @@ impl MockKeyStore {
         let acceptor = TlsAcceptor::from(certificate::tls_config(&self.0.storage)?);
         let mut listener = self.0.world.network.listen(addr).await?;
         let addr = listener.local_addr()?;
+
         let accept_task = spawn(async move {
             loop {
                 let Ok((stream, from)) = listener.accept().await else {
@@ -118,7 +118,8 @@ impl MockKeyStore {
                     sleep(Duration::from_millis(100)).await;
                     continue;
                 };
-                let (acceptor, handler) = (acceptor.clone(), handler.clone());
+                let acceptor = acceptor.clone();
+                let handler = handler.clone();
                 spawn(async move {
                     match acceptor.accept(stream).await {
                         Ok(stream) => serve(Box::new(stream), handler).await,
@@ -157,6 +158,7 @@ impl Handler for ProxyHandler {
         let path = request.parts.uri.path();
         let mock = &self.session.mock;
         let starts_with_slash = |path: &&str| path.starts_with('/');
+
         // Remove the store's URI path, which leaves the operation's path, such as `/health`.
         let operation_path = match self.path.strip_prefix('*') {
             Some(suffix) => path.split_once(suffix).map(|(_, operation_path)| operation_path),
@@ -169,6 +171,7 @@ impl Handler for ProxyHandler {
         if let Err(rejection) = self.authenticate(&request) {
             return Some(Err(rejection));
         }
+
         let reply = mock.handle_request(&self.session, operation_path, &request.body).await?;
         match &reply {
             Ok(_) => tracing::info!(path, "handled a request"),
@@ -185,27 +188,32 @@ impl ProxyHandler {
     fn authenticate(&self, request: &ReceivedRequest) -> Result<(), Rejection> {
         let auth_error = |message: &str| Rejection::new(ProxyError::AuthenticationFailed, message);
         let headers = &request.parts.headers;
+        let header_text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+
         // Parse the Authorization header, whose *claims* are `Credential`, `SignedHeaders` and `Signature`.
-        let text = headers.get(header::AUTHORIZATION);
-        let text = text.and_then(|value| value.to_str().ok()).unwrap_or("");
-        let claims = text.strip_prefix(ALGORITHM);
-        let claims = claims.ok_or_else(|| auth_error("the request has no SigV4 signature"))?;
+        let claims = header_text("authorization")
+            .and_then(|text| text.strip_prefix(ALGORITHM))
+            .ok_or_else(|| auth_error("the request has no SigV4 signature"))?;
         let claim = |name: &str| {
-            let mut all = claims.split(',').map(str::trim);
-            let found = all.find_map(|claim| claim.strip_prefix(name)?.strip_prefix('='));
-            found.ok_or_else(|| auth_error(&format!("the signature has no {name}")))
+            claims
+                .split(',')
+                .map(str::trim)
+                .find_map(|claim| claim.strip_prefix(name)?.strip_prefix('='))
+                .ok_or_else(|| auth_error(&format!("the signature has no {name}")))
         };
-        let (credential, signed_header_names) = (claim("Credential")?, claim("SignedHeaders")?);
+        let credential = claim("Credential")?;
+        let signed_header_names = claim("SignedHeaders")?;
         let (id, scope) = credential.split_once('/').unwrap_or((credential, ""));
+
         // Check the time.
-        let signed_at = headers.get("x-amz-date").and_then(|signed_at| signed_at.to_str().ok());
-        let signed_at = signed_at.and_then(date::parse_basic);
-        let signed_at =
-            signed_at.ok_or_else(|| auth_error("x-amz-date is missing or not in the format 20261231T235959Z"))?;
+        let signed_at = header_text("x-amz-date")
+            .and_then(date::parse_basic)
+            .ok_or_else(|| auth_error("x-amz-date is missing or not in the format 20261231T235959Z"))?;
         let now_seconds = self.session.mock.0.world.clock.now().0 / 1000;
         if now_seconds.abs_diff(signed_at) > CLOCK_SKEW_SECONDS_MAX {
             return Err(auth_error("x-amz-date differs from the proxy's clock by more than 5 minutes"));
         }
+
         // Check the scope, which starts with the date as YYYYMMDD, and the list of signed headers.
         let timestamp = date::basic(signed_at);
         let parts: Vec<_> = scope.split('/').collect();
@@ -219,6 +227,7 @@ impl ProxyHandler {
         if let Some(name) = SignedHeaders::parse(signed_header_names).first_unsigned_required(headers) {
             return Err(auth_error(&format!("the header {name} is not signed")));
         }
+
         // Check the signature and the access key.
         let expected = self.session.mock.credential().map_err(super::internal_error)?;
         let signature = unhex(claim("Signature")?.as_bytes()).unwrap_or_default();

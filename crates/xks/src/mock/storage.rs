@@ -49,15 +49,16 @@ impl MockStorage {
             Self::Directory(dir) => {
                 let path = dir.join(name);
                 create_parent_directory(&path)?;
+
                 // Several nodes of one process may replace the same file at once.
                 static WRITES: AtomicU64 = AtomicU64::new(0);
                 let number = WRITES.fetch_add(1, Ordering::Relaxed);
                 let temporary = dir.join(format!("{name}.{number}.{}{TEMPORARY_SUFFIX}", std::process::id()));
-                let mut options = OpenOptions::new();
-                options.write(true).create(true).truncate(true).mode(0o600);
-                let mut file = options.open(&temporary)?;
+                let mut file =
+                    OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
                 file.write_all(bytes)?;
                 durability::sync(|| file.sync_all())?;
+
                 fs::rename(&temporary, &path)?;
                 // A key must survive a power loss once the KMS key that uses it does.
                 durability::sync(|| fs::File::open(path.parent().unwrap_or(dir))?.sync_all())

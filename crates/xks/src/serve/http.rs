@@ -41,7 +41,8 @@ pub(crate) trait Handler: Send + Sync + 'static {
 pub(crate) async fn serve(stream: BoxStream, handler: Arc<impl Handler>) {
     let hang_up = Arc::new(Notify::new());
     let service = service_fn(|request| {
-        let (handler, hang_up) = (handler.clone(), hang_up.clone());
+        let handler = handler.clone();
+        let hang_up = hang_up.clone();
         async move {
             match dispatch(request, &*handler).await {
                 Some(response) => Ok(response),
@@ -52,6 +53,7 @@ pub(crate) async fn serve(stream: BoxStream, handler: Arc<impl Handler>) {
             }
         }
     });
+
     let server = Builder::new(TokioExecutor::new());
     let connection = server.serve_connection(TokioIo::new(stream), service);
     tokio::select! {

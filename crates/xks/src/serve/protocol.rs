@@ -108,6 +108,7 @@ pub(crate) fn respond(backend: &dyn KeyBackend, path: &str, body: &[u8]) -> Resu
         })?;
         Ok::<_, Rejection>(request)
     };
+
     match segments {
         [Some("health"), None, None, None] => {
             check_request_metadata(&request()?, &[])?;
@@ -215,11 +216,13 @@ fn encrypt(backend: &dyn KeyBackend, key: &str, request: &XksRequest<'_>) -> Res
             return Err(validation_error(requirement));
         }
     };
+
     // The integrity value is a promise that the ciphertext can be decrypted.
     if with_integrity && !backend.metadata(key)?.can_decrypt {
         let message = "the key does not support decryption, so no integrity value can be computed";
         return Err(Rejection::new(ProxyError::InvalidKeyUsage, message));
     }
+
     let encrypted = backend.encrypt(key, &plaintext, &data)?;
     let metadata = (!encrypted.metadata.is_empty()).then(|| SecretText::encoded(&encrypted.metadata));
     let response = XksResponse {
