@@ -157,15 +157,15 @@ impl AttestationRoots {
     pub fn from_pem(pem: &[u8]) -> Result<Self, InvalidAttestationRoots> {
         let not_pem = |cause: String| InvalidAttestationRoots::NotPem { cause };
         let pem = text::decode_pem(pem).map_err(|error| not_pem(error.to_string()))?;
-        let certificates: Result<Vec<CertificateDer<'static>>, _> =
-            CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-        let certificates = certificates.map_err(|error| not_pem(error.to_string()))?;
+        let certificates: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(pem.as_bytes())
+            .collect::<Result<_, _>>()
+            .map_err(|error| not_pem(error.to_string()))?;
         if certificates.is_empty() {
             return Err(InvalidAttestationRoots::Empty);
         }
+
         let anchors = certificates.iter().zip(1..).map(|(certificate, number)| {
-            let anchor = anchor_from_trusted_cert(certificate);
-            let anchor = anchor.map_err(|error| InvalidAttestationRoots::NotARoot {
+            let anchor = anchor_from_trusted_cert(certificate).map_err(|error| InvalidAttestationRoots::NotARoot {
                 number,
                 cause: match error {
                     webpki::Error::BadDer | webpki::Error::TrailingData(_) => "the certificate is corrupt".to_owned(),

@@ -69,6 +69,7 @@ impl ImportKeyPair {
         token[VERSION_AT..SALT_AT].copy_from_slice(&version.to_be_bytes());
         // The salt and the nonce are random.
         entropy.fill(&mut token[SALT_AT..]);
+
         let names = [self.algorithm.name(), self.spec.name()].map(str::as_bytes);
         let lengths =
             names.map(|name| u8::try_from(name.len()).expect("algorithm and spec names are shorter than 256 bytes"));
@@ -83,6 +84,7 @@ impl ImportKeyPair {
             token.extend(name);
         }
         token.extend(secret);
+
         let key = token_key(&domain_secret, &token);
         let nonce = gcm_nonce(&token[NONCE_AT..SECRET_AT]);
         let aad = associated_data(&token, name);

@@ -316,17 +316,18 @@ impl DomainKeyring {
             }
             _ => return Err(UnsealError::Corrupt),
         }
+
         let mut version = [0; 4];
         version.copy_from_slice(&sealed[VERSION_AT..SALT_AT]);
         let version = u32::from_be_bytes(version);
-        let domain_secret = self.version(version);
-        let domain_secret = domain_secret.ok_or(UnsealError::MissingDomainKeyVersion { version })?;
+        let domain_secret = self.version(version).ok_or(UnsealError::MissingDomainKeyVersion { version })?;
         let key: Zeroizing<[u8; 32]> = domain_secret.derive(purpose, &[&sealed[SALT_AT..NONCE_AT]]);
         let nonce = gcm_nonce(&sealed[NONCE_AT..SECRET_AT]);
         let aad = [&sealed[..SALT_AT], name].concat();
         if sealed.len() > OVERHEAD_BYTES + MATERIAL_BYTES_MAX {
             return Err(UnsealError::Corrupt);
         }
+
         let mut buffer = Zeroizing::new(sealed[SECRET_AT..].to_vec());
         let length = aes_256_gcm(key.as_slice())
             .open_in_place(nonce, Aad::from(&aad), buffer.as_mut_slice())

@@ -268,6 +268,7 @@ impl UsableKey {
         if !algorithm.accepts(message_type) {
             return Err(KeyOperationError::UnsupportedMessageType { algorithm, message_type });
         }
+
         let expected = match message_type {
             MessageType::Raw => None,
             MessageType::Digest | MessageType::PreHash => algorithm.digest_bytes(),

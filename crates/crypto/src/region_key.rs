@@ -296,10 +296,12 @@ impl SecretUnwrapper<'_> {
             }
             _ => return Err(UnwrapError::Corrupt),
         }
+
         let mut encapsulated_key = [0; REGION_KEY_BYTES];
         encapsulated_key.copy_from_slice(&wrapped[1..NONCE_AT]);
         let cipher = self.agree(encapsulated_key)?;
         let nonce = gcm_nonce(&wrapped[NONCE_AT..SECRET_AT]);
+
         let mut opened = Zeroizing::new(wrapped[SECRET_AT..].to_vec());
         let length = cipher
             .open_in_place(nonce, Aad::from(associated), opened.as_mut_slice())

@@ -76,6 +76,7 @@ impl<'a> Document<'a> {
         if header == Header::Tag(SIGN1_TAG) {
             header = reader.read_header()?;
         }
+
         // The four items are the protected header, the unprotected header, the payload and the signature.
         if header != Header::Array(Some(4)) {
             return Err(malformed("the data is not a COSE_Sign1 message"));
@@ -86,6 +87,7 @@ impl<'a> Document<'a> {
         if reader.read_header()? != Header::Map(Some(0)) {
             return Err(malformed("the unprotected COSE header is not empty"));
         }
+
         let payload = reader.bytes(usize::MAX)?;
         let signature = reader.bytes(SIGNATURE_BYTES)?;
         if signature.len() != SIGNATURE_BYTES {
@@ -123,6 +125,7 @@ impl<'a> Payload<'a> {
         let Header::Map(Some(fields)) = reader.read_header()? else {
             return Err(malformed("the COSE payload is not a CBOR map"));
         };
+
         let (mut module_id, mut digest, mut timestamp) = (None, None, None);
         let (mut pcrs, mut certificate, mut bundle) = (None, None, None);
         let (mut public_key, mut user_data, mut nonce) = (None, None, None);
@@ -142,6 +145,7 @@ impl<'a> Payload<'a> {
             }
         }
         reader.expect_end()?;
+
         let missing = || malformed("the COSE payload lacks a required field");
         let module_id = module_id.ok_or_else(missing)?;
         if module_id.is_empty() {

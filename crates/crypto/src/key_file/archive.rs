@@ -82,6 +82,7 @@ impl Archive {
             checksum.update(bytes);
             writer.write_all(bytes)
         };
+
         write_and_hash(header.as_bytes())?;
         for (number, frame) in (0..).zip(frames) {
             let frame = frame?;
@@ -89,13 +90,15 @@ impl Archive {
             let mut bytes = Zeroizing::new(Vec::with_capacity(frame.len() + TAG_BYTES));
             bytes.extend_from_slice(frame);
             if let Some(key) = &key {
-                let sealed = key.cipher.seal_in_place_append_tag(nonce(number), Aad::from(&header), &mut *bytes);
-                sealed.map_err(|_| io::Error::other("a frame is too large to encrypt"))?;
+                key.cipher
+                    .seal_in_place_append_tag(nonce(number), Aad::from(&header), &mut *bytes)
+                    .map_err(|_| io::Error::other("a frame is too large to encrypt"))?;
             }
             let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
             write_and_hash(&length.to_be_bytes())?;
             write_and_hash(&bytes)?;
         }
+
         write_and_hash(&END.to_be_bytes())?;
         writer.write_all(checksum.finish().as_ref())
     }
@@ -103,6 +106,7 @@ impl Archive {
     /// Reads a whole archive into memory. If the archive is corrupt, the error message describes the problem.
     pub fn read(mut reader: impl BufRead) -> io::Result<Self> {
         let corrupt = |problem: &'static str| io::Error::new(io::ErrorKind::InvalidData, problem);
+
         let mut read_line = || {
             let mut bytes = Vec::new();
             reader.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes)?;
@@ -121,14 +125,17 @@ impl Archive {
                 Some(Lock::parse(lock.unwrap_or_default()).map_err(corrupt)?)
             }
         };
+
         // A corrupt length could be huge, so preallocate at most 1 MiB.
         let mut read_exact = |length: u32| {
             let mut bytes = Vec::with_capacity(length.min(1 << 20) as usize);
             reader.by_ref().take(length.into()).read_to_end(&mut bytes)?;
             if bytes.len() == length as usize { Ok(bytes) } else { Err(corrupt("it is truncated or damaged")) }
         };
+
         // Read frames up to the end marker, and hash everything for the checksum that follows it.
-        let (mut checksum, mut frames) = (Context::new(&SHA256), Vec::new());
+        let mut checksum = Context::new(&SHA256);
+        let mut frames = Vec::new();
         checksum.update(header(lock.as_ref()).as_bytes());
         loop {
             let prefix = read_exact(4)?;
@@ -141,6 +148,7 @@ impl Archive {
             checksum.update(&frame);
             frames.push(frame);
         }
+
         if read_exact(SHA256_OUTPUT_LEN as u32)? == checksum.finish().as_ref() {
             Ok(Self { lock, frames })
         } else {

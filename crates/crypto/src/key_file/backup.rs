@@ -192,10 +192,12 @@ impl Backup {
             added: BTreeSet::new(),
             only_in_file: BTreeSet::new(),
         };
+
         match DomainKeyFile::open(domain_key, unlock, entropy.clone()) {
             Ok((file, keyring)) => {
                 file.check_fingerprint(domain.fingerprint)?;
                 let file_versions = keyring.versions();
+
                 // Check every version for a conflict before adding any.
                 for (&version, secret) in &domain.versions {
                     let in_file = keyring.version(version);
@@ -204,6 +206,7 @@ impl Backup {
                         return Err(KeyFileError::VersionConflict { path, version });
                     }
                 }
+
                 for (&version, secret) in &domain.versions {
                     if !file_versions.contains_key(&version) {
                         let replace = false;
@@ -211,8 +214,8 @@ impl Backup {
                         restored.added.insert(version);
                     }
                 }
-                let existing = file_versions.into_keys();
-                restored.only_in_file = existing.filter(|version| !domain.versions.contains_key(version)).collect();
+                restored.only_in_file =
+                    file_versions.into_keys().filter(|version| !domain.versions.contains_key(version)).collect();
             }
             Err(KeyFileError::Missing { .. }) => {
                 let location = KeyFilePath::new(domain_key, SecretKind::DomainKey);
@@ -228,6 +231,7 @@ impl Backup {
             }
             Err(error) => return Err(error),
         }
+
         // If the domain key file is locked, the Region key file is encrypted too, under a key derived from the domain
         // key's token key, a secret that stays the same across rotations.
         let sealing_key = domain.lock.as_ref().map(|_| region::derive_sealing_key(&domain.token_key));

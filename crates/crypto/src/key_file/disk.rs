@@ -89,12 +89,14 @@ impl KeyFilePath {
         if !metadata.is_file() {
             return Err(self.unusable("the path is not a regular file"));
         }
+
         let mode = metadata.permissions().mode() & 0o777;
         let others_have_access = mode & 0o007 != 0;
         let group_has_access = mode & 0o070 != 0;
         if others_have_access || (group_has_access && !self.directory_assigns_group(metadata.gid())) {
             return Err(KeyFileError::InsecurePermissions { kind: self.kind, path: self.path.clone(), mode });
         }
+
         // Allocate once, so that no reallocation leaves a copy of the secret in memory. Wiping the buffer takes time,
         // and every node reads its key files each second, so it has the maximum size only if the file's is unknown.
         let limit = match usize::try_from(metadata.len()) {
@@ -202,11 +204,14 @@ impl KeyFileGuard<'_> {
         if text.len() > FILE_BYTES_MAX {
             return Err(self.key_file.unusable("the file would exceed the maximum size of a key file"));
         }
+
         let file = &self.canonical_path;
-        let (draft, old_file) = (hidden_sibling(file, ".draft"), hidden_sibling(file, ".old"));
+        let draft = hidden_sibling(file, ".draft");
+        let old_file = hidden_sibling(file, ".old");
         let mut replace = || -> io::Result<()> {
             write_new(&draft, text)?;
             after_step()?;
+
             let mut unlinked_old_file = None;
             if old == OldContents::Wipe {
                 // Keep a link to the old contents until they are overwritten, so that they can still be found after a
@@ -220,6 +225,7 @@ impl KeyFileGuard<'_> {
                 sync_parent_dir(file)?;
                 after_step()?;
             }
+
             fs::rename(&draft, file)?;
             after_step()?;
             sync_parent_dir(file)?;

@@ -102,20 +102,22 @@ impl<'t> BodyParser<'t> {
     fn parse(text: &'t str, unlock: &Unlock) -> Result<Self, ContentsError> {
         let mut lines = verify_checksum(text)?.lines().skip(1).peekable();
         let fingerprint = parse_fingerprint(lines.next())?;
-        let region = field(lines.peek().copied(), "region");
-        let region: Option<Region> = match region {
+
+        let region: Option<Region> = match field(lines.peek().copied(), "region") {
             None => None,
             Some(region) => Some(region.parse().map_err(|_| "the Region name in the file is corrupt")?),
         };
         if region.is_some() {
             lines.next();
         }
+
         let lock = match field(lines.peek().copied(), "lock") {
             None => None,
             Some(lock) => {
                 lines.next();
                 let lock = Lock::parse(lock)?;
                 let region = region.clone().ok_or("the Region name in the file is missing")?;
+
                 // A candidate lock key is correct if it decrypts the first secret, the token key.
                 let token_key = field(lines.peek().copied(), TOKENS).and_then(decode_base64);
                 let file_lock_with = |key| FileLock { lock, key, region: region.clone(), fingerprint };
@@ -129,6 +131,7 @@ impl<'t> BodyParser<'t> {
                 Some(file_lock_with(key))
             }
         };
+
         Ok(Self { fingerprint, region, lock, lines })
     }
 

@@ -148,6 +148,7 @@ impl Lock {
             },
             _ => return Err(CORRUPT),
         };
+
         if lock.to_string() != text {
             return Err(CORRUPT);
         }

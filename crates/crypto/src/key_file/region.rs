@@ -129,6 +129,7 @@ pub(super) fn rewrite(
         Ok(current_key.copy())
     })?;
     guard.remove_leftovers()?;
+
     if is_sealed == sealing_key.is_some() {
         return Ok(());
     }

@@ -135,6 +135,7 @@ impl DomainKeyFile {
             }
             Err(error) => return Err(error.into()),
         };
+
         let region_key_written = self.ensure_region_key_persisted(&seen, keyring)?;
         if let Some(secret) = keyring.version(active_version) {
             // Ignore errors, such as a read-only directory. Commands work without the marker.
@@ -171,6 +172,7 @@ impl DomainKeyFile {
             let path = self.location.path.clone();
             return Err(KeyFileError::MissingAndRelocked { path });
         }
+
         let versions = versions.iter().filter_map(|&version| {
             let secret = keyring.version(version)?;
             Some((version, copy_secret(&secret)))
@@ -184,6 +186,7 @@ impl DomainKeyFile {
         if contents.versions.is_empty() {
             return Ok(false);
         }
+
         let text = contents.render(self.entropy());
         match self.location.create(&text, self.entropy()) {
             Ok(()) => Ok(true),

@@ -102,10 +102,12 @@ impl Share {
         if part()? != FORMAT {
             return Err(InvalidShare::UnsupportedFormat);
         }
+
         let (region, fingerprint, lock, number, counts) = (part()?, part()?, part()?, part()?, part()?);
         let mistyped = InvalidShare::Mistyped;
         let (needed, of) = counts.split_once('/').ok_or(mistyped)?;
         let count = |text: &str| text.parse::<u8>().map_err(|_| mistyped);
+
         // People and printers may break the digits at any position.
         let mut digits = Zeroizing::new(String::with_capacity(256));
         for rest in parts {
@@ -113,6 +115,7 @@ impl Share {
         }
         let secret_digits = 2 * LOCK_KEY_BYTES;
         let (secret, checksum) = digits.split_at_checked(secret_digits).ok_or(InvalidShare::Truncated)?;
+
         let share = Self {
             region: region.parse().map_err(|_| mistyped)?,
             fingerprint: fingerprint.parse().map_err(|_| mistyped)?,

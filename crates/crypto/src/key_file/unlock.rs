@@ -193,10 +193,10 @@ impl Unlock {
         if let Some(key) = self.keys.get(&lock.id) {
             return Ok(key.copy());
         }
+
         match lock.method {
             LockMethod::Passphrase(_) => {
-                let passphrase = self.passphrase.as_ref();
-                let passphrase = passphrase.ok_or(UnlockFailure::NoPassphrase)?;
+                let passphrase = self.passphrase.as_ref().ok_or(UnlockFailure::NoPassphrase)?;
                 let candidates = passphrase::candidate_forms(passphrase);
                 let mut keys = candidates.iter().filter_map(|text| lock.derive_key(text));
                 keys.find(is_correct_key).ok_or(UnlockFailure::WrongPassphrase)
@@ -207,6 +207,7 @@ impl Unlock {
                 if shares.is_empty() {
                     return Err(self.no_matching_shares_error(lock, fingerprint, needed, of));
                 }
+
                 // A share that was given twice counts once.
                 let by_number: BTreeMap<u8, &Share> = shares.into_iter().map(|share| (share.number, share)).collect();
                 let shares: Vec<_> = by_number.values().copied().collect();

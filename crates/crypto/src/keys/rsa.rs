@@ -255,6 +255,7 @@ pub fn wrap_for_import(
 ) -> Result<Vec<u8>, KeyOperationError> {
     let specs = [KeySpec::Rsa2048, KeySpec::Rsa3072, KeySpec::Rsa4096];
     let key = specs.into_iter().find_map(|spec| RsaPublicKey::new(spec, public_key_der)).ok_or(FAILED)?;
+
     let with_aes_key = |algorithm| {
         let mut secret = Zeroizing::new([0; WRAPPING_KEY_BYTES]);
         entropy.fill(&mut *secret);
@@ -264,6 +265,7 @@ pub fn wrap_for_import(
             .map_err(|_| FAILED)?;
         Ok([&key.encrypt(algorithm, &*secret)?, &*wrapped].concat())
     };
+
     match algorithm {
         WrappingAlgorithm::RsaesOaepSha1 => key.encrypt(EncryptionAlgorithm::RsaesOaepSha1, material),
         WrappingAlgorithm::RsaesOaepSha256 => key.encrypt(EncryptionAlgorithm::RsaesOaepSha256, material),

@@ -81,6 +81,7 @@ impl Secp256k1Key {
         };
         let failed = |_| KeyOperationError::Library("k256");
         let mut signature = signature.map_err(failed)?;
+
         // The library always returns the low `s`, so negate it half of the time.
         let mut coin_flip = [0];
         entropy.fill(&mut coin_flip);

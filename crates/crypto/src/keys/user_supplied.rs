@@ -58,10 +58,12 @@ fn extract_seed(spec: KeySpec, bytes: &[u8]) -> Option<MaterialSecret> {
         KeyFamily::MlDsa => ml_dsa::SEED_BYTES,
         _ => ml_kem::SEED_BYTES,
     };
+
     let info = PrivateKeyInfoRef::from_der(bytes).ok()?;
     if info.algorithm.oid != algorithm {
         return None;
     }
+
     let key = info.private_key.as_bytes();
     let seed = match key.split_first()? {
         (&SEED_TAG, rest) => rest.strip_prefix(&[u8::try_from(length).ok()?])?,
