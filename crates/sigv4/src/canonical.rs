@@ -100,12 +100,14 @@ impl CanonicalRequest<'_> {
         }
         canonical_query(self.query, self.signature_in_query, out);
         out.push(b'\n');
+
         let SignedHeaders { text, names } = self.signed_headers;
         // Unlike `any`, this fold has no early exit, so the compiler can vectorize it.
         let has_upper_case = text.bytes().fold(false, |any, byte| any | byte.is_ascii_uppercase());
         if has_upper_case || names.len() > SIGNED_HEADERS_MAX {
             return Err(InvalidSignedHeaders);
         }
+
         // For a few headers, a linear search is faster than hashing each name.
         let mut header_list = [("", None); LINEAR_SEARCH_HEADERS_MAX];
         let header_list = if self.headers.len() <= LINEAR_SEARCH_HEADERS_MAX {
@@ -115,6 +117,7 @@ impl CanonicalRequest<'_> {
         } else {
             None
         };
+
         // Write one `name:value` line for each signed header.
         let mut previous = "";
         for &name in names {
@@ -133,6 +136,7 @@ impl CanonicalRequest<'_> {
             }
             out.push(b'\n');
         }
+
         out.push(b'\n');
         out.extend_from_slice(text.as_bytes());
         out.push(b'\n');
