@@ -82,6 +82,7 @@ impl FromStr for KeyId {
             b'a'..=b'f' => Ok(b - b'a' + 10),
             _ => Err(InvalidKeyId),
         };
+
         let raw = text.as_bytes();
         let multi_region = text.starts_with("mrk-");
         let mut digits = [0u8; 32];
@@ -98,6 +99,7 @@ impl FromStr for KeyId {
                 at = end;
             }
         }
+
         let mut bytes = [0; 16];
         for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
             *byte = digit(pair[0])? << 4 | digit(pair[1])?;

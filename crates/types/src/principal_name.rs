@@ -85,16 +85,17 @@ impl PrincipalName {
         if text.bytes().all(|byte| byte.is_ascii_digit()) {
             return text.parse().ok().map(Self::Account);
         }
+
         let (account, resource) = match Self::split_account(text) {
             Some((account, "root")) => return Some(Self::Root(account)),
             Some((account, resource)) => (Some(account), resource),
             None if !text.contains('/') => return checked_name(text).map(Self::Bare),
             None => (None, text),
         };
+
         let iam_name = |text: &str| {
             let (path, name) = text.split_at(text.rfind('/').map_or(0, |slash| slash + 1));
-            let (path, name) = (path.to_owned(), checked_name(name)?);
-            Some(IamName { account, path, name })
+            Some(IamName { account, path: path.to_owned(), name: checked_name(name)? })
         };
         match resource.split_once('/')? {
             ("user", rest) => iam_name(rest).map(Self::User),
@@ -151,11 +152,13 @@ impl PrincipalName {
             Self::Session(role, _) => &Self::Role(role.clone()),
             Self::Bare(_) | Self::User(_) | Self::Role(_) => self,
         };
+
         let known = Vec::from_iter(arns.iter().filter_map(|arn| Some((Self::parse(arn)?, arn))));
         let list = |is_listed: &dyn Fn(&Self) -> bool| {
             let listed = known.iter().filter(|(name, _)| is_listed(name));
             listed.take(LISTED_MAX).map(|(_, arn)| (*arn).clone()).collect()
         };
+
         let names = known.iter().map(|(name, _)| name);
         let found = Vec::from_iter(names.clone().filter(|name| wanted.includes(name)));
         match (self, &found[..]) {

@@ -68,14 +68,8 @@ fn collect_normalized(
     let mut line = 1;
     for character in characters {
         match character {
-            None => {
-                let problem = BROKEN_UTF_16;
-                return Err(TextDecodeError { line, problem });
-            }
-            Some('\0') => {
-                let problem = ZERO_BYTE;
-                return Err(TextDecodeError { line, problem });
-            }
+            None => return Err(TextDecodeError { line, problem: BROKEN_UTF_16 }),
+            Some('\0') => return Err(TextDecodeError { line, problem: ZERO_BYTE }),
             // Drop the mark at the start of any line, because files may have been concatenated.
             Some(BYTE_ORDER_MARK) if text.is_empty() || text.ends_with('\n') => {}
             Some('\n') => {
@@ -131,9 +125,9 @@ const INVALID_BASE64: &str = "the PEM block contains invalid base64: copy the co
 pub fn decode_pem(bytes: &[u8]) -> Result<String, TextDecodeError> {
     // DER starts with a SEQUENCE of more than 127 bytes, as every certificate and key does.
     if let [0x30, 0x81..=0x84, ..] = bytes {
-        let (line, problem) = (1, IS_DER);
-        return Err(TextDecodeError { line, problem });
+        return Err(TextDecodeError { line: 1, problem: IS_DER });
     }
+
     // Text outside the blocks may be in a legacy encoding. In that case, replace each non-ASCII byte with `?`.
     let text = match decode(bytes) {
         Err(TextDecodeError { problem, .. }) if problem == LEGACY_ENCODING => {
@@ -142,6 +136,7 @@ pub fn decode_pem(bytes: &[u8]) -> Result<String, TextDecodeError> {
         }
         text => text,
     }?;
+
     // Reserve space for a line break before and after each BEGIN or END marker.
     let markers = text.matches(DASHES).count();
     let mut normalized = String::with_capacity(text.len() + markers + 1);
@@ -159,29 +154,23 @@ pub fn decode_pem(bytes: &[u8]) -> Result<String, TextDecodeError> {
             };
             if let Some(label) = label_after(BEGIN).transpose()? {
                 if matches!(label, "TRUSTED CERTIFICATE" | "X509 CERTIFICATE") {
-                    let problem = OPENSSL_FORMAT;
-                    return Err(TextDecodeError { line, problem });
+                    return Err(TextDecodeError { line, problem: OPENSSL_FORMAT });
                 }
                 if let Some((line, _)) = open_block.replace((line, label)) {
-                    let problem = MISSING_END;
-                    return Err(TextDecodeError { line, problem });
+                    return Err(TextDecodeError { line, problem: MISSING_END });
                 }
             } else if let Some(label) = label_after(END).transpose()? {
                 match open_block.take() {
-                    None => {
-                        let problem = MISSING_BEGIN;
-                        return Err(TextDecodeError { line, problem });
-                    }
+                    None => return Err(TextDecodeError { line, problem: MISSING_BEGIN }),
                     Some((line, open_label)) if open_label != label => {
-                        let problem = MISSING_END;
-                        return Err(TextDecodeError { line, problem });
+                        return Err(TextDecodeError { line, problem: MISSING_END });
                     }
                     Some(_) => {}
                 }
             } else if open_block.is_some() && !is_pem_body_line(token) {
-                let problem = INVALID_BASE64;
-                return Err(TextDecodeError { line, problem });
+                return Err(TextDecodeError { line, problem: INVALID_BASE64 });
             }
+
             normalized.push_str(token);
             normalized.push('\n');
             rest = remainder.trim_start();
@@ -190,11 +179,9 @@ pub fn decode_pem(bytes: &[u8]) -> Result<String, TextDecodeError> {
             }
         }
     }
+
     match open_block {
-        Some((line, _)) => {
-            let problem = MISSING_END;
-            Err(TextDecodeError { line, problem })
-        }
+        Some((line, _)) => Err(TextDecodeError { line, problem: MISSING_END }),
         None => Ok(normalized),
     }
 }
