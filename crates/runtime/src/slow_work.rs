@@ -61,15 +61,18 @@ impl SlowWorkLimiter {
         let waiter = WaiterGuard::begin(self);
         let turn = self.permits.acquire().await.expect("the semaphore is never closed");
         drop(waiter);
+
         if BUSY_TIME.get() >= BATCH_DURATION {
             // This resumes after the thread has polled its sockets and run all ready tasks.
             tokio::task::yield_now().await;
             BUSY_TIME.set(Duration::ZERO);
         }
+
         let start = Instant::now();
         let output = work();
         let busy_time = BUSY_TIME.get() + start.elapsed();
         BUSY_TIME.set(busy_time);
+
         // Register before releasing the turn, so that no notification is missed.
         let batch_done = self.batch_done.notified();
         drop(turn);
