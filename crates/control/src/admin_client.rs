@@ -408,6 +408,7 @@ impl AdminClient {
                 Some(read.map_err(|cause| AdminError::TokenUnreadable { file: file.clone(), cause })?)
             }
         };
+
         let body = body.map_or_else(Bytes::new, |body| body.to_string().into());
         let mut request = Request::builder()
             .method(method)
@@ -418,15 +419,16 @@ impl AdminClient {
             request = request.header(header::AUTHORIZATION, format!("Bearer {}", token.trim()));
         }
         let request = request.body(body).map_err(|error| self.no_response(error.to_string()))?;
+
         let network = &*self.world.network;
         let stream = match &self.auth {
             AdminAuth::TokenFile(_) | AdminAuth::Token(_) => network.connect(&self.addr).await,
             AdminAuth::Certificate(MutualTls { operator, node }) => operator.connect(network, &self.addr, node).await,
         };
         let stream = stream.map_err(|error| self.no_response(error.to_string()))?;
+
         let response_bytes_max = usize::MAX;
-        let response = client::exchange(stream, request, response_bytes_max).await;
-        let response = response.map_err(|error| {
+        let response = client::exchange(stream, request, response_bytes_max).await.map_err(|error| {
             if OperatorConnector::is_revoked_in(&*error) {
                 AdminError::Revoked { addr: self.addr.clone() }
             } else {

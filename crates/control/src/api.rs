@@ -108,12 +108,14 @@ impl ControlServer {
     /// Routes a request to its operation. `path` is the part after `/_keyrum/`, including the query.
     async fn execute(&self, method: &str, path: &str, body: &[u8]) -> Result<HookResponse, HttpError> {
         self.check_access()?;
+
         let controller = Controller::Local(self.cluster.clone());
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
         let snapshot_path = path.strip_prefix("snapshots/");
         // The response of an operation that returns no report.
         let ok = |()| report_response(&json!({ "status": "ok" }), None);
         let fault_number = path.strip_prefix("faults/").and_then(|n| n.parse().ok());
+
         Ok(match (method, path) {
             ("GET", "openapi.json") => HookResponse { status: 200, json: OPENAPI.to_owned() },
             ("GET", "nodes") => report_response(&controller.status().await?, None),

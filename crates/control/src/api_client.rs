@@ -84,13 +84,19 @@ impl EndpointUrl {
                 "{self} does not respond: {error}; check the URL, and that Keyrum is running"
             ))
         })?;
+
         let outcome_note = match method {
             Method::GET => "",
             _ => "; the outcome is unknown",
         };
-        let request = Request::builder().method(method).uri(path);
-        let request = request.header(header::HOST, &self.address).header(header::ACCEPT, "application/json").body(body);
-        let request = request.map_err(|error| ControlError::Invalid(error.to_string()))?;
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(header::HOST, &self.address)
+            .header(header::ACCEPT, "application/json")
+            .body(body)
+            .map_err(|error| ControlError::Invalid(error.to_string()))?;
+
         let message = match timeout(limit, client::exchange(stream, request, RESPONSE_BYTES_MAX)).await {
             Ok(Ok(response)) => return Ok(response),
             Ok(Err(error)) => format!("{self} does not respond: {error}{outcome_note}"),
@@ -110,6 +116,7 @@ impl EndpointUrl {
         let body = body.map_or_else(Bytes::new, |body| body.to_string().into());
         let path = format!("/_keyrum/{operation}");
         let response = self.send(method, &path, body, RESPONSE_TIMEOUT).await?;
+
         let status = response.status();
         let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         if (status.is_success() || body.get("failed").is_some())
@@ -117,6 +124,7 @@ impl EndpointUrl {
         {
             return Ok(report);
         }
+
         // A request that the endpoint rejects before it reaches the control API gets a KMS error, whose text is in
         // `Message`.
         let message = body["error"].as_str().or(body["Message"].as_str());

@@ -290,6 +290,7 @@ impl Controller {
         if let Some(operation) = &filter.operation {
             operation_named(operation).map_err(|error| ControlError::Invalid(error.to_string()))?;
         }
+
         match self {
             Self::Local(local) => {
                 // An AWS Region may still start on first use, but any other unknown name is a mistake.
@@ -302,6 +303,7 @@ impl Controller {
                     }
                     warning = Some(error.cause());
                 }
+
                 let request = ApiFaultRequest::Calls(filter);
                 match local.request(Request::ApiFaults { request }).await? {
                     Reply::Calls(calls) => Ok(CallList { warning, ..calls }),

@@ -24,6 +24,8 @@ pub async fn explain(
             *key = Lookup::of_key(key, Some(region)).find_in(&stacks).map_err(ControlError::Invalid)?.arn;
         }
     }
+
+    // If the query is invalid, the principal may be a logical ID. Retry with its full name.
     let mut result = query(cluster, region, &question).await;
     if matches!(result, Err(ControlError::Invalid(_)))
         && let Some(known) = cluster.identities().await
@@ -33,6 +35,7 @@ pub async fn explain(
         result = query(cluster, region, &question).await;
     }
     let mut explanation = result?;
+
     if let (Some(new_primary), Some(Value::Object(request))) = (&explanation.pending_region, &explanation.request) {
         // Use the names as the first Region has resolved them. An alias, for example, exists only there.
         let question = Question {

@@ -107,6 +107,8 @@ pub async fn page(
     if let Some(region) = &query.region {
         check_region(cluster, region)?;
     }
+
+    // Expand the principal to its full name, under which the history records it.
     let mut query = query.clone();
     let principal = query.principal.as_deref().map(str::parse::<PrincipalName>).transpose();
     let mut warning = principal.as_ref().err().map(ToString::to_string);
@@ -121,6 +123,7 @@ pub async fn page(
             Err(error) => return Err(ControlError::Invalid(error.to_string())),
         }
     }
+
     let mut page = search(cluster, &query, progress).await?;
     page.warning = warning.filter(|_| query.cursor.is_none() && page.entries.is_empty());
     Ok(page)
@@ -136,6 +139,7 @@ async fn search(
     let Some(region) = single_region else {
         return multi_region::page(cluster, query, progress).await;
     };
+
     let mut nodes = RegionNodes::find(cluster, region).await?;
     // Relative times, such as "15m ago", count back from this time. The cursor carries it to later pages.
     let reference_ms = query.reference_ms(region, nodes.now_ms());
@@ -148,6 +152,7 @@ async fn search(
         with_messages: false,
     };
     let result = nodes.search(&request, progress).await?;
+
     // The cursor's `clocks` field holds the reference time, if the query has one.
     let cursor_at = |position: LogIndex| Cursor {
         positions: [(region.clone(), position)].into(),

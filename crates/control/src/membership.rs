@@ -221,6 +221,7 @@ fn check_majority(region: &Region, statuses: &[NodeStatus], leaving: Option<&Nod
     let Some(best_informed) = statuses.iter().filter(|s| !s.voters.is_empty()).max_by_key(rank) else {
         return Err(SupervisorError::NoNodeResponds { region: region.clone() });
     };
+
     let responds = |id: NodeId| {
         let status = statuses.iter().find(|status| status.node == id);
         status.is_some_and(NodeStatus::can_acknowledge)
@@ -233,6 +234,7 @@ fn check_majority(region: &Region, statuses: &[NodeStatus], leaving: Option<&Nod
     if best_informed.role != Role::Leader {
         return Err(SupervisorError::NoLeader { region: region.clone() });
     }
+
     // A majority of the voters that remain after the removal must respond as well.
     if let Some(node) = leaving {
         let down: Vec<NodeId> = down.into_iter().filter(|id| *id != node.id).collect();

@@ -137,6 +137,7 @@ pub async fn step(injector: &FaultInjector) -> Result<StepResponse, ControlError
         return Err(PropagationError::NoHold.into());
     }
     watcher.wait_until_quiet(WaitFor::Deliveries).await?;
+
     // Prefer a channel that is not partitioned. If all are, the first one causes the error below.
     let pending: Vec<_> = watcher.pending().collect();
     let reachable = pending.iter().find(|(from, to, _)| watcher.check_not_partitioned(from, to).is_ok());
@@ -144,6 +145,7 @@ pub async fn step(injector: &FaultInjector) -> Result<StepResponse, ControlError
         return Ok(StepResponse { delivered: None, waiting: 0 });
     };
     watcher.check_not_partitioned(from, to)?;
+
     let delivered =
         DeliveredMessage { from: from.clone(), to: to.clone(), message: next.kind.clone(), key: next.key.clone() };
     let mut number = Some(next.number);
@@ -153,6 +155,7 @@ pub async fn step(injector: &FaultInjector) -> Result<StepResponse, ControlError
         // A concurrent request may have given the message a new number before it was released.
         number = watcher.number_of(&delivered).filter(|number| *number > released);
     }
+
     let channels = watcher.readings.values().flat_map(|region| region.channels.values());
     Ok(StepResponse { delivered: Some(delivered), waiting: channels.map(|channel| channel.waiting).sum() })
 }
@@ -219,27 +222,36 @@ impl<'i> PropagationWatcher<'i> {
     /// Polls until two rounds of readings are equal, and nothing that `scope` covers is outstanding.
     async fn wait_until_quiet(&mut self, scope: WaitFor) -> Result<(), ControlError> {
         let is_settling = scope == WaitFor::Everything;
-        let (mut backoff, mut last_progress) = (BACKOFF_MIN, Instant::now());
+        let mut backoff = BACKOFF_MIN;
+        let mut last_progress = Instant::now();
         loop {
             let readings = self.read_counters(is_settling).await?;
             if readings != self.readings {
-                (self.readings, backoff, last_progress) = (readings, BACKOFF_MIN, Instant::now());
+                self.readings = readings;
+                backoff = BACKOFF_MIN;
+                last_progress = Instant::now();
                 continue;
             }
+
             let mut in_flight = None;
             for (from, to, _) in self.pending().filter(|(_, _, next)| !next.is_held) {
                 self.check_not_partitioned(from, to)?;
                 in_flight = Some(format!("messages from {from} to {to} are waiting"));
             }
-            let store_in_transition =
-                self.readings.iter().find(|(_, region)| is_settling && region.stores_in_transition > 0);
-            let store_in_transition =
-                store_in_transition.map(|(region, _)| format!("a custom key store in {region} is changing its state"));
-            let rotating = self.readings.iter().find(|(_, region)| region.rotations_released > 0);
-            let rotating = rotating.map(|(region, _)| format!("a key rotation in {region} is pending"));
+            let store_in_transition = self
+                .readings
+                .iter()
+                .find(|(_, region)| is_settling && region.stores_in_transition > 0)
+                .map(|(region, _)| format!("a custom key store in {region} is changing its state"));
+            let rotating = self
+                .readings
+                .iter()
+                .find(|(_, region)| region.rotations_released > 0)
+                .map(|(region, _)| format!("a key rotation in {region} is pending"));
             let Some(description) = in_flight.or(store_in_transition).or(rotating) else {
                 return Ok(());
             };
+
             if last_progress.elapsed() > STALL_TIMEOUT {
                 return Err(PropagationError::Stalled { what: description }.into());
             }
@@ -267,8 +279,11 @@ impl<'i> PropagationWatcher<'i> {
             async move { admin.propagation(&query).await }
         });
         let responses = join_all(reads.collect::<Vec<_>>()).await;
+
         // Keep each Region's first successful reading. Fail only for a Region that has none.
-        let (mut regions, mut errors, mut failed_nodes) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+        let mut regions = BTreeMap::new();
+        let mut errors = BTreeMap::new();
+        let mut failed_nodes = Vec::new();
         for (node, response) in self.nodes.iter().zip(responses) {
             match response {
                 Ok(progress) => drop(regions.entry(node.region.clone()).or_insert(progress)),
@@ -278,6 +293,7 @@ impl<'i> PropagationWatcher<'i> {
                 }
             }
         }
+
         self.nodes.retain(|node| !failed_nodes.contains(node));
         match errors.into_iter().find(|(region, _)| !regions.contains_key(region)) {
             Some((region, cause)) => Err(PropagationError::NoQuorum { region, cause }),
@@ -323,6 +339,7 @@ impl<'i> PropagationWatcher<'i> {
             let mut region_nodes = self.nodes.iter().filter(|peer| peer.region == node.region);
             blocks_other_region && region_nodes.all(has_fault)
         };
+
         match self.faults.iter().find(separates) {
             Some((_, number, _)) => {
                 Err(PropagationError::Partitioned { from: from.clone(), to: to.clone(), number: *number })

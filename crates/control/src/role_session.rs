@@ -49,6 +49,7 @@ impl SessionRequest {
         let endpoint: EndpointUrl = url.parse().map_err(|_| {
             failed(&format!("{url} is not a plain HTTP endpoint; call the STS action {CREATE_SESSION} with a client that supports TLS"))
         })?;
+
         let seconds = self.duration.map(|duration| duration.as_secs().to_string());
         let survives_reset = self.survives_reset.then(|| true.to_string());
         let parameters = [
@@ -61,8 +62,10 @@ impl SessionRequest {
         let query =
             parameters.into_iter().filter_map(|(name, value)| Some(format!("&{name}={}", percent_encode(value?))));
         let path = format!("/?Action={CREATE_SESSION}{}", query.collect::<String>());
+
         let response = endpoint.send(Method::GET, &path, Bytes::new(), RESPONSE_TIMEOUT).await;
         let response = response.map_err(|error| failed(&error.to_string()))?;
+
         let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         RoleSession::from_result(&body["AssumeRoleResponse"]["AssumeRoleResult"]).ok_or_else(|| {
             match (body["Error"]["Code"].as_str(), body["Error"]["Message"].as_str()) {

@@ -99,10 +99,11 @@ async fn report_node(
     process_info: Option<&ProcessInfo>,
 ) -> NodeReport {
     let is_running = process_info.is_none_or(ProcessInfo::is_running);
-    let process_state = process_info.filter(|_| !is_running).map(|info| info.condition.clone());
-    let mut process_state = process_state.unwrap_or(cluster.running_state());
+    let mut process_state =
+        process_info.filter(|_| !is_running).map_or(cluster.running_state(), |info| info.condition.clone());
     let mut pid = process_info.map_or(Some(addresses.pid), |info| info.pid);
     let mut problem = process_info.and_then(|process_info| process_info.last_error.clone());
+
     // The supervisor already has the status of a node that runs in its own process. Other running nodes are queried.
     let mut status = process_info.filter(|_| is_running).and_then(|info| info.status.clone());
     if is_running && status.is_none() {
@@ -119,6 +120,7 @@ async fn report_node(
     if cluster.is_standalone() {
         pid = status.as_ref().and_then(|status| status.process);
     }
+
     // Detect another process on this node's ports, such as a standalone node from a copy of the cluster.
     let responding_pid = status.as_ref().and_then(|status| status.process);
     if let Some(responding_pid) = responding_pid
@@ -128,6 +130,7 @@ async fn report_node(
         problem =
             Some(format!("another process (PID {responding_pid}) responds on this node's ports; stop that process"));
     }
+
     if is_running && status.is_none() && !cluster.is_multi_host() && !addresses.data.is_dir() {
         problem = Some(format!(
             "the node's directory {} is missing; run `keyrum cluster remove {name}`, then add a node with a new ID",
@@ -138,6 +141,7 @@ async fn report_node(
     if let Some(warning) = clock.and_then(|node_time| clock_skew_warning(node_time, world.clock.now())) {
         problem = Some(warning);
     }
+
     NodeReport {
         node: name,
         process_state,

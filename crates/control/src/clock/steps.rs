@@ -90,15 +90,18 @@ struct RegionClock {
 /// Advances the clocks from one due date to the next. Stops at rotation dates for at most `rotation_time_limit`.
 pub async fn advance_in_steps(moves: Vec<ClockMove>, rotation_time_limit: Duration) -> ClockReport {
     let mut clocks: Vec<_> = moves.into_iter().map(RegionClock::new).collect();
-    let (started, mut report) = (Instant::now(), ClockReport::default());
+    let started = Instant::now();
+    let mut report = ClockReport::default();
     if !wait_for_messages(&mut clocks, BACKLOG_TIMEOUT).await {
         abandon_messages(&mut clocks, |sent| sent);
     }
+
     for steps in 0.. {
         let moving = || clocks.iter().filter(|clock| clock.is_moving());
         let Some(remaining_ms) = moving().map(|clock| clock.remaining_ms).max() else {
             break;
         };
+
         // Returns the due dates of one kind that the Regions' clocks will reach.
         let due_in = |kind: fn(&ClockOutlook) -> Option<u64>| -> Vec<u64> {
             let due = moving().map(|clock| (clock.outlook.as_ref().and_then(kind), clock));
@@ -119,12 +122,14 @@ pub async fn advance_in_steps(moves: Vec<ClockMove>, rotation_time_limit: Durati
             next_step_ms(&deletions).map(|ms| ms.max(UnixMillis::DAY_MS))
         };
         let step_ms = step_ms.unwrap_or(remaining_ms);
+
         join_all(clocks.iter_mut().map(|clock| clock.step(step_ms))).await;
         if !wait_for_messages(&mut clocks, STALL_TIMEOUT).await {
             // Wait only once for each stalled channel.
             abandon_messages(&mut clocks, |_| u64::MAX);
         }
     }
+
     for clock in clocks.into_iter().filter(|clock| clock.plan.by_ms > 0) {
         clock.add_to(&mut report);
     }

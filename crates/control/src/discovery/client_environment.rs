@@ -71,6 +71,7 @@ impl ClientEnvironment {
     /// credentials and other emulator are kept, and so is its Region if the cluster has that Region.
     pub fn variables(&self) -> Vec<(&'static str, Option<OsString>)> {
         let value_of = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
+
         // The user may have pointed other AWS services, including IAM, at another emulator. The endpoint of a cluster
         // that was selected earlier is not one.
         let is_elsewhere = |name: &str| value_of(name).is_some() && value_of(name) != value_of(ENDPOINT_VARIABLE);
@@ -80,19 +81,19 @@ impl ClientEnvironment {
             urls.push("AWS_ENDPOINT_URL");
         }
         urls.push(ENDPOINT_VARIABLE);
-        let urls = urls.into_iter();
-        let mut variables = Vec::from_iter(urls.map(|name| (name, Some(OsString::from(&self.endpoint)))));
+        let mut variables = Vec::from_iter(urls.into_iter().map(|name| (name, Some(OsString::from(&self.endpoint)))));
         variables.push((DATA_VARIABLE, self.data.clone().map(OsString::from)));
+
         for name in REGION_VARIABLES {
             // A variable that is not set follows the other one, so that all clients use the same Region.
             let wanted = match value_of(name) {
                 Some(value) => value.into_string().ok(),
                 None => named_regions().pop(),
             };
-            let mut regions = self.regions.iter();
-            let kept = regions.find(|region| Some(region.as_str()) == wanted.as_deref());
+            let kept = self.regions.iter().find(|region| Some(region.as_str()) == wanted.as_deref());
             variables.push((name, Some(kept.unwrap_or(&self.regions[0]).as_str().into())));
         }
+
         let credentials = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
         let has_earlier_session = value_of(SESSION_VARIABLE).is_some_and(|key| value_of(credentials[0]) == Some(key));
         if let Some(session) = &self.session {
@@ -104,6 +105,7 @@ impl ClientEnvironment {
             variables.push(("AWS_SESSION_TOKEN", None));
             variables.extend(has_earlier_session.then_some((SESSION_VARIABLE, None)));
         }
+
         // This variable would make AWS clients ignore the endpoint variables.
         variables.push(("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", None));
         variables

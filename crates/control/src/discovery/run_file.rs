@@ -161,8 +161,10 @@ impl ClusterAddresses {
             #[serde(skip_serializing_if = "Vec::is_empty")]
             stacks: Vec<serde_json::Value>,
         }
+
         let mut line = serde_json::to_vec(&Ready { addresses: self, stacks })?;
         line.push(b'\n');
+
         let written = if is_stream(file) {
             // Opening a pipe only for writing would wait for a reader.
             let stream = OpenOptions::new().read(true).write(true).open(file);
@@ -190,6 +192,7 @@ impl ClusterAddresses {
             #[serde(flatten)]
             addresses: &'a ClusterAddresses,
         }
+
         let working_dir = std::env::current_dir().ok();
         let run = Run {
             pid: std::process::id(),
@@ -199,6 +202,7 @@ impl ClusterAddresses {
             started_in: working_dir.map(|working_dir| working_dir.to_string_lossy().into_owned()),
             addresses: self,
         };
+
         let mut text = serde_json::to_vec_pretty(&run)?;
         text.push(b'\n');
         files::replace(file, &text)

@@ -26,6 +26,7 @@ pub(super) fn parts(parts: impl Iterator<Item = (String, String)>, nodes: &[Node
             None => groups.push((vec![holder], description)),
         }
     }
+
     let describe_group = |(holders, description): &(Vec<String>, String)| {
         let mut names = Vec::from_iter(holders.iter().map(|holder| {
             let Some(NodeName { region, .. }) = nodes.iter().find(|node| node.to_string() == *holder) else {
@@ -125,6 +126,7 @@ pub(super) fn api_fault(active: &ActiveApiFault) -> String {
         ApiFaultEffect::Reset => "a connection reset".to_owned(),
         ApiFaultEffect::Truncate => "a truncated response".to_owned(),
     };
+
     text += &match fault.operations.join(", ") {
         names if names.is_empty() => " for all operations".to_owned(),
         names if names == "*" => " for all operations of KMS, STS and IAM".to_owned(),
@@ -140,11 +142,13 @@ pub(super) fn api_fault(active: &ActiveApiFault) -> String {
             text += filter;
         }
     }
+
     if fault.after_change {
         text += ", after executing the request";
     }
     if fault.share < 1.0 {
-        let (share, seed) = (fault.share * 100.0, fault.seed);
+        let share = fault.share * 100.0;
+        let seed = fault.seed;
         text += &format!(", {share}% of requests (seed {seed})");
     }
     match active.times_left {
@@ -172,6 +176,7 @@ pub(super) fn store_fault(fault: &KeyStoreFault) -> String {
         Some(key) => key.clone(),
         None => "all keys".to_owned(),
     };
+
     match fault {
         KeyStoreFault::StoreSlow { by_ms } => {
             let by = duration(*by_ms);

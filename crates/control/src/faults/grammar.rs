@@ -207,6 +207,7 @@ impl Inject {
             Kind::Error(args) => (disk_fault(&args)?, args.common),
             Kind::Store(args) => args.stores.into_fault_spec(args.fault),
         };
+
         let for_ms = common.duration.map(to_millis);
         Ok(FaultRequest { spec, for_ms })
     }

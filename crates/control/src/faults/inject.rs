@@ -72,6 +72,7 @@ pub async fn inject(injector: &FaultInjector, mut request: FaultRequest) -> Resu
 async fn execute(injector: &FaultInjector, request: FaultRequest) -> Result<InjectionResult, ControlError> {
     let injection = Injection { injector, for_ms: request.for_ms };
     let mut nodes: Vec<NodeName> = injector.nodes.keys().cloned().collect();
+
     match request.into_action()? {
         FaultAction::Links { targets, direction, clients, fault } => {
             let resolved_targets = injection.resolve_targets(&targets).await?;
@@ -79,8 +80,10 @@ async fn execute(injector: &FaultInjector, request: FaultRequest) -> Result<Inje
             let parts = plan::link_faults(&nodes, &links, &*fault)?;
             // Between Regions, all nodes of the first Region have the same part.
             let names_node = links.targets.iter().any(|target| target.node.is_some());
-            let rule_parts = parts.first().filter(|_| !names_node);
-            let rule_parts = rule_parts.map(|(_, fault)| vec![(links.targets.first().cloned(), fault.clone())]);
+            let rule_parts = parts
+                .first()
+                .filter(|_| !names_node)
+                .map(|(_, fault)| vec![(links.targets.first().cloned(), fault.clone())]);
             injection.inject_into_nodes(parts, rule_parts).await
         }
         FaultAction::Shape(targets, shape) => {
@@ -96,8 +99,7 @@ async fn execute(injector: &FaultInjector, request: FaultRequest) -> Result<Inje
                 nodes.sort_by_key(|node| *node != leader);
             }
             let parts = plan::partition_faults(&nodes, &resolved_targets, shape)?;
-            let rule_parts = parts.iter().cloned();
-            let rule_parts = rule_parts.map(|(node, fault)| (Some(node.into()), fault)).collect();
+            let rule_parts = parts.iter().cloned().map(|(node, fault)| (Some(node.into()), fault)).collect();
             injection.inject_into_nodes(parts, Some(rule_parts)).await
         }
         FaultAction::Node(node, fault) => {
@@ -173,18 +175,17 @@ impl Injection<'_> {
         rule_parts: Option<RuleParts>,
     ) -> Result<InjectionResult, ControlError> {
         for (_, fault) in &parts {
-            let checked = fault.check();
-            checked.map_err(|error| FaultError::Invalid(error.to_string()))?;
+            fault.check().map_err(|error| FaultError::Invalid(error.to_string()))?;
         }
-        let (injector, mut parts_now) = (self.injector, parts.clone());
+
+        let injector = self.injector;
+        let mut parts_now = parts.clone();
         if rule_parts.is_some() {
             // A node that is down gets its part from the rule when it starts.
             let processes = injector.cluster.processes().await?;
-            parts_now.retain(|(node, _)| {
-                let process = processes.get(node);
-                process.is_none_or(|process| process.pid.is_some())
-            });
+            parts_now.retain(|(node, _)| processes.get(node).is_none_or(|process| process.pid.is_some()));
         }
+
         let number = injector.allocate_number(&parts_now).await?;
         match rule_parts.map(|rule_parts| self.rule(number, rule_parts)) {
             Some(rule) => injector.inject_rule(&rule, &parts_now).await?,
@@ -205,14 +206,17 @@ impl Injection<'_> {
         if let Some(region) = &region {
             cluster.check_region(region)?;
         }
+
         let nodes = self.injector.nodes.keys();
         let mut parts: Vec<_> = nodes
             .filter(|node| region.as_ref().is_none_or(|region| *region == node.region))
             .map(|node| (node.clone(), fault.clone()))
             .collect();
         // A node that is down or paused gets its part from the rule when it runs again.
-        let (all_parts, running) = (parts.clone(), cluster.running_nodes().await?);
+        let all_parts = parts.clone();
+        let running = cluster.running_nodes().await?;
         parts.retain(|(node, _)| running.contains(node));
+
         let number = self.injector.allocate_number(&parts).await?;
         self.injector.reserve(number).await;
         let mut description = self.describe(&all_parts);
@@ -223,6 +227,7 @@ impl Injection<'_> {
             _ => vec!["*".to_owned()],
         };
         let rule = self.rule(number, vec![(target, fault)]);
+
         // Inject the endpoint's fault first, and the nodes' parts after it.
         if let Some(api_effect) = api_effect {
             let api_injection = ApiFaultInjection {
@@ -236,6 +241,7 @@ impl Injection<'_> {
                 description = describe::outage(&describe::api_fault(active));
             }
         }
+
         if let Err(error) = self.injector.inject_rule(&rule, &parts).await {
             self.injector.api_faults(ApiFaultRequest::Clear(Some(number))).await?;
             return Err(error.into());

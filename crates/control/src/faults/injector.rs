@@ -86,10 +86,12 @@ impl FaultInjector {
             let failures = failures.join("; ");
             return Err(FaultError::NotInjected { failures });
         }
+
         // Only the nodes of test clusters accept faults.
         if let Some(error) = listed.values().find_map(rejection) {
             return Err(FaultError::Invalid(error.to_string()));
         }
+
         // Find the greatest number in use, ignoring an endpoint or node whose faults could not be listed.
         let api_faults = self.api_faults(ApiFaultRequest::List).await;
         let api_numbers = api_faults.iter().flatten().map(|fault| fault.number);
@@ -102,6 +104,7 @@ impl FaultInjector {
             .chain(store_numbers)
             .max()
             .unwrap_or(0);
+
         // Reserving 0 changes nothing, and only reads the greatest reserved number.
         let greatest_reserved = self.reserve(0).await;
         Ok(greatest_active.max(greatest_reserved) + 1)
@@ -156,10 +159,10 @@ impl FaultInjector {
     /// Injects the `parts` of a fault into the running nodes, and stores its `rule` for the nodes that start later.
     pub async fn inject_rule(&self, rule: &FaultRule, parts: &[(NodeName, Fault)]) -> Result<(), FaultError> {
         let admins = || parts.iter().map(|(node, _)| &self.nodes[node]);
+
         // A node of an older version rejects this request. It knows no rules, and would ignore the key of a hold.
         let probes = join_all(admins().map(AdminClient::apply_fault_rules)).await;
-        let mut probed = parts.iter().zip(&probes);
-        let outdated = probed.find(|(_, probe)| rejection(probe).is_some());
+        let outdated = parts.iter().zip(&probes).find(|(_, probe)| rejection(probe).is_some());
         if let Some(((node, Fault::Hold { key, pending_rotations }), _)) = outdated
             && (key.is_some() || *pending_rotations)
         {
@@ -168,8 +171,10 @@ impl FaultInjector {
                  upgrade it, or hold all keys without options"
             )));
         }
+
         let has_older_node = outdated.is_some();
         self.inject_parts(rule.number, parts, rule.for_ms).await?;
+
         // Store no rule that might never be cleared: hosts do not share a data directory, and an older cluster's heal
         // and reset leave rules in place.
         if self.cluster.is_multi_host() || has_older_node {
@@ -179,6 +184,7 @@ impl FaultInjector {
             join_all(admins().map(|admin| admin.clear_faults(Some(rule.number)))).await;
             return Err(FaultError::Rules(error));
         }
+
         // Let the nodes save the captured state beside the rule.
         if parts.iter().any(|(_, fault)| fault.captures_state()) {
             join_all(admins().map(AdminClient::apply_fault_rules)).await;

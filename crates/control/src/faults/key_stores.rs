@@ -69,6 +69,7 @@ impl MockStores {
         if self.mocks.is_empty() {
             return Err(FaultError::NoMockStores);
         }
+
         let mut affected = Vec::new();
         for (store, mock) in &self.mocks {
             let is_hsm = *store == MockStore::Hsm;
@@ -83,6 +84,7 @@ impl MockStores {
                 affected.push(*store);
             }
         }
+
         if affected.is_empty() {
             Err(FaultError::Invalid(
                 "this fault does not apply to the selected key store: only the mock HSM can lock out its crypto \

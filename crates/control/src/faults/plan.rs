@@ -85,6 +85,7 @@ pub(super) fn link_faults(
             };
         }
     }
+
     // The first target's nodes receive the fault, and `scope` names the other ends of their links.
     let nodes = target_nodes(all_nodes, first);
     let scope = match second {
@@ -108,6 +109,7 @@ pub(super) fn link_faults(
              client connections",
         );
     }
+
     let part = |node: NodeName| (node, build_part(scope.clone(), direction));
     Ok(nodes.into_iter().map(part).collect())
 }
@@ -125,12 +127,14 @@ pub(super) fn partition_faults(
     if target.node.is_some() {
         return invalid(format!("--shape applies to a Region, not to a node; specify {}", target.region));
     }
+
     let nodes = target_nodes(all_nodes, target);
     // Each item holds the position of a node in `nodes`, and the positions of the nodes that it must not reach.
     let blocked = shape.blocked_pairs(nodes.len()).map_err(|required| {
         let actual = nodes.len();
         FaultError::Invalid(format!("this partition shape requires {required} nodes, but the Region has {actual}"))
     })?;
+
     Ok(blocked
         .into_iter()
         .map(|(position, others)| {

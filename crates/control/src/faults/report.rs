@@ -52,6 +52,7 @@ impl FaultReport {
         let nodes = Vec::from_iter(self.nodes.iter().map(|node| node.node.clone()));
         let mut all_parts = Vec::from_iter(&self.faults);
         all_parts.sort_by_key(|part| (part.number, part.holder != ActiveFault::ENDPOINT));
+
         let summarize = |parts: &[&ActiveFault]| {
             let first = parts[0];
             let labelled = parts.iter().map(|part| (part.holder.clone(), part.description.clone()));
@@ -70,6 +71,7 @@ impl FaultReport {
                     (describe::parts(labelled, &nodes), describe::node_effects(&sum))
                 }
             };
+
             FaultSummary {
                 number: first.number,
                 description,
@@ -78,8 +80,7 @@ impl FaultReport {
                 effects,
             }
         };
-        let faults = all_parts.chunk_by(|one, other| one.number == other.number);
-        faults.map(summarize).collect()
+        all_parts.chunk_by(|one, other| one.number == other.number).map(summarize).collect()
     }
 }
 
@@ -205,7 +206,8 @@ pub fn effect_count(effects: &Effects) -> u64 {
 /// Returns the active faults of nodes, the endpoint and the mock key stores.
 pub async fn list(injector: &FaultInjector) -> Result<FaultReport, ControlError> {
     let processes = injector.cluster.processes().await?;
-    let (mut faults, mut nodes) = (Vec::new(), Vec::new());
+    let mut faults = Vec::new();
+    let mut nodes = Vec::new();
     for (node, listed) in injector.list().await {
         if let Some(error) = rejection(&listed) {
             return Err(ControlError::conflict(error));
@@ -223,9 +225,12 @@ pub async fn list(injector: &FaultInjector) -> Result<FaultReport, ControlError>
         let active = listed.iter().flatten();
         faults.extend(active.map(|active| ActiveFault::from_node(node.to_string(), active)));
     }
+
     let api_faults = injector.api_faults(ApiFaultRequest::List).await?;
     faults.extend(api_faults.iter().map(ActiveFault::from_api));
     faults.extend(injector.stores.active()?.iter().map(ActiveFault::from_store));
+
+    // A fault that no node reported is listed from its rule.
     let now = World::real().clock.now();
     for rule in injector.rules.active(now) {
         if faults.iter().all(|fault| fault.number != rule.number) {
@@ -238,16 +243,19 @@ pub async fn list(injector: &FaultInjector) -> Result<FaultReport, ControlError>
 /// Clears one fault. Without a number, clears all faults, restarts killed nodes and resumes paused ones.
 pub async fn heal(injector: &FaultInjector, number: Option<u64>) -> Result<HealReport, ControlError> {
     let mut report = HealReport::default();
+
     // Delete the rules first, so that nodes that start from here on do not inject them.
     let mut rules = injector.rules.active(World::real().clock.now());
     rules.retain(|rule| number.is_none_or(|number| number == rule.number));
     injector.rules.clear(number).map_err(FaultError::Rules)?;
+
     if number.is_none() && injector.cluster.has_reachable_supervisor() {
         match injector.cluster.request(Request::Heal).await? {
             Reply::Healed(healed) => report = healed,
             other => report.done.push(other.into_message().map_err(ControlError::Conflict)?),
         }
     }
+
     let (mut node_parts, unreachable) = clear_on_nodes(injector, number).await?;
     let api_faults = injector.api_faults(ApiFaultRequest::Clear(number)).await?;
     rules.retain(|rule| {
@@ -255,6 +263,7 @@ pub async fn heal(injector: &FaultInjector, number: Option<u64>) -> Result<HealR
     });
     // An outage has parts on the nodes and a part at the endpoint. Report only the endpoint's, which counts requests.
     node_parts.retain(|number, _| api_faults.iter().all(|fault| fault.number != *number));
+
     // Describe each cleared fault. The mock key stores are cleared last.
     let done = &mut report.done;
     done.extend(node_parts.iter().map(|(number, parts)| describe::cleared_on_nodes(*number, parts)));
@@ -264,6 +273,7 @@ pub async fn heal(injector: &FaultInjector, number: Option<u64>) -> Result<HealR
     store_parts.sort_by_key(StoreFault::number);
     let store_faults = store_parts.chunk_by(|one, other| one.number() == other.number());
     done.extend(store_faults.map(describe::cleared_in_stores));
+
     // No holder had the requested fault, so list the active faults in the error.
     if let Some(number) = number
         && done.is_empty()
@@ -271,6 +281,7 @@ pub async fn heal(injector: &FaultInjector, number: Option<u64>) -> Result<HealR
         let active = list(injector).await?.faults;
         return Err(no_such_fault(number, &active, unreachable).into());
     }
+
     // Report the unreachable nodes, unless the supervisor has already explained which nodes it could not start.
     if report.failed.is_empty() {
         report.failed = unreachable;

@@ -44,6 +44,7 @@ pub(super) async fn warning(injector: &FaultInjector, spec: &FaultSpec) -> Optio
         }
         _ => return None,
     };
+
     if is_created_on_first_use(&key) || may_exist(injector, &key, region).await {
         return None;
     }
@@ -72,8 +73,7 @@ fn is_created_on_first_use(key: &str) -> bool {
 /// Returns whether a node has the key, or a Region has no node that responds. A follower may lack a new key.
 async fn may_exist(injector: &FaultInjector, key: &str, region: Option<&Region>) -> bool {
     let query = BTreeMap::from([("search".to_owned(), key.to_owned())]);
-    let nodes = injector.nodes.iter();
-    let nodes = nodes.filter(|(node, _)| region.is_none_or(|region| *region == node.region));
+    let nodes = injector.nodes.iter().filter(|(node, _)| region.is_none_or(|region| *region == node.region));
     let lookups = nodes.map(async |(node, admin)| {
         let page = timeout(LOOKUP_TIMEOUT, admin.keys(&query)).await;
         let has_key = page.ok().and_then(Result::ok).map(|page| {
@@ -88,6 +88,7 @@ async fn may_exist(injector: &FaultInjector, key: &str, region: Option<&Region>)
         });
         (&node.region, has_key)
     });
+
     let mut by_region: BTreeMap<&Region, Option<bool>> = BTreeMap::new();
     for (region, has_key) in join_all(lookups).await {
         let known = by_region.entry(region).or_default();

@@ -112,6 +112,7 @@ pub(super) fn merge(lanes: &mut BTreeMap<Region, Lane>) -> Vec<RegionEntry> {
     let mut last_shown: BTreeMap<Region, LogIndex> =
         lanes.iter().map(|(region, lane)| (region.clone(), lane.through)).collect();
     let mut merged = sort_causally(link_entries(lanes));
+
     // Extend the range of shown entries to the senders of their messages. Going backwards also covers the senders' own
     // causes.
     for (entry, _) in merged.iter().rev() {
@@ -122,6 +123,7 @@ pub(super) fn merge(lanes: &mut BTreeMap<Region, Lane>) -> Vec<RegionEntry> {
         }
     }
     merged.retain(|(entry, _)| entry.logged.index <= last_shown[&entry.region]);
+
     // Set each shown entry's cause, and correct the status of its sent messages. For each exchange that received a
     // message, `roots` holds the entry that started its chain of messages.
     let mut roots: BTreeMap<(Region, ExchangePosition), EntryRef> = BTreeMap::new();
@@ -130,11 +132,14 @@ pub(super) fn merge(lanes: &mut BTreeMap<Region, Lane>) -> Vec<RegionEntry> {
         for origin in origins.drain(..) {
             // If the sending exchange received no message itself, its entry starts the chain.
             let (sent_at, _) = origin.sent;
-            let root = roots.get(&(origin.from.clone(), origin.sent)).cloned();
-            let root = root.unwrap_or(EntryRef { region: origin.from, index: sent_at });
+            let root = roots
+                .get(&(origin.from.clone(), origin.sent))
+                .cloned()
+                .unwrap_or(EntryRef { region: origin.from, index: sent_at });
             roots.insert((entry.region.clone(), origin.received), root.clone());
             links.cause = Some(root);
         }
+
         for sent in &mut links.sent {
             // A message whose receiving entry is not shown counts as pending.
             let is_receipt_hidden = sent.received_at > last_shown.get(&sent.to).copied();
@@ -142,10 +147,13 @@ pub(super) fn merge(lanes: &mut BTreeMap<Region, Lane>) -> Vec<RegionEntry> {
             let may_be_pending =
                 sent.state == DeliveryStatus::NoEffect && entry.logged.index > lanes[&entry.region].through;
             if is_receipt_hidden || may_be_pending {
-                (sent.state, sent.number, sent.received_at) = (DeliveryStatus::Pending, None, None);
+                sent.state = DeliveryStatus::Pending;
+                sent.number = None;
+                sent.received_at = None;
             }
         }
     }
+
     lanes.iter_mut().for_each(|(region, lane)| lane.through = last_shown[region]);
     merged.into_iter().map(|(entry, _)| entry).collect()
 }
@@ -176,6 +184,7 @@ fn link_entries(lanes: &BTreeMap<Region, Lane>) -> Vec<Vec<LinkedEntry>> {
             linked.insert((region, entry.logged.index), (entry, Vec::new()));
         }
     }
+
     // Add each sent message to its sending entry, and record that entry as the sender in the receiving entry.
     for (&(from, to), messages) in &channels {
         let mut undelivered: Vec<_> =
@@ -197,11 +206,13 @@ fn link_entries(lanes: &BTreeMap<Region, Lane>) -> Vec<Vec<LinkedEntry>> {
                 number: message.received.map(|(_, number)| number),
                 received_at: message.received.map(|((index, _), _)| index),
             };
+
             let (sent_at, _) = message.sent;
             let (sender, _) = linked
                 .get_mut(&(from, sent_at))
                 .expect("every message refers to entries of the lanes, which are all in `linked`");
             sender.links.get_or_insert_default().sent.insert(0, sent);
+
             let Some(((index, exchange), number)) = message.received else {
                 continue;
             };
@@ -216,6 +227,7 @@ fn link_entries(lanes: &BTreeMap<Region, Lane>) -> Vec<Vec<LinkedEntry>> {
             }
         }
     }
+
     let mut by_lane: BTreeMap<&Region, Vec<LinkedEntry>> = BTreeMap::new();
     for ((region, _), entry) in linked {
         by_lane.entry(region).or_default().push(entry);
@@ -243,12 +255,14 @@ fn pair_messages(lanes: &BTreeMap<Region, Lane>) -> Channels<'_> {
             numbered.map(move |(offset, exchange)| (region, (entry.index, offset), exchange))
         })
     };
+
     let mut channels = Channels::new();
     for (region, sent, exchange) in exchanges() {
         for outgoing in &exchange.sent {
             channels.entry((region, &outgoing.to)).or_default().push(ChannelMessage { outgoing, sent, received: None });
         }
     }
+
     // For each channel, the position of the first message that can still be paired.
     let mut consumed: BTreeMap<(&Region, &Region), usize> = BTreeMap::new();
     for (region, position, exchange) in exchanges() {
@@ -259,6 +273,7 @@ fn pair_messages(lanes: &BTreeMap<Region, Lane>) -> Channels<'_> {
             continue;
         };
         let next = consumed.entry((&incoming.from, region)).or_default();
+
         // Try the tags in reverse, because the last is the most specific. Of several equal messages, choose the
         // earliest, which cannot be later than the true sender.
         let mut tags = incoming.tags.iter().rev();

@@ -39,7 +39,9 @@ pub(super) async fn page(
     progress: IndexProgress<'_>,
 ) -> Result<HistoryPage, ControlError> {
     let histories = read_all(cluster, query, progress).await;
-    let (mut lanes, mut selected, mut coverages) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+    let mut lanes = BTreeMap::new();
+    let mut selected = BTreeMap::new();
+    let mut coverages = Vec::new();
     let mut reference_times = query.cursor.clone().unwrap_or_default().clocks;
     for (region, history) in cluster.order.iter().zip(histories) {
         match history {
@@ -61,6 +63,7 @@ pub(super) async fn page(
         let errors: Vec<_> = coverages.into_iter().filter_map(|coverage| coverage.error).collect();
         return Err(ControlError::Unavailable(errors.join("; ")));
     }
+
     // Merge the lanes, and keep the entries that lie beyond the query's cursor and match its filters.
     let mut entries = causal::merge(&mut lanes);
     entries.retain(|entry| {
@@ -72,6 +75,7 @@ pub(super) async fn page(
     if !query.oldest_first {
         entries.reverse();
     }
+
     // Build the `end` cursor. When going forwards, a Region that lags or does not respond keeps its position.
     let mut end = query.cursor.clone().filter(|_| query.oldest_first).unwrap_or_default();
     end.clocks = reference_times;
@@ -79,6 +83,7 @@ pub(super) async fn page(
         let position = end.positions.entry(region.clone()).or_default();
         *position = (lane.through + 1).max(*position);
     }
+
     let next = (entries.len() > query.limit).then(|| {
         entries.truncate(query.limit);
         next_cursor(query, &entries, &end, &lanes)
@@ -145,8 +150,10 @@ async fn read(
     let mut nodes = RegionNodes::find(cluster, region).await?;
     let reference_ms =
         earlier.as_ref().map_or(query.reference_ms(region, nodes.now_ms()), |earlier| earlier.reference_ms);
-    let (filter, through) = (query.filter(reference_ms), nodes.last_index());
+    let filter = query.filter(reference_ms);
+    let through = nodes.last_index();
     let from = earlier.as_ref().map_or(0, |earlier| earlier.lane.through + 1);
+
     let mut request = SearchRequest {
         filter: HistoryFilter { key_id: query.key_id, ..HistoryFilter::default() },
         range: (from, through),
@@ -157,6 +164,7 @@ async fn read(
     };
     let mut result = nodes.search(&request, progress).await?;
     result.entries.reverse();
+
     let mut history = earlier.unwrap_or_else(|| {
         let mut coverage = nodes.coverage();
         // If the search stopped at a limit, the older entries are not covered.
@@ -166,9 +174,11 @@ async fn read(
         RegionHistory { lane, coverage, selected: None, reference_ms }
     });
     history.lane.entries.append(&mut result.entries);
+
     // The merge needs all of the key's entries, so a second search finds those that also match the other filters.
     if filter != request.filter {
-        (request.filter, request.with_messages) = (filter, false);
+        request.filter = filter;
+        request.with_messages = false;
         let matching = nodes.search(&request, progress).await?.entries;
         history.selected.get_or_insert_default().extend(matching.iter().map(|entry| entry.index));
     }

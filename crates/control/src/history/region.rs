@@ -57,15 +57,19 @@ impl RegionNodes {
     /// Queries each node for the log indexes that its history covers. Fails if no node responds.
     pub(super) async fn find(cluster: &RunningCluster, region: &Region) -> Result<Self, ControlError> {
         // Skip paused nodes, because requests to them would only time out.
-        let (running, world) = (cluster.running_nodes().await.ok(), &World::real());
+        let running = cluster.running_nodes().await.ok();
+        let world = &World::real();
         let is_running = |name: &NodeName| running.as_ref().is_none_or(|running| running.contains(name));
+
         // Start with all nodes. Those that respond are removed from this list at the end.
         let mut unreachable = cluster.nodes_of(region);
         let queries = unreachable.iter().filter(|name| is_running(name)).map(|name| async move {
             let admin = cluster.admin(world, name)?;
             Some((name.clone(), admin.status().await, admin))
         });
-        let (mut sources, mut cause) = (Vec::new(), None);
+
+        let mut sources = Vec::new();
+        let mut cause = None;
         for (name, response, admin) in join_all(queries).await.into_iter().flatten() {
             let status = match response {
                 Ok(status) => status,
@@ -91,6 +95,7 @@ impl RegionNodes {
             });
             return Err(ControlError::Unavailable(message));
         }
+
         // Put the leader first and stopped nodes last. A node builds a search index when it is first searched, so the
         // order is the same for every query.
         sources.sort_by_key(|source| {
@@ -145,13 +150,17 @@ impl RegionNodes {
         request: &SearchRequest,
         progress: IndexProgress<'_>,
     ) -> Result<SearchResult, ControlError> {
-        let (mut result, mut bytes) = (SearchResult::default(), 0);
+        let mut result = SearchResult::default();
+        let mut bytes = 0;
         let mut remaining = Ranges::of(request.range.0, request.range.1);
-        let (mut failed_nodes, mut last_error) = (Vec::new(), None);
+        let mut failed_nodes = Vec::new();
+        let mut last_error = None;
+
         loop {
             let (Some((from, _)), Some((_, through))) = (remaining.first(), remaining.last()) else {
                 return Ok(result);
             };
+
             // Find the next log index to search, skipping the indexes that no node has.
             let available = self.available().within(from, through);
             let next = if request.newest_first {
@@ -166,6 +175,7 @@ impl RegionNodes {
                 result.unsearched = Some((from, through));
                 return Ok(result);
             }
+
             // Search on the first node that has this index, as far as that node's history is gapless.
             let mut usable = self.sources.iter_mut().filter(|source| !failed_nodes.contains(&source.name));
             let Some((range, source)) =
@@ -190,11 +200,13 @@ impl RegionNodes {
                     continue;
                 }
             };
+
             // The node may have trimmed its history since it reported its status.
             source.available = source.available.within(response.begins, LogIndex::MAX);
             if let Some((done, total)) = response.matches.indexing {
                 progress(&self.region, done, total);
             }
+
             // A node may search only part of the range. Remove that part from `remaining`, together with any gap that
             // was skipped to reach it.
             let unsearched = Ranges::from_iter(response.matches.rest);

@@ -74,6 +74,7 @@ pub async fn verify(
         not_covered: nodes.unreachable.iter().map(|name| format!("node {name}, which does not respond")).collect(),
     };
     report.nodes.sort();
+
     // Fetch each node's checkpoint, and limit the node's history to the entries up to it.
     let mut checkpoints = Vec::new();
     for source in &mut nodes.sources {
@@ -86,8 +87,10 @@ pub async fn verify(
     }
     checkpoints.sort_by_key(|(_, checkpoint)| std::cmp::Reverse(checkpoint.index));
     let mut replayer = Replayer { checkpoints, current: None };
+
     // Read, compare and replay the history in batches, oldest first.
-    let (total, mut next) = (nodes.available().count(), 0);
+    let total = nodes.available().count();
+    let mut next = 0;
     while let Some((from, _)) = nodes.available().within(next, LogIndex::MAX).first() {
         let Some((through, rows)) = read_batch(&mut nodes.sources, from, &mut report).await else {
             continue;
@@ -101,6 +104,7 @@ pub async fn verify(
         next = through + 1;
         progress(nodes.available().within(0, through).count(), total);
     }
+
     // Record what could not be checked, starting with the checkpoints that the replay never reached.
     for (name, checkpoint) in &replayer.checkpoints {
         report.skip_state(name, checkpoint);
@@ -124,10 +128,12 @@ impl Verification {
 
     /// Records which entries before `end` could not be compared, because no node or only one node has them.
     fn describe_coverage(&mut self, nodes: &RegionNodes, end: LogIndex) {
-        let (available, all) = (nodes.available(), Ranges::of(1, end.saturating_sub(1)));
+        let available = nodes.available();
+        let all = Ranges::of(1, end.saturating_sub(1));
         for (from, through) in all.without(&available).as_slice() {
             self.not_covered.push(format!("entries {from} to {through}, which no responding node has"));
         }
+
         // Collect the log indexes that at least two nodes have.
         let mut shared = Ranges::default();
         for (position, source) in nodes.sources.iter().enumerate() {
@@ -139,6 +145,7 @@ impl Verification {
                 }
             }
         }
+
         // Ignore the newest entries, which in a busy Region reach one node before the others.
         let compared_through =
             nodes.sources.iter().filter_map(|source| source.available.last()).map(|(_, through)| through).min();
@@ -165,6 +172,7 @@ async fn read_batch(
     // The batch ends where the set of nodes that have the rows changes.
     let boundaries = sources.iter().filter_map(|source| source.available.within(from, LogIndex::MAX).first());
     let mut through = boundaries.map(|(start, end)| if start > from { start - 1 } else { end }).min()?;
+
     let mut sources_with_rows: Vec<_> =
         sources.iter_mut().filter(|source| source.available.range_containing(from).is_some()).collect();
     let responses = join_all(sources_with_rows.iter().map(|source| source.admin.log_rows(from))).await;
@@ -191,6 +199,7 @@ async fn read_batch(
             }
         }
     }
+
     batches.iter_mut().for_each(|(_, rows)| rows.retain(|row| row.index <= through));
     Some((through, compare_batches(&batches, report)?))
 }
@@ -276,10 +285,12 @@ impl Replayer {
         if let Some(before) = index.checked_sub(1) {
             self.advance_to(before, report);
         }
+
         let Some(RangeReplay { replay: slot @ Some(_), last_entries, .. }) = &mut self.current else {
             return;
         };
         let replay = slot.as_mut().expect("the pattern above matches only `Some`");
+
         let apply = || -> Result<(), Failure> {
             for event in HistoryEntry::from_row(&row.into())?.events {
                 replay.add(&event)?;
@@ -306,9 +317,11 @@ impl Replayer {
         range.next = through + 1;
         let Some(replay) = &range.replay else { return };
         report.replayed = Some((range.from, through));
+
         while let Some((name, checkpoint)) = self.checkpoints.pop_if(|(_, checkpoint)| checkpoint.index <= through) {
             // `live` holds the digests of the node's state, and `replayed` those of the replayed state.
-            let (index, live) = (checkpoint.index, checkpoint.fingerprints);
+            let index = checkpoint.index;
+            let live = checkpoint.fingerprints;
             let replayed = replay.state().replay_digests();
             let digest = |digests: &[(KeyRef, u64)], key: &KeyRef| {
                 let position = digests.binary_search_by_key(key, |entry| entry.0).ok()?;
@@ -320,6 +333,7 @@ impl Replayer {
             let mut unrecorded =
                 live.keys.iter().filter(|(key, _)| !range.last_entries.contains_key(key)).map(|(key, _)| key);
             let state = format!("the state of node {name} at entry {index}");
+
             // Report only the most specific finding: a key that differs, a key that no entry created, or else a
             // different digest of the whole state. The last two checks need a replay from the first entry.
             if let Some((last, key)) = differing.map(|key| (range.last_entries[key], key.id)).min() {
@@ -340,7 +354,8 @@ impl Replayer {
             } else if let Some(key) = unrecorded.next() {
                 report.add_difference(index, format!("{state} has key {}, which no entry created", key.id));
             } else if live.contents != replayed.contents {
-                let (actual, expected) = (live.contents, replayed.contents);
+                let actual = live.contents;
+                let expected = replayed.contents;
                 report.add_difference(index, format!("{state} has digest {actual}, but the replay has {expected}"));
             }
             report.keys_compared = replayed.keys.len();

@@ -259,6 +259,7 @@ fn spawn(launch: &LaunchConfig) -> io::Result<(Child, PipeWriter)> {
     let keys = launch.unlock.keys_text();
     stdin_pipe.write_all(keys.as_bytes())?;
     stdin_pipe.write_all(b"\n")?;
+
     let output = open_output(&launch.output).map_err(with_path(&launch.output))?;
     let mut command = match &launch.network_namespace {
         None => Command::new(&launch.program),
@@ -273,6 +274,7 @@ fn spawn(launch: &LaunchConfig) -> io::Result<(Child, PipeWriter)> {
     if let Some(power) = &launch.power {
         command.envs(power.turn_on()?);
     }
+
     let child = command
         .arg("node")
         .arg("--config")

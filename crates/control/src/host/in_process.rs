@@ -105,12 +105,14 @@ impl InProcessHost {
     /// Returns whether the cluster is healthy, and the report of each Region.
     pub fn health(&self) -> (bool, Map<String, Value>) {
         let table = lock(&self.table);
-        let (mut is_healthy, mut reports) = (table.is_open, Map::new());
+        let mut is_healthy = table.is_open;
+        let mut reports = Map::new();
         for region in &table.regions {
             // Collect the status of each running node, and the reason why each other node is down.
-            let (mut statuses, mut down, mut can_serve) = (Vec::new(), BTreeMap::new(), false);
-            let nodes = table.nodes.iter();
-            for (name, entry) in nodes.filter(|(name, _)| name.region == *region) {
+            let mut statuses = Vec::new();
+            let mut down = BTreeMap::new();
+            let mut can_serve = false;
+            for (name, entry) in table.nodes.iter().filter(|(name, _)| name.region == *region) {
                 let reason = match entry {
                     NodeEntry::Up { node, is_paused } if !is_paused => {
                         let status = node.status();
@@ -127,8 +129,9 @@ impl InProcessHost {
                 down.insert(name.id, reason);
             }
             is_healthy &= can_serve && down.is_empty();
-            let leaders = statuses.iter().filter(|status| status.leads_quorum());
-            let leader = leaders.max_by_key(|status| (status.term, status.node));
+
+            let leader =
+                statuses.iter().filter(|status| status.leads_quorum()).max_by_key(|status| (status.term, status.node));
             let leader_id = leader.map(|status| status.node);
             let node_count = statuses.len() + down.len();
             let report = health::region_report(leader_id, node_count, &statuses, down);
@@ -317,8 +320,10 @@ impl NodeInstance {
     /// Spawns a task that reports when the node stops itself. If the cause is a full disk, the task restarts the node
     /// once there is free space.
     fn watch_for_stop(self: &Arc<Self>, node: &mut RunningNode) {
-        let (name, storage) = (self.name.clone(), node.storage.clone());
-        let (group, instance) = (node.service.group().clone(), Arc::downgrade(self));
+        let name = self.name.clone();
+        let storage = node.storage.clone();
+        let group = node.service.group().clone();
+        let instance = Arc::downgrade(self);
         node.abort_on_stop(spawn(async move {
             let reason = group.stopped().await;
             let Some(restart_condition) = group.restart_condition() else {
@@ -327,6 +332,7 @@ impl NodeInstance {
             output::print_stderr(&format!(
                 "keyrum: node {name} stopped: {reason}; it restarts automatically once {restart_condition}"
             ));
+
             // Restart from a separate task, because stopping the node aborts this one.
             spawn(async move {
                 loop {
@@ -358,6 +364,7 @@ impl NodeInstance {
                 return false;
             }
         }
+
         let name = &self.name;
         let error = match self.start(Some(storage)).await {
             Ok(running) => {
@@ -367,6 +374,7 @@ impl NodeInstance {
             }
             Err(error) => error,
         };
+
         output::print_stderr(&format!("keyrum: node {name} cannot restart: {error}"));
         let is_full = match &error {
             StartError::Node(error) => storage.is_full_again(error).await,

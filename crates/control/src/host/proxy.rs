@@ -80,13 +80,13 @@ impl ProxyEndpoint {
         keyrum_server::warm_up();
         let addr = SocketAddr::new(topology.bind, topology.port);
         let no_hooks = None;
+
         // Use the cluster's default consistency for reads. A node's own default may differ, but applies only to clients
         // that call it directly.
         let proxy =
             Proxy::new(self.nodes.clone(), ProxyTimeouts::default(), no_hooks).with_default_read_mode(topology.reads());
         let tls = api_tls(topology).map_err(|cause| ProxyEndpointError::Tls { config: config.to_owned(), cause })?;
-        let proxy = proxy.with_console(console).with_control(control);
-        let proxy = proxy.with_tls_metrics(tls.clone());
+        let proxy = proxy.with_console(console).with_control(control).with_tls_metrics(tls.clone());
         let proxy = match &self.api_faults {
             Some(api_faults) => proxy.with_api_faults(api_faults.clone()),
             None => proxy,
@@ -94,6 +94,7 @@ impl ProxyEndpoint {
         // Each node enforces request quotas separately, so a quota holds only if one node receives all of a Region's
         // requests.
         let proxy = if topology.request_quotas { proxy.with_single_node_routing() } else { proxy };
+
         Server::start(world, &addr.to_string(), proxy, api_options(topology, tls))
             .await
             .map_err(|cause| ProxyEndpointError::CannotListen { addr, config: config.to_owned(), cause })

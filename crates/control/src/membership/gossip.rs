@@ -89,6 +89,7 @@ async fn exchange_with(world: &World, root: &Path, peer: &AdminClient) -> bool {
     let Some(local_gossip) = world.blocking.run(read).await else {
         return false;
     };
+
     let received = match peer.exchange_gossip(&local_gossip).await {
         Ok(received) => received,
         // The peer rejects this host's certificate, because the host's nodes were removed.
@@ -104,6 +105,7 @@ async fn exchange_with(world: &World, root: &Path, peer: &AdminClient) -> bool {
             return false;
         }
     };
+
     let root = root.to_owned();
     let merged = world.blocking.run(move || DataDir::receive_gossip(&root, &received));
     if let Err(error) = merged.await {
@@ -142,12 +144,14 @@ pub async fn watch_cluster_record(world: &World, root: &Path, node: &NodeName) {
         let Ok(data_dir) = world.blocking.run(read).await else {
             continue;
         };
+
         if data_dir.node(node).is_none() {
             output::print_stderr(&format!(
                 "keyrum: node {node} was removed from the cluster and is exiting; its ID cannot be reused"
             ));
             return;
         }
+
         let regions_and_revoked_nodes = (data_dir.remote_regions(&node.region), data_dir.revoked_nodes());
         let is_joining = data_dir.is_joining(&node.region);
         if !is_joining && last_loaded.as_ref() == Some(&regions_and_revoked_nodes) {
@@ -157,8 +161,10 @@ pub async fn watch_cluster_record(world: &World, root: &Path, node: &NodeName) {
         let Some(admin) = cluster.and_then(|cluster| cluster.admin(world, node)) else {
             continue;
         };
+
         if is_joining && admin.status().await.as_ref().is_ok_and(is_bootstrapped) {
-            let (directory, region) = (root.to_owned(), node.region.clone());
+            let directory = root.to_owned();
+            let region = node.region.clone();
             let record = move || DataDir::record_region_bootstrapped(&directory, &region);
             match world.blocking.run(record).await {
                 // A new Region serves requests only once another Region knows it, so announce it now. If that fails,
@@ -169,6 +175,7 @@ pub async fn watch_cluster_record(world: &World, root: &Path, node: &NodeName) {
                 }
             }
         }
+
         if admin.refresh_regions().await.is_ok() {
             last_loaded = Some(regions_and_revoked_nodes);
         }

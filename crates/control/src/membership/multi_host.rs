@@ -95,9 +95,11 @@ fn next_steps(data_dir: &DataDir, node: &NodeName) -> String {
 pub async fn remove(root: &Path, node: &NodeName) -> Result<String, Failure> {
     let data_dir = DataDir::read(root)?;
     if data_dir.node(node).is_none() {
-        let (node, existing) = (node.to_string(), data_dir.record().describe_current());
+        let node = node.to_string();
+        let existing = data_dir.record().describe_current();
         return Err(SupervisorError::NoSuchNode { node, existing }.into());
     }
+
     let cluster = RunningCluster::standalone(&data_dir)?;
     check_not_last(node, cluster.nodes_of(&node.region).len())?;
     let group = group_with_quorum(&cluster, node, Change::Leave).await?;
@@ -106,10 +108,12 @@ pub async fn remove(root: &Path, node: &NodeName) -> Result<String, Failure> {
         Some(_) => format!("{node} is removed, and will exit automatically"),
         None => format!("{node} is removed; if it ever starts again, it will exit automatically"),
     };
+
     let mut remaining_on_host = data_dir.hosted_with(std::slice::from_ref(node));
     remaining_on_host.retain(|other| other != node);
     let data_dir = DataDir::record_node_removed(root, node)?;
     let unreachable = broadcast_nodes(&cluster, &data_dir).await;
+
     text += &match remaining_on_host.as_slice() {
         [] => format!("\n{ACCESS_REVOKED_MESSAGE}"),
         remaining_on_host => {

@@ -39,7 +39,8 @@ enum AddRegionError {
 pub async fn add_region(root: &Path, region: &Region, placements: &[NodePlacement]) -> Result<String, Failure> {
     let world = World::real();
     let mut data_dir = DataDir::read(root)?;
-    // `joined` marks a Region that was added later. One of the cluster's original Regions cannot be added again.
+
+    // One of the cluster's original Regions cannot be added again.
     if data_dir.region(region).is_some_and(|known| !known.is_added_later) {
         let existing = data_dir.record().describe_current();
         let region = region.clone();
@@ -49,6 +50,7 @@ pub async fn add_region(root: &Path, region: &Region, placements: &[NodePlacemen
         let region = region.clone();
         return Err(AddRegionError::AddressesMissing { region }.into());
     }
+
     // Record the addresses of a Region that is new or has not bootstrapped yet. This needs the key of the certificate
     // authority.
     if !placements.is_empty() && data_dir.region(region).is_none_or(|_| data_dir.is_joining(region)) {
@@ -58,6 +60,7 @@ pub async fn add_region(root: &Path, region: &Region, placements: &[NodePlacemen
         }
         data_dir = DataDir::record_multi_host_region(root, region, placements, &*world.entropy)?;
     }
+
     // Until the Region has bootstrapped, only tell the operator how to start its nodes.
     let cluster = RunningCluster::standalone(&data_dir)?;
     let statuses = cluster.nodes_of(region).into_iter().map(async |node| {
@@ -70,10 +73,11 @@ pub async fn add_region(root: &Path, region: &Region, placements: &[NodePlacemen
     let statuses = join_all(statuses).await;
     let has_bootstrapped = |(_, status): &(_, Option<NodeStatus>)| status.as_ref().is_some_and(is_bootstrapped);
     if !statuses.iter().any(has_bootstrapped) {
-        let missing = statuses.into_iter().filter(|(_, status)| status.is_none());
-        let missing: Vec<_> = missing.map(|(node, _)| node).collect();
+        let missing: Vec<_> =
+            statuses.into_iter().filter(|(_, status)| status.is_none()).map(|(node, _)| node).collect();
         return Ok(next_steps(&data_dir, region, &missing));
     }
+
     // Announce the Region to all nodes, and report any step that has not finished.
     data_dir = DataDir::record_region_bootstrapped(root, region)?;
     broadcast_nodes(&cluster, &data_dir).await;
@@ -82,6 +86,7 @@ pub async fn add_region(root: &Path, region: &Region, placements: &[NodePlacemen
     let nodes = cluster.nodes_of(region);
     let admins = || nodes.iter().filter_map(|node| cluster.admin(&world, node)).collect();
     let admission_warning = super::describe_admission(region, admins, ADMISSION_WAIT).await;
+
     let node_count = nodes.len();
     let awareness = if unaware.is_empty() {
         "every node of the other Regions knows about the new Region".to_owned()
@@ -103,6 +108,7 @@ fn next_steps(data_dir: &DataDir, region: &Region, missing: &[NodeName]) -> Stri
             "all nodes of {region} are running and are about to bootstrap the Region; run this command again to check"
         );
     }
+
     let local_node = missing.iter().find(|node| data_dir.is_own(node));
     let example = missing.last().expect("`missing` was checked to be non-empty");
     let root = data_dir.root().display();
@@ -118,6 +124,7 @@ fn next_steps(data_dir: &DataDir, region: &Region, missing: &[NodeName]) -> Stri
             node.id
         )
     });
+
     format!(
         "{region} is registered, and bootstraps once all of its nodes are online at the same time. These nodes do \
          not respond yet: {}\n\

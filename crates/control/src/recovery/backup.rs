@@ -49,6 +49,7 @@ pub async fn read(
 ) -> Result<ClusterImage, Failure> {
     let mut image =
         ClusterImage { record: data_dir.record().clone(), files: data_dir.shared_files()?, states: BTreeMap::new() };
+
     // Find the leaders, and pin their states. For a partial backup, a Region without a leader is read further below.
     let mut leaders_by_region = BTreeMap::new();
     for (region, leader) in leaders(cluster, |_| true).await {
@@ -63,6 +64,7 @@ pub async fn read(
         }
     }
     let pinned = pin_consistent_cut(&leaders_by_region, nodes).await?;
+
     let diverged = inconsistent_channel(&pinned);
     if let Some((from, to)) = diverged {
         let problem = format!(
@@ -72,6 +74,7 @@ pub async fn read(
         record_gap_or_fail(&mut image, may_be_partial, problem)?;
     }
     let mut states = download_all(&leaders_by_region, &pinned).await?;
+
     // Add each Region's state and key files to the image.
     for region in data_dir.record().regions.iter().map(|region| &region.name) {
         match states.remove(region) {
@@ -93,6 +96,7 @@ pub async fn read(
         }
         add_key_files(&mut image, data_dir, nodes, region, may_be_partial).await?;
     }
+
     image.files.extend(ca_files(data_dir, nodes).await?);
     Ok(image)
 }
@@ -137,6 +141,7 @@ async fn add_key_files(
     let name = region.clone();
     let decode = move || Requirements::of(&name, &state).map(|requirements| (requirements, state));
     let (requirements, state) = World::real().blocking.run(decode).await?;
+
     if let Err(problem) = requirements.check_regions(data_dir.record()) {
         record_gap_or_fail(image, may_be_partial, format!("{problem}, and no node that responds knows its addresses"))?;
     }
@@ -144,6 +149,7 @@ async fn add_key_files(
     if let Some(problem) = problem {
         record_gap_or_fail(image, may_be_partial, problem)?;
     }
+
     image.files.extend(files);
     image.states.insert(region.clone(), state);
     Ok(())
@@ -166,6 +172,7 @@ async fn read_without_quorum(
     let Some((_, node)) = log_ends.into_iter().max() else {
         return Ok(None);
     };
+
     let state = match nodes.get(&node) {
         None => data_dir.stored_state(&node)?,
         Some(admin) => {
@@ -190,6 +197,7 @@ async fn pin_consistent_cut(
         let request = RecoveryRequest::PauseDeliveries(is_paused);
         join_all(nodes.values().map(|admin| admin.recovery::<()>(&request))).await
     };
+
     let mut pinned = BTreeMap::new();
     for _ in 0..CUT_ATTEMPTS_MAX {
         set_paused(true).await;
@@ -249,7 +257,9 @@ async fn key_files(
     // come first.
     let mut sources: Vec<_> = nodes.iter().filter(|(node, _)| node.region == *region).collect();
     sources.sort_by_key(|(node, _)| !data_dir.store_marker_file(node).exists());
-    let (mut fallback, mut first_problem) = (FileList::default(), None);
+
+    let mut fallback = FileList::default();
+    let mut first_problem = None;
     // `None` stands for this host's data directory, in case none of the Region's nodes on this host responds.
     for source in sources.into_iter().map(Some).chain([None]) {
         let mut node_problem = None;
@@ -265,6 +275,7 @@ async fn key_files(
             }
             _ => data_dir.key_files(region).map_err(Failure::from),
         };
+
         let checked = files.map(|files| (requirements.check_keys(data_dir.record(), &files), files));
         let problem = match checked {
             Ok((Ok(KeyProof::Unsealed), files)) => return (files, None),

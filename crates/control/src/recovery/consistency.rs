@@ -48,6 +48,7 @@ pub async fn compare(cluster: &RunningCluster, nodes: &[NodeReport]) -> Result<C
     if let Ok(data_dir) = DataDir::read(cluster.directory()) {
         reconciler.removed = data_dir.record().removed_regions.clone();
     }
+
     let mut problems = add_elected_leaders(&mut reconciler, cluster, nodes).await;
     let (blocked, differences) = tokio::join!(
         blocked_channels::find(&reconciler.regions),
@@ -78,6 +79,7 @@ async fn differences(
         );
     }
     let is_diverged = !problems.is_empty();
+
     if has_identity_versions && let Some(first) = cluster.order.first() {
         problems.extend(reconciler.frozen_iam_writes(first).await?);
     }
@@ -141,8 +143,7 @@ async fn key_problems(reconciler: &Reconciler, is_diverged: bool) -> Result<Vec<
 async fn unfinished_removal(cluster: &RunningCluster, reconciler: &Reconciler) -> Result<Option<String>, Failure> {
     let views = reconciler.views().await?;
     // A view's `removed` lists the Regions that its Region has fenced.
-    let mut all_fenced = views.values().flat_map(|view| &view.removed);
-    let fenced = all_fenced.find(|region| cluster.regions.contains_key(region));
+    let fenced = views.values().flat_map(|view| &view.removed).find(|region| cluster.regions.contains_key(region));
     let unfenced = reconciler.removed.iter().find(|region| {
         views.values().any(|view| {
             let is_home = view.identities.as_ref().is_some_and(|identities| identities.home == **region);
@@ -150,6 +151,7 @@ async fn unfinished_removal(cluster: &RunningCluster, reconciler: &Reconciler) -
             is_home || has_open_channel
         })
     });
+
     let (region, flag, hint) = match (fenced, unfenced) {
         (Some(region), _) => (region, "", " again, with the same flags"),
         (None, Some(region)) => (region, " --lost", ""),

@@ -130,12 +130,14 @@ impl Reconciler {
     /// selects.
     pub async fn drain(&self, is_sender: impl Fn(&Region) -> bool) -> Result<(), Failure> {
         let before = self.views().await?;
-        let (mut least_remaining, mut last_progress) = ((u64::MAX, Reverse(None)), Instant::now());
+        let mut least_remaining = (u64::MAX, Reverse(None));
+        let mut last_progress = Instant::now();
         loop {
             let current = self.views().await?;
-            let channels = current.iter().filter(|(from, _)| is_sender(from));
-            let channels =
-                channels.flat_map(|(from, view)| view.channels.iter().map(move |(to, channel)| (from, to, channel)));
+            let channels = current
+                .iter()
+                .filter(|(from, _)| is_sender(from))
+                .flat_map(|(from, view)| view.channels.iter().map(move |(to, channel)| (from, to, channel)));
             // A channel carries the messages from one Region to another. Its backlog counts only the undelivered
             // messages that were sent before this call.
             let backlogs = channels.filter(|(_, to, _)| self.regions.contains_key(to)).map(|(from, to, channel)| {
@@ -145,11 +147,13 @@ impl Reconciler {
             let Some((count, from, to)) = backlogs.max().filter(|(count, ..)| *count > 0) else {
                 return Ok(());
             };
+
             // A backlog of identities counts as delivered only at its end, so the receiver's cursor is progress too.
             let cursor = current[to].channels.get(from).map(|channel| channel.cursor);
             let remaining = (count, Reverse(cursor));
             if remaining < least_remaining {
-                (least_remaining, last_progress) = (remaining, Instant::now());
+                least_remaining = remaining;
+                last_progress = Instant::now();
             } else if last_progress.elapsed() > STALL_TIMEOUT {
                 return Err(
                     format!("messages from {from} do not reach {to}; `keyrum cluster status` shows the cause").into()
@@ -267,7 +271,8 @@ impl Reconciler {
         outcome: &mut ReconcileOutcome,
         progress: &Progress,
     ) -> Result<(), Failure> {
-        let (mut rounds, mut last_progress) = (BTreeMap::<KeyRef, usize>::new(), Instant::now());
+        let mut rounds = BTreeMap::<KeyRef, usize>::new();
+        let mut last_progress = Instant::now();
         while !keys.is_empty() && last_progress.elapsed() < STALL_TIMEOUT {
             // Plan one round. A key that needs another round is put back into `keys`.
             let mut steps: BTreeMap<Region, Vec<(KeyRef, FamilyStep)>> = BTreeMap::new();
@@ -294,6 +299,7 @@ impl Reconciler {
                 }
                 last_progress = Instant::now();
             }
+
             // Commit the round's steps in all Regions concurrently.
             let commits = steps.iter().map(|(region, steps)| async move {
                 for chunk in steps.chunks(FAMILY_STEPS_MAX) {
@@ -305,6 +311,7 @@ impl Reconciler {
             try_join_all(commits).await?;
             sleep(POLL_INTERVAL).await;
         }
+
         outcome.unfinished.extend(keys);
         Ok(())
     }

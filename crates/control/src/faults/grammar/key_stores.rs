@@ -139,6 +139,7 @@ fn parse_store_fault(text: &str) -> Result<KeyStoreFault, String> {
         None => (text, None),
     };
     let key = || value.map(str::to_owned);
+
     match (word, value) {
         ("slow", Some(by)) => {
             Ok(KeyStoreFault::StoreSlow { by_ms: u64::try_from(parse_delay(by)?.as_millis()).unwrap_or(u64::MAX) })

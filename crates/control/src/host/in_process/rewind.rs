@@ -33,6 +33,7 @@ impl InProcessHost {
         if !durability::is_disposable() || shows_seeding {
             return None;
         }
+
         let mut leaders = self.groups();
         leaders.retain(Group::is_leader);
         let search = async {
@@ -63,6 +64,7 @@ impl InProcessHost {
         if groups.len() != instances.len() || !by_region(&groups).into_iter().all(can_rewind) {
             return None;
         }
+
         let nodes = join_all(instances.iter().map(NodeInstance::stand_by)).await;
         let nodes: Vec<_> = nodes.into_iter().flatten().collect();
         let rewound = async {
@@ -75,6 +77,7 @@ impl InProcessHost {
             self.resume(&instances, &nodes).await
         };
         let rewound = rewound.await;
+
         if rewound.is_none() {
             // Unlike a shutdown, a crash fails the remaining requests at once.
             join_all(groups.iter().map(Group::crash)).await;

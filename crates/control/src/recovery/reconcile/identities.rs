@@ -55,6 +55,7 @@ fn implied_deletions(views: &IdentityViews) -> Vec<IdentityUpdate> {
     }
     // Keep only the accounts, users and roles that still exist. The session token key has no account.
     newest.retain(|name, version| version.contents.is_some() && name.account().is_some());
+
     let mut deletions = BTreeMap::new();
     for (region, view) in views {
         // Skip a Region that is still receiving identities. Below level 14 they are sent in order of name, so a
@@ -65,6 +66,7 @@ fn implied_deletions(views: &IdentityViews) -> Vec<IdentityUpdate> {
         if view.is_joining || views.values().any(is_sending) {
             continue;
         }
+
         // After a log loss, the home skips ahead by `REVISIONS_SKIPPED`. Ignore those later revisions: they are all
         // from level 11, and prove nothing about the lost revisions.
         let revisions =
@@ -75,6 +77,7 @@ fn implied_deletions(views: &IdentityViews) -> Vec<IdentityUpdate> {
             .filter(|(name, version)| version.revision < latest_received_revision && !view.versions.contains_key(name));
         deletions.extend(deleted.map(|(name, _)| ((*name).clone(), latest_received_revision)));
     }
+
     deletions.into_iter().map(|(name, revision)| IdentityUpdate { name, revision, identity: None }).collect()
 }
 
@@ -165,10 +168,12 @@ impl Reconciler {
             }
             found
         };
+
         let (found, views) = self.persistent_findings(find).await?;
         let Some(home) = reachable_home(&views) else {
             return Ok(Vec::new());
         };
+
         let mut by_region = BTreeMap::<Region, Vec<String>>::new();
         for (region, identity) in found {
             let name = identity.map_or_else(|| "their home Region".to_owned(), |(_, name)| name.to_string());
@@ -202,12 +207,15 @@ impl Reconciler {
         let home_view =
             before.get(home).ok_or_else(|| format!("{home}, which manages the identities, is unreachable"))?;
         let mut merged = BTreeSet::new();
+
         // First commit the deletions for which no tombstone exists.
         for versions in implied_deletions(&before).chunks(MERGE_BATCH) {
             merged.extend(versions.iter().map(|deletion| deletion.name.clone()));
-            let (from, versions) = (home.clone(), versions.to_vec());
+            let from = home.clone();
+            let versions = versions.to_vec();
             self.commit_step(home, RecoveryStep::MergeIdentities { from, versions }).await?;
         }
+
         // Then export from each Region the identities whose version differs from the home's, and merge them.
         for (region, view) in &before {
             let mut differs = Vec::from_iter(&view.versions);
@@ -217,6 +225,7 @@ impl Reconciler {
             let names: Vec<IdentityName> = differs.into_iter().map(|(name, _)| name.clone()).collect();
             merged.extend(self.merge_from(region, home, &names).await?);
         }
+
         // Report only the merged identities whose contents changed in the home.
         let after: IdentityVersions = self.request(home, &RecoveryRequest::IdentityVersions).await?;
         let changed = differing_identities(home_view, &after);
@@ -243,7 +252,9 @@ impl Reconciler {
             let view: RegionView = self.request(home, &RecoveryRequest::Region).await?;
             Feature::AtomicIdentities.applies_at(view.level)
         };
-        let (mut stored, mut revisions) = (Vec::new(), Vec::new());
+
+        let mut stored = Vec::new();
+        let mut revisions = Vec::new();
         for (part, names) in names.chunks(MERGE_BATCH).enumerate() {
             let export = RecoveryRequest::ExportIdentities(home.clone(), names.to_vec());
             let exported: Vec<(u64, Message)> = self.request(source, &export).await?;
@@ -251,7 +262,9 @@ impl Reconciler {
                 Message::Identity(update) => Some(update.revision),
                 _ => None,
             }));
-            let (from, is_first) = (source.clone(), part == 0);
+
+            let from = source.clone();
+            let is_first = part == 0;
             let request = if is_staged {
                 RecoveryRequest::StageIdentities { from, exported, is_first }
             } else {
@@ -259,8 +272,10 @@ impl Reconciler {
             };
             stored.extend(self.request::<Vec<IdentityName>>(home, &request).await?);
         }
+
         if is_staged {
-            let (from, checksum) = (source.clone(), revisions_checksum(revisions));
+            let from = source.clone();
+            let checksum = revisions_checksum(revisions);
             self.commit_step(home, RecoveryStep::MergeStagedIdentities { from, checksum }).await?;
         }
         Ok(stored)
