@@ -91,6 +91,7 @@ pub fn check_data(data_dir: &DataDir, require_all: bool) -> Result<(), NodeError
         if missing.is_empty() {
             continue;
         }
+
         if !data_dir.is_quorum(&region.name, |node| !missing.contains(node)) {
             return Err(NodeError::QuorumDataMissing {
                 region: region.name.clone(),
@@ -216,10 +217,14 @@ impl RunningNode {
 
     /// Starts everything that builds on the Raft group. If a step fails, shuts the group down.
     async fn serve(blueprint: Blueprint, group: Group) -> Result<Self, NodeError> {
-        let (name, world, storage) = (blueprint.name, blueprint.world, blueprint.storage);
-        let (cluster_id, faults) = (blueprint.group.cluster_id, storage.faults.clone());
+        let name = blueprint.name;
+        let world = blueprint.world;
+        let storage = blueprint.storage;
+        let cluster_id = blueprint.group.cluster_id;
+        let faults = storage.faults.clone();
         let rule_follower = storage.rule_follower.clone();
         group.describe_denied_moves(keyrum_server::explain::describe_denied_move);
+
         // Start the KMS service and the audit records.
         let service = Service::new_multi_region(
             group.clone(),
@@ -235,6 +240,7 @@ impl RunningNode {
         let admission = service.identities().start_admission();
         let audit = start_audit(&world, blueprint.audit, &service, &cluster_id).await;
         let audit = or_shut_down(&group, audit).await?;
+
         // Build the handlers of the KMS API and the admin API, and open their listeners.
         let (api_address, api_options) = blueprint.api;
         let (admin_address, admin_options) = blueprint.admin;
@@ -250,6 +256,7 @@ impl RunningNode {
             client_faults: None,
             ..metrics_source.served_node()
         };
+
         // The feed lists recent requests for the admin API. It records them only for a while after each query.
         let is_always_recording = false;
         let request_feed = RequestFeed::new(is_always_recording);
@@ -263,17 +270,20 @@ impl RunningNode {
         if let Some(host_routes) = blueprint.host_routes {
             admin = admin.without_token().with_host_routes(host_routes);
         }
+
         let regions = LocalRegions::default();
         regions.set_served(vec![(name.region.clone(), vec![served])]);
         let endpoint = Endpoint::new(regions, blueprint.endpoint, None)
             .with_node_metrics(Arc::new(metrics_source))
             .with_console(blueprint.console)
             .with_feed(request_feed);
+
         let client_world = clients_world(&world, faults.as_ref());
         let api = listen(&client_world, &name, api_address, endpoint, api_options).await;
         let api = or_shut_down(&group, api).await?;
         let admin = listen(&world, &name, admin_address, admin, admin_options).await;
         let admin = or_shut_down(&group, admin).await?;
+
         let tasks = spawn_background_tasks(&world, admission, &service, &storage, group);
         Ok(Self { name, service, storage, audit, tls, api, admin, tasks })
     }

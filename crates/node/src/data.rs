@@ -123,6 +123,7 @@ impl DataDir {
         files::create_private_dir(&root).map_err(io_at(&root))?;
         let lock = lock(&root)?;
         hide_from_git(&root);
+
         // Extend the existing cluster's record by the topology's new Regions, or create the record of a new cluster.
         let mut added_regions = Vec::new();
         let mut existing = read_record(&root)?;
@@ -151,6 +152,7 @@ impl DataDir {
         };
         let mut data_dir =
             Self { root, record, is_new, initial_contents, ports: PortAllocator::default(), _lock: Some(lock) };
+
         // Create the files that the nodes need, and clean up if that fails.
         let prepared = data_dir
             .create_domain_keys(&added_regions, entropy)
@@ -203,6 +205,7 @@ impl DataDir {
         // After the cluster has been created, this host needs no files for the nodes that other hosts run.
         let own_nodes = if self.is_new { self.nodes() } else { self.own_nodes() };
         self.ensure_certs_of(&own_nodes)?;
+
         let names = self.record.regions.iter().map(|region| region.name.clone());
         for (position, name) in names.collect::<Vec<_>>().iter().enumerate() {
             let path = self.domain_key_file(name);
@@ -211,6 +214,7 @@ impl DataDir {
             if self.is_new && !self.record.regions[position].bootstrapped && !path.exists() {
                 self.create_domain_keys(std::slice::from_ref(name), entropy)?;
             }
+
             // A lost Region key is not replaced either. A Region gets a key here only if the record has no public key
             // for it (no *pinned* key): the Region is new, or its cluster predates Region keys.
             let pinned = &mut self.record.regions[position].public_key;
@@ -224,9 +228,11 @@ impl DataDir {
                 *pinned = Some(key.public().to_string());
             }
         }
+
         for node in &own_nodes {
             self.prepare_node(node, entropy)?;
         }
+
         self.record.resetting = false;
         self.save()?;
         self.is_new = false;

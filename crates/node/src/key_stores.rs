@@ -116,6 +116,7 @@ impl MockKeyStores {
                 trust_anchor: requires_anchor.then_some(anchor),
             })
         };
+
         // Accept any path prefix, so that several key stores can share the proxy's keys.
         let path = format!("*{MOCK_PROXY_PATH}");
         // Only the unrelated cluster requires its own trust anchor.
@@ -225,13 +226,15 @@ impl KeyStoresPlan {
         };
         let ca_certificates: Arc<[u8]> = ca_certificates.into();
         let backend = |(host, address): (&String, &ProxyAddress)| {
-            let (address, ca_certificates) = (address.0.clone(), ca_certificates.clone());
+            let address = address.0.clone();
+            let ca_certificates = ca_certificates.clone();
             let backend = XksProxyConfig { address, ca_certificates, mock: None };
             (host.to_ascii_lowercase(), backend)
         };
         let mut backends =
             KeyStoreBackends { proxies: self.xks_hosts.iter().map(backend).collect(), ..KeyStoreBackends::default() };
         self.load_hsm_clusters(&mut backends)?;
+
         // Add the mocks, unless a configured proxy or cluster has the same name.
         if let Some(running) = &self.mocks.0 {
             let backend = XksProxyConfig {
@@ -239,11 +242,9 @@ impl KeyStoresPlan {
                 ca_certificates: running.ca_certificate.clone(),
                 mock: Some(running.proxy.clone()),
             };
-            let entry = backends.proxies.entry(MOCK_PROXY_HOST.to_owned());
-            entry.or_insert(backend);
+            backends.proxies.entry(MOCK_PROXY_HOST.to_owned()).or_insert(backend);
             for (id, backend) in &running.clusters {
-                let entry = backends.clusters.entry((*id).to_owned());
-                entry.or_insert_with(|| backend.clone());
+                backends.clusters.entry((*id).to_owned()).or_insert_with(|| backend.clone());
             }
         }
         Ok(backends)
@@ -257,6 +258,7 @@ impl KeyStoresPlan {
                  --hsm-cluster {id}=LABEL"
             ));
         }
+
         if !self.hsm_clusters.is_empty() {
             let library = self
                 .hsm_library
@@ -266,8 +268,7 @@ impl KeyStoresPlan {
             let program = std::env::current_exe().map_err(|error| error.to_string())?;
             for (id, token) in &self.hsm_clusters {
                 let hsm = Hsm::Module { program: program.clone(), library: library.clone(), token: token.clone() };
-                let trust_anchor = self.hsm_trust_anchors.get(id);
-                let trust_anchor = trust_anchor.map(|file| read_anchor(file)).transpose()?;
+                let trust_anchor = self.hsm_trust_anchors.get(id).map(|file| read_anchor(file)).transpose()?;
                 let backend = HsmClusterConfig { hsm, trust_anchor };
                 backends.clusters.insert(id.clone(), backend);
             }

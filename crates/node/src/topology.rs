@@ -341,6 +341,7 @@ impl Topology {
                 })
                 .collect(),
         };
+
         let topology = Self {
             port,
             bind,
@@ -376,6 +377,7 @@ impl Topology {
             node_round_trip_ms: 0,
             links: Vec::new(),
         };
+
         topology.check().map_err(|(_, problem)| TopologyError::Flags(problem))?;
         Ok(topology)
     }
@@ -438,6 +440,7 @@ impl Topology {
                 "propagation_affects_writes has no effect without a propagation delay: set one, or remove this";
             return Err((ErrorLocation::Field("propagation_affects_writes"), message.to_owned()));
         }
+
         let weakest = self.weakest_reads;
         let nodes = self.regions.iter().flat_map(|region| &region.nodes);
         let mut nodes = nodes.map(|node| (node.get_ref().reads, ErrorLocation::Offset(node.span().start)));
@@ -453,6 +456,7 @@ impl Topology {
                 (self.reads(), ErrorLocation::Field("weakest_reads"), qualifier)
             }
         };
+
         let [reads, weakest] = [reads, weakest].map(|reads| format!("{reads:?}").to_lowercase());
         Err((
             location,
@@ -478,6 +482,7 @@ impl Topology {
         if self.snapshot_entries == 0 {
             return Err((ErrorLocation::Field("snapshot_entries"), "snapshot_entries must be at least 1".to_owned()));
         }
+
         if self.credentials == Credentials::Declared && self.identities.is_none() {
             return Err((
                 ErrorLocation::Field("credentials"),
@@ -493,6 +498,7 @@ impl Topology {
                 "tls_cert and tls_key must be set together: set both or neither".to_owned(),
             ));
         }
+
         Timing::new(self.heartbeat, self.election_timeout).map_err(|error| {
             let field = match error {
                 TimingError::ElectionTimeout => "election_timeout",
@@ -500,6 +506,7 @@ impl Topology {
             };
             (ErrorLocation::Field(field), error.to_string())
         })?;
+
         self.check_reads()?;
         let regions = self.check_regions()?;
         self.check_multi_host()?;
@@ -513,16 +520,19 @@ impl Topology {
         // The ports in use, each with its host. `None` stands for this host, where the endpoint listens.
         let mut ports = BTreeSet::from([(None, self.port)]);
         for region in &self.regions {
-            let (name, location) = (region.name.get_ref(), ErrorLocation::Offset(region.name.span().start));
+            let name = region.name.get_ref();
+            let location = ErrorLocation::Offset(region.name.span().start);
             if !regions.insert(name) {
                 return Err((location, format!("the Region {name} is listed twice")));
             }
             if region.nodes.is_empty() {
                 return Err((location, format!("the Region {name} has no nodes")));
             }
+
             let mut ids = BTreeSet::new();
             for node in &region.nodes {
-                let (plan, location) = (node.get_ref(), ErrorLocation::Offset(node.span().start));
+                let plan = node.get_ref();
+                let location = ErrorLocation::Offset(node.span().start);
                 if plan.id == 0 {
                     return Err((location, "a node id must be at least 1".to_owned()));
                 }

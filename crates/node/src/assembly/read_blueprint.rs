@@ -38,6 +38,7 @@ pub(super) fn read(
     if data_dir.has_lost_data(name) {
         return Err(NodeError::DataMissing { node: name.clone(), store: storage.path.clone() });
     }
+
     let files = StartupFiles::read(world, data_dir, topology, name, unlock)?;
     let service = node.service_settings(&storage, files.attestation_roots, files.domain_keys, files.key_stores);
     let is_multi_host = data_dir.record().is_multi_host();
@@ -46,6 +47,7 @@ pub(super) fn read(
     let remote_regions = node.remote_region_config(files.region_key, files.pinned, credentials.clone());
     let (api, admin) = listener_options(topology, &files.admin_token, files.tls, credentials.clone());
     let audit = topology.audit.as_ref();
+
     Ok(Blueprint {
         name: name.clone(),
         process_id: Some(std::process::id()),
@@ -116,7 +118,8 @@ impl<'a> ListedNode<'a> {
         domain_keys: DomainKeyFile,
         key_stores: KeyStoreBackends,
     ) -> Settings {
-        let (data_dir, topology) = (self.data_dir, self.topology);
+        let data_dir = self.data_dir;
+        let topology = self.topology;
         Settings {
             test_clock: topology.test_clock,
             hold_transient: topology.hold_transient,
@@ -155,9 +158,11 @@ impl<'a> ListedNode<'a> {
             }
         };
         revoke_removed_nodes(self.data_dir);
+
         // `lookup` rereads `cluster.json`, so that a running node learns of
         // Regions and nodes that were added or removed.
-        let (root, own_region) = (self.data_dir.root().to_owned(), self.name.region.clone());
+        let root = self.data_dir.root().to_owned();
+        let own_region = self.name.region.clone();
         RemoteRegionConfig {
             region_key,
             pinned_keys,

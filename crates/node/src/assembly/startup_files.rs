@@ -42,6 +42,7 @@ impl StartupFiles {
         let token_file = data_dir.admin_token_file(name);
         let token =
             std::fs::read_to_string(&token_file).map_err(|cause| NodeError::Token { file: token_file, cause })?;
+
         let key_file = data_dir.domain_key_file(&name.region);
         let (domain_keys, keyring) = DomainKeyFile::open(&key_file, unlock, world.entropy.clone())?;
         let region_key_file = data_dir.region_key_file(&name.region);
@@ -50,6 +51,7 @@ impl StartupFiles {
         region_key
             .check(pinned[&name.region])
             .map_err(|cause| NodeError::WrongRegionKey { file: region_key_file, cause })?;
+
         let links = Links::mutual_tls(
             &data_dir.certs(),
             &data_dir.record().cluster_id,

@@ -273,6 +273,7 @@ fn describe_io_error(path: &Path, cause: &io::Error) -> String {
     use io::ErrorKind::{
         AlreadyExists, NotADirectory, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull,
     };
+
     let advice = "pass another data directory with --data";
     let at = path.display();
     match cause.kind() {

@@ -14,6 +14,7 @@ pub(super) fn reconcile_with_data(root: &Path, record: &mut ClusterRecord) -> Re
     if record.resetting {
         return Ok(());
     }
+
     // Reject the data of any Region that the record does not list.
     for dir in directory_entries(root) {
         let region = file_name(&dir).and_then(|name| name.parse::<Region>().ok());
@@ -26,6 +27,7 @@ pub(super) fn reconcile_with_data(root: &Path, record: &mut ClusterRecord) -> Re
             return Err(DataError::UnlistedRegionData { region, dir });
         }
     }
+
     for region in &mut record.regions {
         // Remove the listed nodes that have a `.left` marker file.
         let region_name = region.name.clone();
@@ -41,6 +43,7 @@ pub(super) fn reconcile_with_data(root: &Path, record: &mut ClusterRecord) -> Re
                 region.name
             ));
         }
+
         // Add the unlisted nodes that have data, unless they have left too.
         for dir in directory_entries(&root.join(region.name.as_str())) {
             let id = file_name(&dir).and_then(|name| name.strip_prefix("node-")?.parse().ok());

@@ -18,11 +18,13 @@ impl DataDir {
             self.record.apply_addresses(topology);
             return Ok(());
         }
+
         // The processes of the previous run may still be releasing their ports.
         let nodes = self.record.regions.iter().flat_map(|region| &region.nodes);
-        let previous_listeners = nodes.flat_map(NodeRecord::listeners);
-        let previous_listeners: Vec<_> = previous_listeners.filter(|listener| listener.port() != 0).collect();
+        let previous_listeners: Vec<_> =
+            nodes.flat_map(NodeRecord::listeners).filter(|listener| listener.port() != 0).collect();
         ports::wait_for_previous_ports(&previous_listeners);
+
         // Keep the allocator away from the ports that the topology specifies.
         let allocator = &mut self.ports;
         let plans = topology.regions.iter().flat_map(|region| &region.nodes);
@@ -30,6 +32,7 @@ impl DataDir {
             .map(toml::Spanned::get_ref)
             .flat_map(|plan| [plan.api, plan.peer, plan.admin])
             .for_each(|port| allocator.exclude_configured(port));
+
         // Allocate new ports only after all previous ports are reserved, so that no node gets another node's old port.
         let mut unassigned = Vec::new();
         for region in &mut self.record.regions {
@@ -40,6 +43,7 @@ impl DataDir {
                     node.address = plan.address.clone();
                     node.bind = plan.bind;
                 }
+
                 // Only the IP address matters here, so the port is a placeholder.
                 let address = node.listen_address(0).ip();
                 let plan = plan.as_ref();
@@ -59,6 +63,7 @@ impl DataDir {
                 }
             }
         }
+
         for (address, port) in unassigned {
             *port = allocator.allocate(address, entropy)?;
         }

@@ -40,6 +40,7 @@ pub fn check(links: &[Spanned<LinkPlan>], regions: &BTreeSet<&Region>) -> Result
     for link in links {
         let LinkPlan { between: [one, other], round_trip_ms, jitter_ms, loss } = link.get_ref();
         let invalid = |problem: String| Err((link.span().start, problem));
+
         for region in [one, other] {
             if !regions.contains(region) {
                 return invalid(format!("the cluster has no Region {region}"));
@@ -51,6 +52,7 @@ pub fn check(links: &[Spanned<LinkPlan>], regions: &BTreeSet<&Region>) -> Result
         if !pairs.insert([one.min(other), one.max(other)]) {
             return invalid(format!("the link between {one} and {other} is given twice"));
         }
+
         if round_trip_ms.saturating_add(*jitter_ms) > ROUND_TRIP_MS_MAX {
             return invalid(format!(
                 "the round-trip time of a link between Regions must be at most {ROUND_TRIP_MS_MAX} ms, including \
@@ -93,6 +95,7 @@ pub fn simulated_links(
         };
         Some((to, simulated))
     });
+
     let within_region = SimulatedLink {
         round_trip: Duration::from_millis(node_round_trip_ms.into()),
         jitter: Duration::ZERO,

@@ -39,14 +39,17 @@ impl Topology {
                 ));
             }
         }
+
         if !self.is_multi_host() {
             return Ok(());
         }
+
         for region in &self.regions {
             for node in &region.nodes {
-                let (plan, location) = (node.get_ref(), ErrorLocation::Offset(node.span().start));
-                let (name, address) = (region.name.get_ref(), &plan.address);
-                let name = format!("{name}/{}", plan.id);
+                let plan = node.get_ref();
+                let location = ErrorLocation::Offset(node.span().start);
+                let address = &plan.address;
+                let name = format!("{}/{}", region.name.get_ref(), plan.id);
                 if address.is_loopback() {
                     return Err((
                         location,
@@ -56,6 +59,7 @@ impl Topology {
                         ),
                     ));
                 }
+
                 let ports = [("api", plan.api), ("peer", plan.peer), ("admin", plan.admin)];
                 let unset = ports.iter().filter(|(_, port)| *port == 0);
                 let missing_ports: Vec<_> = unset.map(|(field, _)| *field).collect();
@@ -71,6 +75,7 @@ impl Topology {
                 }
             }
         }
+
         if self.credentials == Credentials::Any && !self.anybody_on_the_network {
             return Err((
                 ErrorLocation::Field("credentials"),

@@ -104,6 +104,7 @@ impl DataDir {
         if self.record.resetting {
             return Err(DataError::Resetting { dir: self.root.clone() });
         }
+
         // A copy is useless without each Region's key files and the data of a majority of its nodes.
         for region in &self.record.regions {
             self.check_key_files_complete(&region.name)?;
@@ -114,9 +115,11 @@ impl DataDir {
                 return Err(DataError::QuorumDataMissing { region, missing: missing.len(), nodes });
             }
         }
+
         let staging = staging_path(&to)?;
         files::create_private_dir(&staging).map_err(not_copied(&staging))?;
         crate::data::hide_from_git(&staging);
+
         let mut copy = self.with_root(&staging);
         let mut random = [0; 16];
         entropy.fill(&mut random);
@@ -145,6 +148,7 @@ impl PendingCopy {
                 }
             }
         }
+
         // Copy each node's files other than its store.
         for node in from.nodes() {
             create_directory(&to.node_dir(&node))?;
@@ -154,6 +158,7 @@ impl PendingCopy {
                 }
             }
         }
+
         // Copy the stores, the mock key stores and the top-level files.
         for directory in self.from.recursive_directories() {
             if let Ok(relative) = directory.strip_prefix(&from.root)
@@ -167,6 +172,7 @@ impl PendingCopy {
                 self.copy_file(&from.root.join(name), &to.root.join(name))?;
             }
         }
+
         // Write the record from memory, because the original's file may be missing.
         let original = to.root.join(ORIGINAL_RECORD);
         files::replace(&original, &from.record.render()).map_err(not_copied(&original))
@@ -256,6 +262,7 @@ impl PendingCopy {
         for region in &self.from.record.removed_regions {
             unexpected.retain(|path| *path != self.from.root.join(region.as_str()));
         }
+
         let mut warnings = Vec::new();
         for path in unexpected {
             warnings.push(format!(

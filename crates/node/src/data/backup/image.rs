@@ -193,6 +193,7 @@ pub(crate) fn write_archive(
         .into_iter()
         .chain(chunks)
         .map(|frame| if cancel.load(Ordering::Relaxed) { Err(io::Error::other("interrupted")) } else { Ok(frame) });
+
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     let written = file.and_then(|file| Archive::write(&file, key, frames).and_then(|()| file.sync_all()));
     written.map_err(
@@ -209,6 +210,7 @@ impl DataDir {
         if self.record.resetting {
             return Err(DataError::Resetting { dir: self.root.clone() });
         }
+
         let mut image =
             ClusterImage { record: self.record.clone(), files: self.shared_files()?, states: BTreeMap::new() };
         // A copy that has never run is a backup of its original, so the image gets the original's cluster ID and CA.
@@ -221,6 +223,7 @@ impl DataDir {
             }
             None => image.files.extend(self.authority_files()?),
         }
+
         for region in &self.record.regions {
             // Use the node with the most up-to-date log. Among a majority, that log has every committed entry.
             let (intact, problem) = self.stored_logs(&region.name);
@@ -234,6 +237,7 @@ impl DataDir {
                 image.omit_region(region, "no node of it has usable data here");
                 continue;
             };
+
             let state = self.stored_state(&node)?;
             if has_majority {
                 image.states.insert(region.clone(), state);

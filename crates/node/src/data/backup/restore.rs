@@ -67,7 +67,8 @@ impl ClusterImage {
             let names = |record: &ClusterRecord| -> Vec<Region> {
                 record.regions.iter().map(|region| region.name.clone()).collect()
             };
-            let (saved, requested) = (names(&self.record), names(&record));
+            let saved = names(&self.record);
+            let requested = names(&record);
             // The first Region must stay first, because it serves unsigned requests.
             if saved.first() != requested.first() || BTreeSet::from_iter(&saved) != BTreeSet::from_iter(&requested) {
                 let saved: Vec<_> = saved.iter().map(Region::as_str).collect();
@@ -77,6 +78,7 @@ impl ClusterImage {
                 ));
             }
         }
+
         let mut id = [0; 16];
         entropy.fill(&mut id);
         record.cluster_id = hex(&id);
@@ -101,6 +103,7 @@ impl ClusterImage {
         let root = data_dir.root.clone();
         files::create_private_dir(&root).map_err(not_copied(&root))?;
         crate::data::hide_from_git(&root);
+
         // Only a copy, which can serve as a backup, keeps the original's CA and the list of what a partial backup
         // lacks.
         self.files.write(&root, |path| {
@@ -115,9 +118,11 @@ impl ClusterImage {
         if let Some((name, bytes)) = layout_file {
             files::replace(&root.join(name), &bytes).map_err(not_copied(&root))?;
         }
+
         // Create the new cluster's certificates, tokens and `cluster.json`.
         data_dir.is_new = true;
         data_dir.initialize(entropy)?;
+
         for (region, state) in &self.states {
             // A partial backup may hold another Region's domain key. Move it aside, because a node would bind its data
             // to that key and later reject the right one.
@@ -125,6 +130,7 @@ impl ClusterImage {
             if let Err(KeyFileError::DifferentDomainKey { .. }) = keyrum_crypto::missing_active_version(&key_file) {
                 fs::rename(&key_file, key_file.with_extension("key.foreign")).map_err(not_copied(&key_file))?;
             }
+
             // Give each of the Region's nodes a file with the Region's state.
             let mut previous: Option<PathBuf> = None;
             for node in data_dir.nodes().iter().filter(|node| node.region == *region) {
@@ -152,16 +158,17 @@ impl ClusterImage {
     /// Restores the CA from this backup into the data directory of the original cluster, and issues the certificates
     /// that this host lacks. Returns the nodes that got a certificate.
     pub fn restore_authority(&self, backup: &Path, data_dir: &DataDir) -> Result<Vec<NodeName>, DataError> {
-        let (certs_dir, cluster_id) = (data_dir.certs(), &data_dir.record.cluster_id);
+        let certs_dir = data_dir.certs();
+        let cluster_id = &data_dir.record.cluster_id;
         if self.record.cluster_id != *cluster_id {
             return Err(backup_error(
                 backup,
                 format_args!("it is not a backup of the cluster in {}", data_dir.root.display()),
             ));
         }
+
         let saved_file = |name: &Path| self.files.get(&Path::new(ORIGINAL_AUTHORITY).join(name));
-        let saved_certificate = saved_file(Path::new("authority.pem"));
-        let saved_certificate = saved_certificate
+        let saved_certificate = saved_file(Path::new("authority.pem"))
             .ok_or_else(|| backup_error(backup, "it has no certificate authority (CA); use another backup"))?;
         if fs::read(certs_dir.join("authority.pem")).is_ok_and(|present| present != saved_certificate) {
             return Err(backup_error(
@@ -169,12 +176,14 @@ impl ClusterImage {
                 "the certificate authority (CA) has been replaced since; use a newer backup",
             ));
         }
+
         files::create_private_dir(&certs_dir).map_err(io_at(&certs_dir))?;
         for name in certs::authority_files() {
             if let Some(bytes) = saved_file(&name) {
                 files::replace(&certs_dir.join(name), bytes).map_err(io_at(&certs_dir))?;
             }
         }
+
         let mut nodes = data_dir.started_here();
         nodes.retain(|node| !certs::has_node(&certs_dir, &node.region, node.id));
         data_dir.ensure_certs_of(&nodes)?;

@@ -85,6 +85,7 @@ impl Requirements {
             let bytes = files.get(&Path::new(region.as_str()).join(name));
             bytes.ok_or_else(|| format!("{name} of {region} is missing"))
         };
+
         // The Region key file must match the public key that the cluster record has for this Region.
         let known = record.regions.iter().find(|known| known.name == *region);
         if let Some(pinned) = known.and_then(|known| known.public_key.as_ref())
@@ -92,6 +93,7 @@ impl Requirements {
         {
             return Err(format!("{REGION_KEY} of {region} is corrupt, or belongs to another Region"));
         }
+
         // The domain key file must have every version in use. The optional `.seals` file names the active version.
         let contents = DomainKeyContents::parse(file("domain.key")?, file(".domain.key.seals").ok());
         let contents = contents.map_err(|problem| format!("domain.key of {region} cannot be used: {problem}"))?;
@@ -106,6 +108,7 @@ impl Requirements {
                 return Err(missing_version_error(version));
             }
         }
+
         // Unless the file is locked, prove each version by unsealing its sample.
         let Some(keyring) = contents.keyring else {
             return Ok(KeyProof::Locked);

@@ -46,6 +46,7 @@ impl DataDir {
             if is_new {
                 check_no_data(root, name)?;
             }
+
             // Collect the nodes of all other Regions, whose ports the new nodes must avoid.
             let others = data_dir.record.regions.iter().filter(|other| other.name != *name);
             let mut other_nodes: Vec<_> = others.flat_map(|region| region.nodes.clone()).collect();
@@ -55,10 +56,12 @@ impl DataDir {
                 assign_address_and_ports(&other_nodes, &name, node, placement, ports)?;
                 other_nodes.push(node.clone());
             }
+
             // Create the Region's domain key, and add the Region to the record in place of any earlier attempt.
             data_dir.create_domain_keys(std::slice::from_ref(name), entropy)?;
             data_dir.record.regions.retain(|other| other.name != *name);
             data_dir.record.regions.push(region);
+
             // On a repeated call, the certificates, tokens and Region key already exist.
             if is_new {
                 let mut nodes = data_dir.nodes();

@@ -144,6 +144,7 @@ impl DataDir {
             }
         }
         self.ensure_certs_of(nodes)?;
+
         // Collect the topology, the nodes' certificates, the key files of their Regions and the cluster record.
         let mut paths = vec![PathBuf::from(TOPOLOGY)];
         let node_ids = nodes.iter().map(|node| (node.region.clone(), node.id));
@@ -168,11 +169,13 @@ impl DataDir {
                 files.0.push((name.to_owned(), Zeroizing::new(state)));
             }
         }
+
         // The receiving host's CLI authenticates to the admin APIs with this operator certificate.
         let operator = certs::issue_operator(&self.certs(), &self.record.cluster_id, &self.hosted_with(nodes));
         for (name, text) in operator.map_err(DataError::from)? {
             files.0.push((Path::new("certs").join(name), Zeroizing::new(text.into_bytes())));
         }
+
         let content = files.encode();
         let header = BundleHeader {
             cluster_id: self.record.cluster_id.clone(),
@@ -215,6 +218,7 @@ impl Bundle {
             Parcel::parse(&bytes).map_err(|what| corrupt(&format!("the file is not a valid bundle: {what}")))?;
         let header: BundleHeader = serde_json::from_str(parcel.about())
             .map_err(|_| corrupt("the file is not a bundle for this version of Keyrum"))?;
+
         let root = absolute(root)?;
         if let Some(record) = crate::data::read_record_checked(&root)? {
             if record.cluster_id != header.cluster_id {
@@ -223,8 +227,7 @@ impl Bundle {
             let data_dir = DataDir::read(&root)?;
             // A node that has run here may be unpacked again only to replace its lost certificates.
             let is_unpacked = |node: &&String| {
-                let node = node.parse::<NodeName>();
-                node.is_ok_and(|node| {
+                node.parse::<NodeName>().is_ok_and(|node| {
                     let has_started = has_data(&data_dir.node_dir(&node)) || data_dir.last_start_file(&node).exists();
                     has_started && !data_dir.lacks_certificates(&node)
                 })
@@ -233,6 +236,7 @@ impl Bundle {
                 return Err(BundleError::AlreadyUnpacked { node: node.clone(), file, dir: root });
             }
         }
+
         let now = clock.now();
         if now > header.until {
             let expired_for_s = (now.0 - header.until.0) / 1000;
@@ -256,6 +260,7 @@ impl Bundle {
             file: self.file.clone(),
             what: "the bundle's contents cannot be parsed".to_owned(),
         };
+
         files::create_private_dir(&self.root).map_err(io_at(&self.root))?;
         let _lock = lock(&self.root)?;
         crate::data::hide_from_git(&self.root);
@@ -264,6 +269,7 @@ impl Bundle {
         let bundled_record =
             files.get(Path::new(RECORD_FILE)).and_then(|bytes| serde_json::from_slice::<ClusterRecord>(bytes).ok());
         let mut record = bundled_record.ok_or_else(corrupt)?;
+
         // Replace this host's operator certificate with the bundled one, which also names the new nodes. Keep the
         // existing one if this host is the CA, or if the CA has been replaced since the bundle was created.
         let authority = Path::new("certs/authority.pem");
@@ -275,6 +281,7 @@ impl Bundle {
             let is_missing = existing_record.is_none() || !self.root.join(path).exists();
             path != Path::new(RECORD_FILE) && (is_missing || is_operator && renews_operator)
         })?;
+
         // Add the bundled nodes to this host's record, create their directories, and write the record last.
         if let Some(existing_record) = existing_record {
             record = existing_record.with_nodes_of(record);

@@ -136,7 +136,9 @@ impl DataDir {
     /// Returns the handlers for the admin API routes that act on the whole host: exchanging gossip, returning secret
     /// files for a backup, and renewing certificates. `node` is the node of this host that serves them.
     pub(crate) fn host_handlers(&self, world: &World, node: &NodeName, credentials: Arc<TlsCredentials>) -> HostRoutes {
-        let (root, node, clock) = (self.root.clone(), node.clone(), world.clock.clone());
+        let root = self.root.clone();
+        let node = node.clone();
+        let clock = world.clock.clone();
         HostRoutes {
             compare_nodes: json_handler(world, {
                 let root = root.clone();
@@ -149,7 +151,9 @@ impl DataDir {
                 }
             }),
             secret_files: json_handler(world, {
-                let (root, region, entropy) = (root.clone(), node.region.clone(), world.entropy.clone());
+                let root = root.clone();
+                let region = node.region.clone();
+                let entropy = world.entropy.clone();
                 move |request: SecretFilesRequest| Self::read(&root)?.wrap_secret_files(&region, &request, &*entropy)
             }),
             certificates: json_handler(world, move |cert_request: CertRequest| {
@@ -170,15 +174,15 @@ impl DataDir {
         if gossip.record.cluster_id != self.record.cluster_id || !self.record.is_multi_host() {
             return false;
         }
+
         let before = self.record.clone();
         let own: Vec<_> = self.own_nodes().iter().map(NodeName::to_string).collect();
         for removed in &gossip.record.removed_regions {
             self.record.remove_region(removed);
         }
-        let regions = gossip.record.regions.iter();
-        for region in regions.filter(|region| !before.removed_regions.contains(&region.name)) {
-            let mut known_regions = self.record.regions.iter_mut();
-            match known_regions.find(|known| known.name == region.name) {
+
+        for region in gossip.record.regions.iter().filter(|region| !before.removed_regions.contains(&region.name)) {
+            match self.record.regions.iter_mut().find(|known| known.name == region.name) {
                 Some(known) => known.merge(region, gossip, &own),
                 // Other hosts must not learn of a Region before it has been bootstrapped.
                 None if region.is_visible_to_others() => {
@@ -221,6 +225,7 @@ impl RegionRecord {
             }
         }
         self.removed.sort_unstable();
+
         for node in &other.nodes {
             let name = format!("{}/{}", self.name, node.id);
             match self.nodes.iter_mut().find(|known| known.id == node.id) {
@@ -238,6 +243,7 @@ impl RegionRecord {
                 }
             }
         }
+
         let removed = &self.removed;
         self.nodes.retain(|node| !removed.contains(&node.id));
         self.nodes.sort_by_key(|node| node.id);
