@@ -39,15 +39,15 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(code) => return code,
     };
+
     init_logging();
     raise_open_file_limit();
     disable_core_dumps();
     if cli.json {
         output::use_json();
     }
-    let checked = cli.files.check().map_err(Failure::from);
-    let outcome = checked.and_then(|()| run_command(cli.command));
-    let outcome = outcome.and_then(|code| {
+
+    let outcome = cli.files.check().map_err(Failure::from).and_then(|()| run_command(cli.command)).and_then(|code| {
         output::report_messages(json!({}))?;
         Ok(code)
     });
@@ -116,6 +116,7 @@ fn run_command(command: CliCommand) -> Result<ExitCode, Failure> {
     {
         return commands::lab::run_simulation(args);
     }
+
     let runtime = serving_threads()?;
     {
         let _entered = runtime.enter();
@@ -129,6 +130,7 @@ fn run_command(command: CliCommand) -> Result<ExitCode, Failure> {
     };
     let tasks =
         background.as_ref().map_or_else(Tasks::single_pool, |background| Tasks::separate_pools(&runtime, background));
+
     // The exporter sends spans from a thread outside any runtime, so it needs explicit runtime handles.
     let export_runtime = background.as_ref().unwrap_or(&runtime);
     let mut world = World::real();
@@ -142,9 +144,11 @@ fn run_command(command: CliCommand) -> Result<ExitCode, Failure> {
         CliCommand::Endpoint(_) | CliCommand::Cluster(cli::Cluster::Up(_)) => TraceExporter::start(&world, "endpoint"),
         _ => None,
     };
+
     let code = runtime.block_on(dispatch(command, tasks));
     // Dropping the exporter flushes its last spans, which needs the runtimes.
     drop(traces);
+
     // Do not wait for blocking work that may still be running, such as a flush. The stores have already been closed
     // cleanly.
     for runtime in background.into_iter().chain([runtime]) {

@@ -68,6 +68,7 @@ pub(crate) async fn print_target(command: &CliCommand) {
         }
         _ => return,
     };
+
     // If no cluster can be selected, the command itself reports the error.
     if let Ok(target) = target {
         output::print_stderr(&format!("keyrum: target: {target}"));

@@ -46,6 +46,7 @@ impl TraceExporter {
         if is_set_to("OTEL_SDK_DISABLED", "true") || is_set_to("OTEL_TRACES_EXPORTER", "none") {
             return None;
         }
+
         let disable = |reason: &str| {
             output::print_stderr(&format!("keyrum: trace export is disabled: {reason}. Requests are not affected"));
             None
@@ -56,12 +57,13 @@ impl TraceExporter {
                  collector, such as http://127.0.0.1:4318"
             ));
         }
+
         let client = Client { world: world.clone(), has_warned: Arc::default() };
-        let exporter = SpanExporter::builder().with_http().with_http_client(client);
-        let exporter = match exporter.build() {
+        let exporter = match SpanExporter::builder().with_http().with_http_client(client).build() {
             Ok(exporter) => exporter,
             Err(error) => return disable(&error.to_string()),
         };
+
         let mut resource = Resource::builder()
             .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
             .with_attribute(KeyValue::new("service.instance.id", instance.to_owned()));
@@ -71,6 +73,7 @@ impl TraceExporter {
         {
             resource = resource.with_service_name("keyrum");
         }
+
         let provider =
             SdkTracerProvider::builder().with_resource(resource.build()).with_batch_exporter(exporter).build();
         global::set_tracer_provider(provider.clone());

@@ -58,6 +58,7 @@ pub(crate) async fn show(watch: bool, mut render: impl AsyncFnMut() -> Result<St
         let rendered = render().await?;
         return Ok(output::report_line(&rendered, &rendered)?);
     }
+
     let mut signals = Signals::catch()?;
     // A wrong data directory fails at once, as it does without `--watch`.
     let mut text = render().await?;
@@ -69,6 +70,7 @@ pub(crate) async fn show(watch: bool, mut render: impl AsyncFnMut() -> Result<St
             None if !print_frame(&text)? => return Ok(()),
             None => {}
         }
+
         let rendered = tokio::select! {
             () = signals.next() => return Ok(()),
             rendered = async { sleep_until(next).await; render().await } => rendered,

@@ -82,9 +82,11 @@ impl CommandLine {
         if line.args.get(1).is_none_or(|subcommand| subcommand != "dev") {
             return line;
         }
+
         let mut cli = parser::command();
         cli.build();
         let dev = cli.find_subcommand("dev").expect("`dev` is a subcommand");
+
         let mut variables: Vec<_> = variables
             .filter_map(|(name, value)| {
                 let name = name.to_str()?.strip_prefix(PREFIX)?.to_owned();
@@ -97,6 +99,7 @@ impl CommandLine {
         if line.args.iter().any(|argument| argument == "--") {
             variables.retain(|(name, _)| name != "DATA");
         }
+
         // In reverse order, KEYRUM_SEED_FILE comes before its former name KEYRUM_SEED, and so takes precedence.
         for (name, value) in variables.into_iter().rev() {
             line.apply_variable(dev, &name, &value);
@@ -121,10 +124,10 @@ impl CommandLine {
             }
             return;
         };
+
         // The command line overrides the variable if it has this flag, or a flag that conflicts with it.
         let conflicts = |one: &Arg, other: &Arg| dev.get_arg_conflicts_with(one).contains(&other);
-        let conflicting = dev.get_arguments();
-        let conflicting = conflicting.filter(|other| conflicts(arg, other) || conflicts(other, arg));
+        let conflicting = dev.get_arguments().filter(|other| conflicts(arg, other) || conflicts(other, arg));
         let mut overriding = conflicting.chain([arg]).flat_map(long_names);
         let flag = long_names(arg)[0].to_owned();
         let is_applied = self.applied.iter().any(|(_, applied)| *applied == flag);
@@ -134,6 +137,7 @@ impl CommandLine {
         if is_service_link || is_applied || overriding.any(|flag| self.has_explicit_flag(flag)) {
             return;
         }
+
         let with_value = |value: &OsStr| {
             let mut argument = OsString::from(format!("--{flag}="));
             argument.push(value);
@@ -151,6 +155,7 @@ impl CommandLine {
             }
             _ => vec![with_value(value)],
         };
+
         // Insert the flag right after `dev`, so that it precedes the user's flags and any `-- COMMAND`.
         self.args.splice(2..2, arguments);
         self.applied.push((format!("{PREFIX}{name}"), flag));

@@ -36,6 +36,7 @@ fn describe(report: &ClockReport) -> String {
     if report.moved.is_empty() && report.failed.is_empty() {
         return "no Region's clock is behind; nothing was changed\n".to_owned();
     }
+
     let describe_keys = |count: u64, action: &str| match count {
         0 => String::new(),
         1 => format!(", 1 key {action}"),

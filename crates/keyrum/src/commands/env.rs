@@ -17,7 +17,6 @@ use crate::{Failure, selection};
 
 /// Prints one command for each variable, or a JSON object in which `null` means that the variable must be unset.
 pub(crate) async fn run(args: Env) -> Result<ExitCode, Failure> {
-    let (mut script, mut values) = (String::new(), Map::new());
     let environment = environment(&args).await.inspect_err(|_| {
         // `eval` succeeds without input, and the script's next AWS command would then call the real AWS.
         if !output::is_json() && !std::io::stdout().is_terminal() {
@@ -25,6 +24,9 @@ pub(crate) async fn run(args: Env) -> Result<ExitCode, Failure> {
         }
     })?;
     environment.warning().inspect(|warning| output::print_stderr(warning));
+
+    let mut script = String::new();
+    let mut values = Map::new();
     for (name, value) in environment.variables() {
         let value = value.map(|value| value.into_string()).transpose();
         let value = value.map_err(|value| format!("{name} would not be UTF-8 ({value:?}); use --endpoint"))?;
@@ -39,6 +41,7 @@ pub(crate) async fn run(args: Env) -> Result<ExitCode, Failure> {
         };
         values.insert(name.to_owned(), json!(value));
     }
+
     if output::is_json() {
         output::report("", &values.into())?
     } else {
@@ -69,8 +72,8 @@ async fn environment(args: &Env) -> Result<ClientEnvironment, Failure> {
         "this cluster consists of standalone nodes, so its data directory names no endpoint; pass the address of \
          `keyrum endpoint` with --endpoint, or set AWS_ENDPOINT_URL to the URL of a node",
     )?;
-    let running = report.nodes.iter().map(|report| report.node.region.clone());
-    let mut regions: Vec<Region> = running.collect();
+
+    let mut regions: Vec<Region> = report.nodes.iter().map(|report| report.node.region.clone()).collect();
     regions.dedup();
     regions.sort_by_key(|region| Some(region) != report.default_region.as_ref());
     let first_use = |name: &str| Region::from_aws_name(name).filter(|_| report.first_use);
@@ -84,12 +87,14 @@ async fn environment(args: &Env) -> Result<ClientEnvironment, Failure> {
     if regions.is_empty() {
         return Err(format!("{endpoint} reports no nodes; check that it is a Keyrum endpoint").into());
     }
+
     // The shell outlives a temporary directory, and its next `keyrum dev` would create that directory again.
     let data = match controller {
         Controller::Local(local) => Some(std::path::absolute(local.directory)?),
         Controller::Remote(_) => None,
     };
     let data = data.filter(|data| ephemeral::running().iter().all(|(temporary, _)| temporary != data));
+
     let session = match args.role.request() {
         Some(request) => Some(request.send(&endpoint).await?),
         None => None,

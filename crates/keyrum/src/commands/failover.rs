@@ -55,10 +55,12 @@ async fn check(args: FailoverCheck, tasks: Tasks) -> Result<Report, Failure> {
     if request.standby.len() < args.standby.len() {
         return Err("--standby names a role twice; check one standby at a time, with --to".into());
     }
+
     let cluster = &args.cluster;
     if args.deployment == Deployment::default() {
         return Ok(selection::controller(cluster).await?.check_failover(request).await?);
     }
+
     if args.deployment.seed_files.is_empty() {
         return Err("the flags of a deployment need --seed-file; omit them to check a running cluster".into());
     }
@@ -67,6 +69,7 @@ async fn check(args: FailoverCheck, tasks: Tasks) -> Result<Report, Failure> {
             "--seed-file is checked without a running cluster; omit it, or omit --endpoint, --data and --config".into(),
         );
     }
+
     let mut signals = Signals::catch()?;
     let outcome = with_private_cluster(args.deployment, tasks, async |cluster, contents| {
         let mut report = Controller::Local(cluster).check_failover(request).await?;
@@ -88,6 +91,7 @@ fn add_templates(report: &mut Report, seeds: &SeedFile) {
     let Some(catalog) = seeds.catalog() else {
         return;
     };
+
     let source = |at: &Position| Source { file: at.file.display().to_string(), line: at.line };
     let resources = catalog.stacks.iter().flat_map(|stack| stack.resources.values());
     let mut resources = BTreeMap::from_iter(resources.map(|resource| (&resource.arn, &resource.at)));
@@ -98,9 +102,11 @@ fn add_templates(report: &mut Report, seeds: &SeedFile) {
         let statement = || policies.get(&(&place.arn, &place.policy))?.get(place.statement? - 1);
         statement().or_else(|| resources.get(&place.arn).copied()).map(source)
     };
+
     for finding in report.outages.iter_mut().flat_map(|outage| &mut outage.findings) {
         finding.source = finding.place.as_ref().and_then(locate);
     }
+
     for (at, description) in &catalog.unchecked {
         report.add_skipped_resource(description, &source(at));
     }

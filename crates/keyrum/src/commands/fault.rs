@@ -74,14 +74,14 @@ async fn status(controller: &Controller, watch: bool) -> Result<ExitCode, Failur
 /// a fault.
 fn to_json(report: &FaultReport) -> Value {
     let faults_of = |holder: &str| -> Vec<&Value> {
-        let matching = report.faults.iter().filter(|fault| fault.holder == holder);
-        matching.map(|fault| &fault.details).collect()
+        report.faults.iter().filter(|fault| fault.holder == holder).map(|fault| &fault.details).collect()
     };
     let nodes = report.nodes.iter().map(|node| {
         let faults = node.responds.then(|| faults_of(&node.node.to_string()));
         json!({ "node": node.node, "process": node.process, "kills": node.kills, "pauses": node.pauses, "faults": faults })
     });
     let mut holders: Vec<Value> = nodes.collect();
+
     let running_node = report.nodes.iter().find(|node| node.running);
     // List the endpoint and the mock key stores in the form of nodes. They have no process of their own to report, so
     // their `process` is that of a running node or "running", and their counts are 0.
@@ -103,6 +103,7 @@ fn table(report: &FaultReport) -> String {
     let dash = || "-".to_owned();
     let headings = ["FAULT", "DESCRIPTION", "AGE", "REMAINING", "EFFECTS"];
     let mut rows = vec![headings.map(str::to_owned)];
+
     for node in &report.nodes {
         let condition = match (node.running, node.responds) {
             (true, true) => continue,
@@ -113,6 +114,7 @@ fn table(report: &FaultReport) -> String {
         let description = format!("{}: {condition}", node.node);
         rows.push([dash(), description, dash(), dash(), counts]);
     }
+
     for fault in report.summaries() {
         rows.push([
             fault.number.to_string(),
@@ -122,6 +124,7 @@ fn table(report: &FaultReport) -> String {
             fault.effects,
         ]);
     }
+
     match rows.len() {
         1 => "no active faults\n".to_owned(),
         _ => output::columns(&rows),

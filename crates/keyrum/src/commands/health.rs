@@ -37,10 +37,13 @@ pub(crate) async fn run(args: cli::Health) -> Result<ExitCode, Failure> {
                  machine, this also works for an HTTPS endpoint"
         )
     })?;
+
     let path = if args.live { LIVENESS_PATH } else { READINESS_PATH };
     let response = endpoint.send(Method::GET, path, Bytes::new(), REQUEST_TIMEOUT).await?;
-    let (status, body) = (response.status(), response.into_body());
+    let status = response.status();
+    let body = response.into_body();
     let health: Value = serde_json::from_slice(&body).unwrap_or_default();
+
     match (status, health["regions"].as_object()) {
         (StatusCode::OK, _) if args.live && health["status"] == "alive" => {
             output::report(&format!("{url} is alive\n"), &health)?;
@@ -96,6 +99,7 @@ async fn selected_url(selector: &cli::ClusterSelector) -> Result<String, Failure
         },
         other => other,
     };
+
     match selection {
         Selection::EndpointFlag(url) => Ok(url.to_string()),
         Selection::EndpointVariable(url) => Ok(url),

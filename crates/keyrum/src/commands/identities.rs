@@ -54,6 +54,7 @@ pub(crate) async fn run(command: Identity) -> Result<ExitCode, Failure> {
         }
         Identity::DeletePolicy { name, policy, cluster } => (cluster, IdentityAction::DeletePolicy { name, policy }),
     };
+
     let node = home_region_node(&cluster).await?;
     print_change(&node.change_identities(&request).await?)
 }

@@ -40,12 +40,14 @@ pub(crate) async fn show(args: LogShow) -> Result<ExitCode, Failure> {
             Some(selection::logical_key(&args.cluster, "--key-id", &lookup).await?)
         }
     };
+
     if let (Some(region), Some(key), Some(at)) = (&args.region, key_id, args.at) {
         let key_state =
             history::key_at_index(&selection::running_cluster(&args.cluster).await?, region, key, at).await?;
         output::report(&format!("{key_state:#}\n"), &key_state)?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let query = HistoryQuery {
         region: args.region,
         key_id,
@@ -60,6 +62,7 @@ pub(crate) async fn show(args: LogShow) -> Result<ExitCode, Failure> {
         cursor: None,
     };
     query.check()?;
+
     let mut printer = Printer {
         controller: selection::controller(&args.cluster).await?,
         out: io::BufWriter::new(IgnoreBrokenPipe::new(io::stdout())),
@@ -73,6 +76,7 @@ pub(crate) async fn show(args: LogShow) -> Result<ExitCode, Failure> {
     if printer.is_closed() {
         return Ok(ExitCode::SUCCESS);
     }
+
     printer.summarize(&last_page);
     if args.follow {
         follow::follow(printer, last_page).await?;

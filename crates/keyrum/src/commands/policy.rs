@@ -78,8 +78,10 @@ fn describe(explanation: &Explanation) -> String {
         (Some(false), Some(message)) => out += &format!("  {message}\n"),
         (_, None) => {}
     }
+
     for decision in &explanation.decisions {
-        let (action, resource) = (&decision.action, &decision.resource);
+        let action = &decision.action;
+        let resource = &decision.resource;
         let result = decision.reason.as_deref().unwrap_or("allowed");
         out += &format!("\n{action} on {resource}: {result}\n");
         if let Some(grant) = &decision.grant {
@@ -99,6 +101,7 @@ fn describe(explanation: &Explanation) -> String {
             };
         }
     }
+
     let advice = &explanation.advice;
     if !advice.is_empty() {
         out += "\nHow to allow this request:\n";

@@ -51,6 +51,7 @@ pub(crate) async fn run(command: cli::Test) -> Result<ExitCode, Failure> {
             done("the cluster is reset")
         }
     };
+
     output::report(&text, &json)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -75,6 +76,7 @@ fn table(list: &CallList) -> String {
     if list.calls.is_empty() && list.dropped == 0 {
         return "no calls\n".to_owned();
     }
+
     let mut rows = vec![["CALL", "REGION", "OPERATION", "KEY", "RESULT", "DECISION"].map(str::to_owned)];
     for call in &list.calls {
         let result = match (&call.error, call.status) {
@@ -83,8 +85,11 @@ fn table(list: &CallList) -> String {
             (None, None) => "no response",
         };
         let injected = call.fault.map(|number| format!(" (fault {number})"));
-        let role = call.undeclared_role.as_deref().and_then(|arn| arn.rsplit(':').next());
-        let role = role.map(|role| format!(" (undeclared {})", escape_for_terminal(role)));
+        let role = call
+            .undeclared_role
+            .as_deref()
+            .and_then(|arn| arn.rsplit(':').next())
+            .map(|role| format!(" (undeclared {})", escape_for_terminal(role)));
         rows.push([
             call.number.to_string(),
             call.region.as_ref().map_or("-", |region| region.as_str()).to_owned(),
@@ -94,6 +99,7 @@ fn table(list: &CallList) -> String {
             summary(call).first().map_or("-", String::as_str).to_owned(),
         ]);
     }
+
     let mut text = match list.dropped {
         0 => String::new(),
         dropped => format!("{dropped} older calls no longer fit into memory\n"),

@@ -36,6 +36,7 @@ async fn serve(args: XksRun) -> Result<ExitCode, Failure> {
     let mut signals = Signals::catch()?;
     let world = World::real();
     let with_path = |error: io::Error| format!("{}: {error}", args.data.display());
+
     keyrum_node::files::create_private_dir(&args.data).map_err(with_path)?;
     keyrum_node::data::hide_xks_proxy_from_git(&args.data);
     let mock = MockKeyStore::open(&world, &args.data).map_err(with_path)?;
@@ -46,17 +47,19 @@ async fn serve(args: XksRun) -> Result<ExitCode, Failure> {
         let usage = [KeyUse::Encrypt, KeyUse::Decrypt];
         mock.create_key(name, &usage).map_err(with_path)?;
     }
+
     // These calls create the credential and certificate files if they do not exist yet.
     mock.credential().map_err(with_path)?;
     let hosts = [&args.host, "localhost", "127.0.0.1"].map(str::to_owned);
     mock.certificate(&hosts).map_err(with_path)?;
+
     let addr = SocketAddr::new(args.bind, args.port);
-    let listening = mock.listen(&addr.to_string(), &args.path).await;
-    let listening = listening.map_err(|error| {
+    let listening = mock.listen(&addr.to_string(), &args.path).await.map_err(|error| {
         format!("cannot listen on {addr} ({error}); choose another port with --port (0 picks a free port)")
     })?;
     let keys = mock.keys().map_err(with_path)?;
     output::print(&startup_banner(&args, listen::connectable_addr(listening.addr()), &keys))?;
+
     signals.next().await;
     Ok(ExitCode::from(INTERRUPTED))
 }

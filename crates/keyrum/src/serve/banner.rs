@@ -25,16 +25,17 @@ pub(crate) fn print(
     if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {
         tracing::warn!(%error, "cannot notify systemd that the cluster is ready");
     }
+
     let endpoint = &addresses.endpoint;
     let data_note = if ephemeral { " (removed on exit)" } else { "" };
     let console = if console { format!("\n  console  {endpoint}{CONSOLE_PATH}") } else { String::new() };
-    let bound = network::describe(listeners);
-    let bound = bound.map_or_else(String::new, |bound| format!("\n  bound to {bound}"));
+    let bound = network::describe(listeners).map_or_else(String::new, |bound| format!("\n  bound to {bound}"));
     let data = data_dir.root();
     // Without a flag, `keyrum env` in another directory or a configured shell finds only the default address.
     let is_default = *endpoint == format!("http://127.0.0.1:{DEFAULT_PORT}")
         && (ephemeral || std::path::absolute(DEFAULT_DATA_DIR).is_ok_and(|default| default == data));
     let selector = if is_default { String::new() } else { format!(" --data {}", shell_quote(&data.to_string_lossy())) };
+
     let text = format!(
         "\
 keyrum is ready: {description}. Ctrl-C stops it.

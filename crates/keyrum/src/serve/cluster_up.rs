@@ -48,6 +48,7 @@ pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
     // Validate these settings once here. Otherwise every node would read their files and fail separately.
     let _ = attestation_roots(topology.attestation_root.as_deref())?;
     let _ = topology.key_stores.load_backends()?;
+
     let data_dir = prepare_data_dir(&args, &world, &topology, &text)?;
     let root = data_dir.root().to_owned();
     let unlock_file = args.unlock_args.unlock.as_deref();
@@ -57,6 +58,7 @@ pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
         Some(node) => console::access(&args.console, &topology, &data_dir, node)?,
         None => None,
     };
+
     // Create the supervisor, and open the endpoint and the control socket.
     let host = Arc::new(ChildHost {
         program: std::env::current_exe()?,
@@ -76,6 +78,7 @@ pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
     };
     let cluster_id = data_dir.record().cluster_id.clone();
     let supervisor = Supervisor::new(&world, data_dir, host.clone(), settings);
+
     let has_console = console_access.is_some();
     let server = open_endpoint(&args, &world, &topology, &host, &supervisor, console_access).await?;
     let exposure = Exposure {
@@ -84,6 +87,7 @@ pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
         console: has_console && args.console.share_console,
     };
     exposure.warn(&[server.local_addr()]);
+
     let socket = ControlSocket::bind(&root, &cluster_id).map_err(|error| {
         supervisor.data_dir().discard();
         format!("{error}; choose another data directory with --data")
@@ -142,6 +146,7 @@ async fn open_endpoint(
         console_access.control_api = control.is_enabled();
         console::create(world, topology, &cluster, console_access)
     });
+
     let config = args.config.as_deref().unwrap_or(Path::new(""));
     let server = host.proxy.listen(world, topology, config, console, control);
     // If the start fails before any node has run, `discard` removes the files of a newly created data directory.
@@ -170,6 +175,7 @@ async fn run_until_stopped(
         scheme: topology.scheme(),
         socket: Some(socket.path().to_owned()),
     };
+
     // This future completes only if the start fails. After a successful start, the cluster runs until a stop request or
     // a signal.
     let start_and_announce = async {
@@ -185,6 +191,7 @@ async fn run_until_stopped(
         served = supervisor.serve(Some(socket)) => served.map_err(Failure::from),
         () = supervisor.wait_for_interrupt(async || signals.next().await) => Ok(()),
     };
+
     supervisor.begin_shutdown();
     let stopped_gracefully = tokio::select! {
         () = async { server.stop().await; supervisor.stop().await } => true,
@@ -192,6 +199,7 @@ async fn run_until_stopped(
         () = signals.next() => false,
     };
     let _ = std::fs::remove_file(supervisor.data_dir().run_file());
+
     outcome?;
     if !stopped_gracefully {
         return Ok(ExitCode::from(INTERRUPTED));

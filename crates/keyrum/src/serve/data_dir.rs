@@ -31,10 +31,12 @@ pub(super) fn claim_data_dir(
         )
         .into());
     }
+
     // Remove the ready file of an earlier run, unless another process is running the cluster and still owns that file.
     if !matches!(data_dir, Err(DataError::InUse { .. })) {
         remove_ready_file(ready_file)?;
     }
+
     let data_dir = data_dir?;
     exposure::warn_about_exposed_files(&data_dir, topology);
     key_files::warn_about_missing_versions(&data_dir);

@@ -135,18 +135,23 @@ pub(crate) async fn with_private_cluster<T>(
         unreachable!("the parsed command line is `keyrum dev`")
     };
     args.deployment = deployment;
-    let (mut signals, mut world) = (Signals::catch()?, World::real());
+
+    let mut signals = Signals::catch()?;
+    let mut world = World::real();
     world.tasks = tasks;
     let mut layout = Layout::for_dev(&args)?;
     layout.contents.summary = SummaryOutput::Discard;
     let (mut topology, _) = build_topology(&args, &layout)?;
     // `work` examines the result of the deployment, not its progress.
     topology.hold_transient = std::time::Duration::ZERO;
+
     let temp_dir = create_temp_dir(&args)?.expect("the cluster is ephemeral");
     let (dir, unlock) = prepare_data_dir(&args, &world, temp_dir.path(), &mut topology, &mut signals).await?;
-    let (directory, contents) = (dir.root().to_owned(), Arc::new(layout.contents));
+    let directory = dir.root().to_owned();
+    let contents = Arc::new(layout.contents);
     let assembly = Assembly::new(&args, &world, &topology, unlock);
     let supervisor = assembly.supervisor(dir, contents.clone(), &layout.policy);
+
     let session = async {
         let listeners =
             Listeners { endpoint: "http://127.0.0.1:0".to_owned(), scheme: topology.scheme(), socket: None };
@@ -159,6 +164,7 @@ pub(crate) async fn with_private_cluster<T>(
         outcome = session => outcome,
         () = signals.next() => Err("interrupted".into()),
     };
+
     supervisor.begin_shutdown();
     supervisor.stop().await;
     outcome
@@ -188,7 +194,9 @@ fn build_topology(args: &cli::Dev, layout: &Layout) -> Result<(Topology, Option<
     let _ = attestation_roots(topology.attestation_root.as_deref())?;
     // Let the tags of a CreateKey request choose the key's ID and material, as in LocalStack.
     topology.custom_tags = true;
-    (topology.tls_cert, topology.tls_key) = (args.tls_cert.clone(), args.tls_key.clone());
+
+    topology.tls_cert = args.tls_cert.clone();
+    topology.tls_key = args.tls_key.clone();
     let tls = api_tls(&topology).map_err(NodeError::from)?;
     topology.audit = args.audit.clone().map(|dir| AuditPlan {
         folder: dir,
@@ -328,9 +336,12 @@ impl<'a> Assembly<'a> {
 
     /// Creates the endpoint, with the control API and the console.
     fn endpoint(&self, hooks: &Arc<DevHooks>, first_use: &Arc<FirstUseGate>) -> Arc<Endpoint> {
-        let (args, world, topology) = (self.args, self.world, self.topology);
+        let args = self.args;
+        let world = self.world;
+        let topology = self.topology;
         let directory = hooks.supervisor.data_dir().root().to_owned();
         let cluster = LocalCluster { directory, supervisor: Some(hooks.supervisor.clone()) };
+
         let console = (!args.console.no_console).then(|| {
             let policy = first_use.policy().clone();
             let access = Access {
@@ -341,6 +352,7 @@ impl<'a> Assembly<'a> {
             };
             console::create(world, topology, &cluster, access)
         });
+
         let settings = endpoint_settings(topology, topology.reads());
         let endpoint = Endpoint::new(self.host.routes(), settings, Some(hooks.clone()))
             .with_gate(first_use.clone())
@@ -416,6 +428,7 @@ impl Session<'_> {
         // If the command never runs, do not report success.
         let interrupted =
             Ok(if self.args.command.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(INTERRUPTED) });
+
         let addresses = {
             let has_signal = AtomicBool::new(false);
             let mut interrupt = pin!(self.supervisor.wait_for_interrupt(async || {
@@ -434,6 +447,7 @@ impl Session<'_> {
             }
             addresses
         };
+
         let session = match self.args.role.request() {
             Some(request) => Some(request.send(&addresses.endpoint).await?),
             None => None,
@@ -445,6 +459,7 @@ impl Session<'_> {
             data: Some(self.supervisor.data_dir().root().to_owned()),
         }
         .with_first_use(|name| self.first_use.policy().admit(name).ok());
+
         let command = async {
             match &self.args.command[..] {
                 [] => {

@@ -35,6 +35,7 @@ pub(crate) async fn run(args: cli::Endpoint) -> Result<ExitCode, Failure> {
     let data_dir = DataDir::read(&selection::data_dir_to_start(args.data.as_deref(), &topology))?;
     // Check the operator credentials at startup, instead of failing on every request.
     discovery::load_operator(&data_dir)?;
+
     let proxy = ProxyEndpoint::new(&world, &topology, &data_dir);
     let control = ControlServer::for_topology(LocalCluster::at(data_dir.root().to_owned()), &topology);
     let console = None;
@@ -43,6 +44,7 @@ pub(crate) async fn run(args: cli::Endpoint) -> Result<ExitCode, Failure> {
         ProxyEndpointError::CannotListen { addr, cause, .. } => ListenError { addr, cause }.into(),
         other => Failure::from(other),
     })?;
+
     let exposure = Exposure { credentials: topology.credentials, control: false, console: false };
     exposure.warn(&[server.local_addr()]);
     output::print_best_effort(&format!(
@@ -54,12 +56,14 @@ pub(crate) async fn run(args: cli::Endpoint) -> Result<ExitCode, Failure> {
     if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {
         tracing::warn!(%error, "cannot notify systemd that the endpoint is ready");
     }
+
     // Until a signal arrives, keep the routes current, and exchange the list of nodes with the cluster's other hosts.
     tokio::select! {
         () = refresh_routes(&world, &proxy, data_dir.root().to_owned()) => {}
         () = gossip::run_periodically(world.clone(), data_dir.root().to_owned()) => {}
         () = signals.next() => {}
     }
+
     // Shut down gracefully, unless a second signal arrives.
     tokio::select! {
         () = server.stop() => Ok(ExitCode::SUCCESS),

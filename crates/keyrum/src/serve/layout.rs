@@ -85,12 +85,14 @@ impl Layout {
             configured_region: settings.port_scope.as_ref().map(|scope| scope.region.clone()),
             nodes: args.nodes.or(first_region_nodes).unwrap_or(DEFAULT_NODES),
         };
+
         let account = settings.account.unwrap_or_else(default_account);
         if data_dir.is_some() && args.deployment.account.is_none() && settings.account.is_some() {
             output::print_stderr(&format!(
                 "keyrum: the default account is {account}, as KMS_ACCOUNT_ID says; use --account to reach keys in another one"
             ));
         }
+
         // Read the seed files, and add the Regions that they name.
         let mut deployment = Deployment {
             regions: region_names.clone(),
@@ -103,6 +105,7 @@ impl Layout {
         let seed_region = settings.seed_region.as_ref().unwrap_or(&region_names[0]);
         let contents = InitialContents::read(&deployment, seed_region, &policy, args.seed_options)?;
         add_missing(&mut region_names, contents.regions().cloned());
+
         // Without --nodes, an existing Region keeps the nodes that it was bootstrapped with.
         let with_nodes = |name: Region| {
             let nodes = match (args.nodes, recorded.iter().find(|recorded| recorded.name == name)) {

@@ -99,6 +99,7 @@ impl NodeSetup {
         let mut world = World::real();
         world.tasks = tasks;
         let supervisor_keys = if args.supervised { Some(unlock::read_supervisor_keys()?) } else { None };
+
         let mut topology = Topology::load(&args.config)?;
         let (data_dir, name) = find_node(args, &topology)?;
         let own_address = data_dir.node(&name).map(|record| record.address);
@@ -109,6 +110,7 @@ impl NodeSetup {
             // that packet filters can tell the nodes apart.
             world.network = keyrum_runtime::network_with_source_addr(own_ip);
         }
+
         if let Some(warning) = topology.warning() {
             output::print_stderr(&format!("keyrum: {warning}"));
         }
@@ -123,11 +125,13 @@ impl NodeSetup {
                 );
             }
         }
+
         let unlock_file = args.unlock_args.unlock.as_deref();
         let unlock = match supervisor_keys {
             Some(unlock) => unlock,
             None => unlock::obtain_keys(&world, &data_dir, unlock_file, signals).await?,
         };
+
         if args.supervised && topology.test_clock {
             topology.key_stores.mocks = MockKeyStores::start(&world, data_dir.root())
                 .await
@@ -251,6 +255,7 @@ async fn run_until_shutdown(
         let Some(condition) = node.restart_condition() else {
             return Ok(Some((node, Some(reason))));
         };
+
         output::print_stderr(&format!(
             "keyrum: node {name} stopped: {reason}; it restarts automatically once {condition}"
         ));
@@ -259,6 +264,7 @@ async fn run_until_shutdown(
             () = &mut shutdown => return Ok(Some((node, None))),
             () = storage.wait_for_free_space() => {}
         }
+
         node.stop().await;
         node = tokio::select! {
             () = &mut shutdown => return Ok(None),

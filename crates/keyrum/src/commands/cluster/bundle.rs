@@ -34,6 +34,7 @@ pub(crate) async fn create(args: &CreateBundle) -> Result<(), Failure> {
         let to = args.output.display();
         return Err(format!("nothing was bundled: {to} already exists; choose another file with --output").into());
     }
+
     let selector = cli::ClusterSelector { config: args.config.clone(), data: args.data.clone(), endpoint: None };
     let data = selection::refreshed_data_dir(&selector).await?;
     let config = match &args.config {
@@ -48,6 +49,7 @@ pub(crate) async fn create(args: &CreateBundle) -> Result<(), Failure> {
                 .into(),
         );
     }
+
     let data_dir = DataDir::claim_multi_host(&data, &topology, &topology_text, &*world.entropy)?;
     let already_bundled = possibly_started_elsewhere(&data_dir, &args.nodes).await?;
     let expires_at_ms = world.clock.now().0 + to_millis(args.valid_for);
@@ -60,6 +62,7 @@ pub(crate) async fn create(args: &CreateBundle) -> Result<(), Failure> {
             list(&already_bundled)
         ));
     }
+
     // The code gives access to the keys, so print it only after the nodes are recorded as belonging to the other host.
     data_dir.hand_over(&args.nodes)?;
     output::print_stderr(&format!(
@@ -70,12 +73,14 @@ pub(crate) async fn create(args: &CreateBundle) -> Result<(), Failure> {
         humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(expires_at_ms.min(YEAR_9999_MS))),
         args.output.display(),
     ));
-    let (code, nodes) = (code.to_display_string(), args.nodes.iter().map(NodeName::to_string));
+    let code = code.to_display_string();
+    let nodes = args.nodes.iter().map(NodeName::to_string);
     let json = json!({
         "output": std::path::absolute(&args.output)?.to_string_lossy(), "code": *code,
         "nodes": Vec::from_iter(nodes), "expires_at_ms": expires_at_ms,
     });
     output::report(&format!("{}\n", *code), &json)?;
+
     let local_nodes = data_dir.own_nodes();
     if !local_nodes.is_empty() {
         output::print_stderr(&format!("keyrum: these nodes remain on this machine: {}", list(&local_nodes)));
@@ -89,21 +94,28 @@ pub(crate) async fn unpack(args: &UnpackBundle) -> Result<(), Failure> {
     let world = World::real();
     let data =
         selection::data_dir_to_create(&cli::ClusterSelector { config: None, data: args.data.clone(), endpoint: None })?;
+
     let bundle = Bundle::read(&args.file, &data, &*world.clock)?;
     let nodes = list(&bundle.header().nodes);
     let prompt = format!("Enter the code that was printed with the bundle for {nodes} (input is hidden):");
     let code = unlock::read_bundle_code(&world, &prompt, &mut signals).await?;
     let data_dir = bundle.unpack(&code, &*world.entropy)?;
+
     // The bundle may be older than the cluster's last membership change.
     gossip::refresh(data_dir.root()).await?;
-    let (root, mut start_commands) = (data_dir.root(), String::new());
+    let root = data_dir.root();
     let topology = Topology::load(&root.join(TOPOLOGY))?;
     exposure::warn_about_exposed_files(&data_dir, &topology);
+
+    let mut start_commands = String::new();
     for node in data_dir.own_nodes() {
-        let (region, id, data) = (&node.region, node.id, root.display());
+        let region = &node.region;
+        let id = node.id;
+        let data = root.display();
         start_commands +=
             &format!("  keyrum node --region {region} --node {id} --config {data}/{TOPOLOGY} --data {data}\n");
     }
+
     output::print(&format!(
         "unpacked the bundle. Start each of this machine's nodes with its command:\n\n{start_commands}"
     ))?;

@@ -75,10 +75,14 @@ fn table(reports: &[NodeReport], previous: &AppliedSample, current: &AppliedSamp
             rows.push(row);
             continue;
         };
+
         // The BEHIND column is relative to the highest commit index that any node of the Region reports.
-        let region_statuses = reports.iter().filter_map(|report| report.status.as_ref());
-        let region_statuses = region_statuses.filter(|other| other.region == status.region);
-        let highest_commit = region_statuses.filter_map(|other| other.committed).max();
+        let highest_commit = reports
+            .iter()
+            .filter_map(|report| report.status.as_ref())
+            .filter(|other| other.region == status.region)
+            .filter_map(|other| other.committed)
+            .max();
         let applied = status.applied.unwrap_or(0);
         let rate = current.apply_rate(previous, &report.node);
         rows.push([

@@ -33,7 +33,8 @@ pub(super) fn describe_problems(reports: &[NodeReport], now: UnixMillis) -> Stri
 
 /// Describes why nodes have exited or are not ready, clock jumps, and problems with key files and certificates.
 fn describe_node_problems(reports: &[NodeReport], now: UnixMillis) -> String {
-    let (mut text, mut seen_key_errors) = (String::new(), BTreeSet::new());
+    let mut text = String::new();
+    let mut seen_key_errors = BTreeSet::new();
     for report in reports {
         if let Some(message) = &report.problem {
             text.push_str(&format!("{}: {message}\n", report.node));
@@ -41,6 +42,7 @@ fn describe_node_problems(reports: &[NodeReport], now: UnixMillis) -> String {
         let Some(status) = &report.status else {
             continue;
         };
+
         for reason in readiness::reasons(status) {
             text.push_str(&format!("{}: {reason}\n", report.node));
         }
@@ -54,6 +56,7 @@ fn describe_node_problems(reports: &[NodeReport], now: UnixMillis) -> String {
                 status.region
             ));
         }
+
         // Nodes that share a key file report the same error, so print it once.
         if let Some(error) = &status.keys_trouble
             && seen_key_errors.insert((&status.region, &error.reason))
@@ -65,6 +68,7 @@ fn describe_node_problems(reports: &[NodeReport], now: UnixMillis) -> String {
             });
             text.push('\n');
         }
+
         for warning in status.tls.iter().flat_map(|tls| certs::warnings(tls, now)) {
             text.push_str(&format!("{}: {warning}\n", report.node));
         }
@@ -119,10 +123,12 @@ pub(super) fn describe_membership(reports: &[NodeReport]) -> String {
                  nodes {after:?}; start those nodes, and their leader finishes the change\n"
             ));
         }
+
         // The set of voters is not known until there is a leader.
         if leader.leader.is_none() || leader.voters.contains(&node.id) {
             return None;
         }
+
         let status = report.status.as_ref();
         if status.is_some_and(|status| membership::has_left(status, leader)) {
             return Some(format!(

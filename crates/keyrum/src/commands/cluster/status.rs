@@ -23,6 +23,7 @@ pub(super) async fn run(args: &cli::Status, check: bool) -> Result<(), Failure> 
     if args.watch {
         return live_status::watch(&controller).await;
     }
+
     let reports = controller.status().await?.nodes;
     let mut node_problems = describe_problems(&reports, World::real().clock.now());
     if matches!(&controller, Controller::Local(local) if !local.directory.join("cluster.json").exists()) {
@@ -33,6 +34,7 @@ pub(super) async fn run(args: &cli::Status, check: bool) -> Result<(), Failure> 
     }
     let text = format!("{}{node_problems}", table(&reports));
     output::report_line(&text, &serde_json::to_string_pretty(&reports)?)?;
+
     let ready = readiness::check(&reports);
     // Compare the Regions if the result is used: for a check that has passed so far, or for the text output.
     let region_differences = match (check && ready.is_ok(), output::is_json()) {
@@ -43,6 +45,7 @@ pub(super) async fn run(args: &cli::Status, check: bool) -> Result<(), Failure> 
     if !output::is_json() {
         region_differences.iter().try_for_each(|problem| output::print(&format!("{problem}\n")))?;
     }
+
     if check {
         ready?;
         let membership = describe_membership(&reports);

@@ -24,6 +24,7 @@ pub(super) async fn run_all<L>(
     mut on_finished: impl FnMut(L, Result<Verdict, String>) -> Result<(), Failure>,
 ) -> Result<bool, Failure> {
     let mut signals = Signals::catch()?;
+
     // All runs read one copy, so that an edit of the file cannot change a batch halfway.
     let scenario_copy = tempfile::NamedTempFile::new()?;
     if let Some(file) = scenario {
@@ -37,11 +38,13 @@ pub(super) async fn run_all<L>(
         std::fs::write(&scenario_copy, std::fs::read(file)?)?;
     }
     let scenario_copy = scenario.map(|_| scenario_copy.path());
+
     let cores = std::thread::available_parallelism()?.get();
     let progress = Progress::new(count, "simulations finished".to_owned());
     let runs = stream::iter(jobs).map(async |(label, args)| (label, run_one(&args, scenario_copy).await));
     // Dropping this stream kills the processes that are still running.
     let mut results = runs.buffer_unordered(cores);
+
     let work = async {
         loop {
             let next = tokio::select! {
@@ -74,6 +77,7 @@ pub(super) async fn run_one(args: &LabSim, scenario_copy: Option<&Path>) -> Resu
             .output()
             .await
     };
+
     let (cause, stderr) = match run.await {
         Ok(output) => match serde_json::from_slice(&output.stdout) {
             Ok(verdict) => {
@@ -85,7 +89,9 @@ pub(super) async fn run_one(args: &LabSim, scenario_copy: Option<&Path>) -> Resu
         },
         Err(error) => (error.to_string(), Vec::new()),
     };
-    let (seed, stderr) = (first_seed(args), String::from_utf8_lossy(&stderr));
+
+    let seed = first_seed(args);
+    let stderr = String::from_utf8_lossy(&stderr);
     Err(format!(
         "seed {seed} ended without a verdict ({cause}); replay: {}\n{}",
         replay_command(args),
@@ -107,6 +113,7 @@ fn sim_flags(args: &LabSim) -> Vec<String> {
             flags.extend([name.to_owned(), value]);
         }
     };
+
     let file = args.scenario.as_ref();
     add("--seeds", args.seeds.map(|count| count.to_string()));
     add("--scenario", file.map(|file| file.display().to_string()));

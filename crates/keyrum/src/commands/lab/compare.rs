@@ -32,6 +32,7 @@ pub(crate) async fn run(args: &LabCompare) -> Result<ExitCode, Failure> {
         output::report(built_in, &json!({ "scenario": built_in }))?;
         return Ok(ExitCode::SUCCESS);
     }
+
     check_writable(&[("--output", &args.report)])?;
     let directory = tempfile::tempdir()?;
     let built_in_file = directory.path().join(format!("{mechanism}.toml"));
@@ -41,6 +42,7 @@ pub(crate) async fn run(args: &LabCompare) -> Result<ExitCode, Failure> {
     };
     std::fs::write(&built_in_file, built_in)?;
     let (runs, scenario) = Runs::new(args, deployment, mechanism, args.scenario.as_deref().unwrap_or(&built_in_file))?;
+
     let seeds = match args.seeds {
         None => Some(Vec::new()),
         Some(count) => runs.judge_seeds(args.seed, count).await?,
@@ -48,6 +50,7 @@ pub(crate) async fn run(args: &LabCompare) -> Result<ExitCode, Failure> {
     let Some(seeds) = seeds else {
         return Ok(ExitCode::from(INTERRUPTED));
     };
+
     let shown = seeds.iter().min_by_key(|(_, outcome)| *outcome);
     let seed = shown.map_or(args.seed, |(seed, _)| *seed);
     let Some([with, without]) = runs.record(seed, directory.path()).await? else {
@@ -63,6 +66,7 @@ pub(crate) async fn run(args: &LabCompare) -> Result<ExitCode, Failure> {
         without,
         seeds,
     };
+
     let mut text = comparison.to_string();
     match &args.report {
         Some(file) => write_output("--output", file, report::comparison::html(&comparison).as_bytes())?,
@@ -108,12 +112,14 @@ impl Runs {
         };
         // The costs are measured, so both runs need the settings of real nodes.
         with.outputs.measure = true;
+
         let prepared = sim::prepare(&with).map_err(|error| match args.scenario {
             Some(_) => error,
             // The file is temporary.
             None => error.to_string().replace(&file.display().to_string(), "the built-in scenario").into(),
         });
         let (_, scenario) = prepared?.scenario.expect("the arguments name a scenario");
+
         let mut others = scenario.without();
         if others.remove(&mechanism) {
             with.overrides.push(Override { name: "without".to_owned(), value: json!(others).to_string() });

@@ -58,14 +58,17 @@ pub(super) fn adapt_built_in(text: &str, deployment: &Deployment) -> Result<(Str
     if deployment.regions.is_empty() && deployment.seed_files.is_empty() {
         return Ok((text.to_owned(), deployment.clone()));
     }
+
     let scenario = Scenario::parse(Path::new("the built-in scenario"), text, ExecutionMode::Simulation)?;
     let count = scenario.topology.regions().len();
     if (1..count).contains(&deployment.regions.len()) {
         return Err(format!("the built-in scenario needs {count} Regions; list that many in --regions").into());
     }
     let deployment = with_regions(deployment, count)?;
+
     // Rename in two passes, because the new names may be the old ones in another order.
-    let (mut text, placeholder) = (text.to_owned(), |index| format!("\0{index}"));
+    let mut text = text.to_owned();
+    let placeholder = |index| format!("\0{index}");
     for (index, name) in REGIONS.iter().enumerate().take(count) {
         text = text.replace(name, &placeholder(index));
     }

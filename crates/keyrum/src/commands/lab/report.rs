@@ -27,8 +27,8 @@ pub(crate) fn write(args: &LabReport) -> Result<ExitCode, Failure> {
         )
     })?;
     let html = report::html(&experiment);
-    let out = args.output.clone();
-    let out = out.unwrap_or_else(|| file.with_extension("html"));
+
+    let out = args.output.clone().unwrap_or_else(|| file.with_extension("html"));
     if out == Path::new("-") {
         if output::is_json() {
             return Err("--json and `--output -` both need standard output; omit one of them".into());
@@ -36,6 +36,7 @@ pub(crate) fn write(args: &LabReport) -> Result<ExitCode, Failure> {
         output::print_file(&html)?;
         return Ok(ExitCode::SUCCESS);
     }
+
     write_atomically(&out, &html)
         .map_err(|error| format!("cannot write {}: {error}; specify another file with --output", out.display()))?;
     let json = json!({ "output": std::path::absolute(&out)?.to_string_lossy() });

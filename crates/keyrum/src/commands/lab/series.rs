@@ -21,6 +21,7 @@ pub(super) async fn run(args: &LabSim) -> Result<ExitCode, Failure> {
     let mut series = Series::default();
     let is_found = Cell::new(false);
     let started = Instant::now();
+
     let interrupted = batch::run_all(
         args.scenario.as_deref(),
         batch::each_seed(args).take_while(|_| !is_found.get()),
@@ -35,6 +36,7 @@ pub(super) async fn run(args: &LabSim) -> Result<ExitCode, Failure> {
                     return Ok(());
                 }
             };
+
             let has_failed = verdict.status == Status::Failed;
             if has_failed {
                 is_found.set(args.is_search());
@@ -52,6 +54,7 @@ pub(super) async fn run(args: &LabSim) -> Result<ExitCode, Failure> {
     )
     .await?;
     series.wall_time = started.elapsed();
+
     let mut text = series.to_string();
     if interrupted {
         text = format!("interrupted after {} of {count} seeds\n{text}", series.runs());

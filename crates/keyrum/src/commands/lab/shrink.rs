@@ -22,11 +22,13 @@ pub(super) async fn shrink(args: &LabSim) -> Result<ExitCode, Failure> {
         let args = LabSim { faults, ..args.clone() };
         run_one(&args, None).await.ok()
     };
+
     let original = tokio::select! {
         verdict = run(args.faults.clone()) => verdict.ok_or("the simulation ended without a verdict; \
             rerun it without --shorten to see the cause")?,
         () = signals.next() => return Ok(ExitCode::from(INTERRUPTED)),
     };
+
     let smallest = RefCell::new(original.clone());
     let on_smaller = |verdict: &Verdict, runs: usize| {
         let remaining = verdict.faults.as_ref().map_or(0, BTreeSet::len);
@@ -42,6 +44,7 @@ pub(super) async fn shrink(args: &LabSim) -> Result<ExitCode, Failure> {
         () = keyrum_sim::shorten(&original, cores, |faults| run(Some(faults)), on_smaller) => false,
         () = signals.next() => true,
     };
+
     let smallest = smallest.into_inner();
     output::report_line(&smallest.to_string(), &to_json(&smallest))?;
     Ok(ExitCode::from(if interrupted { INTERRUPTED } else { smallest.exit_code() }))

@@ -23,6 +23,7 @@ pub(super) fn prepare(args: &LabSim) -> Result<SimOptions, Failure> {
     if args.is_swarm() {
         options = SimOptions::swarm(options.seed);
     }
+
     if let Some(file) = &args.scenario {
         let overrides = Override::with_deployment(&args.deployment, &args.overrides);
         let scenario = Scenario::load_with(file, ExecutionMode::Simulation, &overrides)?;
@@ -34,6 +35,7 @@ pub(super) fn prepare(args: &LabSim) -> Result<SimOptions, Failure> {
         options.minutes = scenario.minutes();
         options.scenario = Some((file.display().to_string(), scenario));
     }
+
     super::deployment::add_to(&mut options, args)?;
     options.minutes = args.minutes.unwrap_or(options.minutes);
     options.faults = args.faults.clone();
@@ -52,12 +54,14 @@ pub(crate) fn run_simulation(args: &LabSim) -> Result<ExitCode, Failure> {
     if args.print_scenario {
         return print_scenario(args);
     }
+
     Outputs::from(&args.outputs).check()?;
     let mut options = prepare(args)?;
     options.trace = match args.trace.as_deref() {
         None => None,
         Some(file) => Some(open_trace(file)?),
     };
+
     let verdict = if args.outputs.writes_files() {
         let (verdict, experiment) = keyrum_sim::record(options);
         outputs::write_files(&experiment, &Outputs::from(&args.outputs))?;
@@ -65,6 +69,7 @@ pub(crate) fn run_simulation(args: &LabSim) -> Result<ExitCode, Failure> {
     } else {
         keyrum_sim::run(options)
     };
+
     match args.trace.as_deref() {
         // Standard output carries the trace, so the verdict goes to standard error.
         Some(file) if file == Path::new("-") => {

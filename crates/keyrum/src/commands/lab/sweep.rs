@@ -23,17 +23,20 @@ pub(crate) async fn run(args: &LabSweep) -> Result<ExitCode, Failure> {
     let args = &LabSweep { overrides: Override::with_deployment(&args.deployment, &args.overrides), ..args.clone() };
     let files = [("--output", &args.report), ("--csv", &args.csv), ("--plot", &args.plot)];
     check_writable(&files)?;
+
     let mut sweep = Sweep::new(&axes(args)?, &args.overrides)?;
     sweep.replay = replay_command(args);
     let mut args_by_cell = Vec::new();
     for cell in &mut sweep.cells {
         let runs = cell_args(args, cell);
         if let Some((_, scenario)) = sim::prepare(&runs)?.scenario {
-            (sweep.title, sweep.about) = (scenario.title, scenario.about);
+            sweep.title = scenario.title;
+            sweep.about = scenario.about;
         }
         cell.replay = batch::replay_command(&runs);
         args_by_cell.push(runs);
     }
+
     // Every cell runs its first seed before any cell runs its second, so an interrupted sweep covers all cells evenly.
     let mut runs_by_cell: Vec<_> = args_by_cell.iter().map(batch::each_seed).collect();
     let count = args_by_cell.len() * args.seeds.get() as usize;
@@ -53,6 +56,7 @@ pub(crate) async fn run(args: &LabSweep) -> Result<ExitCode, Failure> {
         Ok(())
     })
     .await?;
+
     output::report_line(&sweep.to_string(), &sweep.json().to_string())?;
     let formats: [fn(&Sweep) -> String; 3] = [report::sweep::html, Sweep::csv, report::plot::svg];
     for ((flag, file), format) in files.into_iter().zip(formats) {

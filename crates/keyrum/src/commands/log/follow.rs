@@ -29,6 +29,7 @@ pub(super) async fn follow(mut printer: Printer, last_page: HistoryPage) -> Resu
     let mut detector =
         ResetDetector { region: regions.next().map(|coverage| coverage.region), anchor: None, misses: 0 };
     let mut is_failing = false;
+
     while !printer.is_closed() {
         // The check fails while the detector's Region is down. Keep following the other Regions in that case.
         match detector.check(&printer).await.unwrap_or(Continuity::Continuous) {
@@ -39,9 +40,11 @@ pub(super) async fn follow(mut printer: Printer, last_page: HistoryPage) -> Resu
             }
             Continuity::Replaced => {
                 output::print_stderr("keyrum: the cluster was reset or restored; following its new history");
-                (printer.query.cursor, printer.query.since) = (None, None);
+                printer.query.cursor = None;
+                printer.query.since = None;
             }
         }
+
         let error = match printer.print_rest().await {
             Ok(page) => {
                 let responding = page.regions.iter().find(|coverage| coverage.error.is_none());
@@ -52,6 +55,7 @@ pub(super) async fn follow(mut printer: Printer, last_page: HistoryPage) -> Resu
             Err(error) if error.is::<std::io::Error>() => return Err(error),
             Err(error) => Some(error.to_string()),
         };
+
         // Report only the start and the end of a failure, not every poll.
         match (&error, is_failing) {
             (Some(error), false) => output::print_stderr(&format!("keyrum: {error}. Retrying; press Ctrl-C to stop")),
@@ -88,9 +92,11 @@ impl ResetDetector {
         let Some(region) = self.region.clone() else {
             return Ok(Continuity::Continuous);
         };
+
         let anchor_in = |page: &HistoryPage| page.entries.first().map(|entry| (entry.logged.index, entry.logged.at_ms));
         let query = HistoryQuery { region: Some(region.clone()), limit: 1, ..HistoryQuery::default() };
         let newest = anchor_in(&printer.fetch_page(&query).await?);
+
         if let Some((index, at_ms)) = self.anchor.filter(|_| self.anchor != newest) {
             // The query returns entries newest first, so this cursor fetches the entry at the anchor's index.
             let cursor = Some(Cursor::from_iter([(region, index + 1)]));
@@ -107,11 +113,14 @@ impl ResetDetector {
                 if self.misses < MISSES_UNTIL_REPLACED {
                     return Ok(Continuity::Uncertain);
                 }
-                (self.anchor, self.misses) = (newest, 0);
+                self.anchor = newest;
+                self.misses = 0;
                 return Ok(Continuity::Replaced);
             }
         }
-        (self.anchor, self.misses) = (newest.or(self.anchor), 0);
+
+        self.anchor = newest.or(self.anchor);
+        self.misses = 0;
         Ok(Continuity::Continuous)
     }
 }

@@ -12,6 +12,7 @@ use serde_json::Value;
 /// Returns a line for the entry, and one for each of its events and sent messages.
 pub(super) fn describe(entry: &RegionEntry) -> String {
     let LogEntry { index, at_ms, caller, command, events, .. } = &entry.logged;
+
     // The entry's own line.
     let mut text = format!("{index:>8}  {}  ", format_time(*at_ms));
     if entry.links.is_some() {
@@ -24,16 +25,18 @@ pub(super) fn describe(entry: &RegionEntry) -> String {
         text.extend(received.sent_at.map(|index| format!(" entry {index}")));
     }
     text.push('\n');
+
     // One line for each event.
     for event in events {
-        let fields = event.as_object().into_iter().flatten();
-        let fields = fields.filter(|(name, value)| *name != "event" && !value.is_null());
+        let fields =
+            event.as_object().into_iter().flatten().filter(|(name, value)| *name != "event" && !value.is_null());
         // In one key's merged history, its ID is redundant and messages have lines of their own.
         let is_noise = |name: &str, value: &Value| {
             ["key", "epoch", "sent"].contains(&name) || value.as_array().is_some_and(Vec::is_empty)
         };
-        let fields = fields.filter(|(name, value)| entry.links.is_none() || !is_noise(name, value));
-        let mut fields: Vec<_> = fields.collect();
+        let mut fields: Vec<_> =
+            fields.filter(|(name, value)| entry.links.is_none() || !is_noise(name, value)).collect();
+
         // Print the key or alias first, and keep the order of the other fields.
         fields.sort_by_key(|(name, _)| !["key", "alias"].contains(&name.as_str()));
         let fields: Vec<_> = fields
@@ -43,6 +46,7 @@ pub(super) fn describe(entry: &RegionEntry) -> String {
         let name = event["event"].as_str().unwrap_or("?");
         text.push_str(&format!("{:>10}{name} {}\n", "", fields.join(" ")));
     }
+
     // One line for each message that the entry sent to another Region.
     for sent in entry.links.iter().flat_map(|links| &links.sent) {
         let outcome = match (sent.state, sent.received_at) {
@@ -62,6 +66,7 @@ pub(super) fn describe_coverage(coverage: &Coverage) -> String {
     if let Some(error) = &coverage.error {
         return format!("the history is unavailable: {error}");
     }
+
     let mut parts = Vec::new();
     if coverage.is_complete() && coverage.has_quorum {
         parts.push("the history is complete".to_owned());
@@ -74,6 +79,7 @@ pub(super) fn describe_coverage(coverage: &Coverage) -> String {
     }
     let gaps = coverage.gaps.iter();
     parts.extend(gaps.map(|gap| format!("the history has a gap from log entry {} to {}", gap.from, gap.through)));
+
     match (coverage.unreachable.is_empty(), coverage.is_complete()) {
         (false, false) => {
             parts.push(format!("nodes that do not respond may have more ({})", coverage.unreachable.join(", ")))

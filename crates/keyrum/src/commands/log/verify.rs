@@ -42,6 +42,7 @@ fn describe(result: &Verification) -> String {
         (None, true) => "ok".to_owned(),
         (None, false) => "ok as far as covered".to_owned(),
     };
+
     let mut lines = vec![format!("{}: {verdict}", result.region)];
     lines.push(format!("  Read {} history entries from {}.", result.entries, result.nodes.join(", ")));
     if let Some((from, through)) = result.replayed {
@@ -51,6 +52,7 @@ fn describe(result: &Verification) -> String {
             result.keys_compared
         ));
     }
+
     lines.extend(result.differences.iter().map(|difference| format!("  Difference: {}.", difference.message)));
     lines.extend(result.not_covered.iter().map(|gap| format!("  Not covered: {gap}.")));
     lines.extend(result.read_errors.iter().map(|error| format!("  Error: {error}.")));

@@ -68,6 +68,7 @@ impl Plan {
                 copy.display()
             ).into());
         }
+
         let layout = Layout::from_flags(&LayoutFlags {
             deployment: &args.deployment,
             seed_options: args.seed_options,
@@ -79,6 +80,7 @@ impl Plan {
             let nodes = Vec::from_iter(nodes.iter().map(|id| format!("{{ id = {id} }}"))).join(", ");
             text += &format!("\n[[region]]\nname = \"{region}\"\nnodes = [{nodes}]\n");
         }
+
         let (topology, text) = Topology::parse_with(&copy, &text, settings).map_err(|error| match error {
             TopologyError::Invalid { what, .. } => TopologyError::Flags(what),
             other => other,

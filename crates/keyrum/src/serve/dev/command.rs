@@ -30,6 +30,7 @@ pub(super) async fn run(
     process.args(&command[1..]);
     client_env.warning().inspect(|warning| output::print_stderr(warning));
     client_env.apply_to(&mut process);
+
     let mut child = match process.spawn() {
         Ok(child) => child,
         Err(error) => {
@@ -42,6 +43,7 @@ pub(super) async fn run(
             return Ok(ExitCode::from(code));
         }
     };
+
     loop {
         tokio::select! {
             status = child.wait() => return Ok(exit_code(status?)),

@@ -116,6 +116,7 @@ impl FirstUseGate {
         if exists() && !lock(&self.starting).contains(&region) {
             return Ok(());
         }
+
         if lock(&self.starting).insert(region.clone()) {
             self.starts_in_progress.fetch_add(1, Ordering::SeqCst);
         }
@@ -125,6 +126,7 @@ impl FirstUseGate {
         let outcome = if exists() { Ok(()) } else { added };
         lock(&self.starting).remove(&region);
         self.starts_in_progress.fetch_sub(1, Ordering::SeqCst);
+
         let outcome = outcome.map_err(|cause| format!("cannot start the Region {region}: {cause}"));
         output::print_stderr(&match &outcome {
             Ok(()) => {

@@ -101,6 +101,7 @@ impl DevHooks {
         let scripts_finished = || self.scripts.progress().0;
         let target = self.scripts_target.get().filter(|_| scripts_finished());
         let (endpoint, region) = target.ok_or("the cluster is starting; retry after `Ready.`")?;
+
         let restarted = self.supervisor.restart(self.is_disposable).await;
         restarted.map_err(|error| error.to_string())?;
         self.scripts.reset_states();
@@ -110,6 +111,7 @@ impl DevHooks {
         } else {
             "keyrum: restarted on request; the data directory is persistent, so all keys were kept"
         });
+
         let mut emptied = Ok(());
         if let Some(upstream) = self.upstream.as_deref().filter(|_| self.is_disposable) {
             emptied = upstream.restart().await;
@@ -118,6 +120,7 @@ impl DevHooks {
                 wait_for_upstream(upstream).await;
             }
         }
+
         self.run_scripts(endpoint, region).await;
         if !self.runs_command {
             output::print_best_effort(READY);

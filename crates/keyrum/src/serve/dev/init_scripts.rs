@@ -84,6 +84,7 @@ impl InitScripts {
             self.with_scripts(|scripts| scripts[index].1 = state);
             failures.extend(error_text.map(|error_text| format!("{}: {error_text}", script.display())));
         }
+
         if !failures.is_empty() {
             let separator = "!".repeat(80);
             let failures = failures.iter().map(|failure| format!("keyrum: init script failed: {failure}\n"));
@@ -177,6 +178,7 @@ async fn run_script(script: &Path, endpoint: &str, region: &str, data: &Path) ->
         }
         command
     };
+
     let is_python = script.extension().is_some_and(|extension| extension == "py");
     let interpreters: &[&str] = if is_python { &["python3"] } else { &["bash", "sh"] };
     // A Python script always runs with its interpreter. This placeholder error selects that path below.
@@ -194,6 +196,7 @@ async fn run_script(script: &Path, endpoint: &str, region: &str, data: &Path) ->
             }
         }
     }
+
     let mut running = ProcessGroupGuard(started.map_err(|error| match error.kind() {
         ErrorKind::NotFound => io::Error::other(if is_python {
             "python3 was not found on the PATH"

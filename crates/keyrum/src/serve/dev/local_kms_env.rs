@@ -84,6 +84,7 @@ impl Settings {
     pub(crate) fn with_variables(mut self, has_port: bool, environment: Environment<'_>) -> Self {
         let variables = Variables { environment, has_short_names: has_port };
         let seed_path_variable = variables.get("SEED_PATH");
+
         // Without a port, the variables apply only together with a seed file in the format of local-kms.
         if !has_port && self.seed.is_none() {
             let path = seed_path_variable.as_ref().map(|(_, path)| PathBuf::from(path));
@@ -93,23 +94,27 @@ impl Settings {
         if !has_port && !has_local_kms_seed {
             return self;
         }
+
         // Keyrum's settings take precedence: `--regions` must allow the Region, and `--account` overrides the account.
         let region = variables.parse("REGION", "a Region name such as eu-west-2", &mut self.warnings);
         let region = region.filter(|region| self.regions.is_empty() || self.regions.contains(region));
         let account = variables.parse("ACCOUNT_ID", "an account id of 12 digits", &mut self.warnings);
         let account = self.account.or(account);
+
         // With a seed file of local-kms, the `KMS_*` variables also set the cluster's first Region and default account.
         if has_local_kms_seed {
             if self.regions.is_empty()
                 && self.default_region.is_none()
                 && variables.get("REGION").is_some_and(has_kms_prefix)
             {
-                (self.default_region, self.seed_region) = (region.clone(), region.clone());
+                self.default_region = region.clone();
+                self.seed_region = region.clone();
             }
             if variables.get("ACCOUNT_ID").is_some_and(has_kms_prefix) {
                 self.account = account;
             }
         }
+
         // Choose the port's Region and account, and its seed file if `--seed-file` names none.
         if has_port {
             let mut region = region.or(self.regions.first().cloned());
@@ -120,8 +125,10 @@ impl Settings {
                 self.seed_region =
                     region.clone().or(self.default_region.clone()).or_else(|| KEYRUM_DEFAULT_REGION.parse().ok());
                 self.seed_account = account.or_else(|| NATIVE_DEFAULT_ACCOUNT.parse().ok());
-                (region, account) = (self.seed_region.clone(), self.seed_account);
+                region = self.seed_region.clone();
+                account = self.seed_account;
             }
+
             let scope = RequestScope {
                 region: region.unwrap_or_else(|| DEFAULT_REGION.parse().expect("the default Region name is valid")),
                 account: account.unwrap_or_else(|| DEFAULT_ACCOUNT.parse().expect("the default account ID is valid")),
