@@ -77,10 +77,12 @@ fn print_line(message: &str) -> Result<(), Failure> {
 /// Backs up a running or stopped cluster to `to`. With `may_be_partial`, an incomplete backup lists what it lacks
 /// instead of failing.
 pub async fn copy(directory: &Path, to: &Path, format: BackupFormat, may_be_partial: bool) -> Result<(), Failure> {
-    let (world, mut signals) = (World::real(), Signals::catch()?);
+    let world = World::real();
+    let mut signals = Signals::catch()?;
     let to = std::path::absolute(to)?;
     let is_directory = matches!(format, BackupFormat::Directory);
     let may_copy_files = is_directory && !may_be_partial;
+
     // The supervisor of a running `keyrum cluster up` can pause its node processes and copy their files. `keyrum dev`
     // cannot, because its nodes share one process.
     let control_socket = match RunFile::find(directory) {
@@ -91,12 +93,14 @@ pub async fn copy(directory: &Path, to: &Path, format: BackupFormat, may_be_part
     if let Some(control_socket) = control_socket {
         return copy_paused(directory, &control_socket, to, &mut signals).await;
     }
+
     let data_dir = DataDir::read(directory)?;
     data_dir.check_copy_destination(&to)?;
     let key = match format {
         BackupFormat::Directory | BackupFormat::File => None,
         BackupFormat::Encrypted(file) => {
-            let (subject, no_hint) = ("the backup", "");
+            let subject = "the backup";
+            let no_hint = "";
             let passphrase = unlock::new_passphrase(&world, file.as_deref(), (subject, no_hint), &mut signals).await?;
             Some(
                 ArchiveKey::new(&passphrase, &*world.entropy)
@@ -104,6 +108,7 @@ pub async fn copy(directory: &Path, to: &Path, format: BackupFormat, may_be_part
             )
         }
     };
+
     let image = tokio::select! {
         image = read_running(&data_dir, may_be_partial) => image.map_err(|cause| format!("nothing was copied: {cause}"))?,
         () = signals.next() => return Err(DataError::CopyCancelled.into()),
@@ -119,6 +124,7 @@ pub async fn copy(directory: &Path, to: &Path, format: BackupFormat, may_be_part
     if image.states.is_empty() {
         return Err("nothing was copied: no node responds, and this data directory has no usable data".into());
     }
+
     // Prepare the final message now, because writing the backup consumes the image.
     let gaps = image.gaps();
     let text = describe_backup(&image, &to, is_directory, key.is_some());
@@ -136,7 +142,9 @@ pub async fn copy(directory: &Path, to: &Path, format: BackupFormat, may_be_part
 
 /// Returns the message that describes the backup of `image` at `to`, and how to use it.
 fn describe_backup(image: &ClusterImage, to: &Path, is_directory: bool, is_encrypted: bool) -> String {
-    let (path, contents, gaps) = (to.display(), image.describe(), image.gaps());
+    let path = to.display();
+    let contents = image.describe();
+    let gaps = image.gaps();
     let mut text = if gaps.is_empty() {
         format!(
             "{path} contains a consistent copy of {contents}, including the domain keys and every write that was acknowledged \
@@ -145,6 +153,7 @@ fn describe_backup(image: &ClusterImage, to: &Path, is_directory: bool, is_encry
     } else {
         format!("{path} contains a partial copy of {contents}, without history.")
     };
+
     let partial_flag = if gaps.is_empty() { "" } else { " --partial" };
     let can_start_directly = is_directory && !image.record.is_multi_host();
     text += &match (can_start_directly, is_encrypted) {
@@ -159,6 +168,7 @@ fn describe_backup(image: &ClusterImage, to: &Path, is_directory: bool, is_encry
             format!(" It is not encrypted. To restore it, run `keyrum cluster restore {}{partial_flag}`", to.display())
         }
     };
+
     if image.record.is_multi_host() && !image.has_authority() {
         text += "\nThe copy lacks the certificate authority (CA), because no node that responds is on the host where the cluster \
                  was created. It can be restored as a new cluster, but not with --authority-only";
@@ -259,7 +269,8 @@ pub async fn restore(
     action: RestoreAction,
     may_be_partial: bool,
 ) -> Result<(), Failure> {
-    let (world, mut signals) = (World::real(), Signals::catch()?);
+    let world = World::real();
+    let mut signals = Signals::catch()?;
     if let RestoreAction::Cluster(to, _) = &action
         && to.symlink_metadata().is_ok()
         && !keyrum_node::data::is_empty_directory(to)
@@ -270,12 +281,17 @@ pub async fn restore(
         )
         .into());
     }
+
     let image = read_backup(&world, backup, passphrase_file, may_be_partial, &mut signals).await?;
-    let (image, path) = (Arc::new(image), backup.to_owned());
-    let (shared_image, shared_path) = (image.clone(), path.clone());
+    let image = Arc::new(image);
+    let path = backup.to_owned();
+    let shared_image = image.clone();
+    let shared_path = path.clone();
     let verify = move || shared_image.verify(&shared_path);
     let verified = run_read_only(&mut signals, "verifying the backup", verify).await?;
-    let (name, contents) = (backup.display(), image.describe());
+
+    let name = backup.display();
+    let contents = image.describe();
     if image.states.is_empty() {
         return Err(format!("nothing was changed: {name} has no usable data").into());
     }
@@ -288,6 +304,7 @@ pub async fn restore(
         .into());
     }
     let gaps = list_gaps(&gaps);
+
     match action {
         RestoreAction::Check => {
             let locked = verified.locked.iter().map(|region| {

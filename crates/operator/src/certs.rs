@@ -149,9 +149,11 @@ pub async fn rotate(options: &RotationOptions) -> Result<(), Failure> {
         });
     }
     if let Some(unknown) = requested.iter().find(|node| !all_nodes.contains(node)) {
-        let (node, available) = (unknown.clone(), join_names(&all_nodes));
+        let node = unknown.clone();
+        let available = join_names(&all_nodes);
         return Err(CertsError::NoSuchNode { node, available }.into());
     }
+
     if cluster_certs.data_dir.record().is_multi_host() {
         cluster_certs.check_authority()?;
     }
@@ -163,6 +165,7 @@ pub async fn rotate(options: &RotationOptions) -> Result<(), Failure> {
             return Ok(());
         }
     }
+
     let rotation = CertRotation::begin(&cluster_certs.data_dir.certs(), &cluster_certs.data_dir.record().cluster_id)?;
     if options.authority {
         return cluster_certs.replace_authority(&rotation, options.days).await;
@@ -170,6 +173,7 @@ pub async fn rotate(options: &RotationOptions) -> Result<(), Failure> {
     if certs::is_replacing_authority(&cluster_certs.data_dir.certs()) {
         return Err(CertsError::CaReplacementUnfinished.into());
     }
+
     let is_requested = |node: &NodeName| requested.is_empty() || requested.contains(node);
     let nodes: Vec<_> = all_nodes.into_iter().filter(is_requested).collect();
     let renew = async |node: &NodeName| cluster_certs.renew(&rotation, node, options.days).await;
@@ -222,6 +226,7 @@ impl ClusterCerts {
             }
             Some(down) => return TlsProbe::Stopped(down.to_string()),
         }
+
         let admin = self.admin(node);
         match admin.reload_certificates().await {
             Ok(Some(credentials)) => TlsProbe::Running(credentials),
@@ -291,7 +296,8 @@ impl ClusterCerts {
         nodes: &[NodeName],
         renew: impl AsyncFn(&NodeName) -> Result<Certificate, Failure>,
     ) -> Result<(), Failure> {
-        let (mut unresponsive, mut remaining) = (Vec::new(), Vec::new());
+        let mut unresponsive = Vec::new();
+        let mut remaining = Vec::new();
         for (position, node) in nodes.iter().enumerate() {
             let is_paused = match self.probe(node).await {
                 TlsProbe::Unresponsive(condition) if !self.data_dir.is_own(node) => {
@@ -302,6 +308,7 @@ impl ClusterCerts {
                 TlsProbe::Unresponsive(_) => self.process_state(node).await == Some(ProcessState::Paused),
                 _ => false,
             };
+
             let certificate = renew(node).await?;
             let short_fingerprint = status::abbreviate(&certificate.fingerprint);
             if is_paused {
@@ -310,6 +317,7 @@ impl ClusterCerts {
                 ))?;
                 continue;
             }
+
             let is_done = |credentials: &TlsStatus| {
                 credentials.presented.fingerprint == certificate.fingerprint && credentials.outdated_connections == 0
             };
@@ -332,6 +340,7 @@ impl ClusterCerts {
             };
             output::print(&format!("{node}: {line}\n"))?;
         }
+
         if unresponsive.is_empty() { Ok(()) } else { Err(CertsError::Skipped { unresponsive, remaining }.into()) }
     }
 

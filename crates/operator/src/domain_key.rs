@@ -98,7 +98,8 @@ impl RegionClient<'_> {
     async fn wait_until_removed(&self, version: u32, timeout: Duration) -> Result<Vec<NodeId>, DomainKeyError> {
         let deadline = Instant::now() + timeout;
         loop {
-            let (mut unresponsive, mut nodes_with_version) = (Vec::new(), Vec::new());
+            let mut unresponsive = Vec::new();
+            let mut nodes_with_version = Vec::new();
             for node in &self.addresses.nodes {
                 match self.node_status(node).await {
                     Some(status) => {
@@ -108,6 +109,7 @@ impl RegionClient<'_> {
                     None => unresponsive.push(node.id),
                 }
             }
+
             if nodes_with_version.is_empty() {
                 return Ok(unresponsive);
             }
@@ -133,13 +135,13 @@ impl RegionClient<'_> {
     /// rotation would wait forever.
     async fn resumable_rotation(&self) -> Result<Option<u32>, DomainKeyError> {
         let status = self.status().await?;
-        let mut versions = status.versions.iter();
-        let announced = versions.find(|version_status| version_status.stage == "announced");
+        let announced = status.versions.iter().find(|version_status| version_status.stage == "announced");
         let version = match announced {
             Some(announced_version) => announced_version.version,
             None if status.secrets_to_reencrypt() > 0 => status.active_version,
             None => return Ok(None),
         };
+
         let region = self.region;
         for node in &self.addresses.nodes {
             let status = self.node_status(node).await;
@@ -151,6 +153,7 @@ impl RegionClient<'_> {
                 return Ok(Some(version));
             }
         }
+
         // Only an announced version is abandoned. An active one encrypts secrets, and a backup may still restore it.
         if announced.is_some() {
             self.change(DomainKeyAction::Abandon { version }).await?;
@@ -194,6 +197,7 @@ impl RegionClient<'_> {
                     waited: timeout,
                 });
             }
+
             if progress != last_progress {
                 let region = self.region;
                 output::print_stderr(&format!("{region}: domain key version {version} {progress}"));
@@ -281,9 +285,11 @@ pub async fn run(running: RunningCluster, region: Option<&Region>, operation: Op
             Err(DomainKeyError::RegionRequired { available: join_names(multiple.iter().map(|(region, _)| *region)) })
         }
     };
+
     match &operation {
         Operation::Status => {
-            let (mut statuses, mut failures) = (serde_json::Map::new(), Vec::new());
+            let mut statuses = serde_json::Map::new();
+            let mut failures = Vec::new();
             let mut text = String::new();
             for (region, nodes) in regions {
                 let client = client((region, nodes));
@@ -337,17 +343,19 @@ async fn destroy(client: &RegionClient<'_>, version: u32, wait: Duration) -> Res
     {
         return Err(DomainKeyError::TooEarly { region: client.region.clone(), version, at: format_time(at) }.into());
     }
+
     // If an earlier run has already requested the destruction, only wait for it to finish.
     let is_requested = |version_status: &VersionReport| matches!(&*version_status.stage, "withdrawn" | "destroyed");
     if !status.version(version).is_some_and(is_requested) {
         client.change(DomainKeyAction::Destroy { version }).await?;
     }
+
     let is_destroyed = |status: &DomainKeyReport| {
-        let version_status = status.version(version);
-        version_status.is_some_and(|version_status| version_status.stage == "destroyed")
+        status.version(version).is_some_and(|version_status| version_status.stage == "destroyed")
     };
     client.wait_for_status(version, wait, is_destroyed).await?;
     let unresponsive = client.wait_until_removed(version, wait).await?;
+
     let region = client.region;
     let mut text = format!(
         "{region}: version {version} of the domain key is destroyed. Data encrypted under it can now be \
@@ -383,6 +391,7 @@ async fn rotate(
             ))?);
         }
     }
+
     let version = match client.resumable_rotation().await? {
         Some(version) => version,
         None => client.change(DomainKeyAction::Rotate).await?,
@@ -392,6 +401,7 @@ async fn rotate(
     }
     let is_done = |status: &DomainKeyReport| status.active_version >= version && status.secrets_to_reencrypt() == 0;
     let status = client.wait_for_status(version, wait, is_done).await?;
+
     let version_status = status.version(version);
     let (count, fingerprint) =
         version_status.map_or((0, ""), |version_status| (version_status.secret_count, &version_status.fingerprint[..]));
@@ -441,6 +451,7 @@ fn table(region: &Region, status: &DomainKeyReport) -> String {
     if let Some(error) = &status.problem {
         text += &format!("  {error}\n");
     }
+
     for version_status in &status.versions {
         let pending_nodes: Vec<_> = version_status.waits_for.iter().map(ToString::to_string).collect();
         let mut line = format!(
@@ -450,6 +461,7 @@ fn table(region: &Region, status: &DomainKeyReport) -> String {
         if !pending_nodes.is_empty() {
             line += &format!("  waiting for nodes {}", pending_nodes.join(", "));
         }
+
         // Warn if the domain key file lacks a version that has not been destroyed.
         line += match (&*version_status.stage, version_status.in_memory, version_status.is_in_file()) {
             ("destroyed", ..) | (_, _, true) => "",
@@ -466,6 +478,7 @@ fn table(region: &Region, status: &DomainKeyReport) -> String {
                  unusable; run `keyrum domain-key restore` with a backup that contains this version"
             }
         };
+
         if let Some(at) = version_status.destroyable_at_ms {
             let is_due = at <= status.region_clock_ms;
             line += &match (version_status.secret_count, is_due) {

@@ -58,6 +58,7 @@ fn collect_warnings(path: &Path, warnings: &mut Vec<String>) {
         }
         return;
     }
+
     let is_sticky = metadata.permissions().mode() & STICKY != 0;
     let forbidden = match (is_store, is_sticky) {
         (true, _) => OTHERS_READ | OTHERS_WRITE,
@@ -65,6 +66,7 @@ fn collect_warnings(path: &Path, warnings: &mut Vec<String>) {
         (false, true) => 0,
     };
     warnings.extend(permission_warning(path, &metadata, forbidden));
+
     // If other users cannot enter a directory, the permissions of its contents do not matter.
     if !is_store && metadata.permissions().mode() & OTHERS_EXECUTE != 0 {
         let entries = fs::read_dir(path).into_iter().flatten().flatten();

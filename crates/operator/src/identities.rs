@@ -101,6 +101,7 @@ impl IdentitiesFile {
             problem: error.problem.to_owned(),
         })?;
         let contents = parse(file, &text)?;
+
         // Validation errors have no position, so the line is found from the names in the message.
         let malformed = |subject: String, problem: String| IdentitiesError::Malformed {
             file: file.to_owned(),
@@ -108,13 +109,13 @@ impl IdentitiesFile {
             problem,
         };
         // The plan is the list of accounts to create, with their users and roles.
-        let plan = contents.plan();
-        let plan = plan.map_err(|error| malformed(String::new(), error.to_string()))?;
-        let checked = check_identities(&plan);
-        checked.map_err(|rejection| {
-            let (identity, problem) = (rejection.0.to_string(), rejection.1.to_string());
+        let plan = contents.plan().map_err(|error| malformed(String::new(), error.to_string()))?;
+        check_identities(&plan).map_err(|rejection| {
+            let identity = rejection.0.to_string();
+            let problem = rejection.1.to_string();
             malformed(identity, problem)
         })?;
+
         for role in plan.iter().flat_map(|account| &account.roles) {
             if let Some(problem) = role.trust_warning() {
                 output::print_stderr(&format!(
@@ -124,6 +125,7 @@ impl IdentitiesFile {
                 ));
             }
         }
+
         let users_and_roles = plan.iter().map(|account| account.users.len() + account.roles.len());
         Ok(Self { file: file.to_owned(), count: plan.len() + users_and_roles.sum::<usize>(), contents })
     }
@@ -186,9 +188,11 @@ impl IdentitiesFile {
                     self.file.display()
                 ));
             }
+
             let replace = false;
-            let applied = self.apply(node, replace).await;
-            let applied = applied
+            let applied = self
+                .apply(node, replace)
+                .await
                 .map_err(|error| IdentitiesError::ApplyFailed { file: self.file.clone(), cause: error.to_string() })?;
             return Ok(startup_summary(&self.file, &applied));
         }
@@ -280,10 +284,11 @@ async fn find_home_region(world: &World, running: &RunningCluster) -> Result<(Re
     // The latest response from outside the home Region: the home Region, the identities and the responding Region.
     let mut fallback = None;
     let mut last_error = None;
-    let nodes = running.regions.iter().flat_map(|(region, nodes)| {
-        let nodes = nodes.nodes.iter();
-        nodes.map(move |node| (region, AdminClient::for_node(world, node)))
-    });
+
+    let nodes = running
+        .regions
+        .iter()
+        .flat_map(|(region, nodes)| nodes.nodes.iter().map(move |node| (region, AdminClient::for_node(world, node))));
     // Probe all nodes concurrently, so that the timeouts of paused nodes do not add up.
     let responding = join_all(nodes.map(async |(region, admin)| {
         admin.status().await.ok()?;
@@ -305,6 +310,7 @@ async fn find_home_region(world: &World, running: &RunningCluster) -> Result<(Re
             Err(error) => last_error = Some(error),
         }
     }
+
     let fallback = fallback.map(|(home, identities, _)| (home, identities));
     match (fallback, last_error) {
         (Some(fallback), _) => Ok(fallback),

@@ -118,9 +118,11 @@ pub enum BackupSource {
 
 /// Locks the key files, or replaces their existing lock. A failure to lock one Region does not stop the others.
 pub async fn lock(target: KeyFilesTarget, options: LockOptions) -> Result<(), Failure> {
-    let (world, mut signals) = (World::real(), Signals::catch()?);
+    let world = World::real();
+    let mut signals = Signals::catch()?;
     let data_dir = DataDir::read(&target.directory)?;
     let regions = select_regions(&data_dir, target.region.as_ref())?;
+
     let mut files = Vec::new();
     let mut source = UnlockSource::new(&world, target.unlock.as_deref(), &mut signals);
     // Open all files before changing any, so that a wrong passphrase changes nothing.
@@ -128,6 +130,7 @@ pub async fn lock(target: KeyFilesTarget, options: LockOptions) -> Result<(), Fa
         let (file, _) = open_domain_key(&world, &data_dir, &region, &mut source).await?;
         files.push((region, file));
     }
+
     let passphrase = match options.shares {
         Some(_) => None,
         None => {
@@ -136,7 +139,9 @@ pub async fn lock(target: KeyFilesTarget, options: LockOptions) -> Result<(), Fa
             Some(unlock::new_passphrase(&world, file, subject, &mut signals).await?)
         }
     };
-    let (mut locked_regions, mut failures) = (Vec::new(), Vec::new());
+
+    let mut locked_regions = Vec::new();
+    let mut failures = Vec::new();
     for (region, file) in files {
         let passphrase = passphrase.as_ref().map(|text| text.as_str());
         match lock_region(&world, &options, passphrase, &data_dir, &region, file) {
@@ -157,6 +162,7 @@ pub async fn lock(target: KeyFilesTarget, options: LockOptions) -> Result<(), Fa
                 .into(),
         );
     }
+
     if RunFile::find(data_dir.root()).is_ok() {
         output::print_stderr(
             "the running cluster stays available, but it cannot restart a node or change the domain key, because the \
@@ -179,6 +185,7 @@ fn lock_region(
     let pending_lock = generate_lock(world, options, passphrase, region, file.fingerprint())?;
     let file_name_prefix = "";
     let share_files = pending_lock.write_shares(file_name_prefix)?;
+
     let path = data_dir.domain_key_file(region);
     let inode = || std::fs::metadata(&path).map(|metadata| metadata.ino()).ok();
     let original_inode = inode();
@@ -235,6 +242,7 @@ impl PendingLock {
         let Some(out) = &self.shares_dir else {
             return Ok(share_files);
         };
+
         if out == Path::new("-") {
             for share in &self.shares {
                 output::print(&share.line())?;
@@ -242,6 +250,7 @@ impl PendingLock {
             }
             return Ok(share_files);
         }
+
         files::create_private_dir(out).map_err(io_at(out))?;
         for share in &self.shares {
             let number = share.number();
@@ -257,6 +266,7 @@ impl PendingLock {
             }
             share_files.push(file);
         }
+
         let remove_all = |_: &_| share_files.iter().for_each(|path| drop(std::fs::remove_file(path)));
         files::sync_dir(out).inspect_err(remove_all).map_err(io_at(out))?;
         Ok(share_files)
@@ -276,8 +286,10 @@ fn write_secret_file(path: &Path, line: &[u8]) -> std::io::Result<()> {
 
 /// Removes the lock from the key files, which leaves them unencrypted.
 pub async fn unlock(target: KeyFilesTarget) -> Result<(), Failure> {
-    let (world, mut signals) = (World::real(), Signals::catch()?);
+    let world = World::real();
+    let mut signals = Signals::catch()?;
     let data_dir = DataDir::read(&target.directory)?;
+
     let mut source = UnlockSource::new(&world, target.unlock.as_deref(), &mut signals);
     let mut files = Vec::new();
     for region in select_regions(&data_dir, target.region.as_ref())? {
@@ -285,6 +297,7 @@ pub async fn unlock(target: KeyFilesTarget) -> Result<(), Failure> {
         let (file, _) = open_domain_key(&world, &data_dir, &region, &mut source).await?;
         files.push((region, protection, file));
     }
+
     let mut failures = Vec::new();
     for (region, protection, mut file) in files {
         // Do this even if the domain key file is not locked, because an earlier unlock may have been interrupted.
@@ -298,6 +311,7 @@ pub async fn unlock(target: KeyFilesTarget) -> Result<(), Failure> {
         };
         output::print(&format!("{region}: the domain key{} {outcome}\n", host_qualifier(&data_dir)))?;
     }
+
     print_other_hosts(&data_dir, target.region.as_ref())?;
     crate::combine_failures(failures)
 }
@@ -310,12 +324,14 @@ pub async fn back_up(
     options: LockOptions,
     plain: bool,
 ) -> Result<(), Failure> {
-    let (world, mut signals) = (World::real(), Signals::catch()?);
+    let world = World::real();
+    let mut signals = Signals::catch()?;
     let data_dir = DataDir::read(&target.directory)?;
     let regions = select_regions(&data_dir, target.region.as_ref())?;
     let [region] = &regions[..] else {
         return Err(KeyFilesError::RegionRequired { available: regions }.into());
     };
+
     // Read the keys.
     let backup = match source {
         BackupSource::RunningNode => fetch_from_running_nodes(&world, &data_dir, region).await?,
@@ -324,6 +340,7 @@ pub async fn back_up(
             read_from_files(&world, &data_dir, region, &mut source).await?
         }
     };
+
     // Generate the backup's lock, and store its shares before the backup is written.
     let fingerprint = backup.fingerprint();
     let pending_lock = if plain {
@@ -336,6 +353,7 @@ pub async fn back_up(
         None => (None, "the backup is unencrypted, so anyone who can read it has the keys".to_owned()),
         Some(pending_lock) => (Some(pending_lock.lock), pending_lock.requirement),
     };
+
     let is_new_file = to.symlink_metadata().is_err();
     let versions = backup.write(lock, to, &*world.entropy);
     // Delete the shares and a file that is not durable, so that the command can be rerun.
@@ -343,9 +361,9 @@ pub async fn back_up(
         if is_new_file {
             let _ = std::fs::remove_file(to);
         }
-        let share_files = share_files.iter().flatten();
-        share_files.for_each(|path| drop(std::fs::remove_file(path)));
+        share_files.iter().flatten().for_each(|path| drop(std::fs::remove_file(path)));
     })?;
+
     output::print(&format!(
         "{region}: the backup {} contains the domain key {} ({}) and the Region key; {requirement}\n",
         to.display(),
@@ -403,7 +421,8 @@ async fn fetch_from_running_nodes(world: &World, data_dir: &DataDir, region: &Re
     let running = RunningCluster::find(data_dir.root()).await?;
     // The nodes wrap the keys for this temporary key pair, so only this process can read them.
     let key = RegionKey::generate(&*world.entropy);
-    let (mut candidates, mut last_error) = (Vec::new(), None);
+    let mut candidates = Vec::new();
+    let mut last_error = None;
     for node in running.regions.get(region).iter().flat_map(|region_nodes| &region_nodes.nodes) {
         let admin = AdminClient::for_node(world, node);
         if admin.status().await.is_err() {
@@ -419,6 +438,7 @@ async fn fetch_from_running_nodes(world: &World, data_dir: &DataDir, region: &Re
         let backup = unwrap_backup(&response.parts, region, &key);
         candidates.extend(backup.map(|backup| (response.active_version, backup)));
     }
+
     let region = region.clone();
     // A lagging node may report an older version as active, so use the highest one.
     let Some(version) = candidates.iter().map(|(active_version, _)| *active_version).max() else {
@@ -508,13 +528,14 @@ fn check_backup_matches_cluster(data_dir: &DataDir, backup: &Backup, from: &Path
     if pinned.get(region) != Some(&backup.public_key()) {
         return Err(KeyFilesError::WrongCluster { from: from.to_owned(), region: region.clone() }.into());
     }
-    let nodes = data_dir.nodes().into_iter();
-    for node in nodes.filter(|node| node.region == *region) {
+
+    for node in data_dir.nodes().into_iter().filter(|node| node.region == *region) {
         let store = data_dir.store(&node);
         // Every store has a `mark` file, so a node without that file has no data on this host.
         if !store.join("mark").exists() {
             continue;
         }
+
         // Skip a node that is running or whose data is corrupt. Every node checks the fingerprint itself when it
         // starts.
         let recorded = Store::open(RealDisk::shared(), &store, StoreConfig::default())
@@ -525,7 +546,9 @@ fn check_backup_matches_cluster(data_dir: &DataDir, backup: &Backup, from: &Path
         let Ok(recorded) = <[u8; 8]>::try_from(&recorded[..]) else {
             continue;
         };
-        let (expected, found) = (Fingerprint(recorded), backup.fingerprint());
+
+        let expected = Fingerprint(recorded);
+        let found = backup.fingerprint();
         if expected != found {
             return Err(KeyFilesError::WrongDomainKey {
                 from: from.to_owned(),
@@ -587,6 +610,7 @@ fn describe_restore(region: &Region, backup: &Backup, restored: &RestoredKeyFile
             describe_versions(&restored.added)
         ),
     };
+
     let mut text = format!("{region}: {domain_key}\n");
     if !restored.only_in_file.is_empty() {
         text.push_str(&format!(

@@ -65,6 +65,7 @@ pub async fn run(removal: &Removal) -> Result<(), Failure> {
         }
         Err(error) => return Err(error.into()),
     };
+
     let (reconciler, drains_to_cancel) = removal.prepare(&cluster).await?;
     output::print(&preview::describe(&reconciler, removal, &first_region).await?)?;
     for region in &drains_to_cancel {
@@ -73,6 +74,7 @@ pub async fn run(removal: &Removal) -> Result<(), Failure> {
         ))?;
     }
     removal.confirm().await?;
+
     // From here on, an error leaves the removal unfinished.
     let removed = async {
         for region in &drains_to_cancel {
@@ -208,6 +210,7 @@ impl Removal {
                 cluster.execute(Request::RemoveRegion { region, check: true }).await?;
             }
         }
+
         // With --lost, no node of the Regions to remove may respond.
         let mut running = responding_nodes(cluster).await.into_keys();
         if let Some(node) = running.find(|node| self.is_lost && self.regions.contains(&node.region)) {
@@ -215,8 +218,9 @@ impl Removal {
                 "{node} responds, so its Region is not lost. Omit --lost to drain the Region, or stop all of its nodes first"
             )));
         }
+
         reconciler.regions = self.find_participants(cluster).await?;
-        let (views, mut drains_to_cancel) = (reconciler.views().await?, Vec::new());
+        let views = reconciler.views().await?;
         // A Region that has lost writes must be reconciled first, because a Region to be removed may hold the only copy
         // of the lost key material and revocations.
         if let Some(region) =
@@ -227,7 +231,9 @@ impl Removal {
             )));
         }
         check_peers_known(cluster, &views)?;
+
         // Account for earlier removals, which may be finished or interrupted.
+        let mut drains_to_cancel = Vec::new();
         for removed in views.values().flat_map(|view| &view.removed) {
             if !cluster.regions.contains_key(removed) || self.regions.contains(removed) {
                 reconciler.removed.insert(removed.clone());
@@ -293,11 +299,13 @@ impl Removal {
                 drop(cluster.execute(Request::RemoveRegion { region, check: false }).await?)
             }
         }
+
         output::print(&format!(
             "removed {}. Its nodes exit, and its name cannot be used again. Its directory in each data directory still has \
              its keys; delete that when you no longer need it\n",
             join_names(&self.regions)
         ))?;
+
         if cluster.is_multi_host() {
             let unreachable = multi_host::broadcast_nodes(cluster, &DataDir::read(root)?).await;
             if !unreachable.is_empty() {

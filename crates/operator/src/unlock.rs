@@ -101,6 +101,7 @@ impl<'s> UnlockSource<'s> {
         if protection == KeyFileProtection::Unprotected {
             return Ok(open(&Unlock::default())?);
         }
+
         if let Some(file) = self.unlock_file {
             if self.last_input.is_none() {
                 let text = read_secret_file(file)?;
@@ -110,6 +111,7 @@ impl<'s> UnlockSource<'s> {
             }
             return Ok(open(self.last_input.get_or_insert_default())?);
         }
+
         let requirement = match protection {
             KeyFileProtection::Shares { needed, of } => {
                 format!("unlocking it requires {needed} of its {of} shares")
@@ -126,6 +128,7 @@ impl<'s> UnlockSource<'s> {
         {
             return Ok(opened);
         }
+
         let (lines, instruction) = match protection {
             KeyFileProtection::Shares { needed, .. } => (needed, "Enter one share per line"),
             KeyFileProtection::Passphrase | KeyFileProtection::Unprotected => (1, "Enter the passphrase"),
@@ -155,6 +158,7 @@ pub(crate) async fn new_passphrase(
         )
         .into());
     }
+
     // Keep echo off between the two prompts, because the user may paste both lines at once.
     let _echo_guard = EchoGuard::new().map_err(UnlockError::Terminal)?;
     let prompt = format!(
@@ -259,6 +263,7 @@ async fn prompt_hidden(
     // Turn echo off before printing the prompt, so that an immediate reply is hidden too.
     let _echo_guard = EchoGuard::new().map_err(UnlockError::Terminal)?;
     output::print_stderr(prompt);
+
     let read = move || -> io::Result<Zeroizing<String>> {
         let mut text = Zeroizing::new(String::with_capacity(TEXT_BYTES_MAX));
         for number in 1..=line_count {
@@ -275,6 +280,7 @@ async fn prompt_hidden(
         text.truncate(length);
         Ok(text)
     };
+
     tokio::select! {
         text = world.blocking.run(read) => Ok(text.map_err(UnlockError::Terminal)?),
         () = signals.next() => Err(UnlockError::Interrupted.into()),

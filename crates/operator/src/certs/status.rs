@@ -64,19 +64,20 @@ pub async fn status(directory: &Path, json: bool) -> Result<String, Failure> {
         nodes: Vec::new(),
         warnings: Vec::new(),
     };
+
     for node in cluster_certs.data_dir.nodes() {
         let condition = cluster_certs.process_state(&node).await;
         let entry = cluster_certs.node_status(&node, condition, now, &mut report.warnings).await;
         report.nodes.push(entry);
     }
+
     match certs::authorities(&cluster_certs.data_dir.certs()) {
         Ok(authorities) => {
             for certificate in authorities {
                 let days_left = days_left(&certificate, now);
                 report.warnings.extend(expiry_warning("the CA certificate", days_left, " --authority"));
                 let trusts = |entry: &&NodeCertStatus| {
-                    let credentials = entry.tls.as_ref();
-                    credentials.is_some_and(|credentials| credentials.trusted.contains(&certificate.fingerprint))
+                    entry.tls.as_ref().is_some_and(|credentials| credentials.trusted.contains(&certificate.fingerprint))
                 };
                 let trusting = report.nodes.iter().filter(trusts);
                 report.authorities.push(AuthorityStatus {
@@ -95,6 +96,7 @@ pub async fn status(directory: &Path, json: bool) -> Result<String, Failure> {
                 .to_owned(),
         );
     }
+
     Ok(if json { format!("{}\n", serde_json::to_string_pretty(&report)?) } else { table(&report) })
 }
 
@@ -117,6 +119,7 @@ impl ClusterCerts {
         if let Some(credentials) = &credentials {
             all_warnings.extend(warnings(credentials, now).map(|text| format!("{node}: {text}")));
         }
+
         let file = match on_disk {
             Ok(file) => Some(file),
             // A running node reports an unusable file itself, in the warnings above.
@@ -127,9 +130,9 @@ impl ClusterCerts {
             Err(_) => None,
         };
         let days_left = file.as_ref().map(|file| days_left(file, now));
+
         let matches_file = |credentials: &TlsStatus| {
-            let file = file.as_ref();
-            file.is_some_and(|file| file.fingerprint == credentials.presented.fingerprint)
+            file.as_ref().is_some_and(|file| file.fingerprint == credentials.presented.fingerprint)
         };
         let state = match &credentials {
             Some(credentials) if matches_file(credentials) && credentials.outdated_connections > 0 => {
@@ -139,6 +142,7 @@ impl ClusterCerts {
             Some(credentials) => format!("the node still uses {}", abbreviate(&credentials.presented.fingerprint)),
             None => condition.map_or_else(|| "does not respond".to_owned(), String::from),
         };
+
         // The node did not report the certificate that it uses, so check the expiry of the file instead.
         if credentials.is_none() {
             let text = days_left.and_then(|days| expiry_warning(&node.to_string(), days, ""));
@@ -199,6 +203,7 @@ fn table(report: &CertsReport) -> String {
             format_date(certificate.not_after),
         ]
     };
+
     let mut rows = vec![["", "FINGERPRINT", "SERIAL", "FROM", "UNTIL", "DAYS LEFT", "NOW"].map(str::to_owned)];
     for authority in &report.authorities {
         let [fingerprint, serial, from, until] = cells(&authority.certificate);
@@ -214,9 +219,9 @@ fn table(report: &CertsReport) -> String {
         let none = || ["-"; 4].map(str::to_owned);
         let [fingerprint, serial, from, until] = entry.file.as_ref().map_or_else(none, cells);
         let days = entry.days_left.map_or_else(|| "-".to_owned(), |days| days.to_string());
-        let (node, state) = (entry.node.clone(), entry.state.clone());
-        rows.push([node, fingerprint, serial, from, until, days, state]);
+        rows.push([entry.node.clone(), fingerprint, serial, from, until, days, entry.state.clone()]);
     }
+
     let mut text = output::columns(&rows);
     for warning in &report.warnings {
         text.push_str(&format!("{warning}\n"));

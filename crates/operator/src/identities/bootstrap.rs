@@ -28,7 +28,8 @@ const ATTEMPTS_MAX: u32 = 5;
 /// to the cluster's first Region. Errors are printed instead of returned.
 pub async fn declare_initial_identities(node: AdminClient, file: PathBuf) {
     let loaded = IdentitiesFile::read(&file);
-    let (mut failed_attempts, mut waiting_since) = (0, None);
+    let mut failed_attempts = 0;
+    let mut waiting_since = None;
     loop {
         sleep(POLL_INTERVAL).await;
         // This request fails until the Region has been bootstrapped.
@@ -45,6 +46,7 @@ pub async fn declare_initial_identities(node: AdminClient, file: PathBuf) {
                 Ok(Some(_)) | Err(_) => continue,
             }
         }
+
         match &loaded {
             Ok(identities) => match identities.declare(std::slice::from_ref(&node)).await {
                 Ok(summary) => return output::print_best_effort(&summary),

@@ -54,6 +54,7 @@ impl LineIndex {
         let Ok(file) = toml::from_str::<File>(text) else {
             return index;
         };
+
         let mut add = |phrase: String, offset: usize| index.0.push((phrase, line_of(text, offset)));
         for account in file.account {
             let id = account.id.get_ref();
@@ -63,6 +64,7 @@ impl LineIndex {
             for key in account.access_keys {
                 add(key.id.get_ref().clone(), key.id.span().start);
             }
+
             for (kind, members) in [("user", account.user), ("role", account.role)] {
                 for member in members {
                     let name = format!("{kind} {} of account {id}", member.name.get_ref());
@@ -70,11 +72,10 @@ impl LineIndex {
                     for key in member.access_keys {
                         add(key.id.get_ref().clone(), key.id.span().start);
                     }
-                    let policies = member.policies.into_iter();
-                    let policies = policies.map(|(name, text)| (format!("the policy {name}"), text));
+
+                    let policies = member.policies.into_iter().map(|(name, text)| (format!("the policy {name}"), text));
                     let trust = member.trust.map(|text| ("the trust policy".to_owned(), text));
-                    let boundary = member.boundary;
-                    let boundary = boundary.map(|text| ("the permissions boundary".to_owned(), text));
+                    let boundary = member.boundary.map(|text| ("the permissions boundary".to_owned(), text));
                     for (policy, text) in policies.chain(trust).chain(boundary) {
                         let phrase = format!("{name} is invalid: {policy}");
                         add(phrase, text.span().start);

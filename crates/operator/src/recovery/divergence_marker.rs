@@ -30,6 +30,7 @@ pub fn run(root: &Path) -> Result<(), Failure> {
     if nodes.is_empty() {
         return Err(RecoverError::NoData.into());
     }
+
     let mut failed = 0;
     for node in nodes {
         let store = force_quorum::open_store(&data_dir, &node);
@@ -43,6 +44,7 @@ pub fn run(root: &Path) -> Result<(), Failure> {
         };
         output::print(&format!("{node}: {outcome}\n"))?;
     }
+
     match failed {
         0 => Ok(()),
         _ => Err(RecoverError::Incomplete(failed).into()),

@@ -72,6 +72,7 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
     if !has_data(&data_dir, node) {
         return Err(ForceQuorumError::NoData { node: node.clone() }.into());
     }
+
     let store = open_store(&data_dir, node)?;
     let loss = QuorumLoss {
         data_dir: &data_dir,
@@ -79,6 +80,7 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
         survivor_group: read_group_info(&store)?,
         lost: lost.iter().cloned().collect(),
     };
+
     if loss.is_already_forced() {
         // An earlier run may have been interrupted before it recorded the removals.
         for other in &loss.lost {
@@ -89,6 +91,7 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
         ))?);
     }
     let discarded = loss.check(&world).await?;
+
     // All checks have passed. Rewrite the survivor's membership, and record the removal of the other nodes.
     let record = data_dir.node(node).expect("`has_data` confirmed that the data directory records the node");
     let other_regions: BTreeSet<_> = data_dir.remote_regions(&node.region).into_keys().collect();
@@ -106,6 +109,7 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
     for other in &discarded {
         DataDir::record_node_removed(&root, other)?;
     }
+
     let last_index = loss.survivor_group.last_log.unwrap_or(0);
     output::print(&format!(
         "{node} is now the only node of its Region, with its log through entry {last_index}. Acknowledged writes that \
@@ -148,20 +152,25 @@ impl QuorumLoss<'_> {
 
     /// Fails if any evidence speaks against forcing a quorum. Returns the nodes that forcing it removes.
     async fn check(&self, world: &World) -> Result<Vec<NodeName>, Failure> {
-        let (data_dir, node, lost) = (self.data_dir, self.survivor, &self.lost);
+        let data_dir = self.data_dir;
+        let node = self.survivor;
+        let lost = &self.lost;
         let voters = self.voters();
         // The survivor may not know of voters that were added while it was down. Any recorded node of the Region that
         // it does not list as a voter could be one.
         let mut possible_new_voters = data_dir.nodes();
         possible_new_voters.retain(|other| other.region == node.region && !voters.contains(other));
         let lost_voters: Vec<_> = lost.iter().filter(|other| !possible_new_voters.contains(other)).collect();
+
         // The survivor and all other nodes in --lost must be voters.
         let mut expected_voters = lost_voters.iter().copied().chain([node]);
         if let Some(other) = expected_voters.find(|other| !voters.contains(other)) {
             let names: Vec<_> = voters.iter().map(ToString::to_string).collect();
-            let (node, voters) = (other.clone(), names.join(", "));
+            let node = other.clone();
+            let voters = names.join(", ");
             return Err(ForceQuorumError::NotVoter { node, voters }.into());
         }
+
         let mut other_voters = voters.clone();
         other_voters.retain(|other| other != node);
         self.check_none_recoverable(&other_voters)?;
@@ -169,6 +178,7 @@ impl QuorumLoss<'_> {
         let discarded = [&other_voters[..], &possible_new_voters].concat();
         let log_ends = fetch_log_ends(world, data_dir, &discarded).await?;
         self.check_really_lost(&log_ends)?;
+
         // A Region that still has a quorum must keep it.
         let voters = voters.len();
         let remaining = voters - lost_voters.len();
@@ -176,6 +186,7 @@ impl QuorumLoss<'_> {
         if self.survivor_group.voters.is_quorum(remains) {
             return Err(ForceQuorumError::QuorumRemains { remaining, voters }.into());
         }
+
         // Each remaining voter must be available, and must not have a more recent log than the survivor.
         for other in other_voters.iter().filter(|other| !lost.contains(other)) {
             let Some(end) = log_ends.get(other) else {

@@ -64,6 +64,7 @@ pub async fn reconcile(
     for admin in reconciler.regions.values() {
         lowest_feature_level = lowest_feature_level.min(admin.status().await?.feature_level.unwrap_or(0));
     }
+
     // The planted bug, which only tests enable, skips the reconciliation.
     let can_reconcile =
         Feature::Reconciliation.applies_at(lowest_feature_level) && !planted::is(Bug::ReconcileOnlyResends);
@@ -72,6 +73,7 @@ pub async fn reconcile(
         let removed = reconciler.views().await?.into_values().flat_map(|view| view.removed);
         reconciler.removed.extend(removed.filter(|removed| !cluster_regions.contains(removed)));
     }
+
     // Merge the identities before messages flow again. Otherwise the home Region's messages would overwrite the
     // revocations that it has lost.
     let home = if Feature::IdentityMerge.applies_at(lowest_feature_level) {
@@ -84,10 +86,12 @@ pub async fn reconcile(
         ));
         None
     };
+
     let pairs = pairs_to_reconnect(&reconciler, region, lowest_feature_level).await?;
     // If the keys cannot be reconciled, have the other Region resend its multi-Region keys instead.
     let resend_keys = !can_reconcile;
     let mut failures = reconnect(&mut reconciler, &pairs, resend_keys).await?;
+
     if can_reconcile {
         if let Err(cause) = reconcile_keys(reconciler, &cluster_regions[0], home).await {
             failures.push(format!("{cause}. {RERUN_HINT}").into());

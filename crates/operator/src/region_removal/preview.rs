@@ -18,6 +18,7 @@ use crate::Failure;
 pub(super) async fn describe(reconciler: &Reconciler, removal: &Removal, first: &Region) -> Result<String, Failure> {
     let views = reconciler.views().await?;
     let affected = affected_keys(reconciler, removal).await?;
+
     let mut text = format!("Removing {} cannot be undone:\n", super::join_names(&removal.regions));
     for region in &removal.regions {
         let count = views.get(region).map_or_else(|| "an unknown number".to_owned(), |view| view.own_keys.to_string());
@@ -26,6 +27,7 @@ pub(super) async fn describe(reconciler: &Reconciler, removal: &Removal, first: 
             "- The keys that exist only in {region} ({count}) are lost, with everything that they encrypted."
         )?;
     }
+
     let promoted = removal
         .promote
         .as_ref()
@@ -43,6 +45,7 @@ pub(super) async fn describe(reconciler: &Reconciler, removal: &Removal, first: 
             writeln!(text, "- Multi-Region keys that {effect} ({}): {}", keys.len(), list_keys(&keys))?;
         }
     }
+
     writeln!(text, "- Aliases, grants, tags and key policies belong to one Region, and are not moved.")?;
     if removal.is_lost {
         writeln!(
@@ -75,6 +78,7 @@ async fn affected_keys(reconciler: &Reconciler, removal: &Removal) -> Result<Aff
         let Some(family) = members.map(|member| &member.family).max_by_key(|family| family.stamp) else {
             continue;
         };
+
         let is_removed = |region: &Region| removal.regions.contains(region);
         let mut remaining = key_views
             .iter()
@@ -90,6 +94,7 @@ async fn affected_keys(reconciler: &Reconciler, removal: &Removal) -> Result<Aff
         {
             affected.unusable.insert(key);
         }
+
         if loses_all_members {
             // A key with a single member is already counted among the keys that exist only in its Region.
             if family.roster.len() > 1 {
