@@ -117,7 +117,8 @@ impl Backend {
             }
             "history" => Ok(json!(self.controller.history_from_parameters(query.clone()).await?)),
             "past" => {
-                let (cluster, region) = (self.cluster.find().await?, region_parameter(query)?);
+                let cluster = self.cluster.find().await?;
+                let region = region_parameter(query)?;
                 let key = required_parameter(query, "key_id")?;
                 let at = required_parameter(query, "at")?;
                 Ok(history::key_at_index(&cluster, &region, key, at).await?)
@@ -143,7 +144,8 @@ impl Backend {
             "heal" => self.heal(Some(parse_body::<FaultNumber>(body)?.number)).await,
             "hold" => self.inject(FaultSpec::Hold { key: None, pending_rotations: false }).await,
             "outage" => {
-                let (InRegion { region }, mode) = (parse_body(body)?, OutageMode::default());
+                let InRegion { region } = parse_body(body)?;
+                let mode = OutageMode::default();
                 self.inject(FaultSpec::Outage { region, mode, kms_only: None }).await
             }
             "lag" => {

@@ -229,6 +229,7 @@ impl Console {
         let mut bytes = [0; 32];
         world.entropy.fill(&mut bytes);
         let token = hex(&bytes);
+
         let operator = access.operator;
         let directory = &cluster.directory;
         let directory = std::path::absolute(directory).unwrap_or_else(|_| directory.clone());
@@ -262,6 +263,7 @@ impl Console {
                  KEYRUM_SHARE_CONSOLE=1).\n";
             return ConsoleOutcome::Response(text_response(403, message));
         }
+
         let Some(name) = parts.uri.path().strip_prefix(CONSOLE_PATH) else {
             return ConsoleOutcome::Response(redirect_to_console());
         };
@@ -270,6 +272,7 @@ impl Console {
         {
             return ConsoleOutcome::Response(file);
         }
+
         if !self.has_page_token(parts) {
             let message = "This route accepts only requests from the console page, which carry the page's \
                  token. Nothing was done. Reload the console and try again.";
@@ -282,6 +285,7 @@ impl Console {
                 ConsoleOutcome::ApiRequest
             };
         }
+
         if let Some((location, token)) = &self.operator
             && !has_operator_token(token, parts)
         {
@@ -291,6 +295,7 @@ impl Console {
             );
             return ConsoleOutcome::Response(hook_response(error_response(401, &message)));
         }
+
         let result = match parts.method {
             Method::GET => self.view(name, query_parameters(parts)).await,
             Method::POST if self.read_only && name != EXPLAIN_ROUTE => error_response(403, READ_ONLY_MESSAGE),
@@ -357,6 +362,7 @@ impl Console {
             Some((_, "svg")) => "image/svg+xml",
             _ => "text/html; charset=utf-8",
         };
+
         let mut response = build_response(200, HeaderValue::from_static(content_type), body.into_bytes());
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_SECURITY_POLICY, CSP);

@@ -74,12 +74,14 @@ impl Subscription {
             if response.status != 200 {
                 return None;
             }
+
             let mut update: Value = serde_json::from_str(&response.json).ok()?;
             // Take the cursor out of the update, so that a new cursor alone does not count as a change.
             let cursor = match update[view.cursor_member].take() {
                 Value::String(text) => text,
                 number => number.to_string(),
             };
+
             let is_heartbeat_due = self.last_sent.is_none_or(|sent_at| sent_at.elapsed() >= HEARTBEAT_INTERVAL);
             if update != self.previous || is_heartbeat_due {
                 self.query.insert(view.cursor_parameter.to_owned(), cursor);

@@ -62,15 +62,17 @@ impl RecentHistory {
         // Read the clock under the lock, so that no sample is missed between two responses.
         let now = clock.now();
         timeline.last_queried = now;
+
         // Include the last change at or before `since`, because it is the state at that time.
         let changes_json = |changes: &VecDeque<(UnixMillis, Value)>| {
             let first_newer = changes.partition_point(|(at, _)| at.0 <= since);
-            let changes = changes.iter().skip(first_newer.saturating_sub(1));
-            let changes = changes.map(|(at, entry)| json!({ "at_ms": at.0, "was": entry }));
-            changes.collect::<Vec<_>>()
+            changes
+                .iter()
+                .skip(first_newer.saturating_sub(1))
+                .map(|(at, entry)| json!({ "at_ms": at.0, "was": entry }))
+                .collect::<Vec<_>>()
         };
-        let calls = timeline.calls.iter().filter(|(at, _)| at.0 > since);
-        let calls = calls.map(|(at, calls)| {
+        let calls = timeline.calls.iter().filter(|(at, _)| at.0 > since).map(|(at, calls)| {
             json!({
                 "at_ms": at.0,
                 "done": calls.succeeded,
@@ -80,6 +82,7 @@ impl RecentHistory {
                 "most_ms": calls.latency_quantile_ms(0.99),
             })
         });
+
         json!({
             "now_ms": now.0,
             "regions": timeline.latest.as_ref().map(ClusterSample::full_json),
@@ -107,6 +110,7 @@ pub(super) async fn sample_view(world: World, view: PolledView, backend: Weak<Ba
     let Some(mut wake) = history.upgrade().map(|history| history.wake.subscribe()) else {
         return;
     };
+
     loop {
         let Some(backend) = backend.upgrade() else {
             return;
@@ -116,6 +120,7 @@ pub(super) async fn sample_view(world: World, view: PolledView, backend: Weak<Ba
             PolledView::Faults => (None, fetch_view(&backend, "faults").await),
         };
         drop(backend);
+
         let Some(history) = history.upgrade() else {
             return;
         };
@@ -132,6 +137,7 @@ pub(super) async fn sample_view(world: World, view: PolledView, backend: Weak<Ba
             now.0.saturating_sub(timeline.last_queried.0) < WATCHING_TIMEOUT_MS
         };
         drop(history);
+
         let pause = if is_watched { interval / 2 } else { interval };
         tokio::select! {
             () = world.sleep_aligned(pause) => {}

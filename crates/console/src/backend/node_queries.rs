@@ -33,10 +33,8 @@ pub(super) async fn recent_calls(
 ) -> JsonResult {
     let text = |name: &str| query.get(name).map_or("", String::as_str);
     let cursors: Vec<_> = text("after").split('.').collect();
-    let cursor_of = |node_index: usize| {
-        let cursor = cursors.get(node_index).copied();
-        cursor.filter(|cursor| !cursor.is_empty()).unwrap_or("0")
-    };
+    let cursor_of =
+        |node_index: usize| cursors.get(node_index).copied().filter(|cursor| !cursor.is_empty()).unwrap_or("0");
     let selected_request = text("number").split_once('.');
     let query_of = |node_index: usize| {
         let mut node_query = query.clone();
@@ -48,11 +46,14 @@ pub(super) async fn recent_calls(
         }
         node_query
     };
+
     let queries = (1..).zip(&nodes).map(async |(index, admin)| admin.calls(&query_of(index)).await.ok());
     let mut pages = join_all(queries).await;
     pages.insert(0, proxy_page(query_of(0)));
+
     // Merge the nodes' pages, and add up their counts of all requests, of matching requests and of evicted requests.
-    let (mut next_cursors, mut calls) = (Vec::new(), Vec::new());
+    let mut next_cursors = Vec::new();
+    let mut calls = Vec::new();
     let (mut all, mut found, mut gone) = (0, 0, 0);
     for (node_index, page) in pages.into_iter().enumerate() {
         // Keep the cursor of an unreachable node, so that the next query resumes from the same position.
@@ -66,6 +67,7 @@ pub(super) async fn recent_calls(
         gone += page.gone;
         calls.extend(page.calls.into_iter().map(|call| (node_index, call)));
     }
+
     calls.sort_by_key(|(_, call)| call.at_ms);
     let newest = calls[calls.len().saturating_sub(CALLS_MAX)..].iter().map(|(node_index, call)| {
         let mut row = json!(call);
