@@ -70,6 +70,7 @@ impl Progress {
         let is_terminal = io::stderr().is_terminal();
         let mut next = Instant::now() + INITIAL_DELAY;
         let mut shown = false;
+
         loop {
             tokio::select! {
                 done = &mut work => {
@@ -80,6 +81,7 @@ impl Progress {
                 }
                 () = sleep_until(next) => {}
             }
+
             shown = true;
             if is_terminal {
                 rewrite(&self.line())
