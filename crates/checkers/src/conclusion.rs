@@ -56,6 +56,7 @@ impl Experiment {
                 reasons: vec![Finding::new("run", "no checks were run")],
             };
         };
+
         let worst_results =
             self.check_results.iter().filter(|result| status != Status::Passed && self.status_of(result) == status);
         let reasons = worst_results.flat_map(|result| self.reasons(result));

@@ -54,6 +54,7 @@ pub(super) fn primary_periods(logs: &[RegionLog]) -> Result<Vec<PrimaryPeriod<'_
             log.region, log.begins
         ));
     }
+
     let log_by_region: BTreeMap<&str, usize> =
         (logs.iter().enumerate()).map(|(position, log)| (log.region.as_str(), position)).collect();
     let mut replay = CausalReplay {
@@ -63,6 +64,7 @@ pub(super) fn primary_periods(logs: &[RegionLog]) -> Result<Vec<PrimaryPeriod<'_
         periods: Vec::new(),
         open_periods: BTreeMap::new(),
     };
+
     // Advance each log until it applies a message that has not been sent yet, and repeat until all logs are finished.
     loop {
         let mut made_progress = false;
@@ -118,8 +120,10 @@ impl<'a> CausalReplay<'a> {
                 *known = (*known).max(*new);
             }
         }
+
         self.positions[log] += 1;
         self.clocks[log][log] = self.positions[log];
+
         match &step.event {
             LogEvent::Primary(key) => {
                 // Start a period, unless one is already open for this key.

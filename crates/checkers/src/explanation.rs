@@ -14,17 +14,18 @@ pub(super) fn sentence(
     mismatch: Option<Mismatch>,
 ) -> String {
     let call = &experiment.calls[offender];
-    let others = calls.iter().filter(|number| **number != offender);
-    let others = others.map(|number| &experiment.calls[*number]);
+    let others = calls.iter().filter(|number| **number != offender).map(|number| &experiment.calls[*number]);
     let earlier = others.filter(|other| other.outcome.is_definite() && other.end_us < Some(call.start_us));
     // Missing an earlier call explains only a value that was once valid.
     let is_stale = mismatch.as_ref().is_none_or(|mismatch| mismatch.is_stale);
     let latest = earlier.max_by_key(|other| other.end_us).filter(|_| is_stale);
+
     let end = |call: &Call| call.end_us.unwrap_or(call.start_us);
     // Show as many digits as it takes to tell the two times apart.
     let is_distinct =
         |digits: &usize| latest.is_none_or(|other| seconds(end(other), *digits) != seconds(end(call), *digits));
     let digits = [1, 2, 3].into_iter().find(is_distinct).unwrap_or(6);
+
     let contradiction = match latest {
         None => "with a result that no request explains".to_owned(),
         Some(other) => {
@@ -35,12 +36,14 @@ pub(super) fn sentence(
             }
         }
     };
+
     let server = match call.node {
         Some(node) if experiment.regions.len() > 1 => format!("Node {node} of {}", call.region),
         Some(node) => format!("Node {node}"),
         None => format!("The Region {}", call.region),
     };
-    let (action, at) = (action(call), seconds(end(call), digits));
+    let action = action(call);
+    let at = seconds(end(call), digits);
     let cause = cause(&experiment.faults, call, digits).unwrap_or_default();
     let values = mismatch.map(|mismatch| format!(" {mismatch}")).unwrap_or_default();
     format!("{server} {action} at {at} {contradiction}{cause}.{values}")

@@ -183,6 +183,7 @@ fn match_statement(statement: &Value, caller: Caller<'_>, action: &str) -> Match
         let values = one_or_many(element).map(|value| value.as_str().map_or(Match::Maybe, matches));
         values.max().unwrap_or(Match::Maybe)
     };
+
     let principal = match &statement["Principal"] {
         Value::Object(kinds) => {
             let aws = kinds.get("AWS").map(|names| best(names, &|name| caller.matches(name)));
@@ -201,6 +202,7 @@ fn match_statement(statement: &Value, caller: Caller<'_>, action: &str) -> Match
     let is_unconditional =
         statement["Condition"].is_null() && one_or_many(&statement["Resource"]).any(|resource| resource == "*");
     let limit = if is_unconditional { Match::Yes } else { Match::Maybe };
+
     principal.min(action).min(limit)
 }
 

@@ -111,6 +111,7 @@ impl Inventory {
             Outcome::Unknown(_) => None,
             Outcome::Refused { .. } | Outcome::NotDone(_) => return,
         };
+
         let change = ExistenceChange { call: number, start_us: call.start_us, end_us, is_deferred: false };
         let key = key_of(call);
         let alias = name_in(&call.input, "AliasName", call);
@@ -168,6 +169,7 @@ impl Inventory {
                 deletions.entry((&call.region, key)).or_default().push(change);
             }
         }
+
         // Add them to the grants and aliases that they may have deleted.
         let targets = alias_targets(experiment);
         for ((region, list), items) in &mut self.0 {
@@ -247,6 +249,7 @@ pub(super) fn completed_listings(experiment: &Experiment) -> Vec<Listing> {
             },
             _ => continue,
         };
+
         // A call without a marker starts a listing. A call with a marker continues the listing that returned it.
         let mut listing = match string_field(&call.input, "Marker") {
             None => Listing {
@@ -265,6 +268,7 @@ pub(super) fn completed_listings(experiment: &Experiment) -> Vec<Listing> {
                 }
             }
         };
+
         listing.pages.push(number);
         listing.is_strong &= !super::model::is_weak(call);
         listing.is_filtered |= has_filter(&listing.list, call);
@@ -273,6 +277,7 @@ pub(super) fn completed_listings(experiment: &Experiment) -> Vec<Listing> {
             List::Grants(_) => string_field(item, name_field).map(str::to_owned),
             List::Keys(_) | List::Aliases(_) => name_in(item, name_field, call),
         }));
+
         // The listing either waits for its next page or is complete.
         match string_field(response, "NextMarker").filter(|_| response["Truncated"] == true) {
             Some(next) => {

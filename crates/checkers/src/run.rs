@@ -17,6 +17,7 @@ const WEAK_READ_CHECKERS: [&str; 4] =
 pub fn run_checkers(checkers: &[Checker], experiment: &mut Experiment, expected: BTreeMap<String, CheckVerdict>) {
     let history = History::of(experiment);
     let mut results = check_guarantees_of(checkers, &history);
+
     // The inspector is the lab's own client, which lists what exists after the run. Its calls do not show that the
     // application did anything.
     let inspector = experiment.clients.iter().position(|client| client == INSPECTOR_CLIENT);
@@ -30,6 +31,7 @@ pub fn run_checkers(checkers: &[Checker], experiment: &mut Experiment, expected:
     } else if succeeded.all(is_listing) && !application_calls.clone().all(is_listing) {
         results.push(CheckResult::unknown("calls", "only listings succeeded, so no use of a key was checked"));
     }
+
     // Also run the checkers that the scenario names, and `left-behind` if there was an inspector, unless they already
     // have a result.
     let expected_names = expected.keys().map(String::as_str);
@@ -47,8 +49,8 @@ pub fn run_checkers(checkers: &[Checker], experiment: &mut Experiment, expected:
             },
         });
     }
-    let mut checkers = WEAK_READ_CHECKERS.iter();
-    let checks_weak_reads = checkers.any(|checker| expected.contains_key(*checker));
+
+    let checks_weak_reads = WEAK_READ_CHECKERS.iter().any(|checker| expected.contains_key(*checker));
     experiment.unchecked = coverage::count_unchecked(&history, checks_weak_reads);
     experiment.check_results.extend(results);
     experiment.expected = expected;

@@ -116,6 +116,7 @@ struct SearchPosition {
 impl<'e> Search<'e> {
     fn new(spec: &'e Spec, entries: &'e [SearchEntry]) -> Self {
         let lanes = partition_into_lanes(entries);
+
         // Map each completed call to its lane and its position there, counted from 1.
         let mut lane_positions = BTreeMap::new();
         for (lane, members) in lanes.iter().enumerate() {
@@ -123,10 +124,9 @@ impl<'e> Search<'e> {
                 lane_positions.insert(entries[*entry].call, (lane, nth));
             }
         }
-        let prerequisites_of = |entry: &SearchEntry| {
-            let positions = entry.after.iter().filter_map(|call| lane_positions.get(call));
-            positions.copied().collect()
-        };
+        let prerequisites_of =
+            |entry: &SearchEntry| entry.after.iter().filter_map(|call| lane_positions.get(call)).copied().collect();
+
         let mut pending_groups: BTreeMap<&Effect, Vec<usize>> = BTreeMap::new();
         for (index, entry) in entries.iter().enumerate() {
             if entry.end.is_none() && !entry.effect.is_read_only() {
@@ -136,6 +136,7 @@ impl<'e> Search<'e> {
         for indexes in pending_groups.values_mut() {
             indexes.sort_by_key(|index| entries[*index].start);
         }
+
         let is_unconditional = |effect: &Effect| matches!(effect, Effect::Access(Precondition::Any, _));
         let is_plain = |entry: &SearchEntry| {
             is_unconditional(&entry.effect) || matches!(entry.effect, Effect::Access(Precondition::Is(_), None))
@@ -189,7 +190,9 @@ impl<'e> Search<'e> {
         // The time and memory of a step grow with the number of lanes.
         let step_cost = 1 + first.progress.len() as u64 / 32;
         self.consume_reads(&mut first, steps_left);
-        let (mut stack, mut reached_us) = (vec![first], 0);
+
+        let mut stack = vec![first];
+        let mut reached_us = 0;
         while let Some(position) = stack.pop() {
             let horizon = self.horizon(&position);
             reached_us = reached_us.max(horizon);
@@ -269,6 +272,7 @@ impl<'e> Search<'e> {
         if let Some(next) = self.after_harmless_write(position, horizon) {
             return vec![next];
         }
+
         let heads = self.candidates(position, horizon);
         let must_keep_value = self.must_keep_value(position);
         let mut next = Vec::new();
@@ -329,6 +333,7 @@ impl<'e> Search<'e> {
         {
             return None;
         }
+
         (0..position.progress.len()).find_map(|lane| {
             let index = self.head(position, lane)?;
             let Effect::Access(_, Some(value)) = self.entries[index].effect else {
@@ -336,6 +341,7 @@ impl<'e> Search<'e> {
             };
             let uses = self.values.get(&value)?;
             let read = Effect::Access(Precondition::Is(value), None);
+
             let can_follow = |(lane, last): (&usize, &u32)| {
                 let remaining = self.lanes[*lane].iter().take(*last as usize);
                 remaining
@@ -380,6 +386,7 @@ impl<'e> Search<'e> {
             {
                 continue;
             }
+
             let after_pending = || position.advance(lane, state);
             for (lane, entry) in heads {
                 let Some(resulting_state) = step(state, &entry.effect) else {
@@ -429,11 +436,11 @@ fn partition_into_lanes(entries: &[SearchEntry]) -> Vec<Vec<usize>> {
         })
         .collect();
     ended.sort_unstable();
+
     // Each lane is its session, the end time of its last entry, and the indexes of its entries.
     let mut lanes: Vec<(Option<usize>, u64, Vec<usize>)> = Vec::new();
     for (session, called, end, index) in ended {
-        let mut candidates = lanes.iter_mut();
-        match candidates.find(|(lane_session, last_end, _)| *lane_session == session && *last_end < called) {
+        match lanes.iter_mut().find(|(lane_session, last_end, _)| *lane_session == session && *last_end < called) {
             Some((_, last_end, members)) => {
                 *last_end = end;
                 members.push(index);

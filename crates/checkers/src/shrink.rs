@@ -31,6 +31,7 @@ pub(super) struct Counterexample {
 pub(super) fn minimal_counterexample(spec: &Spec, history: &[SearchEntry]) -> Counterexample {
     let mut steps_left = STEPS_MAX;
     let (truncated, violation_us) = truncate_at_first_violation(spec, history, &mut steps_left);
+
     let ends_at_violation = |entry: &&SearchEntry| entry.end.is_some() && entry.end == violation_us;
     let mut offenders: BTreeSet<usize> = truncated.iter().filter(ends_at_violation).map(|e| e.call).collect();
     let mut has_order_without = |call: &usize| {
@@ -41,6 +42,7 @@ pub(super) fn minimal_counterexample(spec: &Spec, history: &[SearchEntry]) -> Co
     let sole_offender = offenders.iter().copied().find(&mut has_order_without);
     let has_sole_offender = sole_offender.is_some();
     offenders.retain(|call| sole_offender.is_none_or(|sole_offender| *call == sole_offender));
+
     let mut shrinker = Shrinker {
         spec,
         source_write: find_source_write(spec, &truncated, &offenders),
@@ -54,6 +56,7 @@ pub(super) fn minimal_counterexample(spec: &Spec, history: &[SearchEntry]) -> Co
     for remove_reads in [true, false, true] {
         shrinker.remove_unneeded(&mut subset, remove_reads);
     }
+
     if shrinker.source_write.is_none() {
         // The offender observed a state that no write had yet begun to produce. Include the later write that produces
         // it, if there is one.
@@ -62,6 +65,7 @@ pub(super) fn minimal_counterexample(spec: &Spec, history: &[SearchEntry]) -> Co
         let later_source = find_source_write(spec, &with_later, &shrinker.offenders);
         subset.extend(with_later.into_iter().filter(|entry| Some(entry.call) == later_source));
     }
+
     let mut verification_steps = STEPS_MAX;
     assert_ne!(
         search(spec, &subset, &mut verification_steps),
@@ -95,6 +99,7 @@ impl Shrinker<'_> {
             while chunk_start < subset.len() && self.steps_left > 0 {
                 // Preparing a search takes time too.
                 self.steps_left = self.steps_left.saturating_sub(self.truncated.len() as u64);
+
                 let chunk = chunk_start..(chunk_start + chunk_size).min(subset.len());
                 let is_removed = |nth: usize, entry: &SearchEntry| {
                     chunk.contains(&nth)
@@ -108,6 +113,7 @@ impl Shrinker<'_> {
                     .filter(|&(nth, entry)| !is_removed(nth, entry))
                     .map(|(_, entry)| entry.clone())
                     .collect();
+
                 let smaller = fewer.len() < subset.len();
                 if smaller && self.is_counterexample(&fewer) && self.is_valid_without_offender(&fewer) {
                     *subset = fewer;

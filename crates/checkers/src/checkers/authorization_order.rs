@@ -88,14 +88,17 @@ pub(crate) fn check(history: &History<'_>) -> CheckResult {
             Authorization::Unchecked => {}
         }
     }
+
     let checked = count(builder.checked, "call", "calls");
     check_objects(&mut builder, history, |object, ops| {
         let strong = || ops.iter().filter(|op| !op.is_weak);
         let has_denial =
             matches!(object.id, ObjectId::Key(_, Property::Grant(_))) && strong().any(|op| is_denial(&calls[op.call]));
-        let relevant = strong().filter(|op| !op.effect.is_read_only() || is_denial(&calls[op.call]));
-        let relevant = relevant.filter(|_| has_denial);
-        relevant.map(|op| real_time_entry(op, calls)).collect()
+        strong()
+            .filter(|op| !op.effect.is_read_only() || is_denial(&calls[op.call]))
+            .filter(|_| has_denial)
+            .map(|op| real_time_entry(op, calls))
+            .collect()
     });
     builder.add_remark(format!("checked the authorization of {checked}"));
     builder.finish()
@@ -112,6 +115,7 @@ pub(crate) fn judge_calls(history: &History<'_>) -> BTreeMap<usize, Authorizatio
         if !was_allowed && !is_denial(call) {
             continue;
         }
+
         let caller = Caller::of(history, call);
         let judge = |(id, action): (String, &'static str)| {
             let key = keys.get(&(call.region.as_str(), id.clone()))?;
@@ -119,16 +123,17 @@ pub(crate) fn judge_calls(history: &History<'_>) -> BTreeMap<usize, Authorizatio
             if key.initial_policy.is_none() && key.policies.is_empty() && key.grants.is_empty() {
                 return Some(Authorization::Valid { was_at_stake: false });
             }
+
             let mut decide = |policy| {
                 let decision = decisions.entry((policy, caller, action));
                 *decision.or_insert_with(|| key_policy::decide(policy, caller, action))
             };
-            let policies = key.possibly_active_policies(call).into_iter();
-            let policies = policies.map(|(policy, write)| ActivePolicy {
+            let policies = key.possibly_active_policies(call).into_iter().map(|(policy, write)| ActivePolicy {
                 decision: policy.map_or(Decision::Unknown, &mut decide),
                 may_deny: !was_allowed && policy.is_none_or(|policy| key_policy::may_deny(policy, caller, action)),
                 write,
             });
+
             let request = Request {
                 number,
                 call,
@@ -140,6 +145,7 @@ pub(crate) fn judge_calls(history: &History<'_>) -> BTreeMap<usize, Authorizatio
             };
             Some(if was_allowed { request.judge_success(key) } else { request.judge_denial(key) })
         };
+
         let source = history.index.source_key(call).filter(|_| call.is(Operation::ReEncrypt));
         let uses = [history.index.key_of(call).zip(action_on_key(call)), source.zip(Some("ReEncryptFrom"))];
         // Key policies are not enforced before `policies_from_us`.
@@ -199,6 +205,7 @@ impl Request<'_> {
         if self.any_policy(Decision::Unknown) {
             return Authorization::Unchecked;
         }
+
         // An explicit denial overrides any grant.
         if self.any_policy(Decision::DoesNotAllow) {
             match key.best_grant(self) {
@@ -207,11 +214,13 @@ impl Request<'_> {
                 Match::No | Match::Maybe => return Authorization::Unchecked,
             }
         }
+
         // If no policy ever allowed the call, the revocation alone is the cause.
         let revocation = key.last_revocation(self);
         let is_policy_a_cause = revocation.is_none() || self.any_policy(Decision::Denies) || key.may_have_allowed(self);
         let mut changes = if is_policy_a_cause { self.policy_writes() } else { Vec::new() };
         changes.extend(revocation);
+
         let account = || format!("account {}", self.caller.account);
         let message = format!(
             "call #{} {} succeeded after its permission was revoked: no policy or grant still allowed it for {}",
@@ -273,6 +282,7 @@ impl<'e> KeyPermissions<'e> {
         let response = call.outcome.response().unwrap_or(&Value::Null);
         let end_us = call.end_us.filter(|_| call.outcome.is_definite());
         let policy = string_field(&call.input, "Policy");
+
         match call.kms_operation() {
             Some(Operation::CreateKey) => {
                 self.created_us = end_us;
@@ -363,8 +373,7 @@ fn collect_permissions<'e>(history: &History<'e>) -> BTreeMap<(&'e str, String),
             && call.outcome.is_definite()
         {
             let key = keys.entry((&call.region, id)).or_default();
-            let grant = key.grants.entry(grant).or_default();
-            grant.revocations.push((number, call));
+            key.grants.entry(grant).or_default().revocations.push((number, call));
         }
         if let Some(id) = history.index.key_of(call) {
             let replica_region = string_field(&call.input, "ReplicaRegion");
@@ -372,6 +381,7 @@ fn collect_permissions<'e>(history: &History<'e>) -> BTreeMap<(&'e str, String),
             keys.entry((&call.region, id)).or_default().record(number, call);
         }
     }
+
     // A replica may have been created again, with an unknown policy.
     for replica in replicas {
         if let Some(key) = keys.get_mut(&replica) {

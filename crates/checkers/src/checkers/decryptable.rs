@@ -33,6 +33,7 @@ pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
     let known_ciphertexts = ciphertexts(experiment);
     let deleted = [Operation::ScheduleKeyDeletion, Operation::DeleteImportedKeyMaterial]
         .map(|operation| affected_by(experiment, operation));
+
     let mut decrypted = 0;
     for (number, call) in experiment.calls.iter().enumerate() {
         let (blob, algorithm_field) = match call.kms_operation() {
@@ -47,6 +48,7 @@ pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
             Some(Operation::Decrypt) => (&call.input["EncryptionContext"], "KeyId"),
             _ => (&call.input["SourceEncryptionContext"], "SourceKeyId"),
         };
+
         // Skip a request whose parameters differ from those of the encryption, because it must not succeed. An alias,
         // or an ARN in another Region, may refer to any key.
         let is_its_key = call.input[key_field].is_null()
@@ -58,6 +60,7 @@ pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
         if !parameters_match {
             continue;
         }
+
         builder.checked(1);
         let calls = vec![ciphertext.created_by, number];
         match &call.outcome {
@@ -93,6 +96,7 @@ pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
             Outcome::NotDone(_) | Outcome::Unknown(_) => {}
         }
     }
+
     if !known_ciphertexts.is_empty() {
         builder.add_remark(format!(
             "{}, {}",
@@ -110,6 +114,7 @@ fn ciphertexts(experiment: &Experiment) -> BTreeMap<&str, Ciphertext<'_>> {
         let Outcome::Done(response) = &call.outcome else {
             continue;
         };
+
         // The plaintext, if the call shows it, and the names of two request fields. A data key's request has no
         // algorithm field.
         let (plaintext, algorithm_field, context_field) = match call.kms_operation() {
@@ -122,6 +127,7 @@ fn ciphertexts(experiment: &Experiment) -> BTreeMap<&str, Ciphertext<'_>> {
         let (Some(blob), Some(key)) = (string_field(response, "CiphertextBlob"), key_of(call)) else {
             continue;
         };
+
         known.insert(
             blob,
             Ciphertext {
@@ -167,6 +173,7 @@ fn explain_wrong_error(
     if ["InvalidCiphertextException", "IncorrectKeyException"].contains(&error) {
         return has_material.then_some("was rejected as invalid for the key that encrypted it");
     }
+
     let missing = error == "NotFoundException"
         || error == "AccessDeniedException" && message.contains("the resource does not exist");
     // ReEncrypt names a second key, which may be the missing one. Its error counts only if the message names the source
@@ -178,6 +185,7 @@ fn explain_wrong_error(
             || message.contains(id)
                 && key_in(&call.input, "DestinationKeyId", call)
                     .is_none_or(|destination| !destination.starts_with(id) || destination == ciphertext.key));
+
     let must_exist = call.region == ciphertext.region
         && call.account() == ciphertext.account
 // A denial hides the key from a service, as it does from another account.

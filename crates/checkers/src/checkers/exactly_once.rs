@@ -94,13 +94,16 @@ fn check_creations(experiment: &Experiment, requests: &Requests, builder: &mut R
     for (label, calls) in requests {
         builder.checked(1);
         let ids: Vec<_> = ids_by_label.get(label).into_iter().flatten().collect();
+
         // Each request that may have been applied can account for at most one ID. Repeating a request for a named grant
         // may also return the existing grant.
-        let possible = calls.iter().filter(|number| {
-            let outcome = &experiment.calls[**number].outcome;
-            matches!(outcome, Outcome::Done(_) | Outcome::Unknown(_))
-        });
-        let possible = possible.count();
+        let possible = calls
+            .iter()
+            .filter(|number| {
+                let outcome = &experiment.calls[**number].outcome;
+                matches!(outcome, Outcome::Done(_) | Outcome::Unknown(_))
+            })
+            .count();
         if ids.len() > possible {
             let resource = match label {
                 CreationLabel::Description(_, text) => format!("key {text:?}"),
@@ -176,6 +179,7 @@ fn returned_ids(call: &Call) -> Vec<(CreationLabel, String)> {
         let label = CreationLabel::Description(region.clone(), description.to_owned());
         returned.push((label, key));
     }
+
     let Some(key) = key_of(call) else {
         return returned;
     };

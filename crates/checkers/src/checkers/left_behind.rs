@@ -33,14 +33,15 @@ pub fn check(experiment: &Experiment) -> CheckResult {
     let inspector = experiment.clients.iter().position(|name| name == INSPECTOR_CLIENT);
     let mut application = Application::of(experiment, inspector);
     builder.checked(application.unknown_creations.len());
+
     let inspections = Vec::from_iter((experiment.calls.iter()).filter(|call| Some(call.client) == inspector));
     if let Some(gap) = find_inspection_gap(experiment, &application, &inspections) {
         builder.unknown(gap);
     }
+
     // Look for keys and grants that the inspector found, but that the application does not know.
     let mut checked_labels = BTreeSet::new();
-    let calls = experiment.calls.iter().enumerate();
-    for (number, call) in calls.filter(|(_, call)| Some(call.client) == inspector) {
+    for (number, call) in experiment.calls.iter().enumerate().filter(|(_, call)| Some(call.client) == inspector) {
         let Outcome::Done(response) = &call.outcome else {
             // A failed inspection matters only if the inspector did not repeat it.
             let is_same = |other: &Call| {
@@ -48,7 +49,8 @@ pub fn check(experiment: &Experiment) -> CheckResult {
             };
             let mut later = experiment.calls[number + 1..].iter();
             if !later.any(is_same) {
-                let (operation, outcome) = (&call.operation, &call.outcome);
+                let operation = &call.operation;
+                let outcome = &call.outcome;
                 builder.unknown(format!(
                     "call #{number} {operation} did not succeed, so orphaned keys and grants \
                      cannot be checked: {outcome}"
@@ -56,6 +58,7 @@ pub fn check(experiment: &Experiment) -> CheckResult {
             }
             continue;
         };
+
         for (label, resource) in
             candidates(experiment, call, response, &application.known_keys, &application.known_grants)
         {
@@ -68,12 +71,14 @@ pub fn check(experiment: &Experiment) -> CheckResult {
             if retry.is_none() && application.try_adopt(call, creator) {
                 continue;
             }
+
             let message = orphan_message(&label, &call.region, creator, retry.as_ref());
             let evidence = creator.into_iter().chain(retry.map(|(retry, _)| retry));
             builder.report_violation(message, evidence.chain([number]).collect());
             builder.set_offender(creator.or(Some(number)));
         }
     }
+
     builder.add_remark(format!("{} with an unknown outcome", count(builder.checked, "create call", "create calls")));
     builder.finish()
 }
@@ -100,6 +105,7 @@ fn find_inspection_gap(
             "call #{number} has an unknown outcome, and the run did not list what it may have created"
         ));
     }
+
     let described = BTreeSet::from_iter(inspections.iter().filter_map(|call| key_of(call)));
     inspections.iter().find_map(|call| {
         let Outcome::Done(response) = &call.outcome else {
@@ -132,18 +138,15 @@ struct Application<'e> {
 impl<'e> Application<'e> {
     /// Classifies the calls of all clients except the inspector.
     fn of(experiment: &'e Experiment, inspector: Option<usize>) -> Self {
-        let calls = || {
-            let all = experiment.calls.iter().enumerate();
-            all.filter(move |(_, call)| Some(call.client) != inspector)
-        };
+        let calls = || experiment.calls.iter().enumerate().filter(move |(_, call)| Some(call.client) != inspector);
         let keys_of = |matches: fn(&Call) -> bool| -> BTreeSet<String> {
-            let matching = calls().filter(|(_, call)| matches(call));
-            matching.filter_map(|(_, call)| key_of(call)).collect()
+            calls().filter(|(_, call)| matches(call)).filter_map(|(_, call)| key_of(call)).collect()
         };
         let unknown_creations = calls().filter(|(_, call)| {
             matches!(call.outcome, Outcome::Unknown(_))
                 && matches!(call.kms_operation(), Some(Operation::CreateKey | Operation::CreateGrant))
         });
+
         Self {
             calls: &experiment.calls,
             known_keys: keys_of(|call| !is_read_or_rejected(call)),

@@ -62,13 +62,15 @@ pub(crate) fn check_linearizable_all(history: &History<'_>) -> CheckResult {
 /// Checks `durable`.
 pub(crate) fn check_durable(history: &History<'_>) -> CheckResult {
     let mut builder = ResultBuilder::new("durable");
-    let (calls, mut never_read) = (&history.calls, 0);
+    let calls = &history.calls;
+    let mut never_read = 0;
     check_objects(&mut builder, history, |_, ops| {
         let writes = || ops.iter().filter(|op| !op.effect.is_read_only());
         let acknowledged = writes().filter(|op| !op.is_pending);
         let Some(last_acknowledged_us) = acknowledged.filter_map(|op| calls[op.call].end_us).max() else {
             return Vec::new();
         };
+
         let reads = ops
             .iter()
             .filter(|op| op.effect.is_read_only() && !op.is_weak && calls[op.call].start_us > last_acknowledged_us)
@@ -79,9 +81,10 @@ pub(crate) fn check_durable(history: &History<'_>) -> CheckResult {
             never_read += 1;
             return Vec::new();
         }
-        let writes_and_reads = writes().chain(reads);
-        writes_and_reads.map(|op| real_time_entry(op, calls)).collect()
+
+        writes().chain(reads).map(|op| real_time_entry(op, calls)).collect()
     });
+
     builder.add_remark(history.model().summary());
     if never_read > 0 {
         builder
@@ -99,13 +102,15 @@ pub(crate) fn check_objects(
 ) {
     let mut suffix_steps = SUFFIX_STEPS_MAX;
     for (object, object_history) in &history.model().objects {
-        let (spec, entries) = (&object_history.spec, entries(object, &object_history.ops));
+        let spec = &object_history.spec;
+        let entries = entries(object, &object_history.ops);
         builder.checked(entries.len());
         let steps_min = STEPS_PER_OPERATION_MIN * entries.len() as u64;
         let (result, stuck_us) = builder.search_at_least(steps_min, spec, &entries, object);
         if result == SearchResult::OrderFound {
             continue;
         }
+
         let restarted = spec.with_unknown_start();
         let suffix = (result == SearchResult::GaveUp || entries.len() > SHRUNK_WHOLE_MAX)
             .then(|| windows::invalid_suffix(&restarted, &entries, stuck_us, &mut suffix_steps));
@@ -114,6 +119,7 @@ pub(crate) fn check_objects(
             None if result == SearchResult::NoOrder => minimal_counterexample(spec, &entries),
             None => continue,
         };
+
         let message = describe_violation(object, &counterexample.entries, history);
         let calls = call_numbers(&counterexample.entries);
         let offender = counterexample.offender;

@@ -20,10 +20,13 @@ pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
     for listing in completed_listings(experiment).iter().filter(|listing| listing.is_strong && !listing.is_filtered) {
         builder.checked(1);
         pages += listing.pages.len();
+
         let first = &calls[listing.pages[0]];
         let last = &calls[*listing.pages.last().expect("a listing has at least one page")];
-        let (from, until) = (first.start_us, last.end_us.unwrap_or(u64::MAX));
+        let from = first.start_us;
+        let until = last.end_us.unwrap_or(u64::MAX);
         let returned: BTreeSet<&String> = listing.items.iter().collect();
+
         for (name, existence) in inventory.in_list(&listing.region, &listing.list) {
             let collection = match &listing.list {
                 List::Grants(key) => format!("the grants of key {key}"),
@@ -46,6 +49,7 @@ pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
             }
         }
     }
+
     builder.add_remark(count(pages, "page", "pages"));
     builder.finish()
 }

@@ -20,17 +20,20 @@ pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
         if !call.is(Operation::TagResource) || !matches!(call.outcome, Outcome::Done(_)) {
             continue;
         }
+
         let key = call.input["KeyId"].as_str().unwrap_or_default();
         for tag in call.input["Tags"].as_array().into_iter().flatten() {
             let value = tag["TagValue"].as_str().and_then(|text| text.parse().ok());
             let (Some(name), Some(value)) = (tag["TagKey"].as_str(), value) else {
                 continue;
             };
+
             builder.checked(1);
             let counter = (call.client, call.region.as_str(), key, name);
             let (highest, highest_call) = counters.entry(counter).or_insert((value, number));
             if *highest_call == number || value > *highest {
-                (*highest, *highest_call) = (value, number);
+                *highest = value;
+                *highest_call = number;
                 continue;
             }
             let message = format_args!(
@@ -40,6 +43,7 @@ pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
             builder.report_violation(message, vec![*highest_call, number]);
         }
     }
+
     builder.add_remark(format!(
         "{} in {}",
         count(builder.checked, "counter increment", "counter increments"),

@@ -46,6 +46,7 @@ pub(crate) fn check_moves_complete(experiment: &History<'_>) -> CheckResult {
         let target_of = |call: &'_ Call| string_field(&call.input, "PrimaryRegion").unwrap_or_default().to_owned();
         let acknowledged =
             || moves.iter().filter(|(_, call)| call.outcome.response().is_some() && target_of(call) != call.region);
+
         for &(number, call) in acknowledged() {
             let target_region = target_of(call);
             // The deadline is the next move that does not involve the target Region. Without such a move, the check
@@ -58,6 +59,7 @@ pub(crate) fn check_moves_complete(experiment: &History<'_>) -> CheckResult {
             if next_move.is_none() && (observations.is_empty() || experiment.healed_at_us.is_none()) {
                 continue;
             }
+
             builder.checked(1);
             let until_us = next_move.map_or(u64::MAX, |(_, next_move)| end_us(next_move));
             let was_seen = observations.iter().any(|observation| {
@@ -77,6 +79,7 @@ pub(crate) fn check_moves_complete(experiment: &History<'_>) -> CheckResult {
                 .rfind(|observation| observation.region == target_region)
                 .is_some_and(|observation| observation.primary || observation.state.is_none());
             let final_state_suffices = is_final_primary && (next_move.is_none() || !experiment.simulated);
+
             if !was_seen && !moved_on && !final_state_suffices {
                 let message = format_args!(
                     "call #{number} moved the primary of key {key} to {target_region} and succeeded, but {target_region} did not become the primary"
@@ -89,6 +92,7 @@ pub(crate) fn check_moves_complete(experiment: &History<'_>) -> CheckResult {
             }
         }
     }
+
     builder.add_remark(count(builder.checked, "acknowledged move", "acknowledged moves"));
     builder.finish()
 }
@@ -103,6 +107,7 @@ pub(crate) fn check_families_agree(experiment: &History<'_>) -> CheckResult {
     let from_us = experiment.final_reads_from_us.unwrap_or(u64::MAX);
     let setting_changes = calls_by_key(experiment, &[Operation::EnableKeyRotation, Operation::DisableKeyRotation]);
     let rotations = calls_by_key(experiment, &[Operation::RotateKeyOnDemand]);
+
     for (key, mut reads) in calls_by_key(
         experiment,
         &[Operation::DescribeKey, Operation::GetKeyRotationStatus, Operation::ListKeyRotations],
@@ -114,6 +119,7 @@ pub(crate) fn check_families_agree(experiment: &History<'_>) -> CheckResult {
             reads()
                 .any(|(_, other, response)| other.region == call.region && response["KeyMetadata"]["Enabled"] == true)
         };
+
         // Compare each read with the first read of the same operation, in any Region.
         let mut first_reads = FirstReads::new();
         for (number, call, response) in
@@ -129,6 +135,7 @@ pub(crate) fn check_families_agree(experiment: &History<'_>) -> CheckResult {
                 builder.report_violation(message, vec![*other, number]);
             }
         }
+
         if let Some(changes) = setting_changes.get(&key) {
             check_rotation_status(&mut builder, &key, changes, &first_reads);
         }
@@ -136,6 +143,7 @@ pub(crate) fn check_families_agree(experiment: &History<'_>) -> CheckResult {
             check_rotation_listed(&mut builder, &key, rotations, &first_reads);
         }
     }
+
     builder.add_remark(count(builder.checked, "final read of a multi-Region key", "final reads of multi-Region keys"));
     builder.finish()
 }
@@ -215,12 +223,16 @@ pub(crate) fn check_channels(experiment: &History<'_>) -> CheckResult {
                 );
             }
         }
+
         // A run with final reads has waited for all messages, so a complete log (one that begins at index 1) must have
         // applied the last message of each sender.
         for sender in experiment.logs.iter().filter(|_| log.begins <= 1 && experiment.final_reads_from_us.is_some()) {
-            let sent =
-                sender.steps.iter().filter(|step| matches!(&step.event, LogEvent::Sent(to) if *to == log.region));
-            let (sent, applied) = (sent.count() as u64, last_applied.get(sender.region.as_str()).copied().unwrap_or(0));
+            let sent = sender
+                .steps
+                .iter()
+                .filter(|step| matches!(&step.event, LogEvent::Sent(to) if *to == log.region))
+                .count() as u64;
+            let applied = last_applied.get(sender.region.as_str()).copied().unwrap_or(0);
             if applied < sent {
                 builder.report_violation(
                     format_args!(
@@ -232,6 +244,7 @@ pub(crate) fn check_channels(experiment: &History<'_>) -> CheckResult {
             }
         }
     }
+
     builder.add_remark(count(builder.checked, "message between Regions", "messages between Regions"));
     builder.finish()
 }

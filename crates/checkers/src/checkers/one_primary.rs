@@ -25,6 +25,7 @@ pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
         check_logs(&mut builder, experiment);
         return builder.finish();
     }
+
     // Replay the observations, and track the Regions in which each key is the primary.
     let mut primaries: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     let mut transient_conflicts = BTreeSet::new();
@@ -38,6 +39,7 @@ pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
         } else {
             regions.remove(observation.region.as_str())
         };
+
         // Observations with the same time form one snapshot, so check only after the last of them.
         let same_time = observations.get(nth + 1).is_some_and(|next| next.at_us == observation.at_us);
         if same_time {
@@ -55,6 +57,7 @@ pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
             }
         }
     }
+
     // On real processes, only two primaries that remain at the end are a violation.
     if !experiment.simulated {
         let remaining_conflicts = primaries.iter().filter(|(_, regions)| regions.len() > 1);
@@ -75,6 +78,7 @@ pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
             ));
         }
     }
+
     builder.add_remark(format!(
         "{} of {}",
         count(observations.len(), "state change", "state changes"),
@@ -93,6 +97,7 @@ fn check_logs(builder: &mut ResultBuilder, experiment: &Experiment) {
     for period in &periods {
         families.entry(period.key).or_default().push(period);
     }
+
     for (key, periods) in &families {
         for (nth, one) in periods.iter().enumerate() {
             for other in &periods[..nth] {
@@ -107,6 +112,7 @@ fn check_logs(builder: &mut ResultBuilder, experiment: &Experiment) {
             }
         }
     }
+
     builder.checked(periods.len());
     builder.add_remark(format!(
         "{} of {}, according to the logs of {}",

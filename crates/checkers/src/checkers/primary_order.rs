@@ -58,24 +58,28 @@ fn find_regression(
             writes.entry(value).or_default().push(op.call);
         }
     }
+
     // Each value's first write, and the read of it that ended first.
     let mut shown = BTreeMap::<ObjectState, Sighting>::new();
     for op in object.ops.iter().filter(|op| is_checked(op)) {
         let (Effect::Access(Precondition::Is(value), None), read) = (&op.effect, op.call) else {
             continue;
         };
-        let (value, all_writes) = (*value, writes.get(value).into_iter().flatten().copied());
+        let value = *value;
+        let all_writes = writes.get(&value).into_iter().flatten().copied();
         let mut sources = all_writes.filter(|write| calls[*write].start_us <= end_us(read));
         let (Some(write), Some(first_write)) = (sources.clone().max_by_key(|write| end_us(*write)), sources.next())
         else {
             continue;
         };
+
         let is_newer = |other: &&Sighting| {
             end_us(other.read) < calls[read].start_us && end_us(write) < calls[other.write].start_us
         };
         if let Some(newer) = shown.values().find(is_newer) {
             return Some((*newer, Sighting { value, write, read }));
         }
+
         let ends_first = shown.get(&value).is_none_or(|known| end_us(read) < end_us(known.read));
         if ends_first && value != object.spec.initial() {
             shown.insert(value, Sighting { value, write: first_write, read });

@@ -53,8 +53,10 @@ pub fn stale_read_ages(experiment: &Experiment) -> Option<Vec<u64>> {
 /// to `shrunk_max` reads per object.
 fn find_stale(builder: &mut ResultBuilder, experiment: &History<'_>, shrunk_max: usize) -> BTreeMap<usize, u64> {
     let calls = &experiment.calls;
-    let (mut reads, mut stale_ages) = (BTreeSet::new(), BTreeMap::new());
+    let mut reads = BTreeSet::new();
+    let mut stale_ages = BTreeMap::new();
     find_stale_values(builder, experiment, shrunk_max, &mut reads, &mut stale_ages);
+
     // A weak read is also stale if it was authorized by an outdated policy or grant.
     let authorizations = experiment.authorizations().iter();
     for (&call, authorization) in authorizations.filter(|(call, _)| is_weak(&calls[**call])) {
@@ -66,6 +68,7 @@ fn find_stale(builder: &mut ResultBuilder, experiment: &History<'_>, shrunk_max:
             }
             Authorization::Unchecked => continue,
         };
+
         let ends = changes.iter().filter_map(|change| calls[*change].end_us);
         let changed_us = ends.filter(|end| *end < calls[call].start_us).max();
         stale_ages.entry(call).or_insert(changed_us.map_or(0, |us| calls[call].start_us - us));
@@ -74,6 +77,7 @@ fn find_stale(builder: &mut ResultBuilder, experiment: &History<'_>, shrunk_max:
         let mismatch = Mismatch::of_authorization(&calls[call]);
         builder.report_stale_call(experiment, message, evidence, Some(call), Some(mismatch));
     }
+
     if !reads.is_empty() {
         let longest = match stale_ages.values().copied().max().unwrap_or(0) {
             0 => String::new(),
@@ -102,20 +106,20 @@ fn find_stale_values(
         let spec = &history.spec;
         let entry = |op: &ObjectOp| real_time_entry(op, calls);
         let is_weak_read = |op: &ObjectOp| op.is_weak && op.effect.is_read_only();
-        let weak_reads = history.ops.iter().filter(|op| is_weak_read(op));
-        let weak_reads: Vec<SearchEntry> = weak_reads.map(entry).collect();
+        let weak_reads: Vec<SearchEntry> = history.ops.iter().filter(|op| is_weak_read(op)).map(entry).collect();
         if weak_reads.is_empty() {
             continue;
         }
         builder.checked(weak_reads.len());
         reads.extend(weak_reads.iter().map(|read| read.call));
+
         // If the whole history is linearizable, no read is stale, and the search per read is unnecessary.
         let all: Vec<SearchEntry> = history.ops.iter().map(entry).collect();
         if builder.search(spec, &all, object) == SearchResult::OrderFound {
             continue;
         }
-        let strong = history.ops.iter().filter(|op| !op.is_weak);
-        let strong: Vec<SearchEntry> = strong.map(entry).collect();
+
+        let strong: Vec<SearchEntry> = history.ops.iter().filter(|op| !op.is_weak).map(entry).collect();
         if builder.search(spec, &strong, object) != SearchResult::OrderFound {
             builder.unknown(format!(
                 "{object}: the writes and linearizable reads have no valid order, so staleness \
@@ -123,6 +127,7 @@ fn find_stale_values(
             ));
             continue;
         }
+
         // Check each weak read on its own against the writes and linearizable reads.
         let mut stale_count = 0;
         for read in weak_reads {
@@ -134,10 +139,13 @@ fn find_stale_values(
                 }
                 Staleness::NeverExisted => (0, "returned a value that never existed".to_owned()),
             };
-            let (number, operation) = (read.call, &calls[read.call].operation);
+
+            let number = read.call;
+            let operation = &calls[number].operation;
             let max_age_us: &mut u64 = stale_ages.entry(number).or_default();
             *max_age_us = age_us.max(*max_age_us);
             stale_count += 1;
+
             let message = format!("{object}: #{number} {operation} {message}");
             if stale_count <= shrunk_max {
                 let mut entries = strong.clone();
@@ -178,6 +186,7 @@ fn measure_staleness(
         SearchResult::GaveUp => return Staleness::Unknown,
         SearchResult::NoOrder => {}
     }
+
     // Moving the read's start matters only where it passes the end of another operation.
     let ends = strong.iter().filter_map(|entry| entry.end);
     let mut moments: Vec<u64> = ends.filter(|end| *end < read.start).collect();
@@ -189,6 +198,7 @@ fn measure_staleness(
         SearchResult::GaveUp => return Staleness::Unknown,
         SearchResult::NoOrder => return Staleness::NeverExisted,
     }
+
     // Binary search for the latest start time at which the read is valid.
     let (mut valid, mut invalid) = (0, moments.len());
     while valid + 1 < invalid {

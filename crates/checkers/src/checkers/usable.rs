@@ -30,6 +30,7 @@ pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
             }
             continue;
         }
+
         let Some(key) = call.input["KeyId"].as_str() else {
             continue;
         };
@@ -43,6 +44,7 @@ pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
             Outcome::NotDone(_) | Outcome::Unknown(_) => {}
         }
     }
+
     for ((_, _, key), uses) in created_keys {
         if !uses.has_succeeded && !uses.was_not_found {
             continue;
@@ -54,6 +56,7 @@ pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
             builder.report_violation(message, vec![uses.created, uses.last_use]);
         }
     }
+
     builder.add_remark(format!(
         "{} tried to use",
         count(builder.checked, "new key that its creator", "new keys that their creators")

@@ -80,6 +80,7 @@ fn write_events<W: Write>(
     write_payload: impl Fn(&mut W, &RegisterOperation, bool) -> io::Result<()>,
 ) -> io::Result<()> {
     let processes = assign_processes(experiment, &operations);
+
     // Each event consists of its time, whether it is a completion, and the index of its operation.
     let mut events = Vec::new();
     for (nth, operation) in operations.iter().enumerate() {
@@ -89,6 +90,7 @@ fn write_events<W: Write>(
         events.push((end_us, true, nth));
     }
     events.sort_unstable();
+
     for (index, (at_us, is_completion, nth)) in events.into_iter().enumerate() {
         let operation = &operations[nth];
         let kind = if is_completion {

@@ -120,11 +120,13 @@ impl Register<'_> {
             entries.any(|entry| entry.call == call)
         };
         let offenders = violations.each_ref().map(|found| found.as_ref()?.offender);
+
         let certain = self.own_ops().map(|op| match self.written(op) {
             Some(values) => values,
             None => self.required(op),
         });
         let mentioned: BTreeSet<Value> = certain.filter_map(only).collect();
+
         let mut operations = Vec::from_iter(self.initial_write());
         for op in self.own_ops() {
             // A write can be wrong only because of the state that it requires.
@@ -132,6 +134,7 @@ impl Register<'_> {
                 operations.extend(self.write(op));
                 continue;
             }
+
             let required = self.required(op);
             let is_specific = required.len() <= 2 && !matches!(op.effect, Effect::Access(Precondition::Not(_), _));
             let value = only(required.intersection(&mentioned).cloned()).filter(|_| is_specific).or_else(|| {
@@ -142,6 +145,7 @@ impl Register<'_> {
             });
             operations.extend(value.map(|value| self.operation(op, false, value)));
         }
+
         let end_us = |call: Option<usize>| self.calls[call?].end_us;
         spontaneous::add_spontaneous_writes(&mut operations, offenders.map(end_us), self.calls);
         operations

@@ -25,6 +25,7 @@ pub(super) fn add_spontaneous_writes(
 ) {
     let mut steps = STEPS_MAX;
     let register = Spec::register(UNOBSERVED);
+
     // A write that only weak reads need is marked as weak, so that it is skipped with them.
     for (with_weak, violation_us) in [false, true].into_iter().zip(violations_us) {
         let violation_us = violation_us.unwrap_or(u64::MAX);
@@ -60,8 +61,9 @@ fn first_violation(spec: &Spec, entries: &[SearchEntry], steps: &mut u64) -> Opt
 /// Converts register operations into the input of a search.
 fn search_entries(operations: &[RegisterOperation], with_weak: bool, calls: &[Call]) -> Vec<SearchEntry> {
     let mut values: BTreeMap<&Option<String>, ObjectState> = BTreeMap::new();
-    let included = operations.iter().filter(|operation| with_weak || !operation.is_weak);
-    included
+    operations
+        .iter()
+        .filter(|operation| with_weak || !operation.is_weak)
         .map(|operation| {
             let next = values.len() as ObjectState;
             let value = *values.entry(&operation.value).or_insert(next);

@@ -83,6 +83,7 @@ impl<'e> HistoryIndex<'e> {
             ciphertext_keys: BTreeMap::new(),
             ciphertext_versions: BTreeMap::new(),
         };
+
         for call in &experiment.calls {
             if call.is(Operation::UpdatePrimaryRegion)
                 && let Some(key) = key_of(call)
@@ -116,15 +117,22 @@ impl<'e> HistoryIndex<'e> {
 
     /// Indexes the aliases, custom key stores, keys and grants that a request names or a listing returned.
     fn record_names(&mut self, call: &'e Call, response: &'e Value) {
-        let (region, input) = (call.region.as_str(), &call.input);
-        let aliases = array_field(response, "Aliases").iter().chain([input]);
-        let aliases = aliases.filter_map(|alias| name_in(alias, "AliasName", call));
-        let aliases = aliases.chain(alias_in(call, "KeyId"));
+        let region = call.region.as_str();
+        let input = &call.input;
+
+        let aliases = array_field(response, "Aliases")
+            .iter()
+            .chain([input])
+            .filter_map(|alias| name_in(alias, "AliasName", call))
+            .chain(alias_in(call, "KeyId"));
         self.aliases.entry(region).or_default().extend(aliases);
-        let stores = array_field(response, "CustomKeyStores").iter();
-        let stores = stores.chain([input, response]);
-        let stores = stores.filter_map(|store| name_in(store, "CustomKeyStoreId", call));
+
+        let stores = array_field(response, "CustomKeyStores")
+            .iter()
+            .chain([input, response])
+            .filter_map(|store| name_in(store, "CustomKeyStoreId", call));
         self.stores.entry(region).or_default().extend(stores);
+
         for key in array_field(response, "Keys") {
             if let Some(id) = name_in(key, "KeyId", call) {
                 self.regional_mut(region, id);
@@ -137,6 +145,7 @@ impl<'e> HistoryIndex<'e> {
                 grants.entry(id).or_insert(grant);
             }
         }
+
         let version = string_field(response, "KeyMaterialId").or_else(|| string_field(response, "SourceKeyMaterialId"));
         self.ciphertext_versions.extend(string_field(input, "CiphertextBlob").zip(version));
     }
@@ -155,6 +164,7 @@ impl<'e> HistoryIndex<'e> {
         if let (Some(grant), Some(token)) = (grant, string_field(response, "GrantToken")) {
             self.tokens.insert(token, (id.clone(), grant));
         }
+
         let facts = self.keys.entry(id).or_default();
         facts.record(operation, call, response);
         let regional = facts.regions.entry(&call.region).or_default();

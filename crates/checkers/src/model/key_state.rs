@@ -56,6 +56,7 @@ const USABLE: u16 = ENABLED | UPDATING;
 /// Returns the state machine of a key.
 pub(super) fn spec(key: Key<'_>) -> Spec {
     let is_older = key.creation().is_none();
+
     // The changes that can happen without a call, as pairs of source and target states.
     let mut steps = Vec::new();
     if is_older || key.may_be_deleted() {
@@ -81,6 +82,7 @@ pub(super) fn spec(key: Key<'_>) -> Spec {
             steps.push((ENABLED | DISABLED | UPDATING, PENDING_IMPORT));
         }
     }
+
     Spec::machine(&NAMES, if is_older { ALL } else { ABSENT }, &steps)
 }
 

@@ -64,6 +64,7 @@ impl Translator<'_> {
         let Some(store) = self.named_store() else {
             return;
         };
+
         let effect = match operation {
             // Repeating the request returns the existing store.
             CreateCustomKeyStore => Effect::transition(ABSENT, DISCONNECTED).or_stay(EXISTING),
@@ -76,13 +77,14 @@ impl Translator<'_> {
             _ => Effect::observe(DISCONNECTED | CONNECTED),
         };
         self.add(ObjectId::Store(store.clone()), effect);
+
         let input = &self.call.input;
         for (member, pointers) in SETTINGS {
-            let mut values = pointers.iter();
-            if let Some(value) = values.find_map(|pointer| input.pointer(pointer)?.as_str()) {
+            if let Some(value) = pointers.iter().find_map(|pointer| input.pointer(pointer)?.as_str()) {
                 self.write(ObjectId::StoreSetting(store.clone(), member), Some(value));
             }
         }
+
         // An empty name removes the VPC endpoint service, and so does a public endpoint.
         let service = string_field(input, "XksProxyVpcEndpointServiceName");
         if service.is_some() || input["XksProxyConnectivity"] == "PUBLIC_ENDPOINT" {

@@ -62,6 +62,7 @@ impl Property {
             let path = format!("{}/{id}", name.replace(' ', "-"));
             (path, format!("{name} {id}"))
         };
+
         match self {
             Self::State => plain("state"),
             Self::Description => plain("description"),

@@ -209,6 +209,7 @@ impl Translator<'_> {
         if self.index.may_meet_hold(self.call) && has_several_versions(key) {
             return self.skip("the rotations that a `hold` fault may hide");
         }
+
         let listed = array_field(self.response, "Rotations");
         let is_complete = is_complete_list(self.call, self.response);
         let unlisted = if self.call.input["IncludeKeyMaterial"] == "ALL_KEY_MATERIAL" {
@@ -226,6 +227,7 @@ impl Translator<'_> {
             }),
             None => is_complete.then_some(unlisted),
         });
+
         if is_complete {
             let on_demand = listed.iter().filter(|entry| entry["RotationType"] == "ON_DEMAND");
             let count = ObjectState::try_from(on_demand.count()).expect("a page is short");

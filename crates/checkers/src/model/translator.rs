@@ -1,5 +1,15 @@
 //! Translates one call into operations on the objects of the model. The rule for each KMS operation is here, and the
 //! modules of the individual properties add the methods that the rules call.
+//!
+//! - An *object* is a piece of state that is checked on its own, such as one key's description in one Region.
+//! - A *register* is an object that holds one value, which a write replaces and a read returns. The other objects,
+//!   such as a key's state, are state machines.
+//! - A result is *timeless* if it cannot be stale, because it is random or follows from the request and from
+//!   properties that never change. It needs no operation on an object.
+//!
+//! For example, a successful UpdateKeyDescription with the text "blue" becomes operations on two objects. It observes
+//! that the key exists and is not scheduled for deletion, and it writes "blue" to the register of the key's
+//! description. A later DescribeKey reads both objects. The `KeySpec` in its response is timeless.
 
 use keyrum_types::Operation::{self, *};
 use serde_json::Value;
@@ -54,6 +64,7 @@ impl<'t> Translator<'t> {
             number,
             has_touched_object: false,
         };
+
         match (&call.outcome, call.kms_operation()) {
             (Outcome::Refused { .. }, _) if is_partial_dry_run(call) => translator.skip("DryRunModifiers"),
             (Outcome::Refused { error, .. }, Some(operation)) if ERRORS_AFTER_ALL_CHECKS.contains(&error.as_str()) => {
@@ -80,6 +91,7 @@ impl<'t> Translator<'t> {
             self.add_key_state(operation, key);
             self.read_alias_of_request(key);
         }
+
         let mut on_key = |add: fn(&mut Self, Key<'_>)| match key {
             Some(key) => add(self, key),
             None => self.skip("KeyId"),
@@ -248,12 +260,14 @@ impl<'t> Translator<'t> {
             ObjectId::Alias(alias) if alias.starts_with("alias/aws/") => return,
             _ => {}
         }
+
         let ObjectModel { objects, values, .. } = &mut *self.model;
         let region = region.to_owned();
-        let history = objects.entry(Object { region, id });
-        let history = history
+        let history = objects
+            .entry(Object { region, id })
             .or_insert_with_key(|object| ObjectHistory { spec: object.spec(self.index, values), ops: Vec::new() });
         self.has_touched_object = true;
+
         // A call has at most one operation per object, even if it names the object twice.
         let last = history.ops.last();
         if last.is_none_or(|last| last.call != self.number) {
