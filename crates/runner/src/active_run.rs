@@ -79,6 +79,7 @@ impl ActiveRun {
                 self.observations.record_fault_cleared(recorder.now_us());
             }
         }
+
         // Stop the load, and wait until the clients are idle and the cluster has recovered.
         self.context.phase.set(Phase::Quiesce);
         outcome.load_until_us = recorder.now_us();
@@ -104,6 +105,7 @@ impl ActiveRun {
             return Ok(outcome);
         }
         outcome.quiesced_at_us = Some(recorder.now_us());
+
         // Make the final reads, which may include listing the keys and grants that clients left behind.
         if self.cluster_access.is_inspected {
             left_behind::inspect(
@@ -208,6 +210,7 @@ impl RunOutcome {
             CheckResult::from_findings("digests", mismatches.collect()),
         ];
         results.extend(self.program.iter().map(|program_result| program_result.check(experiment)));
+
         // Most workloads report no findings, and leave all checking to the history checkers.
         if !client_findings.is_empty() {
             let checks = BTreeSet::from_iter(client_findings.iter().map(|finding| finding.check.clone()));

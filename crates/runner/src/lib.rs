@@ -100,6 +100,7 @@ pub async fn run(
              `keyrum lab sim` for event-triggered faults",
         );
     }
+
     // This must happen before anything is started, because it may re-execute this process in a network namespace.
     let packets = if args.hosts {
         hosts::check_scenario(&scenario, process_mode(None))?;
@@ -109,6 +110,7 @@ pub async fn run(
     };
     let packets = packets.map(Rc::new);
     check_deployment(&scenario.topology.deployment())?;
+
     let mut signals = Signals::catch()?;
     let Some(count) = args.seeds else {
         return match run_seed(args, &scenario, power_loss.as_deref(), packets, &mut signals).await? {
@@ -132,8 +134,7 @@ async fn run_seeds(
     for nth in 0..count.get() {
         let seed = args.seed.wrapping_add(nth);
         let args = RunOptions { seed, seeds: None, outputs: args.outputs.for_seed(seed), ..args.clone() };
-        let result = run_seed(&args, scenario, power_loss, packets.cloned(), signals);
-        match result.await? {
+        match run_seed(&args, scenario, power_loss, packets.cloned(), signals).await? {
             None => {
                 output::print_stderr(&format!("interrupted after {nth} of {count} seeds"));
                 return Ok(ExitCode::from(INTERRUPTED));
@@ -150,6 +151,7 @@ async fn run_seeds(
             }
         }
     }
+
     let summary = serde_json::json!({
         "seeds": tally.runs(), "status": tally.status(), "passed": tally.passed,
         "inconclusive": tally.inconclusive, "failed": tally.failed,
@@ -182,6 +184,7 @@ async fn run_seed(
             RunDirectory::Kept(keep_dir.clone())
         }
     };
+
     let nodes = scenario.topology.nodes() * scenario.topology.regions().len() as u64;
     let node_count = keyrum_lab::formatting::count(nodes as usize, "node", "nodes");
     output::print_stderr(&format!("{}: starting {node_count}", scenario.title));
@@ -207,6 +210,7 @@ async fn run_seed(
         output::print_stderr("interrupted: the cluster was stopped, and no checks were run");
         return Ok(None);
     };
+
     // A scenario's expectations describe its built-in clients. If a program replaces them, only the expectation for
     // `left-behind` applies, because that checker is meant for programs.
     let mut expected = scenario.expected();

@@ -77,6 +77,7 @@ pub(crate) fn enter() -> Result<Programs, keyrum_control::Failure> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let path: Vec<_> = std::env::split_paths(&path).chain(std::env::split_paths(SBIN_PATH)).collect();
     let programs = Programs::find(&path)?;
+
     let current = current_namespace()
         .map_err(|error| NamespaceError::CreateFailed { cause: format!("/proc/self/ns/net: {error}") })?;
     let original = std::env::var_os(ORIGINAL_NAMESPACE_VARIABLE);
@@ -84,6 +85,7 @@ pub(crate) fn enter() -> Result<Programs, keyrum_control::Failure> {
         let cause = format!("{} did not create a new network namespace", programs.unshare.display());
         return Err(NamespaceError::CreateFailed { cause }.into());
     }
+
     // This is the original process, so re-execute it in a new namespace.
     if original.is_none() {
         let flags = choose_unshare_flags(&programs)?;
@@ -99,6 +101,7 @@ pub(crate) fn enter() -> Result<Programs, keyrum_control::Failure> {
         let cause = exec_error.to_string();
         return Err(NamespaceError::CreateFailed { cause }.into());
     }
+
     // This is the re-executed process, so set up its namespace.
     for (program, arguments) in [
         (&programs.ip, &["link", "set", "lo", "up"][..]),

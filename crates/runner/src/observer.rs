@@ -242,6 +242,7 @@ pub(crate) async fn observe(
         let admins = &injector.nodes;
         observations.retain_nodes(admins);
         processes::update_cluster_map(api.cluster(), &data_dir);
+
         let poll_started_us = recorder.now_us();
         // Poll all nodes concurrently, because a paused node must not delay the others' statuses.
         join_all(admins.iter().map(async |(name, admin)| {
@@ -254,6 +255,7 @@ pub(crate) async fn observe(
         if fault_cleared_us < poll_started_us {
             observations.check_recovery(recorder.now_us());
         }
+
         // Detect the faults and clock advances that the application has injected or cleared.
         if let Some(program_faults) = &program_faults {
             if program_faults.poll(&injector, || recorder.now_us()).await {
@@ -263,6 +265,7 @@ pub(crate) async fn observe(
                 program_faults.observe_clock(&region, ahead_ms, recorder.now_us());
             }
         }
+
         poll_keys(&observations, &recorder, &mut api, &regions).await;
         sleep(POLL_INTERVAL).await;
     }
@@ -281,6 +284,7 @@ async fn poll_keys(observations: &Observations, recorder: &Recorder, api: &mut R
             let Ok(described) = timeout(REQUEST_TIMEOUT, request).await else {
                 continue;
             };
+
             let at_us = recorder.now_us();
             let metadata = match described {
                 Outcome::Done(response) => Some(response["KeyMetadata"].clone()),

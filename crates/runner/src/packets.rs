@@ -207,6 +207,7 @@ fn rules(node: &NodeName, fault: &Fault, nodes: &NodeAddresses) -> Result<Vec<St
             ));
         }
     };
+
     let own = nodes.node_address(node)?;
     let [localhost, runner] = NON_NODE_ADDRESSES;
     let others = match scope {
@@ -225,6 +226,7 @@ fn rules(node: &NodeName, fault: &Fault, nodes: &NodeAddresses) -> Result<Vec<St
                 .to_owned());
         }
     };
+
     let sampling = if share < 1.0 {
         format!("numgen random mod {LOSS_DENOMINATOR} < {} ", (share * f64::from(LOSS_DENOMINATOR)) as u32)
     } else {

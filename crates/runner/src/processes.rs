@@ -113,9 +113,11 @@ impl Cluster {
     ) -> Result<Self, Failure> {
         let config = dir.join("topology.toml");
         std::fs::write(&config, topology)?;
-        let (data_dir, ready) = (dir.join("data"), dir.join("ready.json"));
+        let data_dir = dir.join("data");
+        let ready = dir.join("ready.json");
         let output = dir.join("output");
         let output_file = std::fs::File::create(&output)?;
+
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["cluster", "up"]);
         if let Some(library) = power_loss {
@@ -139,6 +141,7 @@ impl Cluster {
             .process_group(0)
             .kill_on_drop(true)
             .spawn()?;
+
         let deadline = Instant::now() + START_TIMEOUT;
         while !ready.exists() {
             if let Some(status) = child.try_wait()? {

@@ -80,7 +80,8 @@ impl Program {
         api_faults: &Arc<ApiFaults>,
     ) -> Result<Self, Failure> {
         // Build the proxy that forwards the program's calls to the nodes.
-        let (proxy_targets, regions) = (ProxyTargets::new(world), topology.regions());
+        let proxy_targets = ProxyTargets::new(world);
+        let regions = topology.regions();
         proxy_targets.set(routes(&DataDir::read(&cluster.data_dir)?, None));
         let route_updates = update_routes(proxy_targets.clone(), cluster.data_dir.clone());
         let parsed_regions: Vec<Region> = regions.iter().map(|name| name.parse()).collect::<Result<_, _>>()?;
@@ -95,11 +96,13 @@ impl Program {
             proxy = proxy.with_single_node_routing();
         }
         let proxy = proxy.with_control(ControlServer::open(LocalCluster::at(cluster.data_dir.clone())));
+
         // The program calls this endpoint, so API faults from `keyrum fault answer` must take effect here. Give the
         // cluster's supervisor a socket through which to inject them.
         let socket = ControlSocket::bind(cluster.data_dir.parent().unwrap_or(&cluster.data_dir), "lab")?;
         let attach = Request::AttachLab { socket: socket.path().to_owned() };
         processes::request(&cluster.data_dir, attach).await?.into_message()?;
+
         // Start the endpoint, which records each call and passes it to the proxy.
         let accounts = initial_state::accounts_by_access_key(&cluster.data_dir, &regions[0]).await?;
         let endpoint = RecordingEndpoint::new(proxy, recorder.clone(), regions[0].clone(), accounts)
@@ -112,6 +115,7 @@ impl Program {
         let server = Server::start(world, "127.0.0.1:0", endpoint, options).await?;
         let url = format!("http://{}", server.local_addr());
         output::print_stderr(&format!("the endpoint for your application is {url}"));
+
         // Start the program in its own process group, so that signals reach its children too.
         let environment = ClientEnvironment {
             endpoint: url.clone(),
@@ -128,7 +132,9 @@ impl Program {
         let mut child = spawn(&mut prepared)?;
         let echoes_output = true;
         let capture = OutputCapture::start(&mut child, recorder, echoes_output);
-        let (mut tasks, api_faults) = (JoinSet::new(), api_faults.clone());
+
+        let mut tasks = JoinSet::new();
+        let api_faults = api_faults.clone();
         tasks.spawn(route_updates);
         tasks.spawn(async move { socket.serve(api_faults).await });
         Ok(Self { _tasks: tasks, child, output: capture, recorder: recorder.clone(), url, _server: server })

@@ -141,6 +141,7 @@ impl TrackerState {
     /// Updates the windows from a report of the active faults. A fault stays active while its node does not respond.
     fn observe_faults(&mut self, report: &FaultReport, now_us: u64) {
         let windows = &mut self.windows;
+
         // Open a window for each new fault of the program, and update the effect counts.
         for fault in report.faults.iter().filter(|fault| !self.lab_fault_numbers.contains(&fault.number)) {
             let entry = self.active_faults.entry((fault.number, fault.holder.clone()));
@@ -161,6 +162,7 @@ impl TrackerState {
             // Effects after the last poll are unknown, so a count of zero does not prove that the fault had no effect.
             windows[index].effects = Some(fault.effect_count).filter(|effects| *effects > 0);
         }
+
         // Close the windows of the faults that are no longer reported.
         self.active_faults.retain(|(number, holder), index| {
             let is_unreachable = report.nodes.iter().any(|node| node.node.to_string() == *holder && !node.responds);
@@ -196,6 +198,7 @@ impl TrackerState {
                     ..FaultWindow::default()
                 });
             }
+
             if process.is_running()
                 && let Some(index) = self.active_stops.remove(&key)
             {

@@ -65,7 +65,8 @@ impl OutputCapture {
         is_stderr: bool,
         recorder: Recorder,
     ) {
-        let (buffer, echoes) = (self.buffer.clone(), self.echoes);
+        let buffer = self.buffer.clone();
+        let echoes = self.echoes;
         self.tasks.push(spawn(async move {
             let mut line = Vec::new();
             let mut chunk = vec![0; LINE_BYTES_MAX];
@@ -82,6 +83,7 @@ impl OutputCapture {
                     }
                 }
             }
+
             if !line.is_empty() {
                 lock(&buffer).push_line(&line, is_stderr, recorder.now_us());
             }

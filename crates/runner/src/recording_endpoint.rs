@@ -145,6 +145,7 @@ impl Handler for RecordingEndpoint {
             let Some(operation) = kms_target(&request.parts) else {
                 return self.forward_unrecorded(request).await;
             };
+
             // Record the start of the call.
             let (lane, client) = self.acquire_lane();
             let mut in_flight = {
@@ -168,12 +169,14 @@ impl Handler for RecordingEndpoint {
                 });
                 InFlightCall { endpoint: self, lane, call_number, outcome: None }
             };
+
             // Forward the call and determine its outcome, which `in_flight` records when it is dropped.
             let response = self.upstream.handle(request).await;
             let (mut parts, body) = response.into_parts();
             if let Some(decision) = CallDecision::take_from(&mut parts.headers) {
                 self.recorder.set_decision(in_flight.call_number, decision);
             }
+
             let body = body_bytes(body).await;
             let is_outcome_unknown = parts.headers.get("x-keyrum-outcome").is_some_and(|outcome| outcome == "unknown");
             let value = serde_json::from_slice(&body).unwrap_or(Value::Null);

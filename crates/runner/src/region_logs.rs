@@ -20,6 +20,7 @@ pub(crate) async fn read(data_dir: &Path) -> Vec<RegionLog> {
     if regions.len() < 2 {
         return Vec::new();
     }
+
     let mut logs = Vec::new();
     for region in regions {
         let mut longest: Option<RegionLog> = None;
@@ -77,12 +78,14 @@ fn parse_event(event: &Value, region: &str) -> Vec<LogEvent> {
         Some("KeyDeleted") => Some(false),
         _ => event["primary"].as_str().map(|primary| primary == region),
     };
+
     let key = event["key"]["id"].as_str();
     if let (Some(primary), Some(key)) = (primary, key)
         && key.starts_with("mrk-")
     {
         steps.push(if primary { LogEvent::Primary(key.to_owned()) } else { LogEvent::NotPrimary(key.to_owned()) });
     }
+
     // `sent` has one line per outgoing message, which starts with the destination: `eu-west-1: record 1.3`.
     let sent = event["sent"].as_array().into_iter().flatten();
     let messages = sent.filter_map(|line| line.as_str()?.split_once(": "));

@@ -31,6 +31,7 @@ pub(crate) fn replay_command(args: &RunOptions) -> String {
         words.push("--".into());
         words.extend(args.command.iter().cloned());
     }
+
     let words: Vec<String> = words.iter().map(|word| shell_quote(&word.to_string_lossy())).collect();
     words.join(" ")
 }

@@ -50,10 +50,12 @@ pub(crate) async fn run_experiment(
     let context = testbed.workload_context();
     let observer = testbed.observer(&context);
     let (client_tasks, clients) = testbed.create_clients(context).await?;
+
     // Plan the faults.
     let duration = Duration::from_secs_f64(scenario.minutes() * 60.0);
     let schedule = FaultSchedule::new(scenario.plan(args.seed, testbed.mode, duration));
     let mut active_run = testbed.active_run(clients, duration, packets);
+
     // The observer never returns, so only `drive` ends this. The second branch runs the clients and the observer
     // meanwhile.
     let outcome = tokio::select! {
@@ -61,6 +63,7 @@ pub(crate) async fn run_experiment(
         outcome = active_run.drive(schedule) => outcome?,
         _ = join(join_all(client_tasks), observer) => RunOutcome::default(),
     };
+
     let mut experiment = testbed.record(&mut active_run, outcome);
     experiment.logs = region_logs::read(&testbed.cluster.data_dir).await;
     testbed.cluster.stop().await?;
@@ -102,12 +105,14 @@ impl<'a> Testbed<'a> {
         let topology = topology_file::generate(scenario, args.hosts, args.packets);
         let hosts = packets.map(PacketFilter::hosts).unwrap_or_default();
         let cluster = Cluster::start(dir, &topology, power_loss, &hosts).await?;
+
         let deployment = scenario.topology.deployment();
         keyrum_lab::names::adopt(&deployment);
         let seeded_keys = match deployment.seed_files[..] {
             [] => BTreeSet::new(),
             _ => initial_state::key_ids(&cluster.data_dir).await?,
         };
+
         let started_at = Instant::now();
         let now_us = move || u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
         let recorder = Recorder::new(now_us, &*world.entropy);
@@ -171,6 +176,7 @@ impl<'a> Testbed<'a> {
             .flat_map(|(workload_number, workload)| workload.client_tasks(workload_number, &context))
             .map(|(_, task, progress)| (task, progress))
             .unzip();
+
         let script = ScriptRun::new(self.scenario, &context);
         if let Some((script, _)) = &script {
             let identities = processes::identities(&self.cluster.data_dir).await?;
@@ -179,6 +185,7 @@ impl<'a> Testbed<'a> {
             }
         }
         tasks.extend(script.as_ref().map(|(script, _)| Box::pin(script.clone().execute()) as ClientTask));
+
         let program = if self.has_program() {
             let started = Program::start(
                 &self.args.command,
@@ -223,10 +230,11 @@ impl<'a> Testbed<'a> {
 
     /// Assembles the record of a finished run. Its `gaps` list what the run was meant to test but did not.
     fn record(&self, active_run: &mut ActiveRun, mut outcome: RunOutcome) -> Experiment {
-        let (scenario, recorder, observations) = (self.scenario, &self.recorder, &self.observations);
+        let scenario = self.scenario;
+        let recorder = &self.recorder;
+        let observations = &self.observations;
         let (faults_until_us, healed_at_us) = observations.recovery_times();
-        let client_progress = active_run.client_progress.iter();
-        let client_findings = client_progress.flat_map(|progress| progress.findings.take()).collect();
+        let client_findings = active_run.client_progress.iter().flat_map(|progress| progress.findings.take()).collect();
         let mut experiment = Experiment {
             title: scenario.title.clone(),
             about: scenario.about.clone(),
@@ -247,18 +255,21 @@ impl<'a> Testbed<'a> {
             ended_us: recorder.now_us(),
             ..Experiment::default()
         };
+
         experiment.gaps.extend(recorder.overflow());
         (experiment.clients, experiment.calls) = recorder.take();
         (experiment.leaders, experiment.members) = observations.take();
         let nodes: Vec<_> = (1..=scenario.topology.nodes()).collect();
         let region = |name: &String| RegionMembers { name: name.clone(), nodes: nodes.clone() };
         experiment.regions = scenario.topology.regions().iter().map(region).collect();
+
         // If the scenario's timing cannot keep a leader, a failed recovery is no bug. Record it as a gap in the test,
         // which makes the run inconclusive.
         if let Some(instability) = scenario.topology.unstable_leader_reason() {
             let recovery_error = outcome.recovery_error.take();
             experiment.gaps.extend(recovery_error.map(|cause| format!("{instability}: {cause}")));
         }
+
         // The `program` check requires that the program's calls overlapped with one of the scenario's faults. The
         // faults that the program injected itself must not count, so they are added after the check.
         experiment.check_results = outcome.check_results(observations, &experiment, client_findings);

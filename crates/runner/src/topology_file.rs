@@ -23,10 +23,12 @@ pub(crate) fn generate(scenario: &Scenario, on_hosts: bool, drops_packets: bool)
         // to this run.
         text += "anybody_on_the_network = true\n";
     }
+
     for (region_index, region) in topology.regions().iter().enumerate() {
         let node = |id| match (on_hosts, drops_packets) {
             (true, _) => {
-                let (address, ports) = (hosts::address(region_index, id), hosts::PORTS);
+                let address = hosts::address(region_index, id);
+                let ports = hosts::PORTS;
                 format!("{{ id = {id}, address = \"{address}\", {ports} }}")
             }
             (_, true) => format!("{{ id = {id}, address = \"{}\" }}", packets::address(region_index, id)),
@@ -36,6 +38,7 @@ pub(crate) fn generate(scenario: &Scenario, on_hosts: bool, drops_packets: bool)
         let nodes = nodes.join(", ");
         text += &format!("\n[[region]]\nname = \"{region}\"\nnodes = [{nodes}]\n");
     }
+
     for link in scenario.links() {
         let [one, other] = &link.between;
         text += &format!(

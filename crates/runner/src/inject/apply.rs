@@ -29,7 +29,9 @@ impl ScenarioInjector {
         effects: Vec<Effect>,
         is_rule: bool,
     ) -> Result<Vec<Undo>, Failure> {
-        let (mut parts, mut api_faults, mut undos) = (Vec::new(), Vec::new(), Vec::new());
+        let mut parts = Vec::new();
+        let mut api_faults = Vec::new();
+        let mut undos = Vec::new();
         for effect in effects {
             match effect {
                 Effect::Link(link) => parts.push((link.node.clone(), link.node_fault().ok_or(ONLY_SIMULATED)?)),
@@ -78,6 +80,7 @@ impl ScenarioInjector {
                 | Effect::RotateDomainKey(_) => return Err(ONLY_SIMULATED.into()),
             }
         }
+
         while !parts.is_empty() || !api_faults.is_empty() {
             let parts = std::mem::take(&mut parts);
             undos.push(self.inject_parts(plan_index, injector, parts, api_faults.pop(), is_rule).await?);
@@ -153,10 +156,11 @@ impl ScenarioInjector {
         api_fault: Option<ApiFaultInjection>,
         is_rule: bool,
     ) -> Result<Undo, Failure> {
-        let stopping = faults.iter().filter(|(_, fault)| fault.stops_node());
-        let nodes_to_restart = stopping.map(|(node, _)| node.clone()).collect();
+        let nodes_to_restart =
+            faults.iter().filter(|(_, fault)| fault.stops_node()).map(|(node, _)| node.clone()).collect();
         let targets = faults.iter().filter(|_| !is_rule).map(|(node, _)| node.clone()).collect();
         let (drops_packets, fault_numbers) = self.inject_node_faults(plan_index, faults, injector, is_rule).await?;
+
         let mut api_fault_number = None;
         if let Some(mut api_fault) = api_fault {
             api_fault.number = injector.allocate_number(&[]).await?;
@@ -164,6 +168,7 @@ impl ScenarioInjector {
             self.program_faults.register_lab_fault(number);
             api_fault_number = Some(number);
         }
+
         Ok(Undo::ClearParts {
             node_fault_numbers: fault_numbers,
             targets,
@@ -184,6 +189,7 @@ impl ScenarioInjector {
     ) -> Result<(bool, Vec<u64>), Failure> {
         let (packet_faults, emulated_faults): (Vec<_>, Vec<_>) =
             faults.into_iter().partition(|(_, fault)| self.packets.is_some() && packets::supports(fault));
+
         let mut node_fault_numbers = Vec::new();
         for batch in batch_by_node(emulated_faults) {
             let injection = async {
@@ -203,6 +209,7 @@ impl ScenarioInjector {
                 }
             }
         }
+
         let Some(packets) = self.packets.as_ref().filter(|_| !packet_faults.is_empty()) else {
             return Ok((false, node_fault_numbers));
         };

@@ -43,6 +43,7 @@ impl ScenarioInjector {
                     effects_total +=
                         clear_node_faults(&processes::injector(&self.data_dir)?, &node_fault_numbers).await;
                 }
+
                 let mut stopped = false;
                 for node in &nodes_to_restart {
                     let status = observer::node_status(&self.data_dir, node).await;
@@ -67,6 +68,7 @@ impl ScenarioInjector {
                 self.windows[window_index].effects = Some(calls);
             }
         }
+
         self.program_faults.unregister_lab_faults(&all_fault_numbers);
         Ok(())
     }
