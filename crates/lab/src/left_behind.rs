@@ -46,6 +46,7 @@ pub async fn inspect(world: &World, cluster_map: &Rc<ClusterMap>, recorder: &Rec
     if targets.is_empty() {
         return;
     }
+
     let client_number = recorder.register_client(INSPECTOR_CLIENT);
     recorder.exclude_from_metrics(client_number);
     for (region, account, key) in targets {

@@ -48,6 +48,7 @@ impl Measurements {
         let reads: Vec<LogicalCall<'_>> = calls.iter().copied().filter(|call| !call.is_write).collect();
         let served_reads = latencies(&reads).len();
         let stale_ages = stale_read_ages(experiment).filter(|_| served_reads > 0);
+
         let elections = elections(experiment);
         let failovers: Vec<u64> = failovers(experiment, &elections).into_values().map(|(_, us)| us).collect();
         let lengths = |periods: Vec<Period>| Vec::from_iter(periods.iter().map(Period::length_us));
@@ -55,15 +56,18 @@ impl Measurements {
         let no_primary_durations = lengths(periods_violating(experiment, has_primary));
         let [creating, updating] = ["Creating", "Updating"]
             .map(|state| lengths(periods_violating(experiment, |members| !has_state(members, state))));
+
         let regions = BTreeSet::from_iter(calls.iter().map(|call| call.region));
         let outages =
             regions.into_iter().flat_map(|region| [true, false].map(|is_write| outages(&calls, region, is_write)));
         let longest_outage_us = outages.flat_map(lengths).max().unwrap_or(0);
         let longest_outage_ms = (!calls.is_empty()).then_some(longest_outage_us as f64 / 1e3);
+
         let stale_reads_percent =
             stale_ages.as_ref().map(|stale_ages| (100.0 * stale_ages.len() as f64 / served_reads as f64).min(100.0));
         let stale_ages = stale_ages.unwrap_or_default();
         let max_ms = |values: Vec<u64>| percentile_ms(values, 100);
+
         // The values are in the order of `METRICS`.
         let values: [_; METRICS.len()] = [
             availability(&calls),
@@ -170,11 +174,13 @@ fn measured_calls(experiment: &Experiment) -> Vec<LogicalCall<'_>> {
     let is_measured = |call: &&Call| !experiment.unmeasured.contains(&call.client);
     // If every client is marked as unmeasured, measure all of them instead of nothing.
     let has_measured = experiment.calls.iter().any(|call| is_measured(&call));
+
     let mut calls: Vec<LogicalCall<'_>> = Vec::new();
     // The index in `calls` of each client's latest call.
     let mut latest_by_client = BTreeMap::new();
     for attempt in experiment.calls.iter().filter(|call| is_measured(call) || !has_measured) {
-        let (start_us, end_us) = (attempt.start_us, attempt.end_us.unwrap_or(experiment.ended_us));
+        let start_us = attempt.start_us;
+        let end_us = attempt.end_us.unwrap_or(experiment.ended_us);
         let mut call = LogicalCall {
             region: &attempt.region,
             is_write: is_write(&attempt.operation),
@@ -183,6 +189,7 @@ fn measured_calls(experiment: &Experiment) -> Vec<LogicalCall<'_>> {
             is_served: attempt.outcome.is_definite(),
             weight_us: 0,
         };
+
         // A retry extends the client's latest call. Any other attempt starts a new call, and the pause before it is
         // added to the weight of the previous call.
         let index = match latest_by_client.get(&attempt.client).copied() {
@@ -202,6 +209,7 @@ fn measured_calls(experiment: &Experiment) -> Vec<LogicalCall<'_>> {
         calls[index] = call;
         latest_by_client.insert(attempt.client, index);
     }
+
     // Drop the calls outside the measured period. A script begins only once the cluster is ready, so its first calls
     // count too.
     let is_scripted = !experiment.script.is_empty();
@@ -231,16 +239,19 @@ fn outages(calls: &[LogicalCall<'_>], region: &str, is_write: bool) -> Vec<Perio
     };
     let mut calls: Vec<_> = calls.iter().filter(|call| call.region == region && call.is_write == is_write).collect();
     calls.sort_by_key(|call| call.end_us);
+
     // For each call, the earliest start of any call that ends at the same time or later. Some client has been waiting
     // since then.
     let mut waiting_since: Vec<u64> = calls.iter().map(|call| call.start_us).collect();
     for index in (1..calls.len()).rev() {
         waiting_since[index - 1] = waiting_since[index - 1].min(waiting_since[index]);
     }
+
     // Split the calls into periods. A period ends with a served call, with the last call, or when the clients go idle.
     // It is an outage if it contains a failed call or lasts at least `STALL_US`.
     let mut periods = Vec::new();
-    let (mut period_start_index, mut previous_end_us) = (0, 0);
+    let mut period_start_index = 0;
+    let mut previous_end_us = 0;
     for (index, call) in calls.iter().enumerate() {
         let ends_period = call.is_served || index + 1 == calls.len() || is_idle_after(call.end_us);
         if !ends_period {
@@ -251,7 +262,8 @@ fn outages(calls: &[LogicalCall<'_>], region: &str, is_write: bool) -> Vec<Perio
         if has_failure || period.length_us() >= STALL_US {
             periods.push(period);
         }
-        (period_start_index, previous_end_us) = (index + 1, call.end_us);
+        period_start_index = index + 1;
+        previous_end_us = call.end_us;
     }
     periods
 }

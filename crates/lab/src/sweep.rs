@@ -174,6 +174,7 @@ impl Sweep {
                     "a sweep can have at most {CELLS_MAX} combinations; vary fewer settings or values"
                 ));
             }
+
             let mut extended = Vec::new();
             for cell in &cells {
                 for value in &axis.values {
@@ -194,6 +195,7 @@ impl Sweep {
             }
             cells = extended;
         }
+
         Ok(Self {
             title: String::new(),
             about: String::new(),
@@ -299,6 +301,7 @@ impl fmt::Display for Sweep {
                 .map(|metric| cell.spread(metric).map_or("-".to_owned(), |spread| format_rounded(spread.median)));
             rows.push(settings.chain(medians).chain([cell.verdicts()]).collect());
         }
+
         // Pad each column to its widest entry, and align the numbers on the right.
         let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
         let numeric = self.axes.len()..self.axes.len() + metrics.len();
@@ -310,6 +313,7 @@ impl fmt::Display for Sweep {
                 });
             writeln!(f, "{}", padded.collect::<Vec<_>>().join("  ").trim_end())?;
         }
+
         writeln!(f, "{}. The values are medians over the seeds.", self.summary())?;
         for (status, reason, replay) in self.cells.iter().filter_map(|cell| cell.worst_run.as_ref()) {
             writeln!(f, "{status}: {reason}; replay: {replay}")?;

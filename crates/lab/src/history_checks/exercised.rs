@@ -37,7 +37,9 @@ fn check(experiment: &History<'_>) -> CheckResult {
     for gap in &experiment.gaps {
         builder.report_violation(gap, Vec::new());
     }
-    let (mut counts, mut uncounted) = (Vec::new(), Vec::new());
+
+    let mut counts = Vec::new();
+    let mut uncounted = Vec::new();
     for (kind, effects) in effects_by_kind {
         match effects {
             Some(effects) => counts.push(format!("{kind} {effects}")),
@@ -79,6 +81,7 @@ pub fn untested_settings(scenario: &Scenario, experiment: &Experiment) -> Vec<St
     let mut gaps = Vec::new();
     // The calls of the workload, without the final reads.
     let load_calls = || experiment.calls.iter().filter(|call| call.start_us <= experiment.load_until_us);
+
     // A fault is also tested if its Region only holds a multi-Region key that clients use in another Region.
     let is_involved = |region: &str, fault: &FaultWindow| {
         scenario.script().is_some_and(|script| script.observes(region))
@@ -96,6 +99,7 @@ pub fn untested_settings(scenario: &Scenario, experiment: &Experiment) -> Vec<St
         });
         !is_shared && fault.region.as_deref().is_some_and(|region| !is_involved(region, fault))
     };
+
     let effective_faults = || experiment.faults.iter().filter(|fault| fault.effects > Some(0));
     // Report every untested fault that the scenario lists. Report a random fault only if no fault at all was tested,
     // and then only the first.
@@ -109,6 +113,7 @@ pub fn untested_settings(scenario: &Scenario, experiment: &Experiment) -> Vec<St
             ));
         }
     }
+
     let served: BTreeSet<usize> =
         load_calls().filter(|call| call.outcome.is_definite()).map(|call| call.client).collect();
     // Determine whether each group received a response. A client's name has the form `WORKLOAD/ROLE`.
@@ -124,6 +129,7 @@ pub fn untested_settings(scenario: &Scenario, experiment: &Experiment) -> Vec<St
             *groups.entry(group).or_default() |= served.contains(&client);
         }
     }
+
     let idle = groups.into_iter().filter(|(_, is_served)| !is_served && scenario.workload_tables().next().is_some());
     gaps.extend(idle.map(|(group, _)| {
         format!(

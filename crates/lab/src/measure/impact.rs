@@ -87,6 +87,7 @@ pub fn impacts(experiment: &Experiment) -> Vec<FaultImpact> {
     let calls = measured_calls(experiment);
     let no_primary_periods = periods_violating(experiment, has_primary);
     let failovers = failovers(experiment, &elections(experiment));
+
     let mut regions: Vec<&str> = calls.iter().map(|call| call.region).collect();
     regions.extend(experiment.faults.iter().filter_map(|fault| fault.region.as_deref()));
     regions.sort_unstable();
@@ -94,22 +95,27 @@ pub fn impacts(experiment: &Experiment) -> Vec<FaultImpact> {
     // The write outages and the read outages of each Region, over the whole run.
     let outages: Vec<_> =
         regions.iter().map(|region| [true, false].map(|is_write| outages(&calls, region, is_write))).collect();
+
     let mut impacts = Vec::new();
     for (fault_index, fault) in experiment.faults.iter().enumerate().filter(|(_, fault)| fault.skipped.is_none()) {
-        let (from_us, until_us) = (fault.from_us, fault.until_us.unwrap_or(experiment.ended_us));
+        let from_us = fault.from_us;
+        let until_us = fault.until_us.unwrap_or(experiment.ended_us);
         let until_us = if until_us < from_us + BRIEF_FAULT_US { from_us + FAILOVER_GRACE_US } else { until_us };
         let longest_ms = |periods: &[Period]| {
             let overlapping = periods.iter().filter(|period| period.overlaps(from_us, until_us));
             overlapping.map(Period::length_us).max().map(|us| us as f64 / 1e3)
         };
+
         for (region, [write_outages, read_outages]) in regions.iter().zip(&outages) {
-            let overlapping_calls = calls
+            let overlapping_calls: Vec<_> = calls
                 .iter()
-                .filter(|call| call.region == *region && call.start_us <= until_us && from_us <= call.end_us);
-            let overlapping_calls: Vec<_> = overlapping_calls.copied().collect();
+                .filter(|call| call.region == *region && call.start_us <= until_us && from_us <= call.end_us)
+                .copied()
+                .collect();
             if overlapping_calls.is_empty() && fault.region.as_deref() != Some(region) {
                 continue;
             }
+
             // Without an outage, the value is zero if such calls were sent, and absent otherwise.
             let has_writes = overlapping_calls.iter().any(|call| call.is_write);
             let has_reads = overlapping_calls.iter().any(|call| !call.is_write);

@@ -73,6 +73,7 @@ fn format_verdicts(experiment: &Experiment, conclusion: &Conclusion) -> String {
     if let Some(unchecked) = describe_unchecked(&experiment.unchecked) {
         text += &format!("{:<29} {unchecked}\n", "not fully checked");
     }
+
     let Experiment { calls, faults, .. } = experiment;
     let seconds = experiment.ended_us / 1_000_000;
     let status = conclusion.status;

@@ -26,6 +26,7 @@ pub fn html(comparison: &Comparison) -> String {
     let facts = facts
         .into_iter()
         .filter_map(|(name, text)| Some(format!("<div><dt>{name}</dt><dd>{}</dd></div>", Html(&text?))));
+
     let parts = [
         ("mechanism", comparison.mechanism.to_string()),
         ("rule", Html(comparison.profile().rule).to_string()),

@@ -56,6 +56,7 @@ pub fn html(experiment: &Experiment) -> String {
         title => title,
     };
     let panel_class = |is_empty: bool| if is_empty { "panel empty" } else { "panel" };
+
     // Each placeholder of `page.html`, and the text that replaces it.
     let parts = [
         ("script", SCRIPT.to_owned()),

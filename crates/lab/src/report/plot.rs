@@ -134,7 +134,9 @@ fn tick_step(max: f64) -> f64 {
 
 /// Returns the SVG elements of one metric's plot: the title, grid, axis labels and lines.
 fn plot_shapes(sweep: &Sweep, metric: &Metric) -> String {
-    let (axis, lines) = (&sweep.axes[0], line_count(sweep));
+    let axis = &sweep.axes[0];
+    let lines = line_count(sweep);
+
     // Choose the scales. `x` maps the index of an axis value to a coordinate, and `y` maps a metric's value.
     let spreads = sweep.cells.iter().filter_map(|cell| cell.spread(metric));
     let max = spreads.map(|spread| spread.max).fold(1.0, f64::max);
@@ -144,6 +146,7 @@ fn plot_shapes(sweep: &Sweep, metric: &Metric) -> String {
     let y = |value: f64| BOTTOM - (BOTTOM - TOP) * value / (ticks * step);
     let column_width = (RIGHT - LEFT) / axis.values.len() as f64;
     let x = |nth: usize| LEFT + column_width * (nth as f64 + 0.5);
+
     // Draw the title, and the horizontal grid lines with their labels.
     let unit = if is_count { String::new() } else { format!(" ({})", metric.unit) };
     let mut svg = format!(
@@ -152,7 +155,8 @@ fn plot_shapes(sweep: &Sweep, metric: &Metric) -> String {
     );
     for tick in 0..=ticks as u32 {
         let value = f64::from(tick) * step;
-        let (y, label) = (y(value), format_rounded(value));
+        let y = y(value);
+        let label = format_rounded(value);
         let _ = write!(
             svg,
             "<path class=\"grid\" d=\"M{LEFT} {y:.1}H{RIGHT}\" stroke=\"#e2e2dc\"/><text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{label}</text>",
@@ -160,6 +164,7 @@ fn plot_shapes(sweep: &Sweep, metric: &Metric) -> String {
             y + 4.0
         );
     }
+
     // Label the x-axis with its values and its name.
     let mut caption = |x: f64, y: f64, text: &str| {
         let _ = write!(svg, "<text x=\"{x:.1}\" y=\"{y}\" text-anchor=\"middle\">{}</text>", Html(text));
@@ -170,6 +175,7 @@ fn plot_shapes(sweep: &Sweep, metric: &Metric) -> String {
         caption(x(nth), BOTTOM + 17.0, &truncate(value, 14));
     }
     caption(f64::midpoint(LEFT, RIGHT), BOTTOM + 36.0, &axis.name);
+
     for line in 0..lines {
         // Lines are shifted a little, so that equal values do not hide each other.
         let shift = (line as f64 - (lines - 1) as f64 / 2.0) * (column_width / 2.0 / lines as f64).min(6.0);
@@ -190,7 +196,10 @@ fn line_shapes(
     let lines = line_count(sweep);
     // The first axis changes slowest, so every `lines`-th cell belongs to the same line.
     let cells: Vec<&Cell> = sweep.cells.iter().skip(line).step_by(lines).collect();
-    let (mut points, mut marks, mut is_joined) = (String::new(), String::new(), false);
+
+    let mut points = String::new();
+    let mut marks = String::new();
+    let mut is_joined = false;
     for (nth, cell) in cells.into_iter().enumerate() {
         if cell.tally.runs() > 0 && cell.tally.status() != Status::Passed {
             // Draw a cross above the plot.
@@ -202,9 +211,11 @@ fn line_shapes(
             is_joined = false;
             continue;
         };
-        let (x, median) = (x(nth), y(spread.median));
+        let x = x(nth);
+        let median = y(spread.median);
         let _ = write!(points, "{}{x:.1} {median:.1}", if is_joined { 'L' } else { 'M' });
         is_joined = true;
+
         // Draw a bar from the lowest to the highest value, and a dot at the median.
         let _ = write!(
             marks,

@@ -47,6 +47,7 @@ pub(super) fn summary(experiment: &Experiment) -> String {
     if results.is_empty() {
         return verdict_line(CheckVerdict::Unknown, "No checks were run.");
     }
+
     let checks = count(results.len(), "check", "checks");
     let with_status = |status| results.iter().filter(move |result| experiment.status_of(result) == status);
     let (holds, headline) = match status {
@@ -68,6 +69,7 @@ pub(super) fn summary(experiment: &Experiment) -> String {
             format!("Failed: {} of {checks} had an unexpected result.", with_status(status).count()),
         ),
     };
+
     let mut html = verdict_line(holds, &headline);
     if !reasons.is_empty() {
         html += "<ul class=\"reasons\">";
@@ -101,6 +103,7 @@ pub(super) fn overview(experiment: &Experiment) -> String {
     let took_effect = |fault: &&FaultWindow| fault.effects != Some(0);
     let faults = experiment.faults.len();
     let effective = experiment.faults.iter().filter(took_effect).count();
+
     let mut items = vec![
         (
             "Cluster",
@@ -132,6 +135,7 @@ pub(super) fn overview(experiment: &Experiment) -> String {
         };
         items.push(("Recovered", healed));
     }
+
     let mut html = String::from("<dl class=\"facts\">");
     for (term, value) in items {
         let _ = write!(html, "<div><dt>{term}</dt><dd>{value}</dd></div>");
@@ -152,6 +156,7 @@ pub(super) fn verdicts(experiment: &Experiment) -> String {
     if experiment.check_results.is_empty() {
         return "<p class=\"note\">No checks were run on this experiment.</p>".to_owned();
     }
+
     let mut html = String::from(
         "<table class=\"verdicts\"><thead><tr><th scope=\"col\">Verdict</th><th scope=\"col\">Check</th><th scope=\"col\">Evidence</th></tr></thead>\n<tbody>\n",
     );
@@ -169,6 +174,7 @@ pub(super) fn verdicts(experiment: &Experiment) -> String {
             Some(expected_verdict) => format!(", expected {expected_verdict}"),
             None => String::new(),
         };
+
         // The findings of `EXERCISED` are faults without effect, which the section of violations omits.
         let link = if violation_count == 0 || result.checker == EXERCISED {
             String::new()
@@ -179,6 +185,7 @@ pub(super) fn verdicts(experiment: &Experiment) -> String {
             )
         };
         first_violation_number += violation_count;
+
         let _ = writeln!(
             html,
             "<tr><td class=\"verdict {holds}{class}\">{}<b>{holds}</b></td><th scope=\"row\">{}</th>\
@@ -187,6 +194,7 @@ pub(super) fn verdicts(experiment: &Experiment) -> String {
             Html(&result.checker),
         );
     }
+
     html += "</tbody></table>";
     if let Some(unchecked) = describe_unchecked(&experiment.unchecked) {
         let _ = write!(html, "\n<p class=\"note\">Not fully checked: {}.</p>", Html(&unchecked));
@@ -208,6 +216,7 @@ pub(super) fn violations(experiment: &Experiment) -> String {
         }
         let is_expected = experiment.status_of(result) == Status::Passed;
         all_expected &= is_expected || findings.is_empty();
+
         let mut listed = String::new();
         for (violation_number, violation) in (first_number..).zip(findings).take(LISTED_MAX) {
             if violation_number <= DIAGRAMS_MAX || violation_number == first_number {
@@ -236,8 +245,10 @@ pub(super) fn violations(experiment: &Experiment) -> String {
                 format_number(more as u64)
             );
         }
+
         first_number += findings.len();
     }
+
     if html.is_empty() {
         return html;
     }
@@ -275,9 +286,11 @@ pub(super) fn operations(experiment: &Experiment) -> String {
     if by_operation.is_empty() {
         return "<p class=\"note\">No calls were made.</p>".to_owned();
     }
+
     // List the most frequent operation first.
     let mut rows: Vec<(&str, OperationStats)> = by_operation.into_iter().collect();
     rows.sort_by_key(|(_, stats)| std::cmp::Reverse(stats.outcome_counts.iter().sum::<u64>()));
+
     let mut html = String::from(
         "<div class=\"wide\" tabindex=\"0\" role=\"region\" aria-label=\"Calls by operation\">\
          <table class=\"numbers\"><thead><tr><th scope=\"col\">Operation</th><th scope=\"col\">calls</th>",
@@ -292,6 +305,7 @@ pub(super) fn operations(experiment: &Experiment) -> String {
         let _ = write!(html, "<th scope=\"col\"><span class=\"end {class}\">{word}</span></th>");
     }
     html += "<th scope=\"col\">p50</th><th scope=\"col\">p99</th><th scope=\"col\">max</th></tr></thead>\n<tbody>\n";
+
     let has_several_rows = rows.len() > 1;
     for (name, stats) in rows {
         operation_row(&mut html, name, stats);
@@ -335,10 +349,12 @@ pub(super) fn measurements(experiment: &Experiment) -> String {
         let _ = write!(html, "<div><dt>{}</dt><dd>{} {}</dd></div>", metric.label, format_rounded(value), metric.unit);
     }
     html += "</dl>";
+
     let impacts = impacts(experiment);
     if impacts.is_empty() {
         return html;
     }
+
     html += "\n<h3>Outages by fault and Region</h3>\n<div class=\"wide\" tabindex=\"0\" role=\"region\" aria-label=\"Outages by fault and Region\"><table class=\"numbers\"><thead><tr>";
     html.extend(FaultImpact::COLUMNS.map(|column| format!("<th scope=\"col\">{column}</th>")));
     html += "</tr></thead>\n<tbody>\n";
@@ -363,6 +379,7 @@ pub(super) fn faults(experiment: &Experiment) -> String {
         effects: Option<u64>,
         lasted_us: u64,
     }
+
     let mut kinds: BTreeMap<&str, FaultTotals> = BTreeMap::new();
     for fault in &experiment.faults {
         let totals = kinds.entry(&fault.kind).or_default();
@@ -377,6 +394,7 @@ pub(super) fn faults(experiment: &Experiment) -> String {
     if kinds.is_empty() {
         return "<p class=\"note\">No faults were injected.</p>".to_owned();
     }
+
     let mut html = String::from(
         "<div class=\"wide\" tabindex=\"0\" role=\"region\" aria-label=\"Faults by kind\"><table class=\"numbers\"><thead><tr><th scope=\"col\">Fault</th><th scope=\"col\">injected</th><th scope=\"col\">effects</th><th scope=\"col\">without effect</th><th scope=\"col\">total duration</th></tr></thead>\n<tbody>\n",
     );
@@ -393,6 +411,7 @@ pub(super) fn faults(experiment: &Experiment) -> String {
         );
     }
     html += "</tbody></table></div>";
+
     if experiment.faults_until_us > 0 {
         let healed = match experiment.healed_at_us {
             Some(at) => format!("all Regions had recovered at {}.", format_time(at)),

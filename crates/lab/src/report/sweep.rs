@@ -19,7 +19,8 @@ pub fn html(sweep: &Sweep) -> String {
         Status::Passed if !sweep.interrupted => CheckVerdict::True,
         Status::Passed | Status::Inconclusive => CheckVerdict::Unknown,
     };
-    let (mut plots, mut problems, mut commands) = (String::new(), String::new(), String::new());
+
+    let mut plots = String::new();
     for metric in plot::plotted_metrics(sweep) {
         let _ = writeln!(
             plots,
@@ -28,6 +29,9 @@ pub fn html(sweep: &Sweep) -> String {
             Html(metric.description)
         );
     }
+
+    let mut problems = String::new();
+    let mut commands = String::new();
     for cell in &sweep.cells {
         let settings = list(&cell.settings);
         let _ = writeln!(
@@ -46,6 +50,7 @@ pub fn html(sweep: &Sweep) -> String {
             );
         }
     }
+
     let parts = [
         ("title", Html(&sweep.title).to_string()),
         ("about", user_text::paragraphs(&sweep.about)),
@@ -72,6 +77,7 @@ fn table(sweep: &Sweep) -> String {
         let _ = write!(html, "<th scope=\"col\">{}<small>{}</small></th>", metric.label, metric.unit);
     }
     html += "<th scope=\"col\">verdicts</th></tr></thead>\n<tbody>\n";
+
     for cell in &sweep.cells {
         html += "<tr>";
         for setting in &cell.settings {

@@ -197,6 +197,7 @@ pub(super) fn timeline_data(experiment: &Experiment) -> TimelineData<'_> {
     let details: Vec<[String; 2]> =
         (experiment.calls.iter()).map(|call| [format_value(&call.input), format_outcome(&call.outcome)]).collect();
     let chars_max = text_limit(&details);
+
     // Append each call to the columns.
     let mut strings = StringTable::default();
     let mut calls = CallColumns::default();
@@ -212,6 +213,7 @@ pub(super) fn timeline_data(experiment: &Experiment) -> TimelineData<'_> {
         calls.push(call, previous_start_us, texts, &mut strings);
         previous_start_us = call.start_us;
     }
+
     let faults_until_us = experiment.faults_until_us;
     TimelineData {
         end_us: timeline_end_us(experiment),

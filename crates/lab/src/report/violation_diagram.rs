@@ -43,6 +43,7 @@ pub(super) fn violation(experiment: &Experiment, number: usize, violation: &Viol
         check = Html(&finding.check),
         what = Html(&finding.message),
     );
+
     let mut calls: Vec<(usize, &Call)> =
         (violation.calls.iter()).filter_map(|&index| Some((index, experiment.calls.get(index)?))).collect();
     calls.sort_by_key(|(index, call)| (call.start_us, *index));
@@ -53,6 +54,7 @@ pub(super) fn violation(experiment: &Experiment, number: usize, violation: &Viol
         position += 1;
         position <= CALLS_MAX || violation.offender == Some(*index)
     });
+
     if calls.is_empty() {
         html += "<p class=\"note\">This violation is not tied to specific calls.</p>\n</article>\n";
         return html;
@@ -69,6 +71,7 @@ pub(super) fn violation(experiment: &Experiment, number: usize, violation: &Viol
     if call_count <= CALLS_MAX && !keyrum_checkers::is_self_contained(experiment, violation) {
         html += "<p class=\"note\">These calls are a violation only in the context of the whole run: no other call in the run explains their results.</p>\n";
     }
+
     draw(&mut html, experiment, &calls, violation.offender);
     html += "</article>\n";
     html
@@ -137,6 +140,7 @@ fn draw(html: &mut String, experiment: &Experiment, calls: &[(usize, &Call)], of
         })
         .collect();
     let background = background_svg(&scale, &faults, calls);
+
     html.push_str("<div class=\"drawing\">\n");
     if !faults.is_empty() {
         html.push_str("<section class=\"lane faults\"><h4>Active faults</h4><ul>\n");
@@ -150,6 +154,7 @@ fn draw(html: &mut String, experiment: &Experiment, calls: &[(usize, &Call)], of
         }
         html.push_str("</section>\n");
     }
+
     // Order the lanes by each client's first call.
     let mut clients: Vec<usize> = Vec::new();
     for (_, call) in calls {
@@ -158,8 +163,7 @@ fn draw(html: &mut String, experiment: &Experiment, calls: &[(usize, &Call)], of
         }
     }
     for client in clients {
-        let name = experiment.clients.get(client);
-        let name = name.map_or_else(|| format!("client {client}"), Clone::clone);
+        let name = experiment.clients.get(client).map_or_else(|| format!("client {client}"), Clone::clone);
         let _ = writeln!(html, "<section class=\"lane\"><h4>{}</h4><ol>", Html(&name));
         for (nth, (index, call)) in calls.iter().enumerate() {
             if call.client == client {
@@ -168,6 +172,7 @@ fn draw(html: &mut String, experiment: &Experiment, calls: &[(usize, &Call)], of
         }
         html.push_str("</ol></section>\n");
     }
+
     let note = if scale.is_stretched {
         "The order of calls is exact, but the time axis is stretched around busy periods."
     } else {
@@ -239,8 +244,7 @@ fn call_row(
         Some(node) => format!("{}/{node}", call.region),
         None => call.region.clone(),
     };
-    let caller = call.caller.as_deref();
-    let caller = caller.map_or(String::new(), |caller| format!(", as {caller}"));
+    let caller = call.caller.as_deref().map_or(String::new(), |caller| format!(", as {caller}"));
     let reads = call.reads.as_deref().map_or(String::new(), |reads| format!(", {reads}"));
     let _ = write!(
         html,
@@ -250,6 +254,7 @@ fn call_row(
     );
     value_preview(html, "input", &format_value(&call.input));
     value_preview(html, "result", &format_outcome(&call.outcome));
+
     // Write when, where and by whom the call was made.
     let took = match call.end_us {
         Some(end) => format!("took {}", format_duration(end.saturating_sub(call.start_us))),
@@ -265,6 +270,7 @@ fn call_row(
         caller = Html(&caller),
         number = format_number(index as u64),
     );
+
     call_bar(html, scale, background, call, class);
     html.push_str("</li>\n");
 }

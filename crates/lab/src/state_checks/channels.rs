@@ -22,6 +22,7 @@ pub fn check_cut(cut: &[&State]) -> Result<(), Finding> {
         let applied = receiver.channel(sender.region()).cursor;
         let sender_channel = sender.channel(receiver.region());
         let channel = format!("channel from {} to {}", sender.region(), receiver.region());
+
         if sender_channel.delivered > applied {
             let message = format_args!(
                 "{channel}: the sender marked messages up to {} as delivered, but the receiver \
@@ -210,8 +211,10 @@ where
 {
     let read = |(region, history)| (region, ChannelHistory::from_history(history));
     let channel_histories: BTreeMap<Region, ChannelHistory> = histories.into_iter().map(read).collect();
+
     let mut findings = Vec::new();
-    let (empty_outbox, none_applied) = (Outbox::default(), Vec::new());
+    let empty_outbox = Outbox::default();
+    let none_applied = Vec::new();
     for (sender, receiver) in region_pairs(final_states) {
         let (from, to) = (sender.region(), receiver.region());
         let (Some(sender_history), Some(receiver_history)) = (channel_histories.get(from), channel_histories.get(to))
@@ -221,6 +224,7 @@ where
         let mut report = |message: String| {
             findings.push(Finding::new(CHECK, format_args!("channel from {from} to {to}: {message}")));
         };
+
         let outbox = sender_history.outboxes.get(to).unwrap_or(&empty_outbox);
         let applied = receiver_history.applied.get(from).unwrap_or(&none_applied);
         if outbox.sent != sender.channel(to).sent {

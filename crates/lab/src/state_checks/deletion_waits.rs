@@ -59,6 +59,7 @@ where
             }
         }
     }
+
     // Pair each notice with the deletion that it reports, and check the waiting period.
     let mut findings = Vec::new();
     for ((region, key), mut key_notices) in notices {

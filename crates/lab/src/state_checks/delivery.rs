@@ -42,12 +42,15 @@ impl DeliveryCheck {
             self.oldest = None;
             return Ok(());
         }
+
         self.oldest.take_if(|(number, _)| *number <= cursor);
         let (number, since_ms) = *self.oldest.get_or_insert((cursor + 1, now_ms));
-        let (waited_ms, limit_ms) = (now_ms - since_ms, limit_ms(self.latency_ms) + link.allowance_ms);
+        let waited_ms = now_ms - since_ms;
+        let limit_ms = limit_ms(self.latency_ms) + link.allowance_ms;
         if waited_ms <= limit_ms {
             return Ok(());
         }
+
         let message = format!(
             "message {number} from {} has not reached {} for {waited_ms} ms, although both Regions are healthy; with \
              {} ms of latency, the limit is {limit_ms} ms",

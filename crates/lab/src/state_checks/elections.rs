@@ -51,6 +51,7 @@ impl ElectionCheck {
     pub fn observe(&mut self, now_ms: u64, allowance_ms: u64, region: &Observation) -> Result<(), Finding> {
         self.supporting_since_ms.retain(|node, _| region.healthy.contains(node));
         let quorum = self.stable_quorum(now_ms, SETTLING_MS + allowance_ms, region.size);
+
         let leaders = region.following.iter().filter(|(node, leader)| **node == leader.candidate);
         let leader = leaders.map(|(_, leader)| *leader).max();
         if leader != self.leader {
@@ -65,6 +66,7 @@ impl ElectionCheck {
                 Err(Finding::new("elections", message))
             });
         }
+
         self.is_protected = quorum.is_some_and(|quorum| self.is_protected || quorum.len() == region.size);
         for node in &region.healthy {
             if region.following.get(node) == leader.as_ref() {

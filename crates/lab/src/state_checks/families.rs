@@ -59,6 +59,7 @@ pub fn check_cut(members: &Members<'_>) -> Result<(), Finding> {
         if primaries.len() > 1 {
             return violation(format_args!("multi-Region key {id} has more than one primary, in {}", list(&primaries)));
         }
+
         let usable_members = || members.iter().filter(|(_, key)| is_usable(key));
         for (region_state, key) in usable_members() {
             for (other_state, other_key) in usable_members() {
@@ -143,6 +144,7 @@ pub fn check_quiescent(members: &Members<'_>) -> Result<(), Finding> {
                 ));
             }
         }
+
         let primaries = primary_regions(members);
         if primaries.len() != 1 {
             return violation(format_args!(
@@ -166,6 +168,7 @@ fn check_members_agree(id: KeyId, members: &[(&State, &Arc<Key>)]) -> Result<(),
         if shared.has_pending_rotation {
             return violation(format_args!("multi-Region key {id} still has a pending rotation in {region}"));
         }
+
         let listed: BTreeSet<&Region> = shared.roster.keys().collect();
         // The roster is the family's list of member Regions. A primary that never had a replica has an empty roster.
         let was_never_replicated = listed.is_empty() && regions_with_member.len() == 1;
@@ -177,6 +180,7 @@ fn check_members_agree(id: KeyId, members: &[(&State, &Arc<Key>)]) -> Result<(),
                 list(&listed)
             ));
         }
+
         match &first {
             None => first = Some((region, shared)),
             Some((_, same)) if *same == shared => {}

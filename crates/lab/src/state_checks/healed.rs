@@ -36,20 +36,24 @@ pub fn check(members: &[MemberStatus]) -> Result<(), Finding> {
     let Some(first) = members.first() else {
         return fail("the Region has no nodes".into());
     };
+
     for member in members {
         if let Err(reason) = &member.running {
             return fail(format!("node {} is not running: {reason}", member.node));
         }
     }
+
     if first.leader.is_none() || members.iter().any(|member| member.leader != first.leader) {
         let follows = |member: &MemberStatus| format!("node {} follows {}", member.node, or_none(member.leader));
         let leaders: Vec<_> = members.iter().map(follows).collect();
         return fail(format!("the nodes do not agree on a leader: {}", leaders.join(", ")));
     }
+
     let has_applied_all = first.last_index() == first.applied_index();
     if !has_applied_all || members.iter().any(|member| member.log != first.log) {
         let describe_log = |member: &MemberStatus| {
-            let (last, applied) = (or_none(member.last_index()), or_none(member.applied_index()));
+            let last = or_none(member.last_index());
+            let applied = or_none(member.applied_index());
             format!("node {} applied {applied} of {last}", member.node)
         };
         let logs: Vec<_> = members.iter().map(describe_log).collect();

@@ -24,10 +24,12 @@ impl IdentityOrderCheck {
         let Some(replication) = state.identity_replication() else {
             return Ok(());
         };
-        let (region, revision) = (state.region(), replication.revision);
+        let region = state.region();
+        let revision = replication.revision;
         if !state.has(Feature::AtomicIdentities) || self.revisions.insert(region.clone(), revision) == Some(revision) {
             return Ok(());
         }
+
         let revision_of = |name: &IdentityName| {
             let existing = state.identity(name).map(|record| record.revision);
             existing.or_else(|| state.deletion_revision(name))
@@ -41,6 +43,7 @@ impl IdentityOrderCheck {
             }
             return Ok(());
         }
+
         for (name, changes) in &self.changes {
             if let Some(&expected) = changes.range(..=revision).next_back()
                 && revision_of(name) < Some(expected)

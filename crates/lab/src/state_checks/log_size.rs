@@ -90,9 +90,9 @@ impl LogSizeCheck {
             if !exceeds(log.applied) || log.followers == FollowerState::CatchingUp {
                 continue;
             }
+
             // Under load a log may always be too long, so only the entries that were in excess earlier must be gone.
-            let earlier = previous_excess.remove(&node);
-            let earlier = earlier.filter(|excess| exceeds(excess.applied));
+            let earlier = previous_excess.remove(&node).filter(|excess| exceeds(excess.applied));
             // The deadline of a new excess is computed below.
             let mut excess = earlier.unwrap_or(Excess { applied: log.applied, since_ms: now_ms, deadline_ms: 0 });
             // An unreachable follower can block the purge until the RPC to it times out.
@@ -102,6 +102,7 @@ impl LogSizeCheck {
             };
             let deadline_ms = can_purge_from_ms + PURGE_MS_MAX + DISK_WAITS * log.disk_ms;
             excess.deadline_ms = excess.deadline_ms.max(deadline_ms);
+
             if now_ms > excess.deadline_ms {
                 let message = format!(
                     "node {node} has {} applied entries in its Raft log, and has exceeded the limit of {bound} for \

@@ -29,6 +29,7 @@ pub fn check<'a>(
     let creation = |description: &str| format!("the creation of a key with the description {description:?}");
     let tagging = |name: &str, value: &str| format!("the tag {name}={value}");
     let mut counts: BTreeMap<String, Counts> = BTreeMap::new();
+
     // Count the requests for each change.
     for call in calls.into_iter().filter(|call| call.outcome.may_be_applied()) {
         let text = |value: &'a serde_json::Value| value.as_str().unwrap_or_default();
@@ -41,6 +42,7 @@ pub fn check<'a>(
             counts.entry(tagging(text(&tag["TagKey"]), text(&tag["TagValue"]))).or_default().possible += 1;
         }
     }
+
     // Count how often each change was applied.
     for event in history.into_iter().flat_map(|entry| &entry.events) {
         let changes = match event {
@@ -60,6 +62,7 @@ pub fn check<'a>(
             counts.entry(change).and_modify(|counts| counts.applied += 1);
         }
     }
+
     counts.into_iter().filter_map(finding).collect()
 }
 

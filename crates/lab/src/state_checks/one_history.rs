@@ -44,6 +44,7 @@ pub fn merge(nodes: &[NodeHistory]) -> (BTreeMap<LogIndex, HistoryEntry>, Vec<Fi
     for entry in nodes.iter().flat_map(|history| &history.entries) {
         merged.entry(entry.index).or_insert_with(|| entry.clone());
     }
+
     for history in nodes {
         let NodeHistory { node, first_index, last_index, entries } = history;
         let own: BTreeMap<LogIndex, &HistoryEntry> = entries.iter().map(|entry| (entry.index, entry)).collect();

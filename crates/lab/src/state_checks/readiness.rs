@@ -49,13 +49,17 @@ impl ReadinessCheck {
         situation: Situation,
     ) -> Result<(), Finding> {
         if situation.disk_ms != self.disk_ms {
-            (self.disk_ms, self.last_log, self.appended_at_ms) = (situation.disk_ms, status.last_log, None);
+            self.disk_ms = situation.disk_ms;
+            self.last_log = status.last_log;
+            self.appended_at_ms = None;
         } else if status.last_log > self.last_log {
             self.appended_at_ms.get_or_insert(now_ms);
         }
         self.alone_since_ms = situation.is_alone.then(|| self.alone_since_ms.unwrap_or(now_ms));
+
         let alone_ms = now_ms - self.alone_since_ms.unwrap_or(now_ms);
-        let (hung_ms, limit_ms) = (self.hung_for_ms(now_ms), LIMIT_MS + allowance_ms);
+        let hung_ms = self.hung_for_ms(now_ms);
+        let limit_ms = LIMIT_MS + allowance_ms;
         let problem = match &status.not_ready {
             None if hung_ms > LIMIT_MS => {
                 format!("is ready, although its disk has hung for {hung_ms} ms; the limit is {LIMIT_MS} ms")

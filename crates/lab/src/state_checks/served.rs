@@ -70,6 +70,7 @@ impl ServedCheck {
             node.is_leader && is_quorum(&node.may_reach) && (commits || !is_quorum(&node.reaches))
         };
         let is_served = nodes.values().any(serves);
+
         for node in nodes.values() {
             self.committed = self.committed.max(node.committed);
             self.delay_ms = self.delay_ms.max(node.delay_ms);
@@ -79,14 +80,15 @@ impl ServedCheck {
             self.delay_ms = 0;
             return Ok(());
         }
+
         let connected = connected_quorums(nodes);
         self.unserved_since_ms.retain(|group, _| connected.contains(group));
         for group in connected {
             self.unserved_since_ms.entry(group).or_insert(now_ms);
         }
+
         let limit_ms = limit_ms(self.delay_ms) + self.allowance_ms;
-        let mut waiting = self.unserved_since_ms.iter();
-        match waiting.find(|(_, since)| now_ms - **since > limit_ms) {
+        match self.unserved_since_ms.iter().find(|(_, since)| now_ms - **since > limit_ms) {
             None => Ok(()),
             Some((group, since)) => Err(Finding::new(
                 "served",

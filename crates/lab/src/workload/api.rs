@@ -201,6 +201,7 @@ impl RecordingClient {
         {
             names = resolved;
         }
+
         if self.caller.role.is_some() {
             let sts = Request { operation: "AssumeRole", ..request };
             for point in [InjectionPoint::BeforeExecution, InjectionPoint::AfterExecution] {
@@ -214,6 +215,7 @@ impl RecordingClient {
         {
             return (Outcome::NotDone(reason), is_transient);
         }
+
         let outcome = self
             .execute(request, self.has_default_reads.then_some(CONSISTENCY_IS_DEFAULT_HEADER))
             .await
@@ -224,6 +226,7 @@ impl RecordingClient {
         {
             return (Outcome::Unknown(reason), is_transient);
         }
+
         // A request over its quota is not executed, so the error says nothing about the key.
         if let Some(error @ "ThrottlingException") = outcome.error()
             && self.cluster().has_quotas.get()
@@ -246,6 +249,7 @@ impl RecordingClient {
         if !api_faults.has_active() {
             return None;
         }
+
         let region = regions[request.region].parse().ok()?;
         let is_executed = point == InjectionPoint::AfterExecution;
         match timeout(
@@ -276,13 +280,16 @@ impl RecordingClient {
             .header("x-keyrum-consistency", request.reads.name());
         let mut http = flag.into_iter().fold(http, |http, name| http.header(name, "true"));
         let input = request.input.to_string();
+
         if let Some(role) = self.caller.role.clone() {
             let session = self.assume_role(request, &account, &role).await?;
-            let (region, now) = (&self.cluster().regions[request.region], self.host.world.clock.now());
+            let region = &self.cluster().regions[request.region];
+            let now = self.host.world.clock.now();
             let signed = session.sign(http, &input, region, now);
             http = signed
                 .ok_or_else(|| Outcome::NotDone(format!("cannot sign as the role {role}: a header is invalid")))?;
         }
+
         let mut response = self.send(request, http, input).await?;
         if let Some(decision) = CallDecision::take_from(response.headers_mut()) {
             self.recorder.set_decision(self.last_call, decision);

@@ -362,6 +362,7 @@ impl Workload {
             _ => self.clients.min(regions),
         };
         let groups: Vec<Rc<SharedState>> = (0..group_count).map(|_| Rc::default()).collect();
+
         // The tasks are numbered in three ranges: the writing clients, the readers, and one setup client per group.
         let writers_and_readers = self.clients + self.readers.as_ref().map_or(0, |readers| readers.clients);
         let setup_count = if self.kind.shares_keys() { group_count } else { 0 };
@@ -376,6 +377,7 @@ impl Workload {
             };
             let group = index_in_range % group_count;
             let host = (number + nth) % context.hosts.len();
+
             let worker = Worker {
                 workload: self.clone(),
                 name: self.name(number),

@@ -172,6 +172,7 @@ impl Recorder {
             is_retry: start.is_retry,
             decision: None,
         };
+
         let mut recording = inner.recording();
         if recording.calls.len() >= CALLS_MAX {
             // The history is full. No recorded call has this number, so `end_call` ignores it.

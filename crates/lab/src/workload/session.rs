@@ -31,6 +31,7 @@ impl Session {
             request.header("x-amz-date", date::as_str(&timestamp)).header("x-amz-security-token", &self.token);
         let headers = request.headers_mut()?;
         headers.remove(AUTHORIZATION);
+
         // The endpoint may change Keyrum's own headers.
         let mut names =
             Vec::from_iter(headers.keys().map(HeaderName::as_str).filter(|name| !name.starts_with("x-keyrum-")));
@@ -46,12 +47,16 @@ impl Session {
             signed_headers: &SignedHeaders::parse(&names),
             body_hash: sha256(body.as_bytes()),
         };
-        let (mut canonical, mut text) = (Vec::new(), Vec::new());
+
+        let mut canonical = Vec::new();
+        let mut text = Vec::new();
         canonical_request.write_to(&mut canonical).ok()?;
         let scope = format!("{}/{region}/kms/aws4_request", &date::as_str(&timestamp)[.."YYYYMMDD".len()]);
         string_to_sign(&timestamp, &scope, &sha256(&canonical), &mut text);
+
         let key = hmac::Key::new(hmac::HMAC_SHA256, &*derive_signing_key(self.secret.as_bytes(), &scope));
-        let (id, signature) = (&self.access_key, hex(hmac::sign(&key, &text).as_ref()));
+        let id = &self.access_key;
+        let signature = hex(hmac::sign(&key, &text).as_ref());
         let value = format!("{ALGORITHM} Credential={id}/{scope}, SignedHeaders={names}, Signature={signature}");
         Some(request.header(AUTHORIZATION, value))
     }

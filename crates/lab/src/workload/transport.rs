@@ -61,6 +61,7 @@ impl ClientHost {
             }
             (nodes, proxy)
         });
+
         let cluster = &self.cluster;
         // Update the router's targets if the cluster's nodes have changed.
         if router.version.replace(cluster.version()) != cluster.version() {
@@ -78,6 +79,7 @@ impl ClientHost {
             };
             nodes.set(cluster.regions.iter().enumerate().filter_map(region_targets).collect());
         }
+
         let (parts, body) = request.into_parts();
         let request = IncomingRequest {
             parts,
@@ -120,6 +122,7 @@ impl Connection {
                 }
             },
         };
+
         let response_bytes_max = usize::MAX;
         let exchange = sender.send(request, response_bytes_max);
         match timeout(RESPONSE_TIMEOUT, exchange).await {

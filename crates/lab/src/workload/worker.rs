@@ -62,6 +62,7 @@ impl Worker {
             (self.index + 1).to_string()
         };
         let mut client = self.create_client(&role).await;
+
         match self.workload.kind {
             _ if self.is_setup => {
                 self.set_up(&mut client).await;
@@ -93,12 +94,14 @@ impl Worker {
 
     /// Creates a KMS client with this worker's route, read mode and account, and registers it with the recorder.
     async fn create_client(&self, role: &str) -> WorkloadClient {
-        let (workload, context) = (&self.workload, &self.context);
+        let workload = &self.workload;
+        let context = &self.context;
         let (route, reads) = match self.reader_config() {
             _ if self.is_setup => (Route::Endpoint, None),
             Some(readers) => (readers.route, Some(readers.reads)),
             None => (workload.route, workload.reads),
         };
+
         let name = format!("{}/{role}", self.name);
         let number = context.recorder.register_client(&name);
         if self.is_setup || route == Route::Random {
@@ -106,6 +109,7 @@ impl Worker {
         }
         let mut api = RecordingClient::new(self.host.clone(), context.recorder.clone(), number);
         api.caller.account = self.is_guest().then(|| crate::names::guest_account().to_owned());
+
         let mut client = WorkloadClient {
             rng: SeededRng::new(context.seed, &name),
             api,
@@ -188,6 +192,7 @@ impl Worker {
         let key_count = if kind == WorkloadKind::Counters { self.writers_in_group } else { self.workload.key_count };
         // A guest from another account must name a key by its ARN.
         let id_field = if matches!(kind, WorkloadKind::Grants | WorkloadKind::PolicyRaces) { "Arn" } else { "KeyId" };
+
         for _ in (0..key_count).take_while(|_| self.context.phase.get() == Phase::Load) {
             let description = self.shared.unique_name(&self.name);
             let mut input = json!({ "Description": description, "MultiRegion": kind.is_multi_region() });
@@ -198,6 +203,7 @@ impl Worker {
             let Some(key) = created.as_ref().and_then(|response| response["KeyMetadata"][id_field].as_str()) else {
                 return;
             };
+
             if kind.is_multi_region() {
                 primary_moves::replicate_everywhere(client, key, &self.context.phase).await;
             }
@@ -210,10 +216,12 @@ impl Worker {
 
     /// Performs one step of the workload.
     async fn step(&self, client: &mut WorkloadClient) {
-        let (shared, name) = (&*self.shared, self.name.as_str());
+        let shared = &*self.shared;
+        let name = self.name.as_str();
         if self.reader_config().is_some() {
             return self.read(client).await;
         }
+
         match self.workload.kind {
             WorkloadKind::KeyLifecycle => drop(key_lifecycle::step(client, shared, name).await),
             WorkloadKind::AliasMoves => alias_moves::step(client, shared, name).await,
@@ -237,9 +245,11 @@ impl Worker {
 
     /// Reads an object that the other clients write.
     async fn read(&self, client: &mut WorkloadClient) {
-        let (shared, kind) = (&*self.shared, self.workload.kind);
+        let shared = &*self.shared;
+        let kind = self.workload.kind;
         let key = shared.key(client.rng.index(shared.key_count()));
         let id = json!({ "KeyId": key });
+
         match kind {
             WorkloadKind::KeyLifecycle if client.rng.percent(40) => {
                 drop(client.call(Operation::ListResourceTags, id).await);
@@ -268,7 +278,8 @@ impl Worker {
 
     /// Reads the final state of all shared objects.
     async fn final_reads(&self, client: &mut WorkloadClient) {
-        let (shared, home) = (&*self.shared, client.home);
+        let shared = &*self.shared;
+        let home = client.home;
         for key in 0..shared.key_count() {
             let input = json!({ "KeyId": shared.key(key) });
             match self.workload.kind {
@@ -289,6 +300,7 @@ impl Worker {
                 | WorkloadKind::Identities => {}
             }
         }
+
         match self.workload.kind {
             WorkloadKind::AliasMoves => alias_moves::final_reads(client, shared, &self.name).await,
             WorkloadKind::Lists => lists::paginate(client, ReadMode::Linearizable).await,

@@ -67,6 +67,7 @@ pub(super) fn panels(comparison: &Comparison, nodes: &[String]) -> [Panel; 2] {
                 ..Panel::default()
             },
         };
+
         builder.add_faults();
         let calls = builder.add_calls();
         builder.add_node_events();
@@ -184,7 +185,8 @@ impl<'c> PanelBuilder<'c> {
     }
 
     fn add_node_events(&mut self) {
-        let (turning_points, divergence) = (self.turning_points(), self.comparison.divergence());
+        let turning_points = self.turning_points();
+        let divergence = self.comparison.divergence();
         let mut states: BTreeMap<usize, (u64, RaftState)> = BTreeMap::new();
         let mut skips = BTreeSet::new();
         for event @ NodeEvent { at_ms, node, change } in &self.recorded.events {
@@ -212,6 +214,7 @@ impl<'c> PanelBuilder<'c> {
                 }
             }
         }
+
         for (lane, (from_ms, state)) in states {
             self.add_role_bands(lane, from_ms, u64::MAX, state);
         }
@@ -261,6 +264,7 @@ impl<'c> PanelBuilder<'c> {
         };
         // A busy run shows the causes of its divergence, with their earlier copies.
         let is_cause = || self.causes.iter().any(|cause| (&cause.from, &cause.label) == (&arrow.from, &arrow.label));
+
         match arrow.topic {
             Some(_) if self.is_busy && is_cause() => true,
             None => !self.is_busy || calls.iter().any(belongs_to),
@@ -289,6 +293,7 @@ impl<'c> PanelBuilder<'c> {
                 series.entry((period, lanes.0, &arrow.label, arrow.is_response, lanes.1)).or_default().push(arrow);
             }
         }
+
         let mut labelled = BTreeSet::new();
         for ((period, from, label, _, to), arrows) in series {
             // A broadcast gets one label.
@@ -346,6 +351,7 @@ impl<'c> PanelBuilder<'c> {
                 (None, _) if finding.check != "script" && self.has_timed_violation() => continue,
                 (None, _) => (self.panel.ends_ms, None),
             };
+
             let check = match (call_ends_us, detected) {
                 (None, None) if finding.check != "script" => {
                     format!("{}, found by the final checks", finding.check)

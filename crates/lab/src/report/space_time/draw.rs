@@ -143,8 +143,11 @@ impl Scale {
             times.extend(panel.lines.iter().flat_map(|line| [Some(line.sent_ms), line.arrived_ms]).flatten());
             times.extend(panel.bands.iter().flat_map(|band| [band.from_ms, band.until_ms]));
         }
+
         let mut placed: [Vec<Placed<'p>>; 2] = Default::default();
-        let (mut y_by_ms, mut y, mut previous_ms) = (BTreeMap::new(), HEADER_HEIGHT + 14.0, *period.start());
+        let mut y_by_ms = BTreeMap::new();
+        let mut y = HEADER_HEIGHT + 14.0;
+        let mut previous_ms = *period.start();
         for &at_ms in times.range(period.clone()) {
             y += (2.5 * ((at_ms - previous_ms) as f64).sqrt()).min(16.0);
             let now = panels.each_ref().map(|panel| {
@@ -155,6 +158,7 @@ impl Scale {
                 y = labels.iter().map(|label| label.clear_of(earlier)).fold(y, f64::max);
             }
             y_by_ms.insert(at_ms, y);
+
             // Labels of one moment that overlap each other are stacked below it.
             for (labels, earlier) in now.into_iter().zip(&mut placed) {
                 for mut label in labels {
@@ -165,6 +169,7 @@ impl Scale {
             }
             previous_ms = at_ms;
         }
+
         let bottom = placed.iter().flatten().map(Placed::next_y).fold(y, f64::max) + 8.0;
         (Self { y_by_ms, bottom }, placed)
     }
@@ -187,6 +192,7 @@ pub(super) fn svg(nodes: &[String], panels: &[Panel; 2], period: &RangeInclusive
         "<svg class=\"space-time\" viewBox=\"0 0 {width:.0} {:.0}\" role=\"img\" aria-label=\"Space-time diagrams of both runs. The results below describe the same events.\">\n",
         scale.bottom
     );
+
     let labelled: BTreeSet<u64> = placed.iter().flatten().map(|placed| placed.label.at_ms).collect();
     let mut free_y = 0.0;
     for (at_ms, y) in labelled.into_iter().map(|at_ms| (at_ms, scale.y(at_ms))) {
@@ -195,6 +201,7 @@ pub(super) fn svg(nodes: &[String], panels: &[Panel; 2], period: &RangeInclusive
             free_y = y + 1.5 * ROW_HEIGHT;
         }
     }
+
     for (index, (panel, labels)) in panels.iter().zip(&placed).enumerate() {
         let left = TIME_WIDTH + index as f64 * (lanes.panel_width + PANEL_GAP);
         let _ = writeln!(svg, "<g class=\"run\" transform=\"translate({left:.0})\">");
@@ -289,14 +296,17 @@ fn write_line(svg: &mut String, line: &Line, lanes: &Lanes, (from_y, arrived_y):
 }
 
 fn write_label(svg: &mut String, placed: &Placed<'_>, lanes: &Lanes) {
-    let (kind, y) = (placed.label.kind, placed.y);
-    let (class, x) = (kind.class(), placed.label.lane.map(|lane| lanes.x(lane)));
+    let kind = placed.label.kind;
+    let y = placed.y;
+    let class = kind.class();
+    let x = placed.label.lane.map(|lane| lanes.x(lane));
     if kind.is_banner() {
         let _ = writeln!(svg, "<line class=\"{class}\" x2=\"{:.0}\" y1=\"{y:.1}\" y2=\"{y:.1}\"/>", lanes.panel_width);
         for (index, row) in placed.rows.iter().enumerate() {
             text(svg, class, (0.0, y + 11.0 + ROW_HEIGHT * index as f64), "start", row);
         }
     }
+
     let Some(x) = x else { return };
     let _ = match kind {
         LabelKind::Skip | LabelKind::Divergence => {

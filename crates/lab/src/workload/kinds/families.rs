@@ -138,7 +138,9 @@ impl Family {
         let regions = &client.api.cluster().regions;
         let region_index = |name: &Value| regions.iter().position(|region| name == region);
         let target = region_index(&request.input["ReplicaRegion"]).or(region_index(&request.input["PrimaryRegion"]));
-        let (request_region, target_region) = (request.region, target.unwrap_or(request.region));
+        let request_region = request.region;
+        let target_region = target.unwrap_or(request.region);
+
         match (request.operation, outcome.response(), outcome.error()) {
             (Operation::DescribeKey, Some(response), _) => {
                 let key = &response["KeyMetadata"];

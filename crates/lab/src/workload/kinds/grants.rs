@@ -21,6 +21,7 @@ pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState, is_g
         client.call(Operation::Encrypt, input).await;
         return;
     }
+
     let home = client.home;
     // Clients publish values for each other as *artifacts*. In this workload, those are the IDs of the live grants.
     let grant_count = shared.artifacts.borrow().len();

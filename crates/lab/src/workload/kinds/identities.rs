@@ -35,7 +35,8 @@ struct Role {
 
 /// Runs one client from its first call to its final reads.
 pub(crate) async fn run(worker: &Worker, mut client: WorkloadClient) {
-    let (mut roles, mut created) = (Vec::<Role>::new(), 0);
+    let mut roles = Vec::<Role>::new();
+    let mut created = 0;
     while client.is_working() {
         if roles.len() < worker.workload.key_count {
             let name = format!("{}-{}-{created}", worker.name, worker.index);
@@ -46,7 +47,8 @@ pub(crate) async fn run(worker: &Worker, mut client: WorkloadClient) {
         } else {
             let index = client.rng.index(roles.len());
             if client.rng.percent(40) {
-                let (role, region) = (&roles[index], client.home);
+                let role = &roles[index];
+                let region = client.home;
                 let must_be_current = region == HOME_REGION && client.reads == ReadMode::Linearizable;
                 let finding = call_as(&mut client, role, region).await.unwrap_or_default();
                 worker.progress.findings.borrow_mut().extend(finding.filter(|_| must_be_current));
@@ -57,6 +59,7 @@ pub(crate) async fn run(worker: &Worker, mut client: WorkloadClient) {
         }
         worker.pause(&mut client).await;
     }
+
     worker.wait_for_final_reads(&mut client).await;
     let deadline = Instant::now() + DELIVERY_WAIT;
     for region in 0..client.region_count() {

@@ -49,6 +49,7 @@ async fn import(client: &mut WorkloadClient, shared: &SharedState, key: &str, en
     let Some(parameters) = shared.import_parameters.borrow().get(key).cloned() else {
         return;
     };
+
     let public_key = STANDARD.decode(parameters["PublicKey"].as_str().unwrap_or_default());
     let material = [client.rng.pick(&[1, 2]); 32];
     let wrapped = wrap_for_import(&public_key.unwrap_or_default(), ALGORITHM, &material, entropy);
@@ -66,6 +67,7 @@ async fn import(client: &mut WorkloadClient, shared: &SharedState, key: &str, en
     } else {
         input["ExpirationModel"] = json!("KEY_MATERIAL_DOES_NOT_EXPIRE");
     }
+
     let outcome = client.call(Operation::ImportKeyMaterial, input).await;
     let is_outdated = matches!(outcome.error(), Some("ExpiredImportTokenException" | "InvalidImportTokenException"));
     if is_outdated && shared.import_parameters.borrow_mut().remove(key).is_some() {

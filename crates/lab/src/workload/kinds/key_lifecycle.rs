@@ -20,6 +20,7 @@ pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState, work
         input[field] = value;
         input
     };
+
     // The width of each range is the call's probability in percent.
     let outcome = match client.rng.below(100) {
         0..12 => client.call(Operation::DisableKey, key_input).await,
@@ -60,6 +61,7 @@ pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState, work
         },
         _ => client.call(Operation::DescribeKey, key_input).await,
     };
+
     // Publish a new ciphertext, so that any client can decrypt it later.
     if let Outcome::Done(response) = &outcome
         && let Some(blob) = response["CiphertextBlob"].as_str()

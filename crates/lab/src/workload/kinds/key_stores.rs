@@ -134,6 +134,7 @@ impl StoreClient<'_> {
         if self.stores[store_index].is_disconnected && self.client.rng.percent(50) {
             return self.connect(store_index).await;
         }
+
         let key = (!self.keys.is_empty()).then(|| self.client.rng.index(self.keys.len()));
         let disconnect_percent = 30;
         // The width of each range is the action's probability in percent.
@@ -167,6 +168,7 @@ impl StoreClient<'_> {
         };
         let settings = settings.as_object().expect("the settings are a JSON object").clone();
         input.as_object_mut().expect("the input is a JSON object").extend(settings);
+
         if let Outcome::Done(response) = self.call(Operation::CreateCustomKeyStore, input).await {
             let id = response["CustomKeyStoreId"].as_str().map(str::to_owned);
             if id.is_none() {
@@ -262,6 +264,7 @@ impl StoreClient<'_> {
         let external_key_per_kms_key: Vec<_> =
             self.keys.iter().filter(is_in_store).map(|key| key.external_key).collect();
         let free_external_key = EXTERNAL_KEYS.into_iter().find(|name| !external_key_per_kms_key.contains(&Some(name)));
+
         let description = self.worker.shared.unique_name(&self.worker.name);
         let mut input = self.store_input(store_index);
         input["Description"] = json!(description);
@@ -277,6 +280,7 @@ impl StoreClient<'_> {
             }
             _ => return self.decrypt_random().await,
         };
+
         if let Outcome::Done(response) = self.call(Operation::CreateKey, input).await {
             let id = response["KeyMetadata"]["KeyId"].as_str().unwrap_or_default().to_owned();
             if self.stores[store_index].is_disconnected {
@@ -362,6 +366,7 @@ impl StoreClient<'_> {
         if pairs.is_empty() {
             return;
         }
+
         let (foreign, own) = pairs[self.client.rng.index(pairs.len())];
         let key = self.keys[own.key].id.clone();
         // Name the wrong key either in the request, or in the ciphertext's header.
@@ -370,6 +375,7 @@ impl StoreClient<'_> {
         } else {
             json!({ "CiphertextBlob": splice_outer_layer(&foreign.blob, &own.blob) })
         };
+
         if let Outcome::Done(_) = self.call(Operation::Decrypt, input).await {
             self.report(format_args!(
                 "key {key} decrypted a ciphertext of another KMS key that uses the same external \
@@ -428,6 +434,7 @@ impl StoreClient<'_> {
                 Some("FAILED") => self.disconnect(store_index).await,
                 _ => {}
             }
+
             if Instant::now() > deadline {
                 let name = &self.stores[store_index].name;
                 let state = state.as_deref().unwrap_or("unknown");

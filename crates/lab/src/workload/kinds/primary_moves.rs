@@ -39,6 +39,7 @@ pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState) {
     let key = client.rng.index(shared.key_count());
     let id = shared.key(key);
     let region = client.random_region();
+
     // The width of each range is the call's probability in percent.
     match client.rng.below(100) {
         0..20 => {

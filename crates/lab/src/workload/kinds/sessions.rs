@@ -26,10 +26,12 @@ const EXPECTED_ERRORS: [&str; 6] = [
 /// Runs one client, from its first call to its final reads.
 pub(crate) async fn run(worker: &Worker, mut client: WorkloadClient) {
     // `own` has the keys in use, and is not shared with other clients. `retired_keys` are read only in the final reads.
-    let (own, mut retired_keys) = (SharedState::default(), Vec::new());
+    let own = SharedState::default();
+    let mut retired_keys = Vec::new();
     let name = format!("{}-{}", worker.name, worker.index + 1);
     // The key whose policy changes. It stays enabled, so that only the policy decides whether a call succeeds.
     let mut policy_key: Option<String> = None;
+
     while client.is_working() {
         worker.choose_read_mode(&mut client);
         // Once the policy key exists, 30% of the steps rotate it, 8% create a key, 16% use an alias, and the rest use a
@@ -69,6 +71,7 @@ pub(crate) async fn run(worker: &Worker, mut client: WorkloadClient) {
         worker.check_rejections(&mut client, "session-order", &EXPECTED_ERRORS);
         worker.pause(&mut client).await;
     }
+
     // In the final reads, read every alias and key, and decrypt every ciphertext.
     worker.wait_for_final_reads(&mut client).await;
     // An empty state has no keys, so this only resolves the aliases.
