@@ -202,14 +202,13 @@ impl TlsCredentials {
 
         let mut state = lock(&self.reload);
         state.stamps = self.files.stamps();
-        let read = self.files.read_with_time(time_provider(&self.clock)).map_err(|error| error.to_string()).and_then(
-            |loaded| {
-                loaded.check(&self.files.name, self.clock.now())?;
-                Ok(loaded)
-            },
-        );
+        let read = self.files.read_with_time(time_provider(&self.clock)).map_err(|error| error.to_string());
+        let checked = read.and_then(|loaded| {
+            loaded.check(&self.files.name, self.clock.now())?;
+            Ok(loaded)
+        });
 
-        match read {
+        match checked {
             Ok(loaded) => {
                 state.problem = None;
                 if loaded.content == self.current.load().content {
