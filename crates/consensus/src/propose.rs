@@ -13,8 +13,8 @@ pub(crate) mod proposer;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use keyrum_peers::{CallError, RpcKind};
-use keyrum_runtime::{Span, deadline_within, lock, span_time};
+use keyrum_peers::{CallError, PeerClient, RpcKind};
+use keyrum_runtime::{BoxFuture, Span, deadline_within, lock, span_time};
 use keyrum_state::{
     Applied, AuthorizationTrace, Caller, Command, FEATURE_LEVEL_SUPPORTED, Outcome, Proposal, Refusal, command,
 };
@@ -357,10 +357,7 @@ impl Group {
         let peer = self.inner.directory.request_client(leader);
         let limit = deadline - Instant::now();
         self.inner.proposer.record_sent(1);
-        let response = match &*traceparent {
-            None => peer.call(RpcKind::Propose, proposal, limit).await,
-            Some(parent) => peer.call(RpcKind::Propose, &(proposal, parent), limit).await,
-        };
+        let response = forward(&peer, proposal, traceparent.as_ref(), limit).await;
         self.inner.proposer.record_result(1, &response);
 
         match response {
@@ -373,6 +370,23 @@ impl Group {
             }
         }
     }
+}
+
+/// Sends a proposal to the leader, with the tracing context if there is one.
+///
+/// The future is boxed, so the decoder of every event is compiled only here, and not in each crate that awaits a write.
+fn forward<'a>(
+    leader: &'a PeerClient,
+    proposal: &'a EncodedProposal,
+    traceparent: Option<&'a String>,
+    timeout: Duration,
+) -> BoxFuture<'a, Result<ProposeResponse, CallError>> {
+    Box::pin(async move {
+        match traceparent {
+            None => leader.call(RpcKind::Propose, proposal, timeout).await,
+            Some(parent) => leader.call(RpcKind::Propose, &(proposal, parent), timeout).await,
+        }
+    })
 }
 
 impl Inner {

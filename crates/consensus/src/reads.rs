@@ -35,7 +35,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use keyrum_peers::{CallError, RpcKind};
-use keyrum_runtime::{deadline_within, lock};
+use keyrum_runtime::{InlineOrSpawned, deadline_within, lock};
 use keyrum_state::State;
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{LogIndex, Mechanism, NodeId};
@@ -261,22 +261,33 @@ impl Inner {
             return index.await;
         }
 
-        // Other reads share these rounds, so they must run on the threads that serve requests, even if a background
-        // task starts them.
-        let running = run_rounds(self.clone(), rounds.clone(), use_lease);
-        let tasks = &self.world.tasks;
-        if !tasks.is_serving() {
-            tasks.spawn_serving(running);
+        let Some(running) = self.start_rounds(rounds.clone(), use_lease) else {
             return index.await;
-        }
+        };
 
         // The first reader runs the rounds in its own task. If it gets its index first, a spawned task finishes them.
         let mut index = pin!(index);
         tokio::select! {
             biased;
-            () = tasks.run_inline_or_spawn(running) => index.await,
+            () = running => index.await,
             index = &mut index => index,
         }
+    }
+
+    /// Starts the rounds. Returns them for the caller to run, unless they had to be spawned.
+    ///
+    /// This function is not `async`, so the rounds are compiled only here, and not in each crate that awaits a read.
+    fn start_rounds(self: &Arc<Self>, rounds: Arc<ReadRounds>, use_lease: bool) -> Option<InlineOrSpawned> {
+        let running = run_rounds(self.clone(), rounds, use_lease);
+        let tasks = &self.world.tasks;
+
+        // Other reads share these rounds, so they must run on the threads that serve requests, even if a background
+        // task starts them.
+        if !tasks.is_serving() {
+            tasks.spawn_serving(running);
+            return None;
+        }
+        Some(tasks.run_inline_or_spawn(running))
     }
 
     /// Returns the state if it already reflects the entry at `index`, and no batch of entries is being applied.
