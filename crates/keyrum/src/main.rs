@@ -35,6 +35,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 pub(crate) use keyrum_control::Failure;
 
 fn main() -> ExitCode {
+    abort_on_panic();
+
     let cli = match cli::environment::parse() {
         Ok(cli) => cli,
         Err(code) => return code,
@@ -60,6 +62,17 @@ fn main() -> ExitCode {
             exit_status::of(&failure)
         }
     }
+}
+
+/// Makes a panic end the process. Otherwise it would end only one task, and a node would keep serving without it.
+///
+/// `panic = "abort"` does the same, but Cargo builds tests with unwinding, so they could not reuse this build.
+fn abort_on_panic() {
+    let print_message = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        print_message(panic);
+        std::process::abort();
+    }));
 }
 
 /// Raises the soft limit on open files to the hard limit. Every connection needs a file descriptor, so many clients, or
