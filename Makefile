@@ -5,6 +5,10 @@ CARGO ?= cargo
 ARGS ?=
 # The path of an existing keyrum binary. If set, `make run` and `make dist` use it instead of building one.
 KEYRUM ?=
+# The profile of `make test`. `release` reuses the build of `make run`, and `dev` rebuilds faster after an edit.
+PROFILE = release
+# A command that `make test-all` runs beside the tests, at the lowest priority.
+BESIDE =
 TARGET = $(or $(CARGO_TARGET_DIR),$(CURDIR)/target)
 BUILT = KEYRUM_BIN=$(TARGET)/debug/keyrum \
   KEYRUM_POWERLOSS_LIBRARY=$(TARGET)/debug/libkeyrum_powerloss.so
@@ -38,11 +42,11 @@ dist: tools
 
 # Runs the quick tier: unit, property and simulated cluster tests, and a smoke test of the binary.
 test: tools
-	CARGO=$(CARGO) xtask/run.sh
+	CARGO=$(CARGO) xtask/run.sh quick $(PROFILE)
 
 # Also runs the extended tier: real processes, the AWS SDK, the browser and the client packages.
 test-all: tools
-	CARGO=$(CARGO) xtask/run.sh all
+	CARGO=$(CARGO) MAKEFLAGS= xtask/run.sh all '$(BESIDE)'
 
 # Runs the checks that are too slow for CI. The tests on real processes mostly wait, so
 # the simulations and builds run beside them at a low priority.
