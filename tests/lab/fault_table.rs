@@ -6,7 +6,7 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use keyrum_lab::experiment::Experiment;
-use keyrum_lab::scenario::fault_table::{Row, rows};
+use keyrum_lab::scenario::fault_modes::{Row, rows};
 use keyrum_lab::scenario::{Component, ExecutionMode, FaultKind, StoreFault};
 use keyrum_tests::http::RawRequest;
 use keyrum_tests::{Cluster, ClusterSpec, combined_output, keyrum, powerloss_library, wait};

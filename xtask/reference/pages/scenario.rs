@@ -5,7 +5,7 @@
 
 use keyrum_reference::check_generated;
 
-use keyrum_lab::scenario::{ExecutionMode, FaultKind, fault_table};
+use keyrum_lab::scenario::{ExecutionMode, FaultKind, fault_modes};
 use syn::{Expr, Item};
 
 use crate::markdown::{code, table};
@@ -81,7 +81,7 @@ fn faults_by_mode() -> String {
         format!("no ({})", known.map_or(reasons.len(), |index| index + 1))
     };
     let mut rows = Vec::new();
-    for row in fault_table::rows() {
+    for row in fault_modes::rows() {
         let on_processes = [true, false].map(|power_loss| row.lab_error(ExecutionMode::Processes { power_loss }));
         rows.push(vec![
             code(row.words),

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use keyrum_control::faults::grammar;
-use keyrum_lab::scenario::fault_table::why_only_in_lab;
+use keyrum_lab::scenario::fault_modes::why_only_in_lab;
 
 use super::{ClusterSelector, Status};
 

@@ -12,8 +12,8 @@
 pub mod effect;
 mod events;
 mod fault_kinds;
+pub mod fault_modes;
 mod fault_plan;
-pub mod fault_table;
 mod fault_words;
 mod injection;
 mod workloads;

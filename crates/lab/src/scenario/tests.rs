@@ -377,7 +377,7 @@ fn words_and_older_forms_have_the_same_effects() {
 /// Catches an example that a table rejects, and a table with `inject` whose mistake is ignored.
 #[test]
 fn a_table_takes_the_words_of_the_command_line() {
-    for row in fault_table::rows() {
+    for row in fault_modes::rows() {
         let parsed = parse_fault(&format!("inject = '{}'\n[topology]\nnodes = 4", row.words));
         assert_eq!(parsed.is_ok(), row.lab_error(ExecutionMode::Simulation).is_none(), "{}: {parsed:?}", row.words);
     }
